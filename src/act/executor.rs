@@ -20,7 +20,7 @@ use crate::pve::{CommandLimits, Qm, VmConfig, pmxcfs};
 use super::actuator::Actuator;
 use super::blocking::blocking;
 use super::guest::{self, GuestReaction, POLL_INTERVAL};
-use super::judge::{CommandResult, EDITED, judge};
+use super::judge::{CommandResult, EDITED, RETAGGED, judge};
 use super::levers;
 use super::lxc::Lxc;
 use super::qemu::Qemu;
@@ -107,11 +107,12 @@ impl Executor {
     }
 
     /// Makes the changes of one VM in order and reports each. The first change uses `slot`; all others wait for a free
-    /// slot.
+    /// slot. `tags` are the VM's tags at the time of the decision: with other tags, the changes are skipped.
     pub async fn carry_out(
         &self,
         mut slot: Option<Slot>,
         changes: Vec<Change>,
+        tags: &[String],
         reports: mpsc::UnboundedSender<Report>,
     ) {
         let ordered = Instant::now();
@@ -133,8 +134,11 @@ impl Executor {
             };
             let (outcome, now) = match slot {
                 Ok(slot) => match change.lever.guest() {
-                    GuestKind::Qemu => self.attempt(&self.qemu, &change, slot, &reports).await,
-                    GuestKind::Lxc => self.attempt(&self.lxc, &change, slot, &reports).await,
+                    GuestKind::Qemu => {
+                        self.attempt(&self.qemu, &change, tags, slot, &reports)
+                            .await
+                    }
+                    GuestKind::Lxc => self.attempt(&self.lxc, &change, tags, slot, &reports).await,
                 },
                 Err(why) => {
                     let seen = match change.lever.guest() {
@@ -167,10 +171,11 @@ impl Executor {
         &self,
         actuator: &impl Actuator,
         change: &Change,
+        tags: &[String],
         slot: Slot,
         reports: &mpsc::UnboundedSender<Report>,
     ) -> (Outcome, Reading<Amount>) {
-        let made = slot.during(self.make_change(actuator, change, reports));
+        let made = slot.during(self.make_change(actuator, change, tags, reports));
         let made = match made.await {
             Ok(made) => made,
             Err(why) => return (why, actuator.read(change.vm, change.lever).await),
@@ -205,6 +210,7 @@ impl Executor {
         &self,
         actuator: &A,
         change: &Change,
+        tags: &[String],
         reports: &mpsc::UnboundedSender<Report>,
     ) -> Result<AttemptedChange<A::Before>, Outcome> {
         let decided_with = self.config(change.vm).await.map_err(Outcome::Skipped)?;
@@ -214,6 +220,12 @@ impl Executor {
             // Without a back-off, each decision would start the failing command again.
             SetError::Command(error) => Outcome::Refused(error.to_string()),
         })?;
+
+        // The tags select the VM and its profile. They are checked before `prepare`, which would store a new baseline
+        // for a VM that was just released.
+        if self.config(change.vm).await.map_err(Outcome::Skipped)?.tags != tags {
+            return Err(Outcome::Skipped(RETAGGED.to_owned()));
+        }
         let config = self.prepare(change, reports).await;
         let config = config.map_err(Outcome::Skipped)?;
         // The check of the lines can take a second.

@@ -16,10 +16,6 @@ use crate::model::{
     RunningChange, VmId,
 };
 
-/// The time after a release in which a decision can still be based on the VM's earlier tags: the last reading of
-/// /etc/pve stays valid for 3 s.
-const RELEASE_SEEN_WITHIN: Duration = Duration::from_secs(5);
-
 /// The changes that are in progress.
 #[derive(Debug)]
 pub(super) struct Changes {
@@ -33,8 +29,6 @@ pub(super) struct Changes {
     begun: BTreeMap<VmId, Instant>,
     /// Whether an urgent change of the last plan was postponed. `None` if no change was postponed.
     postponed: Option<bool>,
-    /// The VMs that were just released, and the time of that.
-    released: BTreeMap<VmId, Instant>,
 }
 
 impl Default for Changes {
@@ -44,7 +38,6 @@ impl Default for Changes {
             running_changes: BTreeMap::new(),
             begun: BTreeMap::new(),
             postponed: None,
-            released: BTreeMap::new(),
         }
     }
 }
@@ -58,11 +51,6 @@ impl Changes {
     /// Whether a change of `vm` is in progress.
     pub(super) fn work_on(&self, vm: VmId) -> bool {
         self.running_changes.contains_key(&vm)
-    }
-
-    /// Notes that the release of `vm` has ended, so that no earlier decision changes it again.
-    pub(super) fn note_release(&mut self, vm: VmId) {
-        self.released.insert(vm, Instant::now());
     }
 
     /// The resources that are being changed.
@@ -119,14 +107,12 @@ impl Agent {
     /// There is no queue. If no slot is free for a change, a later tick decides again, based on the need at that time.
     pub(super) fn begin_all(&mut self, plan: &mut Plan) {
         self.changes.postponed = None;
-        let released = &mut self.changes.released;
-        released.retain(|_, at| at.elapsed() < RELEASE_SEEN_WITHIN);
         let urgent = std::mem::take(&mut plan.urgent);
         let is_urgent = |change: &Change| urgent.contains(&(change.vm, change.lever.resource()));
         let mut changes = plan.changes.clone();
         changes.sort_by_key(|change| !is_urgent(change));
         for change in changes {
-            if self.commands.work_on(change.vm) || self.changes.released.contains_key(&change.vm) {
+            if self.commands.work_on(change.vm) {
                 continue;
             }
             let urgent = is_urgent(&change);
@@ -154,8 +140,9 @@ impl Agent {
     pub(super) fn begin(&mut self, changes: Vec<Change>, slot: Option<Slot>) {
         let Some(first) = changes.first() else { return };
         self.changes.begin(first.vm, &changes);
+        let tags = self.observer.vm_ref(first.vm).tags;
         let (executor, reports) = (self.executor.clone(), self.changes.reports.0.clone());
-        tokio::spawn(async move { executor.carry_out(slot, changes, reports).await });
+        tokio::spawn(async move { executor.carry_out(slot, changes, &tags, reports).await });
     }
 
     pub(super) fn take_report(&mut self, report: Report) {

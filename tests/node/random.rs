@@ -215,7 +215,7 @@ fn worker(root: PathBuf, vm: u32, seed: u64, made: &AtomicUsize, record: &Mutex<
         let before = truth(&root).vms.remove(&vm).unwrap();
         let change = change(&mut dice, vm, &before);
         let (sender, mut reports) = tokio::sync::mpsc::unbounded_channel();
-        runtime.block_on(executor.carry_out(None, vec![change], sender));
+        runtime.block_on(executor.carry_out(None, vec![change], &["autoscale".into()], sender));
         while let Ok(report) = reports.try_recv() {
             if let Report::Done(done) = report {
                 let after = after(&root, vm, &done);
@@ -334,6 +334,7 @@ fn a_module_is_not_taken_for_used_because_the_balloon_gave_memory_back() {
             step(Lever::Balloon, 2048, 4096),
             step(Lever::Dimm, 4096, 5120),
         ],
+        &["autoscale".into()],
         sender,
     ));
     let mut outcomes = Vec::new();

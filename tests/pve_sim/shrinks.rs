@@ -89,7 +89,8 @@ async fn change(executor: &Executor, vm: VmId, from: Mib, to: Mib) -> Result<Out
         to: Amount::Memory(to),
         reason: Reason::Fits,
     };
-    executor.carry_out(None, vec![change], reports).await;
+    let tags = executor.config(vm).await.map_err(anyhow::Error::msg)?.tags;
+    executor.carry_out(None, vec![change], &tags, reports).await;
     while let Some(report) = reported.recv().await {
         if let Report::Done(done) = report {
             return Ok(done.outcome);

@@ -42,7 +42,7 @@ async fn a_change_that_waited_for_long_is_not_made_any_more() {
         reason: Reason::Fits,
     };
     let (reports, mut reported) = mpsc::unbounded_channel();
-    let made = executor.carry_out(None, vec![change], reports);
+    let made = executor.carry_out(None, vec![change], &[], reports);
     let frees = async {
         sleep(SHRINKS_EXPIRE_AFTER + Duration::from_secs(1)).await;
         drop(taken);

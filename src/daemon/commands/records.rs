@@ -101,10 +101,6 @@ impl Agent {
         for text in texts {
             *text = sanitize(text, REASON_MAX);
         }
-        if let (Command::Release { vmid }, CommandOutcome::Done) = (&record.order, &record.outcome)
-        {
-            self.changes.note_release(*vmid);
-        }
         self.tell(record.order.vm(), EventKind::Command(Box::new(record)));
     }
 }

@@ -92,6 +92,20 @@ fn four_hanging_commands_keep_no_vm_waiting_and_nothing_old_is_carried_out() {
 }
 
 #[test]
+fn a_vm_that_opts_out_between_the_decision_and_the_command_is_not_changed() {
+    let node = Node::with([busy(101)]);
+    node.write_config(QUICK);
+    node.faults("- {command: qm, args: config 101, do: delay, seconds: 5}\n");
+    let daemon = node.daemon_with(["--verbose"]);
+    eventually("the change has begun", || !node.fired().is_empty());
+    node.set_conf(101, "tags", None);
+
+    daemon.says("skipped: its tags were changed after the decision");
+    assert_eq!(node.vm(101).vcpus, 1);
+    assert!(!node.path("etc/pve/vm-autoscale/vms/101.json").exists());
+}
+
+#[test]
 fn while_etc_pve_hangs_the_agent_goes_on_and_every_command_ends() {
     let node = Node::with([busy(101)]);
     node.write_config("check_interval: 1s\nprofiles:\n  default: {mode: observe}\n");
