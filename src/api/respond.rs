@@ -72,6 +72,7 @@ pub(super) struct Shared {
     pub(super) sources: Arc<Sources>,
     /// The counters for `/metrics`.
     counts: Arc<Mutex<Counts>>,
+    last_list: Mutex<reads::LastList>,
     /// The slots for event streams.
     pub(super) streams: Arc<Semaphore>,
     /// The slots for processes that create reports.
@@ -95,6 +96,7 @@ impl Shared {
             state: state.subscribe(),
             counts: Arc::new(Mutex::new(Counts::from_now(&sources.data))),
             sources: Arc::new(sources),
+            last_list: Mutex::default(),
             streams: Arc::new(Semaphore::new(STREAMS)),
             reports: Semaphore::new(REPORTS),
             reads: Arc::new(Semaphore::new(1)),
@@ -349,18 +351,19 @@ pub(super) fn unavailable(message: &str) -> Problem {
 }
 
 pub(super) fn data(data: &impl Serialize) -> Result<Answered, Problem> {
-    as_data(StatusCode::OK, data)
+    Ok(Answered::Json(StatusCode::OK, encode(data)?))
 }
 
 fn accepted(waiting: &Waiting) -> Result<Answered, Problem> {
-    as_data(StatusCode::ACCEPTED, waiting)
+    Ok(Answered::Json(StatusCode::ACCEPTED, encode(waiting)?))
 }
 
-fn as_data(status: StatusCode, data: &impl Serialize) -> Result<Answered, Problem> {
+/// The body of a successful response.
+fn encode(data: &impl Serialize) -> Result<Bytes, Problem> {
     // Without a `Value` in between, which takes ten times as long for the state of 200 VMs.
     let body = serde_json::to_string(&BTreeMap::from([("data", data)]));
     let body = body.map_err(|e| Problem::new(ProblemCode::Failed, e.to_string()))?;
-    Ok(Answered::Json(status, (body + "\n").into()))
+    Ok((body + "\n").into())
 }
 
 /// Reads the whole body, with limits on size and time.

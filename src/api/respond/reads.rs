@@ -3,14 +3,15 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, PoisonError, Weak};
 
-use hyper::body::Incoming;
+use hyper::StatusCode;
+use hyper::body::{Bytes, Incoming};
 use hyper::header::{ACCEPT, HeaderMap};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::{Answered, Shared, TURN_WITHIN, body, data, unavailable};
+use super::{Answered, Shared, TURN_WITHIN, body, data, encode, unavailable};
 use crate::access::Right;
 use crate::api::answer::{Problem, ProblemCode};
 use crate::api::caller::Caller;
@@ -22,6 +23,28 @@ use crate::metrics;
 use crate::model::{Event, EventKind, Moment, VmId};
 use crate::record::history::{self, Search, Story};
 use crate::record::{State, VmState};
+
+/// The last response with a list of guests. Most callers ask for the same list after each tick, and encoding it takes
+/// most of the time of such a request.
+#[derive(Default)]
+pub(super) struct LastList {
+    state: Weak<State>,
+    ids: Vec<VmId>,
+    body: Bytes,
+}
+
+impl LastList {
+    /// The body of the response with `vms`, which are a part of `state`.
+    fn body(&mut self, state: &Arc<State>, vms: Vec<&VmState>) -> Result<Bytes, Problem> {
+        let ids: Vec<VmId> = vms.iter().map(|vm| vm.vmid).collect();
+        let state = Arc::downgrade(state);
+        if !self.state.ptr_eq(&state) || self.ids != ids {
+            let body = encode(&vms)?;
+            *self = Self { state, ids, body };
+        }
+        Ok(self.body.clone())
+    }
+}
 
 impl Shared {
     /// The time of the last decision. An error says that it is too long ago.
@@ -36,9 +59,9 @@ impl Shared {
     /// The whole state, without the VMs that the caller has no permission to see.
     pub(super) async fn node_state(&self, caller: &Caller) -> Result<Answered, Problem> {
         let seen = caller.visible(&self.sources.access).await?;
-        let mut state = State::clone(&*self.state()?);
+        let mut state = self.state()?;
         if let Some(seen) = seen {
-            visible::limit_state(&mut state, &seen);
+            visible::limit_state(Arc::make_mut(&mut state), &seen);
         }
         data(&state)
     }
@@ -66,11 +89,24 @@ impl Shared {
         query: Option<&str>,
     ) -> Result<Answered, Problem> {
         let filter = VmFilter::read(query)?;
-        let mut vms = self.visible(caller).await?;
+        let seen = caller.visible(&self.sources.access).await?;
+        let state = self.state()?;
+        let is_seen = |vm: &VmState| seen.as_ref().is_none_or(|seen| seen.contains(&vm.vmid));
         // Another agent requests only the VMs of this node.
         let is_asked = |vm: &VmState| !peers::is_part(headers) || vm.node == self.sources.node;
-        vms.retain(|vm| filter.fits(vm) && is_asked(vm));
-        data(&vms)
+        let vms = state
+            .vms
+            .iter()
+            .filter(|vm| is_seen(vm) && is_asked(vm) && filter.fits(vm));
+        // A panic leaves the earlier list, which is valid.
+        let mut last = self
+            .last_list
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        Ok(Answered::Json(
+            StatusCode::OK,
+            last.body(&state, vms.collect())?,
+        ))
     }
 
     /// The output of a command of the program, without the parts that the caller has no permission to see. `sent` is the

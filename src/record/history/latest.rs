@@ -1,6 +1,7 @@
 //! Finds the last events of a kind. Reads the files from their end, because they are large and the wanted events are
 //! mostly among the last.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -102,7 +103,7 @@ fn read_back(path: &Path, mut take: impl FnMut(&str) -> ControlFlow<()>) -> io::
         let length = at.min(BLOCK);
         at -= length;
         file.seek(SeekFrom::Start(at))?;
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(length as usize + rest.len());
         (&mut file).take(length).read_to_end(&mut bytes)?;
         bytes.append(&mut rest);
         let first_end = bytes.iter().position(|byte| *byte == b'\n');
@@ -111,12 +112,11 @@ fn read_back(path: &Path, mut take: impl FnMut(&str) -> ControlFlow<()>) -> io::
             (_, Some(end)) => end + 1,
             (_, None) => bytes.len(),
         };
-        for line in bytes[whole_from..].rsplit(|byte| *byte == b'\n') {
-            if let Ok(line) = std::str::from_utf8(line)
-                && take(line).is_break()
-            {
-                return Ok(());
-            }
+        // The strict check of a whole block is several times faster than the lossy one.
+        let block = &bytes[whole_from..];
+        let text = str::from_utf8(block).map_or_else(|_| String::from_utf8_lossy(block), Cow::from);
+        if text.rsplit('\n').try_for_each(&mut take).is_break() {
+            return Ok(());
         }
         bytes.truncate(whole_from);
         rest = bytes;
