@@ -23,8 +23,8 @@ pub(super) const ORDER_WITHIN: Duration = Duration::from_secs(65);
 /// The header with the time at which the client stops waiting, in milliseconds since 1970. The daemon refuses a command
 /// that it reads later.
 pub(super) const DEADLINE: &str = "x-deadline";
-/// The largest size of a response, in bytes: 4 KiB for each of a thousand VMs.
-const ANSWER_MAX: usize = 4 << 20;
+/// The largest size of a response, in bytes: many times the 2 KiB for each VM of the largest node.
+const ANSWER_MAX: usize = 32 << 20;
 
 /// The client of one socket.
 #[derive(Debug, Clone)]

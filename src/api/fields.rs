@@ -39,7 +39,7 @@ impl Range {
 /// The default number of events in a response.
 const EVENTS: u64 = 50;
 /// The largest number of events in a response, which limits its memory.
-const MOST_EVENTS: u64 = 2000;
+pub const MOST_EVENTS: u64 = 2000;
 
 /// Reads `from`, `to` and `last` from a query for events: of `vm`, or of all VMs.
 pub(super) fn events(query: Option<&str>, vm: Option<VmId>) -> Result<Search, Problem> {
@@ -129,8 +129,9 @@ impl VmFilter {
 
     pub(super) fn fits(&self, vm: &VmState) -> bool {
         let reasons = [&vm.cpu, &vm.memory].map(|resource| <&str>::from(&resource.reason));
-        let (name, id) = (vm.name.to_string().to_lowercase(), vm.vmid.to_string());
-        let has_text = |text: &String| name.contains(text) || id.contains(text);
+        let has_text = |text: &String| {
+            vm.name.to_string().to_lowercase().contains(text) || vm.vmid.to_string().contains(text)
+        };
         self.tag.as_ref().is_none_or(|tag| vm.tags.contains(tag))
             && (self.state.as_deref()).is_none_or(|state| reasons.contains(&state))
             && self.text.as_ref().is_none_or(has_text)

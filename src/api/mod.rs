@@ -28,8 +28,10 @@ pub use answer::{
 };
 pub use caller::Session;
 pub use client::{Client, ClientError, Reply};
+pub use fields::MOST_EVENTS;
 pub use openapi::description;
-pub use peers::{PeerRequest, Peers, Pending};
+pub use past::Joined;
+pub use peers::{Missing, PeerRequest, Peers, Pending};
 pub use routes::routes;
 pub use server::{Reported, Request, Server, Sources, StateFeed};
 pub use server::{WEB_USER, listen};

@@ -24,12 +24,14 @@ pub(super) const CSV: &str = "text/csv; charset=utf-8";
 pub(super) const CSV_PATHS: &str = ".csv";
 
 /// Data from the samples of all nodes that answered.
-#[derive(Serialize)]
-struct Joined<T> {
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Joined<T> {
+    /// The data.
     #[serde(flatten)]
-    data: T,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    missing: Vec<Missing>,
+    pub data: T,
+    /// The nodes whose part is not in the data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<Missing>,
 }
 
 impl Shared {

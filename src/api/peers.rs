@@ -10,7 +10,7 @@ use hyper::body::Bytes;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, COOKIE, HeaderMap, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -89,8 +89,8 @@ struct ClusterVms {
 }
 
 /// A node whose agent did not answer.
-#[derive(Debug, Serialize)]
-pub(super) struct Missing {
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Missing {
     pub(super) node: NodeName,
     pub(super) why: String,
 }

@@ -1,15 +1,32 @@
 //! Sends the requests of commands to the daemon of the node.
 
+use std::time::Duration;
+
 use hyper::Method;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tokio::time::timeout;
 
-use super::status::standstill;
+use super::status::{read_state, standstill};
 use super::{Failure, blocking};
 use crate::api::{Client, ClientError, Reply};
 use crate::model::{GuestKind, Moment, VmId};
 use crate::paths::Layout;
 use crate::record::State;
+
+/// The time limit for a reading request. The daemon answers within milliseconds unless it hangs.
+const READ_WITHIN: Duration = Duration::from_secs(1);
+
+/// The daemon's answer to `GET path`; `None` if the daemon does not run, hangs or has no such data. The command then
+/// reads the daemon's files, and reports their errors.
+pub(super) fn read<T: DeserializeOwned>(layout: &Layout, path: &str) -> Option<T> {
+    let client = Client::new(layout.api_socket());
+    let asked = async { timeout(READ_WITHIN, client.order(Method::GET, path, &Value::Null)).await };
+    match blocking(asked) {
+        Ok(Ok(Ok(Reply::Done(data)))) => Some(data),
+        _ => None,
+    }
+}
 
 /// The path of a route for `vm`.
 pub(super) fn path(layout: &Layout, vm: VmId, route: &str) -> String {
@@ -18,7 +35,7 @@ pub(super) fn path(layout: &Layout, vm: VmId, route: &str) -> String {
 
 /// The kind of `vm` in the daemon's state. Without a state it counts as a VM.
 pub(super) fn kind(layout: &Layout, vm: VmId) -> GuestKind {
-    let state = State::read(&layout.state_file());
+    let state = read_state(layout);
     state.map_or(GuestKind::Qemu, |state| state.kind(vm))
 }
 
@@ -58,7 +75,7 @@ pub(super) fn send<T: DeserializeOwned>(
 
 /// The client of the daemon. A daemon that hangs is an error at once, because it would not answer.
 pub(super) fn client(layout: &Layout) -> Result<Client, Failure> {
-    let state = State::read(&layout.state_file()).ok();
+    let state = read_state(layout).ok();
     // If the daemon does not run, the client reports this.
     let state = state.filter(State::has_process);
     match state.and_then(|state| standstill(&state, Moment::now())) {

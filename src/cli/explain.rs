@@ -4,7 +4,7 @@ use std::io;
 
 use super::output::OutputFormat;
 use super::status::{is_at_limit, notices, read_state, standstill, warn_if_standstill};
-use super::{CommandResult, Failure, etc_pve, manage, show, tell, words};
+use super::{CommandResult, Failure, agent, etc_pve, manage, show, tell, words};
 use crate::model::{Actor, Amount, Event, EventKind, Moment, Outlook, Reading, VmId, sanitize};
 use crate::paths::Layout;
 use crate::present::span;
@@ -34,7 +34,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         return Err(Failure::attention(why));
     };
     warn_if_standstill(&state, format);
-    let changes = changes_of(layout, vm.vmid);
+    let changes = changes_of(layout, vm);
     if let Err(e) = &changes {
         tell(format_args!("the history cannot be read: {e}"));
     }
@@ -50,9 +50,23 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
 }
 
 /// The last changes of a VM, oldest first.
-pub(super) fn changes_of(layout: &Layout, vm: VmId) -> io::Result<Vec<Event>> {
+pub(super) fn changes_of(layout: &Layout, vm: &VmState) -> io::Result<Vec<Event>> {
+    /// The fields of [`history::Story`] that are not in the state.
+    #[derive(serde::Deserialize)]
+    struct Past {
+        changes: Vec<Event>,
+        history: Option<String>,
+    }
+    let path = format!("guests/{}/{}", vm.kind.key(), vm.vmid);
+    if let Some(Past {
+        changes,
+        history: None,
+    }) = agent::read(layout, &path)
+    {
+        return Ok(changes);
+    }
     let is_change = |kind: &EventKind| matches!(kind, EventKind::Changed(_));
-    history::of_vm(&layout.data_dir(), vm, is_change, history::CHANGES)
+    history::of_vm(&layout.data_dir(), vm.vmid, is_change, history::CHANGES)
 }
 
 /// The explanation as text.

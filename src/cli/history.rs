@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::output::OutputFormat;
-use super::{CommandResult, etc_pve, samples, show, tell};
+use super::{CommandResult, agent, etc_pve, samples, show, tell};
+use crate::api::MOST_EVENTS;
 use crate::model::{Event, Moment, VmId};
 use crate::paths::Layout;
 use crate::present::counted;
@@ -36,22 +37,11 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         let span = args.since.unwrap_or(DAY);
         return samples::show_samples(vm, span, args.step, layout, format);
     }
-    let directory = layout.data_dir();
-    let unreadable = |e| {
-        let directory = directory.display();
-        format!("the history in {directory} cannot be read: {e}")
-    };
-    let (mut events, damaged) = history::read(&directory).map_err(unreadable)?;
-    if damaged > 0 {
-        let lines = counted(damaged, "damaged line");
-        tell(format_args!("the history has {lines}, not shown here"));
-    }
     let from = args.since.map(|span| Moment::now() - span);
-    events.retain(|event| {
-        args.vm
-            .is_none_or(|vm| event.vm.as_ref().is_some_and(|of| of.id == vm))
-            && from.is_none_or(|from| event.at >= from)
-    });
+    let mut events = match from_agent(args, from, layout) {
+        Some(events) => events,
+        None => from_files(args, from, layout)?,
+    };
     if let Some(why) = args
         .vm
         .filter(|_| events.is_empty())
@@ -59,20 +49,48 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     {
         return Err(why.into());
     }
-    let all = events.len();
-    let events = events.split_off(all.saturating_sub(args.last));
-    let shown = show(format, &history::with_texts(&events), || text(&events));
-    if events.len() < all {
+    let last = events.split_off(events.len().saturating_sub(args.last));
+    let shown = show(format, &history::with_texts(&last), || text(&last));
+    if !events.is_empty() {
         // On standard error, so that programs can parse standard output.
+        let more = args.last.max(1).saturating_mul(10);
         tell(format_args!(
-            "only the last {} shown; all: --last {all}",
-            match events.len() {
-                1 => format!("of {all} events is"),
-                n => format!("{n} of {all} events are"),
-            }
+            "earlier events are not shown; to see more: --last {more}"
         ));
     }
     Ok(shown)
+}
+
+/// The wanted events from the daemon, and one more if there are earlier ones.
+fn from_agent(args: &Args, from: Option<Moment>, layout: &Layout) -> Option<Vec<Event>> {
+    let last = u64::try_from(args.last)
+        .ok()
+        .filter(|last| *last < MOST_EVENTS)?;
+    let mut route = format!("events?last={}", last + 1);
+    if let Some(from) = from {
+        route += &format!("&from={}", from.rfc3339());
+    }
+    match args.vm {
+        Some(vm) => agent::read(layout, &agent::path(layout, vm, &route)),
+        None => agent::read(layout, &route),
+    }
+}
+
+/// The wanted events and all earlier ones, from the files.
+fn from_files(args: &Args, from: Option<Moment>, layout: &Layout) -> Result<Vec<Event>, String> {
+    let directory = layout.data_dir();
+    let unreadable = |e| format!("the history in {} cannot be read: {e}", directory.display());
+    let (mut events, damaged) = history::read(&directory).map_err(unreadable)?;
+    if damaged > 0 {
+        let lines = counted(damaged, "damaged line");
+        tell(format_args!("the history has {lines}, not shown here"));
+    }
+    events.retain(|event| {
+        args.vm
+            .is_none_or(|vm| event.vm.as_ref().is_some_and(|of| of.id == vm))
+            && from.is_none_or(|from| event.at >= from)
+    });
+    Ok(events)
 }
 
 fn text(events: &[Event]) -> String {

@@ -4,10 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use serde::de::DeserializeOwned;
+
 use super::output::OutputFormat;
 use super::status::read_state;
 use super::table::{Table, terminal_width};
-use super::{CommandResult, etc_pve, show, words};
+use super::{CommandResult, Failure, agent, etc_pve, show, words};
+use crate::api::Joined;
 use crate::history::{
     self, Columns, HistoryError, Month, Reader, ResourceMonth, Series, Trend, Trends,
 };
@@ -33,21 +36,52 @@ pub(super) fn show_samples(
     format: OutputFormat,
 ) -> CommandResult {
     let now = Moment::now();
-    let series = reader(layout)?.series(vm, now - span, now, step);
-    let series = series.map_err(|why| about(vm, layout, &why))?;
-    let text = || table(&series).render(terminal_width());
+    let mut route = format!(
+        "history?from={}&to={}",
+        (now - span).rfc3339(),
+        now.rfc3339()
+    );
+    if let Some(step) = step {
+        route += &format!("&step={}", step.as_secs());
+    }
+    let series = past(layout, vm, &route, |reader| {
+        reader.series(vm, now - span, now, step)
+    })?;
+    let text = || table(&series.data).render(terminal_width());
     Ok(show(format, &series, text))
 }
 
 /// Shows the trends of a VM.
 pub(super) fn trends(args: &TrendsArgs, layout: &Layout, format: OutputFormat) -> CommandResult {
-    // Without a state the maximum is unknown; the other trends do not need it.
-    let most = read_state(layout)
-        .map(|state| state.most(args.vm))
-        .unwrap_or_default();
-    let trends = reader(layout)?.trends(args.vm, &most, Moment::now());
-    let trends = trends.map_err(|why| about(args.vm, layout, &why))?;
-    Ok(show(format, &trends, || text(&trends)))
+    let trends = past(layout, args.vm, "trends", |reader| {
+        // Without a state the maximum is unknown; the other trends do not need it.
+        let most = read_state(layout).map(|state| state.most(args.vm));
+        reader.trends(args.vm, &most.unwrap_or_default(), Moment::now())
+    })?;
+    Ok(show(format, &trends, || text(&trends.data)))
+}
+
+/// The daemon's answer to `route` of `vm`. Without one, the result of `read` on the database.
+fn past<T: DeserializeOwned>(
+    layout: &Layout,
+    vm: VmId,
+    route: &str,
+    read: impl FnOnce(Reader) -> Result<T, HistoryError>,
+) -> Result<Joined<T>, Failure> {
+    // The daemon also answers for a VM of another node. Root has no login there, so that answer would be empty.
+    let state = read_state(layout).ok();
+    let own = state
+        .as_ref()
+        .and_then(|state| state.vm(vm).filter(|own| own.node == state.node));
+    let path = own.map(|own| format!("guests/{}/{vm}/{route}", own.kind.key()));
+    if let Some(answer) = path.and_then(|path| agent::read(layout, &path)) {
+        return Ok(answer);
+    }
+    let data = read(reader(layout)?).map_err(|why| about(vm, layout, &why))?;
+    Ok(Joined {
+        data,
+        missing: Vec::new(),
+    })
 }
 
 /// The reason why there is no data about `vm`: the cluster has no such VM, the VM is on another node, or `error`.

@@ -9,7 +9,8 @@ use super::output::OutputFormat;
 use super::table::{Cell, Table, terminal_width};
 use super::words::{self, Tone};
 use super::{
-    CommandResult, Exit, Failure, ended, samples, sleep, status_agent, status_cluster, tell, write,
+    CommandResult, Exit, Failure, agent, ended, samples, sleep, status_agent, status_cluster, tell,
+    write,
 };
 use crate::cluster::pause;
 use crate::model::{Done, GuestKind, Mib, Moment, Reason, VmId};
@@ -80,11 +81,14 @@ fn needs_attention(state: &State, now: Moment) -> bool {
     !warnings(state, now).is_empty() || state.vms.iter().any(is_at_limit)
 }
 
-/// The daemon's state.
+/// The daemon's state. If the daemon does not answer: the last state that it wrote to its file.
 ///
 /// # Errors
 /// The daemon has written no state since the node started or since the daemon was stopped, or the file cannot be read.
 pub(super) fn read_state(layout: &Layout) -> Result<State, Failure> {
+    if let Some(state) = agent::read(layout, "node") {
+        return Ok(state);
+    }
     let path = layout.state_file();
     match State::read(&path) {
         Ok(mut state) => {

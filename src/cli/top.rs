@@ -75,8 +75,8 @@ fn watch(
             return Ok(());
         }
         if read_at.elapsed() >= EVERY {
-            read_at = Instant::now();
             top.take(read_state(layout).map_err(|failure| failure.message));
+            read_at = Instant::now();
         }
         top.read_changes(|vm| explain::changes_of(layout, vm));
     }
@@ -245,14 +245,14 @@ impl Top {
 
     /// Reads the last changes of the explained VM if there may be new ones. If the history cannot be read, no changes
     /// are shown; `explain` shows why.
-    fn read_changes(&mut self, changes_of: impl Fn(VmId) -> io::Result<Vec<Event>>) {
+    fn read_changes(&mut self, changes_of: impl Fn(&VmState) -> io::Result<Vec<Event>>) {
         let Some(vm) = self.vm().filter(|_| self.open) else {
             return;
         };
         let last = [&vm.cpu.last, &vm.memory.last].into_iter().flatten();
         let key = (vm.vmid, last.map(|done| done.at).max());
         if self.changes.0 != Some(key) {
-            self.changes = (Some(key), changes_of(vm.vmid).unwrap_or_default());
+            self.changes = (Some(key), changes_of(vm).unwrap_or_default());
         }
     }
 }

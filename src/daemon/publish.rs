@@ -20,9 +20,10 @@ use crate::record::{AgentState, HourlyWarnings, State};
 
 /// The time limit for writing the state file when the agent stops.
 const WRITE_WITHIN: Duration = Duration::from_secs(1);
-/// The pause after each write of the state file, for each VM in it and at most. The file has 2 KiB for each VM.
-const PAUSE_PER_VM: Duration = Duration::from_millis(3);
-const LONGEST_PAUSE: Duration = Duration::from_secs(3);
+/// The pause after each write of the state file, for each ten VMs in it and at most. The file has 2 KiB for each VM.
+/// After the longest pause, the state is not yet old ([`State::is_old`]).
+const PAUSE_PER_TEN_VMS: Duration = Duration::from_millis(500);
+const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 /// The published state. The API gets it at once; a thread that may block writes the file.
 pub(super) struct Shown {
@@ -86,8 +87,8 @@ async fn keep_file(
         let Some(state) = feed.borrow_and_update().clone() else {
             continue;
         };
-        let pause = PAUSE_PER_VM
-            .mul_f64(state.vms.len() as f64)
+        let pause = PAUSE_PER_TEN_VMS
+            .mul_f64((state.vms.len() / 10) as f64)
             .min(LONGEST_PAUSE);
         let file = path.clone();
         let written = spawn_blocking(move || state.write(&file)).await;
@@ -96,7 +97,7 @@ async fn keep_file(
             let path = path.display();
             failures.count(Boundary::Disk, &format!("{path}: {e}"));
             warnings.warn(&format!(
-                "cannot write {path}: {e}; `status` shows outdated values"
+                "cannot write {path}: {e}; `status` shows outdated values if the agent hangs"
             ));
         }
         // The pause ends early when the agent stops.

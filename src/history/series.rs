@@ -42,8 +42,7 @@ pub struct Series {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Columns {
     /// The unit: `cores` or `MiB`.
-    #[serde(skip_deserializing)]
-    pub unit: &'static str,
+    pub unit: String,
     /// The mean need.
     pub need: Vec<Option<f64>>,
     /// The largest need at any decision.
@@ -184,11 +183,7 @@ impl Columns {
 
     fn new(resource: Resource, spans: &[(i64, Row)]) -> Self {
         let mut columns = Self {
-            unit: if resource == Resource::Cpu {
-                "cores"
-            } else {
-                "MiB"
-            },
+            unit: resource.unit().to_owned(),
             need: Vec::new(),
             peak: Vec::new(),
             has: Vec::new(),

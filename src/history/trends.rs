@@ -22,7 +22,7 @@ const SIZE_DAYS: i64 = 35;
 const MONTH_DAYS: f64 = 365.25 / 12.0;
 
 /// The trends of one VM.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Trends {
     /// The number of the VM.
     pub vmid: VmId,
@@ -37,10 +37,10 @@ pub struct Trends {
 }
 
 /// The trend of one resource. Amounts are in `unit`; `None` means that there are too few samples.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Trend {
     /// The unit: `cores` or `MiB`.
-    pub unit: &'static str,
+    pub unit: String,
     /// The growth of the need of a busy day in a month: the median slope between all pairs of the last 90 days.
     pub growth_per_month: Option<f64>,
     /// The maximum of the VM.
@@ -54,7 +54,7 @@ pub struct Trend {
 
 /// Sufficient fixed sizes, from the busiest minute of each quarter of an hour in the last 35 days, with the reserve that the
 /// agent keeps.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FixedSize {
     /// The number of measured days.
     pub days: f64,
@@ -71,7 +71,7 @@ pub struct FixedSize {
 }
 
 /// One month of a VM.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Month {
     /// The month, such as `2026-11`.
     pub month: String,
@@ -82,7 +82,7 @@ pub struct Month {
 }
 
 /// One resource in one month.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ResourceMonth {
     /// The mean need.
     pub need: f64,
@@ -263,11 +263,7 @@ fn trend(
         is_ahead.then(|| Moment::from_millis((now + (ahead.max(0.0) * DAY as f64) as i64) * 1000))
     });
     Trend {
-        unit: if resource == Resource::Cpu {
-            "cores"
-        } else {
-            "MiB"
-        },
+        unit: resource.unit().to_owned(),
         growth_per_month: line.map(|(slope, _)| (slope * MONTH_DAYS * 100.0).round() / 100.0),
         max,
         reaches_max,

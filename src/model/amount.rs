@@ -25,6 +25,14 @@ impl Resource {
         }
     }
 
+    /// The unit of amounts in JSON: `cores`, `MiB`.
+    pub const fn unit(self) -> &'static str {
+        match self {
+            Self::Cpu => "cores",
+            Self::Memory => "MiB",
+        }
+    }
+
     /// Both resources, in the order of all output.
     pub const ALL: [Self; 2] = [Self::Cpu, Self::Memory];
 

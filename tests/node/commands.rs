@@ -171,11 +171,10 @@ fn history_says_when_there_is_more_than_it_shows() {
     run_once(&node);
     let all = node.agent(["history"]).succeeded();
     assert_eq!(all.stderr, "", "{all:?}");
-    let count = all.stdout.lines().count();
     let two = node.agent(["history", "-n", "2"]).succeeded();
     assert_eq!(two.stdout.lines().count(), 2);
-    let text = format!("only the last 2 of {count} events are shown; all: --last {count}");
-    assert!(two.stderr.contains(&text), "{two:?}");
+    let text = "earlier events are not shown; to see more: --last 20";
+    assert!(two.stderr.contains(text), "{two:?}");
 }
 
 #[test]

@@ -40,7 +40,7 @@ struct Readings {
 
 impl ResourceJson {
     fn resource(&self) -> Resource {
-        if self.unit == "MiB" {
+        if self.unit == Resource::Memory.unit() {
             Resource::Memory
         } else {
             Resource::Cpu
@@ -51,12 +51,7 @@ impl ResourceJson {
 impl From<ResourceState> for ResourceJson {
     fn from(state: ResourceState) -> Self {
         Self {
-            unit: if state.resource == Resource::Memory {
-                "MiB"
-            } else {
-                "cores"
-            }
-            .to_owned(),
+            unit: state.resource.unit().to_owned(),
             need: state.need.get().map(Amount::value),
             allocation: state.allocation.get().map(Amount::value),
             lever: state.lever,

@@ -102,6 +102,35 @@ fn each_reading_command_prints_what_the_api_answers() {
 }
 
 #[test]
+fn reading_commands_need_only_the_socket_while_the_agent_runs_and_only_the_files_afterwards() {
+    const SOCKET: &str = "run/vm-autoscale/api.sock";
+    let commands = [
+        "status",
+        "explain 101",
+        "history",
+        "history 101 --samples",
+        "trends 101",
+    ];
+    let (node, daemon) = with_samples();
+    let empty = Node::with([]);
+    std::fs::create_dir_all(empty.path("run/vm-autoscale")).unwrap();
+    std::os::unix::fs::symlink(node.path(SOCKET), empty.path(SOCKET)).unwrap();
+    let has_data = |node: &Node, command: &str| {
+        let words = command.split(' ').chain(["--output-format", "json"]);
+        let printed = node.agent(words).stdout;
+        printed.contains("\"vmid\":101") || printed.contains("\"started\"")
+    };
+    for command in commands {
+        eventually(command, || has_data(&empty, command));
+    }
+    daemon.crash();
+    for command in commands {
+        assert!(has_data(&node, command), "{command}");
+        assert!(!has_data(&empty, command), "{command}");
+    }
+}
+
+#[test]
 fn the_list_of_vms_can_be_limited_by_tag_state_and_text() {
     let node = Node::with([
         Vm::new(101).name("web-1").tags("autoscale;shop"),
