@@ -34,6 +34,7 @@ impl Credential {
     /// # Errors
     /// The headers have two credentials, or a malformed one.
     pub fn read(headers: &HeaderMap) -> Result<Option<Self>, Denied> {
+        // A value that is not ASCII becomes a NUL, which no credential may contain.
         let text = |value: &hyper::header::HeaderValue| value.to_str().unwrap_or("\0").to_owned();
         let cookies: Vec<String> = headers.get_all(COOKIE).iter().map(text).collect();
         let mut tickets = cookies
@@ -53,6 +54,8 @@ impl Credential {
                 .and_then(|rest| rest.strip_prefix(['=', ' ']));
             token.map(|token| Self::Token(token.to_owned()))
         });
+
+        // Take two of each kind, to detect a request with more than one credential.
         let found = match (tickets.next(), tokens.next(), tickets.next(), tokens.next()) {
             (None, None, ..) => return Ok(None),
             (Some(ticket), None, None, _) => ticket,
@@ -68,6 +71,7 @@ impl Credential {
                 ));
             }
         };
+
         // Proxmox VE reads a token up to a semicolon.
         let is_sound = |c: char| c.is_ascii_graphic() && c != ';';
         if found.text().len() > MOST || !found.text().chars().all(is_sound) {

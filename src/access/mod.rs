@@ -260,6 +260,7 @@ impl Access {
         anew: bool,
         read: impl FnOnce(&[u8]) -> Option<BTreeSet<String>>,
     ) -> Answer {
+        // The cache holds a hash, never the credential. `anew` bypasses a cached grant, but not a cached refusal.
         let question = (Sha256::digest(credential.text()).into(), query);
         if let Some(answer) = self
             .remembered(&question)
@@ -267,6 +268,7 @@ impl Access {
         {
             return answer;
         }
+
         let _turn = self.senders.turn(from).await?;
         let answer = match self.pve.get(&question.1, credential, from).await {
             Ok((200, body)) => read(&body)
@@ -275,6 +277,8 @@ impl Access {
             Err(denied) => Err(denied),
         };
         let answer = self.noted(answer);
+
+        // Cache grants and refusals, but not a failure to get an answer.
         if !matches!(answer, Err(Denied::Busy | Denied::Silent(_))) {
             let mut answers = lock(&self.answers);
             if answers.len() >= REMEMBERED {
