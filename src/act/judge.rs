@@ -69,6 +69,8 @@ pub(super) fn judge(
             return Outcome::Unknown(with_error(ran, format!("it cannot be read back: {why}")));
         }
     };
+
+    // `moved` is the progress towards the target, and is positive for both a growth and a shrink.
     let (from, to) = (change.from.value(), change.to.value());
     let moved = (value - from) * (to - from).signum();
     let tolerance = tolerance(change);
@@ -88,6 +90,7 @@ pub(super) fn judge(
             )),
         };
     }
+
     let reached = change.lever.resource().amount(value);
     if moved > tolerance {
         return Outcome::Partial(with_error(
@@ -95,6 +98,8 @@ pub(super) fn judge(
             format!("reached {reached} instead of {}", change.to),
         ));
     }
+
+    // The value did not move towards the target: the command's result decides the outcome.
     match ran {
         _ if pending => Outcome::Pending("the value waits for the next power cycle".to_owned()),
         CommandResult::Interrupted(why) => {

@@ -150,6 +150,8 @@ pub(super) async fn read(layout: &Layout, vm: VmId, lever: Lever) -> Reading<Amo
             Err(why) => return Reading::Unknown(why),
         }
     }
+
+    // All other positions come from QEMU.
     let answers = match qmp::ask(&layout.qmp_socket(vm), qmp::BORROW).await {
         Ok(answers) => answers,
         Err(e) => return Reading::unknown(e.to_string()),

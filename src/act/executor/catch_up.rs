@@ -39,6 +39,8 @@ impl Executor {
         loop {
             sleep(pause).await;
             pause = (pause * 2).min(LONGEST_PAUSE);
+
+            // Stop if the write is no longer needed.
             if !matches!(group.memory_limit(), Ok(Some(limit)) if limit == size) {
                 return;
             }
@@ -51,6 +53,8 @@ impl Executor {
                 Ok(config) if config.lock.is_none() => {}
                 _ => continue,
             }
+
+            // The next pass reads the configuration again and ends the loop if this write succeeded.
             let Ok(slot) = self.slots.next_slot().await else {
                 continue;
             };

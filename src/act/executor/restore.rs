@@ -76,6 +76,8 @@ impl Executor {
             let checked = slot.during(setter.check_lines(vm)).await;
             checked.map_err(|error| error.to_string())?;
         }
+
+        // A failed command does not stop the remaining steps.
         for step in steps {
             if let (GuestKind::Lxc, Some(memory)) = (kind, step.memory()) {
                 match self.restore_memory(vm, memory).await? {
@@ -99,6 +101,7 @@ impl Executor {
                 None => failed.push(error.to_string()),
             }
         }
+
         if failed.is_empty() {
             Ok(refused)
         } else {
