@@ -78,6 +78,8 @@ impl Shared {
         if let Caller::Nobody = caller {
             return Err(Denied::Login.into());
         }
+
+        // Apply the alerts for this node, and group the others by node.
         let Sources { node, access, .. } = &*self.sources;
         let (mut all, mut first) = (Vec::new(), None);
         let mut elsewhere: BTreeMap<NodeName, Vec<Alert>> = BTreeMap::new();
@@ -105,6 +107,8 @@ impl Shared {
                 None => {}
             }
         }
+
+        // The result from another node replaces the provisional entry of each forwarded alert.
         let mut silent = None;
         for (there, alerts) in elsewhere {
             match self.pass_alerts(there, headers, alerts).await {
@@ -118,6 +122,8 @@ impl Shared {
         if let Some(problem) = silent {
             return Err(problem);
         }
+
+        // The collection is `Some` only if no alert was accepted.
         let refused = all.iter().map(|taken| taken.problem.as_deref());
         match refused.collect::<Option<Vec<&str>>>() {
             // If this node found no problem, another node has refused all alerts.
@@ -193,6 +199,7 @@ impl Alert {
     /// # Errors
     /// The alert names no VM, or its annotations are not a valid hint.
     fn command(&self) -> Result<Command, Problem> {
+        // Build the body of a hint request, so that an alert goes through the same parser.
         let annotations = self.annotations.iter();
         let mut fields: Map<String, Value> = annotations
             .filter_map(|(name, text)| {
@@ -214,6 +221,8 @@ impl Alert {
         fields.insert("name".to_owned(), self.fingerprint().into());
         let body = Value::Object(fields).to_string();
         let hint = Order::Hint(self.vm()?).read(body.as_bytes())?;
+
+        // A resolved alert withdraws its hint, whose name is the fingerprint.
         match hint {
             Command::Hint {
                 vmid,

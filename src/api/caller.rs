@@ -129,6 +129,8 @@ impl Caller {
         let commands = commands_of_node().into_iter();
         let commands = commands.chain(vm.into_iter().flat_map(commands_of_vm));
         let all = commands.map(|command| (word(&command), right_to(&command, node)));
+
+        // A missing permission only omits its entry. Any other refusal fails the request.
         let mut may = Vec::new();
         for (word, right) in views.into_iter().chain(all) {
             let answer = match self {

@@ -69,12 +69,15 @@ impl Shared {
         if !signature.is_of(&secret, body) {
             return Err(not_signed());
         }
+
         if let Some(there) = self.elsewhere(headers, hook.vm) {
             // The other agent checks the signature again.
             let path = format!("/api/v1/hooks/{name}");
             let (status, body) = self.pass(there, path, headers, body.clone()).await?;
             return Ok(Answered::Json(status, body));
         }
+
+        // The key lets the daemon recognise a replayed request.
         let by = Actor::Hook(name.to_owned());
         let key = request_key(&by, &signature.bytes, body);
         let command = Command::Hint {

@@ -83,6 +83,8 @@ impl Shared {
         if is_part(&head.headers) {
             return data(&own?);
         }
+
+        // A VM without samples on this node can have some on other nodes.
         let mut past = match own {
             Err(problem) if problem.code == ProblemCode::NotFound => None,
             own => Some(own?),
@@ -116,6 +118,8 @@ impl Shared {
         let last = search.last;
         let read = move |directory: &Path| history::latest(directory, &search, |_| true);
         let own = self.read(read).await?;
+
+        // Merge the events from the other nodes, and keep the newest `last`.
         let query = query.unwrap_or_default();
         let (parts, missing) = self.ask_for_parts(caller, head, query, events_of).await;
         let mut all: Vec<Value> = parts.into_iter().flatten().collect();
@@ -126,7 +130,7 @@ impl Shared {
                 .filter_map(|event| serde_json::to_value(event).ok()),
         );
         if is_moved {
-            // All times have the same form.
+            // All timestamps have the same format, so they can be sorted as text.
             all.sort_by(|one, other| one["at"].as_str().cmp(&other["at"].as_str()));
             all.drain(..all.len().saturating_sub(last));
         }

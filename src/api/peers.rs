@@ -218,6 +218,8 @@ impl Shared {
         let names = timeout(QUERY_WITHIN, self.sources.peers.names()).await;
         let names = names.unwrap_or_else(|_| Err(no_answer(QUERY_WITHIN)));
         let names = names.map_err(|why| unavailable(&format!("the nodes are unknown: {why}")))?;
+
+        // Ask all nodes concurrently, each with its own time limit.
         let is_user = matches!(caller, Caller::User(..));
         let mut request = PeerRequest::new(Method::GET, path, headers, Bytes::new());
         (request.headers).insert(HOP, HeaderValue::from_static(PART));
@@ -239,6 +241,7 @@ impl Shared {
                 answer.map_err(|why| Missing { node, why })
             });
         }
+
         let (mut parts, mut missing) = (Vec::new(), Vec::new());
         while let Some(ended) = asked.join_next().await {
             match ended {

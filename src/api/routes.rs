@@ -243,6 +243,8 @@ pub(super) fn find(method: &Method, path: &str) -> Result<(Route, Named), Proble
         }
         allowed.push(*of_route);
     }
+
+    // No route matched. `allowed` has the other methods of this path, if the path exists.
     let (path, allowed) = (sanitize(path, PATH_SHOWN), allowed.join(" and "));
     Err(match allowed.as_str() {
         "" => Problem::new(ProblemCode::NotFound, format!("no route {path}")),

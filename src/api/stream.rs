@@ -63,6 +63,8 @@ async fn run(
 ) -> Option<()> {
     let began = Moment::now();
     let mut state = shared.state.clone();
+
+    // A client that reconnects resumes after its last event. A new client gets only new events.
     let mut at = match last {
         Some(place) => Some(place),
         None => shared.read(history::end).await.ok()?,
@@ -70,6 +72,7 @@ async fn run(
     // Each part has an id, because a client that reconnects sends the last one.
     let id = |at: Option<Place>| at.map_or(String::new(), |at| format!("id: {at}\n"));
     send(&mut out, format!("{}retry: 2000\n\n", id(at))).await?;
+
     let mut decided = None;
     loop {
         let added = shared
@@ -80,12 +83,15 @@ async fn run(
             let id = id(added.end);
             send(&mut out, format!("{id}event: lost\ndata: {{}}\n\n")).await?;
         }
+
         // The permissions are checked for each part; `Access` remembers an answer for 10 s. Without an answer the
         // stream ends, and the client reconnects.
         let visible = caller.visible(&shared.sources.access).await.ok()?;
         let is_all = added.lines.is_empty();
         let sees_node = !is_all && shared.audits_node(caller).await.ok()?;
         at = added.end;
+
+        // Send the events that the caller may see.
         for (place, line) in added.lines {
             let event = serde_json::from_str::<Value>(&line).unwrap_or_default();
             let is_seen = match &event["vm"] {
@@ -94,6 +100,8 @@ async fn run(
                     (visible.as_ref()).is_none_or(|seen| seen.iter().any(|vm| of["id"] == vm.get()))
                 }
             };
+
+            // An old event can be about an earlier guest with the same VMID.
             let is_seen = match Moment::deserialize(&event["at"]) {
                 Ok(at) if is_seen && !sees_node && at < began => {
                     is_of_present_guest(shared, &event, at).await?
@@ -109,6 +117,8 @@ async fn run(
                 .await?;
             }
         }
+
+        // Read on until the history has no more lines. Then wait for a new state, or send a keep-alive.
         if !is_all {
             continue;
         }
