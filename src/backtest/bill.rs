@@ -121,6 +121,8 @@ impl Bill {
             changes: course.len().saturating_sub(1),
             ..Self::default()
         };
+
+        // Split each piece of demand where the allocation changes, so that both are constant from `from` to `to`.
         let mut at = 0;
         let mut was_short = false;
         for piece in demand.pieces() {
@@ -137,6 +139,8 @@ impl Bill {
                 let to = course
                     .get(at + 1)
                     .map_or(piece.end, |(start, _)| piece.end.min(*start));
+
+                // A new shortage is regretted if a recent, larger allocation would have covered it.
                 let short = piece.value > *allocation + 1e-9;
                 if short && !was_short {
                     bill.spells += 1;

@@ -225,12 +225,15 @@ impl Run<'_> {
         if last <= next {
             return self.decide_at(next);
         }
+
+        // Try to skip the whole span with one decision at its end.
         let before = (self.learned.clone(), self.last_tick);
         let planned = self.planned;
         let plan = self.decide_at(last);
         if is_quiet(&plan, planned) {
             return plan;
         }
+
         // Search the first tick that decides, from the state before the time span.
         let (mut quiet, mut decides) = (next - self.tick, last);
         while decides - quiet > CLOSE * self.tick {

@@ -45,6 +45,8 @@ pub(super) fn settings(
             own.memory.method = MemoryMethod::Auto;
         }
     }
+
+    // No window of the schedule may override the mode `auto`.
     for window in &mut own.schedule {
         window.sets.mode = None;
     }
@@ -115,6 +117,8 @@ impl Stage {
             fails_over: false,
             container: (kind == GuestKind::Lxc).then(ContainerView::default),
         };
+
+        // The simulated node is idle and so large that it never limits the VM.
         let snapshot = Snapshot {
             at: now,
             node,
@@ -218,6 +222,8 @@ impl Stage {
     /// The snapshot at `now`, with the measurements of `meter`.
     pub(super) fn snapshot(&mut self, now: Moment, meter: &Meter<'_>) -> &Snapshot {
         let held = self.held();
+
+        // Renew the timestamps, because the engine rejects old readings.
         self.snapshot.at = now;
         renew(&mut self.snapshot.cluster.quorate, now);
         renew(&mut self.snapshot.host.cpu_used, now);
