@@ -114,6 +114,8 @@ const STDIN: &str = "-";
 pub(super) fn command(args: &CheckConfig, layout: &Layout, format: OutputFormat) -> CommandResult {
     let mut args = args.clone();
     let answers = etc_pve::check_answers(layout);
+
+    // With `--cluster`, the given file takes the place of the cluster's file, not of the node's.
     let mut name = layout.pve().join(cluster::CONFIG);
     let shared = match args.file.take_if(|_| args.cluster) {
         Some(file) if file == Path::new(STDIN) => Some(read_text(Path::new("/dev/stdin"))?),
@@ -125,6 +127,7 @@ pub(super) fn command(args: &CheckConfig, layout: &Layout, format: OutputFormat)
         None => settings_of_cluster(layout, &answers),
     };
     let shared = shared.as_deref().map(|text| (name.as_path(), text));
+
     let in_use = layout.config_file();
     let out = &mut anstream::stdout().lock();
     let in_use_now = |loaded: &Loaded<_>| match answers {
@@ -141,6 +144,7 @@ pub(super) fn command(args: &CheckConfig, layout: &Layout, format: OutputFormat)
         }
         Err(_) => Vec::new(),
     };
+
     let result = match check(&args, &in_use, shared, &in_use_now, format, out) {
         Err(CheckError::Print(e)) => return Ok(ended(Err(e))),
         result => result?,
@@ -209,6 +213,7 @@ fn check(
             usable(args, file, cluster, &loaded, format, out)
         }
         Err(error) => {
+            // For a file of an old tool, the text output recommends the import instead of listing the faults.
             let old = config::contents(file).ok();
             let old = old.and_then(|bytes| import::tool_of(&bytes));
             let of_old_tool = old.map(|tool| {

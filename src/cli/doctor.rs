@@ -97,6 +97,8 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         None => managed.clone(),
     };
     let settings = settings.unwrap_or_default();
+
+    // Check the agent, then the node (unless one VM was requested), then each VM.
     let report = blocking(async {
         let (mut checks, attention, troubled) = agent(layout, args.vm);
         checks.extend(unread.into_iter().map(failed));
@@ -128,6 +130,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
             vms: findings,
         }
     })?;
+
     // Every command reports an error for a requested VM that cannot be examined.
     if let (Some(_), [vm]) = (args.vm, report.vms.as_slice())
         && vm.found.is_none()
@@ -189,6 +192,8 @@ fn agent(layout: &Layout, only: Option<VmId>) -> (Vec<Check>, Vec<String>, Vec<V
             message: format!("the agent decided {} ago", span(now.since(state.at))),
         },
     };
+
+    // Each open problem is a failed check.
     let mut checks = vec![works];
     for problem in &state.problems {
         if only.is_some() && problem.vm != only {
@@ -213,6 +218,7 @@ fn agent(layout: &Layout, only: Option<VmId>) -> (Vec<Check>, Vec<String>, Vec<V
 
 /// A hint about the people who can opt a VM in by a tag. An error names the tags that opt no VM in.
 fn tags(settings: &Settings, datacenter: &Datacenter) -> Result<Option<String>, String> {
+    // Collect the tags that select a VM: the opt-in tags, their profile variants, and those in `select.vms`.
     let own = settings.select.tags.iter();
     let named = |tag: &String| {
         let profiles = settings.profiles.keys().filter(|name| *name != "default");
@@ -231,6 +237,7 @@ fn tags(settings: &Settings, datacenter: &Datacenter) -> Result<Option<String>, 
             TrustTags::Registered => !datacenter.is_registered(tag),
         })
         .collect();
+
     if open.is_empty() {
         return Ok(None);
     }
@@ -379,6 +386,7 @@ fn text(report: &Report, node: &NodeName) -> String {
     if report.vms.iter().any(|vm| vm.found.is_some()) {
         text += "\nWhat Proxmox VE can change live. The agent stays within the limits of each VM: vm-autoscale explain VMID\n";
     }
+
     for vm in &report.vms {
         text += &format!("\n{} {}", vm.kind, vm.vmid);
         text += &match vm.name.as_str() {
@@ -403,6 +411,7 @@ fn text(report: &Report, node: &NodeName) -> String {
             text += "  PASS no fault found\n";
         }
     }
+
     if report.vms.is_empty() {
         text += "\nNo VM of this node is managed. Opt one in: vm-autoscale manage VMID\n";
     }

@@ -278,6 +278,8 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(root) => Layout::new(root),
         Err(e) => return fail(format_args!("--root {:?}: {e}", cli.root)).into(),
     };
+
+    // Check the preconditions that several commands share.
     if cli.command.reads_etc_pve()
         && let Err(why) = etc_pve::check_answers(&layout)
     {
@@ -287,6 +289,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     if let Some(why) = cli.command.needs_vm().and_then(unknown) {
         return fail(why).into();
     }
+
     let exit = match cli.command {
         Command::Run(args) => run::run(args, layout, cli.output_format),
         Command::Status(args) => status::run(&args, &layout, cli.output_format).into(),

@@ -54,6 +54,7 @@ pub(super) fn read(args: &Args, layout: &Layout, settings: &Settings) -> Result<
             Err(why) => unreadable.push(why),
         }
     }
+
     let progress = Progress::new(vms.len(), "record");
     let records = blocking(fetch(&vms, layout, args.timeframe, &progress))?;
     progress.end();
@@ -64,6 +65,8 @@ pub(super) fn read(args: &Args, layout: &Layout, settings: &Settings) -> Result<
                 .to_owned(),
         ],
     };
+
+    // Join the agent's samples with the record of Proxmox VE. Either source alone is enough for a VM.
     let reader = Reader::open(&layout.data_dir().join(history::FILE)).ok();
     let (mut by_proxmox, mut empty) = (BTreeSet::new(), Vec::new());
     for (vm, record) in vms.into_iter().zip(records) {
@@ -100,6 +103,7 @@ pub(super) fn read(args: &Args, layout: &Layout, settings: &Settings) -> Result<
             None => empty.push(id.to_string()),
         }
     }
+
     for kind in by_proxmox {
         sources.notes.insert(1, memory_of(kind).to_owned());
     }

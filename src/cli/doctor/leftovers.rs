@@ -35,8 +35,10 @@ pub(super) fn add(
         if !is_managed && let Some(why) = unknown_profile(settings, &config.tags) {
             notes.push(format!("{} {vm}: {why}", config.kind()));
         }
+
         let (mut faults, mut attention) = (Vec::new(), Vec::new());
         match VmFacts::find(&files, node, vm, &text) {
+            // The owner's settings are known.
             Ok(Some(mut facts)) => {
                 facts.accept(&text, Moment::now());
                 let own = &facts.baseline.own;
@@ -50,6 +52,7 @@ pub(super) fn add(
                     }
                 }
             }
+            // The owner's settings are unknown, but the VM can be a clone with sizes that an agent set.
             Ok(None) => {
                 match copy(&sources, vm, &config, &config.owner_settings()) {
                     Some(copy) if copy.is_certain && !is_managed => {
@@ -72,6 +75,8 @@ pub(super) fn add(
                 "it is unknown whether an agent changed its sizes: {e}"
             )),
         }
+
+        // A VM that is not in the report yet is added only if it has a finding.
         if let Some(found) = findings.iter_mut().find(|found| found.vmid == vm) {
             found.faults.extend(faults);
             found.attention.extend(attention);
