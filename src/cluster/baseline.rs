@@ -168,6 +168,7 @@ impl Baseline {
     /// Stores a change that the agent made and that ended at `at`. Its intent can be lost, because a delayed write of
     /// the previous owner can have overwritten it. `applied` says whether the value reached its target.
     pub(super) fn note_change(&mut self, change: &Change, applied: bool, at: Moment) {
+        // Translate the lever into options of the configuration. `cpulimit` is stored in thousandths of a core.
         let [from, to] = [change.from, change.to].map(|amount| amount.value());
         let made = match change.lever {
             Lever::Vcpus => vec![(SizeOption::Vcpus, from, to)],
@@ -182,6 +183,8 @@ impl Baseline {
                 (SizeOption::Shares, 0.0, 0.0),
             ],
         };
+
+        // Update the intent of each option, or recreate it if it was lost.
         for (option, from, to) in made {
             let [from, to] = [from, to].map(|value| Some(value.round() as u64));
             let intents = self.intents.get_or_insert_default();

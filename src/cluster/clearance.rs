@@ -81,6 +81,8 @@ pub fn authorize(
     if let Some(state) = HaStatus::read(files)?.blocking_state(vm) {
         return Err(Denied::Ha(state));
     }
+
+    // The shared data must belong to this VM, not to an earlier one with its VMID, and must name this node.
     let facts = VmFacts::read(files, vm)?;
     let (config, text) = free_text(files, node, vm)?;
     let notes = read_notes(&text).unwrap_or_default();

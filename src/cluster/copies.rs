@@ -164,14 +164,19 @@ impl Own {
         if !is_new {
             return Ok(());
         }
+
         let (config, text) = free_text(files, node, vm)?;
         if let Some(facts) = VmFacts::find(files, node, vm, &text)? {
             self.edits.begin_with(facts.baseline);
             return Ok(());
         }
+
+        // Only a VM with a creation time, a balloon size and `shares: 0` can be identified as a copy with certainty.
         if config.created.is_none() || is.shares != Some(0) || is.balloon.is_none() {
             return Ok(());
         }
+
+        // All VMs of a round share one reading of the sources.
         let sources = match sources.get() {
             Some(sources) => sources,
             None => {

@@ -100,6 +100,7 @@ impl Own {
             self.edits.changing = None;
             return Ok(());
         }
+
         // Read the configuration before the shared data: an intent is written before the configuration changes.
         let (config, text) = free_text(files, node, vm)?;
         let is = config.owner_settings();
@@ -120,12 +121,16 @@ impl Own {
             (Some(facts), _) => &mut facts.baseline,
             (None, seen) => seen.get_or_insert_with(|| Baseline::new(is)),
         };
+
+        // Report changes of the agent that wait for a power cycle. While there are any, edits are not evaluated.
         let left = baseline.left_pending(&is, &VmConfig::at_next_start(&text).owner_settings());
         if !left.is_empty() {
             view.left_pending
                 .extend(left.into_iter().map(|option| (vm, option)));
             return Ok(());
         }
+
+        // An edit by hand is reported at once, but enters the baseline only when the settings are stable.
         let edits = baseline.edits(&is, was_restored);
         let settled = edits.is_empty() || is_stable(changing, is, clock.at);
         if settled {

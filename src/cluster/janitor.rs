@@ -90,6 +90,8 @@ impl Janitor {
         if age.is_some_and(|age| age < CHECK_EVERY) {
             return Ok(CleanUpResult::default());
         }
+
+        // Remove only leftovers that two consecutive checks have found.
         let found = Leftover::find(files)?;
         self.checked = Some(clock.at);
         let leftover = Leftover {
@@ -102,6 +104,7 @@ impl Janitor {
             remove_user_settings(files, *vm)?;
         }
         let mut removed = remove(files, &leftover.vms, |owner| owner == node)?;
+
         // Only one agent at a time does the daily duties.
         if !is_due(&last_sweep(files)?, clock.now) || !self.lock.try_acquire(files, clock.at)? {
             return Ok(CleanUpResult { removed, day: None });
@@ -153,6 +156,8 @@ fn sweep(
     if !is_due(&before, now) {
         return Ok(CleanUpResult::default());
     }
+
+    // A running agent removes the data of its own VMs. The sweep does it for the owners without one.
     let reports: BTreeMap<NodeName, Option<AgentReport>> =
         AgentReport::read_all(files)?.into_iter().collect();
     let nodes = files.list("nodes")?;
@@ -168,6 +173,7 @@ fn sweep(
     for path in &leftover.litter {
         files.remove(path)?;
     }
+
     let by = node.clone();
     files.replace(&marker(), &serde_json::to_string(&Swept { at: now, by })?)?;
     // The summary is reported at most once. If the agent fails here, the next summary comes tomorrow. After the first

@@ -91,17 +91,22 @@ impl Member {
             at: round.at,
             now: round.now,
         };
+
         let mut view = View {
             ha: HaStatus::read(files)?,
             pause: self.read_pause(files)?,
             ..View::default()
         };
+
+        // Forget the VMs that have left. Store changes before the claims, because an unstored change holds its VM.
         let node = self.node.clone();
         self.own
             .retain(|vm, _| round.vms.get(vm).is_some_and(|seen| seen.owner == node));
         if round.quorate {
             self.store_changes(files, clock, &round.vms);
         }
+
+        // Claim each free VM of this node, then check whether it is a copy or was edited by hand.
         let sources = OnceCell::new();
         for (vm, seen) in round
             .vms
@@ -122,6 +127,7 @@ impl Member {
                 self.own.remove(vm);
             }
         }
+
         let owners = |(vm, own): (&VmId, &Own)| Some((*vm, own.owners_settings()?));
         view.owners = self.own.iter().filter_map(owners).collect();
         if round.quorate {
@@ -225,6 +231,7 @@ impl Member {
         let (known, edits) = known.map(|own| (own.facts, own.edits)).unwrap_or_default();
         let mut read = VmFacts::read(files, vm)?;
         let mut was_rolled_back = false;
+
         // Without a `uuid`, a VM cannot be distinguished from an earlier one with the same number: the data are kept.
         if let Some(facts) = read.as_mut().filter(|facts| facts.has_uuid()) {
             let config = free_config(files, &self.node, vm)?;
@@ -237,8 +244,10 @@ impl Member {
                 read = None;
             }
         }
+
         let (facts, arrival) = match read {
             None => (None, None),
+            // This node is the owner. Restore the changes that a delayed write of the previous owner has overwritten.
             Some(mut facts) if facts.owner == self.node => {
                 let regained = known.is_some_and(|known| facts.merge_lost_changes(&known));
                 if regained || was_rolled_back {
@@ -247,6 +256,7 @@ impl Member {
                 let arrival = (!was_own).then(|| Arrival::from_facts(vm, &facts));
                 (Some(facts), arrival)
             }
+            // Another node is the owner: take the VM over.
             Some(mut facts) => {
                 let arrival = Arrival::from_facts(vm, &facts);
                 if let Some(known) = known {
@@ -259,6 +269,8 @@ impl Member {
                 (Some(facts), Some(arrival))
             }
         };
+
+        // If this agent did not track the VM before, an open intent marks an interrupted change.
         if let (false, Some(facts)) = (was_own, &facts) {
             let open = facts.baseline.open();
             let open = open.map(|(option, intent)| (vm, option.lever().resource(), intent.at));
@@ -306,6 +318,8 @@ impl Member {
         let Some(mut facts) = VmFacts::read(files, vm)? else {
             return Ok(());
         };
+
+        // Another node's data are written only if the VM is here, and then this node takes it over.
         if facts.owner != self.node {
             if !here {
                 return Ok(());
@@ -313,6 +327,7 @@ impl Member {
             free_config(files, &self.node, vm)?;
             facts = facts.taken_over(self.node.clone(), clock.now);
         }
+
         if let Some(unstored) = self.unstored.get(&vm) {
             for (resource, done) in &unstored.done {
                 if !unstored.was_overtaken(*resource, &facts, &self.node) {

@@ -110,6 +110,8 @@ pub fn steps(
         return container_steps(vm, config, baseline, floor, None);
     }
     let mut steps = Vec::new();
+
+    // `was` is the owner's value. An option that the owner had not set is deleted.
     let mut step = |option: &'static str, was: Option<String>, is: Option<String>| {
         if was != is {
             steps.push(match was {
@@ -122,6 +124,7 @@ pub fn steps(
         value.map(|value| value.to_string())
     }
     let mib = |value: Option<Mib>| text(value.map(|mib| mib.0));
+
     step("shares", text(baseline.shares), text(config.shares));
     // Proxmox VE refuses a balloon that is larger than the memory. The memory can be smaller than before.
     let balloon = baseline.balloon.map(|size| size.min(config.memory));
@@ -141,6 +144,7 @@ pub fn steps(
         }
         step("balloon", mib(balloon), mib(config.balloon));
     }
+
     step("cpulimit", text(baseline.cpulimit), text(config.cpulimit));
     // Proxmox VE refuses more vCPUs than sockets × cores.
     let most = config.max_vcpus();

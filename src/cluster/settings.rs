@@ -92,6 +92,8 @@ pub fn active_settings_with<N: NotifySection>(
         let shared = shared.map(|text| (name.as_path(), text));
         config::read_over(own, file, shared)
     };
+
+    // First choice: the present file of the cluster.
     let rejected = match known {
         SharedSettings::Text(text) => match over(text.as_deref()) {
             Ok(loaded) => {
@@ -105,6 +107,8 @@ pub fn active_settings_with<N: NotifySection>(
         },
         SharedSettings::Unread(_) => None,
     };
+
+    // Second choice: the last valid copy of that file.
     if let Some(good) = last_good(&layout.last_good_config())
         && let Ok(loaded) = over(good.text.as_deref())
     {
@@ -114,6 +118,8 @@ pub fn active_settings_with<N: NotifySection>(
             hold: None,
         });
     }
+
+    // Last resort: the node's file alone, with all changes paused.
     let loaded = over(None)?;
     let why = match known {
         SharedSettings::Text(_) => "its settings have faults, see `vm-autoscale check-config`",
