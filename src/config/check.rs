@@ -158,6 +158,8 @@ pub(super) fn warnings(resolved: &Resolved, owner: &str, report: &Report) {
     let narrow = |rule: &ResourceSettings| rule.low < rule.high && rule.high - rule.low < DEAD_BAND;
     let part = |cores: Option<Cores>| cores.is_some_and(|c| !c.as_milli().is_multiple_of(1000));
     let wait = &settings.cooldown;
+
+    // Each rule has a condition, the keys involved, a message and a hint.
     let rules: [(bool, &[&str], &str, &str); 7] = [
         (
             narrow(&cpu.rule),
@@ -202,6 +204,8 @@ pub(super) fn warnings(resolved: &Resolved, owner: &str, report: &Report) {
             "write some minutes, such as 5m",
         ),
     ];
+
+    // Warn at the first key that `owner` sets itself. Inherited values cause no warning here.
     for (_, keys, message, hint) in rules.into_iter().filter(|(wrong, ..)| *wrong) {
         let mut written = keys.iter().filter_map(|key| resolved.effective(key));
         if let Some((path, place)) = written.find_map(|value| written_by(value, owner)) {

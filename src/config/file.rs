@@ -107,6 +107,8 @@ pub(super) fn read<N: NotifySection>(mut root: Section<'_>) -> (File, N) {
             .map(|(id, section)| (id.value, vm(section)))
             .collect(),
     };
+
+    // A VM's section without a profile is resolved over every profile, so limit that work.
     let open = file.vms.values().filter(|vm| vm.profile.is_none()).count();
     let profiles = file.profiles.len();
     if open * profiles > COMBINATIONS {
@@ -117,6 +119,7 @@ pub(super) fn read<N: NotifySection>(mut root: Section<'_>) -> (File, N) {
         root.fault("vms", message);
         file.vms.clear();
     }
+
     let notify = N::read(root.section("notify"));
     root.finish();
     (file, notify)

@@ -135,6 +135,8 @@ pub fn read_over<N: NotifySection>(
         file,
         text,
     };
+
+    // The cluster's file must be valid alone, before the node's file overrides any of it.
     resolved::<N>(&[below]).map_err(LoadError::Cluster)?;
     resolved(&[own, below]).map_err(LoadError::Invalid)
 }

@@ -153,6 +153,7 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<'_, I>
             self.report.fault(place, "", "nested too deeply", None);
             return None;
         }
+
         let (value, end, anchor) = match step.event {
             Event::Alias(anchor) => return self.alias(anchor, place, depth),
             Event::Scalar(text, style, anchor, _) => {
@@ -174,6 +175,7 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<'_, I>
             // The parser sends no other event here.
             _ => (Value::Null, step.end, 0),
         };
+
         // The parser reports the end of a block at the start of the next node. The last child has the real end.
         let last = match &value {
             Value::List(items) => items.last().map(|item| item.end),
@@ -182,6 +184,8 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<'_, I>
         };
         let end = end.max(last.unwrap_or(0));
         let node = Node { place, end, value };
+
+        // Keep a copy for later aliases, within the limit. The anchor 0 means that the node has none.
         if anchor != 0 {
             let count = node.count();
             let fits = self.kept + count <= MAX_COPIES;
@@ -227,6 +231,7 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<'_, I>
                 self.report
                     .fault(place, "", "expected a plain word as key", None);
             }
+
             let step = self.next()?;
             let value = self.node(step, depth)?;
             match key {
@@ -241,6 +246,8 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<'_, I>
                 None => {}
             }
         };
+
+        // A key of the mapping itself takes precedence over a merged key.
         for entry in merged {
             if lines.insert(entry.key.clone(), entry.place.line).is_none() {
                 entries.push(entry);

@@ -136,6 +136,8 @@ impl Provenance {
             value: profile.to_owned(),
             from,
         }];
+
+        // Only open windows affect the values, but the schedule also lists the closed ones.
         let layers = layers(&self.file, profile, own.map(|vm| &vm.layer));
         let open = |window: &WindowLayer| window.is_open(now, &self.zone);
         all.extend(flat(profile, &windows::opened(&layers, open)).trace);

@@ -171,10 +171,13 @@ impl Report {
             broken,
             ..
         } = self.findings.take();
+
+        // Turn unknown keys into faults. Only the first `HINTS` of them are compared with the known keys.
         unknown.sort_by_key(|unknown| unknown.place);
         let unknown = unknown.into_iter().enumerate();
         let keys = |at| (at < HINTS).then(|| self.every_key());
         faults.extend(unknown.map(|(at, unknown)| unknown.explain(keys(at))));
+
         for text in texts {
             let all: Vec<&str> = lines(text.text).collect();
             let findings = faults.iter_mut().chain(&mut warnings);
@@ -184,6 +187,8 @@ impl Report {
         }
         faults.sort_by_key(|fault| fault.place);
         warnings.sort_by_key(|fault| fault.place);
+
+        // Keep the texts for excerpts, with the ranges of lines that must not be shown.
         let source_file = |text: &Text<'_>| {
             let own = hidden.iter().filter(|(scope, _)| *scope == text.scope);
             let mut hidden: Vec<_> = own.map(|(_, lines)| lines.clone()).collect();
@@ -230,6 +235,8 @@ impl Unknown {
         if let Some(meant) = nearest(&self.key, siblings) {
             return format!("did you mean {meant:?}?");
         }
+
+        // The key can be misplaced: look for it in the sections below this one, then anywhere.
         let prefix = path_of(&self.pattern, "");
         let parents = || {
             let same = keys.keys().filter(|path| last(path) == self.key);

@@ -116,6 +116,8 @@ fn entry(
         let message = format!("there is no profile {name:?}");
         report.fault(profile.place, &profile.path, message, Some(&hint));
     }
+
+    // Resolve the section over each possible profile, but report only for the named or the default profile.
     let candidates = known
         .into_iter()
         .filter(|name| named.is_none_or(|named| named == *name));

@@ -66,6 +66,8 @@ fn window(name: &Spanned<WindowName>, mut section: Section<'_>) -> Option<Window
     let from: Option<Spanned<TimeOfDay>> = section.value("from");
     let to: Option<Spanned<TimeOfDay>> = section.value("to");
     let mut values = keys::read_window(&mut section);
+
+    // Report all faults of the window before giving up on it.
     if values
         .get("policy")
         .is_some_and(|policy| policy.value.is_command())
@@ -95,6 +97,7 @@ fn window(name: &Spanned<WindowName>, mut section: Section<'_>) -> Option<Window
     }
     let sound = !section.is_at_fault();
     section.finish();
+
     let all = |days: SpannedList<Days>| {
         let named = days.value.iter().map(|day| day.value);
         named.fold(Days::NONE, Days::and)
