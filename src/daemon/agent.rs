@@ -277,6 +277,8 @@ impl Agent {
                 }
                 (snapshot, plan) = self.decide().await;
             }
+
+            // Each resource of a VM is changed at most once in this run.
             let resource = |change: &Change| (change.vm, change.lever.resource());
             plan.changes
                 .retain(|change| !tried.contains(&resource(change)));
@@ -285,6 +287,7 @@ impl Agent {
                 self.programs.stop();
                 return decided;
             }
+
             self.begin_all(&mut plan);
             self.publish(&snapshot, &plan);
             let begun = self.changes.resources();

@@ -151,12 +151,16 @@ impl ClusterWorker {
         report: AgentReport,
     ) -> (View, ClusterFindings) {
         self.vms = readings.presence();
+
+        // A worker that is still in an earlier round starts no new one, so the notes stay queued.
         let mut notes = Vec::new();
         if self.worker.is_idle() {
             notes = take_free(&mut self.notes, busy);
             let free = self.vms.iter().filter(|(_, seen)| seen.free);
             self.covers = free.map(|(vm, _)| *vm).collect();
         }
+
+        // Without settings, the round does not check a VM for edits by hand while the agent works on it.
         for (_, vm) in self.vms.iter_mut().filter(|(vm, _)| busy.contains(vm)) {
             vm.settings = None;
         }
@@ -168,6 +172,7 @@ impl ClusterWorker {
             notes,
             report,
         };
+
         let limit = self.last_round().map_or(FIRST_LIMIT, |_| ROUND_LIMIT);
         let found = self.worker.read(limit, |w| w.round(round)).await;
         let silent = match found {
@@ -190,11 +195,13 @@ impl ClusterWorker {
                     }
                 }
             }
+            // The worker is late. The previous findings apply while they are valid.
             None => match self.last_round() {
                 Some(last) => return (View::default(), last.findings_for(&self.vms)),
                 None => format!("it has not answered for {} s", FIRST_LIMIT.as_secs()),
             },
         };
+
         self.silent = true;
         let findings = ClusterFindings {
             silent: Some(silent),

@@ -24,6 +24,7 @@ pub(super) async fn manage(
     if let Some(fault) = config.fault(vm) {
         return Err(refused(fault));
     }
+
     let now = datacenter.candidate(vm, &config);
     if let Selection::Managed(own) = settings.selection(&now)
         && profile.is_none_or(|profile| profile == own.profile)
@@ -35,6 +36,8 @@ pub(super) async fn manage(
             command: None,
         });
     }
+
+    // Before writing the new tags, check that they would select the VM with the requested profile.
     let tag = tag(settings, profile).map_err(refused)?;
     let mut tags = without_opt_in(&config, settings);
     tags.push(&tag);
@@ -47,6 +50,7 @@ pub(super) async fn manage(
         then.member.registered_tags.push(tag.clone());
     }
     let profile = profile_with(settings, datacenter, &then, &tag, profile).map_err(refused)?;
+
     let step = Step::Set(vec![("tags".to_owned(), tags.join(";"))]);
     let command = step.command(config.kind(), vm);
     let set = executor.order(config.kind(), vm, &step.words()).await;

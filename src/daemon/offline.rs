@@ -83,6 +83,7 @@ fn settings_for_release(layout: &Layout) -> Result<(Settings, Option<String>), L
 /// # Errors
 /// A daemon runs, the VM is not managed, or the attempt failed.
 pub async fn release(layout: &Layout, vm: VmId) -> Result<Released, DaemonError> {
+    // The daemon's lock ensures that this process is the only writer on the node.
     let _lock = instance::lock(layout)?;
     let node = node(layout)?;
     let (settings, faulty) = settings_for_release(layout)?;
@@ -92,6 +93,7 @@ pub async fn release(layout: &Layout, vm: VmId) -> Result<Released, DaemonError>
         Qm::new(layout, CommandLimits::default()),
     );
     let datacenter = Datacenter::read(layout).map_err(|e| DaemonError::Node(e.to_string()))?;
+
     // If the VM is not on this node, `pointless` reports this below.
     let here = executor.config(vm).await.ok();
     let about = here.as_ref().map(|config| datacenter.candidate(vm, config));
@@ -108,12 +110,15 @@ pub async fn release(layout: &Layout, vm: VmId) -> Result<Released, DaemonError>
         tags: config.tags.clone(),
         kind: config.kind(),
     };
+
     let finished = release::attempt(&executor, layout, &node, &settings, vm).await;
     let order = Command::Release { vmid: vm };
     match finished {
         Ok(mut finished) => {
             finished.released.attention.extend(again);
             finished.released.attention.extend(faulty);
+
+            // Remove a stored order, so that the daemon does not repeat the release at its next start.
             let file = layout.releases_dir().join(format!("{vm}.json"));
             releases::forget(&file)
                 .map_err(|e| DaemonError::Node(format!("{}: {e}", file.display())))?;

@@ -50,6 +50,8 @@ impl PastPeaks {
                 learned.learn_peaks(vm, resource, peaks);
             }
         }
+
+        // One read runs at a time, and each resource of a VM is read only once.
         if self.reading.is_some() {
             return;
         }
@@ -66,6 +68,7 @@ impl PastPeaks {
         }
         self.read
             .extend(new.iter().map(|(vm, resource, _)| (*vm, *resource)));
+
         let database = self.database.clone();
         self.reading = Some(spawn_blocking(move || {
             // Without a history, the policies learn the peaks again.

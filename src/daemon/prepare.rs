@@ -44,6 +44,8 @@ pub(super) async fn prepare(
         not_advised: advice.not_advised,
         not_known: advice.not_known,
     };
+
+    // Set the options, then read back which of them wait for a power cycle.
     if let Some(executor) = executor
         && !prepared.set.is_empty()
     {

@@ -140,6 +140,8 @@ async fn machine(
         commands: Vec::new(),
         attention: Vec::new(),
     };
+
+    // Restore the owner's settings, and warn about each value that is not restored now.
     let facts = executor.facts(vm).await?;
     if let Some(facts) = &facts {
         let floor = found.need.map(|need| need + memory_margin(need));
@@ -173,6 +175,8 @@ async fn machine(
             ));
         }
     }
+
+    // Remove the opt-in. The shared data go last, because a retry needs the owner's settings.
     if let Some(step) = opt_out(&found.config, settings) {
         released.commands.push(step.command(KIND, vm));
         executor.make(KIND, vm, &[step]).await?;
@@ -204,6 +208,8 @@ async fn container(
     config: &VmConfig,
 ) -> Result<Finished, String> {
     const KIND: GuestKind = GuestKind::Lxc;
+
+    // Plan the steps that restore the owner's settings.
     let facts = executor.facts(vm).await?;
     let (mut back, mut attention) = (Vec::new(), Vec::new());
     if let Some(facts) = &facts {
@@ -216,9 +222,13 @@ async fn container(
         let memory = unless_stopped(group.memory())?;
         let floor = memory.map(|memory| least_memory(memory.need()));
         let limit = unless_stopped(group.memory_limit())?.flatten();
+
+        // The kernel's limit counts only if the agent has changed the memory.
         let limit = limit.filter(|_| facts.baseline.was_set(SizeOption::Memory));
         (back, attention) = container_steps(vm, config, &facts.baseline.own, floor, limit);
     }
+
+    // Run the steps and remove the opt-in. The shared data go last, because a retry needs the owner's settings.
     back.extend(opt_out(config, settings));
     attention.extend(executor.make(KIND, vm, &back).await?);
     let settings = settings_now(executor, vm, facts.is_some()).await?;

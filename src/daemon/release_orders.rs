@@ -80,6 +80,7 @@ impl Agent {
                 self.attempt_ended(vm, Err(why));
                 continue;
             }
+
             let file = self.commands.releases.file(vm);
             let Some(release) = self.commands.releases.get_mut(vm) else {
                 continue;
@@ -102,6 +103,8 @@ impl Agent {
                     }
                     return Ended::Pointless(vm, why);
                 }
+
+                // Store the order before the attempt, so that the release continues after a restart.
                 let (path, files) = (file.clone(), Mounted::new(layout.clone()));
                 let keep = move || {
                     releases::keep(&path, &ordered)?;

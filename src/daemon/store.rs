@@ -199,6 +199,8 @@ impl Files {
                 Learned::default()
             }
         };
+
+        // Replay the changes that were logged since the full file was written.
         // An incomplete line, written during a crash, is skipped. If the file is missing, there is nothing to add.
         let since = learned.decided();
         let _ = read_lines(&self.changes, |line| {

@@ -177,6 +177,7 @@ fn follow(
                 name: sanitize(&name, REASON_MAX),
             };
             let new: Vec<Hint> = at_least.into_iter().map(hint).collect();
+
             hints.retain(|old| !new.iter().any(|new| new.replaces(old)));
             hints.extend(new);
             if hints.len() > HINTS {

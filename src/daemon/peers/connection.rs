@@ -30,9 +30,10 @@ pub(super) async fn open(place: &Place) -> Result<SslStream<TcpStream>, String> 
     let stream = TcpStream::connect((address.as_str(), WEB_PORT)).await;
     let stream = stream
         .map_err(|e| format!("{}; is vm-autoscale-web.service enabled there?", failed(&e)))?;
+
     let connector = || {
         let mut connector = SslConnector::builder(SslMethod::tls_client())?;
-        // The certificate is compared with the node's own, which is stricter.
+        // The comparison below replaces the verification of the chain, and is stricter.
         connector.set_verify(SslVerifyMode::NONE);
         let connection = connector.build().configure()?;
         let connection = connection
@@ -46,6 +47,8 @@ pub(super) async fn open(place: &Place) -> Result<SslStream<TcpStream>, String> 
         .connect()
         .await
         .map_err(|e| failed(&e))?;
+
+    // Accept only a certificate that /etc/pve has for this node.
     let digest = |certificate: &X509| certificate.digest(MessageDigest::sha256()).ok();
     let shown = stream.ssl().peer_certificate();
     let shown = shown
