@@ -59,6 +59,8 @@ impl Evaluation<'_> {
             ends_shortage: usage::ends_shortage(vm, &usage, lever),
             read: usage.read,
         };
+
+        // No policy may leave a guest less memory than its need plus a free reserve.
         let least = Size::from(usage.least);
         if answer.wanted < least {
             (answer.wanted, answer.enough) = (least, least);
@@ -66,18 +68,21 @@ impl Evaluation<'_> {
                 need: lever.amount(answer.need),
             };
         }
+
         // A report of the guest that the node cannot confirm does not enlarge the VM, but prevents a shrink.
         if let Some(claim) = usage.claim {
             let headroom = self.rule(resource).headroom.fraction();
             let keeps = (Size::from(claim) * (1.0 + headroom)).min(lever.allocation);
             (answer.wanted, answer.enough) = (answer.wanted.max(keeps), answer.enough.max(keeps));
         }
+
         // The first growth ends auto-ballooning. From then on the minimum applies, which would cause a second growth.
         let ends_ballooning = lever.lever == Lever::Balloon && is_moved_by_proxmox(vm);
         if ends_ballooning && answer.wanted > lever.allocation {
             let limits = Limits::new(self.own(), &vm.owner_settings);
             answer.wanted = answer.wanted.max(range.top.min(limits.memory_min.into()));
         }
+
         let last_change = learned.resource(vm.id, resource).last_change;
         self.follow_start(vm, lever, (last_change, range.top), &mut answer);
         self.follow_hint(vm, lever, &mut answer);
@@ -112,11 +117,14 @@ impl Evaluation<'_> {
             grain: lever.finest_step().0,
             settings: self.rule(resource),
         };
+
+        // A built-in policy runs even for a VM with a policy program: its answer is the fallback.
         let policy = learned.resource(vm.id, resource).policy(self.own().policy);
         let want = policy.want(&observation);
         if self.own().policy != PolicyKind::Command {
             return (want, None);
         }
+
         // The program decides within the limits of this moment, not within the widest ones.
         let range = Range::within_limits(&self.limits(vm, lever), lever, levers.ceiling());
         let limits = (range.bottom.0, range.top.0);

@@ -147,6 +147,8 @@ impl Evaluation<'_> {
                 return Proposal::held(vm, resource, reason);
             }
         };
+
+        // Fill in the lever and the limits first, so that the verdict has them even if a reading is missing.
         let mut proposal = Proposal::held(vm, resource, Reason::Fits);
         proposal.verdict.lever = Some(levers.first().lever);
         if let Some(Reason::MemoryInUse { until }) = &levers.first().no_shrink {
@@ -160,6 +162,7 @@ impl Evaluation<'_> {
         let limits = Range::within_limits(&limits, levers.first(), levers.ceiling());
         proposal.verdict.min = Some(resource.amount(limits.bottom));
         proposal.verdict.max = Some(resource.amount(limits.top));
+
         let mut answer = match self.ask_policy(vm, &levers, learned) {
             Ok(answer) => answer,
             Err(why) => {
@@ -190,6 +193,8 @@ impl Evaluation<'_> {
         let outlook = answer.outlook.take();
         proposal.verdict.outlook = self.outlook(&proposal.verdict, outlook, &levers, learned);
         proposal.was_refused = learned.resource(vm.id, resource).was_refused(self.now);
+
+        // A VM that wants to grow has nothing to spare for others.
         let enough = if answer.wanted > levers.first().allocation {
             Size::INFINITE
         } else {
@@ -197,6 +202,8 @@ impl Evaluation<'_> {
         };
         let (short, read, ends_shortage) = (answer.short, answer.read, answer.ends_shortage);
         proposal.starved = ends_shortage.is_some();
+
+        // Choose the lever. A permitted change is a target in mode `auto`, and a recommendation otherwise.
         let lever = levers.towards(answer.wanted);
         proposal.verdict.lever = Some(lever.lever);
         proposal.verdict.wanted = Some(lever.amount(answer.wanted));
@@ -227,6 +234,8 @@ impl Evaluation<'_> {
                 spare = self.spare(vm, &lever, &range, enough, learned);
             }
         }
+
+        // Other VMs can reclaim the spare amount only after consecutive readings have shown it.
         let calm = &mut learned.resource(vm.id, resource).calm;
         calm.count(spare.map(|_| read));
         let spare = spare.filter(|_| calm.readings >= LOW_READINGS);

@@ -31,6 +31,8 @@ impl Evaluation<'_> {
         } else {
             to
         };
+
+        // Count before any return, so that a reading that is not low resets the count.
         let shrinks = lever.shrinks_to(to);
         let state = learned.resource(vm.id, resource);
         state.low.count(shrinks.then_some(answer.read));
@@ -44,6 +46,8 @@ impl Evaluation<'_> {
             }
             return Err(reason_to_keep(vm, lever, range, answer));
         }
+
+        // The rest evaluates a shrink.
         if let Some(reason) = &lever.no_shrink {
             return Err(match (reason, learned.hurt_until(vm.id, self.now)) {
                 // After a shrink that was undone, the container keeps its memory for longer.
@@ -256,6 +260,8 @@ impl Evaluation<'_> {
         learned: &mut Learned,
     ) -> Result<Size, Reason> {
         let resource = lever.lever.resource();
+
+        // Holds and waiting times forbid the shrink entirely.
         let forbids = |hold: HandHold| hold.forbids(false);
         if let Some(hold) = learned.hand_hold(vm.id, resource, self.now, forbids) {
             return Err(hold.reason(resource));
@@ -268,6 +274,8 @@ impl Evaluation<'_> {
             return Err(Reason::Watching { until });
         }
         self.check_cooldown(vm, lever, false, learned)?;
+
+        // The shrink is allowed: limit its size.
         let least = lever.allocation - lever.shrink_at_most;
         let mut to = to.max(lever.stops.up(least));
         if resource == Resource::Memory {

@@ -84,6 +84,8 @@ impl NodeRoom {
         let must_wait =
             |r: &Request| r.was_refused && !is_urgent(r) && left < room.required_room(resource, r);
         room.reserved |= requests.iter().any(must_wait);
+
+        // While the room is reserved, only urgent requests take part in the division.
         let asked: Vec<Request> = requests
             .iter()
             .map(|request| Request {
@@ -221,6 +223,8 @@ fn cpu(snapshot: &Snapshot, limits: &HostLimits) -> Result<Room, String> {
         }
         None => (Size::INFINITE, Size::ZERO),
     };
+
+    // The tighter of the two limits applies.
     Ok(Room {
         promised: if overcommit_room < usage_room {
             allocated

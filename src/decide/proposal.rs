@@ -109,6 +109,7 @@ pub(super) fn share_out(proposals: &mut [Proposal], room: &mut NodeRoom) {
         .iter()
         .flat_map(|p| Resource::ALL.map(|r| (*p, r)))
     {
+        // A growth that fits into the VM's own room (free huge pages) needs nothing from the node.
         let mut served: Vec<&mut Proposal> = proposals
             .iter_mut()
             .filter(|p| {
@@ -118,6 +119,8 @@ pub(super) fn share_out(proposals: &mut [Proposal], room: &mut NodeRoom) {
             .collect();
         let requests: Vec<Request> = served.iter().map(|p| p.request()).collect();
         let granted = room.share(resource, &requests);
+
+        // Cut each target to its grant, and record the part that was refused.
         for ((proposal, request), granted) in served.iter_mut().zip(requests).zip(granted) {
             match (granted, &mut proposal.target) {
                 (Ok(granted), Some((lever, to))) => {
@@ -139,6 +142,7 @@ pub(super) fn share_out(proposals: &mut [Proposal], room: &mut NodeRoom) {
             }
         }
     }
+
     for proposal in proposals.iter_mut() {
         proposal.verdict.target = proposal
             .target

@@ -58,6 +58,8 @@ pub(super) fn measure(
                     "the guest does not report how much of its memory is page cache".to_owned(),
                 );
             }
+
+            // The guest's report counts only as far as the node can confirm it.
             let claim = need.need;
             let most = most_believed(vm)?;
             let believed = claim.min(most);

@@ -186,6 +186,8 @@ impl Learned {
             self.vms.entry(change.vm).or_default().hurt_until = Some(done.at + HOLD_AFTER_UNDO);
             return None;
         }
+
+        // Growths and shrinks of a lever have separate failure counts.
         let vm = self.vms.entry(change.vm).or_default();
         let failures = match change.grows() {
             true => &mut vm.levers,
@@ -196,6 +198,8 @@ impl Learned {
             *failures = Failures::default();
             return None;
         }
+
+        // Every failure blocks the lever for a while. Repeated failures start an exponential back-off.
         failures.in_a_row += 1;
         let over = failures.in_a_row.saturating_sub(FAILURES_BEFORE_BACKOFF);
         let opens = failures.in_a_row >= FAILURES_BEFORE_BACKOFF;
