@@ -152,6 +152,8 @@ impl Reader {
         now: Moment,
     ) -> Result<Ledger, HistoryError> {
         let (zone, prices) = (&settings.zone, &settings.ledger);
+
+        // A line covers one day for a single VM, and the whole period otherwise.
         let days = match vm {
             Some(_) => period.days().collect(),
             None => vec![period.first()],
@@ -165,6 +167,8 @@ impl Reader {
         let rows = self
             .segments(vm, from, to)
             .map_err(|why| self.unreadable(why))?;
+
+        // A segment counts in the period in which it starts. The gap after it can span several periods.
         let mut lines = Lines {
             node: &node,
             days: &days,
@@ -183,6 +187,7 @@ impl Reader {
                 lines.add_gap(row, gap, &periods);
             }
         }
+
         let lines: Vec<Line> = (lines.sums.into_values())
             .filter_map(|(line, sums)| sums.close(line))
             .collect();

@@ -101,10 +101,13 @@ impl Meter {
             self.appeared |= !self.running.is_empty();
             return;
         };
+
+        // Durations come from the steady clock. `is_set` means that the wall clock has jumped.
         let passed = now.steady - before.steady;
         let is_set = (now.wall - before.wall - passed).abs() > SET;
         let midnight = next_midnight(before.wall, zone);
         let midnight = midnight.filter(|midnight| !is_set && *midnight <= now.wall);
+
         for new in seen {
             let vm = new.guest.vmid;
             let Some((old, mut segment)) = running.remove(&vm) else {
@@ -112,11 +115,14 @@ impl Meter {
                 self.appeared = true;
                 continue;
             };
+
+            // Another guest has taken this VMID.
             if !old.guest.is(&new.guest) {
                 self.ended.push(closed(segment));
                 self.running.extend([begin(new, now)]);
                 continue;
             }
+
             let step = Step {
                 old: old.allocations,
                 new: new.allocations,
@@ -124,6 +130,8 @@ impl Meter {
                 from: before.steady,
                 to: now.steady,
             };
+
+            // Split the step at midnight, so that each segment belongs to one day.
             let mut from = step.from;
             if let Some(midnight) = midnight {
                 let at = (now.steady - (now.wall - midnight)).clamp(step.from, step.to);
@@ -137,6 +145,8 @@ impl Meter {
                 from = at;
             }
             step.add_to(&mut segment, from, step.to);
+
+            // A jump of the clock or another profile starts a new segment.
             if is_set || old.plan != new.plan {
                 let next = Segment::new(&new, now);
                 self.ended.push(closed(mem::replace(&mut segment, next)));
@@ -144,6 +154,7 @@ impl Meter {
             segment.guest.clone_from(&new.guest);
             self.running.insert(vm, (new, segment));
         }
+
         // The other VMs were stopped, moved to another node, or are no longer managed.
         self.ended
             .extend(running.into_values().map(|(_, segment)| closed(segment)));

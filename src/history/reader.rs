@@ -180,6 +180,7 @@ impl Reader {
                     .min(to)
             }
         };
+
         // The minutes of all VMs are sorted by time. A search for each one is faster than reading those of all VMs.
         let each_minute = "WITH RECURSIVE span(t) AS (
               SELECT max((?2 + 59) / 60 * 60, (SELECT min(t) FROM minute))
@@ -197,6 +198,8 @@ impl Reader {
         })? {
             rows.push(found?);
         }
+
+        // The time that is not rolled up yet comes from the next finer level.
         if closed < to {
             self.collect(guest, level - 1, from.max(closed), to, rows)?;
         }

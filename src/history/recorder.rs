@@ -300,6 +300,8 @@ impl RunningVm {
             Power::Unknown(_) => false,
             Power::Stopped | Power::Suspended(_) => return None,
         };
+
+        // If the power state is unknown, the VM is recorded with unknown allocations.
         let is_valid = |age: Option<Duration>| runs && age.is_some_and(|age| age <= oldest);
         let cpu = vm.cpu.vcpus.clone().zip(vm.cpu.limit.clone());
         let cpu = cpu.get().filter(|_| is_valid(cpu.age(snapshot.at)));

@@ -27,6 +27,8 @@ pub(super) fn roll_up(
             roll(tx, level, start)?;
         }
     }
+
+    // Delete old minutes once an hour, and old quarters and hours once a day.
     let has_ended = |level: &Level| last.is_some_and(|last| level.start(last) != level.start(t));
     if has_ended(&LEVELS[2]) {
         forget(tx, &LEVELS[0], t)?;
@@ -52,12 +54,15 @@ fn is_rolled_up(tx: &Transaction<'_>, level: &Level, start: i64) -> rusqlite::Re
 
 /// Writes the rows of `level` that start at `start`, from the rows of the finer level. Existing rows are replaced.
 fn roll(tx: &Transaction<'_>, level: &Level, start: i64) -> rusqlite::Result<()> {
+    // Quarters are built from minutes. Both hours and days are built from quarters.
     let finer = &LEVELS[usize::from(level.step > 900)];
     let (columns, table, parts) = (finer.columns(), level.table, level.parts);
     let mut select = tx.prepare(&format!("SELECT {columns}, guest FROM {parts}"))?;
     let mut put = tx.prepare(&format!(
         "REPLACE INTO {table} VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13)"
     ))?;
+
+    // The rows are sorted by guest. `of` collects those of one guest, and is written when that guest's rows end.
     let mut selected = select.query([start, start + level.step])?;
     let mut of: (i64, Vec<Row>) = (0, Vec::new());
     loop {

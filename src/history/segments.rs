@@ -122,7 +122,7 @@ fn spent(db: &Connection, page: &Page) -> rusqlite::Result<SpentHere> {
     let Some([month, next_month, day, next_day]) = periods(page) else {
         return Ok(SpentHere::new());
     };
-    // A later VM with the same number comes later, and replaces the earlier one.
+    // If several VMs had the same VMID, the newest is the last row and replaces the others in the map.
     let sums = "SELECT g.vmid, g.kind, g.uuid, g.name, sum(core_us), sum(mib_ms),
           sum(iif(t >= ?3 AND t < ?4, core_us, 0)), sum(iif(t >= ?3 AND t < ?4, mib_ms, 0))
         FROM ledger CROSS JOIN guest g ON g.id = ledger.guest WHERE t >= ?1 AND t < ?2 GROUP BY g.id ORDER BY g.id";

@@ -100,6 +100,8 @@ impl Reader {
             let why = format!("more than {MOST} steps; use a longer step or a shorter time");
             return Err(HistoryError::Query(why));
         }
+
+        // Group the rows into steps that start at multiples of `step`.
         let first = from - from.rem_euclid(step);
         let (rows, limits, is_known) = match self.rows(vm, level(step), first, to) {
             Err(HistoryError::NoSamples(_)) => (Vec::new(), Vec::new(), false),
@@ -109,6 +111,8 @@ impl Reader {
         for (t, row) in rows {
             spans.entry((t - first) / step).or_default().push(row);
         }
+
+        // Every step gets a value, even without rows. The last step can be shorter.
         let count = (to - first)
             .max(0)
             .unsigned_abs()
@@ -125,6 +129,7 @@ impl Reader {
                 (end - begin, row)
             })
             .collect();
+
         let series = Series {
             vmid: vm,
             from: Moment::from_millis(first * 1000),

@@ -256,6 +256,8 @@ fn trend(
         .filter(whole)
         .map(|(day, usage)| (*day as f64, in_units(resource, usage.busy as f64)))
         .collect();
+
+    // Fit a line through the days, and extrapolate it to the maximum.
     let line = line(&points);
     let reaches_max = line.zip(max).and_then(|((slope, at), max)| {
         let ahead = (max - at(today as f64)) / slope;

@@ -103,6 +103,8 @@ impl Writer {
             if !self.is_due() {
                 continue;
             }
+
+            // Report only the first failure and the recovery.
             let written = self.write(room);
             if written.is_err() != fails {
                 fails = written.is_err();

@@ -61,6 +61,7 @@ impl Store {
         // The file must be closed before SQLite opens it, because closing releases all locks of this process on the
         // file. Another program could then delete the log (sqlite.org: howtocorrupt.html, 2.2).
         drop(file);
+
         let mut db = Connection::open(path)?;
         db.busy_timeout(BUSY)?;
         let version: i64 = db.query_row("PRAGMA user_version", [], |row| row.get(0))?;
@@ -71,6 +72,8 @@ impl Store {
             "PRAGMA auto_vacuum = INCREMENTAL; PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
              PRAGMA cache_size = -2000; PRAGMA journal_size_limit = 8000000;",
         )?;
+
+        // Only a new database gets its tables. In any other, a missing table is damage.
         let mut missing = Vec::new();
         for (name, _) in tables {
             if !has_table(&db, name)? {
