@@ -184,6 +184,8 @@ fn cooldown(root: &mut Section<'_>, converter: &mut Converter) {
     let every = or(&interval, CHECK_INTERVAL);
     let up = every.max(or(&cooldown, SCALE_COOLDOWN)).ceil();
     let down = (every * or(&cycles, LOW_CYCLES)).max(up).min(DAY).ceil();
+
+    // Attribute each wait to the first of its old keys that the file sets.
     let line = |keys: &[&Option<Spanned<Number>>]| {
         let written = keys.iter().find_map(|key| key.as_ref());
         written.map(|written| written.place.line)
@@ -205,6 +207,8 @@ fn cooldown(root: &mut Section<'_>, converter: &mut Converter) {
         let why = "the defaults of these keys in the old agent are 300 s, 300 s and 2 cycles";
         converter.draft.add(wait.new_meaning(why));
     }
+
+    // Report the old keys whose meaning has changed.
     if let Some(interval) = interval {
         let why = "the agent measures and decides every second; profiles.imported.cooldown sets the time between two \
             steps";

@@ -221,6 +221,8 @@ impl Draft {
             Some(from) => *text += &format!("{indent}{name}:  # {from}\n"),
             None => *text += &format!("{indent}{name}:\n"),
         }
+
+        // Group the values by the next part of their key, in the order of first appearance.
         // The keys of all values begin with the key of the section and a dot.
         let start = key.len() + 1;
         let mut order: Vec<&str> = Vec::new();
@@ -235,6 +237,7 @@ impl Draft {
             }
             group.push(value);
         }
+
         for child in order {
             match children.get(child).map(Vec::as_slice) {
                 Some([value, ..]) if value.key == child => value.write(text, &indent),

@@ -95,6 +95,8 @@ pub(super) fn convert(
             None => section.fault("vm_id", "the VMID is missing"),
         }
     }
+
+    // Convert each VM of this node once, and report the entries that are skipped.
     let here = here(&hosts, options)?;
     let mut selected: Vec<Spanned<VmId>> = Vec::new();
     let mut seen = BTreeSet::new();
@@ -195,6 +197,8 @@ fn convert_one(machine: &mut Machine<'_>, converter: &mut Converter) -> bool {
         );
         return false;
     }
+
+    // Write the section `vms.ID`: the profile, the resources that are off, the thresholds and the limits.
     let owner = format!("vms.{id}");
     converter
         .draft

@@ -150,6 +150,7 @@ pub fn import(bytes: &[u8], file: &Path, options: &Options) -> Result<Import, Im
     if containers::is_first_format(text) {
         return Err(ImportError::FirstFormat(file.to_owned()));
     }
+
     let report = tree::Report::new(known_keys::<notify::Settings>);
     let texts = [tree::Text {
         scope: ConfigLayer::Node,
@@ -159,6 +160,8 @@ pub fn import(bytes: &[u8], file: &Path, options: &Options) -> Result<Import, Im
     let Some(tree) = tree::read(text, ConfigLayer::Node, &report) else {
         return Err(unreadable(report.finish(&texts).faults));
     };
+
+    // From here on, a faulty key becomes a line of the report and does not stop the import.
     let tool = old::tool(&tree).ok_or_else(|| ImportError::OtherFormat(file.to_owned()))?;
     let tree = old::normal(tree);
     let root = Section::root(&tree, &report);
@@ -167,6 +170,7 @@ pub fn import(bytes: &[u8], file: &Path, options: &Options) -> Result<Import, Im
         OldTool::Containers => containers::convert(&root, options),
     };
     lines.extend(report.finish(&texts).faults.into_iter().map(Line::fault));
+
     let text = draft.finish(file, &mut lines);
     if text.len() as u64 > tree::SIZE_MAX {
         return Err(ImportError::TooLarge);
