@@ -52,6 +52,8 @@ impl Exporter {
         if !(settings.textfile || settings.pve_servers || self.has_file) {
             return;
         }
+
+        // One export runs at a time. Collect the result of the previous one first.
         match self.turn.take() {
             Some(turn) if !turn.is_finished() => {
                 self.turn = Some(turn);
@@ -65,6 +67,8 @@ impl Exporter {
             }
             None => {}
         }
+
+        // The task owns the counts while it runs, and returns them with its failures.
         self.began = Some(Instant::now());
         let is_left = std::mem::replace(&mut self.has_file, settings.textfile);
         let (layout, settings) = (self.layout.clone(), settings.clone());

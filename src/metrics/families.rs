@@ -120,6 +120,7 @@ fn figures(state: &State, out: &mut DescriptorEncoder<'_>) -> Result<(), Error> 
         let family = out.encode_descriptor(name, help, None, MetricType::Counter)?;
         ConstCounter::new(count).encode(family)?;
     }
+
     let help = "Failures of files and programs that the agent uses, since the start of the agent";
     let mut family = out.encode_descriptor("failures", help, None, MetricType::Counter)?;
     for boundary in Boundary::VARIANTS {
@@ -130,6 +131,7 @@ fn figures(state: &State, out: &mut DescriptorEncoder<'_>) -> Result<(), Error> 
     let help = "CPU time that the agent has used, without qm";
     let family = out.encode_descriptor("cpu_seconds", help, None, MetricType::Counter)?;
     ConstCounter::new(figures.cpu.as_secs_f64()).encode(family)?;
+
     let help = "How long decisions took since the agent started";
     let mut family =
         out.encode_descriptor("tick_duration_seconds", help, None, MetricType::Histogram)?;
@@ -141,6 +143,7 @@ fn figures(state: &State, out: &mut DescriptorEncoder<'_>) -> Result<(), Error> 
         &buckets.collect::<Vec<_>>(),
         None,
     )?;
+
     let slots = [
         ("all", slots.all),
         ("taken", slots.taken),
@@ -156,6 +159,7 @@ fn figures(state: &State, out: &mut DescriptorEncoder<'_>) -> Result<(), Error> 
         help,
         [(Labels::new(), resident)],
     )?;
+
     let kinds: BTreeMap<VmId, GuestKind> = state.vms.iter().map(|vm| (vm.vmid, vm.kind)).collect();
     let problems = state.problems.iter().map(|problem| {
         let mut labels = vec![("what", problem.what.clone())];
@@ -210,6 +214,8 @@ fn guests(state: &State, out: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
         // The labels of an info metric belong to its sample, not to a family.
         family.encode_info(&labels)?;
     }
+
+    // CPU and memory have the same gauges, each in its base unit.
     for (resource, unit) in [(Resource::Cpu, "cores"), (Resource::Memory, "bytes")] {
         let of = |vm: &'_ VmState| match resource {
             Resource::Cpu => vm.cpu.clone(),

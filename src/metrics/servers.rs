@@ -104,6 +104,8 @@ impl Server {
             }
             return Ok(());
         }
+
+        // All other protocols use the HTTP API of InfluxDB.
         let url = self.url(protocol)?;
         let seconds = self
             .get("timeout")
