@@ -93,6 +93,7 @@ impl Notifier {
 
     /// Applies new settings. The queue of a channel is kept if the channel keeps its name.
     pub fn reload(&self, settings: &Settings) {
+        // Close the removed channels and delete their spool files.
         let known = |name: &str| settings.channels.contains_key(name);
         let mut channels = self.0.channels();
         for (_, removed) in channels.extract_if(.., |name, _| !known(name)) {
@@ -103,6 +104,8 @@ impl Notifier {
             let lost = counted(lost, "notification");
             tracing::warn!("{lost} not sent: the channel was removed");
         }
+
+        // Update the remaining channels in place, and open the new ones.
         for (name, channel) in &settings.channels {
             let rules = Rules {
                 route: channel.route.clone(),
@@ -123,6 +126,7 @@ impl Notifier {
             }
         }
         drop(channels);
+
         let heartbeat = settings.heartbeat.clone();
         let task = heartbeat.map(|heartbeat| tokio::spawn(heartbeat.run(Arc::downgrade(&self.0))));
         self.0.replace_heartbeat(task);

@@ -101,6 +101,8 @@ fn channel(mut section: Section<'_>) -> Option<ChannelSettings> {
     };
     check(&templates, &section);
     section.finish();
+
+    // A faulty `kind` returns only here, so that the faults of the other keys are reported too.
     let built_in = ChannelSettings::new(kind?);
     Some(ChannelSettings {
         route,
@@ -148,6 +150,8 @@ fn source(section: &Section<'_>, given: Given<'_, String>) -> Option<SecretSourc
         Given::Value(text) => return Some(SecretSource::Inline(Secret::new(text.value))),
         Given::Section(section) => section,
     };
+
+    // The cluster's file may refer only to files below `SHARED_SECRETS`.
     let shared = section.place().scope == ConfigLayer::Cluster;
     let file: Option<PathBuf> = section.get("file");
     let inside = |file: &PathBuf| {

@@ -326,6 +326,8 @@ impl Queue {
             _ => std::mem::take(&mut self.waiting).into_values().collect(),
         };
         items.sort_by_key(|item| item.id);
+
+        // Remember the events as sent, to suppress their repeats for `repeat_after`.
         let repeat_after = self.rules.repeat_after;
         self.sent.retain(|_, sent| now < sent.at + repeat_after);
         if self.sent.len() > KEYS {

@@ -85,6 +85,8 @@ impl Webhook {
         let body = section.get("body");
         let max_text = section.get_within("max_text", MAX_TEXT);
         let http = Http::read(section);
+
+        // A missing `url` returns only here, so that the faults of the other keys are reported too.
         let mut hook = Self {
             url: url?,
             method,
@@ -138,6 +140,8 @@ impl Webhook {
         let url = secrets.read(&self.url).await?.parse();
         let url = url.map_err(|_| Answer::refused("its url is not a valid address"))?;
         let mut headers = http::headers(&self.headers, &mut secrets).await?;
+
+        // A GET request has no body, and therefore no signature.
         let mut text = String::new();
         if self.method != Method::Get {
             let mut fields = BTreeMap::new();
@@ -155,6 +159,7 @@ impl Webhook {
             headers.append(CONTENT_TYPE, content_type);
             text = body;
         }
+
         let request = |client: Client, url: Url| {
             let request = match self.method {
                 Method::Post => client.post(url),
