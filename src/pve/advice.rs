@@ -159,6 +159,8 @@ pub fn advise(config: &VmConfig, places: &Where, wish: Wish, levers: Levers) -> 
             nodes.join(", ")
         ));
     }
+
+    // Each accepted step changes this copy, so later steps are checked together with the earlier ones.
     let mut config = config.clone();
     repair(&mut advice, &mut config, places);
     // A VM that may fail to start as it is gets no further advice: the cause of a failed start would be unclear.
@@ -177,6 +179,7 @@ pub fn advise(config: &VmConfig, places: &Where, wish: Wish, levers: Levers) -> 
         }
         None => {}
     }
+
     if levers.vcpus {
         let step = vcpu_step(&config, places, wish);
         attempt(&mut advice, &mut config, places, ("vCPU hotplug", step));
@@ -273,6 +276,8 @@ fn vcpu_step(config: &VmConfig, places: &Where, wish: Wish) -> Step {
     let Some(cpus) = places.cpus() else {
         return Err("the CPUs of a node on which it may start are not known".to_owned());
     };
+
+    // `cores` is per socket. The division rounds down, so the total stays within the limits.
     let useful = config.affinity.unwrap_or(u32::MAX);
     let wanted = wish.cpu.ceil().min(cpus).min(useful);
     let cores = wanted / config.sockets.max(1);
@@ -281,6 +286,7 @@ fn vcpu_step(config: &VmConfig, places: &Where, wish: Wish) -> Step {
     if config.max_vcpus() == 1 && !grows {
         return Ok(step);
     }
+
     if !plugs {
         let why = "vCPUs can then be added while the VM runs";
         step.push(line("hotplug", hotplug_with(config, Hotplug::Cpu), why));
@@ -307,7 +313,7 @@ fn module_step(config: &VmConfig, places: &Where, wish: Wish) -> Step {
     if config.hotplug.contains(&Hotplug::Memory) || wish.memory <= config.memory {
         return Ok(Vec::new());
     }
-    // All memory above the first gibibyte is then in modules, from the start.
+    // With memory hotplug, all memory above the first GiB is in modules, from the start of the VM.
     if config.ostype != "l26" {
         let why = "only a Linux guest (ostype: l26) is known to use memory modules";
         return Err(why.to_owned());

@@ -104,6 +104,8 @@ fn balloon(config: &VmConfig, running: &Running<'_>, wish: Wish) -> Capability {
     if let Some(why) = config.pinned_because() {
         return Capability::no(why);
     }
+
+    // The configuration allows a balloon. The guest's driver must also have reported its memory recently.
     let answers = match running.answers {
         Ok(answers) => answers,
         Err(why) => return Capability::no(why),
@@ -130,6 +132,7 @@ fn balloon(config: &VmConfig, running: &Running<'_>, wish: Wish) -> Capability {
         }
         Some(_) => {}
     }
+
     match &answers.memory {
         Ok(memory) => Capability::Now {
             least: Amount::Memory(Mib(16)),
@@ -157,6 +160,7 @@ fn dimm(
     if !config.is_x86() {
         return no("memory modules are plugged on x86_64 only");
     }
+
     let after = |why: &str| {
         (
             after_power_cycle(why, settings(config, running, wish, Levers::MODULES)),
@@ -166,6 +170,8 @@ fn dimm(
     if !config.hotplug.contains(&Hotplug::Memory) {
         return after("it was started without memory hotplug");
     }
+
+    // The running QEMU must agree with the configuration.
     let memory = match running.answers {
         Err(why) => return no(why),
         Ok(answers) => match &answers.memory {
@@ -179,6 +185,7 @@ fn dimm(
     if memory.total() != config.memory {
         return no(&memory_disagreement(config, memory.total()));
     }
+
     let sizes: Vec<Mib> = ladder.sizes().collect();
     let most = sizes.last().copied().unwrap_or(memory.total());
     let now = Capability::Now {

@@ -182,6 +182,8 @@ async fn wait(
     };
     let reading = async { tokio::join!(stdout.fill(out), stderr.fill(err), writing) };
     tokio::pin!(reading);
+
+    // Wait for the exit, not for the end of the pipes: a process that the command left behind can keep them open.
     let to_the_end = async {
         let mut read = false;
         let status = loop {
@@ -195,6 +197,7 @@ async fn wait(
         }
         status
     };
+
     match timeout(limit, to_the_end).await {
         Ok(Ok(status)) => ended(status),
         Ok(Err(error)) => Ended::SpawnFailed(format!("its end could not be seen: {error}")),

@@ -258,9 +258,12 @@ impl VmConfig {
                 config.problem(format!("line {number}: {key}: {why}, not {got:?}"), of_size);
             }
         }
+
         // QemuServer.pm: config_to_command: `smp` is the old name, and `sockets` has precedence.
         config.sockets = sockets.or(smp).unwrap_or(1);
         config.pending = pending.into_iter().collect();
+
+        // Raw QEMU arguments can also pass a device through, or keep the VM's memory allocated.
         let args = config.args.as_deref().unwrap_or_default();
         let args = args.split_whitespace();
         let args: Vec<&str> = args.map(|word| word.trim_matches(['\'', '"'])).collect();
@@ -272,6 +275,7 @@ impl VmConfig {
         });
         config.passthrough |= passed_through;
         config.keeps_memory = keeps_memory;
+
         if text.trim().is_empty() {
             config.problem("the file is empty".to_owned(), true);
         }

@@ -139,6 +139,8 @@ fn cause_of(stderr: &str, code: i32) -> Cause {
     let modified = ["checksum mismatch", "detected modified configuration"];
     if modified.iter().any(|text| stderr.contains(text)) {
         return Cause::ChecksumMismatch;
+
+        // Without quorum, /etc/pve is read-only.
     }
     if between(stderr, "Configuration file '", "' does not exist").is_some() {
         return Cause::NotOnThisNode;

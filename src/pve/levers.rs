@@ -135,6 +135,7 @@ fn balloon(vm: &VmView) -> LeverState {
 }
 
 fn modules(vm: &VmView, now: Moment) -> LeverState {
+    // The stops are sizes that the guest can use, so the memory in the balloon is subtracted.
     let usable = usable(vm);
     let has = usable.get().unwrap_or_default();
     let total = vm.memory.ceiling.get().unwrap_or_default();
@@ -143,6 +144,7 @@ fn modules(vm: &VmView, now: Moment) -> LeverState {
     let sizes: Vec<Mib> = sizes.map(|size| size.saturating_sub(in_balloon)).collect();
     let last = sizes.last().copied().unwrap_or(has);
     let stops = Stops::At(sizes.into_iter().map(Size::from).collect());
+
     // The page structures of a new module may use at most half of the guest's available memory.
     let available = vm.memory.need.value().and_then(|need| need.available);
     let grow_at_most = available.map(|available| {

@@ -69,7 +69,7 @@ impl VmConfig {
             if line.starts_with('[') {
                 section = super::header(line);
             }
-            // Lines with `#` are the notes.
+            // Raw `lxc.` lines can use `=` as the separator. Lines with `#` are notes and match no option.
             let is_raw = line.starts_with("lxc.");
             let Some((key, text)) = line.split_once(|c: char| c == ':' || (c == '=' && is_raw))
             else {
