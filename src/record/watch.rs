@@ -82,6 +82,8 @@ impl Watch {
         let ended = self.ended(&found, snapshot, plan).into_iter();
         let ended = ended.chain(self.kills(snapshot));
         let mut events: Vec<Event> = ended.map(|(vm, kind)| event(vm, kind)).collect();
+
+        // Report each problem once, after it has lasted long enough.
         for (what, (vm, kind)) in found {
             let patience = patience(&what);
             let returned = self.ended.contains_key(&what);
@@ -190,6 +192,8 @@ impl Watch {
             let what = problem.to_string();
             found.insert(problem, (vm, EventKind::Degraded { what, why }));
         };
+
+        // Problems of the cluster and the node.
         if let Some(why) = present::quorum_problem(&snapshot.cluster.quorate) {
             degraded(Problem::Quorum, None, why);
         }
@@ -201,6 +205,8 @@ impl Watch {
         for (problem, why) in &self.noted {
             degraded(problem.clone(), None, why.clone());
         }
+
+        // Problems of single VMs.
         for vm in snapshot.vms.values() {
             if let (Some(Hold::HandOver { why }), true) = (&vm.hold, vm.owner == snapshot.node) {
                 degraded(
@@ -220,6 +226,8 @@ impl Watch {
             let why = present::blocked_change(*resource, why);
             degraded(Problem::ChangeBlocked(*vm, *resource), vm_ref(*vm), why);
         }
+
+        // Problems that the decisions reveal.
         for verdict in &plan.verdicts {
             if let Some((what, kind)) = problem(verdict, settings) {
                 found.insert(what, (vm_ref(verdict.vm), kind));

@@ -106,6 +106,8 @@ fn read_back(path: &Path, mut take: impl FnMut(&str) -> ControlFlow<()>) -> io::
         let mut bytes = Vec::with_capacity(length as usize + rest.len());
         (&mut file).take(length).read_to_end(&mut bytes)?;
         bytes.append(&mut rest);
+
+        // The first line of a block can be incomplete, except at the start of the file.
         let first_end = bytes.iter().position(|byte| *byte == b'\n');
         let whole_from = match (at, first_end) {
             (0, _) => 0,

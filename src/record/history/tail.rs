@@ -93,6 +93,8 @@ pub fn since(directory: &Path, place: Option<Place>) -> io::Result<Added> {
             lost: false,
         });
     };
+
+    // If neither file contains `place` any more, events are lost, and reading continues at the end.
     let newest = *newest;
     let is_in =
         |place: &Place, end: &Place| place.file() == end.file() && place.offset <= end.offset;
@@ -106,6 +108,7 @@ pub fn since(directory: &Path, place: Option<Place>) -> io::Result<Added> {
         },
     };
     let lost = place.is_some() && known.is_none();
+
     let mut lines = Vec::new();
     let first = at.file();
     for (end, file) in files.iter_mut().skip_while(|(end, _)| end.file() != first) {
@@ -122,6 +125,8 @@ pub fn since(directory: &Path, place: Option<Place>) -> io::Result<Added> {
                 lines.push((at, String::from_utf8_lossy(text).into_owned()));
             }
         }
+
+        // Do not move on to the newer file before this one is read completely.
         if at.offset < end.offset {
             break;
         }
