@@ -36,6 +36,7 @@ pub(super) type Current = watch::Receiver<SslAcceptor>;
 /// # Errors
 /// The agent has no usable certificate, or does not answer within a minute.
 pub(super) async fn follow(socket: PathBuf) -> Result<Current, WebError> {
+    // Retry while the agent does not answer. A refusal is final.
     let mut tries = 0;
     let mut pem = loop {
         match ask(&socket).await {
@@ -53,6 +54,7 @@ pub(super) async fn follow(socket: PathBuf) -> Result<Current, WebError> {
         sleep(TRY_EVERY).await;
     };
     let first = acceptor(&pem).map_err(|e| WebError::NoCertificate(unusable(&pem, &e)))?;
+
     let (current, follower) = watch::channel(first);
     let mut reload =
         signal(SignalKind::hangup()).map_err(|e| WebError::NoCertificate(e.to_string()))?;
@@ -88,6 +90,8 @@ pub(super) async fn follow(socket: PathBuf) -> Result<Current, WebError> {
                 }
                 Err(e) => tracing::warn!("{}; the former one stays in use", unusable(&new, &e)),
             }
+
+            // Remember an unusable certificate too, so that it causes only one warning.
             pem = new;
         }
     });

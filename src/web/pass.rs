@@ -111,12 +111,15 @@ pub(super) async fn pass_on(
     tokio::spawn(connection);
     let answered = timeout(ANSWER_WITHIN, sender.send_request(asked)).await;
     let (head, body) = answered.map_err(|_| PassError::Silent)??.into_parts();
+
     let mut response = Response::builder().status(head.status);
     for name in ANSWERED {
         for value in head.headers.get_all(name) {
             response = response.header(name, value);
         }
     }
+
+    // Compress a body of known, moderate size. Any other body is streamed, and holds the place until it ends.
     let size = body.size_hint().exact().unwrap_or(0);
     let is_packed = packs && (PACKED_FROM..PACKED_TO).contains(&size);
     let body = if is_packed {

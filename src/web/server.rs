@@ -160,6 +160,7 @@ async fn converse(
     stream.set_nodelay(true)?;
     // Without this, a client that receives no data keeps its connection.
     setsockopt(&stream, TcpUserTimeout, &TAKES_WITHIN)?;
+
     let mut first = [0];
     timeout(HANDSHAKE_WITHIN, stream.peek(&mut first)).await??;
     let mut http = http1::Builder::new();
@@ -177,6 +178,7 @@ async fn converse(
             .serve_connection(TokioIo::new(stream), redirect)
             .await?);
     }
+
     let ssl = Ssl::new(certificate.borrow().context())?;
     let mut stream = SslStream::new(ssl, stream)?;
     timeout(HANDSHAKE_WITHIN, Pin::new(&mut stream).accept()).await??;
@@ -193,6 +195,7 @@ async fn converse(
 }
 
 async fn answer(shared: &Shared, peer: IpAddr, request: Request<Incoming>) -> Response<Sent> {
+    // The rate limit applies to all paths.
     let from = sender(&shared.options.proxies, peer, &request);
     let cost = if request.method().is_safe() {
         1.0
@@ -212,6 +215,8 @@ async fn answer(shared: &Shared, peer: IpAddr, request: Request<Incoming>) -> Re
             .insert(RETRY_AFTER, HeaderValue::from_static("5"));
         return refused;
     }
+
+    // The agent answers the API and the metrics. This process serves everything else.
     let path = request.uri().path();
     if path.starts_with("/api/") || path == "/metrics" {
         let answered = pass_on(&shared.options.socket, request, from, &shared.agent).await;
