@@ -176,27 +176,28 @@ async fn machine(
         }
     }
 
-    // Remove the opt-in. The shared data go last, because a retry needs the owner's settings.
-    if let Some(step) = opt_out(&found.config, settings) {
-        released.commands.push(step.command(KIND, vm));
-        executor.make(KIND, vm, &[step]).await?;
-    }
-    let settings = settings_now(executor, vm, facts.is_some()).await?;
-    executor.forget(vm).await?;
-    Ok(Finished { released, settings })
+    finish(executor, settings, released, facts.is_some()).await
 }
 
-/// The settings of `vm` after its release, if an agent had changed them. Some values can still differ from the owner's.
-async fn settings_now(
+/// Ends a release whose settings are restored: removes the opt-in, and then the shared data, which a retry would need.
+async fn finish(
     executor: &Executor,
-    vm: VmId,
+    settings: &Settings,
+    mut released: Released,
     was_changed: bool,
-) -> Result<Option<String>, String> {
-    if !was_changed {
-        return Ok(None);
+) -> Result<Finished, String> {
+    let Released { vmid, kind, .. } = released;
+    // An admin can have edited the tags while the settings were restored.
+    let config = executor.config(vmid).await?;
+    if let Some(step) = opt_out(&config, settings) {
+        released.commands.push(step.command(kind, vmid));
+        if let Some(refused) = executor.make(kind, vmid, &[step]).await?.pop() {
+            return Err(format!("{refused}; remove the tag yourself"));
+        }
     }
-    let config = executor.config(vm).await?;
-    Ok(Some(config.owner_settings().to_string()))
+    executor.forget(vmid).await?;
+    let settings = was_changed.then(|| config.owner_settings().to_string());
+    Ok(Finished { released, settings })
 }
 
 /// Tries to release the container `vm`.
@@ -228,23 +229,17 @@ async fn container(
         (back, attention) = container_steps(vm, config, &facts.baseline.own, floor, limit);
     }
 
-    // Run the steps and remove the opt-in. The shared data go last, because a retry needs the owner's settings.
-    back.extend(opt_out(config, settings));
     attention.extend(executor.make(KIND, vm, &back).await?);
-    let settings = settings_now(executor, vm, facts.is_some()).await?;
     // If the container needs more memory than its owner gave it, it keeps the memory, and `attention` has a warning.
     let memory = executor.config(vm).await?.memory;
     back.retain(|step| step.memory().is_none_or(|restored| restored == memory));
-    executor.forget(vm).await?;
-    Ok(Finished {
-        released: Released {
-            vmid: vm,
-            kind: KIND,
-            commands: back.iter().map(|step| step.command(KIND, vm)).collect(),
-            attention,
-        },
-        settings,
-    })
+    let released = Released {
+        vmid: vm,
+        kind: KIND,
+        commands: back.iter().map(|step| step.command(KIND, vm)).collect(),
+        attention,
+    };
+    finish(executor, settings, released, facts.is_some()).await
 }
 
 /// A reading of a container's control group; `None` if the container does not run and so needs no memory. An error says

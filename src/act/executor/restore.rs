@@ -90,7 +90,16 @@ impl Executor {
                 continue;
             }
             let slot = self.slots.next_slot().await?;
+            let before = self.config(vm).await?;
             let Err(error) = slot.during(setter.restore(vm, &step.words())).await else {
+                // Each step changes a size or the tags, so the configuration shows whether the command worked.
+                let after = self.config(vm).await?;
+                let is_same = after.owner_settings() == before.owner_settings()
+                    && after.tags_as_written == before.tags_as_written;
+                if is_same && !self.waits(vm, step).await {
+                    let command = step.command(kind, vm);
+                    failed.push(format!("`{command}` reported success and changed nothing"));
+                }
                 continue;
             };
             match error.refusal() {

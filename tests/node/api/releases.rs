@@ -102,6 +102,25 @@ fn a_release_that_is_taken_back_leaves_the_vm_to_the_agent_with_its_first_baseli
 }
 
 #[test]
+fn a_release_whose_command_has_no_effect_keeps_the_baseline() {
+    let refuses =
+        "set --delete tags, do: fail, code: 255, text: 400 Parameter verification failed.";
+    for (fault, why) in [
+        ("set --vcpus, do: nothing", "changed nothing"),
+        ("set --delete tags, do: nothing", "changed nothing"),
+        (refuses, "remove the tag yourself"),
+    ] {
+        let (node, _daemon) = grown();
+        node.faults(&format!("- {{command: qm, args: {fault}}}\n"));
+        let waits = node.agent(["release", "101"]);
+        assert_eq!(waits.code, Some(3), "{waits:?}");
+        assert!(waits.stderr.contains(why), "{waits:?}");
+        assert!(node.conf(101).contains("tags: autoscale"));
+        assert!(node.path("etc/pve/vm-autoscale/vms/101.json").exists());
+    }
+}
+
+#[test]
 fn a_qm_that_is_killed_half_way_is_tried_again() {
     let (node, daemon) = grown();
     node.faults("- {command: qm, args: set --vcpus, at: half_plugged, do: kill, times: 1}\n");
