@@ -118,7 +118,8 @@ pub fn since(directory: &Path, place: Option<Place>) -> io::Result<Added> {
         let mut bytes = Vec::new();
         file.seek(SeekFrom::Start(at.offset))?;
         file.take(AT_ONCE).read_to_end(&mut bytes)?;
-        // An incomplete line is read in the next call.
+        let is_read = at.offset + bytes.len() as u64 >= end.offset;
+        // An incomplete line is read in the next call. At the end of the older file it stays incomplete, and is skipped.
         for line in bytes.split_inclusive(|byte| *byte == b'\n') {
             if let Some(text) = line.strip_suffix(b"\n") {
                 at.offset += line.len() as u64;
@@ -127,7 +128,7 @@ pub fn since(directory: &Path, place: Option<Place>) -> io::Result<Added> {
         }
 
         // Do not move on to the newer file before this one is read completely.
-        if at.offset < end.offset {
+        if !is_read {
             break;
         }
     }
@@ -194,6 +195,16 @@ mod tests {
         let id: Place = first.lines[0].0.to_string().parse().unwrap();
         assert_eq!(texts(&since(directory, Some(id)).unwrap()), ["2", "3", "4"]);
         assert_eq!(since(directory, second.end).unwrap().lines, []);
+    }
+
+    #[test]
+    fn a_torn_line_at_the_end_of_the_older_file_costs_no_later_event() {
+        let dir = tempfile::tempdir().unwrap();
+        add(dir.path(), "1\ntor");
+        let first = since(dir.path(), None).unwrap();
+        fs::rename(newer(dir.path()), older(dir.path())).unwrap();
+        add(dir.path(), "2\n");
+        assert_eq!(texts(&since(dir.path(), first.end).unwrap()), ["2"]);
     }
 
     #[test]
