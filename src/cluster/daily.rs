@@ -36,11 +36,13 @@ pub(super) fn day(files: &impl SharedFiles, vms: &VmList, now: Moment) -> Result
     }
     for VmOverview {
         vmid,
+        kind,
         attention: of_vm,
         ..
     } in &seen.vms
     {
-        attention.extend(of_vm.iter().map(|what| format!("VM {vmid}: {what}")));
+        let kind = kind.unwrap_or_default();
+        attention.extend(of_vm.iter().map(|what| format!("{kind} {vmid}: {what}")));
     }
     let faults = attention.len();
     attention.truncate(FAULTS);

@@ -95,7 +95,7 @@ impl PassError {
 }
 
 /// Forwards `request` from the address `from` and returns the agent's response. The request occupies one of `places`
-/// from the end of its body until the response has been sent, so that slow senders do not block the others.
+/// from the end of its body until the agent's response is read, so that slow senders do not block the others.
 pub(super) async fn pass_on(
     socket: &Path,
     request: Request<Incoming>,
@@ -123,7 +123,9 @@ pub(super) async fn pass_on(
     let size = body.size_hint().exact().unwrap_or(0);
     let is_packed = packs && (PACKED_FROM..PACKED_TO).contains(&size);
     let body = if is_packed {
-        full(pack(&body.collect().await?.to_bytes(), Compression::fast()))
+        let whole = timeout(ANSWER_WITHIN, body.collect()).await;
+        let whole = whole.map_err(|_| PassError::Silent)??.to_bytes();
+        full(pack(&whole, Compression::fast()))
     } else {
         Held {
             body,
