@@ -141,8 +141,8 @@ pub(super) fn option_name(lever: Lever) -> &'static str {
 pub(super) async fn read(layout: &Layout, vm: VmId, lever: Lever) -> Reading<Amount> {
     let now = Moment::now();
     if lever == Lever::Cpulimit {
-        let scope = Cgroup::new(layout, vm);
-        let limit = read_process(move || scope.cpu_limit().map_err(|e| e.to_string()));
+        let cgroup = Cgroup::new(layout, vm);
+        let limit = read_process(move || cgroup.cpu_limit().map_err(|e| e.to_string()));
         match limit.await {
             Ok(Some(limit)) => return Reading::known(Amount::Cpu(limit), now, Source::Cgroup),
             // Without a quota the number of vCPUs is the limit.

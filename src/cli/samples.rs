@@ -264,7 +264,7 @@ mod tests {
     fn without_a_known_growth_nothing_is_said_about_the_time_of_the_maximum() {
         let maximum = |growth_per_month| {
             let trend = Trend {
-                unit: "cores",
+                unit: "cores".into(),
                 growth_per_month,
                 max: Some(8.0),
                 reaches_max: None,

@@ -32,7 +32,8 @@ pub enum ConfigLayer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Place {
     /// The file.
-    pub scope: ConfigLayer,
+    #[serde(rename = "scope")]
+    pub layer: ConfigLayer,
     /// The line.
     pub line: usize,
     /// The column.
@@ -86,7 +87,7 @@ impl fmt::Display for Fault {
 /// The text of a configuration file, and the lines that are never shown.
 #[derive(Clone)]
 pub(super) struct SourceFile {
-    pub(super) scope: ConfigLayer,
+    pub(super) layer: ConfigLayer,
     pub(super) file: PathBuf,
     pub(super) text: String,
     pub(super) hidden: Vec<RangeInclusive<usize>>,
@@ -114,7 +115,7 @@ impl Source {
     /// A file that is not text and therefore not shown.
     pub(super) fn textless(file: &Path) -> Self {
         Self::new(vec![SourceFile {
-            scope: ConfigLayer::Node,
+            layer: ConfigLayer::Node,
             file: file.to_owned(),
             text: String::new(),
             hidden: Vec::new(),
@@ -122,7 +123,7 @@ impl Source {
     }
 
     fn source_file(&self, place: Place) -> Option<&SourceFile> {
-        self.files.iter().find(|file| file.scope == place.scope)
+        self.files.iter().find(|file| file.layer == place.layer)
     }
 
     /// The first place at which the files contain `text`.
@@ -132,7 +133,7 @@ impl Source {
             lines.find_map(|(line, words)| {
                 let (before, _) = words.split_once(text)?;
                 Some(Place {
-                    scope: file.scope,
+                    layer: file.layer,
                     line,
                     column: before.chars().count() + 1,
                 })

@@ -89,7 +89,7 @@ pub fn contents(path: &Path) -> Result<Vec<u8>, LoadError> {
 /// The text of a file.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Text<'a> {
-    pub(crate) scope: ConfigLayer,
+    pub(crate) layer: ConfigLayer,
     pub(crate) file: &'a Path,
     pub(crate) text: &'a str,
 }
@@ -123,7 +123,7 @@ pub fn read_over<N: NotifySection>(
         }
     };
     let own = Text {
-        scope: ConfigLayer::Node,
+        layer: ConfigLayer::Node,
         file: path,
         text,
     };
@@ -131,7 +131,7 @@ pub fn read_over<N: NotifySection>(
         return resolved(&[own]).map_err(LoadError::Invalid);
     };
     let below = Text {
-        scope: ConfigLayer::Cluster,
+        layer: ConfigLayer::Cluster,
         file,
         text,
     };
@@ -146,7 +146,7 @@ fn resolved<N: NotifySection>(texts: &[Text<'_>]) -> Result<Loaded<N>, Invalid> 
     let report = Report::new(known_keys::<N>);
     let trees = texts
         .iter()
-        .map(|text| parse::tree(text.text, text.scope, &report));
+        .map(|text| parse::tree(text.text, text.layer, &report));
     let root = trees.collect::<Option<Vec<_>>>();
     let root = root.and_then(|trees| trees.into_iter().reduce(merge::over::<N>));
     let resolved = root.map(|root| {
@@ -181,7 +181,7 @@ pub(crate) fn not_utf8(bytes: &[u8], error: Utf8Error) -> Fault {
     let before = String::from_utf8_lossy(&valid[line_start..]);
     Fault {
         place: Place {
-            scope: ConfigLayer::Node,
+            layer: ConfigLayer::Node,
             line,
             column: before.chars().count() + 1,
         },

@@ -64,11 +64,11 @@ impl Node {
 
 /// The tree of `text`. An empty text is an empty mapping. `None` after a fault that ends the parsing; `report` has the
 /// fault.
-pub(crate) fn tree(text: &str, scope: ConfigLayer, report: &Report) -> Option<Node> {
+pub(crate) fn tree(text: &str, layer: ConfigLayer, report: &Report) -> Option<Node> {
     let mut reader = Reader {
         events: Parser::new_from_str(text),
         report,
-        scope,
+        layer,
         anchors: BTreeMap::new(),
         kept: 0,
         copies: 0,
@@ -89,7 +89,7 @@ pub(crate) fn tree(text: &str, scope: ConfigLayer, report: &Report) -> Option<No
     }
     Some(root.unwrap_or(Node {
         place: Place {
-            scope,
+            layer,
             line: 1,
             column: 1,
         },
@@ -108,7 +108,7 @@ struct Step<'t> {
 struct Reader<'r, I> {
     events: I,
     report: &'r Report,
-    scope: ConfigLayer,
+    layer: ConfigLayer,
     /// The node of each anchor; `None` if the node is too large for an alias.
     anchors: BTreeMap<usize, Option<Node>>,
     /// The number of nodes that are kept for anchors.
@@ -122,12 +122,12 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<'_, I>
         match self.events.next()? {
             Ok((event, span)) => Some(Step {
                 event,
-                place: place(self.scope, span.start),
+                place: place(self.layer, span.start),
                 end: span.end.line(),
             }),
             Err(error) => {
                 let (message, hint) = explain(&error);
-                let place = place(self.scope, *error.marker());
+                let place = place(self.layer, *error.marker());
                 self.report.syntax(place, message, hint);
                 None
             }
@@ -291,9 +291,9 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<'_, I>
 }
 
 /// The parser counts lines from 1 and columns from 0.
-fn place(scope: ConfigLayer, marker: granit_parser::Marker) -> Place {
+fn place(layer: ConfigLayer, marker: granit_parser::Marker) -> Place {
     Place {
-        scope,
+        layer,
         line: marker.line(),
         column: marker.col() + 1,
     }

@@ -34,7 +34,7 @@ impl fmt::Display for Origin {
             Self::BuiltIn => f.pad("built-in default"),
             Self::Tag => f.pad("tag of the VM"),
             Self::File { path, place } => {
-                let whose = match place.scope {
+                let whose = match place.layer {
                     ConfigLayer::Node => "",
                     ConfigLayer::Cluster => "the cluster's ",
                 };

@@ -152,8 +152,8 @@ impl Report {
     }
 
     /// Adds lines that are never shown.
-    pub(super) fn hide(&self, scope: ConfigLayer, lines: RangeInclusive<usize>) {
-        self.findings.borrow_mut().hidden.push((scope, lines));
+    pub(super) fn hide(&self, layer: ConfigLayer, lines: RangeInclusive<usize>) {
+        self.findings.borrow_mut().hidden.push((layer, lines));
     }
 
     /// The keys that were read, with their expected values.
@@ -181,7 +181,7 @@ impl Report {
         for text in texts {
             let all: Vec<&str> = lines(text.text).collect();
             let findings = faults.iter_mut().chain(&mut warnings);
-            for finding in findings.filter(|finding| finding.place.scope == text.scope) {
+            for finding in findings.filter(|finding| finding.place.layer == text.layer) {
                 finding.place = within(&all, finding.place);
             }
         }
@@ -190,16 +190,16 @@ impl Report {
 
         // Keep the texts for excerpts, with the ranges of lines that must not be shown.
         let source_file = |text: &Text<'_>| {
-            let own = hidden.iter().filter(|(scope, _)| *scope == text.scope);
+            let own = hidden.iter().filter(|(layer, _)| *layer == text.layer);
             let mut hidden: Vec<_> = own.map(|(_, lines)| lines.clone()).collect();
             // Without a tree, the beginning and the end of a section with secrets are unknown.
-            let read = broken.filter(|place| place.scope == text.scope);
+            let read = broken.filter(|place| place.layer == text.layer);
             let mut read = lines(text.text).take(read.map_or(0, |place| place.line));
             if read.any(|line| line.contains("notify")) {
                 hidden.push(1..=usize::MAX);
             }
             SourceFile {
-                scope: text.scope,
+                layer: text.layer,
                 file: text.file.to_owned(),
                 text: text.text.to_owned(),
                 hidden,
@@ -279,7 +279,7 @@ fn within(lines: &[&str], place: Place) -> Place {
         return place;
     }
     Place {
-        scope: place.scope,
+        layer: place.layer,
         line: lines.len().max(1),
         column: lines.last().map_or(0, |line| line.chars().count()) + 1,
     }

@@ -55,16 +55,16 @@ impl<'a> Section<'a> {
     /// Marks the section as secret: its lines and values are never shown.
     pub fn secret(mut self) -> Self {
         self.secret = true;
-        for scope in [ConfigLayer::Node, ConfigLayer::Cluster] {
-            let own = |entry: &&Entry| entry.place.scope == scope;
+        for layer in [ConfigLayer::Node, ConfigLayer::Cluster] {
+            let own = |entry: &&Entry| entry.place.layer == layer;
             let entries = || self.entries.iter().filter(own);
             let first = entries().map(|entry| entry.place.line).min();
             let last = entries().map(|entry| entry.value.end).max();
             if let (Some(mut first), Some(last)) = (first, last) {
-                if self.place.scope == scope {
+                if self.place.layer == layer {
                     first = first.min(self.place.line);
                 }
-                self.report.hide(scope, first..=last);
+                self.report.hide(layer, first..=last);
             }
         }
         self

@@ -42,7 +42,7 @@ pub(super) async fn begin(
                 pause::pause_node(&path, &order).map_err(|e| format!("{}: {e}", path.display()))?;
             }
         }
-        in_force(&layout, scope)?.ok_or_else(|| "it was ended by another command".to_owned())
+        active_pause(&layout, scope)?.ok_or_else(|| "it was ended by another command".to_owned())
     };
     let paused = blocking(&TURN, write).await;
     paused
@@ -69,7 +69,7 @@ pub(super) async fn end(layout: Layout, scope: PauseScope) -> Result<Resumed, Pr
         };
         Ok(Resumed {
             was_paused,
-            still: in_force(&layout, other)?,
+            still: active_pause(&layout, other)?,
         })
     };
     blocking(&TURN, remove)
@@ -77,7 +77,7 @@ pub(super) async fn end(layout: Layout, scope: PauseScope) -> Result<Resumed, Pr
         .map_err(|why| failed(format!("the {scope} may still be paused: {why}")))
 }
 
-fn in_force(layout: &Layout, scope: PauseScope) -> Result<Option<Pause>, String> {
+fn active_pause(layout: &Layout, scope: PauseScope) -> Result<Option<Pause>, String> {
     match scope {
         PauseScope::Cluster => {
             pause::for_cluster(&Mounted::new(layout.clone())).map_err(|e| e.to_string())

@@ -208,7 +208,7 @@ impl Evaluation<'_> {
         proposal.verdict.lever = Some(lever.lever);
         proposal.verdict.wanted = Some(lever.amount(answer.wanted));
         let range = Range::within_limits(&self.limits(vm, &lever), &lever, lever.ceiling);
-        let mut spare = None;
+        let mut reclaimable = None;
         match self.evaluate_change(vm, &lever, &range, answer, learned) {
             Ok((to, reason)) if self.own().mode == Mode::Auto => {
                 proposal.urgent = short || matches!(reason, Reason::OutsideLimits { .. });
@@ -231,15 +231,15 @@ impl Evaluation<'_> {
                     }
                     _ => reason,
                 };
-                spare = self.spare(vm, &lever, &range, enough, learned);
+                reclaimable = self.reclaimable(vm, &lever, &range, enough, learned);
             }
         }
 
         // Other VMs can reclaim the spare amount only after consecutive readings have shown it.
         let calm = &mut learned.resource(vm.id, resource).calm;
-        calm.count(spare.map(|_| read));
-        let spare = spare.filter(|_| calm.readings >= LOW_READINGS);
-        proposal.reclaimable = spare.map(|to| (lever, to));
+        calm.count(reclaimable.map(|_| read));
+        let reclaimable = reclaimable.filter(|_| calm.readings >= LOW_READINGS);
+        proposal.reclaimable = reclaimable.map(|to| (lever, to));
         proposal
     }
 

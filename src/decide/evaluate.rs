@@ -127,7 +127,7 @@ impl Evaluation<'_> {
     }
 
     /// The size to which the VM can shrink if the node needs the rest; `None` if the VM cannot give way.
-    pub(super) fn spare(
+    pub(super) fn reclaimable(
         &self,
         vm: &VmView,
         lever: &UsableLever,

@@ -73,7 +73,7 @@ impl Proposal {
     }
 
     /// The amount that the VM can still give up for others.
-    pub(super) fn to_spare(&self) -> Size {
+    pub(super) fn reclaimable_amount(&self) -> Size {
         self.reclaimable
             .as_ref()
             .map_or(Size::ZERO, |(lever, enough)| {

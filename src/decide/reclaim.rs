@@ -25,7 +25,7 @@ pub(super) fn reclaim(proposals: &mut [Proposal], room: &NodeRoom) {
             let calm = proposals.iter_mut().filter(|p| {
                 p.verdict.resource == resource
                     && p.priority <= priority
-                    && p.to_spare() > Size::ZERO
+                    && p.reclaimable_amount() > Size::ZERO
             });
             give_way(calm.collect(), &request, &mut shortage);
         }
@@ -43,12 +43,15 @@ fn give_way(mut calm: Vec<&mut Proposal>, request: &Request, shortage: &mut Shor
     } else {
         shortage.hysteresis
     };
-    let all: Size = calm.iter().map(|p| p.to_spare()).sum();
+    let all: Size = calm.iter().map(|p| p.reclaimable_amount()).sum();
     if shortage.available + all < request.grain + hysteresis {
         return;
     }
     calm.sort_by(|one, other| {
-        let most_first = other.to_spare().0.total_cmp(&one.to_spare().0);
+        let most_first = other
+            .reclaimable_amount()
+            .0
+            .total_cmp(&one.reclaimable_amount().0);
         one.priority.cmp(&other.priority).then(most_first)
     });
     for proposal in calm {

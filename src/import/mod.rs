@@ -153,7 +153,7 @@ pub fn import(bytes: &[u8], file: &Path, options: &Options) -> Result<Import, Im
 
     let report = tree::Report::new(known_keys::<notify::Settings>);
     let texts = [tree::Text {
-        scope: ConfigLayer::Node,
+        layer: ConfigLayer::Node,
         file,
         text,
     }];

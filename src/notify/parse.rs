@@ -143,7 +143,7 @@ pub(super) fn secrets(
 
 fn source(section: &Section<'_>, given: Given<'_, String>) -> Option<SecretSource> {
     let mut section = match given {
-        Given::Value(text) if text.place.scope == ConfigLayer::Cluster => {
+        Given::Value(text) if text.place.layer == ConfigLayer::Cluster => {
             section.fault_at(text.place, &text.path, NOT_HERE);
             return None;
         }
@@ -152,7 +152,7 @@ fn source(section: &Section<'_>, given: Given<'_, String>) -> Option<SecretSourc
     };
 
     // The cluster's file may refer only to files below `SHARED_SECRETS`.
-    let shared = section.place().scope == ConfigLayer::Cluster;
+    let shared = section.place().layer == ConfigLayer::Cluster;
     let file: Option<PathBuf> = section.get("file");
     let inside = |file: &PathBuf| {
         let climbs = file.components().any(|part| part == Component::ParentDir);

@@ -20,9 +20,9 @@ const UNMEASURED: Duration = Duration::from_secs(20);
 /// If a problem returns within this time after its end, it counts as recurring. A recurring problem ends only after it
 /// was absent for as long.
 const CALM: Duration = Duration::from_secs(3600);
-/// The age at which a withheld change is no longer wanted. The change is decided again in each tick, so an older one is
+/// The age at which a skipped change is no longer wanted. The change is decided again in each tick, so an older one is
 /// obsolete.
-const WITHHELD: Duration = Duration::from_secs(30);
+const SKIP_VALID: Duration = Duration::from_secs(30);
 
 /// The problems that were found in one tick, each with its VM.
 type Found = BTreeMap<Problem, (Option<VmRef>, EventKind)>;
@@ -47,7 +47,7 @@ pub struct Watch {
     /// The end times of problems that were reported.
     ended: BTreeMap<Problem, Moment>,
     /// The changes that were decided but not made: the reason, and the last time.
-    withheld: BTreeMap<(VmId, Resource), (String, Moment)>,
+    skipped: BTreeMap<(VmId, Resource), (String, Moment)>,
     /// The problems that other parts of the agent found, with the reason.
     noted: BTreeMap<Problem, String>,
     /// The number of programs that the kernel of each guest had killed at its last event, and the time of that event.
@@ -56,8 +56,8 @@ pub struct Watch {
 
 impl Watch {
     /// Stores that a change of `resource` of `vm` was not made at `at`, because of `why`.
-    pub fn note_withheld(&mut self, vm: VmId, resource: Resource, why: &str, at: Moment) {
-        self.withheld.insert((vm, resource), (why.to_owned(), at));
+    pub fn note_skipped(&mut self, vm: VmId, resource: Resource, why: &str, at: Moment) {
+        self.skipped.insert((vm, resource), (why.to_owned(), at));
     }
 
     /// Stores whether `problem` exists, which another part of the agent detects: the reason, or `None` without the
@@ -221,8 +221,8 @@ impl Watch {
                 degraded(Problem::Program(vm.id), vm_ref(vm.id), why);
             }
         }
-        self.withheld.retain(|_, (_, at)| now.since(*at) < WITHHELD);
-        for ((vm, resource), (why, _)) in &self.withheld {
+        self.skipped.retain(|_, (_, at)| now.since(*at) < SKIP_VALID);
+        for ((vm, resource), (why, _)) in &self.skipped {
             let why = present::blocked_change(*resource, why);
             degraded(Problem::ChangeBlocked(*vm, *resource), vm_ref(*vm), why);
         }

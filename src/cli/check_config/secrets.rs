@@ -23,7 +23,7 @@ pub(super) fn missing(loaded: &Loaded<notify::Settings>) -> Vec<Fault> {
     let warning = |(path, file): (String, String)| {
         let why = metadata(&file).err()?;
         let first = Place {
-            scope: ConfigLayer::Node,
+            layer: ConfigLayer::Node,
             line: 1,
             column: 1,
         };

@@ -76,12 +76,12 @@ impl Life {
 #[test]
 fn a_change_that_is_never_made_is_told_once_and_so_is_its_end() {
     let mut life = Life::new();
-    let withheld = |life: &mut Life| {
+    let skipped = |life: &mut Life| {
         let (vm, at) = (VmId::try_from(101).unwrap(), life.snapshot.at);
         let why = "cannot write 101.json: no space left on device";
-        life.watch.note_withheld(vm, Resource::Cpu, why, at);
+        life.watch.note_skipped(vm, Resource::Cpu, why, at);
     };
-    let lines = life.live(600, withheld);
+    let lines = life.live(600, skipped);
     assert_eq!(
         lines,
         [

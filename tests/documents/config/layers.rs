@@ -51,13 +51,13 @@ fn every_value_tells_which_file_it_came_from() {
         let node = loaded.provenance.node();
         node.iter().find(|e| e.key == key).unwrap().from.clone()
     };
-    let scope = |key| match origin(key) {
-        Origin::File { place, .. } => Some(place.scope),
+    let layer = |key| match origin(key) {
+        Origin::File { place, .. } => Some(place.layer),
         _ => None,
     };
-    assert_eq!(scope("host.max_cpu"), Some(ConfigLayer::Node));
-    assert_eq!(scope("host.max_memory"), Some(ConfigLayer::Cluster));
-    assert_eq!(scope("host.reserve_memory"), None);
+    assert_eq!(layer("host.max_cpu"), Some(ConfigLayer::Node));
+    assert_eq!(layer("host.max_memory"), Some(ConfigLayer::Cluster));
+    assert_eq!(layer("host.reserve_memory"), None);
     assert_eq!(
         origin("host.max_memory").to_string(),
         "the cluster's host.max_memory, line 2"
