@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use crate::decide::{self, Learned};
 use crate::model::{
-    Amount, Change, GuestKind, Lever, Moment, Plan, PolicyKind, ProgramQuestion, Reason, Resource,
+    Change, GuestKind, Lever, Moment, Plan, PolicyKind, ProgramQuestion, Reason, Resource,
     Settings, VmSettings,
 };
 use crate::pve::dialog::Dialog;
@@ -31,6 +31,8 @@ const LONGEST_SPAN: Duration = Duration::from_secs(300);
 const FIRST: Duration = Duration::from_secs(3);
 /// The number of ticks before a decision that always run.
 const CLOSE: i64 = 16;
+/// The difference between two planned times that comes from rounding.
+const ROUNDING: Duration = Duration::from_millis(100);
 
 /// The settings of a backtest.
 #[derive(Debug, Clone, Copy)]
@@ -305,8 +307,8 @@ impl Run<'_> {
     }
 }
 
-/// The next shrink of a plan: the size, and whether the shrink waits for the end of a peak.
-type PlannedShrink = Option<(Amount, bool)>;
+/// The next shrink of a plan: its time, and whether the shrink waits for the end of a peak.
+type PlannedShrink = Option<(Moment, bool)>;
 
 fn planned_shrink(plan: &Plan) -> PlannedShrink {
     let mut outlooks = plan
@@ -314,14 +316,19 @@ fn planned_shrink(plan: &Plan) -> PlannedShrink {
         .iter()
         .filter_map(|verdict| verdict.outlook.as_ref());
     let shrink = outlooks.next()?.shrink.as_ref()?;
-    Some((shrink.to, shrink.peak.is_some()))
+    Some((shrink.not_before, shrink.peak.is_some()))
 }
 
 /// Whether a plan changes nothing, does not wait for a second low reading, and has the same next shrink as before.
 fn is_quiet(plan: &Plan, before: PlannedShrink) -> bool {
     let waits = |reason: &Reason| *reason == Reason::FirstLowReading;
     let waiting = plan.verdicts.iter().any(|verdict| waits(&verdict.reason));
-    plan.changes.is_empty() && !waiting && planned_shrink(plan) == before
+    let is_same = match (before, planned_shrink(plan)) {
+        // The shrink seems earlier if a peak left the window within the skipped ticks.
+        (Some((was, waited)), Some((is, waits))) => waited == waits && was.since(is) < ROUNDING,
+        (before, now) => before == now,
+    };
+    plan.changes.is_empty() && !waiting && is_same
 }
 
 #[cfg(test)]

@@ -195,14 +195,21 @@ fn a_reading_that_is_looked_at_twice_is_one_reading() {
 }
 
 #[test]
-fn vcpus_that_leave_one_by_one_are_one_change_for_the_policy() {
+fn vcpus_that_leave_one_by_one_and_come_back_are_one_regret() {
     let mut story = Story::with_vms([vm(101)]);
     let change = RunningChange {
         lever: Lever::Vcpus,
         from: Amount::vcpus(8),
         to: Amount::vcpus(4),
     };
-    for (vcpus, running_changes) in [(8, None), (7, Some(change)), (6, Some(change)), (4, None)] {
+    for (vcpus, running_changes) in [
+        (8, None),
+        (7, Some(change)),
+        (6, Some(change)),
+        (4, None),
+        (6, None),
+        (8, None),
+    ] {
         let at = story.snapshot.at;
         story.vm(101).cpu.vcpus = Reading::known(vcpus, at, Source::Qemu);
         story.vm(101).running_changes = running_changes.into_iter().collect();
@@ -211,8 +218,8 @@ fn vcpus_that_leave_one_by_one_are_one_change_for_the_policy() {
     }
     let learned = story.learned.of_vm(101.try_into().unwrap());
     let learned = serde_json::to_value(learned).unwrap();
-    let shrinks = &learned["cpu"]["policy"]["window"]["cpu"]["window"]["shrinks"];
-    assert_eq!(shrinks.as_array().map(Vec::len), Some(1), "{learned}");
+    let regrets = &learned["cpu"]["policy"]["window"]["cpu"]["window"]["regrets"];
+    assert_eq!(regrets.as_array().map(Vec::len), Some(1), "{learned}");
 }
 
 #[test]

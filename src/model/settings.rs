@@ -126,7 +126,7 @@ pub enum Mode {
 #[derive(strum::Display, strum::IntoStaticStr, strum::VariantArray)]
 #[strum(serialize_all = "lowercase")]
 pub enum PolicyKind {
-    /// Grow to the need at once, and shrink when the excess has cost as much as ten changes.
+    /// Grow to the need at once, and shrink to the recent peak when the excess is worth a change.
     Adaptive,
     /// Grow by a step above `high`, and shrink by a step below `low`.
     Threshold,

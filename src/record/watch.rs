@@ -221,7 +221,8 @@ impl Watch {
                 degraded(Problem::Program(vm.id), vm_ref(vm.id), why);
             }
         }
-        self.skipped.retain(|_, (_, at)| now.since(*at) < SKIP_VALID);
+        self.skipped
+            .retain(|_, (_, at)| now.since(*at) < SKIP_VALID);
         for ((vm, resource), (why, _)) in &self.skipped {
             let why = present::blocked_change(*resource, why);
             degraded(Problem::ChangeBlocked(*vm, *resource), vm_ref(*vm), why);

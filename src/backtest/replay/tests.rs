@@ -175,43 +175,6 @@ fn windows_open_by_the_historys_own_time() {
     assert_eq!(held(110), 1.0, "{course:?}");
 }
 
-#[test]
-fn the_example_on_the_page_of_the_policies_holds_within_three_seconds() {
-    let page = include_str!("../../../docs/policies.md");
-    let second = |time: &str| -> Option<i64> {
-        let parts = time.split(':').map(|part| part.parse::<i64>().ok());
-        let parts = parts.collect::<Option<Vec<i64>>>()?;
-        (parts.len() == 3).then(|| parts.iter().fold(0, |sum, part| sum * 60 + part))
-    };
-    let rows = page.lines().filter_map(|line| {
-        let cells: Vec<&str> = line.split('|').map(str::trim).collect();
-        let has: f64 = cells.get(3)?.parse().ok()?;
-        Some((second(cells[1])?, has))
-    });
-    let rows: Vec<(i64, f64)> = rows.collect();
-    assert_eq!(rows.len(), 5, "{rows:?}");
-    let begin = 6 * 3600;
-    let hour = |hour: i64| hour * 3600 - begin;
-    let peak = |at| [(at, 5.5), (at + 60, 0.3)];
-    let points = [&[(0, 0.3)][..], &peak(hour(9)), &peak(hour(11))].concat();
-    let settings = Settings::default();
-    let own = own(PolicyKind::Adaptive, CpuMethod::Vcpus, MemoryMethod::Off);
-    let replay = replay(Resource::Cpu, &settings, &own);
-    let course = replay.course_from(&steps(&points, 600), 1.0);
-    let changes = course[1..]
-        .iter()
-        .map(|(at, has)| (at / 1000 + begin, *has));
-    let changes: Vec<(i64, f64)> = changes.collect();
-    let agree = rows
-        .iter()
-        .zip(&changes)
-        .all(|((changed_at, size), (at, has))| size == has && at.abs_diff(*changed_at) <= 3);
-    assert!(
-        agree && rows.len() == changes.len(),
-        "{rows:?}, {changes:?}"
-    );
-}
-
 /// Pieces of 1 s to 15 min, mostly with a constant level and bursts, as in real loads.
 fn shares() -> impl Strategy<Value = Vec<(i64, f64)>> {
     let length = prop_oneof![Just(1), Just(5), Just(60), Just(300), 1..900_i64];

@@ -1,8 +1,8 @@
 //! The rule of `adaptive` for CPU.
 //!
 //! A VM that uses all its cores for a second grows to its last higher need, or to four times its size if there is none.
-//! The VM keeps the peak of the last 45 minutes plus headroom; each shrink of the last 24 hours extends this window by
-//! 15 minutes. The VM shrinks to that peak when the unused CPU has cost as much as ten changes.
+//! The VM shrinks to the peak of the last 30 minutes plus headroom when the CPU above that adds up to one core-hour. If
+//! the VM must grow again within this window, the window is 30 minutes longer for a day.
 
 use std::time::Duration;
 
@@ -22,14 +22,11 @@ const UNKNOWN_NEED_FACTOR: f64 = 4.0;
 /// The need must exceed the allocation by this factor to determine the size: a CPU limit is accurate to about a tenth
 /// of a core.
 const CLEARLY_MORE: f64 = 1.1;
-/// The window of the peak. On the traces of `benches/policy_scores.rs`, a window of 30 minutes causes 50 % more
-/// changes.
-const WINDOW: Duration = Duration::from_secs(45 * 60);
-/// The extension of the window for each shrink of the last 24 hours.
-const PER_SHRINK: Duration = Duration::from_secs(15 * 60);
-/// The cost of ten changes, in core-seconds. One change costs 72: about a second of the node's CPU, a replicated write
-/// and, if a vCPU is removed, a halt of the guest.
-const WASTE_LIMIT: f64 = 720.0;
+/// The window of the peak, and its extension for each regretted shrink. docs/research.md has figures for other values.
+const WINDOW: Duration = Duration::from_secs(30 * 60);
+/// The unused CPU that is worth a change, in core-seconds. A change costs about a second of the node's CPU, a replicated
+/// write and, if a vCPU is removed, a halt of the guest.
+const WASTE_LIMIT: f64 = 3600.0;
 /// The smallest step of a CPU lever.
 const LEAST: f64 = 0.1;
 
@@ -47,7 +44,7 @@ impl Cpu {
     pub(super) fn want(&mut self, observation: &Observation<'_>) -> Want {
         let rule = Rule {
             window: WINDOW,
-            per_shrink: PER_SHRINK,
+            per_regret: WINDOW,
             waste_limit: WASTE_LIMIT,
             least: LEAST,
             after_growth: Duration::ZERO,

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{KnownPeak, Moment, Reason, Resource};
 
-use super::{Observation, Want, with_headroom, within};
+use super::{Observation, Want, size, with_headroom, within};
 
 const QUARTER: u32 = 15 * 60;
 const QUARTERS: u32 = 96;
@@ -73,10 +73,14 @@ impl Forecast {
         };
         let expected = self.expected(expecting);
         let amount = within(with_headroom(observation, expected), observation.max);
-        if amount <= want.amount {
+        // Between the growth and the peak, the rule keeps the size only because the excess has not cost enough yet.
+        let is_ready = want.reason == Reason::Fits
+            && amount > want.enough
+            && size(observation, amount) >= want.amount;
+        if amount <= want.amount && !is_ready {
             return want;
         }
-        want.amount = amount;
+        want.amount = want.amount.max(amount);
         want.enough = amount;
         want.reason = Reason::PeakAhead {
             expected: observation.resource.amount(expected),

@@ -296,20 +296,36 @@ fn kept(vm: &mut Vm, peak: f64, calm: f64) -> u64 {
 }
 
 #[test]
-fn each_shrink_of_the_day_keeps_the_next_peak_a_quarter_of_an_hour_longer() {
+fn only_a_regretted_shrink_lengthens_the_window_and_only_for_a_day() {
     let mut vm = calm_vm(Resource::Cpu, 0.3);
-    let minutes = [0; 4].map(|_| kept(&mut vm, 3.0, 0.3));
-    // Three unused cores cost 720 core-seconds in four minutes.
-    assert_eq!(minutes, [49, 64, 79, 94]);
+    // The window, and 20 minutes in which three unused cores add up to a core-hour.
+    assert_eq!([0; 2].map(|_| kept(&mut vm, 3.0, 0.3)), [50, 50]);
+
+    // The next peak comes ten minutes after a shrink.
+    sizes(&mut vm, 3660, |second| if second <= 60 { 3.0 } else { 0.3 });
+    assert_eq!(kept(&mut vm, 3.0, 0.3), 80);
+
+    sizes(&mut vm, 18 * 3600, |_| 0.3);
+    assert_eq!(kept(&mut vm, 3.0, 0.3), 50);
+}
+
+#[test]
+fn the_outlook_counts_a_peak_that_leaves_the_window_before_the_shrink() {
+    let mut vm = calm_vm(Resource::Cpu, 0.3);
+    sizes(&mut vm, 60, |_| 5.5);
+    let next = vm.tell(0.3, false).outlook.unwrap().shrink.unwrap();
+    let wait = next.not_before.since(vm.now).as_secs();
+    let (second, size) = sizes(&mut vm, 3600, |_| 0.3)[1];
+    assert!(second.abs_diff(wait) <= 2, "{wait} s foretold, {second} s");
+    assert_eq!(next.to.value(), size);
 }
 
 #[test]
 fn a_lone_peak_of_memory_is_kept_for_hours() {
     let mut vm = calm_vm(Resource::Memory, 2000.0);
     let minutes = kept(&mut vm, 9000.0, 2000.0);
-    // The window of three hours, an hour for the earlier shrink, and the time in which 8 GiB of excess cost 1,800
-    // GiB-seconds.
-    assert!((240..250).contains(&minutes), "{minutes}");
+    // The window of three hours, and the time in which 8 GiB of excess cost 1,800 GiB-seconds.
+    assert!((180..190).contains(&minutes), "{minutes}");
 }
 
 #[test]
@@ -346,7 +362,7 @@ fn a_guest_in_distress_keeps_what_it_was_given_for_hours() {
 
 #[test]
 fn nothing_is_taken_from_a_vm_that_was_not_observed_for_a_window() {
-    for (resource, window) in [(Resource::Cpu, 2700), (Resource::Memory, 10_800)] {
+    for (resource, window) in [(Resource::Cpu, 1800), (Resource::Memory, 10_800)] {
         let mut vm = Vm::new(PolicyKind::Adaptive, resource);
         let load = 0.1 * vm.limits.1;
         let first = sizes(&mut vm, 4 * 3600, |_| load)[1].0;

@@ -21,10 +21,10 @@ const LONGEST_GAP: Duration = Duration::from_secs(300);
 /// The constants of the rule for one resource.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Rule {
-    /// The window of a VM without a shrink in the last 24 hours.
+    /// The window of a VM without a regretted shrink in the last 24 hours.
     pub(super) window: Duration,
-    /// The extension of the window for each shrink of the last 24 hours.
-    pub(super) per_shrink: Duration,
+    /// The extension of the window for each regretted shrink of the last 24 hours.
+    pub(super) per_regret: Duration,
     /// The cost of unused allocation at which the VM shrinks, in core-seconds or MiB-seconds.
     pub(super) waste_limit: f64,
     /// The smallest excess that leads to a shrink, in cores or MiB; at least one step of the lever.
@@ -47,7 +47,7 @@ pub(super) struct Demand {
     pub(super) grows: (f64, Duration),
 }
 
-/// The peaks and shrinks of the last 24 hours, and the cost of the present excess.
+/// The peaks and regretted shrinks of the last 24 hours, and the cost of the present excess.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct PeakWindow {
     /// Each need that no later need has exceeded, oldest and largest first.
@@ -55,8 +55,11 @@ pub(super) struct PeakWindow {
     /// In the same form, the needs at which the VM used its whole allocation. They can have been larger.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     full: VecDeque<(Moment, f64)>,
-    /// The times at which the allocation was lowered, oldest first.
-    shrinks: VecDeque<Moment>,
+    /// The growths that followed a shrink within the window, oldest first.
+    #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
+    regrets: VecDeque<Moment>,
+    /// The last shrink of the allocation, until the next growth.
+    shrunk: Option<Moment>,
     /// The start of the observation without a gap.
     observed_since: Option<Moment>,
     last: Option<Moment>,
@@ -65,8 +68,6 @@ pub(super) struct PeakWindow {
     allocation: f64,
     /// The cost of the allocation above the peak of the window, in core-seconds or MiB-seconds.
     waste: f64,
-    /// Whether a shrink has begun. It can take several steps of the lever.
-    shrinking: bool,
 }
 
 impl PeakWindow {
@@ -81,12 +82,10 @@ impl PeakWindow {
         if since.is_none() || self.observed_since.is_none() {
             self.observed_since = Some(now);
         }
-        if allocation < self.allocation && since.is_some() && !self.shrinking {
-            self.shrinks.push_back(now);
-            self.shrinking = true;
+        if allocation < self.allocation && since.is_some() {
+            self.shrunk = Some(now);
         } else if allocation > self.allocation {
-            (self.waste, self.shrinking) = (0.0, false);
-            self.grown = Some(now);
+            (self.waste, self.grown) = (0.0, Some(now));
         }
         self.allocation = allocation;
         self.forget(now);
@@ -127,18 +126,21 @@ impl PeakWindow {
     fn forget(&mut self, now: Moment) {
         forget(&mut self.peaks, now, |(at, _)| *at);
         forget(&mut self.full, now, |(at, _)| *at);
-        forget(&mut self.shrinks, now, |at| *at);
+        forget(&mut self.regrets, now, |at| *at);
     }
 
     /// The present length of the window.
     pub(super) fn length(&self, rule: &Rule) -> Duration {
-        // A shrink in several steps uses the window with which it began.
-        let shrinks = self
-            .shrinks
-            .len()
-            .saturating_sub(usize::from(self.shrinking));
-        let shrinks = u32::try_from(shrinks).unwrap_or(u32::MAX);
-        (rule.window + rule.per_shrink.saturating_mul(shrinks)).min(LONGEST)
+        let regrets = u32::try_from(self.regrets.len()).unwrap_or(u32::MAX);
+        (rule.window + rule.per_regret.saturating_mul(regrets)).min(LONGEST)
+    }
+
+    /// Counts the last shrink as regretted if the VM has grown at `now`, within the window after it.
+    fn note_regret(&mut self, now: Moment, rule: &Rule) {
+        let undone = self.shrunk.take_if(|_| self.grown == Some(now));
+        if undone.is_some_and(|shrunk| now.since(shrunk) <= self.length(rule)) {
+            self.regrets.push_back(now);
+        }
     }
 
     /// The highest need within `span` before `now`.
@@ -168,6 +170,7 @@ impl PeakWindow {
         now: Demand,
     ) -> Want {
         let resource = observation.resource;
+        self.note_regret(observation.now, rule);
         if now.is_full {
             self.note_full();
         }
@@ -216,13 +219,13 @@ impl PeakWindow {
     ) -> f64 {
         let excess = self.allocation - enough;
         if excess < least(observation, rule) {
-            (self.waste, self.shrinking) = (0.0, false);
+            self.waste = 0.0;
             return self.allocation;
         }
         self.waste = (self.waste + excess * since.as_secs_f64()).min(rule.waste_limit);
         let paid =
             self.waste >= rule.waste_limit * 0.9999 && observation.now >= self.may_shrink(rule);
-        if paid && self.observed_for(observation.now, self.length(rule).min(rule.window)) {
+        if paid && self.observed_for(observation.now, rule.window) {
             enough
         } else {
             self.allocation
@@ -247,21 +250,29 @@ impl PeakWindow {
         let holding = self
             .peaks
             .partition_point(|(at, peak)| is_over(*at) || excess(*peak) < least(observation, rule));
-        let (_, next) = self.peaks.get(holding)?;
         let last = holding.checked_sub(1).and_then(|last| self.peaks.get(last));
         let holds = last.filter(|(at, _)| !is_over(*at));
-        let leaves = holds.map_or(now, |(at, _)| *at + length);
-        let waste = if holds.is_some() { 0.0 } else { self.waste };
-        let unpaid = (rule.waste_limit - waste).max(0.0) / excess(*next);
+        let (mut from, mut waste) = holds.map_or((now, self.waste), |(at, _)| (*at + length, 0.0));
         let observed = self.observed_since.unwrap_or(now) + rule.window;
-        Some(NextShrink {
-            to: observation.resource.amount(enough(observation, *next)),
-            not_before: (leaves + Duration::from_secs_f64(unpaid))
-                .max(observed)
-                .max(self.may_shrink(rule)),
-            peak: holds.map(|(_, peak)| observation.resource.amount(*peak)),
-            watch_first: false,
-        })
+        let earliest = observed.max(self.may_shrink(rule));
+
+        // The excess grows whenever a peak leaves the window. The last peak is the present need, which stays.
+        for (index, (at, peak)) in self.peaks.iter().enumerate().skip(holding) {
+            let unpaid = (rule.waste_limit - waste).max(0.0) / excess(*peak);
+            let not_before = (from + Duration::from_secs_f64(unpaid)).max(earliest);
+            let leaves = *at + length;
+            if not_before <= leaves || index + 1 == self.peaks.len() {
+                return Some(NextShrink {
+                    to: observation.resource.amount(enough(observation, *peak)),
+                    not_before,
+                    peak: holds.map(|(_, peak)| observation.resource.amount(*peak)),
+                    watch_first: false,
+                });
+            }
+            waste += excess(*peak) * leaves.since(from).as_secs_f64();
+            from = leaves;
+        }
+        None
     }
 }
 

@@ -109,6 +109,6 @@ fn unknown_room_is_no_room_but_takes_nothing_away() {
     assert_eq!(plan.verdicts[0].reason, Reason::Unmeasured { why });
     story.vm(101).cpu.usage = cpu_usage(0.2);
     story.vm(101).memory.need = memory_need(1000);
-    let taken: usize = (0..1000).map(|_| story.step().changes.len()).sum();
+    let taken: usize = (0..1500).map(|_| story.step().changes.len()).sum();
     assert!(taken > 0, "it may still shrink");
 }

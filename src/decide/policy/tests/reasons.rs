@@ -59,7 +59,7 @@ fn a_shrink_names_the_need_and_the_peak_that_was_kept() {
         (want.amount < 7.0).then_some(want.reason)
     });
     let text = reason.unwrap().to_string();
-    assert_eq!(text, "needs 0.5 cores, peak of the last 45 min 0.8");
+    assert_eq!(text, "needs 0.5 cores, peak of the last 30 min 0.8");
 }
 
 #[test]
