@@ -149,6 +149,25 @@ impl Baseline {
         }
     }
 
+    /// Adds the owner's pending values that `options` are about to overwrite to the owner's settings. `next` is the
+    /// configuration after a power cycle. A value that the agent can have left pending does not count.
+    pub(super) fn adopt_pending(
+        &mut self,
+        is: &OwnerSettings,
+        next: &OwnerSettings,
+        options: &[(&str, String)],
+    ) {
+        for option in SizeOption::ALL {
+            let value = next.get(option);
+            let is_overwritten = options.iter().any(|(name, _)| *name == option.name());
+            let reach = self.reach.get(&option);
+            let can_be_agents = reach.is_some_and(|(least, most)| within(value, *least, *most));
+            if is_overwritten && value != is.get(option) && !can_be_agents {
+                self.own.set(option, value);
+            }
+        }
+    }
+
     /// Adds the values that the agent has set according to `copy`, a baseline from the notes of the same VM.
     pub(super) fn add_copied_values(&mut self, copy: &Self) {
         for (option, value) in copy.agent_values() {

@@ -122,6 +122,8 @@ pub fn intend(
     }
     let is = config.owner_settings();
     let edits = facts.accept(&text, now);
+    let next = VmConfig::at_next_start(&text).owner_settings();
+    facts.baseline.adopt_pending(&is, &next, options);
     facts.baseline.intend(&is, options, now);
     facts.write(files, vm)?;
     // Notes that are not valid text are not changed.

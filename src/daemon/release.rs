@@ -7,7 +7,7 @@
 use crate::act::Executor;
 use crate::api::Released;
 use crate::cluster::restore::{
-    Step, container_steps, memory_step, steps, steps_of_stopped, takes_memory,
+    Step, container_steps, memory_step, steps, steps_with_memory, takes_memory,
 };
 use crate::decide::{least_memory, memory_margin};
 use crate::model::{Candidate, GuestKind, NodeName, Power, Settings, SizeOption, VmId, VmSettings};
@@ -150,12 +150,18 @@ async fn machine(
             return Err("the guest does not report how much memory it needs, and its owner's balloon is smaller than \
                         the present one; if this lasts, stop the VM or set `balloon` yourself".to_owned());
         }
-        let (steps, kept) = match found.running {
+        // Plugging modules cannot hurt a running guest, but unplugging can.
+        let keeps_memory = found.running && own.memory < found.config.memory;
+        let (mut steps, kept) = match keeps_memory {
             true => steps(vm, &found.config, own, floor),
-            false => steps_of_stopped(vm, &found.config, own),
+            false => steps_with_memory(vm, &found.config, own, floor.filter(|_| found.running)),
         };
+        // A step would overwrite a value that the owner has set for the next power cycle.
+        let is_pending = |option: &&str| found.config.pending.iter().any(|p| p == option);
+        let planned = steps.clone();
+        steps.retain(|step| !step.options().iter().any(is_pending));
         let refused = executor.make(KIND, vm, &steps).await?;
-        let pending = executor.pending(vm, &steps).await?;
+        let pending = executor.pending(vm, &planned).await?;
         released
             .commands
             .extend(steps.iter().map(|step| step.command(KIND, vm)));
@@ -167,7 +173,7 @@ async fn machine(
             )
         };
         released.attention.extend(pending.iter().map(waits));
-        if let Some(step) = memory_step(&found.config, own).filter(|_| found.running) {
+        if let Some(step) = memory_step(&found.config, own).filter(|_| keeps_memory) {
             let (has, had, command) = (found.config.memory, own.memory, step.command(KIND, vm));
             released.attention.push(format!(
                 "memory stays at {has} (it was {had}): a release leaves the modules of a running VM alone; after a \

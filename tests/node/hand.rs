@@ -28,14 +28,14 @@ fn changes_by_hand(daemon: &Daemon, vm: u32) -> Vec<String> {
 }
 
 /// The VM's baseline in the shared files.
-fn baseline(node: &Node, vm: u32) -> Value {
+pub(crate) fn baseline(node: &Node, vm: u32) -> Value {
     let facts = node.read(&format!("etc/pve/vm-autoscale/vms/{vm}.json"));
     serde_json::from_str::<Value>(&facts).unwrap()["baseline"].clone()
 }
 
 /// Waits until the last change of `resource` of `vm` has ended. On a busy machine, QEMU may not answer in time after it, and
 /// the outcome is unknown.
-fn applied(daemon: &Daemon, vm: u32, resource: &str) {
+pub(crate) fn applied(daemon: &Daemon, vm: u32, resource: &str) {
     daemon.eventually(&format!("the change of VM {vm} has ended"), |state| {
         let vms = state["vms"].as_array().into_iter().flatten();
         vms.filter(|guest| guest["vmid"] == vm).any(|guest| {

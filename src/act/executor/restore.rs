@@ -210,7 +210,7 @@ impl Executor {
     /// Reverts values of interrupted changes of `vm` that wait for a power cycle.
     ///
     /// # Errors
-    /// The configuration or the shared data of the VM cannot be read.
+    /// The configuration or the shared data of the VM cannot be read, or a value is still pending.
     pub async fn revert_interrupted(&self, vm: VmId) -> Result<(), String> {
         let (files, layout, node) = (self.files.clone(), self.layout.clone(), self.node.clone());
         let left = blocking(move || {
@@ -220,10 +220,15 @@ impl Executor {
             Ok(facts.map(|facts| facts.left_pending(&text)))
         });
         let left = left.await?.unwrap_or_default();
-        if !left.is_empty() {
-            self.revert_pending(vm, &left).await;
+        let result = self.revert_pending(vm, &left).await;
+        let pending = self.config(vm).await?.pending;
+        match left
+            .iter()
+            .any(|option| pending.iter().any(|p| p == option.name()))
+        {
+            true => Err(result),
+            false => Ok(()),
         }
-        Ok(())
     }
 
     /// Removes the shared data of `vm`, and the hints and limits that users set: they must not apply if the VM opts in

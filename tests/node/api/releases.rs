@@ -2,7 +2,7 @@
 
 use super::{QUICK, last_command};
 use crate::support::scenario::{Command, MonitorState};
-use crate::support::{Daemon, Node, Vm, eventually};
+use crate::support::{self, Daemon, Node, Vm, eventually};
 
 /// A node whose VM 101 the agent has grown from 1 vCPU.
 fn grown() -> (Node, Daemon) {
@@ -221,4 +221,43 @@ fn no_memory_is_taken_from_a_vm_while_its_need_is_unknown() {
         release();
         node.conf(101).contains("balloon: 1536\n")
     });
+}
+
+#[test]
+fn a_size_that_the_owner_set_for_the_next_start_survives_a_growth_and_a_release() {
+    let node = Node::with([101, 102].map(|id| Vm::new(id).cores(8).vcpus(1).cpu(1.5)));
+    node.write_config(QUICK);
+    let daemon = node.daemon();
+    for id in [101, 102] {
+        crate::hand::applied(&daemon, id, "cpu");
+        node.qm(["set", &id.to_string(), "--cores", "12", "--vcpus", "10"]);
+        assert!(node.conf(id).contains("[PENDING]\ncores: 12\nvcpus: 10"));
+    }
+
+    let released = node.agent(["release", "101"]);
+    assert!(
+        released.stdout.contains("vcpus waits for a power cycle"),
+        "{released:?}"
+    );
+    assert!(node.conf(101).contains("vcpus: 10"));
+
+    node.set_load(102, |load| load.cpu = 8.0.into());
+    eventually("VM 102 is still served", || node.vm(102).vcpus == 8);
+    assert_eq!(crate::hand::baseline(&node, 102)["vcpus"], 10);
+}
+
+#[test]
+fn a_release_plugs_the_modules_again_that_the_agent_took() {
+    let node = Node::with([Vm::new(101).memory(4096).uses_memory(300.0)]);
+    let unplugs = "    memory: {method: dimm, unplug: true}\n";
+    node.write_config(&format!(
+        "{}{}{unplugs}",
+        support::QUICK,
+        support::GIVES_BACK
+    ));
+    let daemon = node.daemon();
+    crate::hand::applied(&daemon, 101, "memory");
+    assert!(!node.conf(101).contains("memory: 4096"));
+    node.agent(["release", "101"]).succeeded();
+    assert!(node.conf(101).contains("memory: 4096"));
 }
