@@ -56,7 +56,7 @@ impl Sources {
             let Ok(Some(facts)) = VmFacts::read(files, vm) else {
                 continue;
             };
-            let Some(text) = files.read(&config_path(&facts.owner, vm))? else {
+            let Ok(Some(text)) = files.read(&config_path(&facts.owner, vm)) else {
                 continue;
             };
             let config = VmConfig::parse(&text);

@@ -17,6 +17,7 @@ use super::files::{
     FilesError, NODES, SHARED, SharedFiles, USERS, VMS, facts_path, read_list, report_path,
 };
 use super::lock::Lock;
+use super::orders;
 use super::report::AgentReport;
 use super::user_settings::{guests, remove_user_settings};
 
@@ -46,7 +47,7 @@ pub(super) struct Janitor {
 struct Leftover {
     /// VMs with shared data but without a configuration on any node.
     vms: BTreeSet<VmId>,
-    /// VMs with settings of users but without a configuration on any node.
+    /// VMs with settings of users or an order to release them, but without a configuration on any node.
     users: BTreeSet<VmId>,
     /// Temporary files of interrupted writers.
     litter: BTreeSet<String>,
@@ -102,6 +103,7 @@ impl Janitor {
         self.seen = found;
         for vm in &leftover.users {
             remove_user_settings(files, *vm)?;
+            orders::end_release(files, *vm)?;
         }
         let mut removed = remove(files, &leftover.vms, |owner| owner == node)?;
 
@@ -127,6 +129,7 @@ impl Leftover {
             // A VM with an unreadable entry still exists.
             vms: ids.filter(|vm| !vms.has(*vm)).collect(),
             users: (guests(files)?.into_iter())
+                .chain(orders::guests(files)?)
                 .filter(|vm| !vms.has(*vm))
                 .collect(),
             litter: BTreeSet::new(),

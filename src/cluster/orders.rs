@@ -50,21 +50,31 @@ pub fn end_release(files: &impl SharedFiles, vm: VmId) -> Result<bool, FilesErro
     }
 }
 
+/// The guests with an order.
+pub(super) fn guests(files: &impl SharedFiles) -> Result<Vec<VmId>, FilesError> {
+    let names = files.list(&directory())?.into_iter();
+    Ok(names
+        .filter_map(|name| name.strip_suffix(".json")?.parse().ok())
+        .collect())
+}
+
 /// The orders for VMs on `node`.
 pub(super) fn for_node(
     files: &impl SharedFiles,
     node: &NodeName,
 ) -> Result<Vec<(VmId, ReleaseOrder)>, FilesError> {
     let mut orders = Vec::new();
-    for name in files.list(&directory())? {
-        let vm = name.strip_suffix(".json").and_then(|vm| vm.parse().ok());
-        let Some(vm) = vm else { continue };
-        let paths = [config_path(node, vm), container_path(node, vm)];
-        if files.read(&paths[0])?.or(files.read(&paths[1])?).is_none() {
+    for vm in guests(files)? {
+        // The order waits while the configuration is unreadable. The observer reports that.
+        let exists = |path: &String| matches!(files.read(path), Ok(Some(_)));
+        if ![config_path(node, vm), container_path(node, vm)]
+            .iter()
+            .any(exists)
+        {
             continue;
         }
         // An unreadable file also counts as an order.
-        let text = files.read(&path(vm))?.unwrap_or_default();
+        let text = files.read(&path(vm)).ok().flatten().unwrap_or_default();
         let order = serde_json::from_str(&text).unwrap_or(ReleaseOrder {
             by: Actor::Root,
             since: Moment::default(),

@@ -92,6 +92,12 @@ pub async fn release(layout: &Layout, vm: VmId) -> Result<Released, DaemonError>
         node.clone(),
         Qm::new(layout, CommandLimits::default()),
     );
+    // A daemon that was killed can have left a command running, or a container with a lowered soft limit.
+    if executor.still_running().contains(&vm) {
+        let why = format!("a change of VM {vm} is still in progress: try again in a moment");
+        return Err(DaemonError::Node(why));
+    }
+    executor.recover();
     let datacenter = Datacenter::read(layout).map_err(|e| DaemonError::Node(e.to_string()))?;
 
     // If the VM is not on this node, `pointless` reports this below.

@@ -1,7 +1,7 @@
 //! Processes the orders to release a VM and to cancel a release. Attempts run in parallel to the ticks until one
 //! succeeds.
 
-use std::io;
+use std::path::PathBuf;
 
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
@@ -58,8 +58,11 @@ impl Agent {
         }
     }
 
-    /// Removes the order of another node to release `vm`, if there is one.
+    /// Removes the order of another node to release `vm`, if there is one. Only the node of the VM ends an order.
     pub(super) fn end_order(&self, vm: VmId) {
+        if !self.observer.is_here(vm) {
+            return;
+        }
         let files = Mounted::new(self.layout.clone());
         spawn_blocking(move || {
             // If the order cannot be removed, it is executed again, and then there is nothing to do.
@@ -75,12 +78,7 @@ impl Agent {
             if self.is_changing(vm) {
                 continue;
             }
-            // If /etc/pve hangs, an attempt would block a thread forever.
-            if let Some(why) = self.not_quorate() {
-                self.attempt_ended(vm, Err(why));
-                continue;
-            }
-
+            let not_quorate = self.not_quorate();
             let file = self.commands.releases.file(vm);
             let Some(release) = self.commands.releases.get_mut(vm) else {
                 continue;
@@ -93,6 +91,10 @@ impl Agent {
             let (executor, layout) = (self.executor.clone(), self.layout.clone());
             let (node, settings) = (self.node.clone(), self.config.settings.clone());
             self.commands.spawn(async move {
+                // If /etc/pve hangs, an attempt would block a thread forever.
+                if let Some(why) = not_quorate {
+                    return Ended::Attempt(vm, keep(file, ordered).await.and(Err(why)));
+                }
                 let pointless = match is_new {
                     true => release::pointless(&executor, &node, &settings, vm).await,
                     false => release::gone(&executor, &node, vm).await,
@@ -103,21 +105,14 @@ impl Agent {
                     }
                     return Ended::Pointless(vm, why);
                 }
-
-                // Store the order before the attempt, so that the release continues after a restart.
-                let (path, files) = (file.clone(), Mounted::new(layout.clone()));
-                let keep = move || {
-                    releases::keep(&path, &ordered)?;
-                    // From now on this node keeps the order of the other node itself. If the order cannot be removed,
-                    // it is executed again.
-                    let _ = cluster::end_release(&files, vm);
-                    Ok::<(), io::Error>(())
-                };
-                let kept = spawn_blocking(keep);
-                if let Ok(Err(e)) = kept.await {
-                    let why = format!("{} cannot be written: {e}", file.display());
+                if let Err(why) = keep(file, ordered).await {
                     return Ended::Attempt(vm, Err(why));
                 }
+
+                // From now on this node keeps the order of another node itself. If that order cannot be removed, it
+                // is executed again.
+                let files = Mounted::new(layout.clone());
+                let _ = spawn_blocking(move || cluster::end_release(&files, vm)).await;
                 let result = release::attempt(&executor, &layout, &node, &settings, vm).await;
                 Ended::Attempt(vm, result)
             });
@@ -153,6 +148,8 @@ impl Agent {
             let why = format!("VM {vm} is released already");
             self.command_ended(cancel, Err(Problem::new(ProblemCode::Conflict, why)));
         }
+        // After another opt-in, the VM is watched first again.
+        self.learned.retain(|other| other != vm);
         // The state must not show the VM as managed until the next decision updates it.
         self.shown
             .change(|state| state.vms.retain(|state| state.vmid != vm));
@@ -252,8 +249,24 @@ impl Agent {
     /// Publishes the unfinished releases at once.
     fn show_releases(&mut self) {
         let releases = self.commands.releases.all();
-        self.shown.change(|state| state.releases = releases);
+        // A change copies the whole state.
+        if self
+            .shown
+            .state()
+            .is_some_and(|state| state.releases != releases)
+        {
+            self.shown.change(|state| state.releases = releases);
+        }
     }
+}
+
+/// Stores the order in `file`, so that the release continues after a restart.
+async fn keep(file: PathBuf, ordered: Ordered) -> Result<(), String> {
+    let write = move || {
+        releases::keep(&file, &ordered)
+            .map_err(|e| format!("{} cannot be written: {e}", file.display()))
+    };
+    spawn_blocking(write).await.map_err(|e| e.to_string())?
 }
 
 /// Passes a release on to the agent of the node to which the VM has moved.

@@ -177,6 +177,11 @@ impl Observer {
         self.listed.contains_key(&vm)
     }
 
+    /// Whether `vm` is on this node, according to the same list.
+    pub fn is_here(&self, vm: VmId) -> bool {
+        self.listed.get(&vm).is_some_and(|vm| vm.owner == self.node)
+    }
+
     /// The parts that do not answer now.
     pub fn silent(&self) -> Silent {
         Silent {

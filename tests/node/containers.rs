@@ -214,8 +214,8 @@ fn an_older_pve_without_a_soft_limit_gets_none() {
     daemon.stop();
 }
 
-#[test]
-fn an_agent_killed_in_the_middle_of_a_shrink_leaves_no_limit_behind() {
+/// A node whose agent was killed while it tried a lower soft limit.
+fn killed_in_a_shrink() -> Node {
     let node = Node::with_containers([Ct::new(200).set("memory", 4096).uses(0.2, 600.0)]);
     node.write_config(&memory("{min: 512MiB}"));
     let daemon = node.daemon();
@@ -224,6 +224,23 @@ fn an_agent_killed_in_the_middle_of_a_shrink_leaves_no_limit_behind() {
         ct.memory_mib == 4096.0 && ct.soft_mib.is_some_and(|soft| soft < 4000.0)
     });
     daemon.crash();
+    node
+}
+
+#[test]
+fn a_release_without_the_agent_leaves_no_limit_behind() {
+    let node = killed_in_a_shrink();
+    eventually("it is released", || {
+        node.agent(["release", "200", "--offline"]).code == Some(0)
+    });
+    eventually("it has its soft limit", || {
+        node.ct(200).soft_mib == Some(4064.0)
+    });
+}
+
+#[test]
+fn an_agent_killed_in_the_middle_of_a_shrink_leaves_no_limit_behind() {
+    let node = killed_in_a_shrink();
     node.write_config("select: {tags: [none]}\n");
     let daemon = node.daemon();
     eventually("the next one has put it back", || {

@@ -12,7 +12,7 @@ use crate::act::guest::POLL_INTERVAL;
 use crate::act::judge::CommandResult;
 use crate::act::setter::SetError;
 use crate::cluster::restore::{Step, again};
-use crate::cluster::{VmFacts, larger_by_notes, remove_user_settings, text_of};
+use crate::cluster::{VmFacts, end_release, larger_by_notes, remove_user_settings, text_of};
 use crate::model::{GuestKind, Mib, Moment, SizeOption, VmId};
 use crate::pve::{ContainerCgroup, pmxcfs};
 
@@ -231,8 +231,8 @@ impl Executor {
         }
     }
 
-    /// Removes the shared data of `vm`, and the hints and limits that users set: they must not apply if the VM opts in
-    /// again.
+    /// Removes the shared data of `vm`, the hints and limits that users set, and an order to release it: they must not
+    /// apply if the VM opts in again.
     ///
     /// # Errors
     /// The data could not be removed.
@@ -240,6 +240,7 @@ impl Executor {
         let files = self.files.clone();
         blocking(move || {
             let _lock = files.lock_shared_data();
+            end_release(&files, vm).map_err(|e| e.to_string())?;
             remove_user_settings(&files, vm).map_err(|e| e.to_string())?;
             VmFacts::remove(&files, vm).map_err(|e| e.to_string())
         })

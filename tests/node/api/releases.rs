@@ -139,7 +139,7 @@ fn a_qm_that_is_killed_half_way_is_tried_again() {
 }
 
 #[test]
-fn without_quorum_a_release_waits_and_no_command_is_started() {
+fn without_quorum_a_release_starts_no_command_and_survives_a_restart() {
     let (node, daemon) = grown();
     node.control(&Command::Quorum { quorate: false });
     eventually("the agent says so", || daemon.log().contains("no quorum"));
@@ -148,6 +148,8 @@ fn without_quorum_a_release_waits_and_no_command_is_started() {
     assert_eq!(waits.code, Some(3), "{waits:?}");
     assert!(waits.stderr.contains("no quorum"), "{waits:?}");
     assert_eq!(node.commands().len(), begun);
+    daemon.crash();
+    let _daemon = node.daemon();
     node.control(&Command::Quorum { quorate: true });
     eventually("it is released", || !node.conf(101).contains("autoscale"));
     eventually("its vCPUs are back", || node.vm(101).vcpus == 1);
@@ -260,4 +262,18 @@ fn a_release_plugs_the_modules_again_that_the_agent_took() {
     assert!(!node.conf(101).contains("memory: 4096"));
     node.agent(["release", "101"]).succeeded();
     assert!(node.conf(101).contains("memory: 4096"));
+}
+
+#[test]
+fn an_order_from_another_node_ends_only_with_the_release_on_the_node_of_the_vm() {
+    let order = |id: u32| format!("etc/pve/vm-autoscale/releases/{id}.json");
+    let (node, daemon) = grown();
+    node.write(&order(999), "{}");
+    assert_eq!(node.agent(["release", "999"]).code, Some(1));
+    daemon.stop();
+    assert!(node.path(&order(999)).exists());
+
+    node.write(&order(101), "{}");
+    node.agent(["release", "101", "--offline"]).succeeded();
+    assert!(!node.path(&order(101)).exists());
 }
