@@ -228,10 +228,10 @@ impl VmFacts {
         edits.iter().any(was_set) || !edits.is_empty() && is_rolled_back()
     }
 
-    /// Stores a new `vmgenid` if all sizes of the VM are known, as after a rollback that changed no size. Returns
-    /// whether the `vmgenid` is new.
+    /// Stores a new `vmgenid` or `uuid` if all sizes of the VM are known, as after a rollback that changed no size.
+    /// Returns whether one of them is new.
     pub(super) fn recognise_rollback(&mut self, config: &VmConfig) -> bool {
-        let is_new = self.generation != config.generation
+        let is_new = (self.generation != config.generation || self.uuid != config.uuid)
             && self.baseline.is_settled(&config.owner_settings());
         if is_new {
             self.recognise(config);
@@ -250,8 +250,13 @@ impl VmFacts {
     fn left_size(&self, config: &VmConfig) -> bool {
         let left = |resource| self.changes.get(&resource).map(|change| change.to);
         let cpulimit = config.cpulimit.map(Amount::Cpu);
+        let cores = (
+            SizeOption::Cores,
+            config.owner_settings().get(SizeOption::Cores),
+        );
         config.container.is_some()
-            && (left(Resource::Memory) == Some(Amount::Memory(config.memory))
+            && (self.baseline.agent_values().any(|set| set == cores)
+                || left(Resource::Memory) == Some(Amount::Memory(config.memory))
                 || (cpulimit.is_some() && left(Resource::Cpu) == cpulimit))
     }
 
@@ -316,6 +321,11 @@ impl VmFacts {
         self.changes.insert(change.lever.resource(), last);
         self.written = done.at;
         self.learned = learned.cloned();
+    }
+
+    /// Stores the learned state after an edit by hand at `now`.
+    pub(super) fn record_learned(&mut self, learned: Option<&LearnedState>, now: Moment) {
+        (self.learned, self.written) = (learned.cloned(), now);
     }
 
     /// Counts a change that took effect at `at`.

@@ -45,7 +45,7 @@ pub(super) struct Own {
     pub(super) edits: Edits,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 struct UnstoredChange {
     done: BTreeMap<Resource, Done>,
     /// The times at which the changes took effect.
@@ -156,17 +156,23 @@ impl Member {
             .tell(files, &self.node, report, clock.at, clock.now)
     }
 
+    /// Queues the learned state of `vm` after an edit by hand, so that the hold also applies after a migration.
+    pub fn note_edit(&mut self, vm: VmId, learned: LearnedState) {
+        self.unstored(vm).learned = Some(learned);
+    }
+
+    fn unstored(&mut self, vm: VmId) -> &mut UnstoredChange {
+        let facts = self.own.get(&vm).and_then(|own| own.facts.as_ref());
+        self.unstored.entry(vm).or_insert_with(|| UnstoredChange {
+            before: facts.map(|facts| facts.changes.clone()).unwrap_or_default(),
+            ..UnstoredChange::default()
+        })
+    }
+
     /// Queues changes that must be stored.
     fn take(&mut self, notes: Vec<Note>) {
         for note in notes {
-            let vm = note.done.change.vm;
-            let facts = self.own.get(&vm).and_then(|own| own.facts.as_ref());
-            let unstored = self.unstored.entry(vm).or_insert_with(|| UnstoredChange {
-                done: BTreeMap::new(),
-                times: Vec::new(),
-                learned: None,
-                before: facts.map(|facts| facts.changes.clone()).unwrap_or_default(),
-            });
+            let unstored = self.unstored(note.done.change.vm);
             let resource = note.done.change.lever.resource();
             unstored.times.push(note.done.at);
             unstored.done.insert(resource, note.done);
@@ -329,6 +335,9 @@ impl Member {
         }
 
         if let Some(unstored) = self.unstored.get(&vm) {
+            if unstored.done.is_empty() {
+                facts.record_learned(unstored.learned.as_ref(), clock.now);
+            }
             for (resource, done) in &unstored.done {
                 if !unstored.was_overtaken(*resource, &facts, &self.node) {
                     facts.record(done, unstored.learned.as_ref());

@@ -10,7 +10,9 @@ use crate::cluster::{
     AgentReport, FilesError, Load, LoadSum, Member, Mounted, Note, Round, View, pause,
 };
 use crate::decide::Learned;
-use crate::model::{ClusterFindings, Hold, Moment, NodeName, Pause, Resource, VmId, VmPresence};
+use crate::model::{
+    ClusterFindings, Hold, LearnedState, Moment, NodeName, Pause, Resource, VmId, VmPresence,
+};
 use crate::observe::{BlockingWorker, Readings};
 use crate::paths::Layout;
 use crate::record::{State, VmState};
@@ -101,6 +103,8 @@ pub(super) struct ClusterWorker {
     covers: BTreeSet<VmId>,
     /// Changes that were not passed to the worker yet.
     notes: Vec<Note>,
+    /// The learned state after edits by hand that were not passed to the worker yet.
+    edits: BTreeMap<VmId, LearnedState>,
     /// The managed VMs at the last round.
     vms: BTreeMap<VmId, VmPresence>,
     began: Instant,
@@ -127,6 +131,7 @@ impl ClusterWorker {
             last: None,
             covers: BTreeSet::new(),
             notes: Vec::new(),
+            edits: BTreeMap::new(),
             vms: BTreeMap::new(),
             began: Instant::now(),
         }
@@ -142,6 +147,11 @@ impl ClusterWorker {
         self.notes.push(note);
     }
 
+    /// Queues the learned state of `vm` after an edit by hand, for the same purpose.
+    pub(super) fn note_edit(&mut self, vm: VmId, learned: LearnedState) {
+        self.edits.insert(vm, learned);
+    }
+
     /// Runs one round with the result of `readings`. `busy` are the VMs on which the agent itself is working. If the
     /// findings are `silent`, nothing must be changed.
     pub(super) async fn round(
@@ -153,8 +163,9 @@ impl ClusterWorker {
         self.vms = readings.presence();
 
         // A worker that is still in an earlier round starts no new one, so the notes stay queued.
-        let mut notes = Vec::new();
+        let (mut notes, mut edits) = (Vec::new(), BTreeMap::new());
         if self.worker.is_idle() {
+            edits = std::mem::take(&mut self.edits);
             notes = take_free(&mut self.notes, busy);
             let free = self.vms.iter().filter(|(_, seen)| seen.free);
             self.covers = free.map(|(vm, _)| *vm).collect();
@@ -174,7 +185,7 @@ impl ClusterWorker {
         };
 
         let limit = self.last_round().map_or(FIRST_LIMIT, |_| ROUND_LIMIT);
-        let found = self.worker.read(limit, |w| w.round(round)).await;
+        let found = self.worker.read(limit, |w| w.round(round, edits)).await;
         let silent = match found {
             Some((view, pause)) => {
                 self.pause = pause;
@@ -257,7 +268,10 @@ impl ClusterWorker {
 }
 
 impl Worker {
-    fn round(&mut self, mut round: Round) -> Found {
+    fn round(&mut self, mut round: Round, edits: BTreeMap<VmId, LearnedState>) -> Found {
+        for (vm, learned) in edits {
+            self.member.note_edit(vm, learned);
+        }
         let _lock = self.files.lock_shared_data();
         let pause = self.pause_of_node();
         round.report.paused = pause.as_ref().map(|pause| pause.by.clone());

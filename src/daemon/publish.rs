@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use super::agent::Agent;
 use super::figures::{self, FailureLog};
 use crate::api::StateFeed;
+use crate::decide::VmLearned;
 use crate::history::Recorder;
 use crate::host::tell_systemd;
 use crate::model::{Boundary, EventKind, Figures, HeldByHand, Plan, Problem, Silent, Snapshot};
@@ -116,8 +117,11 @@ impl Agent {
                 hold: *hold,
             };
             self.tell(Some(change.vm), kind);
-            // A crash must not end the hold.
+            // Neither a crash nor a migration may end the hold.
             self.store.note_change(change.vm);
+            if let Some(learned) = self.learned.of_vm(change.vm).and_then(VmLearned::packed) {
+                self.cluster.note_edit(change.vm, learned);
+            }
         }
         if let Some(silence) = &self.pve_silence {
             let why = silence.borrow();

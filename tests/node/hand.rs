@@ -373,3 +373,17 @@ fn an_edit_between_a_decision_and_its_command_stays() {
     daemon.stop();
     assert_eq!(node.vm(101).vcpus, 6);
 }
+
+#[test]
+fn the_next_node_of_a_vm_learns_of_a_hold() {
+    let node = Node::with([Vm::new(101).cores(8).vcpus(1).cpu(1.5)]);
+    node.write_config(GIVES);
+    let daemon = node.daemon();
+    applied(&daemon, 101, "cpu");
+    decides(&daemon, 3);
+    node.qm(["set", "101", "--vcpus", "7"]).succeeded();
+    eventually("the shared data have the hold", || {
+        let facts = node.read("etc/pve/vm-autoscale/vms/101.json");
+        facts.contains(r#""holds":{"vcpus":"#)
+    });
+}

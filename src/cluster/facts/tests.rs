@@ -52,3 +52,17 @@ fn an_edit_after_a_rollback_that_changed_no_size_is_a_persons() {
     assert!(!facts.recognise_rollback(&VmConfig::parse(&of(3, "12"))));
     assert_eq!(facts.accept(&of(3, "12"), NOW), []);
 }
+
+#[test]
+fn a_container_with_the_agents_cores_and_a_new_network_card_is_the_same_container() {
+    let of = |card: u32, cores: &str| {
+        format!("rootfs: x\ncores: {cores}\nnet0: name=eth0,hwaddr=BC:24:11:00:00:0{card}\n")
+    };
+    let config = |card, cores| VmConfig::parse(&of(card, cores));
+    let mut facts = changed(|cores| of(1, cores), "cores", "8", &["2"]);
+    assert!(!facts.can_be_of(&config(2, "4")));
+    assert!(facts.can_be_of(&config(2, "2")));
+    // The new card is stored, so that a later edit of the cores changes nothing.
+    assert!(facts.recognise_rollback(&config(2, "2")));
+    assert!(facts.can_be_of(&config(2, "4")));
+}

@@ -62,7 +62,7 @@ fn nothing_is_taken_from_a_calm_vm_in_its_first_hour_and_the_verdict_says_until_
     // A restart of the agent does not restart the watch time.
     let stored = serde_json::to_string(&story.learned).unwrap();
     story.learned = serde_json::from_str(&stored).unwrap();
-    let taken = live(&mut story, 3600);
+    let taken = live(&mut story, 100);
     assert!(taken.iter().any(|c| c.lever == Lever::Vcpus), "{taken:?}");
     assert!(taken.iter().all(|c| !c.grows()), "{taken:?}");
 }
