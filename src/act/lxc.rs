@@ -132,7 +132,9 @@ impl Lxc {
             Ok(had) => had,
             Err(e) => return unreadable(&e),
         };
-        if let Err(e) = self.note_lowered(vm, had_soft_limit) {
+        let lxc = self.clone();
+        let noted = spawn_blocking(move || lxc.note_lowered(vm, had_soft_limit)).await;
+        if let Err(e) = noted.unwrap_or_else(|e| Err(e.into())) {
             let path = self.layout.lowered_dir();
             return CommandResult::Failed(format!("{} cannot be written: {e}", path.display()));
         }
@@ -141,11 +143,13 @@ impl Lxc {
             Err(ran) => ran,
         };
         // The soft limit is set to match the present hard limit, whether the shrink succeeded or not.
-        let restored = spawn_blocking(move || restore_soft_limit(&group, had_soft_limit));
+        let lxc = self.clone();
+        let restored = spawn_blocking(move || {
+            restore_soft_limit(&group, had_soft_limit).map(|()| lxc.forget_lowered(vm))
+        });
         if let Ok(Err(e)) = restored.await {
             tracing::warn!("CT {vm}: its soft memory limit could not be put back: {e}");
         }
-        self.forget_lowered(vm);
         ran
     }
 

@@ -29,8 +29,9 @@ pub(super) fn run(args: Args, layout: Layout, format: OutputFormat) -> Exit {
     // Two workers: a read of /etc/pve that hangs must not stop the watchdog. More workers would be idle.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
-        // A read that hangs keeps its thread: up to 32 reads of processes, and some of /etc/pve and of the disk.
-        .max_blocking_threads(64)
+        // A read that hangs keeps its thread: up to 32 each of managed VMs, managed containers and other guests, and
+        // some of /etc/pve and of the disk.
+        .max_blocking_threads(128)
         .enable_all()
         .build();
     let runtime = match runtime {

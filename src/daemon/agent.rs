@@ -323,7 +323,6 @@ impl Agent {
     /// Waits for the changes that are in progress, unless they hang. Then writes and sends the remaining data.
     pub(super) async fn stop(&mut self, why: &str) {
         self.commands.close();
-        self.programs.stop();
         self.server = None;
         self.certificates = None;
         self.finish(super::STOP_WITHIN).await;
@@ -343,6 +342,8 @@ impl Agent {
         if !self.options.dry_run {
             self.executor.recover();
         }
+        // This comes last, because a program can be stuck in the kernel.
+        self.programs.stop();
     }
 
     /// Writes and sends the queued data.

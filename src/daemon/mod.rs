@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 
 use crate::config;
 use crate::host::tell_systemd;
@@ -154,6 +154,9 @@ async fn serve(agent: &mut Agent, signals: &mut Signals) -> &'static str {
                 // The watchdog gets its message after the work, and not from a separate timer, so it detects a loop
                 // that hangs.
                 agent.tell_progress();
+                if at.elapsed() >= SAMPLE_EVERY {
+                    take_waiting_input(agent).await;
+                }
             }
             () = rings(&alarm, answer_at) => {
                 answer_at = None;
@@ -164,6 +167,17 @@ async fn serve(agent: &mut Agent, signals: &mut Signals) -> &'static str {
             // Samples and ticks come first, so that many commands cannot prevent decisions.
             input = agent.next_input() => agent.take(input),
         }
+    }
+}
+
+/// Processes the reports and commands that wait after a tick so long that the next one is already due. Otherwise a row
+/// of such ticks would leave them no turn.
+async fn take_waiting_input(agent: &mut Agent) {
+    let until = Instant::now() + SHORTEST_SAMPLE;
+    while Instant::now() < until
+        && let Ok(input) = timeout(Duration::ZERO, agent.next_input()).await
+    {
+        agent.take(input);
     }
 }
 

@@ -32,7 +32,7 @@ pub const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; cha
 type Changes = BTreeMap<[&'static str; 3], u64>;
 
 /// Counts the changes since the agent started. The events are read only when the metrics are requested.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Counts {
     place: Option<Place>,
     changes: Changes,

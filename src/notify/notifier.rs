@@ -158,7 +158,6 @@ impl Notifier {
         self.0.replace_heartbeat(None);
         let mut tasks = Vec::new();
         for (name, channel) in self.0.channels().iter_mut() {
-            channel.post.outbox().queue.drain();
             channel.orders.send_modify(|orders| orders.finish = true);
             tasks.extend(channel.task.take().map(|task| (name.clone(), task)));
         }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 
 use jiff::tz::TimeZone;
 use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until};
 
 use super::channel::{Answer, Attempt};
@@ -45,7 +46,14 @@ impl Worker {
     pub(super) async fn run(mut self, mut received: watch::Receiver<Orders>) {
         while received.has_changed().is_ok() {
             let Orders { settings, finish } = received.borrow_and_update().clone();
-            let next = self.post.outbox().next(Instant::now());
+            let next = self.on_disk(move |post, now| {
+                let mut outbox = post.outbox();
+                if finish {
+                    outbox.queue.drain();
+                }
+                outbox.next(now)
+            });
+            let Some(next) = next.await else { return };
             let until = match next {
                 Next::Send(batch) => {
                     let delivered = self.send(&batch, &settings).await;
@@ -89,16 +97,27 @@ impl Worker {
             }
             Err(error) => error.into(),
         };
-        let news = self.post.outbox().settle(&answer, Instant::now());
-        if let Some(news) = news {
-            self.announce(&shared, news);
-        }
-        answer == Answer::Delivered
+        let is_delivered = answer == Answer::Delivered;
+        let settled = self.on_disk(move |post, now| {
+            let news = post.outbox().settle(&answer, now);
+            if let Some(news) = news {
+                Self::announce(&post.name, &shared, news);
+            }
+        });
+        settled.await.is_some() && is_delivered
     }
 
-    /// Reports the channel's health in the journal and through the other channels.
-    fn announce(&self, shared: &Shared, news: News) {
-        let name = &self.post.name;
+    /// Runs `work` in a thread that may block, because the outbox writes to the disk. `None` after a panic.
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Post, Instant) -> T + Send + 'static,
+    ) -> Option<T> {
+        let (post, now) = (Arc::clone(&self.post), Instant::now());
+        spawn_blocking(move || work(&post, now)).await.ok()
+    }
+
+    /// Reports the health of the channel `name` in the journal and through the other channels.
+    fn announce(name: &str, shared: &Shared, news: News) {
         let what = Problem::Channel(name.to_owned()).to_string();
         match news {
             News::Failing(why) => {

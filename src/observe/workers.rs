@@ -130,7 +130,7 @@ async fn finish<K, W, R, I>(
     loop {
         let left = round.left.load(Ordering::Acquire);
         let hangs = left == before;
-        if left == 0 || (hangs && (threads >= most || lock(queue).is_empty())) {
+        if left == 0 || most == 0 || (hangs && (threads >= most || lock(queue).is_empty())) {
             return;
         }
         // One thread processes all items. If it hangs, another one continues.

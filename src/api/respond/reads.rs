@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, PoisonError, Weak};
+use std::time::Duration;
 
 use hyper::StatusCode;
 use hyper::body::{Bytes, Incoming};
@@ -23,6 +24,9 @@ use crate::metrics;
 use crate::model::{Event, EventKind, Moment, VmId};
 use crate::record::history::{self, Search, Story};
 use crate::record::{State, VmState};
+
+/// The time for which a scrape waits for the disk.
+const COUNTS_WITHIN: Duration = Duration::from_secs(2);
 
 /// The last response with a list of guests. Most callers ask for the same list after each tick, and encoding it takes
 /// most of the time of such a request.
@@ -196,13 +200,18 @@ impl Shared {
     pub(super) async fn metrics(&self, headers: &HeaderMap) -> Result<Answered, Problem> {
         let state = self.state()?;
         let counts = Arc::clone(&self.counts);
-        let encode = move |directory: &Path| {
-            // After a panic, an event was either counted or not. Both states are valid.
-            let mut counts = counts.lock().unwrap_or_else(PoisonError::into_inner);
-            counts.update(directory);
-            Ok(metrics::open_metrics(&state, &counts))
+        // The lock is not held while the disk is read. After a panic, the earlier counts are valid.
+        let update = move |directory: &Path| {
+            let lock = || counts.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut updated = lock().clone();
+            updated.update(directory);
+            *lock() = updated;
+            Ok(())
         };
-        let text = self.read(encode).await?;
+        // While the disk hangs, the counts of events stand still, and the other metrics show the failure.
+        let _ = timeout(COUNTS_WITHIN, self.read(update)).await;
+        let counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let text = metrics::open_metrics(&state, &counts);
         let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok());
         let is_open = accept.is_some_and(|accept| accept.contains("application/openmetrics-text"));
         Ok(match is_open {

@@ -180,3 +180,22 @@ fn files_of_a_gigabyte_are_not_read_into_memory() {
         .unwrap();
     assert!(kib < 150 << 10, "{kib} KiB");
 }
+
+#[test]
+fn the_metrics_answer_while_the_history_hangs() {
+    let node = Node::with([Vm::new(101)]);
+    node.write_config(QUICK);
+    let daemon = node.daemon();
+    eventually("the agent watches", || {
+        !code(&daemon, 101, "cpu").is_empty()
+    });
+    hang(&node.path("var/lib/vm-autoscale/history.jsonl"));
+    for _ in 0..2 {
+        assert!(
+            node.agent(["metrics"])
+                .succeeded()
+                .stdout
+                .contains("qemu/101")
+        );
+    }
+}
