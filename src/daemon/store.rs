@@ -45,6 +45,8 @@ pub(super) struct Store {
     /// VMs whose last change is not yet on disk.
     changed: BTreeSet<VmId>,
     all_written: Instant,
+    /// The time of the last decision in the full file. Lines of the log with an earlier time are not read.
+    all_decided: Moment,
     /// The time at which the values of all VMs were last marked as modified.
     rest_written: Instant,
     changes_written: Option<Instant>,
@@ -98,6 +100,7 @@ impl Store {
             writing: tokio::spawn(write(queue, files, failures.clone())),
             changed: BTreeSet::new(),
             all_written: Instant::now(),
+            all_decided: learned.decided(),
             rest_written: Instant::now(),
             changes_written: None,
             absent: BTreeSet::new(),
@@ -124,8 +127,9 @@ impl Store {
             self.rest_written = Instant::now();
             self.changed.extend(learned.vms());
         }
-        if self.all_written.elapsed() >= ALL_EVERY {
-            self.all_written = Instant::now();
+        let clock_was_set_back = learned.decided() < self.all_decided;
+        if self.all_written.elapsed() >= ALL_EVERY || clock_was_set_back {
+            (self.all_written, self.all_decided) = (Instant::now(), learned.decided());
             self.changed.clear();
             return place.send(Order::All(Box::new(learned.clone())));
         }

@@ -52,6 +52,8 @@ pub struct Watch {
     noted: BTreeMap<Problem, String>,
     /// The number of programs that the kernel of each guest had killed at its last event, and the time of that event.
     killed: BTreeMap<VmId, (u64, Option<Moment>)>,
+    /// The time of the last evaluation.
+    evaluated: Moment,
 }
 
 impl Watch {
@@ -72,6 +74,7 @@ impl Watch {
     /// Compares an evaluation with the earlier ones, and returns the events to report.
     pub fn events(&mut self, snapshot: &Snapshot, plan: &Plan, settings: &Settings) -> Vec<Event> {
         let now = snapshot.at;
+        self.follow_clock(now);
         let found = self.find(snapshot, plan, settings);
         let event = |vm: Option<VmRef>, kind| Event {
             at: now,
@@ -102,6 +105,19 @@ impl Watch {
             }
         }
         events
+    }
+
+    /// Moves all stored times back with a clock that was set back, so that each problem keeps its age.
+    fn follow_clock(&mut self, now: Moment) {
+        let back = std::mem::replace(&mut self.evaluated, now).since(now);
+        let ongoing = self
+            .problems
+            .values_mut()
+            .flat_map(|p| [&mut p.since, &mut p.seen]);
+        let skipped = self.skipped.values_mut().map(|(_, at)| at);
+        for at in ongoing.chain(skipped).chain(self.ended.values_mut()) {
+            *at = *at - back;
+        }
     }
 
     /// The programs that the kernels of the guests have killed, in at most one event a minute for each guest.

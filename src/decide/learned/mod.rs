@@ -221,8 +221,7 @@ impl Learned {
     /// The end of the time without memory shrinks of the container `vm`.
     pub(super) fn hurt_until(&self, vm: VmId, now: Moment) -> Option<Moment> {
         let until = self.vms.get(&vm)?.hurt_until?;
-        // If the clock was set back, the time does not get longer.
-        (until > now).then(|| until.min(now + HOLD_AFTER_UNDO))
+        (until > now).then_some(until)
     }
 
     /// Holds the resource of `vm` that an admin changed by hand, for `hold`.
@@ -259,12 +258,7 @@ impl Learned {
     ) -> Option<HandHold> {
         let holds = self.vms.get(&vm)?.holds.iter();
         let mut holds = holds.filter(|(lever, _)| lever.resource() == resource);
-        holds.find_map(|(_, hold)| {
-            // If the clock was set back, the hold does not get longer.
-            let at = hold.at.min(now);
-            let hold = HandHold { at, ..*hold };
-            (hold.until() > now && counts(hold)).then_some(hold)
-        })
+        holds.find_map(|(_, hold)| (hold.until() > now && counts(*hold)).then_some(*hold))
     }
 
     /// Starts a decision at `now`. Times in the future come from a clock that was set back since; they are replaced by
@@ -275,10 +269,23 @@ impl Learned {
         for vm in self.vms.values_mut() {
             for resource in [&mut vm.cpu, &mut vm.memory] {
                 resource.last_change = resource.last_change.map(|at| at.min(now));
+                resource.refused = resource.refused.map(|at| at.min(now));
+                for minute in resource
+                    .changes
+                    .iter_mut()
+                    .rev()
+                    .take_while(|at| **at > now.minute())
+                {
+                    *minute = now.minute();
+                }
                 if was_set_back {
                     resource.forget_policies();
                 }
             }
+            for hold in vm.holds.values_mut() {
+                hold.at = hold.at.min(now);
+            }
+            vm.hurt_until = vm.hurt_until.map(|at| at.min(now + HOLD_AFTER_UNDO));
             for failures in vm.levers.values_mut().chain(vm.shrinks.values_mut()) {
                 failures.rest_until = failures.rest_until.map(|at| at.min(now + LONGEST_BACKOFF));
             }
@@ -402,3 +409,6 @@ impl VmLearned {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -303,3 +303,14 @@ fn a_guest_that_reports_a_kill_each_second_causes_one_event_a_minute() {
     assert_eq!(told.len(), 2, "{told:?}");
     assert!(told[1].contains("60 programs"), "{told:?}");
 }
+
+#[test]
+fn a_clock_that_is_set_back_does_not_delay_a_report() {
+    let mut life = Life::new();
+    life.reason = Some(Reason::Unmeasured {
+        why: "gone".to_owned(),
+    });
+    assert!(life.live(10, |_| ()).is_empty());
+    life.snapshot.at = life.snapshot.at - CALM;
+    assert!(!life.live(15, |_| ()).is_empty());
+}
