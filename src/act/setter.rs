@@ -192,6 +192,11 @@ impl Setter {
         self.qm.revert(vm, option).await.map(|_| ())
     }
 
+    /// Forgets the checked configurations of the guests that do not exist.
+    pub(super) fn forget_checks(&self, exists: impl Fn(VmId) -> bool) {
+        self.checked().retain(|vm, _| exists(*vm));
+    }
+
     /// The guests on which a `qm` of an earlier process is still running.
     pub(super) fn still_running(&self) -> BTreeSet<VmId> {
         self.qm.still_running()

@@ -162,6 +162,7 @@ impl Agent {
             let observer = &self.observer;
             self.last.retain(|(vm, _), _| observer.exists(*vm));
             self.commands.forget_repairs(|vm| observer.exists(vm));
+            self.executor.forget_checks(|vm| observer.exists(vm));
             self.programs.forget(|vm| observer.exists(vm));
             self.past_peaks.forget(|vm| observer.exists(vm));
             self.store

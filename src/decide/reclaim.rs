@@ -21,19 +21,23 @@ pub(super) fn reclaim(proposals: &mut [Proposal], room: &NodeRoom) {
         let refused = of_resource().filter_map(|p| Some((p.priority, p.refused?)));
         let mut refused: Vec<(u32, Request)> = refused.collect();
         refused.sort_by_key(|(priority, _)| std::cmp::Reverse(*priority));
+        if refused.is_empty() {
+            continue;
+        }
+        let mut calm: Vec<&mut Proposal> = proposals.iter_mut().collect();
         for (priority, request) in refused {
-            let calm = proposals.iter_mut().filter(|p| {
+            calm.retain(|p| {
                 p.verdict.resource == resource
                     && p.priority <= priority
                     && p.reclaimable_amount() > Size::ZERO
             });
-            give_way(calm.collect(), &request, &mut shortage);
+            give_way(&mut calm, &request, &mut shortage);
         }
     }
 }
 
 /// Takes the missing amount for `request` from the VMs in `calm`, and subtracts it from the available room.
-fn give_way(mut calm: Vec<&mut Proposal>, request: &Request, shortage: &mut Shortage) {
+fn give_way(calm: &mut [&mut Proposal], request: &Request, shortage: &mut Shortage) {
     let wanted = request.extra.min(shortage.most);
     if wanted < request.grain {
         return;

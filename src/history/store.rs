@@ -4,7 +4,7 @@ mod file;
 mod levels;
 pub(super) mod limits;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
@@ -172,6 +172,9 @@ impl Store {
         if !day_ended {
             return Ok(());
         }
+        let rows = minutes.iter().flat_map(|batch| &batch.rows);
+        let present: BTreeSet<VmId> = rows.map(|(guest, _)| guest.vmid).collect();
+        self.guests.retain(|vm, _| present.contains(vm));
         let vacuum = self.db.execute_batch("PRAGMA incremental_vacuum(1000)");
         let done = vacuum
             .map_err(StoreError::from)

@@ -12,8 +12,8 @@ pub const FILE_MAX: u64 = 1 << 20;
 /// generates have no limit (pmxcfs/status.c), and /proc/cpuinfo has 1.5 KiB per CPU.
 pub const LIST_MAX: u64 = 64 << 20;
 
-/// The size limit of a file that the agent wrote itself, in bytes: many times the 2 KiB per VM of the largest node.
-const OWN_MAX: u64 = 32 << 20;
+/// The size limit of a file that the agent wrote itself, in bytes: twice the learned state of 5,000 VMs.
+const OWN_MAX: u64 = 128 << 20;
 
 /// A file could not be read or parsed.
 #[derive(Debug, thiserror::Error)]

@@ -24,7 +24,7 @@ pub struct Plan {
     pub by_hand: Vec<HeldByHand>,
     /// The memory that guests of the node may use but do not occupy yet.
     pub memory_promised: Mib,
-    /// One verdict for every managed guest and resource, also without a change.
+    /// One verdict for every managed guest and resource, also without a change, in the order of both.
     pub verdicts: Vec<Verdict>,
     /// The questions to policy programs. The next decision uses the answers.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -34,14 +34,23 @@ pub struct Plan {
 impl Plan {
     /// Marks `change` as not started in this tick because of `why`.
     pub fn postpone(&mut self, change: &Change, why: Reason) {
-        let resource = change.lever.resource();
-        let mut verdicts = self.verdicts.iter_mut();
-        let of_change =
-            |verdict: &&mut Verdict| (verdict.vm, verdict.resource) == (change.vm, resource);
-        if let Some(verdict) = verdicts.find(of_change) {
+        let place = self.place(change.vm, change.lever.resource());
+        if let Some(verdict) = place.and_then(|place| self.verdicts.get_mut(place)) {
             verdict.target = None;
             verdict.reason = why;
         }
+    }
+
+    /// The verdict of `resource` of `vm`.
+    pub fn verdict(&self, vm: VmId, resource: Resource) -> Option<&Verdict> {
+        self.verdicts.get(self.place(vm, resource)?)
+    }
+
+    fn place(&self, vm: VmId, resource: Resource) -> Option<usize> {
+        let key = |verdict: &Verdict| (verdict.vm, verdict.resource);
+        self.verdicts
+            .binary_search_by_key(&(vm, resource), key)
+            .ok()
     }
 }
 

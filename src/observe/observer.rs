@@ -217,7 +217,8 @@ impl Observer {
             .collect();
         let vms = own.iter().filter(|(_, config)| config.container.is_none());
         let vms: Vec<VmId> = vms.map(|(vm, _)| *vm).collect();
-        self.watched.retain(|vm, _| vms.contains(vm));
+        self.watched.retain(|vm, _| vms.binary_search(vm).is_ok());
+        self.changed.retain(|vm| vms.binary_search(vm).is_ok());
         // 2. The kernel, and the QEMU monitors that are due.
         let numbers = self.read_numbers(vms, Depth::Usual).await;
         self.ask_all(&numbers).await;

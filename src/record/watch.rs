@@ -279,8 +279,7 @@ fn absence(problem: &Problem, vm: Option<&VmRef>, snapshot: &Snapshot, plan: &Pl
         return Absence::VmLeft("the VM is not managed any more");
     }
     let resource = problem.resource().unwrap_or(Resource::Cpu);
-    let mut verdicts = plan.verdicts.iter();
-    let verdict = verdicts.find(|verdict| verdict.vm == vm.id && verdict.resource == resource);
+    let verdict = plan.verdict(vm.id, resource);
     match verdict.map(|verdict| &verdict.reason) {
         Some(Reason::NotRunning | Reason::Template) => {
             Absence::VmLeft("the VM is not running any more")

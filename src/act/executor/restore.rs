@@ -231,6 +231,12 @@ impl Executor {
         }
     }
 
+    /// Forgets the checked configurations of the guests that do not exist.
+    pub fn forget_checks(&self, exists: impl Fn(VmId) -> bool) {
+        self.setter.forget_checks(&exists);
+        self.pct.forget_checks(&exists);
+    }
+
     /// Removes the shared data of `vm`, the hints and limits that users set, and an order to release it: they must not
     /// apply if the VM opts in again.
     ///
