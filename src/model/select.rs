@@ -133,6 +133,13 @@ impl Select {
         self.vms.iter().find(|entry| entry.takes(vm, tags))
     }
 
+    /// Whether pools or registered tags decide which guests are managed.
+    pub fn uses_membership(&self) -> bool {
+        let mut entries = self.vms.iter().chain(&self.exclude);
+        self.trust_tags == TrustTags::Registered
+            || entries.any(|entry| matches!(entry, VmPattern::Pool(_)))
+    }
+
     /// The tags of `vm` that count for an opt-in.
     pub(super) fn trusted<'v>(&self, vm: &'v Candidate<'_>) -> &'v [String] {
         match self.trust_tags {

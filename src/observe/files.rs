@@ -15,6 +15,14 @@ use super::other_nodes::OtherNodes;
 /// The interval for pools and registered tags, which only people change.
 const DATACENTER_EVERY: Duration = Duration::from_secs(10);
 
+/// The parts of /etc/pve that only some settings need.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Needed {
+    pub(super) other_nodes: bool,
+    /// The pools and registered tags.
+    pub(super) membership: bool,
+}
+
 /// The result of one reading of /etc/pve.
 #[derive(Debug, Clone)]
 pub(super) struct Listing {
@@ -77,16 +85,16 @@ impl Files {
         }
     }
 
-    /// Reads everything. Other nodes are read only if `others_matter`. Blocks while /etc/pve blocks.
-    pub(super) fn read_listing(&mut self, others_matter: bool) -> Listing {
+    /// Reads everything that is `needed`. Blocks while /etc/pve blocks.
+    pub(super) fn read_listing(&mut self, needed: Needed) -> Listing {
         let datacenter = self.datacenter();
         let vms = match &datacenter {
-            Ok(_) => self.vms(),
-            Err(why) => Err(why.clone()),
+            Err(why) if needed.membership => Err(why.clone()),
+            _ => self.vms(),
         };
         Listing {
             datacenter: datacenter.unwrap_or_default(),
-            others: if others_matter {
+            others: if needed.other_nodes {
                 self.others.read_nodes(&self.layout)
             } else {
                 Reading::known(Vec::new(), Moment::now(), Source::ConfigFile)

@@ -20,7 +20,7 @@ use super::assemble::Readings;
 use super::blocking_worker::BlockingWorker;
 use super::clock::{OwnClock, TimePoint};
 use super::container::{ContainerReading, WatchedContainer};
-use super::files::{Files, Listed, Listing};
+use super::files::{Files, Listed, Listing, Needed};
 use super::monitors::{Monitors, Question};
 use super::node::Node;
 use super::other_guests::OtherGuest;
@@ -207,8 +207,11 @@ impl Observer {
         running_changes: &BTreeMap<VmId, Vec<RunningChange>>,
     ) -> Readings {
         // 1. /etc/pve: the guests and their configurations.
-        let others_matter = settings.host.failover_fit != FailoverFit::Off;
-        let (quorate, others) = self.read_files(others_matter).await;
+        let needed = Needed {
+            other_nodes: settings.host.failover_fit != FailoverFit::Off,
+            membership: settings.select.uses_membership(),
+        };
+        let (quorate, others) = self.read_files(needed).await;
         let selected_guests = self.selected_guests(settings);
         let own: BTreeMap<VmId, Arc<VmConfig>> = selected_guests
             .iter()

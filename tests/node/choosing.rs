@@ -109,3 +109,17 @@ fn only_registered_tags_opt_in_where_no_others_are_trusted() {
     eventually("the daemon manages it", || managed(&daemon) == [101]);
     assert!(!node.agent(["doctor"]).stdout.contains("registered-tags"));
 }
+
+#[test]
+fn unreadable_pools_stop_the_agent_only_if_a_pool_excludes_vms() {
+    for (select, managed) in [("{}", 1), ("{exclude: ['pool:prod']}", 0)] {
+        let node = Node::with([Vm::new(101)]);
+        let _ = std::fs::remove_file(node.path("etc/pve/user.cfg"));
+        std::fs::create_dir(node.path("etc/pve/user.cfg")).unwrap();
+        node.write_config(&format!("select: {select}\n"));
+        let state = node
+            .agent(["run", "--once", "--output-format", "json"])
+            .json();
+        assert_eq!(state["vms"].as_array().unwrap().len(), managed, "{select}");
+    }
+}
