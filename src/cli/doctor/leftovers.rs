@@ -53,27 +53,27 @@ pub(super) fn add(
                 }
             }
             // The owner's settings are unknown, but the VM can be a clone with sizes that an agent set.
-            Ok(None) => {
-                match copy(&sources, vm, &config, &config.owner_settings()) {
-                    Some(copy) if copy.is_certain && !is_managed => {
-                        attention.push(copy.warning(runs))
-                    }
-                    copy => notes.extend(copy.map(|copy| copy.note(runs))),
-                }
-                let larger = larger_by_notes(vm, &text);
-                notes.extend(larger.map(|command| {
+            Ok(None) => match copy(&sources, vm, &config, &config.owner_settings()) {
+                Some(copy) if copy.is_certain && !is_managed => attention.push(copy.warning(runs)),
+                copy => notes.extend(copy.map(|copy| copy.note(runs))),
+            },
+            // The agent reports this fault of a managed VM.
+            Err(_) if is_managed => {}
+            Err(e) => faults.push(format!(
+                "it is unknown whether an agent changed its sizes: {e}"
+            )),
+        }
+
+        // With shared data, the notes only repeat them.
+        if let Ok(None) = VmFacts::read(&files, vm) {
+            let larger = larger_by_notes(vm, &text);
+            notes.extend(larger.map(|command| {
                     let kind = config.kind();
                     format!(
                         "the notes of {kind} {vm} say that its owner had given it more before an agent reduced it; if that \
                          is true, this command restores it: `{command}`"
                     )
                 }));
-            }
-            // The agent reports this fault of a managed VM.
-            Err(_) if is_managed => {}
-            Err(e) => faults.push(format!(
-                "it is unknown whether an agent changed its sizes: {e}"
-            )),
         }
 
         // A VM that is not in the report yet is added only if it has a finding.
