@@ -81,19 +81,6 @@ fn configuration(node: &Node, id: u32) -> BTreeSet<String> {
     })
 }
 
-/// Numbers that look random and are the same for the same seed (splitmix64).
-struct Dice(u64);
-
-impl Dice {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % end
-    }
-}
-
 /// Releases every VM, and checks that each is as its owner left it.
 pub(crate) fn all_is_as_it_was(node: &Node, before: &BTreeMap<u32, BTreeSet<String>>) {
     let daemon = node.daemon();
@@ -150,7 +137,7 @@ const KILLED_WITHIN_MS: u64 = 1_500;
 /// Kills the agent so often, each time while it changes VMs, whose loads differ each time. Returns the number of kills, and of
 /// changes that it had begun.
 fn killed_on_one_node(kills: u64, seed: u64) -> (u64, usize) {
-    let mut dice = Dice(seed);
+    let mut dice = fastrand::Rng::with_seed(seed);
     let node = Node::shaped(|scenario| container().on(scenario), kinds());
     keep_tags(&node);
     let before = configurations(&node);
@@ -158,14 +145,14 @@ fn killed_on_one_node(kills: u64, seed: u64) -> (u64, usize) {
     let mut killed = 0;
     while killed < kills {
         for vm in before.keys().filter(|id| **id != CONTAINER) {
-            let cpu = dice.below(70) as f64 / 10.0;
+            let cpu = dice.u64(..70) as f64 / 10.0;
             // VM 106 fits its owner's balloon, which nobody else moves: a release takes no memory that the guest needs.
-            let memory = 500.0 + dice.below(4000) as f64;
+            let memory = 500.0 + dice.u64(..4000) as f64;
             node.set_load(*vm, |load| {
                 (load.cpu, load.memory_mib) = (cpu.into(), memory.into())
             });
         }
-        let cpu = dice.below(40) as f64 / 10.0;
+        let cpu = dice.u64(..40) as f64 / 10.0;
         node.load_ct(CONTAINER, |load| load.cpu = cpu.into());
         let begun = node.commands().len();
         let daemon = node.daemon();
@@ -176,7 +163,7 @@ fn killed_on_one_node(kills: u64, seed: u64) -> (u64, usize) {
                 pause(Duration::from_millis(20));
             }
         }
-        let lives = Duration::from_millis(dice.below(KILLED_WITHIN_MS));
+        let lives = Duration::from_millis(dice.u64(..KILLED_WITHIN_MS));
         let dies = std::thread::spawn(move || {
             pause(lives);
             daemon.crash();
@@ -201,10 +188,7 @@ fn killed_on_one_node(kills: u64, seed: u64) -> (u64, usize) {
 
 /// Kills so many agents, on several nodes at a time.
 fn killed_at_any_instant(nodes: u64, kills: u64) {
-    let seed = std::env::var("VM_AUTOSCALE_SEED")
-        .ok()
-        .and_then(|seed| seed.parse().ok());
-    let seed: u64 = seed.unwrap_or_else(|| u64::from(std::process::id()));
+    let seed = support::seed();
     println!("VM_AUTOSCALE_SEED={seed}");
     let (killed, changes) = std::thread::scope(|scope| {
         let nodes = (0..nodes).map(|node| {

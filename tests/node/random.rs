@@ -248,10 +248,7 @@ fn after(root: &Path, vm: u32, done: &Done) -> (u64, VmTruth) {
 
 #[test]
 fn not_one_of_500_random_changes_is_called_applied_that_qemu_or_the_guest_contradicts() {
-    let seed = std::env::var("VM_AUTOSCALE_SEED")
-        .ok()
-        .and_then(|seed| seed.parse().ok());
-    let seed = seed.unwrap_or_else(|| u64::from(std::process::id()) ^ 0x5eed_0000);
+    let seed = crate::support::seed();
     eprintln!("seed {seed}");
     let mut dice = Dice(seed);
     let node = Node::shaped(

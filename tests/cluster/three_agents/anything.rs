@@ -3,7 +3,6 @@
 //! The seed is printed; `VM_AUTOSCALE_SEED` sets it. It gives the events, not the moments at which processes get to run.
 
 use std::collections::BTreeMap;
-use std::env;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
@@ -146,9 +145,7 @@ impl Fate<'_> {
 #[test]
 #[ignore = "needs /dev/fuse and the right to mount"]
 fn whatever_happens_no_two_agents_get_in_each_others_way_and_all_is_well_again_after() {
-    let seed = env::var("VM_AUTOSCALE_SEED").ok();
-    let seed = seed.and_then(|seed| seed.parse().ok());
-    let seed = seed.unwrap_or_else(|| u64::from(std::process::id()));
+    let seed = crate::support::seed();
     eprintln!("seed {seed}");
     let two = |first| vec![busy(first, 3.0), busy(first + 1, 3.0)];
     let stage = Stage::with([two(101), two(103), two(105)]);
