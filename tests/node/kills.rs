@@ -138,7 +138,12 @@ const KILLED_WITHIN_MS: u64 = 1_500;
 /// changes that it had begun.
 fn killed_on_one_node(kills: u64, seed: u64) -> (u64, usize) {
     let mut dice = fastrand::Rng::with_seed(seed);
-    let node = Node::shaped(|scenario| container().on(scenario), kinds());
+    let shape = |scenario: &mut support::scenario::Scenario| {
+        // Ten nodes share two cores.
+        scenario.node.update_ms = 150;
+        container().on(scenario);
+    };
+    let node = Node::shaped(shape, kinds());
     keep_tags(&node);
     let before = configurations(&node);
     node.write_config(RESTLESS);
@@ -225,6 +230,12 @@ fn killed_at_any_instant_the_agent_loses_no_baseline() {
 }
 
 #[test]
+#[ignore = "needs the machine for itself: .ci/run runs it"]
+fn killed_at_three_hundred_instants_the_agent_loses_no_baseline() {
+    killed_at_any_instant(10, 30);
+}
+
+#[test]
 #[ignore = "takes minutes: tests/campaign runs it"]
 fn killed_at_a_thousand_instants_the_agent_loses_no_baseline() {
     killed_at_any_instant(10, 100);
@@ -288,6 +299,23 @@ fn killed_at_each_step_of_a_change_the_agent_loses_no_baseline() {
         daemon.crash();
         all_is_as_it_was(&node, &before);
     }
+}
+
+#[test]
+fn killed_during_a_change_by_apply_the_agent_loses_no_baseline() {
+    let node = Node::with([Vm::new(101).cores(8).vcpus(2).cpu(7.0)]);
+    let before = BTreeMap::from([(101, lines(&node.conf(101)))]);
+    node.write_config("profiles: {default: {mode: recommend}}\n");
+    node.faults(
+        "- {command: qm, args: set 101 --vcpus, at: half_plugged, times: 1, do: kill_both}\n",
+    );
+    let mut daemon = node.daemon();
+    eventually("the agent dies", || {
+        node.agent(["apply", "101"]);
+        !daemon.is_alive()
+    });
+    assert!(node.vm(101).vcpus > 2);
+    all_is_as_it_was(&node, &before);
 }
 
 /// The steps of a command that plugs nothing.
