@@ -37,17 +37,18 @@ impl Chance {
 /// A level for every second.
 type Level<'a> = &'a mut dyn FnMut(&mut Chance, i64) -> f64;
 
-/// Some weeks of a VM that is told minute by minute, and at the second at which its level changes. The first day is a Monday.
+/// Some weeks of a VM with a new level every five minutes. The first day is a Monday.
 fn weeks(seed: u64, level: Level<'_>) -> Demand {
     let mut chance = Chance(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1);
     let points: Vec<(i64, f64)> = (0..WEEKS * 7 * DAY / MINUTE)
+        .step_by(5)
         .map(|minute| {
             let noise = 0.9 + 0.2 * chance.share();
             let level = level(&mut chance, minute * MINUTE);
             (minute * MINUTE * 1000, level * noise)
         })
         .collect();
-    Demand::new(&points, Duration::from_secs(60)).unwrap()
+    Demand::new(&points, Duration::from_secs(300)).unwrap()
 }
 
 fn works(second: i64) -> bool {
