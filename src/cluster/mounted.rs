@@ -1,16 +1,18 @@
 //! The shared files on the real file system: /etc/pve.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use nix::errno::Errno;
 use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{UtimensatFlags, utimensat};
 use nix::sys::time::TimeSpec;
 
-use super::files::{FilesError, SharedFiles};
+use super::files::{FilesError, SharedFiles, VMS};
+use crate::model::VmId;
 use crate::paths::Layout;
 use crate::pve::{PmxcfsError, pmxcfs};
 
@@ -18,12 +20,51 @@ use crate::pve::{PmxcfsError, pmxcfs};
 #[derive(Debug, Clone)]
 pub struct Mounted {
     layout: Layout,
+    /// See [`Mounted::for_one_pass`]: the guests that have a file in [`VMS`], if that can be listed.
+    listed: Option<OnceLock<Option<BTreeSet<VmId>>>>,
 }
 
 impl Mounted {
     /// The shared files of `layout`.
     pub fn new(layout: Layout) -> Self {
-        Self { layout }
+        Self {
+            layout,
+            listed: None,
+        }
+    }
+
+    /// The same files, for one pass over many guests. The wait for a missing file takes 18 ms, and most guests have no
+    /// shared data. So the directory is listed once, and only the files in that list are waited for. A file that is
+    /// being replaced is in the list with its temporary name.
+    pub fn for_one_pass(&self) -> Self {
+        Self {
+            layout: self.layout.clone(),
+            listed: Some(OnceLock::new()),
+        }
+    }
+
+    /// Whether `path` is the shared data of a guest that had none in this pass.
+    fn is_unlisted(&self, path: &str) -> bool {
+        let guest = |name: &str| name.split('.').next()?.parse::<VmId>().ok();
+        let name = path
+            .strip_prefix(VMS)
+            .and_then(|rest| rest.strip_prefix('/'));
+        let (Some(listed), Some(vm)) = (&self.listed, name.and_then(guest)) else {
+            return false;
+        };
+        let list = || {
+            Some(
+                self.list(VMS)
+                    .ok()?
+                    .iter()
+                    .filter_map(|name| guest(name))
+                    .collect(),
+            )
+        };
+        listed
+            .get_or_init(list)
+            .as_ref()
+            .is_some_and(|listed| !listed.contains(&vm))
     }
 
     /// Locks the shared data while they are read, changed and written, because several threads of the agent do that.
@@ -87,6 +128,11 @@ impl SharedFiles for Mounted {
     }
 
     fn read_settled(&self, path: &str) -> Result<Option<String>, FilesError> {
+        if self.is_unlisted(path) {
+            let text = self.read(path)?;
+            pmxcfs::check_mounted(&self.layout)?;
+            return Ok(text);
+        }
         Ok(pmxcfs::read_settled(&self.layout, &self.at(path))?)
     }
 
@@ -156,5 +202,26 @@ fn found(removed: io::Result<()>) -> io::Result<bool> {
         Ok(()) => Ok(true),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(e) => Err(e),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pass_waits_only_for_shared_data_that_exist_or_are_being_replaced() {
+        let root = tempfile::tempdir().unwrap();
+        let files = Mounted::new(Layout::new(root.path()));
+        fs::create_dir_all(files.at(VMS)).unwrap();
+        for name in ["101.json", "102.json.tmp.7.0"] {
+            fs::write(files.at(VMS).join(name), "").unwrap();
+        }
+        let waits = |files: &Mounted| {
+            [101, 102, 103].map(|vm| !files.is_unlisted(&format!("{VMS}/{vm}.json")))
+        };
+        assert_eq!(waits(&files), [true; 3]);
+        assert_eq!(waits(&files.for_one_pass()), [true, true, false]);
+        assert!(!files.for_one_pass().is_unlisted("nodes/pve1/lxc/103.conf"));
     }
 }

@@ -279,7 +279,7 @@ impl Worker {
         let is_here = |vm| round.vms.get(&vm).is_some_and(|vm| vm.owner == *node);
         self.users.refresh(is_here);
         self.spent.refresh();
-        (self.member.round(&self.files, round), pause)
+        (self.member.round(&self.files.for_one_pass(), round), pause)
     }
 
     /// The pause of this node. An unreadable file also counts as a pause.

@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until, timeout};
 
 use crate::config;
 use crate::host::tell_systemd;
@@ -131,9 +131,11 @@ impl Signals {
 
 /// Runs samples, ticks and reloads until a signal stops the daemon. Returns the name of the signal.
 async fn serve(agent: &mut Agent, signals: &mut Signals) -> &'static str {
-    let mut beat = interval(SAMPLE_EVERY);
+    let began = Instant::now();
+    let mut beat = interval_at(began, SAMPLE_EVERY);
     beat.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    let mut next_tick = Instant::now();
+    // The first decision needs two samples.
+    let mut next_tick = began + SAMPLE_EVERY;
     // Between two samples, at most one alarm starts a tick.
     let alarm = agent.alarm();
     let mut answer_at = None;

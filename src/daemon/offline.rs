@@ -153,7 +153,7 @@ pub fn managed_or_changed(layout: &Layout) -> Result<Vec<(VmId, NodeName)>, Stri
     let (settings, _) = settings_for_release(layout).map_err(|e| e.to_string())?;
     let list = VmList::read(layout).map_err(|e| e.to_string())?;
     let datacenter = Datacenter::read(layout).map_err(|e| e.to_string())?;
-    let files = Mounted::new(layout.clone());
+    let files = Mounted::new(layout.clone()).for_one_pass();
     let sources = Sources::read(&files).map_err(|e| e.to_string())?;
     let (mut copies, mut others) = (Vec::new(), Vec::new());
     for (vm, guest) in list.known() {

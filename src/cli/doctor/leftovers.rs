@@ -20,7 +20,7 @@ pub(super) fn add(
     (managed, only): (&[VmId], Option<VmId>),
 ) -> Vec<String> {
     let mut notes = Vec::new();
-    let files = Mounted::new(layout.clone());
+    let files = Mounted::new(layout.clone()).for_one_pass();
     // The checks of the node report the faults of these files.
     let (Ok(list), Ok(sources)) = (VmList::read(layout), Sources::read(&files)) else {
         return notes;
