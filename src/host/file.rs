@@ -126,6 +126,25 @@ pub fn read_text(path: &Path) -> Result<String, ReadError> {
     read_text_up_to(path, FILE_MAX)
 }
 
+/// Reads a file of a process or a control group. The kernel returns such a file in one call, so this saves the call
+/// that would find its end.
+///
+/// # Errors
+/// As [`read_bytes`].
+pub fn read_counters(path: &Path) -> Result<String, ReadError> {
+    let mut page = [0; 2048];
+    match File::open(path).and_then(|mut file| file.read(&mut page)) {
+        Ok(length) if length < page.len() => {
+            Ok(String::from_utf8_lossy(&page[..length]).into_owned())
+        }
+        Ok(_) => read_text(path),
+        Err(error) => Err(ReadError::Io {
+            path: path.to_owned(),
+            error,
+        }),
+    }
+}
+
 /// Reads `path` as text of at most `most` bytes.
 ///
 /// # Errors

@@ -17,8 +17,8 @@ use crate::pve::qmp::{self, Answers, Questions};
 const AT_A_TIME: usize = 16;
 /// The time that a tick waits for all answers. Later answers are used in the next tick.
 const WITHIN: Duration = Duration::from_millis(250);
-/// The interval while a guest has enough memory: half of the largest age of a reading.
-const CALM: Duration = Duration::from_secs(5);
+/// The interval while a guest has enough memory: five ticks, which is half of the largest age of a reading.
+const CALM: Duration = Duration::from_millis(4500);
 /// The interval while a guest has little memory. Proxmox VE polls guests every 2 s (QemuServer.pm: vm_start_nolock), so
 /// after new statistics the next ones come 2 s later.
 const TIGHT: Duration = Duration::from_millis(1900);
@@ -69,6 +69,8 @@ struct QueryState {
     is_running: bool,
     /// The number of consecutive queries without an answer.
     silent: u32,
+    /// The time by which the next query of a calm guest comes earlier.
+    early: Duration,
 }
 
 impl Default for Monitors {
@@ -90,7 +92,7 @@ impl Monitors {
         let mut awaited = BTreeSet::new();
         for question in questions {
             let before = self.queries.get(&question.vm).copied();
-            if before.is_some_and(|query| !query.is_due(question.vm, question.memory_state, now)) {
+            if before.is_some_and(|query| !query.is_due(question.memory_state, now)) {
                 continue;
             }
             let silent = before.map_or(0, |query| query.silent);
@@ -140,7 +142,11 @@ impl Monitors {
             questions,
             ..
         } = question;
+        // The first interval of each VM has another length, so that later ticks query a fifth of the VMs each.
+        let is_first = !self.queries.contains_key(&vm);
+        let early = if is_first { vm.get() % 5 } else { 0 };
         let query = QueryState {
+            early: Duration::from_secs(early.into()),
             at: now,
             is_running: true,
             silent,
@@ -168,7 +174,7 @@ impl Monitors {
 }
 
 impl QueryState {
-    fn is_due(self, vm: VmId, memory_state: MemoryState, now: Instant) -> bool {
+    fn is_due(self, memory_state: MemoryState, now: Instant) -> bool {
         let pause = match (self.silent, memory_state) {
             (0, MemoryState::Unknown) => Duration::ZERO,
             (
@@ -183,8 +189,7 @@ impl QueryState {
                     has_new_statistics: false,
                 },
             ) => AGAIN,
-            // Each VM has its own interval, so that not all are queried in the same second.
-            (0, MemoryState::Calm) => CALM - Duration::from_millis(u64::from(vm.get() % 10) * 100),
+            (0, MemoryState::Calm) => CALM - self.early,
             // Slightly less than whole seconds, because ticks are one second apart.
             (silent, _) => {
                 let seconds = 1 << silent.saturating_sub(1).min(8);
@@ -203,16 +208,16 @@ mod tests {
         QueryState {
             at: Instant::now(),
             is_running: false,
+            early: Duration::ZERO,
             silent,
         }
     }
 
     /// The seconds after which a monitor is queried again, if it is checked every second.
     fn pause(silent: u32, memory_state: MemoryState) -> u64 {
-        let (queries, vm) = (queries(silent), VmId::try_from(100).unwrap());
-        let due = |second: &u64| {
-            queries.is_due(vm, memory_state, queries.at + Duration::from_secs(*second))
-        };
+        let queries = queries(silent);
+        let due =
+            |second: &u64| queries.is_due(memory_state, queries.at + Duration::from_secs(*second));
         (0..100).find(due).unwrap()
     }
 

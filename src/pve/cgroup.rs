@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::VmConfig;
-use crate::host::file::read_text;
+use crate::host::file::read_counters;
 use crate::host::{ReadError, time_stalled};
 use crate::model::{Cores, Mib, VmId};
 use crate::paths::Layout;
@@ -88,7 +88,7 @@ impl Cgroup {
     /// When the file cannot be read, or lacks `usage_usec`.
     pub fn cpu_stat(&self) -> Result<CpuStat, ReadError> {
         let path = self.path.join("cpu.stat");
-        CpuStat::parse(&read_text(&path)?).ok_or_else(|| lacks(&path, "usage_usec"))
+        CpuStat::parse(&read_counters(&path)?).ok_or_else(|| lacks(&path, "usage_usec"))
     }
 
     /// Reads the CPU quota; `None` means no limit.
@@ -97,7 +97,7 @@ impl Cgroup {
     /// When the file cannot be read or parsed.
     pub fn cpu_limit(&self) -> Result<Option<Cores>, ReadError> {
         let path = self.path.join("cpu.max");
-        parse_limit(&read_text(&path)?).ok_or_else(|| lacks(&path, "QUOTA PERIOD"))
+        parse_limit(&read_counters(&path)?).ok_or_else(|| lacks(&path, "QUOTA PERIOD"))
     }
 
     /// Reads the memory of the node that the VM uses.
@@ -106,23 +106,23 @@ impl Cgroup {
     /// When either file cannot be read or parsed.
     pub fn memory(&self) -> Result<MemoryUse, ReadError> {
         let path = self.path.join("memory.current");
-        let current = read_text(&path)?.trim().parse();
+        let current = read_counters(&path)?.trim().parse();
         let current = current.map_err(|_| lacks(&path, "a number of bytes"))?;
         let path = self.path.join("memory.stat");
-        let file = value_of(&read_text(&path)?, "file").ok_or_else(|| lacks(&path, "file"))?;
+        let file = value_of(&read_counters(&path)?, "file").ok_or_else(|| lacks(&path, "file"))?;
         Ok(MemoryUse { current, file })
     }
 
     /// The most memory that the group has used since the start of the VM, file cache of the node included. `None` if the
     /// kernel does not report it (before 5.19).
     pub fn memory_peak(&self) -> Option<Mib> {
-        let text = read_text(&self.path.join("memory.peak")).ok()?;
+        let text = read_counters(&self.path.join("memory.peak")).ok()?;
         text.trim().parse().ok().map(Mib::from_bytes)
     }
 
     /// The VM's memory that the node has swapped out; zero if the kernel does not count it.
     pub fn swapped(&self) -> Mib {
-        let text = read_text(&self.path.join("memory.swap.current"));
+        let text = read_counters(&self.path.join("memory.swap.current"));
         let bytes = text.ok().and_then(|text| text.trim().parse().ok());
         Mib::from_bytes(bytes.unwrap_or(0))
     }

@@ -7,7 +7,7 @@ use procfs::{FromRead, Uptime};
 
 use super::Launch;
 use crate::host::ReadError;
-use crate::host::file::{read_bytes, read_text};
+use crate::host::file::{read_bytes, read_counters};
 use crate::model::{Mib, VmId};
 use crate::paths::Layout;
 
@@ -50,7 +50,7 @@ impl QemuProcess {
     /// When a file exists but cannot be read or parsed. It is then unknown whether the VM runs.
     pub fn find(layout: &Layout, vm: VmId) -> Result<Option<Self>, ReadError> {
         let path = layout.pid_file(vm);
-        let Some(text) = unless_missing(read_text(&path))? else {
+        let Some(text) = unless_missing(read_counters(&path))? else {
             return Ok(None);
         };
         let pid: u32 = text
@@ -107,7 +107,7 @@ impl QemuProcess {
             .proc
             .join(self.pid.to_string())
             .join("ksm_merging_pages");
-        let pages = read_text(&path)
+        let pages = read_counters(&path)
             .ok()
             .and_then(|text| text.trim().parse::<u64>().ok());
         Mib::from_bytes(pages.unwrap_or(0).saturating_mul(procfs::page_size()))
@@ -119,7 +119,7 @@ impl QemuProcess {
     /// When the node's uptime cannot be read.
     pub fn uptime(&self) -> Result<Duration, ReadError> {
         let path = self.proc.join("uptime");
-        let text = read_text(&path)?;
+        let text = read_counters(&path)?;
         let uptime = Uptime::from_read(text.as_bytes())
             .map_err(|error| ReadError::content(&path, error.to_string()))?;
         Ok(uptime.uptime_duration().saturating_sub(ticks(self.started)))
@@ -167,7 +167,7 @@ impl QemuProcess {
 
 /// The vCPU thread in `directory`; `None` if the thread is not a vCPU.
 fn vcpu_thread(directory: &Path) -> Result<Option<VcpuThread>, ReadError> {
-    let name = read_text(&directory.join("comm"))?;
+    let name = read_counters(&directory.join("comm"))?;
     let index = name
         .trim_end()
         .strip_prefix("CPU ")
@@ -193,7 +193,7 @@ fn vcpu_thread(directory: &Path) -> Result<Option<VcpuThread>, ReadError> {
 /// `schedstat`, in nanoseconds (kernel: Documentation/scheduler/sched-stats.rst). Without scheduler statistics, the
 /// file is missing or contains zeroes.
 fn scheduled(path: &Path) -> Option<(Duration, Duration)> {
-    let text = read_text(path).ok()?;
+    let text = read_counters(path).ok()?;
     let mut numbers = text.split_whitespace().map(str::parse::<u64>);
     let (ran, waited) = (numbers.next()?.ok()?, numbers.next()?.ok()?);
     (ran > 0).then(|| (Duration::from_nanos(ran), Duration::from_nanos(waited)))
@@ -233,7 +233,7 @@ impl Stat {
     /// Reads fields 3, 14, 15, 22 and 23 of proc(5). The name in field 2 can contain any characters, including brackets
     /// and spaces.
     fn read(path: &Path) -> Result<Self, ReadError> {
-        Self::parse(&read_text(path)?)
+        Self::parse(&read_counters(path)?)
             .ok_or_else(|| ReadError::content(path, "expected the fields of proc(5)"))
     }
 
