@@ -2,7 +2,7 @@
 //!
 //! A VM that uses all its cores for a second grows to its last higher need, or to four times its size if there is none.
 //! The VM shrinks to the peak of the last 30 minutes plus headroom when the CPU above that adds up to one core-hour. If
-//! the VM must grow again within this window, the window is 30 minutes longer for a day.
+//! the VM grows again within this window, the window is an hour longer for a day.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ const UNKNOWN_NEED_FACTOR: f64 = 4.0;
 /// The need must exceed the allocation by this factor to determine the size: a CPU limit is accurate to about a tenth
 /// of a core.
 const CLEARLY_MORE: f64 = 1.1;
-/// The window of the peak, and its extension for each regretted shrink. docs/research.md has figures for other values.
+/// The window of the peak. docs/research.md has figures for other values.
 const WINDOW: Duration = Duration::from_secs(30 * 60);
 /// The unused CPU that is worth a change, in core-seconds. A change costs about a second of the node's CPU, a replicated
 /// write and, if a vCPU is removed, a halt of the guest.
@@ -44,7 +44,6 @@ impl Cpu {
     pub(super) fn want(&mut self, observation: &Observation<'_>) -> Want {
         let rule = Rule {
             window: WINDOW,
-            per_regret: WINDOW,
             waste_limit: WASTE_LIMIT,
             least: LEAST,
             after_growth: Duration::ZERO,

@@ -2,7 +2,7 @@
 //!
 //! A guest always gets its need plus a margin at once. If growths follow each other within a minute, each one adds
 //! twice the reserve of the one before. The guest shrinks to the peak of the last three hours plus headroom when the
-//! memory above that adds up to half a GiB-hour, but not within three hours after a growth. If the guest must grow
+//! memory above that adds up to half a GiB-hour, but not within three hours after a growth. If the guest grows
 //! again within this window, the window is an hour longer for a day.
 //!
 //! A shortage of memory stalls or kills programs. So a guest that is short grows by half, and this size counts as a
@@ -34,7 +34,6 @@ const MAX_DOUBLINGS: u32 = 4;
 /// The window of the peak. On the traces of `benches/policy_scores.rs`, a window of two hours caused a shortage and a
 /// window of three hours caused none.
 const WINDOW: Duration = Duration::from_secs(3 * 3600);
-const PER_REGRET: Duration = Duration::from_secs(3600);
 /// The cost of ten changes, in MiB-seconds. One change costs as much as one GiB held for three minutes.
 const WASTE_LIMIT: f64 = 10.0 * 180.0 * 1024.0;
 /// The smallest shrink: the smallest memory module.
@@ -64,7 +63,6 @@ impl Memory {
     pub(super) fn want(&mut self, observation: &Observation<'_>) -> Want {
         let rule = Rule {
             window: WINDOW,
-            per_regret: PER_REGRET,
             waste_limit: WASTE_LIMIT,
             least: LEAST,
             after_growth: WINDOW,

@@ -12,6 +12,8 @@ use super::{ENOUGH_WINDOW, Observation, Want, size, with_headroom, within};
 
 /// The longest window. Older data is not stored.
 const LONGEST: Duration = Duration::from_secs(24 * 3600);
+/// The extension of the window for each regretted shrink of the last 24 hours.
+const PER_REGRET: Duration = Duration::from_secs(3600);
 /// A peak is merged into the one before if the difference is less than this factor. This limits the stored peaks to
 /// about 140 for needs between 1 and 1000.
 const MERGED: f64 = 1.05;
@@ -23,8 +25,6 @@ const LONGEST_GAP: Duration = Duration::from_secs(300);
 pub(super) struct Rule {
     /// The window of a VM without a regretted shrink in the last 24 hours.
     pub(super) window: Duration,
-    /// The extension of the window for each regretted shrink of the last 24 hours.
-    pub(super) per_regret: Duration,
     /// The cost of unused allocation at which the VM shrinks, in core-seconds or MiB-seconds.
     pub(super) waste_limit: f64,
     /// The smallest excess that leads to a shrink, in cores or MiB; at least one step of the lever.
@@ -132,7 +132,7 @@ impl PeakWindow {
     /// The present length of the window.
     pub(super) fn length(&self, rule: &Rule) -> Duration {
         let regrets = u32::try_from(self.regrets.len()).unwrap_or(u32::MAX);
-        (rule.window + rule.per_regret.saturating_mul(regrets)).min(LONGEST)
+        (rule.window + PER_REGRET.saturating_mul(regrets)).min(LONGEST)
     }
 
     /// Counts the last shrink as regretted if the VM has grown at `now`, within the window after it.

@@ -35,8 +35,6 @@ fn sets(levers: Levers) -> Vec<(String, Vec<Race>)> {
     let sets: Vec<_> = read_sets(&folder)
         .unwrap()
         .into_iter()
-        // The demo's day misses the goal for memory: a shrink caused 0.17 shortages a day there, and the goal is none.
-        .filter(|set| set.name != "day")
         .map(|set| {
             let races = set
                 .traces
@@ -45,7 +43,7 @@ fn sets(levers: Levers) -> Vec<(String, Vec<Race>)> {
             (set.name, races.collect::<Vec<_>>())
         })
         .collect();
-    assert_eq!(sets.len(), 5);
+    assert_eq!(sets.len(), 6);
     assert!(sets.iter().all(|(_, races)| !races.is_empty()));
     sets
 }
@@ -123,9 +121,10 @@ fn nine_of_ten_guests_are_hardly_short_of_cpu_with_few_changes() {
 
 /// For each set: cost ÷ clairvoyant, and allocated ÷ used. The goals are 1.25 and 1.15. Where the policy misses one, this is
 /// what it comes to; docs/research.md says why.
-const MEMORY: [(&str, f64, f64); 4] = [
+const MEMORY: [(&str, f64, f64); 5] = [
     ("calm-servers-60s", 1.12, 1.15),
     ("cluster-1s", 1.25, 1.41),
+    ("day", 1.45, 1.55),
     ("servers-60s", 1.25, 1.25),
     ("services-60s", 1.28, 1.29),
 ];
