@@ -1,5 +1,6 @@
 //! Sends the requests of commands to the daemon of the node.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hyper::Method;
@@ -19,11 +20,22 @@ const READ_WITHIN: Duration = Duration::from_secs(1);
 
 /// The daemon's answer to `GET path`; `None` if the daemon does not run, hangs or has no such data. The command then
 /// reads the daemon's files, and reports their errors.
-pub(super) fn read<T: DeserializeOwned>(layout: &Layout, path: &str) -> Option<T> {
+pub(super) fn read<T: DeserializeOwned + Send>(layout: &Layout, path: &str) -> Option<T> {
+    /// A command waits only once for a daemon that hangs.
+    static IS_SILENT: AtomicBool = AtomicBool::new(false);
+    if IS_SILENT.load(Ordering::Relaxed) {
+        return None;
+    }
     let client = Client::new(layout.api_socket());
     let asked = async { timeout(READ_WITHIN, client.order(Method::GET, path, &Value::Null)).await };
-    match blocking(asked) {
-        Ok(Ok(Ok(Reply::Done(data)))) => Some(data),
+    // In a thread of its own, because some commands call this from within a runtime.
+    let answer = std::thread::scope(|scope| {
+        let asking = std::thread::Builder::new().spawn_scoped(scope, || blocking(asked).ok()?.ok());
+        asking.ok()?.join().ok()?
+    });
+    IS_SILENT.store(answer.is_none(), Ordering::Relaxed);
+    match answer? {
+        Ok(Reply::Done(data)) => Some(data),
         _ => None,
     }
 }
@@ -73,7 +85,7 @@ pub(super) fn send<T: DeserializeOwned>(
     }
 }
 
-/// The client of the daemon. A daemon that hangs is an error at once, because it would not answer.
+/// The client of the daemon. A daemon that hangs is an error, because it would not answer.
 pub(super) fn client(layout: &Layout) -> Result<Client, Failure> {
     let state = read_state(layout).ok();
     // If the daemon does not run, the client reports this.

@@ -6,10 +6,10 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use super::sleep;
+use super::status::read_state;
 use crate::model::{GuestKind, VmId};
 use crate::paths::Layout;
 use crate::pve::VmList;
-use crate::record::State;
 
 /// The time limit for reading. A busy pmxcfs needs milliseconds.
 const WITHIN: Duration = Duration::from_secs(3);
@@ -58,7 +58,7 @@ pub(super) fn answers_within(layout: &Layout, limit: Duration) -> bool {
 
 /// The message if the cluster has no guest `vm`. `None` if it has one, or if that cannot be read.
 pub(super) fn no_such_vm(layout: &Layout, vm: VmId) -> Option<String> {
-    let state = State::read(&layout.state_file()).ok();
+    let state = read_state(layout).ok();
     if state.is_some_and(|state| state.vm(vm).is_some()) || check_answers(layout).is_err() {
         return None;
     }

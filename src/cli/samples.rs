@@ -62,7 +62,7 @@ pub(super) fn trends(args: &TrendsArgs, layout: &Layout, format: OutputFormat) -
 }
 
 /// The daemon's answer to `route` of `vm`. Without one, the result of `read` on the database.
-fn past<T: DeserializeOwned>(
+fn past<T: DeserializeOwned + Send>(
     layout: &Layout,
     vm: VmId,
     route: &str,
