@@ -153,8 +153,7 @@ impl Agent {
         self.config.settings.check_interval
     }
 
-    /// Reads the node and its VMs for the first time, opens the sockets, and reports to systemd that the agent is
-    /// ready.
+    /// Reads the node and its VMs for the first time, and opens the sockets.
     pub(super) async fn start(&mut self) {
         if !self.options.dry_run {
             self.executor.recover();
@@ -182,7 +181,6 @@ impl Agent {
         }
         self.open_socket();
         self.open_certificates();
-        self.tell_progress();
     }
 
     /// Starts the service that sends the node's certificate to the process of the web page.

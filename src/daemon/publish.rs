@@ -173,8 +173,11 @@ impl Agent {
 
     /// Reports progress to systemd. Each message contains the whole status, because a message can be lost.
     pub(super) fn tell_progress(&self) {
-        let vms = self.shown.state().map_or(0, |state| state.vms.len());
-        let watching = counted(vms, "VM");
+        // The agent is ready with its first decision: `status` has nothing to show before.
+        let Some(state) = self.shown.state() else {
+            return;
+        };
+        let watching = counted(state.vms.len(), "VM");
         tell_systemd(&format!("READY=1\nWATCHDOG=1\nSTATUS=watching {watching}"));
     }
 
