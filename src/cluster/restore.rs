@@ -178,16 +178,15 @@ pub fn again(vm: VmId) -> String {
     format!("run `vm-autoscale release {vm}` again when it needs less")
 }
 
-/// The same as [`steps`], with the step that restores `memory`.
-pub fn steps_with_memory(
+/// The steps for a VM that does not run, with its `memory`, and warnings as with [`steps`].
+pub fn steps_of_stopped(
     vm: VmId,
     config: &VmConfig,
     baseline: &OwnerSettings,
-    floor: Option<Mib>,
 ) -> (Vec<Step>, Vec<String>) {
     let mut then = config.clone();
     then.memory = baseline.memory;
-    let (mut steps, warnings) = steps(vm, &then, baseline, floor);
+    let (mut steps, warnings) = steps(vm, &then, baseline, None);
     // Proxmox VE refuses a balloon that is larger than the memory.
     let place = match baseline.memory > config.memory {
         true => 0,

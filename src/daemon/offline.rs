@@ -13,7 +13,7 @@ use crate::model::{
 };
 use crate::notify;
 use crate::paths::Layout;
-use crate::pve::{CommandLimits, Datacenter, Qm, VmConfig, VmList, pmxcfs};
+use crate::pve::{CommandLimits, Datacenter, PmxcfsError, Qm, VmConfig, VmList, pmxcfs};
 use crate::record::{History, journal};
 
 pub use super::prepare::command;
@@ -78,6 +78,14 @@ fn settings_for_release(layout: &Layout) -> Result<(Settings, Option<String>), L
     Ok((rest.loaded.settings, Some(why)))
 }
 
+/// The pools and registered tags. They may be unreadable if no rule of `settings` uses them.
+fn datacenter(layout: &Layout, settings: &Settings) -> Result<Datacenter, PmxcfsError> {
+    match settings.select.uses_membership() {
+        true => Datacenter::read(layout),
+        false => Ok(Datacenter::default()),
+    }
+}
+
 /// Releases `vm`, in one attempt.
 ///
 /// # Errors
@@ -98,7 +106,7 @@ pub async fn release(layout: &Layout, vm: VmId) -> Result<Released, DaemonError>
         return Err(DaemonError::Node(why));
     }
     executor.recover();
-    let datacenter = Datacenter::read(layout).map_err(|e| DaemonError::Node(e.to_string()))?;
+    let datacenter = datacenter(layout, &settings).map_err(|e| DaemonError::Node(e.to_string()))?;
 
     // If the VM is not on this node, `pointless` reports this below.
     let here = executor.config(vm).await.ok();
@@ -152,7 +160,7 @@ pub async fn release(layout: &Layout, vm: VmId) -> Result<Released, DaemonError>
 pub fn managed_or_changed(layout: &Layout) -> Result<Vec<(VmId, NodeName)>, String> {
     let (settings, _) = settings_for_release(layout).map_err(|e| e.to_string())?;
     let list = VmList::read(layout).map_err(|e| e.to_string())?;
-    let datacenter = Datacenter::read(layout).map_err(|e| e.to_string())?;
+    let datacenter = datacenter(layout, &settings).map_err(|e| e.to_string())?;
     let files = Mounted::new(layout.clone()).for_one_pass();
     let sources = Sources::read(&files).map_err(|e| e.to_string())?;
     let (mut copies, mut others) = (Vec::new(), Vec::new());

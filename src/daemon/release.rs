@@ -7,10 +7,12 @@
 use crate::act::Executor;
 use crate::api::Released;
 use crate::cluster::restore::{
-    Step, container_steps, memory_step, steps, steps_with_memory, takes_memory,
+    Step, container_steps, memory_step, steps, steps_of_stopped, takes_memory,
 };
 use crate::decide::{least_memory, memory_margin};
-use crate::model::{Candidate, GuestKind, NodeName, Power, Settings, SizeOption, VmId, VmSettings};
+use crate::model::{
+    Candidate, GuestKind, NodeName, OwnerSettings, Power, Settings, SizeOption, VmId, VmSettings,
+};
 use crate::observe::{container_power, inspect};
 use crate::paths::Layout;
 use crate::pve::{ContainerCgroup, ReadError, VmConfig};
@@ -133,7 +135,7 @@ async fn machine(
     vm: VmId,
 ) -> Result<Finished, String> {
     const KIND: GuestKind = GuestKind::Qemu;
-    let found = inspect(layout, node, vm, &VmSettings::default(), false).await?;
+    let mut found = inspect(layout, node, vm, &VmSettings::default(), false).await?;
     let mut released = Released {
         vmid: vm,
         kind: KIND,
@@ -150,11 +152,13 @@ async fn machine(
             return Err("the guest does not report how much memory it needs, and its owner's balloon is smaller than \
                         the present one; if this lasts, stop the VM or set `balloon` yourself".to_owned());
         }
-        // Plugging modules cannot hurt a running guest, but unplugging can.
-        let keeps_memory = found.running && own.memory < found.config.memory;
-        let (mut steps, kept) = match keeps_memory {
+        if found.running && own.memory > found.config.memory {
+            plug_again(executor, &found.config, own, &mut released).await;
+            found.config = executor.config(vm).await?;
+        }
+        let (mut steps, kept) = match found.running {
             true => steps(vm, &found.config, own, floor),
-            false => steps_with_memory(vm, &found.config, own, floor.filter(|_| found.running)),
+            false => steps_of_stopped(vm, &found.config, own),
         };
         // A step would overwrite a value that the owner has set for the next power cycle.
         let is_pending = |option: &&str| found.config.pending.iter().any(|p| p == option);
@@ -173,16 +177,53 @@ async fn machine(
             )
         };
         released.attention.extend(pending.iter().map(waits));
-        if let Some(step) = memory_step(&found.config, own).filter(|_| keeps_memory) {
+        if let Some(step) = memory_step(&found.config, own)
+            .filter(|_| found.running && own.memory < found.config.memory)
+        {
             let (has, had, command) = (found.config.memory, own.memory, step.command(KIND, vm));
             released.attention.push(format!(
-                "memory stays at {has} (it was {had}): a release leaves the modules of a running VM alone; after a \
+                "memory stays at {has} (it was {had}): a release unplugs no modules of a running VM; after a \
                  shutdown: {command}"
             ));
         }
     }
 
     finish(executor, settings, released, facts.is_some()).await
+}
+
+/// Plugs the modules that the agent has unplugged. The release goes on without them if that fails.
+async fn plug_again(
+    executor: &Executor,
+    config: &VmConfig,
+    own: &OwnerSettings,
+    released: &mut Released,
+) {
+    let Released { vmid, kind, .. } = *released;
+    let Some(step) = memory_step(config, own) else {
+        return;
+    };
+    let (command, had) = (step.command(kind, vmid), own.memory);
+    let mut why = "another value waits for a power cycle".to_owned();
+    if !config
+        .pending
+        .iter()
+        .any(|option| option == SizeOption::Memory.name())
+    {
+        let refused = executor
+            .make(kind, vmid, &[step])
+            .await
+            .unwrap_or_else(|why| vec![why]);
+        why = refused
+            .into_iter()
+            .next()
+            .unwrap_or_else(|| "it waits for a power cycle".to_owned());
+    }
+    match executor.config(vmid).await {
+        Ok(now) if now.memory == had => released.commands.push(command),
+        _ => released.attention.push(format!(
+            "memory is not restored to {had}: {why}; to try again: {command}"
+        )),
+    }
 }
 
 /// Ends a release whose settings are restored: removes the opt-in, and then the shared data, which a retry would need.

@@ -149,7 +149,7 @@ impl Agent {
             self.command_ended(cancel, Err(Problem::new(ProblemCode::Conflict, why)));
         }
         // After another opt-in, the VM is watched first again.
-        self.learned.retain(|other| other != vm);
+        self.store.forget(&mut self.learned, vm);
         // The state must not show the VM as managed until the next decision updates it.
         self.shown
             .change(|state| state.vms.retain(|state| state.vmid != vm));

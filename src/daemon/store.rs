@@ -65,16 +65,17 @@ enum Order {
 struct Line {
     at: Moment,
     vm: VmId,
-    learned: VmLearned,
+    /// `None` if the values were deleted.
+    learned: Option<VmLearned>,
 }
 
 impl Line {
-    fn for_vm(learned: &Learned, vm: VmId) -> Option<Self> {
-        Some(Self {
+    fn for_vm(learned: &Learned, vm: VmId) -> Self {
+        Self {
             at: learned.decided(),
             vm,
-            learned: learned.of_vm(vm)?.without_policies(),
-        })
+            learned: learned.of_vm(vm).map(VmLearned::without_policies),
+        }
     }
 }
 
@@ -113,6 +114,12 @@ impl Store {
         self.changed.insert(vm);
     }
 
+    /// Deletes the learned values of `vm`, also on disk.
+    pub(super) fn forget(&mut self, learned: &mut Learned, vm: VmId) {
+        learned.retain(|other| other != vm);
+        self.changed.insert(vm);
+    }
+
     /// Writes the values that are due. `exists` returns whether a VM exists in the cluster. The values of a VM that was
     /// missing for 15 minutes are deleted.
     pub(super) fn write_due(&mut self, learned: &mut Learned, exists: impl Fn(VmId) -> bool) {
@@ -137,7 +144,7 @@ impl Store {
         if !self.changed.is_empty() && rested {
             self.changes_written = Some(Instant::now());
             let changed = std::mem::take(&mut self.changed).into_iter();
-            let lines = changed.filter_map(|vm| Line::for_vm(learned, vm));
+            let lines = changed.map(|vm| Line::for_vm(learned, vm));
             place.send(Order::Changes(lines.collect()));
         }
     }
@@ -211,7 +218,10 @@ impl Files {
             if let Ok(line) = serde_json::from_str::<Line>(line)
                 && line.at >= since
             {
-                learned.resume(line.vm, line.learned);
+                match line.learned {
+                    Some(later) => learned.resume(line.vm, later),
+                    None => learned.retain(|vm| vm != line.vm),
+                }
             }
             ControlFlow::Continue(())
         });
@@ -331,7 +341,7 @@ mod tests {
         let learned = known();
         let a_day = |every: Duration| (24 * 3600 / every.as_secs()) as usize;
         let all = serde_json::to_vec(&learned).unwrap().len();
-        let lines = learned.vms().map(|vm| Line::for_vm(&learned, vm).unwrap());
+        let lines = learned.vms().map(|vm| Line::for_vm(&learned, vm));
         let rest: usize = lines
             .map(|line| serde_json::to_vec(&line).unwrap().len())
             .sum();

@@ -139,12 +139,12 @@ fn cause_of(stderr: &str, code: i32) -> Cause {
     let modified = ["checksum mismatch", "detected modified configuration"];
     if modified.iter().any(|text| stderr.contains(text)) {
         return Cause::ChecksumMismatch;
-
-        // Without quorum, /etc/pve is read-only.
     }
     if between(stderr, "Configuration file '", "' does not exist").is_some() {
         return Cause::NotOnThisNode;
     }
+
+    // Without quorum, /etc/pve is read-only.
     let pve_file_refused = between(stderr, "unable to open file '", "' - Permission denied")
         .is_some_and(|path| path.contains("/etc/pve/"));
     if pve_file_refused || stderr.contains("no quorum") {

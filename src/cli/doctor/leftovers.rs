@@ -3,7 +3,7 @@
 
 use super::VmFindings;
 use crate::cli::manage::unknown_profile;
-use crate::cluster::restore::{command, steps, steps_with_memory};
+use crate::cluster::restore::{command, steps, steps_of_stopped};
 use crate::cluster::{Copied, Mounted, Sources, VmFacts, larger_by_notes};
 use crate::model::{GuestKind, Moment, NodeName, OwnerSettings, Settings, VmId};
 use crate::paths::Layout;
@@ -170,7 +170,7 @@ impl Copy {
 /// The command that restores the settings `own`, if the VM has others.
 fn restoring(vm: VmId, config: &VmConfig, own: &OwnerSettings) -> Option<String> {
     let (steps, _) = match config.kind() {
-        GuestKind::Qemu => steps_with_memory(vm, config, own, None),
+        GuestKind::Qemu => steps_of_stopped(vm, config, own),
         GuestKind::Lxc => steps(vm, config, own, None),
     };
     (!steps.is_empty()).then(|| command(config.kind(), vm, &steps))

@@ -250,7 +250,10 @@ fn a_size_that_the_owner_set_for_the_next_start_survives_a_growth_and_a_release(
 
 #[test]
 fn a_release_plugs_the_modules_again_that_the_agent_took() {
-    let node = Node::with([Vm::new(101).memory(4096).uses_memory(300.0)]);
+    let node = Node::with([Vm::new(101)
+        .memory(4096)
+        .without("balloon")
+        .uses_memory(300.0)]);
     let unplugs = "    memory: {method: dimm, unplug: true}\n";
     node.write_config(&format!(
         "{}{}{unplugs}",
