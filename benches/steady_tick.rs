@@ -1,4 +1,4 @@
-//! The cost of the agent on a quiet node: the whole daemon as a process, with recording, for up to 1,000 VMs.
+//! The cost of the agent on a quiet node: the whole daemon as a process, with recording, for 0, 100 and 1,000 VMs.
 //!
 //! `cargo bench --bench steady_tick [VMS…]`. The VMs are simulated, with the same files and monitors as on a node. The
 //! CPU time is the time that the kernel reports for the process, so other load on the machine has little effect. The
@@ -159,6 +159,20 @@ fn measure(count: u32, guests: Guests, beside: Beside) -> Duration {
     });
     let cpu = Duration::from_millis(cpu);
     let state = daemon.state().unwrap();
+    // An agent that cannot decide would be cheap.
+    let is_measured = |vm: &&serde_json::Value| vm["cpu"]["need"].is_number();
+    let judged = state["vms"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(is_measured)
+        .count();
+    if judged < count as usize || state["problems"].is_array() {
+        println!(
+            "{judged} of {count} VMs are measured; first problem: {}",
+            state["problems"][0]["why"]
+        );
+    }
     let resident = daemon.memory_kib("VmRSS") / 1024;
     assert!(daemon.stop().success());
     let saved = fs::metadata(node.path("var/lib/vm-autoscale/memory.json"))
