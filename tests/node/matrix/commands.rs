@@ -25,12 +25,17 @@ const PLACES: &[&str] = &["start", "locked", "pending_written", "half_plugged", 
 const PLAIN_PLACES: &[&str] = &["start", "locked", "end"];
 
 /// The commands of the agent, each with the places in it.
-const COMMANDS: [(&str, &[&str]); 6] = [
+const COMMANDS: [(&str, &[&str]); 11] = [
+    ("qm config 101", &["start"]),
+    ("qm set 101 --cpulimit", PLAIN_PLACES),
+    ("qm set 101 --memory", PLAIN_PLACES),
     ("qm set 101 --vcpus", PLACES),
     ("qm set 101 --balloon", PLACES),
     (REVERT, &["start", "end"]),
     ("pct set 200 --cpulimit", PLAIN_PLACES),
     ("pct set 200 --memory", PLAIN_PLACES),
+    ("pct set 200 --cores", PLAIN_PLACES),
+    ("pct config 200", &["start"]),
     (PVESH, &["start"]),
 ];
 /// Follows on a value that waits for a power cycle.
@@ -45,7 +50,8 @@ fn work_through(row: &str, expected: &[String]) -> Vec<String> {
     let cell = |(at, effect): (usize, &&str)| {
         let name = format!("{row}: {effect}");
         // A new node, since a command that hangs and a lever that rests would outlast their cell.
-        let node = stage(if program == "pct" { CONTAINER } else { VM });
+        let struck = if program == "pct" { CONTAINER } else { VM };
+        let node = stage_for(struck, args.rsplit(' ').next().unwrap());
         calm(&node);
         let mut daemon = node.daemon();
         knows_both(&daemon);

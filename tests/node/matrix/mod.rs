@@ -30,8 +30,6 @@ profiles:
     hand_hold: 0s
     cooldown: {up: 1s, down: 1h}
 ";
-/// Without it, the configured memory is a container's maximum, and the agent deletes its `cpulimit`.
-const CONTAINER_CONFIG: &str = "vms: {200: {cpu: {max: 3}, memory: {max: 8GiB}}}\n";
 /// How long a VM may take to get more, where it gets more. A busy machine is no fault.
 const SERVED_WITHIN: Duration = Duration::from_secs(30);
 /// How long a VM is watched that must not get more.
@@ -126,6 +124,11 @@ impl std::str::FromStr for Served {
 
 /// A node with the two guests, each with a core and 2 GiB.
 fn stage(struck: u32) -> Stage {
+    stage_for(struck, "")
+}
+
+/// The same, where the struck guest grows by `option` if that is not its usual lever.
+fn stage_for(struck: u32, option: &str) -> Stage {
     let vm = |id| {
         Vm::new(id)
             .cores(CORES)
@@ -135,8 +138,22 @@ fn stage(struck: u32) -> Stage {
             .set("shares", 0)
     };
     let container = Ct::new(CONTAINER).set("cores", CORES).set("cpulimit", 1);
+    let (first, container, settings) = match (struck, option) {
+        (VM, "--cpulimit") => {
+            let limited = vm(VM).vcpus(CORES).set("cpulimit", 1);
+            (limited, container, "cpu: {method: cpulimit}")
+        }
+        (VM, "--memory") => (vm(VM).memory(SMALL_MIB), container, "memory: {max: 8GiB}"),
+        (VM, _) => (vm(VM), container, ""),
+        (_, "--cores") => {
+            let settings = "cpu: {method: vcpus, max: 3}, memory: {max: 8GiB}";
+            (vm(VM), Ct::new(CONTAINER).set("cores", 1), settings)
+        }
+        // Without these limits, the configured memory is the maximum, and the agent deletes `cpulimit`.
+        _ => (vm(VM), container, "cpu: {max: 3}, memory: {max: 8GiB}"),
+    };
     // A VM of somebody else, which never opted in.
-    let vms = [vm(VM), vm(OTHER), vm(103).without("tags")];
+    let vms = [first, vm(OTHER), vm(103).without("tags")];
     let vms = vms.into_iter().filter(|vm| vm.id() != VM || struck == VM);
     let node = Node::shaped(
         |scenario| {
@@ -146,10 +163,7 @@ fn stage(struck: u32) -> Stage {
         },
         vms,
     );
-    match struck {
-        CONTAINER => node.write_config(&format!("{CONFIG}{CONTAINER_CONFIG}")),
-        _ => node.write_config(CONFIG),
-    }
+    node.write_config(&format!("{CONFIG}vms: {{{struck}: {{{settings}}}}}\n"));
     Stage { node, struck }
 }
 
@@ -215,11 +229,14 @@ fn sizes(stage: &Stage, id: u32) -> (f64, f64) {
     match id {
         CONTAINER => {
             let ct = stage.ct(id);
-            (ct.cpu_limit.unwrap_or(CORES.into()), ct.memory_mib)
+            (ct.cpu_limit.unwrap_or(ct.cpus.into()), ct.memory_mib)
         }
         _ => {
             let vm = stage.running_vm(id).unwrap_or_default();
-            (vm.vcpus.into(), vm.balloon_mib as f64)
+            (
+                vm.cpu_limit.unwrap_or(vm.vcpus.into()),
+                vm.balloon_mib as f64,
+            )
         }
     }
 }
