@@ -220,7 +220,7 @@ fn no_two_agents_change_a_vm_within_its_cool_down_whatever_happens() {
     let shrink: u32 = std::env::var("PVE_SHRINK")
         .ok()
         .and_then(|n| n.parse().ok())
-        .unwrap_or(500);
+        .unwrap_or(50);
     let cases = faults.div_ceil(FAULTS_A_RUN as u32);
     let config = Config {
         cases,

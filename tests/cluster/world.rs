@@ -370,14 +370,15 @@ impl World {
     fn recover(&mut self, vm: u32, to: usize, again: Move) -> Option<Move> {
         let agreed = self.fs.agreed();
         let from = (0..NODES.len()).find(|node| agreed.get(&config(*node, vm)).is_some())?;
-        if from == to || !self.fs.is_quorate(to) {
+        if !self.fs.is_quorate(to) {
             return Some(again);
         }
         let rename = Change::Rename {
             from: config(from, vm),
             to: config(to, vm),
         };
-        if self.send(to, rename).is_err() {
+        // The configuration is already there if the death of the node undid the rename of a migration.
+        if from != to && self.send(to, rename).is_err() {
             return Some(again);
         }
         let text = self.text(to, &config(to, vm)).unwrap_or_default();

@@ -65,7 +65,7 @@ fn the_node_that_stays_has_its_commands_and_loads_to_turn_up() {
         pct config 200 | grep ^hostname
         load 200 cpu 3
         until load | grep -q 'CT 200 *3.0 *[34]'; do sleep 0.2; done
-        until vm-autoscale explain 102 | grep 'shrinks to 1 core in .*(watch_first)'; do sleep 0.2; done
+        until vm-autoscale explain 102 | grep 'shrinks to 1 core in'; do sleep 0.2; done
         vm-autoscale __complete 2 -- vm-autoscale explain ''
         echo 'profiles: {default: {}, careful: {}}' >$PVE_SIM_ROOT/etc/vm-autoscale/config.yaml
         systemctl reload vm-autoscale
@@ -96,8 +96,8 @@ fn the_node_that_stays_has_its_commands_and_loads_to_turn_up() {
     assert!(text.contains("name: shop\n"), "{text}{complained}");
     assert!(text.contains("pvesh shows it\n"), "{text}{complained}");
     assert!(text.contains("hostname: proxy\n"), "{text}{complained}");
-    // Its idle VM shrinks after the time of `watch_first`, and `explain` says so.
-    assert!(text.contains("(watch_first)\n"), "{text}{complained}");
+    // `explain` says when the idle VM shrinks.
+    assert!(text.contains("min at the earliest"), "{text}{complained}");
     assert!(text.contains("\n101\tshop\n"), "{text}{complained}");
     assert!(text.contains("\ncareful\n"), "{text}{complained}");
     let batch = text.lines().find(|line| line.starts_with("103 batch"));
