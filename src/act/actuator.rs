@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::model::{Amount, Change, Lever, Reading, VmId};
+use crate::model::{Amount, Change, Lever, Outcome, Reading, VmId};
 use crate::pve::VmConfig;
 
 use super::guest::GuestReaction;
@@ -19,8 +19,9 @@ pub(super) trait Actuator {
     /// Makes the configuration consistent with the running guest before a change.
     ///
     /// # Errors
-    /// They are not consistent, so the change would have a wrong effect. The guest must not be changed.
-    async fn reconcile(&self, change: &Change, config: &VmConfig) -> Result<(), String>;
+    /// The guest must not be changed. The outcome is a refusal if they are not consistent, so that the change would have
+    /// a wrong effect. The change is skipped if that is unknown.
+    async fn reconcile(&self, change: &Change, config: &VmConfig) -> Result<(), Outcome>;
 
     /// Reads the state of the guest immediately before `change`.
     async fn before(&self, change: &Change) -> Self::Before;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// The time limit for one access to /etc/pve.
-const FILES_LIMIT: Duration = Duration::from_secs(5);
+/// The time limit for one access to /etc/pve or to the disk.
+pub(super) const FILES_LIMIT: Duration = Duration::from_secs(5);
 
 /// Runs `work` in a thread that may block, with a time limit.
 pub(super) async fn blocking<T: Send + 'static>(

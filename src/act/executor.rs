@@ -235,8 +235,7 @@ impl Executor {
         {
             return Err(Outcome::Skipped(EDITED.to_owned()));
         }
-        let agreed = actuator.reconcile(change, &config).await;
-        agreed.map_err(Outcome::Refused)?;
+        actuator.reconcile(change, &config).await?;
         let before = actuator.before(change).await;
         let mut ran = actuator.set(change, &config).await;
         let written = self.config(change.vm).await;

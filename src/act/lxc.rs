@@ -11,14 +11,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::model::{Amount, Change, Cores, Lever, Mib, Moment, Reading, Source, VmId};
+use crate::model::{Amount, Change, Cores, Lever, Mib, Moment, Outcome, Reading, Source, VmId};
 use crate::paths::Layout;
 use crate::pve::container::{ContainerMemory, USED_CACHE};
 use crate::pve::{ContainerCgroup, ReadError, SHRINK_SHARE, VmConfig};
 
 use super::actuator::Actuator;
+use super::blocking::FILES_LIMIT;
 use super::guest::GuestReaction;
 use super::judge::{CommandResult, EDITED};
 use super::levers;
@@ -133,7 +134,11 @@ impl Lxc {
             Err(e) => return unreadable(&e),
         };
         let lxc = self.clone();
-        let noted = spawn_blocking(move || lxc.note_lowered(vm, had_soft_limit)).await;
+        let note = spawn_blocking(move || lxc.note_lowered(vm, had_soft_limit));
+        // A shrink that waited for a hanging disk would be outdated.
+        let noted = timeout(FILES_LIMIT, note)
+            .await
+            .unwrap_or_else(|late| Ok(Err(late.into())));
         if let Err(e) = noted.unwrap_or_else(|e| Err(e.into())) {
             let path = self.layout.lowered_dir();
             return CommandResult::Failed(format!("{} cannot be written: {e}", path.display()));
@@ -335,7 +340,7 @@ impl Actuator for Lxc {
     }
 
     /// Nothing to do: `pct` sets each value as it is, and computes none from the configuration.
-    async fn reconcile(&self, _change: &Change, _config: &VmConfig) -> Result<(), String> {
+    async fn reconcile(&self, _change: &Change, _config: &VmConfig) -> Result<(), Outcome> {
         Ok(())
     }
 

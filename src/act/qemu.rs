@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::model::{Amount, Change, Lever, Mib, Reading, VmId};
+use crate::model::{Amount, Change, Lever, Mib, Outcome, Reading, VmId};
 use crate::paths::Layout;
 use crate::pve::VmConfig;
 
@@ -63,7 +63,7 @@ impl Actuator for Qemu {
     /// If a guest released a vCPU late, the configuration has one vCPU too many. Setting the number that QEMU has
     /// corrects only the configuration (recorded in 22-vcpus-1-after-divergence.txt). For memory modules the same call
     /// would remove another module.
-    async fn reconcile(&self, change: &Change, config: &VmConfig) -> Result<(), String> {
+    async fn reconcile(&self, change: &Change, config: &VmConfig) -> Result<(), Outcome> {
         let read = || self.read(change.vm, change.lever);
         match change.lever {
             Lever::Vcpus => match read().await {
@@ -73,7 +73,7 @@ impl Actuator for Qemu {
                 } if has.floor() < config.plugged_vcpus() => {
                     let vcpus = [("vcpus", has.floor().to_string())];
                     let set = self.setter.set(change.vm, &vcpus).await;
-                    set.map_err(|e| e.to_string())
+                    set.map_err(|e| Outcome::Refused(e.to_string()))
                 }
                 _ => Ok(()),
             },
@@ -81,12 +81,13 @@ impl Actuator for Qemu {
                 Reading::Known {
                     value: Amount::Memory(has),
                     ..
-                } if has != config.memory => Err(format!(
+                } if has != config.memory => Err(Outcome::Refused(format!(
                     "the configuration has {}, QEMU has {has}: Proxmox VE would plug or unplug the wrong modules",
                     config.memory
-                )),
+                ))),
                 Reading::Known { .. } => Ok(()),
-                Reading::Unknown(why) => Err(why),
+                // A busy monitor is no failure of the lever: a back-off would leave the guest without memory.
+                Reading::Unknown(why) => Err(Outcome::Skipped(why)),
             },
             _ => Ok(()),
         }

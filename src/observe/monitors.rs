@@ -166,8 +166,8 @@ impl Monitors {
         if let Some(query) = self.queries.get_mut(vm) {
             query.is_running = false;
             query.silent = match answers {
-                Ok(_) => 0,
-                Err(_) => query.silent.saturating_add(1),
+                Ok(answers) if !answers.lack_memory() => 0,
+                _ => query.silent.saturating_add(1),
             };
         }
     }

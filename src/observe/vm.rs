@@ -158,7 +158,12 @@ impl Watched {
             answers
         });
         // If a monitor is only busy now, its last answers stay valid until they are too old.
-        let kept = matches!((&answers, &self.answers), (Err(_), Some((_, Ok(_)))));
+        let is_whole =
+            |answers: &Result<Answers, String>| answers.as_ref().is_ok_and(|it| !it.lack_memory());
+        let kept = match &self.answers {
+            Some((_, last @ Ok(_))) => answers.is_err() || is_whole(last) && !is_whole(&answers),
+            _ => false,
+        };
         if !kept {
             self.answers = Some((point.own, answers));
         }
@@ -334,5 +339,32 @@ impl VmView {
             fails_over: false,
             container: config.container.as_ref().map(|_| Default::default()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::observe::clock::OwnClock;
+    use crate::pve::qmp::{GuestStats, MemorySize};
+
+    #[test]
+    fn a_visit_of_the_monitor_that_is_cut_off_does_not_make_a_tight_guest_calm() {
+        let stats = GuestStats {
+            available: Some(Mib(100)),
+            ..GuestStats::default()
+        };
+        let whole = Answers {
+            guest_stats: Ok(Some(stats)),
+            memory: Ok(MemorySize {
+                base: Mib::gib(2),
+                plugged: Mib::ZERO,
+            }),
+            ..Answers::late()
+        };
+        let (mut watched, point) = (Watched::default(), OwnClock::start().now());
+        watched.answered(point, Ok(whole));
+        watched.answered(point, Ok(Answers::late()));
+        assert!(watched.is_tight());
     }
 }

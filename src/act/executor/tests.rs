@@ -1,5 +1,5 @@
 use super::*;
-use crate::model::{Cores, Reason, VmName};
+use crate::model::{Cores, Mib, Reason, VmName};
 
 /// The time after which a waiting command gives up.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -55,4 +55,20 @@ async fn a_change_that_waited_for_long_is_not_made_any_more() {
         panic!("{done:?}");
     };
     assert!(why.contains("10 s ago"), "{why}");
+}
+
+#[tokio::test]
+async fn modules_are_skipped_and_not_refused_while_qemu_does_not_answer() {
+    let root = tempfile::tempdir().unwrap();
+    let change = Change {
+        vm: "101".parse().unwrap(),
+        name: VmName::default(),
+        lever: Lever::Dimm,
+        from: Amount::Memory(Mib::gib(2)),
+        to: Amount::Memory(Mib::gib(3)),
+        reason: Reason::Fits,
+    };
+    let (executor, config) = (executor(root.path()), VmConfig::parse("memory: 2048\n"));
+    let agreed = executor.qemu.reconcile(&change, &config).await;
+    assert!(matches!(agreed, Err(Outcome::Skipped(_))), "{agreed:?}");
 }

@@ -149,9 +149,16 @@ impl Observer {
     pub(super) async fn ask_monitors(&mut self, questions: Vec<Question>) {
         for (vm, answers) in self.monitors.ask(questions).await {
             let point = self.clock.now();
-            if let Err(why) = &answers {
-                self.failures.push((Boundary::Monitors, why.clone()));
-            }
+            let failure = match &answers {
+                Ok(answers) => answers
+                    .memory
+                    .as_ref()
+                    .err()
+                    .filter(|_| answers.lack_memory()),
+                Err(why) => Some(why),
+            };
+            self.failures
+                .extend(failure.map(|why| (Boundary::Monitors, why.clone())));
             if let Some(watched) = self.watched.get_mut(&vm) {
                 watched.answered(point, answers);
             }

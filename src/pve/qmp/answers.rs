@@ -43,6 +43,24 @@ impl Answers {
     pub fn are_cut_off(&self) -> bool {
         self.vcpus.as_ref().is_err_and(|why| why == LATE)
     }
+
+    /// The result of a visit whose timeout ended before the first answer.
+    #[cfg(test)]
+    pub(crate) fn late() -> Self {
+        let late = || LATE.to_owned();
+        Self {
+            status: Err(late()),
+            vcpus: Err(late()),
+            balloon: Err(late()),
+            guest_stats: Err(late()),
+            memory: Err(late()),
+        }
+    }
+
+    /// Whether the timeout ended before all queries about memory were answered.
+    pub fn lack_memory(&self) -> bool {
+        self.memory.as_ref().is_err_and(|why| why == LATE)
+    }
 }
 
 /// The run state of the guest (`query-status`).

@@ -11,6 +11,7 @@ use nix::unistd::Pid;
 
 use super::files::{Damage, Damaged};
 use super::*;
+use crate::support::scenario::MonitorState;
 
 pub(super) const TITLE: &str = "The node";
 /// Sets the clock of one process. In Debian's package `faketime`.
@@ -22,7 +23,7 @@ type Repair<'a> = Box<dyn FnOnce() + 'a>;
 type Strike = for<'a> fn(&'a System, &Daemon) -> Repair<'a>;
 
 /// What goes wrong, in the words of the page.
-const FAULTS: [(&str, Strike); 11] = [
+const FAULTS: [(&str, Strike); 14] = [
     ("the disk with `/var/lib` is full", |system, _| {
         system.disks[0].fill()
     }),
@@ -40,6 +41,18 @@ const FAULTS: [(&str, Strike); 11] = [
         system.set_clock(86_400)
     }),
     ("the agent is stopped (`SIGSTOP`)", stop),
+    ("the agent is stopped for two minutes", |system, daemon| {
+        let repair = stop(system, daemon);
+        pause(Duration::from_secs(120));
+        repair
+    }),
+    ("the monitor of VM 101 hangs", |system, daemon| {
+        break_monitor(system, daemon, MonitorState::Hangs)
+    }),
+    (
+        "the monitor of VM 101 refuses connections",
+        |system, daemon| break_monitor(system, daemon, MonitorState::Refuses),
+    ),
     ("`/etc/pve` hangs", |system, daemon| {
         let repair = damage(system, "etc/pve/.version", Damage::Pipe);
         outlast_last_answer(daemon);
@@ -142,6 +155,13 @@ impl System {
 fn damage<'a>(system: &'a System, file: &str, damage: Damage) -> Repair<'a> {
     let damaged = Damaged::new(&system.stage, file, damage);
     Box::new(move || damaged.repair())
+}
+
+fn break_monitor<'a>(system: &'a System, daemon: &Daemon, state: MonitorState) -> Repair<'a> {
+    let set = move |state| system.stage.control(&Command::Monitor { vm: VM, state });
+    set(state);
+    outlast_last_answer(daemon);
+    Box::new(move || set(MonitorState::Answers))
 }
 
 fn take_descriptors<'a>(_: &'a System, daemon: &Daemon) -> Repair<'a> {
