@@ -311,7 +311,7 @@ pub fn learn_from_cluster(learned: &mut Learned, view: &View, node: &NodeName, n
         learned.retain(|vm| !view.replaced.contains(&vm));
     }
     for (vm, resource, began) in &view.interrupted {
-        learned.interrupted(*vm, *resource, *began);
+        learned.start_cool_down(*vm, *resource, *began);
     }
     for arrival in &view.arrivals {
         let comes_back = arrival.from == *node;

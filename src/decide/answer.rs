@@ -56,7 +56,7 @@ impl Evaluation<'_> {
             outlook: want.outlook,
             question,
             short: usage.short,
-            ends_shortage: usage::ends_shortage(vm, &usage, lever),
+            ends_shortage: usage::ends_shortage(vm, &usage, resource, lever.allocation),
             read: usage.read,
         };
 
@@ -105,6 +105,7 @@ impl Evaluation<'_> {
             kind: vm.kind(),
             now: self.now,
             second_of_week: self.second_of_week,
+            longest_gap: self.longest_gap,
             resource,
             usage: &usage.samples,
             allocation: lever.allocation.0,

@@ -4,8 +4,9 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use crate::model::{
-    CurrentSettings, HeldByHand, HostLimits, Limits, Mode, Moment, OpenWindow, Plan, Reason,
-    Resource, ResourceSettings, Selection, Settings, Size, Snapshot, VmSettings, VmView,
+    Amount, Cores, CpuMethod, CurrentSettings, HeldByHand, HostLimits, Limits, Mode, Moment,
+    OpenWindow, Plan, Reason, Resource, ResourceSettings, Selection, Settings, Size, Snapshot,
+    VmSettings, VmView,
 };
 
 use super::answer::PolicyAnswer;
@@ -16,6 +17,7 @@ use super::node_room::NodeRoom;
 use super::proposal::{self, Proposal};
 use super::range::{Range, as_configured};
 use super::reclaim::reclaim;
+use super::usage;
 
 /// Decides what to change at `now`.
 ///
@@ -100,6 +102,7 @@ fn judge(
                     now,
                     second_of_week: settings.zone.second_of_week(now),
                     oldest: gates::oldest_reading(settings),
+                    longest_gap: gates::longest_gap(settings),
                     host: &settings.host,
                 };
                 for resource in Resource::ALL {
@@ -125,6 +128,7 @@ pub(super) struct Evaluation<'a> {
     /// The second of the week in the node's time zone, from Monday 00:00.
     pub(super) second_of_week: u32,
     pub(super) oldest: Duration,
+    pub(super) longest_gap: Duration,
     pub(super) host: &'a HostLimits,
 }
 
@@ -144,9 +148,11 @@ impl Evaluation<'_> {
             Ok(levers) => levers,
             Err(reason) => {
                 learned.interrupt(vm.id, resource);
+                let reason = self.starved(vm, resource, &reason).unwrap_or(reason);
                 return Proposal::held(vm, resource, reason);
             }
         };
+        learned.recognise(vm);
 
         // Fill in the lever and the limits first, so that the verdict has them even if a reading is missing.
         let mut proposal = Proposal::held(vm, resource, Reason::Fits);
@@ -172,12 +178,31 @@ impl Evaluation<'_> {
             }
         };
         proposal.question = answer.question.take();
-        learned.resource(vm.id, resource).watch(self.now);
+        learned
+            .resource(vm.id, resource)
+            .watch(self.now, self.longest_gap);
         if self.rule(resource).predict {
             let policy = learned.resource(vm.id, resource).policy(self.own().policy);
             proposal.verdict.peaks = policy.peaks(resource);
         }
         self.settle(proposal, vm, levers, answer, learned)
+    }
+
+    /// The reason for a VM without a lever for CPU that uses all the cores that it may have.
+    fn starved(&self, vm: &VmView, resource: Resource, why: &Reason) -> Option<Reason> {
+        let has_no_lever = matches!(why, Reason::Fixed { .. } | Reason::NoLever { .. });
+        let is_scaled = resource == Resource::Cpu && self.own().cpu.method != CpuMethod::Off;
+        if !has_no_lever || !is_scaled {
+            return None;
+        }
+        let has = Cores::whole(vm.cpu.vcpus.get()?);
+        let max = Limits::new(self.own(), &vm.owner_settings).cpu_max;
+        let usage = usage::measure(vm, resource, self.now, self.oldest).ok()?;
+        let wants = usage::ends_shortage(vm, &usage, resource, has.into())?;
+        (has >= max).then(|| Reason::AtMax {
+            max: Amount::Cpu(max),
+            wants: Amount::vcpus(wants.0.ceil() as u32),
+        })
     }
 
     /// Turns the answer of the policy into a target, or into the reason for no change.

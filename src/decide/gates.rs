@@ -56,6 +56,12 @@ pub(super) fn oldest_reading(settings: &Settings) -> Duration {
     (settings.check_interval * 2).max(Duration::from_secs(10))
 }
 
+/// The longest time between two ticks that does not interrupt the observation of a VM. A restart of the agent and a
+/// short backup take less.
+pub(super) fn longest_gap(settings: &Settings) -> Duration {
+    oldest_reading(settings).max(Duration::from_secs(300))
+}
+
 /// The value of `reading` if it is recent enough at `now`. An error says why there is none.
 pub(super) fn fresh<T: Clone>(
     reading: &Reading<T>,

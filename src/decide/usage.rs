@@ -144,9 +144,13 @@ const ALL: f64 = 0.98;
 /// The factor for the need of a VM that is short, if the need is not measured.
 const MORE: f64 = 1.25;
 
-/// The size that would end the shortage of the VM; `None` if it is not short.
-pub(super) fn ends_shortage(vm: &VmView, usage: &Usage, lever: &UsableLever) -> Option<Size> {
-    let (resource, has) = (lever.lever.resource(), lever.allocation);
+/// The size that would end the shortage of a VM with the allocation `has`; `None` if it is not short.
+pub(super) fn ends_shortage(
+    vm: &VmView,
+    usage: &Usage,
+    resource: Resource,
+    has: Size,
+) -> Option<Size> {
     let need = measured(vm, resource) + Size::from(usage.waiting.unwrap_or_default());
     let uses_all = resource == Resource::Cpu && need >= has * ALL;
     (usage.short || uses_all).then(|| need.max(usage.least.into()).max(has * MORE))

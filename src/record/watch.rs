@@ -299,6 +299,10 @@ fn absence(problem: &Problem, vm: Option<&VmRef>, snapshot: &Snapshot, plan: &Pl
             | Reason::WaitsForSlot
             | Reason::CoolingDown { .. },
         ) => Absence::Hidden,
+        // The VM still has no lever.
+        Some(Reason::AtMax { .. }) if verdict.is_some_and(|verdict| verdict.lever.is_none()) => {
+            Absence::Hidden
+        }
         _ => Absence::Solved,
     }
 }

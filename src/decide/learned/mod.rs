@@ -6,13 +6,14 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    Amount, ByHand, Done, LearnedState, Lever, Moment, Outcome, Reason, Resource, SizeOption, VmId,
-    VmView,
+    Amount, Done, LearnedState, Lever, Moment, Outcome, Reason, Resource, VmId, VmView,
 };
 
+mod hand_hold;
 mod resource;
 mod transfer;
 
+pub(in crate::decide) use hand_hold::HandHold;
 pub(in crate::decide) use resource::Capped;
 pub use transfer::LEARNED_MAX;
 
@@ -60,6 +61,9 @@ impl Default for Learned {
 /// The state of one VM. It moves with the VM to another node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct VmLearned {
+    /// The UUID of the guest that was observed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    uuid: Option<String>,
     cpu: ResourceLearned,
     memory: ResourceLearned,
     /// The failed growths.
@@ -74,39 +78,6 @@ pub struct VmLearned {
     /// The end of the time without memory shrinks, after a container needed all its memory or a shrink was undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     hurt_until: Option<Moment>,
-}
-
-/// A hold on a lever that an admin moved by hand.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub(super) struct HandHold {
-    /// The value that the admin set.
-    value: f64,
-    /// Whether the admin raised the value. `None` for `shares`, which has no direction: then both directions are held.
-    up: Option<bool>,
-    /// The time at which the agent found the change.
-    at: Moment,
-    /// The length of the hold in milliseconds.
-    span_ms: u64,
-}
-
-impl HandHold {
-    /// Whether the hold forbids a growth (`up`) or a shrink.
-    pub(super) fn forbids(self, up: bool) -> bool {
-        self.up != Some(up)
-    }
-
-    /// The reason for the verdict of `resource`.
-    pub(super) fn reason(self, resource: Resource) -> Reason {
-        Reason::HeldByHand {
-            value: resource.amount(self.value),
-            until: self.until(),
-        }
-    }
-
-    /// The end of the hold.
-    fn until(self) -> Moment {
-        self.at + Duration::from_millis(self.span_ms)
-    }
 }
 
 /// The consecutive failures of a lever in one direction, and the end of its back-off.
@@ -125,6 +96,19 @@ impl Learned {
     /// The state of one resource of one VM.
     pub(super) fn resource(&mut self, vm: VmId, resource: Resource) -> &mut ResourceLearned {
         self.vms.entry(vm).or_default().resource(resource)
+    }
+
+    /// Observes `vm` anew if it has another UUID: Proxmox VE gives the number of a deleted guest to the next one. Holds
+    /// and cool-downs stay, because a person can also edit the UUID.
+    pub(super) fn recognise(&mut self, vm: &VmView) {
+        let known = self.vms.entry(vm.id).or_default();
+        if vm.uuid.is_none() || known.uuid == vm.uuid {
+            return;
+        }
+        if std::mem::replace(&mut known.uuid, vm.uuid.clone()).is_some() {
+            known.cpu.observe_anew();
+            known.memory.observe_anew();
+        }
     }
 
     /// Resets the consecutive readings of a resource that cannot be read now.
@@ -199,8 +183,12 @@ impl Learned {
             return None;
         }
 
-        // Every failure blocks the lever for a while. Repeated failures start an exponential back-off.
+        // A failure blocks the lever for a while. Repeated failures start an exponential back-off.
         failures.in_a_row += 1;
+        // A growth that could not be read back once has probably worked, and the guest can need the next one soon.
+        if failures.in_a_row == 1 && change.grows() && matches!(done.outcome, Outcome::Unknown(_)) {
+            return None;
+        }
         let over = failures.in_a_row.saturating_sub(FAILURES_BEFORE_BACKOFF);
         let opens = failures.in_a_row >= FAILURES_BEFORE_BACKOFF;
         let rest = if opens {
@@ -224,41 +212,10 @@ impl Learned {
         (until > now).then_some(until)
     }
 
-    /// Holds the resource of `vm` that an admin changed by hand, for `hold`.
-    pub(super) fn hold(&mut self, vm: &VmView, change: &ByHand, hold: Duration, now: Moment) {
-        let lever = change.option.lever_of(vm.kind());
-        let resource = lever.resource();
-        let (from, to) = (SizeOption::rank(change.from), SizeOption::rank(change.to));
-        let held = HandHold {
-            value: position(vm, lever).map_or(0.0, Amount::value),
-            up: (change.option != SizeOption::Shares).then_some(to > from),
-            at: now,
-            span_ms: u64::try_from(hold.as_millis()).unwrap_or(u64::MAX),
-        };
-        let state = self.vms.entry(vm.id).or_default();
-        state.holds.insert(lever, held);
-        let resource = state.resource(resource);
-        resource.last_change = Some(now);
-        resource.reset_readings();
-    }
-
-    /// Starts the cool-down of `resource` at `at`, when a change began whose end was not observed.
-    pub fn interrupted(&mut self, vm: VmId, resource: Resource, at: Moment) {
+    /// Starts the cool-down of `resource` at `at`, unless a later change is known.
+    pub fn start_cool_down(&mut self, vm: VmId, resource: Resource, at: Moment) {
         let resource = self.resource(vm, resource);
         resource.last_change = resource.last_change.max(Some(at));
-    }
-
-    /// A hold that applies to `resource` of `vm` at `now` and that `counts` accepts. No lever reverses a change by hand.
-    pub(super) fn hand_hold(
-        &self,
-        vm: VmId,
-        resource: Resource,
-        now: Moment,
-        counts: impl Fn(HandHold) -> bool,
-    ) -> Option<HandHold> {
-        let holds = self.vms.get(&vm)?.holds.iter();
-        let mut holds = holds.filter(|(lever, _)| lever.resource() == resource);
-        holds.find_map(|(_, hold)| (hold.until() > now && counts(*hold)).then_some(*hold))
     }
 
     /// Starts a decision at `now`. Times in the future come from a clock that was set back since; they are replaced by
@@ -303,9 +260,10 @@ impl Learned {
     }
 
     /// Restores the cool-downs and failures of `vm` from `later`, which was stored after the rest. The policies keep
-    /// their state.
+    /// their state, unless it is that of another guest.
     pub fn resume(&mut self, vm: VmId, mut later: VmLearned) {
-        let known = self.vms.remove(&vm).unwrap_or_default();
+        let is_same = |known: &VmLearned| known.uuid.is_none() || known.uuid == later.uuid;
+        let known = self.vms.remove(&vm).filter(is_same).unwrap_or_default();
         later.cpu.take_policies(known.cpu);
         later.memory.take_policies(known.memory);
         self.vms.insert(vm, later);
@@ -400,6 +358,7 @@ impl VmLearned {
             without
         };
         Self {
+            uuid: self.uuid.clone(),
             cpu: without(&self.cpu),
             memory: without(&self.memory),
             levers: self.levers.clone(),

@@ -41,8 +41,9 @@ pub(in crate::decide) struct ResourceLearned {
     pub(in crate::decide) changes: VecDeque<i64>,
 }
 
-/// A longer gap between two measurements does not count as watched.
-const WATCHED_GAP: Duration = Duration::from_secs(10 * 60);
+/// After a longer time without a measurement, the watch time starts again: the VM was released or stopped, and can have
+/// other work now.
+const WATCH_VALID: Duration = Duration::from_secs(24 * 3600);
 
 /// The time for which a resource was measured.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
@@ -88,11 +89,13 @@ impl ResourceLearned {
         self.refused.is_some_and(|at| now.since(at) < REFUSED)
     }
 
-    /// Counts a measurement at `now`.
-    pub(in crate::decide) fn watch(&mut self, now: Moment) {
+    /// Counts a measurement at `now`. A gap above `longest_gap` does not count as watched.
+    pub(in crate::decide) fn watch(&mut self, now: Moment, longest_gap: Duration) {
         if let Some(last) = self.watched.last {
             let gap = now.since(last);
-            if gap <= WATCHED_GAP {
+            if gap > WATCH_VALID {
+                self.watched.ms = 0;
+            } else if gap <= longest_gap {
                 let ms = u64::try_from(gap.as_millis()).unwrap_or(u64::MAX);
                 self.watched.ms = self.watched.ms.saturating_add(ms);
             }
@@ -112,6 +115,13 @@ impl ResourceLearned {
             ConsecutiveReadings::default(),
             ConsecutiveReadings::default(),
         );
+    }
+
+    /// Removes all that was learned from measurements.
+    pub(super) fn observe_anew(&mut self) {
+        self.forget_policies();
+        self.reset_readings();
+        self.watched = Watched::default();
     }
 
     pub(in crate::decide) fn forget_policies(&mut self) {

@@ -1,6 +1,6 @@
 use super::*;
-use crate::model::Caps;
 use crate::model::fixture::{NOW, vm};
+use crate::model::{ByHand, Caps, Change, Reading, SizeOption, VmName};
 
 #[test]
 fn a_clock_that_is_set_back_lengthens_no_hold_and_no_cap() {
@@ -32,5 +32,28 @@ fn a_clock_that_is_set_back_lengthens_no_hold_and_no_cap() {
         assert_eq!(learned.hurt_until(vm.id, now).is_some(), holds);
         let capped = learned.resource(vm.id, Resource::Cpu).capped(&caps, 1, now);
         assert_eq!(capped.is_some(), holds);
+    }
+}
+
+#[test]
+fn one_growth_that_cannot_be_read_back_does_not_delay_the_next() {
+    let (vm, mut learned) = (vm(101).id, Learned::default());
+    let done = Done {
+        change: Change {
+            vm,
+            name: VmName::default(),
+            lever: Lever::Vcpus,
+            from: Amount::vcpus(1),
+            to: Amount::vcpus(2),
+            reason: Reason::Fits,
+        },
+        outcome: Outcome::Unknown("QEMU's monitor is busy".to_owned()),
+        now: Reading::unknown("QEMU's monitor is busy"),
+        at: NOW,
+        took: Duration::ZERO,
+    };
+    for until in [None, Some(NOW + BACKOFF_AFTER_FAILURE)] {
+        learned.note(&done);
+        assert_eq!(learned.backs_off_until(vm, Lever::Vcpus, true, NOW), until);
     }
 }

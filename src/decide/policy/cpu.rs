@@ -49,9 +49,7 @@ impl Cpu {
             after_growth: Duration::ZERO,
         };
         let (most, full) = self.measure(observation);
-        let since = self
-            .window
-            .take_in(observation.now, most, observation.allocation);
+        let since = self.window.take_in(observation, most);
         let need = within(mean(observation.usage), observation.max);
         let grows = self.is_full() && observation.allocation < observation.max;
         let waited = need_with_waiting(observation).filter(|_| self.is_full());

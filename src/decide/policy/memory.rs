@@ -77,7 +77,7 @@ impl Memory {
         let is_full = observation.short || killed || need >= FULL * allocation;
         let known = if is_full { need.max(allocation) } else { need };
         let known = within(known, observation.max);
-        let since = self.window.take_in(observation.now, known, allocation);
+        let since = self.window.take_in(observation, known);
         let free = |need| least_free(observation.kind, Mib::from_f64(need)).as_f64();
         let least = if is_full {
             (need + free(need)).max(known * DISTRESS)

@@ -46,6 +46,8 @@ pub struct Observation<'a> {
     /// The second of the week at `now`, from Monday 00:00 in the node's time zone. For a history without dates, the
     /// start is arbitrary but fixed.
     pub second_of_week: u32,
+    /// A longer time between two ticks interrupts the observation.
+    pub longest_gap: Duration,
     /// The resource.
     pub resource: Resource,
     /// The measurements since the previous tick, oldest first; at least one.

@@ -105,6 +105,7 @@ mod tests {
             kind: GuestKind::Qemu,
             now: ASKED + after,
             second_of_week: 0,
+            longest_gap: Duration::from_secs(300),
             resource: Resource::Cpu,
             usage: &[],
             allocation: 8.0,

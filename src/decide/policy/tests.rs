@@ -71,6 +71,7 @@ impl Vm {
             kind: self.kind,
             now: self.now,
             second_of_week: second_of_week(self.now),
+            longest_gap: Duration::from_secs(300),
             resource: self.resource,
             usage,
             allocation: self.allocation,

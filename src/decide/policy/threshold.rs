@@ -76,8 +76,7 @@ impl Policy for Threshold {
             };
         };
         let share = usage / observation.allocation.max(f64::EPSILON);
-        self.usages
-            .take_in(observation.now, usage, observation.allocation);
+        self.usages.take_in(observation, usage);
         if observation.short || share >= FULL {
             self.usages.note_full();
         }

@@ -17,8 +17,6 @@ const PER_REGRET: Duration = Duration::from_secs(3600);
 /// A peak is merged into the one before if the difference is less than this factor. This limits the stored peaks to
 /// about 140 for needs between 1 and 1000.
 const MERGED: f64 = 1.05;
-/// A longer gap between two samples interrupts the observation.
-const LONGEST_GAP: Duration = Duration::from_secs(300);
 
 /// The constants of the rule for one resource.
 #[derive(Debug, Clone, Copy)]
@@ -72,12 +70,13 @@ pub(super) struct PeakWindow {
 
 impl PeakWindow {
     /// Stores the need and the allocation. Returns the time since the previous call; zero after a gap.
-    pub(super) fn take_in(&mut self, now: Moment, need: f64, allocation: f64) -> Duration {
+    pub(super) fn take_in(&mut self, observation: &Observation<'_>, need: f64) -> Duration {
+        let (now, allocation) = (observation.now, observation.allocation);
         let since = self
             .last
             .filter(|last| *last <= now)
             .map(|last| now.since(last));
-        let since = since.filter(|since| *since <= LONGEST_GAP);
+        let since = since.filter(|since| *since <= observation.longest_gap);
         self.last = Some(now);
         if since.is_none() || self.observed_since.is_none() {
             self.observed_since = Some(now);

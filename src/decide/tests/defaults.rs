@@ -209,3 +209,62 @@ fn a_balloon_that_proxmox_ve_moves_is_left_to_it_until_the_guest_needs_more() {
     let change = live(&mut story, 1).remove(0);
     assert_eq!(change.to, Amount::Memory(Mib::gib(8)));
 }
+
+/// A calm VM with eight cores, shortly before the end of its first hour.
+fn nearly_watched() -> Story {
+    let mut story = by_its_tag_alone(configured(8, Mib::gib(16)));
+    story.vm(101).uuid = Some("first".to_owned());
+    assert_eq!(live(&mut story, 700), []);
+    story
+}
+
+#[test]
+fn the_next_vm_with_the_same_number_is_watched_first_again() {
+    let mut story = nearly_watched();
+    story.vm(101).uuid = Some("second".to_owned());
+    assert_eq!(live(&mut story, 700), []);
+    assert_ne!(live(&mut story, 100), []);
+}
+
+#[test]
+fn a_vm_that_opts_in_again_after_days_is_watched_first_again() {
+    let mut story = nearly_watched();
+    story.snapshot = later(story.snapshot, HOUR * 48);
+    assert_eq!(live(&mut story, 700), []);
+    assert_ne!(live(&mut story, 100), []);
+}
+
+#[test]
+fn a_calm_vm_shrinks_with_every_check_interval() {
+    for minutes in [1, 5, 15, 60] {
+        let mut story = by_its_tag_alone(configured(8, Mib::gib(16)));
+        let interval = Duration::from_secs(minutes * 60);
+        story.settings.check_interval = interval;
+        let shrinks = (0..200).any(|_| {
+            story.snapshot = later(story.snapshot.clone(), interval);
+            let changes = story.tick().changes;
+            changes.iter().any(|change| change.lever == Lever::Vcpus)
+        });
+        assert!(shrinks, "{minutes} min");
+    }
+}
+
+#[test]
+fn a_vm_without_a_lever_that_uses_all_its_cores_is_at_its_maximum() {
+    for cores in [1, 4] {
+        let mut story = by_its_tag_alone(configured(cores, Mib::gib(16)));
+        story.vm(101).can.vcpus = Capability::no("CPU hotplug is off");
+        story.vm(101).cpu.usage = cpu_usage(0.2);
+        let calm = story.reason(101, Resource::Cpu);
+        assert!(
+            matches!(calm, Reason::Fixed { .. } | Reason::NoLever { .. }),
+            "{calm:?}"
+        );
+        story.vm(101).cpu.usage = cpu_usage(cores.into());
+        let (max, wants) = (Amount::vcpus(cores), Amount::vcpus(cores + 1));
+        assert_eq!(
+            story.reason(101, Resource::Cpu),
+            Reason::AtMax { max, wants }
+        );
+    }
+}

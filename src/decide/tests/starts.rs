@@ -24,7 +24,7 @@ fn a_vm_that_is_started_with_a_reduced_size_gets_its_own_back_first() {
     for resource in [Resource::Cpu, Resource::Memory] {
         story
             .learned
-            .interrupted(101.try_into().unwrap(), resource, NOW - HOUR);
+            .start_cool_down(101.try_into().unwrap(), resource, NOW - HOUR);
     }
     let text = story.reason(101, Resource::Cpu).to_string();
     assert!(
@@ -79,7 +79,9 @@ fn a_container_that_is_started_with_reduced_memory_gets_its_own_back_first() {
     small.uptime = Reading::known(Duration::from_secs(30), NOW, Source::Cgroup);
     let mut story = Story::with_vms([small]);
     let id = 101.try_into().unwrap();
-    story.learned.interrupted(id, Resource::Memory, NOW - HOUR);
+    story
+        .learned
+        .start_cool_down(id, Resource::Memory, NOW - HOUR);
     let given = story.tick().changes;
     assert_eq!(
         given.first().map(|change| change.to),

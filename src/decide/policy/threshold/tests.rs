@@ -60,6 +60,7 @@ fn observation<'a>(
         kind: GuestKind::Qemu,
         now,
         second_of_week: 0,
+        longest_gap: Duration::from_secs(300),
         resource: Resource::Cpu,
         usage,
         allocation,
