@@ -41,7 +41,8 @@ pub struct Member {
 #[derive(Debug, Clone)]
 pub(super) struct Own {
     pub(super) facts: Option<VmFacts>,
-    read: Duration,
+    /// The time at which they were read; `None` after a gap between rounds.
+    read: Option<Duration>,
     pub(super) edits: Edits,
 }
 
@@ -84,7 +85,10 @@ impl Member {
             .last_round
             .is_some_and(|last| round.at.saturating_sub(last) > GAP)
         {
-            self.own.clear();
+            // The comparison of the settings continues: with a long `check_interval`, each round follows a gap.
+            for own in self.own.values_mut() {
+                (own.facts, own.read) = (None, None);
+            }
         }
         self.last_round = Some(round.at);
         let clock = Clock {
@@ -97,6 +101,10 @@ impl Member {
             pause: self.read_pause(files)?,
             ..View::default()
         };
+        // Nothing may fail after the claims, because they report an arrival only once.
+        if round.quorate {
+            view.release_orders = orders::for_node(files, &self.node)?;
+        }
 
         // Forget the VMs that have left. Store changes before the claims, because an unstored change holds its VM.
         let node = self.node.clone();
@@ -131,7 +139,6 @@ impl Member {
         let owners = |(vm, own): (&VmId, &Own)| Some((*vm, own.owners_settings()?));
         view.owners = self.own.iter().filter_map(owners).collect();
         if round.quorate {
-            view.release_orders = orders::for_node(files, &node)?;
             view.problem = self
                 .housekeeping(files, round.report, clock, &mut view)
                 .err();
@@ -202,8 +209,8 @@ impl Member {
         if let Some(state) = view.ha.blocking_state(vm) {
             return Some(Hold::Ha { state });
         }
-        let is_fresh = |own: &Own| clock.at.saturating_sub(own.read) < VERIFY_EVERY;
-        if quorate && !self.own.get(&vm).is_some_and(is_fresh) {
+        let is_fresh = |read: Duration| clock.at.saturating_sub(read) < VERIFY_EVERY;
+        if quorate && !self.read_at(vm).is_some_and(is_fresh) {
             match self.adopt(files, vm, clock, view) {
                 Ok(arrival) => view.arrivals.extend(arrival),
                 Err(why) => {
@@ -214,7 +221,7 @@ impl Member {
                 }
             }
         }
-        if !self.own.contains_key(&vm) {
+        if self.read_at(vm).is_none() {
             return Some(Hold::HandOver {
                 why: "its shared data were not read yet".to_owned(),
             });
@@ -222,6 +229,11 @@ impl Member {
         self.unstored.contains_key(&vm).then(|| Hold::HandOver {
             why: "its last change is not stored yet".to_owned(),
         })
+    }
+
+    /// The time at which the shared data of `vm` were read, if they are known.
+    fn read_at(&self, vm: VmId) -> Option<Duration> {
+        self.own.get(&vm)?.read
     }
 
     /// Reads the shared data of a VM on this node, and takes the VM over if another agent owns it.
@@ -232,8 +244,8 @@ impl Member {
         clock: Clock,
         view: &mut View,
     ) -> Result<Option<Arrival>, Denied> {
+        let was_own = self.read_at(vm).is_some();
         let known = self.own.remove(&vm);
-        let was_own = known.is_some();
         let (known, edits) = known.map(|own| (own.facts, own.edits)).unwrap_or_default();
         let mut read = VmFacts::read(files, vm)?;
         let mut was_rolled_back = false;
@@ -276,17 +288,20 @@ impl Member {
             }
         };
 
-        // If this agent did not track the VM before, an open intent marks an interrupted change.
+        // If this agent did not track the VM before, an open intent marks an interrupted change. After a crash, the
+        // agent's own disk can also lack its last changes.
         if let (false, Some(facts)) = (was_own, &facts) {
             let open = facts.baseline.open();
             let open = open.map(|(option, intent)| (vm, option.lever().resource(), intent.at));
-            view.interrupted.extend(open);
+            let made = facts.changes.iter().filter(|(_, it)| it.node == self.node);
+            let made = made.map(|(resource, change)| (vm, *resource, change.at));
+            view.cool_downs.extend(open.chain(made));
         }
         self.own.insert(
             vm,
             Own {
                 facts,
-                read: clock.at,
+                read: Some(clock.at),
                 edits,
             },
         );
@@ -348,8 +363,8 @@ impl Member {
             }
         }
         facts.write(files, vm)?;
-        if let Some(own) = self.own.get_mut(&vm) {
-            (own.facts, own.read) = (Some(facts), clock.at);
+        if let Some(own) = self.own.get_mut(&vm).filter(|own| own.read.is_some()) {
+            (own.facts, own.read) = (Some(facts), Some(clock.at));
         }
         Ok(())
     }

@@ -120,6 +120,9 @@ pub(super) fn baseline_of_copy(config: &VmConfig, notes: &str) -> Baseline {
     for (option, value, counts) in owners_values(is, notes) {
         if counts {
             settings.set(option, value);
+        } else if option == SizeOption::Shares && is.shares == Some(0) {
+            // With the agent's 0, the guest would stay at its owner's smallest balloon for good.
+            settings.set(option, None);
         }
     }
     Baseline::taken_for(settings, &is)
@@ -193,6 +196,13 @@ mod tests {
             baseline_of_copy(&config(SCALED), "Web").own,
             config(SCALED).owner_settings()
         );
+    }
+
+    #[test]
+    fn a_copy_with_more_than_the_default_shares_gets_auto_ballooning_back() {
+        let line = notes("", &baseline(&format!("{OWN}shares: 2000\n"), SCALED));
+        let known = baseline_of_copy(&config(SCALED), &line);
+        assert_eq!(known.own, config(OWN).owner_settings());
     }
 
     #[test]

@@ -65,8 +65,9 @@ pub struct View {
     pub owners: BTreeMap<VmId, OwnerSettings>,
     /// The options that people changed by hand.
     pub by_hand: Vec<ByHand>,
-    /// Changes of an earlier process or node whose end was not observed, with their start. Their cool-down starts then.
-    pub interrupted: Vec<(VmId, Resource, Moment)>,
+    /// The changes that the agent may not know, with the start of their cool-down: those of an earlier process, and those
+    /// whose end was not observed.
+    pub cool_downs: Vec<(VmId, Resource, Moment)>,
     /// Options of interrupted changes that wait for a power cycle. They must be reverted.
     pub left_pending: Vec<(VmId, SizeOption)>,
     /// Orders to release VMs of this node.

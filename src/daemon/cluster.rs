@@ -304,14 +304,11 @@ fn take_free(notes: &mut Vec<Note>, busy: &BTreeSet<VmId>) -> Vec<Note> {
     free
 }
 
-/// Updates the learned state after a round: deletes the state of replaced VMs, starts the cool-down of changes whose
-/// end was not observed, and adopts the shared learned state of VMs that arrived on `node`.
+/// Updates the learned state after a round: deletes the state of replaced VMs, adopts the shared learned state of VMs
+/// that arrived on `node`, and starts the cool-down of changes that the agent did not know.
 pub fn learn_from_cluster(learned: &mut Learned, view: &View, node: &NodeName, now: Moment) {
     if !view.replaced.is_empty() {
         learned.retain(|vm| !view.replaced.contains(&vm));
-    }
-    for (vm, resource, began) in &view.interrupted {
-        learned.start_cool_down(*vm, *resource, *began);
     }
     for arrival in &view.arrivals {
         let comes_back = arrival.from == *node;
@@ -320,6 +317,9 @@ pub fn learn_from_cluster(learned: &mut Learned, view: &View, node: &NodeName, n
             let state = arrival.learned.clone();
             learned.take_over(arrival.vm, state, arrival.written, now);
         }
+    }
+    for (vm, resource, began) in &view.cool_downs {
+        learned.start_cool_down(*vm, *resource, *began);
     }
 }
 

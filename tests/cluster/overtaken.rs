@@ -1,14 +1,17 @@
-//! The story of an agent that is stopped between a change and the note of it, while its VM goes away and comes back.
+//! Stories of an agent that misses something: it is stopped, it crashes, or its rounds are far apart.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vm_autoscale::cluster::{AgentReport, Member, Note, Round, authorize};
+use vm_autoscale::cluster::{AgentReport, Member, Note, Round, View, authorize};
+use vm_autoscale::daemon::learn_from_cluster;
+use vm_autoscale::decide::{Learned, VmLearned};
 use vm_autoscale::model::{
     Amount, Change, Done, Lever, Moment, NodeName, Outcome, Reading, Reason, Source, VmId, VmName,
     VmPresence,
 };
+use vm_autoscale::pve::VmConfig;
 
 use crate::agent::CPU;
 use crate::cluster_fs;
@@ -48,13 +51,14 @@ impl Pair {
     }
 
     /// One round of one agent, ten seconds later, with a change to write down.
-    fn round(&mut self, node: usize, note: Option<Note>) {
+    fn round(&mut self, node: usize, note: Option<Note>) -> View {
         self.world.borrow_mut().advance(10_000);
         let world = &self.world;
+        let text = world.borrow().text(node, &config(node, VM));
         let seen = VmPresence {
             owner: name(self.home),
             free: true,
-            settings: None,
+            settings: text.map(|text| VmConfig::parse(&text).owner_settings()),
         };
         let round = Round {
             now: self.now(node),
@@ -66,7 +70,7 @@ impl Pair {
         };
         self.members[node]
             .round(&Handle { world, node }, round)
-            .unwrap();
+            .unwrap()
     }
 
     /// A change by the agent of `node` that was seen to take effect, not written down yet.
@@ -147,4 +151,37 @@ fn a_note_that_comes_late_is_written_down_where_nobody_did_anything_since() {
     pair.migrate(0);
     pair.round(0, Some(late));
     assert_eq!(pair.last(), ("pve1".to_owned(), Amount::vcpus(4)));
+}
+
+#[test]
+fn an_edit_by_hand_is_reported_once_if_the_rounds_are_a_minute_apart() {
+    for was_changed in [false, true] {
+        let mut pair = Pair::new();
+        let note = was_changed.then(|| pair.change(0, 1, 2));
+        pair.round(0, note);
+        pair.world.borrow_mut().qm_set_vcpus(0, VM, 7).unwrap();
+        let mut settled = Vec::new();
+        for _ in 0..4 {
+            pair.world.borrow_mut().advance(50_000);
+            settled.extend(pair.round(0, None).by_hand.iter().map(|edit| edit.settled));
+        }
+        assert_eq!(settled, [false, true], "{was_changed}");
+    }
+}
+
+#[test]
+fn a_cool_down_that_a_crash_kept_from_the_disk_comes_from_the_shared_data() {
+    let mut pair = Pair::new();
+    let note = pair.change(0, 1, 2);
+    let mut expected = Learned::default();
+    expected.start_cool_down(vm(), CPU, note.done.at);
+    pair.round(0, Some(note));
+
+    // The agent starts again, with what it had stored before the change.
+    pair.members[0] = Member::new(name(0));
+    let mut learned = Learned::default();
+    learned.resume(vm(), VmLearned::default());
+    let view = pair.round(0, None);
+    learn_from_cluster(&mut learned, &view, &name(0), pair.now(0));
+    assert_eq!(learned, expected);
 }

@@ -285,7 +285,7 @@ fn round(
     };
     if mutation == Mutation::ForgetsCoolDown {
         view.arrivals.clear();
-        view.interrupted.clear();
+        view.cool_downs.clear();
     }
     learn_from_cluster(&mut learned, &view, &readings.node, readings.at);
     let snapshot = readings.assemble(view.findings(&vms, None));
