@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::Denied;
 use crate::history::HistoryError;
-use crate::model::{Allow, Done, GuestKind, Hint, Moment, Pause, Setting, UserLimits, VmId};
+use crate::model::{Allow, Done, GuestKind, Hint, Moment, Pause, Setting, Start, UserLimits, VmId};
 
 /// The result of a command. The API sends it with status 200, and [`Answer::Waiting`] with 202.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -128,6 +128,9 @@ pub struct Prepared {
     /// The effects that are unknown until they are tried, one sentence each.
     #[serde(default)]
     pub not_known: Vec<String>,
+    /// Whether the VM starts without the settings.
+    #[serde(default)]
+    pub start: Start,
     /// The command line that makes the settings.
     pub command: Option<String>,
     /// Whether the agent made the settings.

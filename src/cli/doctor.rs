@@ -1,6 +1,7 @@
 //! `vm-autoscale doctor [VMID]`: checks the node and its VMs, and shows which settings would allow more live changes.
 
 mod leftovers;
+mod text;
 
 use serde::Serialize;
 
@@ -11,7 +12,7 @@ use crate::cluster::{self, HaStatus, Mounted};
 use crate::daemon::offline;
 use crate::metrics::skipped_servers;
 use crate::model::{
-    GuestKind, Moment, NodeName, Selection, Settings, TrustTags, VmId, VmName, VmPattern,
+    GuestKind, Moment, NodeName, Selection, Settings, Start, TrustTags, VmId, VmName, VmPattern,
 };
 use crate::observe::{Inspection, inspect, unreadable_items};
 use crate::paths::Layout;
@@ -142,7 +143,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         tell(remedy);
     }
     let findings = report.summary.warn + report.summary.fail;
-    Ok(show(format, &report, || text(&report, &node)).or_attention(findings > 0))
+    Ok(show(format, &report, || text::text(&report, &node)).or_attention(findings > 0))
 }
 
 /// Compares the settings with those of the datacenter: its metric servers and its registered tags.
@@ -349,16 +350,15 @@ fn warnings(found: &Inspection) -> Vec<String> {
         let command = offline::command(found.vmid, &set);
         let unknown = found.advice.not_known.iter();
         let unknown: String = unknown.map(|what| format!("; unknown: {what}")).collect();
-        all.push(format!(
-            "one power cycle would allow more live changes: `{command}`{unknown}"
-        ));
+        let purpose = match found.advice.start {
+            Start::NeedsRepair => "as it is, the VM does not start; to repair it",
+            _ => "one power cycle would allow more live changes",
+        };
+        all.push(format!("{purpose}: `{command}`{unknown}"));
     }
-    let not_advised = found.advice.not_advised.iter();
-    all.extend(
-        not_advised
-            .filter(|why| why.contains("does not start"))
-            .cloned(),
-    );
+    if matches!(found.advice.start, Start::Refused | Start::Unknown) {
+        all.extend(found.advice.not_advised.iter().cloned());
+    }
     if !found.running || found.config.container.is_some() {
         return all;
     }
@@ -366,58 +366,6 @@ fn warnings(found: &Inspection) -> Vec<String> {
     let unmeasured = obstacle.filter(|why| why.contains("driver") || why.contains("no answer"));
     all.extend(unmeasured.map(|why| format!("{why}: the VM's memory cannot be measured")));
     all
-}
-
-fn text(report: &Report, node: &NodeName) -> String {
-    let mut text = String::new();
-    if !report.node.is_empty() {
-        text += &format!("Node {node}\n");
-    }
-    for check in &report.node {
-        let result = if check.ok { "PASS" } else { "FAIL" };
-        text += &format!("  {result} {}\n", check.message);
-    }
-    for note in &report.notes {
-        text += &format!("  note {note}\n");
-    }
-    for warning in &report.attention {
-        text += &format!("  WARN {warning}\n");
-    }
-    if report.vms.iter().any(|vm| vm.found.is_some()) {
-        text += "\nWhat Proxmox VE can change live. The agent stays within the limits of each VM: vm-autoscale explain VMID\n";
-    }
-
-    for vm in &report.vms {
-        text += &format!("\n{} {}", vm.kind, vm.vmid);
-        text += &match vm.name.as_str() {
-            "" => "\n".to_owned(),
-            name => format!(" ({name})\n"),
-        };
-        if let Some(found) = &vm.found {
-            for (lever, can) in found.can.levers() {
-                text += &format!("  {lever:<9} {can}\n");
-            }
-        }
-        for fault in &vm.faults {
-            text += &format!("  FAIL {fault}\n");
-        }
-        for hint in vm.found.iter().flat_map(|found| &found.hints) {
-            text += &format!("  note {hint}\n");
-        }
-        for warning in &vm.attention {
-            text += &format!("  WARN {warning}\n");
-        }
-        if vm.is_clean() {
-            text += "  PASS no fault found\n";
-        }
-    }
-
-    if report.vms.is_empty() {
-        text += "\nNo VM of this node is managed. Opt one in: vm-autoscale manage VMID\n";
-    }
-    let Summary { pass, warn, fail } = report.summary;
-    text += &format!("\nPASS {pass}, WARN {warn}, FAIL {fail}\n");
-    text
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use super::output::OutputFormat;
 use super::{CommandResult, agent, blocking, show};
 use crate::api::Prepared;
 use crate::daemon::offline;
-use crate::model::VmId;
+use crate::model::{Start, VmId};
 use crate::paths::Layout;
 
 #[derive(Debug, clap::Args)]
@@ -29,20 +29,14 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         false => blocking(offline::show_preparation(layout, args.vm))??,
     };
     let unfinished = !prepared.pending.is_empty() || !(prepared.done || prepared.set.is_empty());
-    let attention = unfinished || says(&prepared, "does not start");
+    let attention = unfinished || matches!(prepared.start, Start::Refused | Start::Unknown);
     Ok(show(format, &prepared, || text(&prepared)).or_attention(attention))
-}
-
-/// Whether a reason against further advice contains `words`.
-fn says(prepared: &Prepared, words: &str) -> bool {
-    prepared.not_advised.iter().any(|why| why.contains(words))
 }
 
 fn text(prepared: &Prepared) -> String {
     let vm = prepared.vmid;
     let mut text = match &prepared.command {
-        // The VM cannot start with its present settings, or this is unknown.
-        None if says(prepared, "as it is") => format!("VM {vm}: no setting can be advised.\n"),
+        None if prepared.start != Start::Starts => format!("VM {vm}: no setting can be advised.\n"),
         None => format!("VM {vm} is ready: no setting has to be changed.\n"),
         Some(command) if prepared.done => format!("done: {command}\n"),
         Some(command) => format!(

@@ -43,6 +43,7 @@ pub(super) async fn prepare(
         reasons: advice.lines.into_iter().map(|line| line.why).collect(),
         not_advised: advice.not_advised,
         not_known: advice.not_known,
+        start: advice.start,
     };
 
     // Set the options, then read back which of them wait for a power cycle.

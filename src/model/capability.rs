@@ -34,6 +34,21 @@ pub enum Capability {
     },
 }
 
+/// Whether a VM starts with the settings that it has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Start {
+    /// No rule prevents the start.
+    #[default]
+    Starts,
+    /// The VM starts only with the advised options.
+    NeedsRepair,
+    /// The VM does not start, and no option is advised.
+    Refused,
+    /// QEMU can refuse the start, and no option is advised.
+    Unknown,
+}
+
 impl Capability {
     /// A lever that does not move because of `why`.
     pub fn no(why: impl Into<String>) -> Self {

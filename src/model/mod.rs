@@ -42,7 +42,7 @@ mod topic;
 mod user_settings;
 
 pub use amount::{Amount, Resource, memory_margin};
-pub use capability::{Capabilities, Capability, Setting};
+pub use capability::{Capabilities, Capability, Setting, Start};
 pub use cluster::{ClusterFindings, VmPresence};
 pub use command::{
     Actor, Command, CommandOutcome, CommandRecord, ExpectedChange, PauseScope, REASON_MAX,

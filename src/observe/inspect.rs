@@ -81,7 +81,6 @@ pub async fn inspect(
         runs,
         vcpus,
         host_bits,
-        cpus,
         places,
     } = read_files(layout, node, vm, fails_over).await?;
     let answers = match runs {
@@ -102,7 +101,8 @@ pub async fn inspect(
     let wish = Wish {
         cpu: limits.cpu_max,
         memory: limits.memory_max,
-        host_cpus: cpus.unwrap_or(1),
+        // The settings that the capabilities name must start on each node, too.
+        host_cpus: places.cpus().unwrap_or(1),
     };
     let can = capabilities(&config, running, wish);
     let answers = answers.and_then(Result::ok);
@@ -186,7 +186,6 @@ struct Files {
     /// The number of vCPU threads of QEMU, if it reports them.
     vcpus: Option<u32>,
     host_bits: Option<u32>,
-    cpus: Option<u32>,
     places: Where,
 }
 
@@ -229,7 +228,6 @@ impl Files {
             vcpus: (threads.and_then(Result::ok)).map(|threads| threads.len() as u32),
             places: places(layout, cpus, host_bits, fails_over)?,
             host_bits,
-            cpus,
             config,
         })
     }

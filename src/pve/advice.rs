@@ -10,7 +10,7 @@ use super::capability::Wish;
 use super::config_file::{Hotplug, VmConfig};
 use super::ladder::Ladder;
 use super::start_rules::{Obstacle, StartNode, obstacles};
-use crate::model::Setting;
+use crate::model::{Setting, Start};
 
 /// The nodes on which a VM may start.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,7 +43,7 @@ impl Where {
     }
 
     /// The number of CPUs of the smallest node; `None` if the number is unknown for any node.
-    fn cpus(&self) -> Option<u32> {
+    pub fn cpus(&self) -> Option<u32> {
         self.nodes().map(|(_, node)| node.cpus).min().flatten()
     }
 
@@ -88,6 +88,8 @@ pub struct Advice {
     pub not_advised: Vec<String>,
     /// The effects that are unknown until they are tried, one sentence each.
     pub not_known: Vec<String>,
+    /// Whether the VM starts without the advised options.
+    pub start: Start,
 }
 
 impl Advice {
@@ -166,12 +168,14 @@ pub fn advise(config: &VmConfig, places: &Where, wish: Wish, levers: Levers) -> 
     // A VM that may fail to start as it is gets no further advice: the cause of a failed start would be unclear.
     match places.against(&config).first() {
         Some(Obstacle::Refused { why }) => {
+            advice.start = Start::Refused;
             advice
                 .not_advised
                 .push(format!("as it is, the VM does not start: {why}"));
             return advice;
         }
         Some(Obstacle::Unknown { why }) => {
+            advice.start = Start::Unknown;
             advice.not_advised.push(format!(
                 "it is unknown whether the VM starts with its current settings: {why}"
             ));
@@ -259,6 +263,7 @@ fn repair(advice: &mut Advice, config: &mut VmConfig, places: &Where) {
     let settings: Vec<&Setting> = step.iter().map(|line| &line.setting).collect();
     let next = config.with(&settings);
     if !step.is_empty() && places.against(&next).is_empty() {
+        advice.start = Start::NeedsRepair;
         advice.take(step);
         *config = next;
     }

@@ -336,6 +336,27 @@ fn prepare_knows_the_maximum_of_a_vm_before_it_is_managed_and_says_what_does_not
 }
 
 #[test]
+fn a_vm_whose_next_start_is_in_doubt_is_not_called_ready() {
+    let node = Node::with([101, 102].map(|id| Vm::new(id).cores(4).vcpus(2)));
+    node.set_conf(101, "args", Some("-cpu host"));
+    node.set_conf(102, "numa", None);
+    for (vm, words) in [
+        ("101", "unknown whether the VM starts"),
+        ("102", "does not start"),
+    ] {
+        for command in ["prepare", "doctor"] {
+            let run = node.agent([command, vm]);
+            let text = run.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
+            assert!(run.code == Some(3) && text.contains(words), "{run:?}");
+            assert!(
+                !text.contains("is ready") && !text.contains("no fault found"),
+                "{run:?}"
+            );
+        }
+    }
+}
+
+#[test]
 fn release_puts_everything_back_and_the_vm_is_left_alone() {
     let node = Node::with([Vm::new(101)
         .cores(8)
