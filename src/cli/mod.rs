@@ -220,7 +220,7 @@ impl Command {
         match self {
             Self::Status(args) => args.cluster,
             Self::Prepare(args) => !args.yes,
-            Self::Release(args) => args.offline,
+            Self::Release(args) => args.offline || args.all,
             Self::Pause(args) => args.offline,
             Self::Resume(args) => args.offline,
             Self::Ledger(_)

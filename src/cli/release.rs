@@ -26,7 +26,7 @@ pub(super) struct Args {
     pub(super) vm: Option<VmId>,
     /// Every VM of this node that is managed, or that an agent has changed
     #[arg(long, conflicts_with = "cancel")]
-    all: bool,
+    pub(super) all: bool,
     /// With --all: the VMs of every node of the cluster
     #[arg(long, requires = "all", conflicts_with = "offline")]
     cluster: bool,
@@ -101,6 +101,12 @@ fn order(vm: VmId, owner: &NodeName, layout: &Layout) -> CommandResult {
     let kind = etc_pve::kind(layout, vm);
     cluster::order_release(&Mounted::new(layout.clone()), vm, &order)
         .map_err(|why| format!("{kind} {vm} on node {owner}: {why}"))?;
+    // The order is given nevertheless, because the other node can have other settings.
+    if let Some(why) = offline::refusal(layout, owner, vm) {
+        return Err(Failure::attention(format!(
+            "{kind} {vm}: the agent of node {owner} refuses the release if it has the settings of this node: {why}"
+        )));
+    }
     Ok(say(&format!(
         "{kind} {vm}: the agent of node {owner} makes the release as soon as that agent runs\n"
     )))

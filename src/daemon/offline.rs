@@ -184,6 +184,15 @@ pub fn managed_or_changed(layout: &Layout) -> Result<Vec<(VmId, NodeName)>, Stri
     Ok(copies)
 }
 
+/// The reason why an agent with the settings of this node refuses to release `vm` of the node `owner`. `None` if there
+/// is none, or if the settings cannot be read.
+pub fn refusal(layout: &Layout, owner: &NodeName, vm: VmId) -> Option<String> {
+    let (settings, _) = settings_for_release(layout).ok()?;
+    let config = VmConfig::parse(&pmxcfs::read_vm_config(layout, owner, vm).ok()??);
+    let datacenter = datacenter(layout, &settings).ok()?;
+    release::refusal(&settings, &datacenter.candidate(vm, &config))
+}
+
 /// The settings that `prepare` would make on `vm`. This only reads data, so it needs no lock.
 ///
 /// # Errors

@@ -127,6 +127,7 @@ fn while_etc_pve_hangs_the_agent_goes_on_and_every_command_ends() {
         "notify-test",
         "backtest --vm 101",
         "release 101 --offline",
+        "release --all",
         "pause --cluster --offline",
     ] {
         let run = node.agent(words.split(' '));
