@@ -175,7 +175,8 @@ impl Reader {
             0 => to,
             _ => {
                 let last = "SELECT max(t) FROM minute WHERE t < ?1";
-                let last: Option<i64> = self.db.query_row(last, [to], |row| row.get(0))?;
+                let until = to.max(seconds(Moment::now()) + 1);
+                let last: Option<i64> = self.db.query_row(last, [until], |row| row.get(0))?;
                 last.map_or(to, |last| LEVELS[level].together(last).start)
                     .min(to)
             }

@@ -52,14 +52,16 @@ fn is_rolled_up(tx: &Transaction<'_>, level: &Level, start: i64) -> rusqlite::Re
     tx.query_row(&query, [start], |row| row.get(0))
 }
 
-/// Writes the rows of `level` that start at `start`, from the rows of the finer level. Existing rows are replaced.
+/// Writes the rows of `level` that start at `start`, from the rows of the finer level. An existing row is replaced
+/// unless it covers more time: after the clock was set far back, its finer rows are deleted already.
 fn roll(tx: &Transaction<'_>, level: &Level, start: i64) -> rusqlite::Result<()> {
     // Quarters are built from minutes. Both hours and days are built from quarters.
     let finer = &LEVELS[usize::from(level.step > 900)];
     let (columns, table, parts) = (finer.columns(), level.table, level.parts);
     let mut select = tx.prepare(&format!("SELECT {columns}, guest FROM {parts}"))?;
     let mut put = tx.prepare(&format!(
-        "REPLACE INTO {table} VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13)"
+        "REPLACE INTO {table} SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13
+            WHERE NOT EXISTS (SELECT 1 FROM {table} WHERE guest = ?1 AND t = ?2 AND cpu_s + mem_s > ?3 + ?8)"
     ))?;
 
     // The rows are sorted by guest. `of` collects those of one guest, and is written when that guest's rows end.

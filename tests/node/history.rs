@@ -136,6 +136,12 @@ fn backtest_takes_the_agents_own_samples_first() {
     let text = run.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(text.contains("from the agent's samples since 20"), "{text}");
     assert!(!text.contains("with page cache: the real need"), "{text}");
+
+    // The next VM with this number has no samples.
+    let uuid = "uuid=00000000-0000-4000-8000-000000000002";
+    node.set_conf(101, "smbios1", Some(uuid));
+    let run = node.agent(["backtest", "--vm", "101"]);
+    assert!(run.stderr.contains("has no record"), "{run:?}");
 }
 
 #[test]

@@ -15,7 +15,7 @@ use super::sources::{Sources, default, with_methods};
 use crate::backtest::recorded::{self, Point};
 use crate::backtest::run::History;
 use crate::cluster::{Mounted, VmFacts};
-use crate::history::{self, Reader, Series};
+use crate::history::{self, Guest, Reader, Series};
 use crate::model::{
     Cores, CpuMethod, GuestKind, Limits, Mib, Moment, NodeName, OwnerSettings, Selection, Settings,
     VmId, VmSettings,
@@ -31,6 +31,8 @@ const PARALLEL: usize = 4;
 struct Recorded {
     id: VmId,
     kind: GuestKind,
+    /// Distinguishes the VM from an earlier one with its number.
+    guest: Guest,
     node: NodeName,
     /// The name in the report.
     name: String,
@@ -67,15 +69,12 @@ pub(super) fn read(args: &Args, layout: &Layout, settings: &Settings) -> Result<
     };
 
     // Join the agent's samples with the record of Proxmox VE. Either source alone is enough for a VM.
-    let reader = Reader::open(&layout.data_dir().join(history::FILE)).ok();
     let (mut by_proxmox, mut empty) = (BTreeSet::new(), Vec::new());
     for (vm, record) in vms.into_iter().zip(records) {
         let (kind, id) = (vm.kind, vm.id);
         let name = vm.name.clone();
         let about_cpu = beyond_qemu(&vm).or_else(|| without_limit(&vm, args, settings));
-        let own = reader
-            .as_ref()
-            .and_then(|reader| samples(reader, id, args.timeframe));
+        let own = samples(layout, &vm, args.timeframe);
         let record = match (record, &own) {
             (Ok(record), _) => record,
             (Err(_), Some(_)) => Vec::new(),
@@ -133,6 +132,7 @@ fn find(vm: VmId, list: &VmList, layout: &Layout, settings: &Settings) -> Result
     Ok(Recorded {
         id: vm,
         kind,
+        guest: Guest::new(vm, kind, config.uuid.clone(), &config.name),
         node,
         name: format!("{vm} {}", config.name).trim_end().to_owned(),
         own,
@@ -206,7 +206,7 @@ async fn fetch(
 }
 
 /// The agent's samples of `vm` for the time span of the record; `None` if there are no samples.
-fn samples(reader: &Reader, vm: VmId, timeframe: Timeframe) -> Option<Series> {
+fn samples(layout: &Layout, vm: &Recorded, timeframe: Timeframe) -> Option<Series> {
     let (days, step) = match timeframe {
         Timeframe::Day => (1, 60),
         Timeframe::Week => (7, 900),
@@ -216,7 +216,9 @@ fn samples(reader: &Reader, vm: VmId, timeframe: Timeframe) -> Option<Series> {
     let [span, step] = [days * 86_400, step].map(Duration::from_secs);
     let now = Moment::now();
     // If the samples cannot be read, the record of Proxmox VE is used. `history --samples` shows the error.
-    let series = reader.series(vm, now - span, now, Some(step)).ok()?;
+    let reader = Reader::open(&layout.data_dir().join(history::FILE)).ok()?;
+    let reader = reader.only(Some(vm.guest.clone()));
+    let series = reader.series(vm.id, now - span, now, Some(step)).ok()?;
     series
         .cpu
         .need

@@ -1,13 +1,15 @@
 //! Reads the histories: from trace files, or from recorded data.
 
 use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::Read;
 use std::path::Path;
 
 use super::{Args, records, shown};
 use crate::backtest::run::History;
 use crate::backtest::trace::Trace;
 use crate::config::DEFAULT_PROFILE;
-use crate::model::{Settings, VmEntry, VmId, VmSettings, sanitize};
+use crate::model::{Mib, Settings, VmEntry, VmId, VmSettings, sanitize};
 use crate::paths::Layout;
 
 /// The histories, and notes about them.
@@ -68,9 +70,17 @@ fn named_twice<T: Ord>(names: &[T]) -> Option<&T> {
     names.iter().find(|name| !seen.insert(*name))
 }
 
+/// The largest trace in bytes: three months with a line for each second.
+const TRACE_MAX: u64 = 256 << 20;
+
 fn from_file(file: &Path) -> Result<Trace, String> {
     let fault = |why: &dyn std::fmt::Display| format!("{}: {why}", shown(file));
-    let bytes = std::fs::read(file).map_err(|e| fault(&e))?;
+    let mut bytes = Vec::new();
+    let read = File::open(file).and_then(|file| file.take(TRACE_MAX + 1).read_to_end(&mut bytes));
+    if read.map_err(|e| fault(&e))? as u64 > TRACE_MAX {
+        let most = Mib::from_bytes(TRACE_MAX);
+        return Err(fault(&format!("larger than {most}; split the trace")));
+    }
     let text =
         String::from_utf8(bytes).map_err(|_| fault(&"not UTF-8 text; is the file a trace?"))?;
     let name = file.file_stem().unwrap_or_default().to_string_lossy();
