@@ -26,6 +26,8 @@ use crate::record::VmState;
 
 /// The time limit for the answer of another node to a query over the cluster.
 const QUERY_WITHIN: Duration = Duration::from_secs(3);
+/// The time limit for the past of a guest from its own node, which asks all other nodes first.
+pub(super) const PAST_WITHIN: Duration = Duration::from_secs(10);
 /// Marks a request that an agent has sent. It is not passed on again.
 const HOP: HeaderName = HeaderName::from_static("x-vm-autoscale-hop");
 /// The value of [`HOP`] in a request that another agent passed on.

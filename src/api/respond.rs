@@ -24,7 +24,7 @@ use super::caller::Caller;
 use super::client::DEADLINE;
 use super::fields::{self, Range};
 use super::order::Order;
-use super::peers::Missing;
+use super::peers::{Missing, PAST_WITHIN};
 use super::repeats::request_key;
 use super::routes::{self, Named, Route};
 use super::server::{Request, Sources, StateFeed};
@@ -126,6 +126,14 @@ impl Shared {
         if let Some((_, vm)) = named
             && let Some(there) = self.other_node(&caller, headers, vm)
         {
+            // Without the guest's node, the other nodes still have their part of its past.
+            if route.joins_nodes() {
+                let passed = timeout(PAST_WITHIN, self.pass_on(there, &head, Bytes::new())).await;
+                return match passed {
+                    Ok(Ok(answer)) => Ok(answer),
+                    _ => self.respond(route, named, caller, head, sent).await,
+                };
+            }
             // The other node limits the requests of this node as a whole, so only permitted ones go there.
             let sent = body(sent).await?;
             if let Route::Order(order) = route {

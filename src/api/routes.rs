@@ -286,6 +286,11 @@ impl Route {
         }
     }
 
+    /// Whether the response joins the parts that all nodes have recorded of one guest.
+    pub(super) fn joins_nodes(self) -> bool {
+        self.past_of().is_some() && !matches!(self, Self::Guest(_))
+    }
+
     /// The permission that a read request needs. `None` if it needs none, or if the response itself omits what the
     /// caller has no permission to see.
     pub(super) fn right(&self, node: &NodeName) -> Option<Right> {

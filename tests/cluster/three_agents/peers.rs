@@ -131,6 +131,9 @@ fn one_node_answers_for_all_and_names_those_that_do_not() {
     let why = answer["message"].as_str().unwrap();
     assert_eq!(status, 503, "{answer}");
     assert!(why.contains("the guest is on node pve2"), "{why}");
+    let (status, answer) = ask(&stage, "GET", "guests/qemu/102/history", &json!({}));
+    let missing = &answer["data"]["missing"][0]["node"];
+    assert_eq!((status, missing), (200, &json!("pve2")), "{answer}");
 }
 
 #[test]
@@ -141,7 +144,7 @@ fn a_server_with_another_certificate_gets_no_ticket() {
     let _web = serve(&stage, 2);
     let (other, _) = certificate::made("pve3").unwrap();
     stage.put(0, "nodes/pve3/pve-ssl.pem", &other);
-    let (status, answer) = ask(&stage, "GET", "guests/qemu/103/events", &json!({}));
+    let (status, answer) = ask(&stage, "GET", "guests/qemu/103/hints", &json!({}));
     let why = answer["message"].as_str().unwrap();
     assert_eq!(status, 503, "{answer}");
     assert!(why.contains("another certificate"), "{why}");
