@@ -1,7 +1,7 @@
 //! Sends the requests of commands to the daemon of the node.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use hyper::Method;
 use serde::de::DeserializeOwned;
@@ -17,13 +17,16 @@ use crate::record::State;
 
 /// The time limit for a reading request. The daemon answers within milliseconds unless it hangs.
 const READ_WITHIN: Duration = Duration::from_secs(1);
+/// The pause after a request without an answer. So a short command waits only once, and `top` notices a recovery.
+const ASK_AGAIN: Duration = Duration::from_secs(5);
 
 /// The daemon's answer to `GET path`; `None` if the daemon does not run, hangs or has no such data. The command then
 /// reads the daemon's files, and reports their errors.
 pub(super) fn read<T: DeserializeOwned + Send>(layout: &Layout, path: &str) -> Option<T> {
-    /// A command waits only once for a daemon that hangs.
-    static IS_SILENT: AtomicBool = AtomicBool::new(false);
-    if IS_SILENT.load(Ordering::Relaxed) {
+    /// The end of the last request, if it got no answer.
+    static SILENT: Mutex<Option<Instant>> = Mutex::new(None);
+    let mut silent = SILENT.lock().unwrap_or_else(PoisonError::into_inner);
+    if silent.is_some_and(|since| since.elapsed() < ASK_AGAIN) {
         return None;
     }
     let client = Client::new(layout.api_socket());
@@ -33,7 +36,7 @@ pub(super) fn read<T: DeserializeOwned + Send>(layout: &Layout, path: &str) -> O
         let asking = std::thread::Builder::new().spawn_scoped(scope, || blocking(asked).ok()?.ok());
         asking.ok()?.join().ok()?
     });
-    IS_SILENT.store(answer.is_none(), Ordering::Relaxed);
+    *silent = answer.is_none().then(Instant::now);
     match answer? {
         Ok(Reply::Done(data)) => Some(data),
         _ => None,

@@ -47,7 +47,12 @@ pub(super) fn show_samples(
     let series = past(layout, vm, &route, |reader| {
         reader.series(vm, now - span, now, step)
     })?;
-    let text = || table(&series.data).render(terminal_width());
+    let text = || match first_known(&series.data) {
+        Some(first) => table(&series.data, first).render(terminal_width()),
+        None => format!(
+            "There are no samples of {vm} in this time; the agent records a managed guest once a minute.\n"
+        ),
+    };
     Ok(show(format, &series, text))
 }
 
@@ -122,7 +127,17 @@ pub(super) fn last_day(layout: &Layout, state: &State) -> BTreeMap<VmId, [String
     state.vms.iter().filter_map(|vm| lines(vm.vmid)).collect()
 }
 
-fn table(series: &Series) -> Table {
+/// The index of the first span with a sample.
+fn first_known(series: &Series) -> Option<usize> {
+    (0..series.throttled.len()).find(|index| {
+        let of =
+            |columns: &Columns| columns.need[*index].is_some() || columns.has[*index].is_some();
+        of(&series.cpu) || of(&series.memory)
+    })
+}
+
+/// A row for each span of `series`, from the index `first` on.
+fn table(series: &Series, first: usize) -> Table {
     let mut table = Table::new(&[
         ("SINCE", 16),
         ("CPU need", 10),
@@ -136,13 +151,6 @@ fn table(series: &Series) -> Table {
     let cells = |resource: Resource, of: &Columns, index: usize| {
         [&of.need, &of.peak, &of.has].map(|values| amount(resource, values[index]))
     };
-    // On the first day, the time before the first sample is left out.
-    let is_known = |index: &usize| {
-        let of =
-            |columns: &Columns| columns.need[*index].is_some() || columns.has[*index].is_some();
-        of(&series.cpu) || of(&series.memory)
-    };
-    let first = (0..series.throttled.len()).find(is_known).unwrap_or(0);
     for (index, at) in series.times().enumerate().skip(first) {
         let [need, peak, has] = cells(Resource::Cpu, &series.cpu, index);
         let throttled = match series.throttled[index] {
