@@ -31,7 +31,7 @@ impl Agent {
 
     /// Reads all data, combines them with the findings of the cluster, and decides.
     pub(super) async fn decide(&mut self) -> (Snapshot, Plan) {
-        let readings = self.observe().await;
+        let mut readings = self.observe().await;
         // A dry run takes no part in the rounds, because the daemon represents this node.
         let mut findings = ClusterFindings::default();
         if !self.options.dry_run {
@@ -51,14 +51,8 @@ impl Agent {
             findings.pause.clone_from(&self.config.hold);
         }
         self.commands.hold(&mut findings.holds);
-        let mut snapshot = readings.assemble(findings);
-        self.programs.fill_in(&mut snapshot, &self.config.settings);
-        self.users.fill_in(&mut snapshot);
-        if let Some(samples) = &self.samples {
-            snapshot.spent = samples.spent(&snapshot.vms);
-            self.spent_here = spent::report(&snapshot, &self.config.settings);
-            self.spent_elsewhere.fill_in(&mut snapshot);
-        }
+        self.add_to(&mut readings);
+        let snapshot = readings.assemble(findings);
         let (settings, now) = (&self.config.settings, snapshot.at);
         let mut plan = decide::plan(&snapshot, &mut self.learned, settings, now);
         if self.samples.is_some() {
@@ -67,6 +61,17 @@ impl Agent {
         }
         self.programs.ask(std::mem::take(&mut plan.questions));
         (snapshot, plan)
+    }
+
+    /// Adds the answers of policy programs, the settings of users and the sums of the ledger to `readings`.
+    fn add_to(&mut self, readings: &mut Readings) {
+        self.programs.fill_in(readings, &self.config.settings);
+        self.users.fill_in(readings);
+        if let Some(samples) = &self.samples {
+            readings.added.spent = samples.spent(&readings.vms);
+            self.spent_here = spent::report(readings, &self.config.settings);
+            self.spent_elsewhere.fill_in(readings);
+        }
     }
 
     /// The report of this agent to the other nodes.

@@ -9,9 +9,10 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crate::model::{
-    Amount, Argv, PolicyKind, ProgramAnswer, ProgramQuestion, Resource, Selection, Settings,
-    Snapshot, VmId, command_line,
+    Amount, Argv, PolicyKind, ProgramAnswer, ProgramQuestion, Resource, Selection, Settings, VmId,
+    command_line,
 };
+use crate::observe::Readings;
 use crate::pve::dialog::Dialog;
 
 /// The time after which a failed program is started again.
@@ -24,13 +25,13 @@ type Answers = BTreeMap<(VmId, Resource), ProgramAnswer>;
 pub(super) struct Programs(BTreeMap<Argv, Worker>);
 
 impl Programs {
-    /// Copies the latest answers into `snapshot`: for each VM, those of the program that its present settings select.
-    pub(super) fn fill_in(&self, snapshot: &mut Snapshot, settings: &Settings) {
+    /// Copies the latest answers into `readings`: for each VM, those of the program that its present settings select.
+    pub(super) fn fill_in(&self, readings: &mut Readings, settings: &Settings) {
         if self.0.is_empty() {
             return;
         }
-        let now = snapshot.at;
-        for vm in snapshot.vms.values_mut() {
+        let now = readings.at;
+        for vm in readings.vms.values_mut() {
             let Selection::Managed(own) = settings.selection(&vm.candidate()) else {
                 continue;
             };

@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::cluster::{AgentReport, GuestSpent, Mounted};
-use crate::model::{Budgets, NodeName, Selection, Settings, Snapshot, VmView};
+use crate::model::{Budgets, NodeName, Selection, Settings, VmView};
+use crate::observe::Readings;
 use crate::paths::Layout;
 
 /// The time between two readings of the reports.
@@ -57,12 +58,12 @@ impl SpentElsewhere {
     }
 
     /// Adds the use on the other nodes to that of the VMs on this node.
-    pub(super) fn fill_in(&self, snapshot: &mut Snapshot) {
-        let now = snapshot.at;
+    pub(super) fn fill_in(&self, readings: &mut Readings) {
+        let now = readings.at;
         for guest in &self.known().guests {
-            let vm = snapshot.vms.get(&guest.vmid);
-            if vm.is_some_and(|vm| vm.owner == snapshot.node && is_of(guest, vm)) {
-                let sum = snapshot.spent.entry(guest.vmid);
+            let vm = readings.vms.get(&guest.vmid);
+            if vm.is_some_and(|vm| vm.owner == readings.node && is_of(guest, vm)) {
+                let sum = readings.added.spent.entry(guest.vmid);
                 sum.and_modify(|own| own.add(&guest.spent, now))
                     .or_insert(guest.spent);
             }
@@ -81,27 +82,27 @@ fn is_of(guest: &GuestSpent, vm: &VmView) -> bool {
     uuids.is_none_or(|(reported, own)| reported == own)
 }
 
-/// The report of this node: the use of each VM with a budget. `snapshot` has the use on this node only.
-pub(super) fn report(snapshot: &Snapshot, settings: &Settings) -> Vec<GuestSpent> {
+/// The report of this node: the use of each VM with a budget. `readings` have the use on this node only.
+pub(super) fn report(readings: &Readings, settings: &Settings) -> Vec<GuestSpent> {
     let guest = |vm: &VmView| {
-        let spent = *snapshot.spent.get(&vm.id)?;
+        let spent = *readings.added.spent.get(&vm.id)?;
         let Selection::Managed(own) = settings.selection(&vm.candidate()) else {
             return None;
         };
         (own.budget != Budgets::default()).then(|| GuestSpent {
             vmid: vm.id,
             uuid: vm.uuid.clone(),
-            has_left: vm.owner != snapshot.node,
+            has_left: vm.owner != readings.node,
             spent,
         })
     };
-    snapshot.vms.values().filter_map(guest).collect()
+    readings.vms.values().filter_map(guest).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::fixture::{NOW, node, vm};
+    use crate::model::fixture::{NOW, vm};
     use crate::model::{Budget, Hours, Moment, Spent, Used, UsedSince};
 
     fn spent(core_ms: i64) -> Spent {
@@ -117,13 +118,13 @@ mod tests {
 
     #[test]
     fn the_use_on_other_nodes_counts_for_the_same_vm_only() {
-        let mut snapshot = node([101, 102, 103, 104].map(vm));
-        for vm in snapshot.vms.values_mut() {
+        let mut readings = Readings::with_vms([101, 102, 103, 104].map(vm));
+        for vm in readings.vms.values_mut() {
             vm.uuid = Some("a".to_owned());
         }
-        snapshot.vms.get_mut(&id(104)).unwrap().owner = "pve2".parse().unwrap();
-        snapshot.spent.insert(id(101), spent(10));
-        let elsewhere = SpentElsewhere::new(&Layout::new("/nowhere"), &snapshot.node);
+        readings.vms.get_mut(&id(104)).unwrap().owner = "pve2".parse().unwrap();
+        readings.added.spent.insert(id(101), spent(10));
+        let elsewhere = SpentElsewhere::new(&Layout::new("/nowhere"), &readings.node);
         let reported = |vm, uuid: &str| GuestSpent {
             vmid: id(vm),
             uuid: Some(uuid.to_owned()),
@@ -138,8 +139,8 @@ mod tests {
             reported(104, "a"),
             reported(105, "a"),
         ];
-        elsewhere.fill_in(&mut snapshot);
-        let sums = snapshot.spent.iter();
+        elsewhere.fill_in(&mut readings);
+        let sums = readings.added.spent.iter();
         let sums: Vec<_> = sums
             .map(|(vm, spent)| (vm.get(), spent.day.used.core_ms))
             .collect();
@@ -148,19 +149,19 @@ mod tests {
 
     #[test]
     fn only_vms_with_a_budget_are_reported() {
-        let mut snapshot = node([vm(101)]);
-        snapshot.spent.insert(id(101), spent(10));
+        let mut readings = Readings::with_vms([vm(101)]);
+        readings.added.spent.insert(id(101), spent(10));
         let mut settings = Settings::default();
-        assert!(report(&snapshot, &settings).is_empty());
+        assert!(report(&readings, &settings).is_empty());
         let own = settings.profiles.get_mut("default").unwrap();
         own.budget.cpu = Budget {
             per_day: Some(Hours(1)),
             per_month: None,
         };
-        let reported = report(&snapshot, &settings);
+        let reported = report(&readings, &settings);
         assert_eq!((reported.len(), reported[0].has_left), (1, false));
-        snapshot.vms.get_mut(&id(101)).unwrap().owner = "pve2".parse().unwrap();
-        assert!(report(&snapshot, &settings)[0].has_left);
+        readings.vms.get_mut(&id(101)).unwrap().owner = "pve2".parse().unwrap();
+        assert!(report(&readings, &settings)[0].has_left);
     }
 
     fn id(vm: u32) -> crate::model::VmId {

@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::api::{Problem, ProblemCode};
 use crate::cluster::{Denied, FilesError, Mounted, change_user_settings, read_user_settings};
-use crate::model::{Moment, NodeName, Snapshot, UserSettings, VmId};
+use crate::model::{Moment, NodeName, UserSettings, VmId};
+use crate::observe::Readings;
 use crate::paths::Layout;
 use crate::record::HourlyWarnings;
 
@@ -45,11 +46,11 @@ impl Users {
         }
     }
 
-    /// Adds the valid settings to `snapshot`, without those for an earlier guest with the same number. A guest with
+    /// Adds the valid settings to `readings`, without those for an earlier guest with the same number. A guest with
     /// unknown limits is not changed.
-    pub(super) fn fill_in(&self, snapshot: &mut Snapshot) {
+    pub(super) fn fill_in(&self, readings: &mut Readings) {
         for (id, settings) in lock(&self.known).iter() {
-            let Some(vm) = snapshot.vms.get_mut(id) else {
+            let Some(vm) = readings.vms.get_mut(id) else {
                 continue;
             };
             let settings = match settings {
@@ -62,10 +63,10 @@ impl Users {
             if !settings.can_be_of(vm.uuid.as_deref()) {
                 continue;
             }
-            let valid = settings.at(snapshot.at);
-            snapshot.hints.extend(valid.hints);
+            let valid = settings.at(readings.at);
+            readings.added.hints.extend(valid.hints);
             if !valid.limits.is_empty() {
-                snapshot.limits.insert(*id, valid.limits);
+                readings.added.limits.insert(*id, valid.limits);
             }
         }
     }
@@ -120,7 +121,7 @@ impl From<Denied> for Problem {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::fixture::{node, vm};
+    use crate::model::fixture::vm;
 
     #[test]
     fn a_vm_whose_limits_are_damaged_is_not_changed_and_others_are() {
@@ -132,9 +133,9 @@ mod tests {
         std::fs::write(folder.join("102.json"), "{}").unwrap();
         let users = Users::new(&layout, &"pve1".parse().unwrap());
         users.refresh(|_| true);
-        let mut snapshot = node([vm(101), vm(102), vm(103)]);
-        users.fill_in(&mut snapshot);
-        let unreadable: Vec<_> = (snapshot.vms.values())
+        let mut readings = Readings::with_vms([vm(101), vm(102), vm(103)]);
+        users.fill_in(&mut readings);
+        let unreadable: Vec<_> = (readings.vms.values())
             .map(|vm| vm.unreadable.clone().unwrap_or_default())
             .collect();
         assert!(unreadable[0].contains("remove /etc/pve/vm-autoscale/users/101.json"));

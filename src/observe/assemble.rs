@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::model::{
-    ClusterFindings, ClusterView, HostView, Moment, NodeName, OtherNode, OwnerSettings, Power,
-    Reading, Snapshot, VmId, VmPresence, VmView,
+    ClusterFindings, ClusterView, Hint, HostView, Moment, NodeName, OtherNode, OwnerSettings,
+    Power, Reading, Snapshot, Spent, UserLimits, VmId, VmPresence, VmView,
 };
 
 /// The readings of /etc/pve, the node and its guests, before the findings of the cluster are added.
@@ -22,6 +22,19 @@ pub struct Readings {
     pub host: HostView,
     /// The guests that the configuration selects, on all nodes, without holds.
     pub vms: BTreeMap<VmId, VmView>,
+    /// The data that the observer does not read.
+    pub added: Added,
+}
+
+/// The data that the daemon adds to the readings: the settings of users, and the sums of the ledger.
+#[derive(Debug, Default)]
+pub struct Added {
+    /// See [`Snapshot::hints`].
+    pub hints: Vec<Hint>,
+    /// See [`Snapshot::limits`].
+    pub limits: BTreeMap<VmId, UserLimits>,
+    /// See [`Snapshot::spent`].
+    pub spent: BTreeMap<VmId, Spent>,
 }
 
 impl Readings {
@@ -44,7 +57,7 @@ impl Readings {
             .collect()
     }
 
-    /// Joins the readings with the findings of the cluster. The caller adds the hints and the sums of the ledger.
+    /// Joins the readings with the findings of the cluster.
     pub fn assemble(self, cluster: ClusterFindings) -> Snapshot {
         let mut vms = self.vms;
         for (id, vm) in &mut vms {
@@ -74,9 +87,26 @@ impl Readings {
             },
             host: self.host,
             vms,
-            hints: Vec::new(),
-            limits: BTreeMap::new(),
-            spent: BTreeMap::new(),
+            hints: self.added.hints,
+            limits: self.added.limits,
+            spent: self.added.spent,
+        }
+    }
+}
+
+#[cfg(test)]
+impl Readings {
+    /// The readings of the node of the fixtures, with these guests.
+    pub(crate) fn with_vms(vms: impl IntoIterator<Item = VmView>) -> Self {
+        let snapshot = crate::model::fixture::node(vms);
+        Self {
+            at: snapshot.at,
+            node: snapshot.node,
+            quorate: snapshot.cluster.quorate,
+            others: snapshot.cluster.others,
+            host: snapshot.host,
+            vms: snapshot.vms,
+            added: Added::default(),
         }
     }
 }

@@ -21,7 +21,7 @@ mod unreadable_items;
 mod vm;
 mod workers;
 
-pub use assemble::Readings;
+pub use assemble::{Added, Readings};
 pub(crate) use blocking_worker::BlockingWorker;
 pub use container::container_power;
 pub use inspect::{Inspection, inspect};

@@ -16,7 +16,7 @@ use crate::model::{
 use crate::paths::Layout;
 use crate::pve::{CommandLimits, Datacenter, GuestResources, Pvesh, VmConfig, ladder};
 
-use super::assemble::Readings;
+use super::assemble::{Added, Readings};
 use super::blocking_worker::BlockingWorker;
 use super::clock::{OwnClock, TimePoint};
 use super::container::{ContainerReading, WatchedContainer};
@@ -273,6 +273,7 @@ impl Observer {
             others,
             host,
             vms,
+            added: Added::default(),
         }
     }
 

@@ -3,7 +3,7 @@
 use tempfile::NamedTempFile;
 
 use super::*;
-use crate::model::fixture::{NOW, node, vm};
+use crate::model::fixture::{NOW, vm};
 use crate::model::{VmEntry, VmName, VmSettings};
 
 fn id(vm: u32) -> VmId {
@@ -50,9 +50,9 @@ fn only_the_answers_of_a_vms_own_program_count() {
         (program("four"), worker(&[(101, 4)])),
         (program("six"), worker(&[(101, 6), (102, 6), (103, 6)])),
     ]));
-    let mut snapshot = node([vm(101), vm(102), vm(103)]);
-    programs.fill_in(&mut snapshot, &settings);
-    let answers = snapshot.vms.values().map(|vm| {
+    let mut readings = Readings::with_vms([vm(101), vm(102), vm(103)]);
+    programs.fill_in(&mut readings, &settings);
+    let answers = readings.vms.values().map(|vm| {
         let answer = vm.answers.get(&Resource::Cpu);
         answer.map(|answer| match answer {
             ProgramAnswer::Wants { amount, .. } => amount.value(),
