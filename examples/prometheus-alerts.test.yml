@@ -1,7 +1,7 @@
 rule_files: [prometheus-alerts.yml]
 evaluation_interval: 1m
 tests:
-  - name: an agent that was stopped two days ago is still told once
+  - name: an agent that was stopped two days ago is still reported once
     interval: 1m
     input_series:
       - series: vm_autoscale_last_tick_timestamp_seconds{instance="pve1", job="vm-autoscale"}
@@ -20,7 +20,7 @@ tests:
       - alertname: VmAutoscaleSilent
         eval_time: 48h
         exp_alerts: *silent
-  - name: what lasts is told, and what passes is not
+  - name: a lasting problem is reported, and a short one is not
     interval: 1m
     input_series:
       - series: vm_autoscale_last_tick_timestamp_seconds{instance="pve1"}

@@ -126,14 +126,15 @@ impl Race {
                     policy: kind,
                     ..self.own.clone()
                 };
-                self.replay(&own, &Settings::default()).course(&self.demand)
+                self.replay(&own, &Settings::default())
+                    .size_history(&self.demand)
             }
             Contestant::Vpa => self.run_rule(grid, &mut Vpa::default()),
             Contestant::Hpa => self.run_rule(grid, &mut Hpa::default()),
             Contestant::Neon => self.run_rule(grid, &mut Neon::default()),
             Contestant::Predecessor => {
                 let (start, until_live) = (self.start(), self.until_live());
-                predecessor::course(self.resource, &self.demand, grid, start, until_live)
+                predecessor::size_history(self.resource, &self.demand, grid, start, until_live)
             }
             Contestant::Static => vec![(0, grid.fit(self.demand.peak()))],
             Contestant::Clairvoyant => oracle(self.resource, &self.demand, grid, prices),

@@ -22,9 +22,9 @@ pub(crate) fn oracle(
         let rate = allocation + prices.unmet * (wanted - allocation).max(0.0);
         rate / unit(resource) * ms as f64 / 3_600_000.0
     };
-    // cost[s]: the lowest cost up to now of all courses that end with the size s.
+    // cost[s]: the lowest cost up to now of all histories that end with the size s.
     let mut cost = vec![0.0; sizes.len()];
-    // came[piece][s]: the size in the previous piece, on the cheapest course to s.
+    // came[piece][s]: the size in the previous piece, on the cheapest way to s.
     let mut came: Vec<Vec<u16>> = Vec::with_capacity(demand.pieces().count());
     for (index, piece) in demand.pieces().enumerate() {
         let cheapest = cheapest(&cost);
@@ -61,19 +61,19 @@ fn cheapest(cost: &[f64]) -> (u16, f64) {
     best
 }
 
-/// The course that ends with the size `last`, reconstructed from the end.
+/// The history that ends with the size `last`, reconstructed from the end.
 fn retrace(demand: &Demand, sizes: &[f64], came: &[Vec<u16>], last: u16) -> SizeHistory {
-    let mut course = SizeHistory::new();
+    let mut allocations = SizeHistory::new();
     let mut size = usize::from(last);
     let pieces: Vec<_> = demand.pieces().zip(came).collect();
     for (piece, from) in pieces.into_iter().rev() {
         let before = usize::from(from[size]);
         if before != size {
-            course.push((piece.start, sizes[size]));
+            allocations.push((piece.start, sizes[size]));
         }
         size = before;
     }
-    course.push((0, sizes[size]));
-    course.reverse();
-    course
+    allocations.push((0, sizes[size]));
+    allocations.reverse();
+    allocations
 }

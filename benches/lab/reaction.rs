@@ -47,14 +47,14 @@ pub(crate) fn reaction(contestant: Contestant, levers: Levers, prices: Prices) -
             continue;
         };
         let race = Race::new(Resource::Cpu, demand, MAX, levers);
-        let course = race.run(contestant, prices);
+        let allocations = race.run(contestant, prices);
         let until_live = match contestant {
             Contestant::Clairvoyant => Duration::ZERO,
             _ => race.until_live(),
         };
         let until_live = i64::try_from(until_live.as_millis()).unwrap_or(0);
-        let split = course.partition_point(|(at, _)| *at < onset + until_live);
-        let (before, after) = course.split_at(split);
+        let split = allocations.partition_point(|(at, _)| *at < onset + until_live);
+        let (before, after) = allocations.split_at(split);
         let held = before.last().map_or(0.0, |(_, size)| *size);
         let seconds = |at: Option<i64>| at.map_or(f64::INFINITY, |at| (at - onset) as f64 / 1000.0);
         let first = after.iter().find(|(_, size)| *size > held);

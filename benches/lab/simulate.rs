@@ -32,7 +32,7 @@ pub(crate) struct Setup {
 pub(crate) fn simulate(demand: &Demand, setup: Setup, rule: &mut dyn Rule) -> SizeHistory {
     let until_live = i64::try_from(setup.until_live.as_millis()).unwrap_or(i64::MAX);
     let mut meter = Meter::new(demand);
-    let mut course = vec![(0, setup.start)];
+    let mut allocations = vec![(0, setup.start)];
     let mut held = setup.start;
     let mut in_flight: Option<(i64, f64)> = None;
     let (mut before, mut now) = (0, 0);
@@ -40,7 +40,7 @@ pub(crate) fn simulate(demand: &Demand, setup: Setup, rule: &mut dyn Rule) -> Si
         let past = held;
         if let Some((live, size)) = in_flight.take_if(|(live, _)| *live <= now) {
             held = size;
-            course.push((live, held));
+            allocations.push((live, held));
         }
         meter.clear();
         match setup.resource {
@@ -74,5 +74,5 @@ pub(crate) fn simulate(demand: &Demand, setup: Setup, rule: &mut dyn Rule) -> Si
             now += (last - now).max(0) / LOOK_MS * LOOK_MS;
         }
     }
-    course
+    allocations
 }

@@ -66,7 +66,10 @@ pub(super) fn judge(
     let value = match seen {
         Reading::Known { value, .. } => value.value(),
         Reading::Unknown(why) => {
-            return Outcome::Unknown(with_error(ran, format!("it cannot be read back: {why}")));
+            return Outcome::Unknown(with_error(
+                ran,
+                format!("the value cannot be read back: {why}"),
+            ));
         }
     };
 
@@ -235,7 +238,7 @@ mod tests {
                 &CommandResult::Returned,
                 blind,
                 false,
-                "unknown: it cannot be read back: QEMU is busy",
+                "unknown: the value cannot be read back: QEMU is busy",
             ),
             (
                 vcpus(1, 4),

@@ -70,7 +70,7 @@ impl Shared {
             return Err(not_signed());
         }
 
-        if let Some(there) = self.elsewhere(headers, hook.vm) {
+        if let Some(there) = self.node_of_guest(headers, hook.vm) {
             // The other agent checks the signature again.
             let path = format!("/api/v1/hooks/{name}");
             let (status, body) = self.pass(there, path, headers, body.clone()).await?;

@@ -126,14 +126,14 @@ impl Shared {
         vm: VmId,
     ) -> Option<NodeName> {
         match caller {
-            Caller::User(..) => self.elsewhere(headers, vm),
+            Caller::User(..) => self.node_of_guest(headers, vm),
             Caller::Root | Caller::Nobody => None,
         }
     }
 
     /// The other node that has `vm`. `None` if the guest is here or unknown, or if another agent has passed the request
     /// on.
-    pub(super) fn elsewhere(&self, headers: &HeaderMap, vm: VmId) -> Option<NodeName> {
+    pub(super) fn node_of_guest(&self, headers: &HeaderMap, vm: VmId) -> Option<NodeName> {
         if is_passed(headers) {
             return None;
         }

@@ -98,10 +98,10 @@ pub fn unit(resource: Resource) -> f64 {
     }
 }
 
-/// The largest allocation in `course` since the time `since`.
-fn most_since(course: &[(i64, f64)], since: i64) -> f64 {
+/// The largest allocation in `allocations` since the time `since`.
+fn most_since(allocations: &[(i64, f64)], since: i64) -> f64 {
     let mut most: f64 = 0.0;
-    for (start, value) in course.iter().rev() {
+    for (start, value) in allocations.iter().rev() {
         most = most.max(*value);
         if *start <= since {
             break;
@@ -114,11 +114,11 @@ fn most_since(course: &[(i64, f64)], since: i64) -> f64 {
 const REGRET_MS: i64 = 600_000;
 
 impl Bill {
-    /// Compares the allocations `course` with `demand`.
-    pub fn new(resource: Resource, demand: &Demand, course: &[(i64, f64)]) -> Self {
+    /// Compares `allocations` with `demand`.
+    pub fn new(resource: Resource, demand: &Demand, allocations: &[(i64, f64)]) -> Self {
         let unit = unit(resource);
         let mut bill = Self {
-            changes: course.len().saturating_sub(1),
+            changes: allocations.len().saturating_sub(1),
             ..Self::default()
         };
 
@@ -128,15 +128,15 @@ impl Bill {
         for piece in demand.pieces() {
             let mut from = piece.start;
             while from < piece.end {
-                while let Some((start, _)) = course.get(at + 1)
+                while let Some((start, _)) = allocations.get(at + 1)
                     && *start <= from
                 {
                     at += 1;
                 }
-                let Some((_, allocation)) = course.get(at) else {
+                let Some((_, allocation)) = allocations.get(at) else {
                     return bill;
                 };
-                let to = course
+                let to = allocations
                     .get(at + 1)
                     .map_or(piece.end, |(start, _)| piece.end.min(*start));
 
@@ -144,7 +144,7 @@ impl Bill {
                 let short = piece.value > *allocation + 1e-9;
                 if short && !was_short {
                     bill.spells += 1;
-                    if piece.value <= most_since(&course[..=at], from - REGRET_MS) {
+                    if piece.value <= most_since(&allocations[..=at], from - REGRET_MS) {
                         bill.regretted += 1;
                     }
                 }
@@ -199,8 +199,8 @@ mod tests {
 
     #[test]
     fn a_bill_adds_up_what_was_held_what_was_missing_and_what_was_changed() {
-        let course = [(0, 2.0), (3_600_000, 4.0), (5_400_000, 1.0)];
-        let bill = Bill::new(Resource::Cpu, &hours(&[1.0, 3.0]), &course);
+        let allocations = [(0, 2.0), (3_600_000, 4.0), (5_400_000, 1.0)];
+        let bill = Bill::new(Resource::Cpu, &hours(&[1.0, 3.0]), &allocations);
         assert_eq!((bill.hours, bill.demand), (2.0, 4.0));
         assert_eq!(bill.allocated, 2.0 + 2.0 + 0.5);
         assert_eq!(bill.slack, 1.0 + 0.5);
@@ -220,9 +220,9 @@ mod tests {
             let points: Vec<_> = (0..).step_by(60_000).zip(values.iter().copied()).collect();
             Demand::new(&points, Duration::from_secs(60)).unwrap()
         };
-        let course = [(0, 4.0), (60_000, 2.0)];
+        let allocations = [(0, 4.0), (60_000, 2.0)];
         let regretted =
-            |values: &[f64]| Bill::new(Resource::Cpu, &minutes(values), &course).regretted;
+            |values: &[f64]| Bill::new(Resource::Cpu, &minutes(values), &allocations).regretted;
         assert_eq!(
             regretted(&[1.0, 1.0, 3.0]),
             1,

@@ -12,9 +12,13 @@ pub(crate) fn of_demand(demand: &Demand, count: usize) -> Vec<Option<f64>> {
 }
 
 /// The largest allocation in each of `count` equal parts of the time until `end`.
-pub(crate) fn of_course(course: &SizeHistory, end: i64, count: usize) -> Vec<Option<f64>> {
-    let ends = course.iter().skip(1).map(|(start, _)| *start).chain([end]);
-    let pieces = course
+pub(crate) fn size_points(allocations: &SizeHistory, end: i64, count: usize) -> Vec<Option<f64>> {
+    let ends = allocations
+        .iter()
+        .skip(1)
+        .map(|(start, _)| *start)
+        .chain([end]);
+    let pieces = allocations
         .iter()
         .zip(ends)
         .map(|((start, value), end)| (*start, end, *value));
@@ -68,7 +72,10 @@ mod tests {
 
     #[test]
     fn an_allocation_holds_until_the_next_change() {
-        let course = vec![(0, 4.0), (50, 2.0)];
-        assert_eq!(of_course(&course, 100, 4), [4.0, 4.0, 2.0, 2.0].map(Some));
+        let allocations = vec![(0, 4.0), (50, 2.0)];
+        assert_eq!(
+            size_points(&allocations, 100, 4),
+            [4.0, 4.0, 2.0, 2.0].map(Some)
+        );
     }
 }

@@ -16,7 +16,7 @@ const INTERVAL_MS: i64 = 300_000;
 const READING_MS: i64 = 1000;
 
 /// The allocations for `demand`, with the size `start` at the beginning. A change is effective after `delay`.
-pub fn course(
+pub fn size_history(
     resource: Resource,
     demand: &Demand,
     grid: Grid,
@@ -25,7 +25,7 @@ pub fn course(
 ) -> SizeHistory {
     let delay_ms = i64::try_from(delay.as_millis()).unwrap_or(i64::MAX);
     let mut meter = Meter::new(demand);
-    let mut course = vec![(0, start)];
+    let mut allocations = vec![(0, start)];
     let (mut held, mut low) = (start, 0);
     let mut now = READING_MS;
     while now < demand.end() {
@@ -38,13 +38,13 @@ pub fn course(
             let wanted = grid.fit(step(resource, usage.value, held, &mut low));
             if wanted != held {
                 held = wanted;
-                course.push((now + delay_ms, held));
+                allocations.push((now + delay_ms, held));
             }
         }
         now += INTERVAL_MS;
     }
-    course.retain(|(at, _)| *at < demand.end());
-    course
+    allocations.retain(|(at, _)| *at < demand.end());
+    allocations
 }
 
 /// The next size after usage of `used` with the allocation `held`; `low` counts the low readings in a row.
@@ -81,24 +81,24 @@ mod tests {
     fn it_takes_a_step_every_five_minutes_and_goes_down_after_two_low_readings() {
         let grid = Grid::coarse(Resource::Cpu, 4.0);
         let demand = hours(&[8.0, 0.1]);
-        let course = course(Resource::Cpu, &demand, grid, 1.0, Duration::from_secs(2));
+        let allocations = size_history(Resource::Cpu, &demand, grid, 1.0, Duration::from_secs(2));
         let rise = [(0, 1.0), (3_000, 2.0), (303_000, 3.0), (603_000, 4.0)];
-        assert_eq!(course[..4], rise);
+        assert_eq!(allocations[..4], rise);
         // Readings at 3601 s and 3901 s are low; the next two are at 4201 s and 4501 s.
-        assert_eq!(course[4..6], [(3_903_000, 3.0), (4_503_000, 2.0)]);
+        assert_eq!(allocations[4..6], [(3_903_000, 3.0), (4_503_000, 2.0)]);
     }
 
     #[test]
     fn memory_moves_by_modules() {
         let grid = Grid::coarse(Resource::Memory, 4096.0);
         let demand = hours(&[3900.0]);
-        let course = course(
+        let allocations = size_history(
             Resource::Memory,
             &demand,
             grid,
             3584.0,
             Duration::from_secs(2),
         );
-        assert_eq!(course, [(0, 3584.0), (3_000, 4096.0)]);
+        assert_eq!(allocations, [(0, 3584.0), (3_000, 4096.0)]);
     }
 }

@@ -51,12 +51,12 @@ pub struct Replay<'a> {
 
 impl Replay<'_> {
     /// The allocations of the agent for `demand`.
-    pub fn course(&self, demand: &Demand) -> SizeHistory {
+    pub fn size_history(&self, demand: &Demand) -> SizeHistory {
         self.run(demand).0
     }
 
     /// The allocations for a VM with the size `start` at the beginning.
-    pub fn course_from(&self, demand: &Demand, start: f64) -> SizeHistory {
+    pub fn size_history_from(&self, demand: &Demand, start: f64) -> SizeHistory {
         self.run_with(demand, start, self.longest_span()).0
     }
 
@@ -114,7 +114,7 @@ impl Replay<'_> {
             stage,
             meter: Meter::new(demand),
             learned: Learned::default(),
-            course: vec![(0, held)],
+            allocations: vec![(0, held)],
             held,
             last_tick: None,
             in_flight: None,
@@ -139,7 +139,7 @@ struct Run<'a> {
     stage: Stage,
     meter: Meter<'a>,
     learned: Learned,
-    course: SizeHistory,
+    allocations: SizeHistory,
     /// The allocation.
     held: f64,
     /// The time of the last tick.
@@ -161,7 +161,7 @@ impl Run<'_> {
         loop {
             let next = self.last_tick.map_or(0, |last_tick| last_tick + self.tick);
             if next >= end {
-                return (self.course, self.program.and_then(Result::err));
+                return (self.allocations, self.program.and_then(Result::err));
             }
             let last = self.last_tick_of_span(next, longest_span).min(end - 1);
             let span = next + (last - next).max(0) / self.tick * self.tick;
@@ -275,7 +275,7 @@ impl Run<'_> {
             let done = self.stage.apply(change, self.moment(live));
             self.learned.note(&done);
             self.held = self.stage.held();
-            self.course.push((live, self.held));
+            self.allocations.push((live, self.held));
             self.constant = (0, 0);
         }
         match resource {

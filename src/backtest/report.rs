@@ -226,9 +226,9 @@ fn hours<S: Serializer>(sum: &f64, serializer: S) -> Result<S::Ok, S::Error> {
 }
 
 /// Converts milliseconds to seconds.
-fn seconds<S: Serializer>(course: &SizeHistory, serializer: S) -> Result<S::Ok, S::Error> {
+fn seconds<S: Serializer>(allocations: &SizeHistory, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_seq(
-        course
+        allocations
             .iter()
             .map(|(at, amount)| (number(*at as f64 / 1000.0), number(*amount))),
     )

@@ -132,14 +132,14 @@ impl History {
         *failed = failed.take().or(program_failed);
         let start = replay.start(demand);
         let delay = replay.until_live();
-        let predecessor = predecessor::course(resource, demand, grid, start, delay);
-        let courses = [
+        let predecessor = predecessor::size_history(resource, demand, grid, start, delay);
+        let histories = [
             &agent,
             &predecessor,
             &vec![(0, grid.fit(demand.peak()))],
             &vec![(0, grid.top())],
         ];
-        let bills = courses.map(|course| Bill::new(resource, demand, course));
+        let bills = histories.map(|allocations| Bill::new(resource, demand, allocations));
         (agent, Comparison { resource, bills })
     }
 }

@@ -40,18 +40,18 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
 fn recommendations(layout: &Layout, format: OutputFormat) -> CommandResult {
     let state = read_state(layout)?;
     warn_if_standstill(&state, format);
-    let stands = standstill(&state, Moment::now());
+    let warning = standstill(&state, Moment::now());
     let all = state.vms.iter().flat_map(VmState::recommendations);
     let all: Vec<Recommendation> = all.collect();
     let shown = show(format, &all, || {
-        let first = stands.iter().map(|why| format!("{why}\n"));
+        let first = warning.iter().map(|why| format!("{why}\n"));
         let rest = match all.as_slice() {
             [] => "No change is recommended.\n".to_owned(),
             all => all.iter().map(line).collect(),
         };
         first.collect::<String>() + &rest
     });
-    Ok(shown.or_attention(stands.is_some()))
+    Ok(shown.or_attention(warning.is_some()))
 }
 
 fn line(one: &Recommendation) -> String {

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_system_that_hangs_is_told_and_one_that_is_missing_is_not() {
+    fn a_file_system_that_hangs_is_reported_and_one_that_is_missing_is_not() {
         let root = tempfile::tempdir().unwrap();
         let layout = Layout::new(root.path());
         assert_eq!(check_answers(&layout), Ok(()));

@@ -27,10 +27,10 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         if let Some(tag) = manage::unknown_profile_of(layout, id) {
             why += &format!("; {tag}");
         }
-        let Some(stands) = standstill(&state, now) else {
+        let Some(warning) = standstill(&state, now) else {
             return Err(why.into());
         };
-        tell(stands);
+        tell(warning);
         return Err(Failure::attention(why));
     };
     warn_if_standstill(&state, format);

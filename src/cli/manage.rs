@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mistyped_profile_is_told_and_other_tags_are_not() {
+    fn a_mistyped_profile_is_reported_and_other_tags_are_not() {
         let told = |tag: &str| unknown_profile(&Settings::default(), &[tag.to_owned()]);
         assert_eq!(
             told("autoscale-databse").as_deref(),

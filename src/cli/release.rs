@@ -172,7 +172,7 @@ fn text(released: &Released) -> String {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_release_without_a_vmid_is_told_of_all() {
+    fn a_release_without_a_vmid_suggests_all() {
         let words = ["vm-autoscale", "release"];
         let told = crate::cli::command()
             .try_get_matches_from(words)

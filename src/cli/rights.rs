@@ -19,7 +19,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_who_may_not_read_a_file_is_told_to_be_root() {
+    fn a_user_who_may_not_read_a_file_is_advised_to_be_root() {
         let denied = "/run/vm-autoscale/state.json cannot be read: Permission denied (os error 13)";
         assert_eq!(remedy_for(denied, false), Some("run this command as root"));
         assert_eq!(remedy_for(denied, true), None);

@@ -18,21 +18,21 @@ pub(super) fn run(layout: &Layout, format: OutputFormat) -> CommandResult {
     let overview = Overview::read(&files, &members, &list, Moment::now())
         .map_err(|e| format!("the state of the cluster cannot be read: {e}"))?;
     // The shared report of this node can be two hours old. Its local state shows at once that its agent does not work.
-    let stands = match read_state(layout) {
+    let warning = match read_state(layout) {
         Ok(state) => standstill(&state, overview.at),
         Err(failure) => Some(failure.message),
     };
-    if let (Some(why), true) = (&stands, format != OutputFormat::Text) {
+    if let (Some(why), true) = (&warning, format != OutputFormat::Text) {
         tell(why);
     }
     let text = || {
-        let first = stands.iter().map(|why| format!("{why}\n\n"));
+        let first = warning.iter().map(|why| format!("{why}\n\n"));
         first.collect::<String>() + &screen(&overview, terminal_width())
     };
     let nodes = overview.nodes.iter().map(|node| &node.attention);
     let vms = overview.vms.iter().map(|vm| &vm.attention);
     let is_calm =
-        stands.is_none() && overview.pause.is_none() && nodes.chain(vms).all(Vec::is_empty);
+        warning.is_none() && overview.pause.is_none() && nodes.chain(vms).all(Vec::is_empty);
     Ok(show(format, &overview, text).or_attention(!is_calm))
 }
 

@@ -56,7 +56,7 @@ fn as_expected(changes: &[Change], expect: &[ExpectedChange]) -> Result<(), Prob
     let words: Vec<String> = changes.iter().map(Change::to_string).collect();
     let now_is = match words.is_empty() {
         true => "nothing is recommended any more".to_owned(),
-        false => format!("it is {} now", words.join(", ")),
+        false => format!("the recommendation is now {}", words.join(", ")),
     };
     Err(Problem {
         data: Some(json!({ "recommended": now })),

@@ -16,7 +16,7 @@ pub(super) fn configure(layout: &Layout, text: &str, digest: Option<&str>) -> Re
     let old = cluster::read_settings(&files).map_err(|e| unavailable(e.to_string()))?;
     let now = old.as_deref().map(text_digest);
     if now.as_deref() != digest {
-        let why = "the settings are not those that `digest` stands for: somebody has changed them";
+        let why = "the settings were changed since they were read: `digest` does not match";
         return Err(Problem {
             data: Some(json!({ "digest": now })),
             ..Problem::new(ProblemCode::Changed, why)

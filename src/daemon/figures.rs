@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_tells_what_it_uses() {
+    fn this_process_reports_what_it_uses() {
         let (_, resident) = own_use();
         assert!(resident > Mib::ZERO);
     }

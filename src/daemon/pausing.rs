@@ -42,7 +42,7 @@ pub(super) async fn begin(
                 pause::pause_node(&path, &order).map_err(|e| format!("{}: {e}", path.display()))?;
             }
         }
-        active_pause(&layout, scope)?.ok_or_else(|| "it was ended by another command".to_owned())
+        active_pause(&layout, scope)?.ok_or_else(|| "another command ended the pause".to_owned())
     };
     let paused = blocking(&TURN, write).await;
     paused

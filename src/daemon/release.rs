@@ -78,7 +78,7 @@ pub(super) async fn pointless(
 /// The sentence about notes with larger sizes of the owner. `command` restores these sizes.
 fn by_notes(command: &str) -> String {
     format!(
-        "its notes say that its owner had given it more before an agent reduced it: if that is true, run `{command}`"
+        "the notes of the guest record larger original sizes; if they are right, run `{command}`"
     )
 }
 

@@ -150,7 +150,7 @@ impl Release {
         if let Some(earlier) = self.reply.replace(request.reply) {
             let waiting = Waiting {
                 id: self.ordered.id,
-                why: "it was ordered again".to_owned(),
+                why: "a newer release command replaced this one".to_owned(),
                 next_try: None,
             };
             let _ = earlier.send(Ok(Answer::Waiting(waiting)));

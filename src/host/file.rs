@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_names_the_file_and_tells_missing_from_broken() {
+    fn an_error_names_the_file_and_distinguishes_missing_from_broken() {
         let dir = tempfile::tempdir().unwrap();
         let missing = read_text(&dir.path().join("cpu.stat")).unwrap_err();
         assert!(missing.is_missing());

@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_that_is_not_told_is_an_error_and_not_zero() {
+    fn memory_that_is_not_reported_is_an_error_and_not_zero() {
         for bad in [
             "",
             "MemTotal: 5 kB\n",

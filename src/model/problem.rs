@@ -59,7 +59,7 @@ impl fmt::Display for Problem {
             Self::Pause => f.write_str("pause"),
             Self::SharedFiles => f.write_str("shared-files"),
             Self::Facts(vm) => write!(f, "vm-{vm}-facts"),
-            Self::ChangeBlocked(vm, resource) => write!(f, "vm-{vm}-{}-withheld", resource.key()),
+            Self::ChangeBlocked(vm, resource) => write!(f, "vm-{vm}-{}-blocked", resource.key()),
             Self::Channel(name) => write!(f, "notify-{name}"),
         }
     }
@@ -120,7 +120,7 @@ impl FromStr for Problem {
             ["pause"] => Ok(Self::Pause),
             ["shared", "files"] => Ok(Self::SharedFiles),
             ["vm", id, "facts"] => Ok(Self::Facts(vm(id)?)),
-            ["vm", id, key, "withheld"] => Ok(Self::ChangeBlocked(vm(id)?, resource(key)?)),
+            ["vm", id, key, "blocked"] => Ok(Self::ChangeBlocked(vm(id)?, resource(key)?)),
             _ => Err(UnknownProblem),
         }
     }
@@ -155,7 +155,7 @@ mod tests {
             (Problem::Facts(vm), "vm-101-facts"),
             (
                 Problem::ChangeBlocked(vm, Resource::Memory),
-                "vm-101-memory-withheld",
+                "vm-101-memory-blocked",
             ),
             (Problem::Channel("ops-chat".to_owned()), "notify-ops-chat"),
         ];

@@ -110,7 +110,7 @@ async fn read_file(file: &Path) -> Result<Secret, SecretError> {
     // Reading a FIFO or a device could wait forever.
     let kind = tokio::fs::metadata(file).await.map_err(unreadable)?;
     if !kind.is_file() {
-        return Err(unusable("is no regular file"));
+        return Err(unusable("is not a regular file"));
     }
     let mut bytes = Vec::new();
     let open = tokio::fs::File::open(file).await.map_err(unreadable)?;

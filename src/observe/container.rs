@@ -263,7 +263,7 @@ impl WatchedContainer {
                 Reading::known(usage, point.own, Source::Cgroup)
             }
             None => Reading::Unknown(
-                read_error.unwrap_or_else(|| "its CPU was measured once only".to_owned()),
+                read_error.unwrap_or_else(|| "the CPU usage was measured only once".to_owned()),
             ),
         }
     }

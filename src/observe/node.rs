@@ -86,7 +86,7 @@ impl Node {
         let last = self.last.replace(times);
         let Some(since_last) = last.and_then(|last| times.used_since(last)) else {
             self.recent.restart(at, times);
-            return Err("it was measured once only".to_owned());
+            return Err("the node was measured only once".to_owned());
         };
         self.recent.push(at, times);
         let recent = self.recent.first();

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_item_that_cannot_be_read_is_told_and_hides_no_other() {
+    fn each_item_that_cannot_be_read_is_reported_and_hides_no_other() {
         let root = tempfile::tempdir().unwrap();
         let layout = Layout::new(root.path());
         let node: NodeName = "pve1".parse().unwrap();

@@ -127,7 +127,7 @@ pub fn solved(what: &str) -> String {
         Problem::Unreadable(_) => "the VM can be read and its settings are valid again".to_owned(),
         Problem::Program(_) => "the VM's policy program answers again".to_owned(),
         Problem::History => "samples are written to the history again".to_owned(),
-        Problem::PveApi => "Proxmox VE says again who may use the agent's API".to_owned(),
+        Problem::PveApi => "the agent can check API permissions with Proxmox VE again".to_owned(),
         Problem::Pause => "the pause can be read again, or has ended".to_owned(),
         Problem::SharedFiles => "/etc/pve/vm-autoscale is up to date again".to_owned(),
         Problem::Facts(_) => "the agent may change the VM again".to_owned(),

@@ -70,7 +70,7 @@ pub fn keeps_memory(vm: VmId, options: &ContainerOptions, host_swap: Mib) -> Opt
 
 fn capability(vm: &VmView, lever: Lever) -> Capability {
     let can = vm.can.container.get(&lever).cloned();
-    can.unwrap_or_else(|| Capability::no("it is not known yet"))
+    can.unwrap_or_else(|| Capability::no("the container was not read yet"))
 }
 
 /// The largest size of a lever.

@@ -71,10 +71,10 @@ pub enum Cause {
     #[error("not accepted: {0}")]
     BadParameter(String),
     /// Another process killed the command. The effects of the command are unknown.
-    #[error("it was killed by signal {0}; what it did until then is unknown")]
+    #[error("the command was killed by signal {0}; its effects are unknown")]
     Killed(i32),
     /// The command did not end within its timeout and was killed. Its effects are unknown.
-    #[error("it did not end in time and was killed; what it did until then is unknown")]
+    #[error("the command did not end in time and was killed; its effects are unknown")]
     TimedOut,
     /// The command could not be started.
     #[error("it could not be started: {0}")]

@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_others_may_read_or_change_is_told_with_the_remedy() {
+    fn a_file_that_others_may_read_or_change_is_reported_with_the_remedy() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("config.yaml");
         assert!(config_file(&path).is_ok(), "an absent file is no fault");

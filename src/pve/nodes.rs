@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recorded_line_tells_cpus_and_memory_that_is_available() {
+    fn a_recorded_line_reports_cpus_and_memory_that_is_available() {
         let recorded = include_str!("../../tests/data/recordings/samples-base/etc-pve-rrd.txt");
         let found: Vec<_> = recorded.lines().filter_map(parse).collect();
         let name: NodeName = "vm".parse().unwrap();
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_of_an_older_version_tells_what_is_used() {
+    fn a_node_of_an_older_version_reports_what_is_used() {
         let line = format!(
             "pve2-node/pve2:9::1:0.4:16:0.1:0:{}:{}:0:0\n",
             64 * GIB,
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_of_many_guests_tells_as_much_as_a_small_one() {
+    fn a_cluster_of_many_guests_reports_as_much_as_a_small_one() {
         let guest = |n: u32| {
             format!(
                 "pve-vm-9.0/{n}:4711:vm{n}:running:0:1:4:0.1:{GIB}:{GIB}:{GIB}:0:1:2:3:4:U:5:6:7:8:9\n"

@@ -151,7 +151,7 @@ fn settled(
     layout: &Layout,
     read: impl FnMut() -> Result<String, ReadError>,
 ) -> Result<Option<String>, PmxcfsError> {
-    let text = look_again(read, pause)?;
+    let text = read_with_retries(read, pause)?;
     if text.is_none() {
         check_mounted(layout)?;
     }
@@ -195,7 +195,7 @@ pub fn counters(layout: &Layout) -> Result<Counters, PmxcfsError> {
 }
 
 /// Reads until the file exists, at most [`CONFIG_TRIES`] times.
-fn look_again<T>(
+fn read_with_retries<T>(
     mut read: impl FnMut() -> Result<T, ReadError>,
     mut pause: impl FnMut(),
 ) -> Result<Option<T>, ReadError> {

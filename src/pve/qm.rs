@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_line_that_proxmox_ve_would_delete_is_told_by_its_own_words() {
+    async fn a_line_that_proxmox_ve_would_delete_is_reported_by_its_own_words() {
         let vm = "101".parse().unwrap();
         let why = "unable to parse value of 'mykey' - unknown setting 'mykey'";
         let (_dir, qm) = node_with_complaint(&format!("vm 101 - {why}"), 0);

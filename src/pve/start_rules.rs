@@ -257,7 +257,7 @@ fn huge_pages(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
     };
     if !config.memory.0.is_multiple_of(size.0) {
         return refused(format!(
-            "{} is no multiple of its huge pages",
+            "{} is not a multiple of its huge pages",
             config.memory
         ));
     }

@@ -36,7 +36,7 @@ pub(super) fn trusted(program: &Path) -> Result<PathBuf, String> {
         }
     }
     if !real.is_file() {
-        return Err(format!("{} is no file", real.display()));
+        return Err(format!("{} is not a file", real.display()));
     }
     Ok(real)
 }

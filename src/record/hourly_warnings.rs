@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_fault_that_comes_and_goes_is_told_once_an_hour() {
+    async fn a_fault_that_comes_and_goes_is_reported_once_an_hour() {
         let mut warnings = HourlyWarnings::default();
         let mut lines = 0;
         for _ in 0..150 {

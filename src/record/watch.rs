@@ -123,28 +123,29 @@ impl Watch {
     /// The programs that the kernels of the guests have killed, in at most one event a minute for each guest.
     fn kills(&mut self, snapshot: &Snapshot) -> Vec<(Option<VmRef>, EventKind)> {
         let before = std::mem::take(&mut self.killed);
-        let mut told = Vec::new();
+        let mut events = Vec::new();
         for vm in snapshot.vms.values().filter(|vm| vm.owner == snapshot.node) {
             // While the guest does not answer, its last number stays valid.
             let first = vm.memory.killed.map(|killed| (killed, None));
-            let Some((before, told_at)) = before.get(&vm.id).copied().or(first) else {
+            let Some((before, reported_at)) = before.get(&vm.id).copied().or(first) else {
                 continue;
             };
-            let is_due = told_at.is_none_or(|at| !(at..at + KILLS_EVERY).contains(&snapshot.at));
+            let is_due =
+                reported_at.is_none_or(|at| !(at..at + KILLS_EVERY).contains(&snapshot.at));
             let now = vm.memory.killed.filter(|_| is_due).unwrap_or(before);
             // After a restart of the guest, its number is smaller.
             let count = now.saturating_sub(before);
-            let told_at = (count > 0).then_some(snapshot.at).or(told_at);
-            self.killed.insert(vm.id, (now, told_at));
+            let reported_at = (count > 0).then_some(snapshot.at).or(reported_at);
+            self.killed.insert(vm.id, (now, reported_at));
             if count > 0 {
                 let resource = Resource::Memory;
-                told.push((
+                events.push((
                     Some(vm_ref(vm)),
                     EventKind::ProgramKilled { resource, count },
                 ));
             }
         }
-        told
+        events
     }
 
     /// The problems that were reported and have not ended.

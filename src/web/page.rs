@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_browser_that_has_the_file_is_told_so() {
+    fn a_browser_that_has_the_file_is_informed() {
         let page = Page::new();
         let first = page.get("/main.js", &HeaderMap::new()).unwrap();
         assert_eq!(first.status(), StatusCode::OK);

@@ -79,7 +79,7 @@ impl Days {
 }
 
 #[test]
-fn one_agent_tells_all_what_the_day_was_like_and_the_first_day_has_none_behind_it() {
+fn one_agent_reports_what_the_day_was_like_and_the_first_day_has_none_behind_it() {
     let mut days = Days::new();
     days.until(23 * HOUR);
     assert_eq!(days.reported, []);
@@ -104,7 +104,7 @@ fn one_agent_tells_all_what_the_day_was_like_and_the_first_day_has_none_behind_i
 }
 
 #[test]
-fn an_agent_that_is_silent_for_hours_is_told_of_by_another_one() {
+fn an_agent_that_is_silent_for_hours_is_reported_by_another_one() {
     let mut days = Days::new();
     days.until(20 * HOUR);
     days.world.borrow_mut().fate[2].dead = true;
@@ -118,7 +118,7 @@ fn an_agent_that_is_silent_for_hours_is_told_of_by_another_one() {
 }
 
 #[test]
-fn whenever_the_one_whose_turn_it_is_dies_another_one_takes_over_and_none_tells_twice() {
+fn whenever_the_one_whose_turn_it_is_dies_another_one_takes_over_and_none_reports_twice() {
     let almost_a_day = || Days::new().since_last(24 * HOUR - 15);
     let mut turn = almost_a_day();
     turn.until(HOUR);

@@ -47,8 +47,8 @@ fn the_example_on_the_page_of_the_policies_is_what_the_agent_decides() {
         begin: Moment::default(),
     };
     let until_live = replay.until_live().as_secs() as i64;
-    let course = replay.course(&demand);
-    let decided = course[1..].iter();
+    let allocations = replay.size_history(&demand);
+    let decided = allocations[1..].iter();
     let decided: Vec<(i64, f64)> = decided
         .map(|(live, cores)| (live / 1000 - until_live, *cores))
         .collect();

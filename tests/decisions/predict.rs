@@ -81,7 +81,7 @@ fn bill(resource: Resource, demand: &Demand, predict: bool) -> Bill {
         // Monday, 2026-11-16, 00:00 UTC.
         begin: Moment::from_millis(1_794_787_200_000),
     };
-    Bill::new(resource, demand, &replay.course(demand))
+    Bill::new(resource, demand, &replay.size_history(demand))
 }
 
 /// What a bill comes to: what is missing is as dear as 20 times (of memory 100 times) what is held, a change costs 72 seconds

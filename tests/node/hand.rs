@@ -54,7 +54,7 @@ pub(crate) fn decides(daemon: &Daemon, times: u32) {
 }
 
 #[test]
-fn each_edit_is_told_once_and_is_what_release_puts_back() {
+fn each_edit_is_reported_once_and_is_what_release_puts_back() {
     let memory = |id| Vm::new(id).memory(8192).uses_memory(3500.0);
     let node = Node::with([
         Vm::new(101).cores(8).vcpus(1).cpu(3.5),

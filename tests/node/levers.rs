@@ -271,7 +271,7 @@ fn what_an_admin_sets_by_hand_is_respected_and_is_what_release_puts_back() {
 }
 
 #[test]
-fn a_configuration_that_disagrees_with_qemu_is_told_and_not_acted_on() {
+fn a_configuration_that_disagrees_with_qemu_is_reported_and_not_acted_on() {
     let vm = Vm::new(101).memory(2048).balloon(2048).uses_memory(1700.0);
     let node = Node::with([vm]);
     node.write_config(QUICK);

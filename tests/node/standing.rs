@@ -32,7 +32,7 @@ fn first_lines(node: &Node) -> Vec<(Option<i32>, String)> {
 }
 
 #[test]
-fn a_daemon_that_is_dead_or_hangs_is_told_first_and_exits_with_3() {
+fn a_daemon_that_is_dead_or_hangs_is_reported_first_and_exits_with_3() {
     let node = Node::with([Vm::new(101)]);
     node.write_config(QUICK);
     for (code, line) in first_lines(&node) {
@@ -67,7 +67,7 @@ fn a_daemon_that_is_dead_or_hangs_is_told_first_and_exits_with_3() {
 }
 
 #[test]
-fn a_vm_that_is_starved_at_its_maximum_is_told_so_under_both_policies() {
+fn a_vm_that_is_starved_at_its_maximum_is_reported_under_both_policies() {
     let node = Node::with([
         Vm::new(101).cores(2).vcpus(2).cpu(2.0),
         Vm::new(102)
@@ -165,7 +165,7 @@ fn a_guest_that_reports_more_than_it_uses_starves_no_neighbour() {
 }
 
 #[test]
-fn memory_that_is_available_and_promised_is_told_with_both_numbers() {
+fn memory_that_is_available_and_promised_is_reported_with_both_numbers() {
     let other = Vm::new(300).memory(6 * 1024).without("balloon").tags("");
     let hungry = Vm::new(101).memory(6 * 1024).balloon(1024).set("shares", 0);
     let node = Node::shaped(small, [hungry, other.uses_memory(300.0)]);

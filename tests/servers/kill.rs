@@ -18,7 +18,7 @@ const EVENTS: u32 = 16;
 
 #[tokio::test]
 #[ignore = "needs python3"]
-async fn killed_at_any_instant_it_loses_nothing_that_was_told() {
+async fn killed_at_any_instant_it_loses_nothing_that_won_command() {
     let server = Server::http();
     let dir = tempfile::tempdir().unwrap();
     // Slow, so that many die between the sending and the answer.

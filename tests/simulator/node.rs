@@ -131,7 +131,7 @@ fn the_monitor_serves_one_client_at_a_time() {
 }
 
 #[test]
-fn a_monitor_hangs_refuses_and_recovers_as_told() {
+fn a_monitor_hangs_refuses_and_recovers_on_command() {
     let node = Node::with([Vm::new(101)]);
     let path = node.path("run/qemu-server/101.qmp");
     let become_ = |state| node.control(&Command::Monitor { vm: 101, state });

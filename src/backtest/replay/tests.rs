@@ -73,12 +73,12 @@ fn a_change_is_live_after_the_time_that_its_lever_takes() {
         let own = own(PolicyKind::Adaptive, method, MemoryMethod::Off);
         let demand = steps(&[(0, 1.5), (6000, 8.0)], 600);
         let replay = replay(Resource::Cpu, &settings, &own);
-        let course = replay.course(&demand);
-        let grown = course.iter().find(|(at, _)| *at > 6_000_000).unwrap();
-        assert!(grown.1 > 2.0, "{course:?}");
+        let allocations = replay.size_history(&demand);
+        let grown = allocations.iter().find(|(at, _)| *at > 6_000_000).unwrap();
+        assert!(grown.1 > 2.0, "{allocations:?}");
         // The tick at 6,005 s is the first that measures the rise.
-        assert!(grown.0 >= 6_005_000, "{course:?}");
-        assert_eq!(grown.0 % 5_000, seconds * 1000, "{course:?}");
+        assert!(grown.0 >= 6_005_000, "{allocations:?}");
+        assert_eq!(grown.0 % 5_000, seconds * 1000, "{allocations:?}");
         assert_eq!(replay.until_live(), Duration::from_secs(seconds as u64));
     }
 }
@@ -92,10 +92,10 @@ fn the_daemons_cool_downs_hold() {
     let mut own = own(PolicyKind::Threshold, CpuMethod::Vcpus, MemoryMethod::Off);
     own.cooldown.up = Duration::from_secs(60);
     let demand = steps(&[(0, 0.5), (60, 8.0)], 600);
-    let course = replay(Resource::Cpu, &settings, &own).course(&demand);
-    assert!(course.len() > 2, "{course:?}");
-    for pair in course[1..].windows(2) {
-        assert!(pair[1].0 - pair[0].0 >= 60_000, "{course:?}");
+    let allocations = replay(Resource::Cpu, &settings, &own).size_history(&demand);
+    assert!(allocations.len() > 2, "{allocations:?}");
+    for pair in allocations[1..].windows(2) {
+        assert!(pair[1].0 - pair[0].0 >= 60_000, "{allocations:?}");
     }
 }
 
@@ -105,7 +105,12 @@ fn a_resource_that_is_switched_off_stays_as_it_is() {
     let own = own(PolicyKind::Adaptive, CpuMethod::Off, MemoryMethod::Off);
     let demand = steps(&[(0, 0.1), (600, 8.0)], 600);
     for resource in Resource::ALL {
-        assert_eq!(replay(resource, &settings, &own).course(&demand).len(), 1);
+        assert_eq!(
+            replay(resource, &settings, &own)
+                .size_history(&demand)
+                .len(),
+            1
+        );
     }
 }
 
@@ -120,9 +125,12 @@ fn what_is_not_recorded_changes_nothing_and_what_follows_is_not_foreseen() {
         };
         let points = [(0, unit), (600, unit), (3600, 6.0 * unit)];
         let demand = steps(&points, 600).known_for(Duration::from_secs(600));
-        let course = replay(resource, &settings, &own).course(&demand);
+        let allocations = replay(resource, &settings, &own).size_history(&demand);
         let unknown = |at: i64| (1_206_000..3_600_000).contains(&at);
-        assert!(course.iter().all(|(at, _)| !unknown(*at)), "{course:?}");
+        assert!(
+            allocations.iter().all(|(at, _)| !unknown(*at)),
+            "{allocations:?}"
+        );
     }
 }
 
@@ -162,17 +170,17 @@ fn windows_open_by_the_historys_own_time() {
         begin: Moment::from_millis(begin.as_millisecond()),
         ..replay(Resource::Cpu, &settings, &own)
     };
-    let course = replay.course(&steps(&[(0, 0.5)], 3 * 3600));
+    let allocations = replay.size_history(&steps(&[(0, 0.5)], 3 * 3600));
     let held = |minute: i64| {
-        let before = course.iter().rfind(|(at, _)| *at <= minute * 60_000);
+        let before = allocations.iter().rfind(|(at, _)| *at <= minute * 60_000);
         before.unwrap().1
     };
     assert_eq!(
         [held(29), held(31), held(89)],
         [1.0, 4.0, 4.0],
-        "{course:?}"
+        "{allocations:?}"
     );
-    assert_eq!(held(110), 1.0, "{course:?}");
+    assert_eq!(held(110), 1.0, "{allocations:?}");
 }
 
 /// Pieces of 1 s to 15 min, mostly with a constant level and bursts, as in real loads.
@@ -215,7 +223,7 @@ fn passing_over_ticks_changes_nothing_of_recorded_days() {
                 .run_with(demand, replay.start(demand), Duration::ZERO)
                 .0;
             assert!(slow.len() > 1, "{resource}: nothing was changed");
-            assert_eq!(replay.course(demand), slow, "{resource}");
+            assert_eq!(replay.size_history(demand), slow, "{resource}");
         }
     }
 }
@@ -231,11 +239,11 @@ proptest! {
             let mut pieces = shares.clone();
             let restless: i64 = pieces.iter().map(|(seconds, _)| seconds).sum();
             pieces.push((4 * 86_400, share));
-            let course = replay.course(&demand(&pieces, most(resource)));
+            let allocations = replay.size_history(&demand(&pieces, most(resource)));
             // No policy keeps memory for longer than this.
             let settled = (restless + 3 * 86_400) * 1000;
-            let (last, _) = course.last().unwrap();
-            prop_assert!(*last < settled, "{:?} {:?}: {:?}", own.policy, resource, course);
+            let (last, _) = allocations.last().unwrap();
+            prop_assert!(*last < settled, "{:?} {:?}: {:?}", own.policy, resource, allocations);
         }
     }
 
@@ -268,7 +276,7 @@ proptest! {
             let replay = replay(resource, &settings, &own);
             let demand = demand(&shares, most(resource));
             let slow = replay.run_with(&demand, replay.start(&demand), Duration::ZERO).0;
-            prop_assert_eq!(replay.course(&demand), slow, "{:?} {:?}", own.policy, resource);
+            prop_assert_eq!(replay.size_history(&demand), slow, "{:?} {:?}", own.policy, resource);
         }
     }
 
@@ -292,14 +300,14 @@ proptest! {
         };
         let history = History::new(trace, &own(PolicyKind::Adaptive, methods.0, methods.1));
         let report = &crate::backtest::run::run(&[history], &settings, |_| {})[0];
-        for (course, least, most, grain) in
+        for (allocations, least, most, grain) in
             [(&report.cpu, 1.0, cores, 1.0), (&report.memory, 1024.0, mib, 512.0)]
         {
-            prop_assert_eq!(course[0].0, 0);
-            for pair in course.windows(2) {
+            prop_assert_eq!(allocations[0].0, 0);
+            for pair in allocations.windows(2) {
                 prop_assert!(pair[0].0 < pair[1].0 && pair[0].1 != pair[1].1);
             }
-            for (_, amount) in course {
+            for (_, amount) in allocations {
                 prop_assert!((least..=most).contains(amount), "{} of {}", amount, most);
                 prop_assert_eq!(amount % grain, 0.0);
             }

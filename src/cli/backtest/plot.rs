@@ -17,12 +17,12 @@ const POINTS: usize = 860;
 /// Need and allocation over time. `scale` converts the amounts to the unit that `labelled` adds.
 pub(super) fn plot(
     demand: &Demand,
-    course: &SizeHistory,
+    allocations: &SizeHistory,
     scale: f64,
     labelled: impl Fn(f64) -> String,
 ) -> Value {
     let needed = chart::of_demand(demand, POINTS);
-    let given = chart::of_course(course, demand.end(), POINTS);
+    let given = chart::size_points(allocations, demand.end(), POINTS);
     let peaks = needed.iter().chain(&given).flatten();
     let top = round_up(peaks.copied().fold(0.0, f64::max) * scale);
     let y = |value: f64| TOP + HEIGHT * (1.0 - (value * scale / top).clamp(0.0, 1.0));

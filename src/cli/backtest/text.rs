@@ -68,10 +68,16 @@ pub(super) fn length(summary: &Summary) -> String {
 }
 
 /// The need above the allocation, on one scale: a full bar is `most`.
-fn charts(name: &str, demand: &Demand, course: &SizeHistory, most: f64, width: usize) -> String {
+fn charts(
+    name: &str,
+    demand: &Demand,
+    allocations: &SizeHistory,
+    most: f64,
+    width: usize,
+) -> String {
     let count = width.saturating_sub(NAMES + 2).clamp(10, WIDEST);
     let wanted = bars(&chart::of_demand(demand, count), most);
-    let had = bars(&chart::of_course(course, demand.end(), count), most);
+    let had = bars(&chart::size_points(allocations, demand.end(), count), most);
     let (dim, cyan) = (Style::new().dimmed(), AnsiColor::Cyan.on_default());
     format!(
         "  {:<NAMES$}{dim}{wanted}{dim:#}\n  {:<NAMES$}{cyan}{had}{cyan:#}\n",

@@ -68,12 +68,12 @@ pub(super) fn add(
         if let Ok(None) = VmFacts::read(&files, vm) {
             let larger = larger_by_notes(vm, &text);
             notes.extend(larger.map(|command| {
-                    let kind = config.kind();
-                    format!(
-                        "the notes of {kind} {vm} say that its owner had given it more before an agent reduced it; if that \
-                         is true, this command restores it: `{command}`"
-                    )
-                }));
+                let kind = config.kind();
+                format!(
+                    "the notes of {kind} {vm} record larger original sizes; if they \
+                         are right, this command restores them: `{command}`"
+                )
+            }));
         }
 
         // A VM that is not in the report yet is added only if it has a finding.

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn tags_and_names_in_the_list_of_vms_are_told_as_those_of_the_opt_in() {
+fn tags_and_names_in_the_list_of_vms_are_reported_as_those_of_the_opt_in() {
     let mut settings = Settings::default();
     settings.select.vms = vec![
         VmPattern::Tag("prod".to_owned()),

@@ -47,7 +47,7 @@ fn a_recommendation_names_the_command_that_applies_it() {
 }
 
 #[test]
-fn a_recommendation_tells_whether_its_size_is_only_a_first_step() {
+fn a_recommendation_reports_whether_its_size_is_only_a_first_step() {
     let cores = |cores| Some(Resource::Cpu.amount(cores));
     for (upper, expected) in [
         (

@@ -148,7 +148,7 @@ fn q_and_control_c_leave_and_c_alone_does_not() {
 }
 
 #[test]
-fn a_state_that_cannot_be_read_is_told_and_the_last_one_stays() {
+fn a_state_that_cannot_be_read_is_reported_and_the_last_one_stays() {
     let mut top = after_a_while();
     top.take(Err("state.json cannot be read: no".to_owned()));
     let text = shown(&mut top, 80, 24);

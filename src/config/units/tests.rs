@@ -32,7 +32,7 @@ fn a_size_may_have_a_fraction_or_a_space_as_long_as_it_is_whole_mebibytes() {
 }
 
 #[test]
-fn a_size_without_a_clear_unit_is_refused_and_told_what_to_write() {
+fn a_size_without_a_clear_unit_is_refused_with_the_remedy() {
     assert_eq!(hint::<Mib>("4"), "write 4GiB");
     assert_eq!(hint::<Mib>("4096"), "write 4096MiB");
     assert_eq!(hint::<Mib>("8GB"), "write 8GiB");

@@ -178,7 +178,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn a_want_is_a_number_within_the_limits_whatever_is_told(
+    fn a_want_is_a_number_within_the_limits_whatever_is_reported(
         resource in resources(),
         told in proptest::collection::vec(
             (any::<f64>(), any::<bool>(), any::<f64>(), any::<i64>(), 0.0..1e6_f64, 0.0..1e6_f64, any::<f64>()),

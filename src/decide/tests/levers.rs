@@ -129,7 +129,7 @@ fn a_vcpu_that_the_guest_ignores_is_said_and_not_added_to() {
 }
 
 #[test]
-fn one_saturated_thread_is_told_from_a_saturated_vm() {
+fn one_saturated_thread_is_distinguished_from_a_saturated_vm() {
     let mut vm = vm(101);
     vm.cpu.vcpus = Reading::known(2, NOW, Source::Qemu);
     vm.cpu.usage = cpu_usage(1.02).map(|mut usage| {

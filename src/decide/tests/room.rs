@@ -316,7 +316,7 @@ fn huge_pages_are_taken_from_the_node_already() {
 }
 
 #[test]
-fn who_got_nothing_of_a_room_that_was_divided_is_told_that_the_node_is_full() {
+fn who_got_nothing_of_a_room_that_was_divided_is_informed_that_the_node_is_full() {
     let hungry = |id| {
         let mut vm = vm(id);
         vm.cpu.usage = cpu_usage(2.0);

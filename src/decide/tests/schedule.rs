@@ -143,13 +143,13 @@ fn what_a_policy_has_learned_outlives_a_window_with_another_policy_or_other_limi
     let learned = |sets: Option<Overrides>| {
         let mut story = story(sets.unwrap_or_default());
         pass(&mut story, HOUR * 9 - TICK * 900);
-        let mut courses = Vec::new();
+        let mut histories = Vec::new();
         for tick in 0..1200 {
             story.vm(101).cpu.usage = cpu_usage(if tick % 36 < 12 { 1.9 } else { 0.5 });
             pass(&mut story, Duration::ZERO);
-            courses.push(story.step().changes);
+            histories.push(story.step().changes);
         }
-        courses.split_off(905)
+        histories.split_off(905)
     };
     let other_limits = Overrides {
         memory_max: Some(Mib::gib(32)),

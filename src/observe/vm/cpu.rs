@@ -63,7 +63,7 @@ impl Watched {
             ),
             None => {
                 let why = time.stat.as_ref().err().cloned();
-                let once = || "its CPU was measured once only".to_owned();
+                let once = || "the CPU usage was measured only once".to_owned();
                 self.reported_cpu(since, why.unwrap_or_else(once))
             }
         };

@@ -146,7 +146,7 @@ fn a_guest_whose_balloon_driver_is_silent_cannot_balloon() {
 }
 
 #[test]
-fn a_balloon_driver_that_tells_nothing_is_not_moved() {
+fn a_balloon_driver_that_reports_nothing_is_not_moved() {
     let mut empty = answers(1024, 3072, Some(1));
     let Ok(Some(stats)) = &mut empty.guest_stats else {
         panic!("no statistics")

@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_size_that_cannot_be_read_is_told_and_unknown_keys_are_not() {
+    fn a_size_that_cannot_be_read_is_reported_and_unknown_keys_are_not() {
         let config = VmConfig::parse_container("memory: lots\nfuture_key: 7\n");
         assert!(config.size_problem.unwrap().contains("line 1: memory"));
         assert_eq!(config.problems.len(), 1);

@@ -26,7 +26,7 @@ fn a_recorded_running_vm_is_read_as_it_is() {
 }
 
 #[test]
-fn the_uuid_tells_a_vm_from_the_next_one_with_its_number() {
+fn the_uuid_distinguishes_a_vm_from_the_next_one_with_its_number() {
     let recorded = VmConfig::parse(recording!("samples-base/101.conf"));
     let uuid = "1daaa778-c77d-46cc-87b2-f41dd36b8113";
     assert_eq!(recorded.uuid.as_deref(), Some(uuid));
@@ -243,7 +243,7 @@ proptest! {
 }
 
 #[test]
-fn a_fault_in_what_a_vm_is_given_is_told_apart_from_others() {
+fn a_fault_in_what_a_vm_is_given_is_distinguished_from_others() {
     for (text, is_open) in [
         ("memory: lots\n", true),
         ("vcpus: -1\n", true),

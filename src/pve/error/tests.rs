@@ -131,7 +131,7 @@ fn expectations() -> Vec<(&'static str, Cause)> {
 }
 
 #[test]
-fn every_recorded_failure_is_told_from_its_text() {
+fn every_recorded_failure_is_recognised_by_its_text() {
     for (name, expected) in expectations() {
         assert_eq!(cause(name), expected, "{name}");
     }
@@ -176,7 +176,7 @@ fn only_a_held_lock_file_and_a_silent_qemu_are_worth_another_try() {
 }
 
 #[test]
-fn texts_known_from_the_source_are_told_too() {
+fn texts_known_from_the_source_are_reported_too() {
     let cause = |stderr: &str| cause_of(stderr, 255);
     // QemuServer.pm: qemu_cpu_hotplug; Monitor.pm: qmp_cmd; Cluster.pm: $cfs_lock.
     assert_eq!(
@@ -203,7 +203,7 @@ fn texts_known_from_the_source_are_told_too() {
 }
 
 #[test]
-fn a_refusal_of_two_options_is_told_by_the_first_alone() {
+fn a_refusal_of_two_options_is_reported_by_the_first_alone() {
     let stderr = "400 Parameter verification failed.\nvcpus: hotplug problem - error unplugging cpu2\nmemory: hotplug problem - x\n";
     assert_eq!(
         cause_of(stderr, 255),

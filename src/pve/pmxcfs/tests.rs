@@ -92,7 +92,7 @@ fn a_config_that_comes_back_while_it_is_looked_for_was_never_gone() {
             Ok("cores: 2")
         }
     };
-    let text = look_again(read, || pauses += 1).unwrap();
+    let text = read_with_retries(read, || pauses += 1).unwrap();
     assert_eq!((text, looks, pauses), (Some("cores: 2"), 6, 5));
 
     let mut looks = 0;
@@ -100,7 +100,7 @@ fn a_config_that_comes_back_while_it_is_looked_for_was_never_gone() {
         looks += 1;
         Err::<&str, _>(missing())
     };
-    assert_eq!(look_again(never, || ()).unwrap(), None);
+    assert_eq!(read_with_retries(never, || ()).unwrap(), None);
     assert_eq!(looks, CONFIG_TRIES);
 }
 

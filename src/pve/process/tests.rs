@@ -146,7 +146,7 @@ fn a_file_that_cannot_be_understood_is_unknown_and_not_stopped() {
 }
 
 #[test]
-fn vcpu_threads_are_told_from_the_others_by_their_names() {
+fn vcpu_threads_are_distinguished_from_the_others_by_their_names() {
     let node = Node::new();
     node.thread(4711, "kvm", 900, 900);
     node.thread(4720, "CPU 1/KVM", 30, 12);

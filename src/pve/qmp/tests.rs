@@ -81,7 +81,7 @@ fn greeting() -> String {
 }
 
 #[tokio::test]
-async fn a_recorded_guest_tells_everything() {
+async fn a_recorded_guest_reports_everything() {
     let monitor = monitor(&greeting(), recorded_101());
     let answers = ask(&monitor.socket, LONG).await.unwrap();
     let status = answers.status.unwrap();
@@ -148,7 +148,7 @@ async fn a_recorded_vm_without_balloon_device_is_an_answer_and_no_error() {
 }
 
 #[tokio::test]
-async fn a_guest_that_never_told_has_no_moment() {
+async fn a_guest_that_never_reported_has_no_moment() {
     let mut script = recorded_101();
     let never = json!({"return": {"stats": {"stat-total-memory": u64::MAX}, "last-update": 0}});
     script[2] = answer(&never);

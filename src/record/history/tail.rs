@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_that_is_gone_is_told_and_the_reader_goes_on_at_the_end() {
+    fn a_place_that_is_gone_is_reported_and_the_reader_goes_on_at_the_end() {
         let dir = tempfile::tempdir().unwrap();
         add(dir.path(), "1\n");
         let now = end(dir.path()).unwrap().unwrap();

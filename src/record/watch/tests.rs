@@ -74,7 +74,7 @@ impl Life {
 }
 
 #[test]
-fn a_change_that_is_never_made_is_told_once_and_so_is_its_end() {
+fn a_change_that_is_never_made_is_reported_once_and_so_is_its_end() {
     let mut life = Life::new();
     let skipped = |life: &mut Life| {
         let (vm, at) = (VmId::try_from(101).unwrap(), life.snapshot.at);
@@ -104,7 +104,7 @@ fn a_change_that_is_never_made_is_told_once_and_so_is_its_end() {
 }
 
 #[test]
-fn each_program_that_a_guest_killed_is_told_once_also_after_a_silence() {
+fn each_program_that_a_guest_killed_is_reported_once_also_after_a_silence() {
     let mut life = Life::new();
     let told: Vec<String> = [Some(5), Some(5), Some(6), None, Some(8), Some(0), Some(1)]
         .into_iter()
@@ -124,7 +124,7 @@ fn each_program_that_a_guest_killed_is_told_once_also_after_a_silence() {
 }
 
 #[test]
-fn facts_that_are_damaged_a_pause_that_cannot_be_read_and_shared_files_that_refuse_are_told() {
+fn facts_that_are_damaged_a_pause_that_cannot_be_read_and_shared_files_that_refuse_are_reported() {
     let mut life = Life::new();
     let messages = life.live(100, |life| {
         let why = Some("no space".to_owned());
@@ -146,7 +146,7 @@ fn facts_that_are_damaged_a_pause_that_cannot_be_read_and_shared_files_that_refu
 }
 
 #[test]
-fn a_problem_that_comes_and_goes_is_told_three_times_and_not_each_time() {
+fn a_problem_that_comes_and_goes_is_reported_three_times_and_not_each_time() {
     let mut life = Life::new();
     let mut lines = Vec::new();
     for _ in 0..50 {
@@ -166,7 +166,7 @@ fn a_problem_that_comes_and_goes_is_told_three_times_and_not_each_time() {
 }
 
 #[test]
-fn a_disk_and_a_pvedaemon_that_come_and_go_are_told_three_times_each() {
+fn a_disk_and_a_pvedaemon_that_come_and_go_are_reported_three_times_each() {
     let mut life = Life::new();
     let mut lines = Vec::new();
     for round in 0..100 {

@@ -22,25 +22,25 @@ type SizeHistory = BTreeMap<i64, i64>;
 /// Reads the allocations in a simulated node until `end` is set.
 fn follow(file: PathBuf, end: Arc<AtomicBool>) -> thread::JoinHandle<SizeHistory> {
     thread::spawn(move || {
-        let mut course = SizeHistory::new();
+        let mut allocations = SizeHistory::new();
         while !end.load(Ordering::Relaxed) {
             let text = std::fs::read_to_string(&file).unwrap_or_default();
             if let Ok(truth) = serde_json::from_str::<Truth>(&text) {
                 let vcpus = truth.vms.get(&VM).map_or(0, |vm| i64::from(vm.vcpus));
-                if course.last_key_value().map(|(_, vcpus)| *vcpus) != Some(vcpus) {
-                    course.insert(truth.at_ms as i64, vcpus);
+                if allocations.last_key_value().map(|(_, vcpus)| *vcpus) != Some(vcpus) {
+                    allocations.insert(truth.at_ms as i64, vcpus);
                 }
             }
             pause(Duration::from_millis(10));
         }
-        course
+        allocations
     })
 }
 
 /// The exact sum of vCPUs × milliseconds between `from` and `to`.
-fn truth(course: &SizeHistory, from: i64, to: i64) -> i64 {
-    let ends = course.keys().skip(1).copied().chain([i64::MAX]);
-    let parts = course.iter().zip(ends);
+fn truth(allocations: &SizeHistory, from: i64, to: i64) -> i64 {
+    let ends = allocations.keys().skip(1).copied().chain([i64::MAX]);
+    let parts = allocations.iter().zip(ends);
     parts
         .map(|((begin, vcpus), end)| vcpus * (end.min(to) - from.max(*begin)).max(0))
         .sum()
@@ -63,7 +63,7 @@ fn after_a_migration_and_a_kill_the_ledgers_are_exact_to_a_second() {
     let stage = Stage::with([vec![busy(VM, 1.0)], Vec::new(), Vec::new()]);
     let end = Arc::new(AtomicBool::new(false));
     let file = |node: usize| stage.node(node).path(&format!("{STATE_DIR}/truth.json"));
-    let courses = [0, 1].map(|node| follow(file(node), Arc::clone(&end)));
+    let histories = [0, 1].map(|node| follow(file(node), Arc::clone(&end)));
     stage.start_all();
     eventually("it grows", || stage.vcpus(0, VM) > 1);
     eventually("and rests", || stage.rests(0, VM));
@@ -88,10 +88,10 @@ fn after_a_migration_and_a_kill_the_ledgers_are_exact_to_a_second() {
     pause(Duration::from_secs(3));
     (0..NODES.len()).for_each(|node| stage.stop_agent(node));
     end.store(true, Ordering::Relaxed);
-    let courses = courses.map(|course| course.join().unwrap());
+    let histories = histories.map(|allocations| allocations.join().unwrap());
 
     let mut all = Vec::new();
-    for (node, course) in courses.iter().enumerate() {
+    for (node, allocations) in histories.iter().enumerate() {
         for (from, to, charged) in segments(&stage, node) {
             println!(
                 "{}: {} s, {} core-seconds",
@@ -99,7 +99,7 @@ fn after_a_migration_and_a_kill_the_ledgers_are_exact_to_a_second() {
                 (to - from) as f64 / 1e3,
                 charged as f64 / 1e6
             );
-            all.push((from, to, charged, truth(course, from, to) * 1000));
+            all.push((from, to, charged, truth(allocations, from, to) * 1000));
         }
     }
     all.sort_unstable();
@@ -120,7 +120,11 @@ fn after_a_migration_and_a_kill_the_ledgers_are_exact_to_a_second() {
         really as f64 / 1e6
     );
     // A change counts from the moment at which the agent reads the new value: on a busy machine, part of a second later.
-    let most = courses.iter().flat_map(SizeHistory::values).max().unwrap();
+    let most = histories
+        .iter()
+        .flat_map(SizeHistory::values)
+        .max()
+        .unwrap();
     assert!(
         (charged - really).abs() <= most * 1_000_000,
         "{charged} is not {really}: {all:?}"

@@ -1,4 +1,4 @@
-//! The clairvoyant, against all courses there are.
+//! The clairvoyant, against all histories there are.
 
 use std::time::Duration;
 
@@ -21,21 +21,21 @@ fn minutes(values: &[f64]) -> Demand {
     Demand::new(&points, Duration::from_secs(60)).unwrap()
 }
 
-/// The least cost of all courses there are.
+/// The least cost of all histories there are.
 fn by_trying_all(demand: &Demand, prices: Prices) -> f64 {
     let pieces: Vec<_> = demand.pieces().collect();
     let count = 3_usize.pow(u32::try_from(pieces.len()).unwrap());
     (0..count)
         .map(|mut code| {
-            let mut course = SizeHistory::new();
+            let mut allocations = SizeHistory::new();
             for piece in &pieces {
                 let size = GRID.min + (code % 3) as f64;
                 code /= 3;
-                if course.last().is_none_or(|(_, before)| *before != size) {
-                    course.push((piece.start, size));
+                if allocations.last().is_none_or(|(_, before)| *before != size) {
+                    allocations.push((piece.start, size));
                 }
             }
-            prices.cost(&Bill::new(Resource::Cpu, demand, &course))
+            prices.cost(&Bill::new(Resource::Cpu, demand, &allocations))
         })
         .fold(f64::INFINITY, f64::min)
 }
@@ -48,8 +48,8 @@ proptest! {
     ) {
         let demand = minutes(&values);
         let prices = Prices { change, ..PriceList::default().cpu };
-        let course = oracle(Resource::Cpu, &demand, GRID, prices);
-        let cost = prices.cost(&Bill::new(Resource::Cpu, &demand, &course));
+        let allocations = oracle(Resource::Cpu, &demand, GRID, prices);
+        let cost = prices.cost(&Bill::new(Resource::Cpu, &demand, &allocations));
         prop_assert!((cost - by_trying_all(&demand, prices)).abs() < 1e-9);
     }
 }
@@ -58,9 +58,12 @@ proptest! {
 fn a_burst_that_costs_less_than_two_changes_is_borne() {
     // A tenth of a core missing for a minute: 2 core-minutes; two changes: 2.4.
     let prices = PriceList::default().cpu;
-    let course = |demand| oracle(Resource::Cpu, &demand, GRID, prices);
+    let size_history = |demand| oracle(Resource::Cpu, &demand, GRID, prices);
     let short = minutes(&[1.0, 1.0, 1.1, 1.0, 1.0]);
-    assert_eq!(course(short), [(0, 1.0)]);
+    assert_eq!(size_history(short), [(0, 1.0)]);
     let long = minutes(&[1.0, 1.0, 2.5, 1.0, 1.0, 1.0, 1.0]);
-    assert_eq!(course(long), [(0, 1.0), (120_000, 3.0), (180_000, 1.0)]);
+    assert_eq!(
+        size_history(long),
+        [(0, 1.0), (120_000, 3.0), (180_000, 1.0)]
+    );
 }

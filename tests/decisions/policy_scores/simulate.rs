@@ -42,12 +42,15 @@ impl Rule for Mirror {
 #[test]
 fn an_answer_is_live_after_the_time_of_the_lever() {
     let demand = steps(&[(0, 1.0), (60, 3.0)], 60);
-    let course = simulate(&demand, setup(Resource::Cpu), &mut Mirror);
+    let allocations = simulate(&demand, setup(Resource::Cpu), &mut Mirror);
     // The first look that has usage is at 1 s. From then on usage is clipped to one core.
-    assert_eq!(course, [(0, 8.0), (3_000, 1.0)]);
+    assert_eq!(allocations, [(0, 8.0), (3_000, 1.0)]);
     let demand = steps(&[(0, 4000.0), (60, 2000.0)], 60);
-    let course = simulate(&demand, setup(Resource::Memory), &mut Mirror);
-    assert_eq!(course, [(0, 8192.0), (2_000, 4096.0), (62_000, 2048.0)]);
+    let allocations = simulate(&demand, setup(Resource::Memory), &mut Mirror);
+    assert_eq!(
+        allocations,
+        [(0, 8192.0), (2_000, 4096.0), (62_000, 2048.0)]
+    );
 }
 
 /// A rule that is asked at every look.

@@ -93,7 +93,7 @@ fn what_is_too_large_to_be_repeated_can_still_be_named() {
 }
 
 #[test]
-fn of_many_unknown_keys_each_is_told_and_the_first_have_a_hint() {
+fn of_many_unknown_keys_each_is_reported_and_the_first_have_a_hint() {
     let text: String = (0..2000).map(|n| format!("key{n}: 1\n")).collect();
     let read = config::read::<notify::Settings>(text.as_bytes(), std::path::Path::new("c.yaml"));
     let error = read.unwrap_err();

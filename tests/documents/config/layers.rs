@@ -45,7 +45,7 @@ fn the_nodes_own_file_goes_over_the_clusters_key_by_key() {
 }
 
 #[test]
-fn every_value_tells_which_file_it_came_from() {
+fn every_value_names_which_file_it_came_from() {
     let loaded = read("host: {max_cpu: 80%}\n", "host:\n  max_memory: 70%\n").unwrap();
     let origin = |key: &str| {
         let node = loaded.provenance.node();

@@ -129,7 +129,7 @@ fn a_maximum_below_the_need_of_a_vm_that_the_file_would_select_is_named() {
 }
 
 #[test]
-fn memory_follows_need_and_the_takeover_is_told_once() {
+fn memory_follows_need_and_the_takeover_is_reported_once() {
     let vm = Vm::new(101).memory(16384).balloon(2048).uses_memory(1200.0);
     let node = Node::with([vm]);
     node.write_config(QUICK);

@@ -253,7 +253,7 @@ fn without_an_answer_of_proxmox_ve_nobody_gets_in_but_root_and_the_agent_decides
     });
     node.write("var/lib/pve-sim/pvedaemon", "");
     assert_eq!(get(&node, ALICE, "guests/qemu/101").status, 200);
-    let again = "Proxmox VE says again who may use the agent's API";
+    let again = "the agent can check API permissions with Proxmox VE again";
     eventually("an admin hears of the end", || log().contains(again));
 }
 

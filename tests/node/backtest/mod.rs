@@ -100,13 +100,19 @@ fn a_trace_gives_the_changes_in_time_order_from_time_zero_and_sums_of_them() {
         (cpu["fixed_at_peak"]["slack_core_hours"].as_f64().unwrap() - 6.791_666_666).abs() < 1e-6
     );
     assert_eq!(cpu["fixed_at_peak"]["unmet_core_hours"], 0.0);
-    let course = pairs(&vm["cpu"]);
-    assert_eq!(cpu["vm_autoscale"]["changes"], course.len() - 1);
+    let allocations = pairs(&vm["cpu"]);
+    assert_eq!(cpu["vm_autoscale"]["changes"], allocations.len() - 1);
     // By the busy spell it is down to what is needed, and within it up again.
-    let at = |time: f64| course.iter().rfind(|(start, _)| *start <= time).unwrap().1;
+    let at = |time: f64| {
+        allocations
+            .iter()
+            .rfind(|(start, _)| *start <= time)
+            .unwrap()
+            .1
+    };
     assert!(
         at(3599.0) < 4.0 && at(3700.0) >= 4.0 && at(7400.0) < 4.0,
-        "{course:?}"
+        "{allocations:?}"
     );
 }
 

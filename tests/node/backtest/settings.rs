@@ -80,8 +80,8 @@ fn a_trace_that_is_called_by_a_vms_number_is_sized_by_that_vms_section() {
         let asked = [&["--trace", &file, "--output-format", "json"], more].concat();
         let report = backtest(&node, &asked).json();
         let least = |list: &str| {
-            let course = pairs(&report["vms"][0][list]);
-            course
+            let allocations = pairs(&report["vms"][0][list]);
+            allocations
                 .iter()
                 .map(|(_, amount)| *amount)
                 .fold(f64::INFINITY, f64::min)

@@ -55,7 +55,7 @@ impl Repeated {
                 own: &own,
                 begin: Moment::default(),
             };
-            replay.course(&Demand::new(&points, MINUTE).unwrap())
+            replay.size_history(&Demand::new(&points, MINUTE).unwrap())
         });
         Self {
             id,
@@ -82,9 +82,9 @@ impl Repeated {
     fn sample(&self, minute: usize) -> Sample {
         let end = (minute as i64 + 1) * 60_000;
         let of = |resource: usize| {
-            let course = &self.given[resource];
-            let held = course.partition_point(|(from, _)| *from < end).max(1);
-            Some([self.wanted[resource][minute], course[held - 1].1])
+            let allocations = &self.given[resource];
+            let held = allocations.partition_point(|(from, _)| *from < end).max(1);
+            Some([self.wanted[resource][minute], allocations[held - 1].1])
         };
         Sample::from_amounts(self.id.try_into().unwrap(), of(0), of(1), 0.0)
     }

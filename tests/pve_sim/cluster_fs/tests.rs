@@ -51,7 +51,7 @@ fn a_node_sees_its_own_change_at_once_and_another_one_later() {
 }
 
 #[test]
-fn of_two_nodes_that_make_the_same_directory_one_is_told_that_it_exists() {
+fn of_two_nodes_that_make_the_same_directory_one_is_informed_that_it_exists() {
     let mut cluster = three();
     assert_eq!(mkdir(&mut cluster, 0, "priv/lock/x"), Ok(()));
     assert_eq!(mkdir(&mut cluster, 1, "priv/lock/x"), Err(Errno::Exist));

@@ -166,8 +166,14 @@ impl Sizing {
             resource,
             wanted: demand.pieces().map(|piece| piece.value).collect(),
             fixed,
-            agent: replay.course_from(demand, fixed),
-            predecessor: predecessor::course(resource, demand, grid, fixed, replay.until_live()),
+            agent: replay.size_history_from(demand, fixed),
+            predecessor: predecessor::size_history(
+                resource,
+                demand,
+                grid,
+                fixed,
+                replay.until_live(),
+            ),
         }
     }
 

@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guest_without_a_driver_keeps_its_memory_and_tells_nothing() {
+    fn a_guest_without_a_driver_keeps_its_memory_and_reports_nothing() {
         let mut machine = machine(&[("memory", "4096"), ("balloon", "512")]);
         let spec = GuestSpec {
             balloon_driver: false,
