@@ -274,6 +274,7 @@ mod tests {
         fs::write(layout.version(), "{}").unwrap();
         let seen = VmPresence {
             owner: node.clone(),
+            uuid: None,
             free: true,
             settings: Some(VmConfig::parse(&text).owner_settings()),
         };

@@ -53,6 +53,8 @@ impl Edit {
 /// The state of the comparison between rounds.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Edits {
+    /// The UUID of the VM that is compared.
+    uuid: Option<String>,
     /// The settings of a VM without shared data at the last comparison.
     seen: Option<Baseline>,
     /// The settings that a person is changing, and the time since their last change.
@@ -60,6 +62,16 @@ pub(super) struct Edits {
 }
 
 impl Edits {
+    /// Starts the comparison anew if the VM has another `uuid`: it can have been replaced between two rounds.
+    pub(super) fn recognise(&mut self, uuid: &Option<String>) {
+        if self.uuid != *uuid {
+            *self = Self {
+                uuid: uuid.clone(),
+                ..Self::default()
+            };
+        }
+    }
+
     /// Begins the comparison of a copy, whose notes tell the settings of its owner.
     pub(super) fn begin_with(&mut self, copy: Baseline) {
         self.seen = Some(copy);
@@ -116,7 +128,7 @@ impl Own {
             .facts
             .as_mut()
             .is_some_and(|facts| facts.was_restored(&config, &text));
-        let Edits { seen, changing } = &mut self.edits;
+        let Edits { seen, changing, .. } = &mut self.edits;
         let baseline = match (&mut self.facts, seen) {
             (Some(facts), _) => &mut facts.baseline,
             (None, seen) => seen.get_or_insert_with(|| Baseline::new(is)),

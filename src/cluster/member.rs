@@ -221,11 +221,12 @@ impl Member {
                 }
             }
         }
-        if self.read_at(vm).is_none() {
+        let Some(own) = self.own.get_mut(&vm).filter(|own| own.read.is_some()) else {
             return Some(Hold::HandOver {
                 why: "its shared data were not read yet".to_owned(),
             });
-        }
+        };
+        own.edits.recognise(&seen.uuid);
         self.unstored.contains_key(&vm).then(|| Hold::HandOver {
             why: "its last change is not stored yet".to_owned(),
         })
@@ -246,6 +247,7 @@ impl Member {
     ) -> Result<Option<Arrival>, Denied> {
         let was_own = self.read_at(vm).is_some();
         let known = self.own.remove(&vm);
+        let is_new = known.is_none();
         let (known, edits) = known.map(|own| (own.facts, own.edits)).unwrap_or_default();
         let mut read = VmFacts::read(files, vm)?;
         let mut was_rolled_back = false;
@@ -290,7 +292,7 @@ impl Member {
 
         // If this agent did not track the VM before, an open intent marks an interrupted change. After a crash, the
         // agent's own disk can also lack its last changes.
-        if let (false, Some(facts)) = (was_own, &facts) {
+        if let (true, Some(facts)) = (is_new, &facts) {
             let open = facts.baseline.open();
             let open = open.map(|(option, intent)| (vm, option.lever().resource(), intent.at));
             let made = facts.changes.iter().filter(|(_, it)| it.node == self.node);

@@ -369,6 +369,7 @@ mod tests {
         let [known, new, away] = ["101", "102", "103"].map(|vm| vm.parse::<VmId>().unwrap());
         let seen = |free| VmPresence {
             owner: "pve1".parse().unwrap(),
+            uuid: None,
             free,
             settings: Some(OwnerSettings::default()),
         };

@@ -9,6 +9,8 @@ use super::{ByHand, Hold, NodeName, OwnerSettings, Pause, VmId};
 pub struct VmPresence {
     /// The node whose directory holds the VM's configuration.
     pub owner: NodeName,
+    /// Distinguishes the guest from an earlier one with its number.
+    pub uuid: Option<String>,
     /// Whether the guest runs on this node without a lock.
     pub free: bool,
     /// The present values of the options that the agent can set. `None` while the agent sets them, and if the

@@ -47,6 +47,7 @@ impl Readings {
     pub fn presence(&self) -> BTreeMap<VmId, VmPresence> {
         let presence = |vm: &VmView| VmPresence {
             owner: vm.owner.clone(),
+            uuid: vm.uuid.clone(),
             free: vm.owner == self.node && vm.power == Power::Running && vm.lock.is_none(),
             settings: (vm.running_changes.is_empty() && vm.unreadable.is_none())
                 .then_some(vm.owner_settings),

@@ -55,10 +55,12 @@ impl Pair {
         self.world.borrow_mut().advance(10_000);
         let world = &self.world;
         let text = world.borrow().text(node, &config(node, VM));
+        let config = text.map(|text| VmConfig::parse(&text));
         let seen = VmPresence {
             owner: name(self.home),
+            uuid: config.as_ref().and_then(|config| config.uuid.clone()),
             free: true,
-            settings: text.map(|text| VmConfig::parse(&text).owner_settings()),
+            settings: config.map(|config| config.owner_settings()),
         };
         let round = Round {
             now: self.now(node),
@@ -184,4 +186,25 @@ fn a_cool_down_that_a_crash_kept_from_the_disk_comes_from_the_shared_data() {
     let view = pair.round(0, None);
     learn_from_cluster(&mut learned, &view, &name(0), pair.now(0));
     assert_eq!(learned, expected);
+}
+
+#[test]
+fn the_sizes_of_the_next_vm_with_the_same_number_are_no_edit() {
+    let mut pair = Pair::new();
+    for cores in [2, 4] {
+        let uuid = format!("00000000-0000-4000-8000-00000000000{cores}");
+        let text = format!("cores: 8\nvcpus: {cores}\nsmbios1: uuid={uuid}\n");
+        assert!(pair.world.borrow_mut().put(0, &config(0, VM), &text));
+        pair.world.borrow_mut().advance(300_000);
+        assert_eq!(pair.round(0, None).by_hand, []);
+    }
+}
+
+#[test]
+fn a_gap_between_rounds_starts_no_cool_down_again() {
+    let mut pair = Pair::new();
+    let note = pair.change(0, 1, 2);
+    pair.round(0, Some(note));
+    pair.world.borrow_mut().advance(300_000);
+    assert_eq!(pair.round(0, None).cool_downs, []);
 }

@@ -112,6 +112,7 @@ fn read_shared(data: &[u8]) {
     let node: NodeName = "pve1".parse().expect("a name");
     let seen = VmPresence {
         owner: node.clone(),
+        uuid: None,
         free: true,
         settings: Some(OwnerSettings::default()),
     };
