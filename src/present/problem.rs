@@ -45,6 +45,10 @@ pub fn failed_program(command: &Argv, why: &str) -> String {
 /// The problem in a verdict, with the settings that can solve it; `None` if the verdict is no problem.
 pub fn verdict_problem(verdict: &Verdict, host: &HostLimits) -> Option<String> {
     Some(match &verdict.reason {
+        Reason::AtMax { .. } if verdict.lever.is_none() => format!(
+            "to allow more, raise cpu.max, run `vm-autoscale prepare {}` and power cycle the VM",
+            verdict.vm
+        ),
         Reason::AtMax { .. } => format!("raise {}.max to allow more", verdict.resource.key()),
         Reason::AtCeiling { .. } => raises_ceiling(verdict.vm, verdict.lever),
         Reason::HostFull {

@@ -290,6 +290,7 @@ impl Learned {
         for resource in [&mut own.cpu, &mut own.memory] {
             resource.reset_readings();
             resource.refused = None;
+            resource.continue_watch();
             resource.last_change = Some(now);
             // Policy data with times ahead of this clock cannot be ordered with new measurements.
             if written > now + CLOCKS_AGREE {

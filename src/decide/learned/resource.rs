@@ -117,6 +117,11 @@ impl ResourceLearned {
         );
     }
 
+    /// Continues the watch of another node. That node stored the state at its last change, and has measured since.
+    pub(super) fn continue_watch(&mut self) {
+        self.watched.last = None;
+    }
+
     /// Removes all that was learned from measurements.
     pub(super) fn observe_anew(&mut self) {
         self.forget_policies();

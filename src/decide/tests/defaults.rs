@@ -235,6 +235,19 @@ fn a_vm_that_opts_in_again_after_days_is_watched_first_again() {
 }
 
 #[test]
+fn a_migration_days_after_the_last_change_does_not_restart_the_watch() {
+    let mut story = nearly_watched();
+    let (vm, written) = (101.try_into().unwrap(), story.snapshot.at);
+    let stored = story.learned.of_vm(vm).unwrap().packed();
+    story.snapshot = later(story.snapshot, HOUR * 48);
+    story
+        .learned
+        .take_over(vm, stored, written, story.snapshot.at);
+    // The policy observes the VM for half an hour.
+    assert_ne!(live(&mut story, 400), []);
+}
+
+#[test]
 fn a_calm_vm_shrinks_with_every_check_interval() {
     for minutes in [1, 5, 15, 60] {
         let mut story = by_its_tag_alone(configured(8, Mib::gib(16)));
