@@ -130,8 +130,10 @@ impl Shared {
             if route.joins_nodes() {
                 let passed = timeout(PAST_WITHIN, self.pass_on(there, &head, Bytes::new())).await;
                 return match passed {
+                    // The web service there answers so while its agent does not run.
+                    Ok(Ok(Answered::Json(StatusCode::SERVICE_UNAVAILABLE, _)) | Err(_))
+                    | Err(_) => self.respond(route, named, caller, head, sent).await,
                     Ok(Ok(answer)) => Ok(answer),
-                    _ => self.respond(route, named, caller, head, sent).await,
                 };
             }
             // The other node limits the requests of this node as a whole, so only permitted ones go there.

@@ -126,14 +126,19 @@ fn one_node_answers_for_all_and_names_those_that_do_not() {
         "{elsewhere:?}"
     );
 
+    let lacks_pve2 = || {
+        let (status, answer) = ask(&stage, "GET", "guests/qemu/102/history", &json!({}));
+        let missing = &answer["data"]["missing"][0]["node"];
+        assert_eq!((status, missing), (200, &json!("pve2")), "{answer}");
+    };
+    stage.stop_agent(1);
+    lacks_pve2();
     web.stop();
+    lacks_pve2();
     let (status, answer) = ask(&stage, "GET", "guests/qemu/102/hints", &json!({}));
     let why = answer["message"].as_str().unwrap();
     assert_eq!(status, 503, "{answer}");
     assert!(why.contains("the guest is on node pve2"), "{why}");
-    let (status, answer) = ask(&stage, "GET", "guests/qemu/102/history", &json!({}));
-    let missing = &answer["data"]["missing"][0]["node"];
-    assert_eq!((status, missing), (200, &json!("pve2")), "{answer}");
 }
 
 #[test]
