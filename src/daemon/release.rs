@@ -220,9 +220,14 @@ async fn plug_again(
     }
     match executor.config(vmid).await {
         Ok(now) if now.memory == had => released.commands.push(command),
-        _ => released.attention.push(format!(
-            "memory is not restored to {had}: {why}; to try again: {command}"
-        )),
+        _ => {
+            // The release limits the balloon to the present memory, and then deletes the owner's value.
+            let balloon = own.balloon.filter(|size| *size > config.memory);
+            let balloon = balloon.map_or(String::new(), |size| format!(" --balloon {}", size.0));
+            released.attention.push(format!(
+                "memory is not restored to {had}: {why}; to try again: {command}{balloon}"
+            ));
+        }
     }
 }
 
