@@ -78,7 +78,7 @@ mod tests {
         let here = env!("CARGO_MANIFEST_DIR");
         match trusted(Path::new(here)) {
             // The content of the checkout can be trusted only if the checkout itself is.
-            Err(why) if why.ends_with("is no file") => {
+            Err(why) if why.ends_with("is not a file") => {
                 assert_eq!(trusted(&program).unwrap(), program.canonicalize().unwrap());
             }
             other => assert!(other.is_err()),
