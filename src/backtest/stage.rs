@@ -1,24 +1,24 @@
 //! The snapshots of a simulated VM, for the decision code.
 
+mod views;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::model::{
-    Amount, Balloon, Capabilities, Capability, Change, ClusterView, ContainerView, Cores,
-    CpuMethod, CpuSample, CpuUsage, CpuView, Done, GuestKind, HostView, Lever, Membership,
-    MemoryMethod, MemoryNeed, MemoryView, Mib, Mode, Moment, NodeName, Outcome, OwnerSettings,
-    Percent, Power, ProgramAnswer, Reading, Resource, RunningChange, Select, Settings, Snapshot,
-    Source, Unselected, VmId, VmName, VmSettings, VmView,
+    Amount, Change, ClusterView, ContainerView, Cores, CpuMethod, Done, GuestKind, HostView, Lever,
+    Membership, MemoryMethod, Mib, Mode, Moment, NodeName, Outcome, OwnerSettings, Percent, Power,
+    ProgramAnswer, Reading, Resource, RunningChange, Select, Settings, Snapshot, Source,
+    Unselected, VmId, VmName, VmSettings, VmView,
 };
 use crate::pve::levers::lever_state;
 
 use super::bill::Grid;
 use super::lever_times;
 use super::limits::owner;
-use super::meter::{Meter, Usage};
+use super::meter::Meter;
+use views::{can, cpu, cpu_usage, memory, memory_need};
 
-/// The size of the smallest memory module in Proxmox VE.
-const MODULE_MIB: u64 = 512;
 /// The size of the simulated node, which is never full.
 const ENDLESS: u32 = 1_000_000;
 /// The uptime of the VM at the start of the history, so that the guest is not booting.
@@ -289,123 +289,4 @@ pub(super) fn lever(of: (GuestKind, Resource), own: &VmSettings) -> Option<Lever
         }),
         (GuestKind::Lxc, Resource::Memory) => Some(Lever::Limit),
     }
-}
-
-fn can((kind, resource): (GuestKind, Resource), grid: Grid) -> Capabilities {
-    let (least, most) = (resource.amount(grid.min), resource.amount(grid.top()));
-    let moves = || Capability::Now {
-        least,
-        most,
-        shrinks: true,
-    };
-    let mut can = Capabilities::none("not looked at");
-    if kind == GuestKind::Lxc {
-        let levers = [Lever::Quota, Lever::Limit, Lever::Cores];
-        let levers = levers.into_iter().filter(|l| l.resource() == resource);
-        can.container = levers.map(|lever| (lever, moves())).collect();
-        return can;
-    }
-    match resource {
-        Resource::Cpu => (can.vcpus, can.cpulimit) = (moves(), moves()),
-        Resource::Memory => {
-            (can.balloon, can.dimm) = (moves(), moves());
-            let (least, most) = (Mib::from_f64(grid.min).0, Mib::from_f64(grid.top()).0);
-            let count = most.saturating_sub(least) / MODULE_MIB;
-            can.sizes = (0..=count).map(|n| Mib(least + n * MODULE_MIB)).collect();
-        }
-    }
-    can
-}
-
-fn cpu(resource: Resource, lever: Option<Lever>, grid: Grid, start: f64) -> CpuView {
-    let (top, start) = match resource {
-        Resource::Cpu => (Cores::from_f64(grid.top()), Cores::from_f64(start)),
-        Resource::Memory => (Cores::whole(1), Cores::whole(1)),
-    };
-    let by_quota = matches!(lever, Some(Lever::Cpulimit | Lever::Quota));
-    let vcpus = if by_quota { top } else { start };
-    let now = Moment::default();
-    CpuView {
-        ceiling: top.ceil(),
-        configured: vcpus.ceil(),
-        vcpus: known(vcpus.ceil(), now),
-        idle: 0,
-        limit: known(by_quota.then_some(start), now),
-        usage: Reading::unknown("not looked at"),
-    }
-}
-
-fn memory(resource: Resource, lever: Option<Lever>, grid: Grid, start: f64) -> MemoryView {
-    let (top, start) = match resource {
-        Resource::Cpu => (Mib::gib(1), Mib::gib(1)),
-        Resource::Memory => (Mib::from_f64(grid.top()), Mib::from_f64(start)),
-    };
-    let now = Moment::default();
-    let by_modules = matches!(lever, Some(Lever::Dimm | Lever::Limit));
-    let actual = if by_modules {
-        Reading::unknown("it has no balloon")
-    } else {
-        known(start, now)
-    };
-    MemoryView {
-        configured: top,
-        ceiling: known(if by_modules { start } else { top }, now),
-        balloon: Balloon {
-            device: !by_modules,
-            configured: (!by_modules).then_some(start),
-            shares: (!by_modules).then_some(0),
-            actual,
-        },
-        resident: known(Mib::ZERO, now),
-        // Large enough to confirm every need in the history.
-        touched: known(Mib::gib(u64::from(ENDLESS)), now),
-        peak: None,
-        huge_pages_free: Mib::ZERO,
-        bound_free: None,
-        pinned: false,
-        offline: Some(Mib::ZERO),
-        need: Reading::unknown("not looked at"),
-        killed: None,
-    }
-}
-
-/// The CPU usage, as read from the control group.
-fn cpu_usage(usage: &[Usage], throttled: Option<Percent>, now: Moment) -> Reading<CpuUsage> {
-    if usage.is_empty() {
-        return Reading::unknown("not in the history");
-    }
-    let sample = |sample: &Usage| CpuSample {
-        span: sample.span,
-        mean: Cores::from_f64(sample.value),
-    };
-    let span: Duration = usage.iter().map(|sample| sample.span).sum();
-    let used: f64 = usage
-        .iter()
-        .map(|sample| sample.value * sample.span.as_secs_f64())
-        .sum();
-    let usage = CpuUsage {
-        mean: Cores::from_f64(used / span.as_secs_f64()),
-        samples: usage.iter().map(sample).collect(),
-        throttled,
-        waiting: None,
-        more_can_wait: false,
-        busiest_vcpu: None,
-    };
-    known(usage, now)
-}
-
-/// The memory need, as reported by the guest. A guest that needs more than its allocation reports pressure.
-fn memory_need(usage: &[Usage], held: f64, now: Moment) -> Reading<MemoryNeed> {
-    let Some(sample) = usage.last() else {
-        return Reading::unknown("not in the history");
-    };
-    let is_short = sample.value >= held;
-    let need = MemoryNeed {
-        need: Mib::from_f64(sample.value),
-        includes_cache: false,
-        available: (!is_short).then(|| Mib::from_f64(held - sample.value)),
-        pressure: is_short,
-        out_of_memory: false,
-    };
-    known(need, now)
 }

@@ -2,15 +2,14 @@
 //! agent did not see.
 
 mod csv;
+mod money;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::Duration;
 
 use jiff::civil::Date;
 use rusqlite::params;
-use serde::de::Error;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use super::reader::{HistoryError, Reader};
 use super::recorder::LEDGER_EVERY;
@@ -19,6 +18,7 @@ use crate::model::{
     GuestKind, LedgerSettings, Moment, NodeName, Period, Prices, Settings, Used, VmId, Zone,
 };
 pub use csv::ledger_csv;
+pub use money::Money;
 
 /// The resource use of the VMs of a node in a period.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -79,31 +79,6 @@ pub struct Total {
     pub unseen: i64,
     /// The cost; `None` if a plan has no price.
     pub cost: Option<Money>,
-}
-
-/// An amount of money, in hundredths of the currency's unit.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Money(pub i64);
-
-impl fmt::Display for Money {
-    /// `12.30`
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(&format!("{}.{:02}", self.0 / 100, self.0 % 100))
-    }
-}
-
-impl Serialize for Money {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
-    }
-}
-
-impl<'de> Deserialize<'de> for Money {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        // Always with two decimals.
-        let text = String::deserialize(deserializer)?.replace('.', "");
-        text.parse().map(Self).map_err(D::Error::custom)
-    }
 }
 
 /// A segment from the table `ledger`, with its VM.

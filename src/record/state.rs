@@ -2,6 +2,7 @@
 //! replaces the file every few seconds. Commands read it if the daemon does not answer on its socket.
 
 mod json;
+mod recommendation;
 
 use std::io;
 use std::path::Path;
@@ -15,10 +16,12 @@ use serde::{Deserialize, Serialize};
 use crate::host::ReadError;
 use crate::host::file::read_own;
 use crate::model::{
-    Actor, Allow, Amount, Capabilities, Change, Cores, Done, Figures, GuestKind, Hint, KnownPeak,
-    Lever, Mib, Moment, NodeName, OpenWindow, Outlook, Pause, Plan, Reading, Reason, Resource,
-    Snapshot, UserLimits, Verdict, VmId, VmName,
+    Actor, Allow, Amount, Capabilities, Cores, Done, Figures, GuestKind, Hint, KnownPeak, Lever,
+    Mib, Moment, NodeName, OpenWindow, Outlook, Pause, Plan, Reading, Reason, Resource, Snapshot,
+    UserLimits, Verdict, VmId, VmName,
 };
+
+pub use recommendation::Recommendation;
 
 /// The version of the file format.
 pub const STATE_VERSION: u32 = 1;
@@ -202,52 +205,7 @@ pub struct ResourceState {
     pub last: Option<Done>,
 }
 
-/// A change that an admin must apply.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Recommendation {
-    /// VM or container.
-    #[serde(default)]
-    pub kind: GuestKind,
-    /// The change.
-    #[serde(flatten)]
-    pub change: Change,
-    /// The reason as text.
-    pub why: String,
-    /// Whether the size is only a first step: the guest uses more than was measured.
-    #[serde(default)]
-    pub first_step: bool,
-    /// See [`Outlook::lower`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub lower: Option<Amount>,
-    /// See [`Outlook::upper`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub upper: Option<Amount>,
-}
-
 impl VmState {
-    /// The changes that an admin must apply, at most one for each resource.
-    pub fn recommendations(&self) -> impl Iterator<Item = Recommendation> {
-        let change = |state: &ResourceState| {
-            let outlook = state.outlook.as_ref();
-            Some(Recommendation {
-                kind: self.kind,
-                change: Change {
-                    vm: self.vmid,
-                    name: self.name.clone(),
-                    lever: state.lever?,
-                    from: state.allocation.get()?,
-                    to: state.recommended?,
-                    reason: state.reason.clone(),
-                },
-                why: state.why.clone(),
-                first_step: state.is_first_step(),
-                lower: outlook.and_then(|outlook| outlook.lower),
-                upper: outlook.and_then(|outlook| outlook.upper),
-            })
-        };
-        [&self.cpu, &self.memory].into_iter().filter_map(change)
-    }
-
     /// The state of a VM after a tick, from the verdicts of its CPU and its memory.
     fn new(
         snapshot: &Snapshot,
