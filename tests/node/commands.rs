@@ -340,6 +340,7 @@ fn a_vm_whose_next_start_is_in_doubt_is_not_called_ready() {
     let node = Node::with([101, 102].map(|id| Vm::new(id).cores(4).vcpus(2)));
     node.set_conf(101, "args", Some("-cpu host"));
     node.set_conf(102, "numa", None);
+    node.write_config("");
     for (vm, words) in [
         ("101", "unknown whether the VM starts"),
         ("102", "does not start"),

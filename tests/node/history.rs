@@ -19,7 +19,8 @@ use vm_autoscale::model::{EventKind, Mib, Moment, Zone};
 
 /// VM 101 has grown to four cores, and the agent has ended.
 fn after_a_growth() -> Node {
-    let node = Node::with([Vm::new(101).name("web").cores(8).vcpus(1).cpu(3.5)]);
+    let vm = Vm::new(101).name("web").cores(8).vcpus(1).cpu(3.5);
+    let node = Node::with([vm.set("smbios1", "uuid=00000000-0000-4000-8000-000000000001")]);
     node.write_config(QUICK);
     let daemon = node.daemon();
     daemon.eventually("VM 101 has grown", has_grown);

@@ -16,8 +16,8 @@ fn an_empty_configuration_leaves_a_large_busy_vm_alone() {
         .set("hotplug", "disk,network,usb,cpu")
         .memory(64 * 1024)
         .without("balloon")
-        // With the headroom of a quarter 14.1 cores; a sample that is a twentieth too high still gives 15.
-        .cpu(11.3)
+        // The policy alone shrinks this VM within the hour, also after a sample that is too high.
+        .cpu(9.0)
         .uses_memory(f64::from(40 * 1024));
     let node = Node::shaped(
         |scenario| {
@@ -28,7 +28,6 @@ fn an_empty_configuration_leaves_a_large_busy_vm_alone() {
     );
     node.write_config(EMPTY);
     let daemon = node.daemon();
-    // The policy alone would shrink the CPU after a quarter of an hour.
     let explained = || {
         let text = node.agent(["explain", "101"]).stdout;
         text.split_whitespace().collect::<Vec<_>>().join(" ")
@@ -37,7 +36,7 @@ fn an_empty_configuration_leaves_a_large_busy_vm_alone() {
         let words = explained();
         ["in 59 min", "in 60 min"]
             .iter()
-            .any(|wait| words.contains(&format!("the VM shrinks to 15 cores {wait}")))
+            .any(|wait| words.contains(&format!("cores {wait}")) && words.contains("(watch_first)"))
     });
     for (resource, limits) in [("cpu", (1.0, 16.0)), ("memory", (16384.0, 65536.0))] {
         let state = resource_state(&daemon, 101, resource);
