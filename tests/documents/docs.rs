@@ -186,10 +186,9 @@ fn every_snake_case_word_on_a_page_is_in_the_code() {
 }
 
 /// The example of a policy program, which stands on the page of the policies word for word.
-fn policy_program() -> (String, String) {
+fn policy_program() -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/policy.py");
-    let text = fs::read_to_string(&path).unwrap();
-    (path.display().to_string(), text)
+    fs::read_to_string(path).unwrap()
 }
 
 fn page_of_the_policies() -> String {
@@ -200,7 +199,7 @@ fn page_of_the_policies() -> String {
 
 #[test]
 fn the_page_of_the_policies_shows_the_example_that_is_tested() {
-    let (_, text) = policy_program();
+    let text = policy_program();
     let page = page_of_the_policies();
     assert!(page.contains(&text), "examples/policy.py has changed");
     assert!(text.lines().count() <= 20);
@@ -265,12 +264,17 @@ fn the_example_of_a_policy_program_answers_what_the_agent_asks() {
         used: vec![Resource::Cpu.amount(used)],
         short,
     };
-    let (path, _) = policy_program();
     let python = std::env::split_paths(&std::env::var_os("PATH").unwrap())
         .map(|folder| folder.join("python3"))
         .find(|python| python.exists())
         .expect("python3 is installed");
-    let mut dialog = Dialog::start(&[python.display().to_string(), path].into()).unwrap();
+    // As text, because the agent refuses a file of a checkout that others can change, such as one in /tmp.
+    let argv = [
+        python.display().to_string(),
+        "-c".to_owned(),
+        policy_program(),
+    ];
+    let mut dialog = Dialog::start(&argv.into()).unwrap();
     let mut wants = |used, short| {
         let answer = dialog.ask(&question(used, short));
         answer.unwrap().value()
