@@ -79,7 +79,20 @@ async fn shrink(layout: Layout, id: u32, times: u32, seed: u64) -> Result<Tally>
     Ok(tally)
 }
 
+/// Makes a change. A change that was skipped is decided again, as at the agent's next tick: fifty executors wait for one
+/// lock in an emulated guest, and can exceed its time limit.
 async fn change(executor: &Executor, vm: VmId, from: Mib, to: Mib) -> Result<Outcome> {
+    const TICKS: u32 = 5;
+    for _ in 1..TICKS {
+        match attempt(executor, vm, from, to).await? {
+            Outcome::Skipped(why) => eprintln!("CT {vm}: skipped: {why}"),
+            outcome => return Ok(outcome),
+        }
+    }
+    attempt(executor, vm, from, to).await
+}
+
+async fn attempt(executor: &Executor, vm: VmId, from: Mib, to: Mib) -> Result<Outcome> {
     let (reports, mut reported) = mpsc::unbounded_channel();
     let change = Change {
         vm,
