@@ -99,7 +99,7 @@ fn prometheus_scrapes_with_a_token_alerts_and_answers_every_query_of_the_dashboa
         state["vms"][0]["cpu"]["reason"]["code"] == "at_max"
     });
 
-    // nginx as in the example, without TLS and on a port of its own.
+    // nginx as in the example, without TLS and on a port of its own. It is one process, because a worker would outlive the test.
     let (proxy, prometheus) = (free_port(), free_port());
     let socket = node.path("run/vm-autoscale/api.sock");
     let server = example("nginx.conf")
@@ -113,7 +113,7 @@ fn prometheus_scrapes_with_a_token_alerts_and_answers_every_query_of_the_dashboa
     let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|kind| format!("{kind}_temp_path {};\n", at(kind)));
     let nginx = format!(
-        "daemon off; user root; pid {}; error_log stderr;\nevents {{}}\nhttp {{ access_log off;\n{}{server}}}\n",
+        "daemon off; master_process off; user root; pid {}; error_log stderr;\nevents {{}}\nhttp {{ access_log off;\n{}{server}}}\n",
         at("pid"),
         temporary.concat()
     );

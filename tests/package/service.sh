@@ -12,11 +12,6 @@ simulate_node() {
   ln -s /etc/vm-autoscale "$root$node/etc/vm-autoscale"
   ln -s /var/lib/vm-autoscale "$root$node/var/lib/vm-autoscale"
   cp "$PVE_SIM" "$root/usr/local/bin/pve-sim"
-  # Its pvedaemon answers from these, at the place where it was built.
-  local recordings
-  recordings=$(realpath "$here/../data/recordings/auth")
-  mkdir -p "$root$recordings"
-  cp "$recordings"/* "$root$recordings"
   cat >"$root$node/var/lib/pve-sim/scenario.yaml" <<'YAML'
 node: {cpus: 16}
 vms:
@@ -50,6 +45,11 @@ drop_in() {
 }
 
 start_node() {
+  # Its pvedaemon answers from these, at the place where it was built. The boot hides earlier files in /tmp.
+  local recordings
+  recordings=$(realpath "$here/../data/recordings/auth")
+  mkdir -p "/proc/$systemd_pid/root$recordings"
+  cp "$recordings"/* "/proc/$systemd_pid/root$recordings"
   inside systemd-run -q --unit=pve-sim /usr/local/bin/pve-sim node --root "$node"
   eventually "the simulated node is up" test -S "/proc/$systemd_pid/root$node/run/qemu-server/101.qmp"
 }
