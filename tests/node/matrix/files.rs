@@ -260,6 +260,7 @@ fn work_through(file: &str, expected: &[String], damages: &[Damage], restart: bo
                 "while it runs"
             }
         );
+        end_need(&node, &daemon);
         calm(&node);
         let damaged = Damaged::new(&node, &present(&node, file), *damage);
         if restart {

@@ -188,9 +188,28 @@ fn outlast_last_answer(daemon: &Daemon) {
     });
 }
 
+/// Makes both guests idle, and waits until the agent knows. A growth for the old need would count for the next cell.
+fn end_need(stage: &Stage, daemon: &Daemon) {
+    idle(stage);
+    daemon.eventually("the agent sees idle guests", |state| {
+        let is_idle = |vm: &serde_json::Value| {
+            let need = vm["memory"]["need"].as_f64();
+            need.is_some_and(|need| need < NEEDS_MIB)
+                && vm["memory"]["reason"]["code"] != "in_progress"
+        };
+        state["vms"]
+            .as_array()
+            .is_some_and(|vms| vms.iter().all(is_idle))
+    });
+}
+
+fn idle(stage: &Stage) {
+    load(stage, 0.05, 200.0, 200.0);
+}
+
 /// Makes both guests small and idle again.
 fn calm(stage: &Stage) {
-    load(stage, 0.05, 200.0, 200.0);
+    idle(stage);
     let small = |id| sizes(stage, id) == (1.0, SMALL_MIB as f64);
     eventually("both guests are small", || {
         for id in [stage.struck, OTHER].into_iter().filter(|id| !small(*id)) {
