@@ -231,18 +231,6 @@ fn present(node: &Node, file: &str) -> String {
     file.replace("PID", &pid).replace("TID", &vcpu)
 }
 
-/// Whether a tick can give up on reading the damaged `file`, and use the last answer of /etc/pve for some seconds. The
-/// agent waits for a missing file, because Proxmox VE can be replacing it.
-fn is_slow(file: &str, damage: Damage) -> bool {
-    match damage {
-        Damage::Pipe => file.starts_with("etc/pve"),
-        Damage::Missing => {
-            ["etc/pve/.vmlist", "etc/pve/.version", "etc/pve/.members"].contains(&file)
-        }
-        _ => false,
-    }
-}
-
 /// Works through the cells of one file. `restart` has the agent start while the file is damaged.
 fn work_through(file: &str, expected: &[String], damages: &[Damage], restart: bool) -> Vec<String> {
     let node = stage(if file.contains("lxc") { CONTAINER } else { VM });
@@ -260,14 +248,16 @@ fn work_through(file: &str, expected: &[String], damages: &[Damage], restart: bo
                 "while it runs"
             }
         );
-        end_need(&node, &daemon);
+        if !restart {
+            end_need(&node, &daemon);
+        }
         calm(&node);
         let damaged = Damaged::new(&node, &present(&node, file), *damage);
         if restart {
             daemon.signal(nix::sys::signal::Signal::SIGKILL);
             eventually("the agent is dead", || !daemon.is_alive());
             daemon = node.daemon();
-        } else if is_slow(file, *damage) {
+        } else if *damage == Damage::Pipe && file.starts_with("etc/pve") {
             outlast_last_answer(&daemon);
         }
         rise(&node);
