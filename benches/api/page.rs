@@ -8,6 +8,7 @@ use std::sync::mpsc::channel;
 use std::thread;
 
 use openssl::ssl::{SslConnector, SslMethod, SslStream, SslVerifyMode};
+use tokio::runtime::Builder;
 use vm_autoscale::web::{self, Options};
 
 #[path = "../../tests/pve_sim/certificate.rs"]
@@ -86,7 +87,8 @@ fn serve(directory: &Path, socket: &Path) -> SocketAddr {
     };
     let (ready, address) = channel();
     thread::spawn(move || {
-        let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+        let runtime = Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.expect("a runtime");
         let served = web::serve(options, |address| {
             ready.send(address).expect("the benchmark waits");
         });

@@ -28,6 +28,9 @@ const BODY_MAX: usize = 64 << 10;
 const BODY_WITHIN: Duration = Duration::from_secs(10);
 /// The time limit for the agent's response. The agent answers a command within 60 s.
 const ANSWER_WITHIN: Duration = Duration::from_secs(70);
+/// The bytes of a response that are read at once. With the growing buffer of hyper, a list of 200 VMs takes many more
+/// system calls.
+const READ_AT_ONCE: usize = 64 << 10;
 /// The sizes between which a response is compressed, in bytes.
 const PACKED_FROM: u64 = 1 << 10;
 const PACKED_TO: u64 = 16 << 20;
@@ -106,7 +109,9 @@ pub(super) async fn pass_on(
     let asked = ask(request, from).await?;
     let place = Arc::clone(places).try_acquire_owned()?;
     let stream = UnixStream::connect(socket).await?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    let mut http = http1::Builder::new();
+    http.read_buf_exact_size(Some(READ_AT_ONCE));
+    let (mut sender, connection) = http.handshake(TokioIo::new(stream)).await?;
     // The connection ends when the response has been read or dropped.
     tokio::spawn(connection);
     let answered = timeout(ANSWER_WITHIN, sender.send_request(asked)).await;
