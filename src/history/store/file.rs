@@ -70,7 +70,7 @@ impl Store {
         }
         db.execute_batch(
             "PRAGMA auto_vacuum = INCREMENTAL; PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
-             PRAGMA cache_size = -2000; PRAGMA journal_size_limit = 8000000;",
+             PRAGMA cache_size = -500; PRAGMA journal_size_limit = 8000000;",
         )?;
 
         // Only a new database gets its tables. In any other, a missing table is damage.
