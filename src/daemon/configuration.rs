@@ -29,6 +29,8 @@ pub(super) type Reread = Result<ActiveSettings<notify::Settings>, String>;
 pub(super) struct Configuration {
     layout: Layout,
     pub(super) settings: Settings,
+    /// The digest of `settings`, for the report to the other nodes.
+    pub(super) digest: String,
     /// The notification channels.
     pub(super) notify: notify::Settings,
     /// The reason why the present files are not in force, if they are not.
@@ -60,6 +62,7 @@ impl Configuration {
         let mut configuration = Self {
             layout: layout.clone(),
             settings: Settings::default(),
+            digest: String::new(),
             notify: notify::Settings::default(),
             rejected: None,
             hold: None,
@@ -131,6 +134,7 @@ impl Configuration {
                     tracing::warn!("{warning}");
                 }
                 self.settings = active.loaded.settings;
+                self.digest = cluster::digest(&self.settings);
                 self.hooks.send_replace(self.settings.hooks.clone());
                 self.notify = active.loaded.notify;
                 self.rejected = active.rejected.map(|error| error.to_string());

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::agent::Agent;
 use super::cluster::{self, learn_from_cluster};
 use super::spent;
-use crate::cluster::{AgentReport, View, digest};
+use crate::cluster::{AgentReport, View};
 use crate::decide;
 use crate::model::{ClusterFindings, EventKind, Plan, Problem, SizeOption, Snapshot, VmId};
 use crate::observe::Readings;
@@ -77,7 +77,7 @@ impl Agent {
     /// The report of this agent to the other nodes.
     pub(super) fn own_report(&self) -> AgentReport {
         let version = env!("CARGO_PKG_VERSION");
-        let config = digest(&self.config.settings);
+        let config = self.config.digest.clone();
         let rejected = self.config.rejected.as_deref();
         let mut report = AgentReport::new(version, self.started, config, rejected);
         let state = self.shown.state();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -124,7 +125,7 @@ pub struct Capabilities {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub container: BTreeMap<Lever, Capability>,
     /// The memory sizes that modules can reach, in ascending order. Empty if modules cannot be plugged.
-    pub sizes: Vec<Mib>,
+    pub sizes: Arc<[Mib]>,
     /// Differences between the configuration and the running guest, as sentences. The running guest is right.
     pub disagreements: Vec<String>,
 }
@@ -152,7 +153,7 @@ impl Capabilities {
             balloon: no(),
             dimm: no(),
             container: BTreeMap::new(),
-            sizes: Vec::new(),
+            sizes: Arc::default(),
             disagreements: Vec::new(),
         }
     }

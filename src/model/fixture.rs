@@ -108,7 +108,7 @@ pub(crate) fn can(cores: u32, mib: u64) -> Capabilities {
         balloon: now(memory(16), memory(mib)),
         dimm: Capability::no("it was started without memory hotplug"),
         container: BTreeMap::new(),
-        sizes: Vec::new(),
+        sizes: [].into(),
         disagreements: Vec::new(),
     }
 }

@@ -1,5 +1,7 @@
 //! The state of one lever of one guest: its position, its steps and its obstacles.
 
+use std::sync::Arc;
+
 use serde::Serialize;
 
 use super::{Amount, Capability, Lever, Reading, Reason, Size};
@@ -37,7 +39,7 @@ pub enum Stops {
     /// Every multiple of this size.
     Every(Size),
     /// Only these sizes, in ascending order.
-    At(Vec<Size>),
+    At(Arc<[Size]>),
 }
 
 /// Sizes that differ by less are the same stop.
@@ -51,8 +53,8 @@ impl Stops {
         match self {
             Self::Every(grain) => *grain * (size / *grain - ROUNDING).ceil(),
             Self::At(stops) => {
-                let stop = stops.iter().find(|stop| **stop >= size - Size(ROUNDING));
-                stop.or(stops.last()).copied().unwrap_or(size)
+                let smaller = stops.partition_point(|stop| *stop < size - Size(ROUNDING));
+                stops.get(smaller).or(stops.last()).copied().unwrap_or(size)
             }
         }
     }
@@ -62,8 +64,10 @@ impl Stops {
         match self {
             Self::Every(grain) => *grain * (size / *grain + ROUNDING).floor(),
             Self::At(stops) => {
-                let stop = stops.iter().rfind(|stop| **stop <= size + Size(ROUNDING));
-                stop.or(stops.first()).copied().unwrap_or(size)
+                let fitting = stops.partition_point(|stop| *stop <= size + Size(ROUNDING));
+                stops
+                    .get(fitting.saturating_sub(1))
+                    .map_or(size, |stop| *stop)
             }
         }
     }

@@ -96,7 +96,7 @@ impl Reader {
         let stat = cgroup.cpu_stat().map_err(|e| e.to_string());
         let process = match depth {
             Depth::CpuTime => Ok(None),
-            Depth::Usual | Depth::All => self.process(layout, vm, at, depth),
+            Depth::Usual | Depth::All => self.process(layout, vm, &cgroup, at, depth),
         };
         Numbers {
             cpu: CpuTime { at, stat },
@@ -108,36 +108,33 @@ impl Reader {
         &mut self,
         layout: &Layout,
         vm: VmId,
+        cgroup: &Cgroup,
         at: Duration,
         depth: Depth,
     ) -> Result<Option<ProcessNumbers>, String> {
-        let pid_file = file_id(&layout.pid_file(vm));
-        let is_same = pid_file.is_some() && pid_file == self.pid_file && depth != Depth::All;
-        self.pid_file = pid_file;
-        let known = self.process.take().filter(|_| is_same);
-        let slow = self
-            .slow
-            .take()
-            .filter(|slow| is_same && at.saturating_sub(slow.at) < READ_EVERY);
-        // If all threads still exist, the process also exists.
-        let threads = std::mem::take(&mut self.threads);
-        let threads = known.as_ref().and_then(|process| match slow {
-            Some(_) => process
-                .same_threads(&threads)
-                .or_else(|| process.vcpu_threads().ok()),
-            None => process.vcpu_threads().ok(),
-        });
-        let (process, threads) = match (known, threads) {
-            (Some(process), Some(threads)) if !threads.is_empty() => (process, threads),
-            _ => match QemuProcess::find(layout, vm).map_err(|e| e.to_string())? {
-                None => return Ok(None),
-                Some(process) => {
-                    let threads = process.vcpu_threads().unwrap_or_default();
-                    (process, threads)
-                }
-            },
+        if depth == Depth::All {
+            *self = Self::default();
+        }
+        // While all vCPU threads exist, the process is the same one.
+        let recent = self.slow.take();
+        let recent = recent.filter(|slow| at.saturating_sub(slow.at) < READ_EVERY);
+        let known = self.process.take();
+        let same = (known.as_ref())
+            .filter(|_| recent.is_some() && !self.threads.is_empty())
+            .and_then(|process| process.same_threads(&self.threads));
+        let (process, threads, slow) = match (known, same) {
+            (Some(process), Some(threads)) => (process, threads, recent),
+            (known, _) => {
+                let pid_file = file_id(&layout.pid_file(vm));
+                let is_same = pid_file.is_some() && pid_file == self.pid_file;
+                self.pid_file = pid_file;
+                let Some((process, threads)) = find(layout, vm, known.filter(|_| is_same))? else {
+                    return Ok(None);
+                };
+                (process, threads, recent.filter(|_| is_same))
+            }
         };
-        let cgroup = Cgroup::new(layout, vm);
+
         let slow = slow.unwrap_or_else(|| SlowValues {
             at,
             limit: cgroup.cpu_limit().map_err(|e| e.to_string()),
@@ -157,6 +154,25 @@ impl Reader {
         };
         (self.process, self.threads, self.slow) = (Some(process), threads, Some(slow));
         Ok(Some(numbers))
+    }
+}
+
+/// The process of `vm` and its vCPU threads; `None` if the VM does not run. `known` is the process of the last reading.
+fn find(
+    layout: &Layout,
+    vm: VmId,
+    known: Option<QemuProcess>,
+) -> Result<Option<(QemuProcess, Vec<VcpuThread>)>, String> {
+    let with_threads = |process: QemuProcess| {
+        let threads = process.vcpu_threads().unwrap_or_default();
+        (process, threads)
+    };
+    match known.map(with_threads) {
+        Some((process, threads)) if !threads.is_empty() => Ok(Some((process, threads))),
+        _ => {
+            let found = QemuProcess::find(layout, vm).map_err(|e| e.to_string())?;
+            Ok(found.map(with_threads))
+        }
     }
 }
 

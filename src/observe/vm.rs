@@ -28,8 +28,8 @@ pub(super) struct Watched {
     meter: CpuMeter,
     tracker: StatsTracker,
     peak: memory::Peak,
-    /// The vCPU threads at the last reading, and its time.
-    threads: Option<(Duration, BTreeMap<u32, VcpuThread>)>,
+    /// The vCPU threads at the last reading, sorted by number, and its time.
+    threads: Option<(Duration, Vec<VcpuThread>)>,
     /// The total waiting time of threads at the last reading, and its time.
     stalled: Option<(Duration, Duration)>,
     /// The process at the last reading. A new process has new counters.

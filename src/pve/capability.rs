@@ -59,7 +59,7 @@ pub fn capabilities(config: &VmConfig, running: Option<Running<'_>>, wish: Wish)
         },
         balloon: balloon(config, &running, wish),
         dimm,
-        sizes,
+        sizes: sizes.into(),
         disagreements: disagreements(config, &running),
         container: BTreeMap::new(),
     }

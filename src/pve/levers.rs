@@ -140,10 +140,11 @@ fn modules(vm: &VmView, now: Moment) -> LeverState {
     let has = usable.get().unwrap_or_default();
     let total = vm.memory.ceiling.get().unwrap_or_default();
     let in_balloon = total.saturating_sub(has);
-    let sizes = vm.can.sizes.iter().filter(|size| **size > in_balloon);
-    let sizes: Vec<Mib> = sizes.map(|size| size.saturating_sub(in_balloon)).collect();
-    let last = sizes.last().copied().unwrap_or(has);
-    let stops = Stops::At(sizes.into_iter().map(Size::from).collect());
+    let too_small = vm.can.sizes.partition_point(|size| *size <= in_balloon);
+    let sizes = vm.can.sizes[too_small..].iter();
+    let sizes = sizes.map(|size| size.saturating_sub(in_balloon));
+    let last = sizes.clone().next_back().unwrap_or(has);
+    let stops = Stops::At(sizes.map(Size::from).collect());
 
     // The page structures of a new module may use at most half of the guest's available memory.
     let available = vm.memory.need.value().and_then(|need| need.available);

@@ -151,10 +151,9 @@ impl QemuProcess {
     /// Reads the current times of `threads`. `None` if a thread has ended or the kernel has no scheduler statistics;
     /// the caller must then list the threads again.
     pub fn same_threads(&self, threads: &[VcpuThread]) -> Option<Vec<VcpuThread>> {
-        let tasks = self.proc.join(self.pid.to_string()).join("task");
         let now = |thread: &VcpuThread| {
-            let path = tasks.join(thread.thread_id.to_string()).join("schedstat");
-            let (time, waited) = scheduled(&path)?;
+            let file = format!("{}/task/{}/schedstat", self.pid, thread.thread_id);
+            let (time, waited) = scheduled(&self.proc.join(file))?;
             Some(VcpuThread {
                 time,
                 waited: Some(waited),

@@ -6,6 +6,7 @@ mod recommendation;
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -228,7 +229,7 @@ impl VmState {
             pending: view.pending.clone(),
             can: Capabilities {
                 // The list can have a hundred sizes, and readers only need the limits.
-                sizes: Vec::new(),
+                sizes: Arc::default(),
                 ..view.can.clone()
             },
             auto_ballooning: view.memory.balloon.is_automatic()

@@ -1,6 +1,5 @@
 //! The CPU readings of a VM: its vCPUs, its usage and the waiting time of its threads.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Watched;
@@ -71,14 +70,14 @@ impl Watched {
 
     /// The activity of the vCPU threads since the last reading.
     fn thread_shares(&mut self, at: Duration, threads: &[VcpuThread]) -> ThreadShares {
-        let now: BTreeMap<u32, VcpuThread> = threads.iter().map(|t| (t.index, *t)).collect();
-        let Some((then, before)) = self.threads.replace((at, now.clone())) else {
+        let Some((then, before)) = self.threads.replace((at, threads.to_vec())) else {
             return ThreadShares::default();
         };
         let span = at.saturating_sub(then).as_secs_f64();
         // A new thread has no earlier values.
-        let pairs = now.iter().filter_map(|(index, now)| {
-            let before = before.get(index)?;
+        let pairs = threads.iter().filter_map(|now| {
+            let found = before.binary_search_by_key(&now.index, |thread| thread.index);
+            let before = before.get(found.ok()?)?;
             (before.thread_id == now.thread_id).then_some((before, now))
         });
         let mut shares = ThreadShares::default();

@@ -2,7 +2,7 @@
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 
 use super::session::{Refusal, Session};
@@ -155,14 +155,14 @@ pub(super) async fn collect(
         deadline,
         over: None,
     };
-    let balloon_stats = json!({"path": "/machine/peripheral/balloon0", "property": "guest-stats"});
+    let balloon_stats = r#"{"path":"/machine/peripheral/balloon0","property":"guest-stats"}"#;
     // The most important queries are the first, in case that the time is too short for all.
-    let status = visit.ask("query-status", Value::Null).await;
-    let guest_stats = visit.ask("qom-get", balloon_stats).await;
-    let balloon = visit.ask("query-balloon", Value::Null).await;
-    let memory = visit.ask("query-memory-size-summary", Value::Null).await;
+    let status = visit.ask("query-status", None).await;
+    let guest_stats = visit.ask("qom-get", Some(balloon_stats)).await;
+    let balloon = visit.ask("query-balloon", None).await;
+    let memory = visit.ask("query-memory-size-summary", None).await;
     let vcpus = match questions {
-        Questions::All => typed(visit.ask("query-cpus-fast", Value::Null).await),
+        Questions::All => typed(visit.ask("query-cpus-fast", None).await),
         Questions::WithoutVcpus => Err("QEMU was not asked for its vCPUs".to_owned()),
     };
     Answers {
@@ -182,7 +182,11 @@ struct Visit<'a> {
 }
 
 impl Visit<'_> {
-    async fn ask(&mut self, command: &str, arguments: Value) -> Result<Value, Refusal> {
+    async fn ask(
+        &mut self,
+        command: &'static str,
+        arguments: Option<&'static str>,
+    ) -> Result<Value, Refusal> {
         if let Some(why) = &self.over {
             return Err(Refusal::Broken(why.clone()));
         }

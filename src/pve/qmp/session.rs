@@ -1,7 +1,7 @@
 //! One connection to a QMP monitor: lines of JSON with a size limit, one command at a time, as in the client of Proxmox
 //! VE.
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 
@@ -36,21 +36,25 @@ impl Session {
     /// Waits for the greeting and ends the negotiation mode.
     pub(super) async fn greet(&mut self) -> Result<(), String> {
         self.line().await?.get("QMP").ok_or("no QMP greeting")?;
-        match self.command("qmp_capabilities", Value::Null).await {
+        match self.command("qmp_capabilities", None).await {
             Ok(_) => Ok(()),
             Err(Refusal::Error { text, .. } | Refusal::Broken(text)) => Err(text),
         }
     }
 
-    /// Sends one command and waits for its answer. Events in between are ignored.
-    pub(super) async fn command(&mut self, name: &str, arguments: Value) -> Result<Value, Refusal> {
+    /// Sends one command and waits for its answer. Events in between are ignored. `arguments` is a JSON object.
+    pub(super) async fn command(
+        &mut self,
+        name: &'static str,
+        arguments: Option<&'static str>,
+    ) -> Result<Value, Refusal> {
         self.next_id += 1;
-        let id = json!(format!("vm-autoscale-{}", self.next_id));
-        let mut request = json!({"execute": name, "id": id});
-        if !arguments.is_null() {
-            request["arguments"] = arguments;
+        let id = format!("vm-autoscale-{}", self.next_id);
+        let mut request = format!(r#"{{"execute":"{name}","id":"{id}""#);
+        if let Some(arguments) = arguments {
+            request.extend([r#","arguments":"#, arguments]);
         }
-        let request = format!("{request}\n");
+        request.push_str("}\n");
         let sent = self.stream.get_mut().write_all(request.as_bytes()).await;
         sent.map_err(|error| Refusal::Broken(error.to_string()))?;
         loop {
@@ -58,7 +62,7 @@ impl Session {
             if line.get("event").is_some() {
                 continue;
             }
-            if line.get("id") != Some(&id) {
+            if line.get("id").and_then(Value::as_str) != Some(&id) {
                 return Err(Refusal::Broken("an answer to another question".to_owned()));
             }
             if let Some(answer) = line.get_mut("return") {
