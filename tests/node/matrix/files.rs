@@ -259,6 +259,10 @@ fn work_through(file: &str, expected: &[String], damages: &[Damage], restart: bo
             daemon = node.daemon();
         } else if *damage == Damage::Pipe && file.starts_with("etc/pve") {
             outlast_last_answer(&daemon);
+        } else if file == "etc/pve/.vmlist" {
+            // The agent reads this list only after the configuration of a guest has changed.
+            node.set_conf(103, "name", Some(&format!("{damage:?}")));
+            outlast_ticks(&daemon, 3);
         }
         rise(&node);
         let outcome = outcome(&node, expected.and_then(|it| it.parse().ok()));

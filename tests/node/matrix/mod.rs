@@ -34,6 +34,8 @@ profiles:
 const SERVED_WITHIN: Duration = Duration::from_secs(30);
 /// How long a VM is watched that must not get more.
 const WATCHED_FOR: Duration = Duration::from_secs(6);
+/// The time between two steps of a simulated node. Each step writes all files, and many nodes share the machine.
+const UPDATE_MS: u64 = 250;
 const CORES: u32 = 4;
 /// The sizes at which each cell begins, and a need that they do not cover.
 const SMALL_MIB: u64 = 2048;
@@ -157,6 +159,7 @@ fn stage_for(struck: u32, option: &str) -> Stage {
     let vms = vms.into_iter().filter(|vm| vm.id() != VM || struck == VM);
     let node = Node::shaped(
         |scenario| {
+            scenario.node.update_ms = UPDATE_MS;
             if struck == CONTAINER {
                 container.on(scenario);
             }
@@ -176,15 +179,20 @@ fn knows_both(daemon: &Daemon) {
 
 /// Waits until what the agent read before something hung is too old for it.
 fn outlast_last_answer(daemon: &Daemon) {
+    // It reads some of the files every ten seconds.
+    outlast_ticks(daemon, 15);
+}
+
+/// Waits until the agent has decided `count` more times.
+fn outlast_ticks(daemon: &Daemon, count: u64) {
     let ticks = || {
         daemon
             .state()
             .and_then(|state| state["agent"]["figures"]["ticks"]["count"].as_u64())
     };
     let began = ticks();
-    // It reads some of the files every ten seconds.
     eventually("the agent has decided often", || {
-        ticks() > began.map(|ticks| ticks + 14)
+        ticks() >= began.map(|ticks| ticks + count)
     });
 }
 

@@ -11,11 +11,14 @@ use nix::unistd::Pid;
 
 use super::files::{Damage, Damaged};
 use super::*;
+use crate::support::library;
 use crate::support::scenario::MonitorState;
 
 pub(super) const TITLE: &str = "The node";
 /// Sets the clock of one process. In Debian's package `faketime`.
 const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
+/// While this file exists, `tests/node/no_memory.c` refuses new processes.
+const NO_MEMORY: &str = "no-memory";
 
 /// Ends a fault.
 type Repair<'a> = Box<dyn FnOnce() + 'a>;
@@ -23,7 +26,7 @@ type Repair<'a> = Box<dyn FnOnce() + 'a>;
 type Strike = for<'a> fn(&'a System, &Daemon) -> Repair<'a>;
 
 /// What goes wrong, in the words of the page.
-const FAULTS: [(&str, Strike); 14] = [
+const FAULTS: [(&str, Strike); 15] = [
     ("the disk with `/var/lib` is full", |system, _| {
         system.disks[0].fill()
     }),
@@ -33,6 +36,10 @@ const FAULTS: [(&str, Strike); 14] = [
     ("the agent can open no more files", take_descriptors),
     ("no `qm` can be started", |system, _| {
         damage(system, "usr/sbin/qm", Damage::Directory)
+    }),
+    ("the node has no memory for a new process", |system, _| {
+        system.stage.write(NO_MEMORY, "");
+        Box::new(|| fs::remove_file(system.stage.path(NO_MEMORY)).unwrap())
     }),
     ("the clock goes back by an hour", |system, _| {
         system.set_clock(-3600)
@@ -119,9 +126,12 @@ impl System {
 
     fn daemon(&self) -> Daemon {
         let path = |path: &str| self.stage.path(path);
+        let no_memory = library("no_memory", self.stage.root());
+        let libraries = format!("{FAKETIME} {}", no_memory.display());
         self.stage.daemon_where([
             ("NOTIFY_SOCKET", path("notify")),
-            ("LD_PRELOAD", FAKETIME.into()),
+            ("LD_PRELOAD", libraries.into()),
+            ("NO_MEMORY", path(NO_MEMORY)),
             ("FAKETIME_TIMESTAMP_FILE", path("clock")),
             ("FAKETIME_NO_CACHE", "1".into()),
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1".into()),
@@ -191,6 +201,10 @@ fn work_through(name: &str, expected: Option<&String>) -> String {
     calm(&system.stage);
     let mut daemon = system.daemon();
     knows_both(&daemon);
+    // libfaketime removes these files only if the agent ends by itself.
+    for name in ["faketime_shm", "sem.faketime_sem"] {
+        fs::remove_file(format!("/dev/shm/{name}_{}", daemon.pid())).ok();
+    }
     let repair = strike(&system, &daemon);
     rise(&system.stage);
     let outcome = outcome(&system.stage, expected.and_then(|it| it.parse().ok()));
