@@ -285,7 +285,7 @@ fn the_agent_gives_containers_of_a_real_kernel_what_they_need() {
 
 #[test]
 #[ignore = "needs QEMU, busybox, cpio and a kernel in target/guest"]
-fn random_shrinks_kill_nobody() {
+fn random_shrinks_kill_no_process() {
     let number = |name: &str, otherwise: u32| {
         let text = std::env::var(name).ok();
         text.map_or(otherwise, |text| text.parse().unwrap())

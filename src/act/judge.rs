@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn the_outcome_is_what_was_seen_whatever_the_command_said() {
+    fn the_outcome_follows_the_observed_value_and_not_the_result_of_the_command() {
         let failed = CommandResult::Failed("error hotplugging cpu3".into());
         let moved = CommandResult::Declined("the VM has no configuration on this node".into());
         let hung = CommandResult::Interrupted("qm did not end within 120 s".into());
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_guest_ignores_is_partial_and_what_it_hides_is_unknown() {
+    fn a_change_is_partial_if_the_guest_uses_a_part_and_unknown_if_the_guest_reports_nothing() {
         let judged = |guest| {
             judge(
                 &vcpus(1, 4),

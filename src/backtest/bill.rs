@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bill_adds_up_what_was_held_what_was_missing_and_what_was_changed() {
+    fn a_bill_adds_up_the_allocation_the_unmet_demand_and_the_changes() {
         let allocations = [(0, 2.0), (3_600_000, 4.0), (5_400_000, 1.0)];
         let bill = Bill::new(Resource::Cpu, &hours(&[1.0, 3.0]), &allocations);
         assert_eq!((bill.hours, bill.demand), (2.0, 4.0));

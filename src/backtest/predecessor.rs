@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn it_takes_a_step_every_five_minutes_and_goes_down_after_two_low_readings() {
+    fn the_predecessor_steps_every_five_minutes_and_shrinks_after_two_low_readings() {
         let grid = Grid::coarse(Resource::Cpu, 4.0);
         let demand = hours(&[8.0, 0.1]);
         let allocations = size_history(Resource::Cpu, &demand, grid, 1.0, Duration::from_secs(2));

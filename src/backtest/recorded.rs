@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_recorded_is_no_trace() {
+    fn a_recording_without_values_gives_no_trace() {
         let points = [point(0, None), point(60, None)];
         assert_eq!(
             trace("101", &points, Cores::whole(4), Some(Mib::gib(4))),

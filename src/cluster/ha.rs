@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_state_of_calm_allows_a_change() {
+    fn an_ha_state_of_transition_or_error_blocks_a_change() {
         for state in [
             "error",
             "fence",

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_knows_its_owners_settings_and_what_was_changed_in_it() {
+    fn the_baseline_of_a_copy_has_the_owners_settings_and_the_later_edits() {
         let line = notes("Web", &baseline(OWN, SCALED));
         // Each copy, and the settings that its owner made: the values that the agent did not set.
         for (copy, own) in [

@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_as_it_was_is_left_alone() {
+    fn an_unchanged_configuration_needs_no_command() {
         let same = "memory: 4096\nballoon: 1024\nvcpus: 1\n";
         assert_eq!(commands(same, same, None), (Vec::new(), String::new()));
     }

@@ -297,7 +297,7 @@ mod tests {
 
     /// `read_below` relies on this order.
     #[test]
-    fn each_key_stands_once_and_beside_the_others_of_its_section() {
+    fn each_key_appears_once_and_beside_the_other_keys_of_its_section() {
         let names: Vec<&str> = VM
             .iter()
             .map(|key| key.name)

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_else_can_hold_the_lock_also_where_an_earlier_version_left_it_open() {
+    fn the_lock_is_exclusive_and_private_even_if_an_earlier_version_left_it_readable() {
         let root = tempfile::tempdir().unwrap();
         let layout = Layout::new(root.path());
         fs::create_dir_all(layout.run_dir()).unwrap();

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_configuration_would_not_manage_is_refused_with_what_to_do() {
+    fn manage_refuses_a_vm_that_the_configuration_would_not_select_and_names_the_remedy() {
         let mut settings = Settings::default();
         let fast = VmSettings {
             profile: "fast".to_owned(),

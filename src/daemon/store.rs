@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_learned_of_a_vm_goes_with_the_vm_but_not_at_the_first_glance() {
+    async fn the_learned_state_of_a_vm_that_is_gone_is_dropped_at_the_second_check() {
         let root = tempfile::tempdir().unwrap();
         let (mut store, mut learned) = open(&Layout::new(root.path()), true);
         learned.resume(vm(101), VmLearned::default());
@@ -336,7 +336,7 @@ mod tests {
 
     /// With 30 MB for samples and ledger (`history::recorder::tests::files`), these are 50 MB.
     #[test]
-    fn what_the_agent_learns_of_a_hundred_vms_costs_at_most_20_mb_of_writes_a_day() {
+    fn the_learned_state_of_a_hundred_vms_costs_at_most_20_mb_of_writes_a_day() {
         const CHANGES_A_DAY: usize = 50;
         let learned = known();
         let a_day = |every: Duration| (24 * 3600 / every.as_secs()) as usize;

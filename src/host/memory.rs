@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn the_arc_gives_back_what_is_above_its_minimum_and_never_less_than_nothing() {
+    fn the_reclaimable_arc_is_its_size_above_the_minimum_and_never_negative() {
         assert_eq!(reclaimable(&arcstats(6 << 30, 1 << 30)), Some(Mib::gib(5)));
         let memory = Memory::parse(MEMINFO, Mib::gib(5)).unwrap();
         assert_eq!(memory.free(), Mib(22447) + Mib::gib(5));

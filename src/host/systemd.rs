@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_systemd_that_reads_no_messages_holds_up_nobody() {
+    fn a_systemd_that_reads_no_messages_does_not_block_the_sender() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");
         let systemd = UnixDatagram::bind(&path).unwrap();

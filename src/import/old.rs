@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flag_is_what_python_took_for_one() {
+    fn a_flag_accepts_the_boolean_words_of_the_python_predecessor() {
         for (text, flag) in [
             ("yes", true),
             ("On", true),

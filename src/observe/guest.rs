@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn page_cache_is_no_need_and_calm_is_no_shortage() {
+    fn page_cache_is_not_need_and_a_calm_guest_has_no_shortage() {
         let calm = after(|_| {});
         assert_eq!(
             (calm.need, calm.pressure, calm.out_of_memory),
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_guest_does_not_report_is_unknown_and_no_sign() {
+    fn missing_guest_counters_mean_no_pressure_and_stale_statistics_mean_an_unknown_need() {
         let silent = after(|s| (s.oom_kills, s.alloc_stalls, s.swap_in) = (None, None, None));
         assert!(!silent.pressure);
         let mut stale = stats(0);

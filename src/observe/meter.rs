@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_measured_is_unknown_not_zero() {
+    fn usage_without_a_measurement_is_unknown_and_not_zero() {
         let mut meter = CpuMeter::default();
         assert_eq!(meter.read_out(), None);
         meter.sample(second(1), counters(5_000_000));
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_old_limit_throttled_does_not_count_under_the_new_one() {
+    fn throttling_under_the_old_limit_does_not_count_under_the_new_limit() {
         let mut meter = CpuMeter::default();
         let mut throttled = Vec::new();
         for (at, limit) in [(0, 1), (1, 1), (2, 1), (3, 1), (4, 3), (5, 3), (6, 3)] {

@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_waits_twice_for_a_monitor_that_accepts_and_says_nothing() {
+    async fn the_agent_does_not_wait_twice_for_a_monitor_that_accepts_and_stays_silent() {
         let folder = tempfile::tempdir().unwrap();
         let socket = folder.path().join("101.qmp");
         let _listener = tokio::net::UnixListener::bind(&socket).unwrap();

@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_used_long_ago_counts_no_more() {
+    fn old_cpu_usage_of_the_node_no_longer_counts() {
         let mut busy = vec![100; 12];
         busy.extend([0; 12]);
         assert_eq!(used(&busy).last(), Some(&Some(0.0)));

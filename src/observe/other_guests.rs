@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_vm_was_given_and_has_not_touched_is_its_own() {
+    fn the_untouched_memory_of_a_vm_counts_as_promised_to_that_vm() {
         let stage = Stage::new();
         for (config, left) in [
             ("memory: 8192\n", 6144),
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_pve_drops_costs_nobody_else_anything() {
+    fn a_line_that_pve_drops_does_not_make_the_resources_of_a_vm_unknown() {
         let stage = Stage::new();
         for config in [
             "cores: 2  # x\nmemory: 8192\n",
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreadable_configuration_counts_as_what_the_process_may_use() {
+    fn a_vm_with_an_unreadable_configuration_counts_with_the_limits_of_its_process() {
         let stage = Stage::new();
         assert_eq!(stage.resources(Err("EIO"), None), (2.0, 6144));
         stage.started_with("-m size=1024,slots=255,maxmem=524288M");

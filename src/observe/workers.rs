@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn one_that_hangs_holds_up_no_other_and_is_taken_back_when_it_ends() {
+    async fn a_worker_that_hangs_blocks_no_other_worker_and_is_reused_when_it_ends() {
         let (release, gate) = mpsc::channel();
         let gate = Arc::new(Mutex::new(gate));
         let mut workers = Workers::default();
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn what_is_not_named_any_more_is_forgotten() {
+    async fn a_worker_whose_key_is_no_longer_requested_is_dropped() {
         let mut workers: Workers<u32, u32, ()> = Workers::default();
         let nothing = |_, _: &mut u32, ()| ();
         workers.run(vec![(1, ()), (2, ())], nothing).await;

@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_did_not_happen_says_so_and_what_is_true_now() {
+    fn the_event_of_an_unfinished_change_shows_the_outcome_and_the_current_value() {
         let now = Reading::known(
             Amount::Cpu(Cores::whole(1)),
             Moment::from_millis(0),
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_names_the_actor_the_reason_and_what_came_of_it() {
+    fn a_record_names_the_actor_the_reason_and_the_outcome() {
         let record = |order, outcome, detail: &str| CommandRecord {
             id: 1,
             by: Actor::Root,

@@ -362,14 +362,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn after_the_limit_the_whole_group_is_gone_with_what_it_had_said() {
+    async fn a_timeout_ends_the_whole_process_group_and_keeps_its_output() {
         let done = sh("echo $$; sleep 777 & sleep 777", SHORT).await;
         assert_eq!(done.ended, Ended::TimedOut);
         all_gone(done.stdout.trim()).await;
     }
 
     #[tokio::test]
-    async fn who_ignores_sigterm_is_killed() {
+    async fn a_command_that_ignores_sigterm_is_killed() {
         let done = sh("trap '' TERM; echo $$; while :; do sleep 1; done", SHORT).await;
         assert_eq!(done.ended, Ended::TimedOut);
         all_gone(done.stdout.trim()).await;

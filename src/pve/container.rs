@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn need_is_never_below_what_the_kernel_cannot_drop() {
+    fn the_need_is_never_below_the_memory_that_the_kernel_cannot_drop() {
         let memory = ContainerMemory {
             current: 0,
             kept: 10 * MIB,

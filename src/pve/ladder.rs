@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_of_768_cpus_tells_its_address_bits() {
+    fn the_address_bits_of_a_node_with_768_cpus_are_read() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::new(dir.path());
         std::fs::create_dir_all(layout.proc()).unwrap();

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_what_qemu_was_started_with() {
+    fn the_memory_size_comes_from_the_command_line_of_qemu() {
         let plain = launch("/usr/bin/kvm -id 101 -smp 2,sockets=1 -m 4096 -object x");
         assert_eq!(plain.memory, Some(Mib(4096)));
         assert!(!plain.grows && !plain.pinned);

@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_of_an_older_version_reports_what_is_used() {
+    fn the_free_memory_of_an_older_node_is_computed_from_its_used_memory() {
         let line = format!(
             "pve2-node/pve2:9::1:0.4:16:0.1:0:{}:{}:0:0\n",
             64 * GIB,

@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_get_better_is_tried_once() {
+    fn a_failure_that_a_retry_cannot_fix_is_not_retried() {
         for cause in [
             Cause::Locked("backup".to_owned()),
             Cause::TimedOut,

@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn what_starts_has_nothing_against_it() {
+    fn a_configuration_that_starts_has_no_obstacles() {
         for config in [
             "memory: 2100\ncores: 6\n",
             "hotplug: cpu,memory\nnuma: 1\nmemory: 2560\ncores: 4\nvcpus: 1\n",
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_of_the_node_stands_against_it() {
+    fn unknown_properties_of_the_node_are_obstacles_to_a_start() {
         let blind = StartNode {
             cpus: None,
             address_bits: None,

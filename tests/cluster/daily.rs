@@ -79,7 +79,7 @@ impl Days {
 }
 
 #[test]
-fn one_agent_reports_what_the_day_was_like_and_the_first_day_has_none_behind_it() {
+fn one_agent_sends_the_daily_report_and_none_does_during_the_first_day() {
     let mut days = Days::new();
     days.until(23 * HOUR);
     assert_eq!(days.reported, []);
@@ -118,7 +118,7 @@ fn an_agent_that_is_silent_for_hours_is_reported_by_another_one() {
 }
 
 #[test]
-fn whenever_the_one_whose_turn_it_is_dies_another_one_takes_over_and_none_reports_twice() {
+fn if_the_agent_on_duty_dies_another_agent_takes_over_and_no_day_is_reported_twice() {
     let almost_a_day = || Days::new().since_last(24 * HOUR - 15);
     let mut turn = almost_a_day();
     turn.until(HOUR);

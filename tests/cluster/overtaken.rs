@@ -122,7 +122,7 @@ impl Pair {
 }
 
 #[test]
-fn what_another_agent_did_in_the_meantime_is_not_undone_by_a_note_that_comes_late() {
+fn a_late_note_does_not_overwrite_the_newer_change_of_another_agent() {
     let mut pair = Pair::new();
     let late = pair.change(0, 1, 2);
     pair.migrate(1);
@@ -139,7 +139,7 @@ fn what_another_agent_did_in_the_meantime_is_not_undone_by_a_note_that_comes_lat
 }
 
 #[test]
-fn a_note_that_comes_late_is_written_down_where_nobody_did_anything_since() {
+fn a_late_note_is_written_if_no_other_agent_made_a_change_since() {
     let mut pair = Pair::new();
     pair.migrate(1);
     pair.round(1, None);

@@ -27,7 +27,7 @@ fn told() -> Vec<(i64, f64)> {
 }
 
 #[test]
-fn the_example_on_the_page_of_the_policies_is_what_the_agent_decides() {
+fn the_example_on_the_page_of_the_policies_matches_the_decisions_of_the_agent() {
     let at = |hour: i64, minute: i64| (hour * 60 + minute) * 60_000;
     let needs = [
         (0, 0.3),

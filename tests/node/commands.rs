@@ -320,7 +320,7 @@ fn prepare_shows_first_then_sets_and_a_power_cycle_does_the_rest() {
 }
 
 #[test]
-fn prepare_knows_the_maximum_of_a_vm_before_it_is_managed_and_says_what_does_not_start() {
+fn prepare_uses_the_maximum_of_an_unmanaged_vm_and_reports_a_vm_that_would_not_start() {
     let vm = |id| Vm::new(id).without_hotplug().cores(2).tags("");
     let node = Node::with([vm(101), vm(102)]);
     node.set_conf(102, "cores", Some("32"));

@@ -117,7 +117,7 @@ fn a_vm_whose_tag_was_removed_by_hand_is_named_by_doctor_and_released() {
 }
 
 #[test]
-fn no_command_takes_memory_from_a_vm_whose_release_left_it_what_it_needs() {
+fn no_command_takes_needed_memory_from_a_vm_after_its_release() {
     let vm = Vm::new(101).memory(8192).balloon(2048).set("shares", 0);
     let node = Node::with([vm.uses_memory(3500.0)]);
     node.write_config("check_interval: 1s\n");
@@ -157,7 +157,7 @@ fn a_node_that_was_reinstalled_finds_the_shared_settings_again() {
 }
 
 #[test]
-fn after_the_only_node_was_reinstalled_the_notes_of_restored_vms_tell_what_they_had() {
+fn after_the_only_node_is_reinstalled_the_notes_of_restored_vms_supply_the_baseline() {
     let all = [
         "var/lib/vm-autoscale",
         "run/vm-autoscale",

@@ -54,7 +54,7 @@ pub(crate) fn decides(daemon: &Daemon, times: u32) {
 }
 
 #[test]
-fn each_edit_is_reported_once_and_is_what_release_puts_back() {
+fn each_edit_is_reported_once_and_release_restores_the_edited_value() {
     let memory = |id| Vm::new(id).memory(8192).uses_memory(3500.0);
     let node = Node::with([
         Vm::new(101).cores(8).vcpus(1).cpu(3.5),
@@ -122,7 +122,7 @@ fn each_edit_is_reported_once_and_is_what_release_puts_back() {
 }
 
 #[test]
-fn a_change_by_apply_and_a_balloon_that_still_moves_are_nobodys_hand() {
+fn a_change_by_apply_and_a_balloon_that_still_moves_are_not_manual_changes() {
     let slow = Vm::new(102).memory(16384).balloon(2048).uses_memory(6000.0);
     let slow = slow.guest(|guest| guest.balloon_mib_per_s = 100.0);
     let node = Node::with([Vm::new(101).cores(8).vcpus(1).cpu(3.5), slow]);
@@ -203,7 +203,7 @@ fn sizes(config: &str) -> BTreeSet<&str> {
 const OWN: [&str; 2] = ["balloon: 1024", "vcpus: 2"];
 
 #[test]
-fn copies_know_what_the_owner_had_set() {
+fn copies_of_a_vm_keep_a_record_of_the_owners_settings() {
     let vm = marked(101)
         .cores(8)
         .vcpus(2)

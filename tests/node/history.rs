@@ -95,7 +95,7 @@ fn samples_last_changes_and_daily_peaks_outlive_the_agent() {
 }
 
 #[test]
-fn what_cannot_be_shown_is_said_with_the_way_out() {
+fn a_history_query_that_cannot_be_answered_fails_with_an_explanation() {
     let node = Node::with([Vm::new(101)]);
     let none = node.agent(["history", "--samples", "101"]);
     assert_eq!(none.code, Some(1));

@@ -78,7 +78,7 @@ fn a_used_up_budget_stops_growth_until_the_next_day() {
 }
 
 #[test]
-fn a_budget_contains_what_the_vm_used_on_another_node() {
+fn a_budget_includes_the_usage_of_the_vm_on_another_node() {
     let node = Node::with([Vm::new(101).cores(8).vcpus(1).cpu(3.5)]);
     // VM 101 has used two core-hours there. A report of this form is in /etc/pve for each node.
     let until = Moment::from_millis(now() + HOUR);

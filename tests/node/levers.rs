@@ -246,7 +246,7 @@ fn virtiofs_and_custom_numa_leave_the_balloon() {
 }
 
 #[test]
-fn what_an_admin_sets_by_hand_is_respected_and_is_what_release_puts_back() {
+fn a_manual_value_is_respected_and_becomes_the_baseline() {
     let node = Node::with([Vm::new(101).cores(8).vcpus(1).cpu(3.5)]);
     node.write_config(
         "check_interval: 1s\nprofiles:\n  default:\n    cooldown: {up: 1s, down: 1h}\n",

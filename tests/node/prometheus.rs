@@ -208,7 +208,7 @@ fn prometheus_scrapes_with_a_token_alerts_and_answers_every_query_of_the_dashboa
 
 #[test]
 #[ignore = "needs Debian's victoria-metrics: .ci/run"]
-fn victoria_metrics_takes_what_goes_to_the_datacenters_metric_servers() {
+fn victoria_metrics_accepts_the_data_for_the_datacenters_metric_servers() {
     let node = short_of_cpu("metrics: {pve_servers: true, textfile: true}\n");
     let port = free_port();
     let server =

@@ -50,7 +50,7 @@ fn the_clusters_settings_are_followed_by_themselves_and_a_faulty_file_changes_no
 }
 
 #[test]
-fn what_the_day_was_like_is_reported_once_by_the_agent_whose_turn_it_is() {
+fn the_agent_on_duty_sends_the_daily_report_once() {
     let node = Node::with([Vm::new(101)]);
     node.write_config("check_interval: 1s\n");
     let mark = node.path("etc/pve/vm-autoscale/sweep.json");

@@ -94,7 +94,7 @@ fn topic(word: &str) -> vm_autoscale::notify::Topic {
 
 #[tokio::test]
 #[ignore = "needs python3"]
-async fn what_could_not_be_sent_before_the_stop_is_sent_after_the_start() {
+async fn a_message_that_could_not_be_sent_before_the_stop_is_sent_after_the_start() {
     let server = Server::http();
     let spool = tempfile::tempdir().unwrap();
     let away = only(Kind::Webhook(hook("http://127.0.0.1:1/ok")));

@@ -60,7 +60,7 @@ async fn a_ca_file_that_is_none_is_named() {
 /// The whole program, as an admin runs it. `SSL_CERT_FILE` stands for the system's store, which OpenSSL reads the same way.
 #[test]
 #[ignore = "needs python3-aiosmtpd and openssl"]
-fn what_the_system_trusts_is_trusted_even_a_certificate_that_signed_itself() {
+fn a_certificate_in_the_system_store_is_trusted_even_if_it_is_self_signed() {
     let all = [
         Certificate::by_private_authority(),
         Certificate::self_signed(),

@@ -19,7 +19,7 @@ fn kind(url: &str) -> Kind {
 
 #[tokio::test]
 #[ignore = "needs python3"]
-async fn a_webhook_gets_its_headers_and_a_body_that_proves_who_sent_it() {
+async fn a_webhook_gets_its_headers_and_a_signed_body() {
     let server = Server::http();
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("key"), "signing-key\n").unwrap();

@@ -265,7 +265,7 @@ fn a_load_of_one_thread_fills_one_vcpu_only() {
 }
 
 #[test]
-fn memory_grows_by_a_module_and_the_balloon_keeps_what_it_took() {
+fn memory_grows_by_a_module_and_the_balloon_keeps_its_size() {
     let node = Node::with([recorded_vm().set("shares", 0).balloon(1024)]);
     assert_eq!(node.vm(101).balloon_mib, 1024);
     let mut monitor = node.monitor(101);

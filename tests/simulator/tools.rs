@@ -101,7 +101,7 @@ fn tags_apply_at_once_in_lower_case_sorted_and_each_once() {
 }
 
 #[test]
-fn deleting_what_is_not_set_is_a_warning_and_an_unknown_name_an_error() {
+fn deleting_an_unset_option_is_a_warning_and_an_unknown_name_is_an_error() {
     let node = Node::with([Vm::new(101)]);
     let run = set(&node, "--delete affinity").succeeded();
     assert_eq!(
@@ -148,7 +148,7 @@ fn deleting_a_running_vms_topology_waits_and_revert_takes_it_back() {
 }
 
 #[test]
-fn asking_for_what_is_pending_tries_again() {
+fn setting_a_pending_value_again_retries_the_change() {
     let node = Node::with([Vm::new(101)
         .guest(|guest| guest.releases_vcpus = false)
         .vcpus(2)]);
@@ -315,7 +315,7 @@ fn a_fault_can_fail_lie_or_only_warn() {
 }
 
 #[test]
-fn a_command_killed_half_way_leaves_what_it_had_done() {
+fn a_command_killed_half_way_leaves_its_partial_change() {
     let node = Node::with([Vm::new(101)]);
     node.faults("- {command: qm, args: set 101 --vcpus, times: 1, at: half_plugged, do: kill}");
     assert_eq!(set(&node, "--vcpus 4").code, None);

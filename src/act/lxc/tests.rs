@@ -14,7 +14,7 @@ fn a_quota_is_written_in_hundredths_and_never_less_than_asked_for() {
 }
 
 #[test]
-fn only_what_hurts_the_container_is_harm() {
+fn only_out_of_memory_events_long_stalls_and_many_refaults_count_as_harm() {
     let before = ContainerMemory::default();
     let after = |change: fn(&mut ContainerMemory)| {
         let mut now = before;

@@ -115,7 +115,7 @@ fn a_resource_that_is_switched_off_stays_as_it_is() {
 }
 
 #[test]
-fn what_is_not_recorded_changes_nothing_and_what_follows_is_not_foreseen() {
+fn a_replay_changes_no_size_during_a_gap_in_the_recording() {
     let settings = Settings::default();
     for (resource, own) in ways() {
         let unit = if resource == Resource::Cpu {

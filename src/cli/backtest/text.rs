@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_narrower_than_the_table_breaks_it() {
+    fn a_terminal_narrower_than_the_table_does_not_break_the_report() {
         for width in [0, 1, 20, 40] {
             assert!(plain(width).contains("fixed at peak"));
         }

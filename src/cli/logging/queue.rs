@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_hangs_costs_lines_which_are_counted_and_holds_up_nobody() {
+    fn a_log_that_hangs_drops_and_counts_lines_and_does_not_block_the_caller() {
         let (open, gate) = sync_channel(0);
         let written = Arc::default();
         let sink = Slow {

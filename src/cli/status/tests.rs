@@ -99,7 +99,7 @@ fn a_calm_vm_in_its_first_hour_says_until_when_nothing_is_taken_from_it() {
 }
 
 #[test]
-fn what_does_not_work_is_red_and_what_waits_is_yellow() {
+fn a_vm_with_a_fault_is_red_and_a_vm_that_waits_is_yellow() {
     let text = screen(&state(), NOW, 80, &LastDay::new());
     let line = |name: &str| text.lines().find(|l| l.contains(name)).unwrap();
     assert!(line("windows").contains("\x1b[31m"), "{text:?}");

@@ -94,7 +94,7 @@ fn a_quota_that_is_rounded_up_and_a_vcpu_that_is_written_late_are_the_agents() {
 }
 
 #[test]
-fn after_a_change_only_what_came_of_it_is_the_agents() {
+fn after_a_change_only_the_resulting_value_counts_as_set_by_the_agent() {
     let mut baseline = growing();
     let is = settings("vcpus: 5\n");
     baseline.settle(&is, &[], NOW);
@@ -107,7 +107,7 @@ fn after_a_change_only_what_came_of_it_is_the_agents() {
 }
 
 #[test]
-fn what_a_person_sets_is_the_owners_and_the_rest_of_the_baseline_stays() {
+fn a_manual_edit_becomes_the_owners_setting_and_the_rest_of_the_baseline_stays() {
     let mut baseline = Baseline::new(settings("balloon: 1024\nvcpus: 2\n"));
     let took = set(&[("shares", "0"), ("balloon", "3072")]);
     baseline.intend(&settings("balloon: 1024\nvcpus: 2\n"), &took, NOW);

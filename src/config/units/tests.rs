@@ -5,7 +5,7 @@ fn hint<T: Scalar + std::fmt::Debug>(text: &str) -> String {
 }
 
 #[test]
-fn each_unit_reads_what_it_shows() {
+fn each_unit_parses_and_prints_the_same_text() {
     for text in ["512MiB", "4GiB", "1TiB", "1536MiB", "0MiB"] {
         assert_eq!(Mib::read(text).unwrap().show(), text);
     }
@@ -99,7 +99,7 @@ fn a_tag_has_the_form_that_proxmox_accepts() {
 
 proptest::proptest! {
     #[test]
-    fn what_is_shown_reads_back_as_the_same(mib in 0..1_u64 << 22, milli in 0..4_096_000_u32, ms in 0..86_400_000_u64, part in 0..=10_000_u32) {
+    fn a_printed_quantity_parses_to_the_same_value(mib in 0..1_u64 << 22, milli in 0..4_096_000_u32, ms in 0..86_400_000_u64, part in 0..=10_000_u32) {
         assert_eq!(Mib::read(&Mib(mib).show()), Ok(Mib(mib)));
         assert_eq!(Cores::read(&Cores::milli(milli).show()), Ok(Cores::milli(milli)));
         let duration = Duration::from_millis(ms);

@@ -119,7 +119,7 @@ proptest! {
     }
 
     #[test]
-    fn what_was_learned_survives_being_stored(
+    fn a_policy_decides_the_same_after_its_state_is_stored_and_loaded(
         resource in resources(),
         shares in shares(),
         look in prop::sample::select(&LOOKS),
@@ -139,7 +139,7 @@ proptest! {
     }
 
     #[test]
-    fn who_uses_nothing_is_given_nothing_more(resource in resources(), shares in shares()) {
+    fn a_vm_that_uses_nothing_does_not_grow(resource in resources(), shares in shares()) {
         for kind in KINDS {
             let mut vm = Vm::new(kind, resource);
             shares.iter().for_each(|share| { vm.live(share * vm.limits.1); });
@@ -243,7 +243,7 @@ fn the_throttling_of_the_second_before_a_growth_does_not_lead_to_the_next_one() 
 }
 
 #[test]
-fn full_use_gives_what_was_needed_lately_at_once() {
+fn a_saturated_vm_grows_to_its_recent_peak_at_once() {
     let mut vm = calm_vm(Resource::Cpu, 0.3);
     sizes(&mut vm, 60, |_| 5.5);
     let down = sizes(&mut vm, 3 * 3600, |_| 0.3);
@@ -252,7 +252,7 @@ fn full_use_gives_what_was_needed_lately_at_once() {
 }
 
 #[test]
-fn what_the_threads_waited_for_sets_the_size() {
+fn the_wait_time_of_the_threads_sets_the_size() {
     let mut vm = calm_vm(Resource::Cpu, 0.3);
     vm.limits.2 = 0.1;
     vm.waiting = Some(2.0);
@@ -352,7 +352,7 @@ fn a_guest_whose_use_drops_from_nearly_all_it_has_gets_half_as_much_again() {
 }
 
 #[test]
-fn a_guest_in_distress_keeps_what_it_was_given_for_hours() {
+fn a_guest_in_distress_grows_and_keeps_at_least_its_former_size_for_hours() {
     let mut vm = calm_vm(Resource::Memory, 3000.0);
     let before = vm.allocation;
     vm.allocation = vm.tell(3000.0, true).amount;

@@ -207,7 +207,7 @@ fn shrinks_that_failed_do_not_delay_the_growth_of_a_guest_that_is_short() {
 }
 
 #[test]
-fn a_mode_other_than_auto_shows_what_it_wants_and_does_nothing() {
+fn a_mode_other_than_auto_shows_the_recommendation_and_changes_nothing() {
     let mut busy = vm(101);
     busy.cpu.usage = wants_four();
     let mut story = Story::with_vms([busy]);

@@ -124,7 +124,7 @@ fn a_vm_above_its_maximum_comes_down_only_as_its_need_allows() {
 }
 
 #[test]
-fn what_an_admin_sets_by_hand_stays_for_an_hour_unless_the_guest_is_short() {
+fn a_manual_value_stays_for_an_hour_unless_the_guest_is_short() {
     let mut settings = VmSettings {
         watch_first: Duration::ZERO,
         ..VmSettings::default()

@@ -37,7 +37,7 @@ fn nowhere(most: Amount) -> Reason {
 }
 
 #[test]
-fn it_grows_to_what_the_roomiest_other_node_could_give_it() {
+fn a_vm_grows_only_to_the_size_that_fits_the_other_node_with_the_most_room() {
     let alone = busy_beside([]).tick();
     let free = busy_beside([other("pve2", 64, Mib::gib(60))]).tick();
     assert_eq!(targets(&free), targets(&alone), "there is room for all");
@@ -67,7 +67,7 @@ fn without_room_elsewhere_it_stays_and_the_reason_names_the_node() {
 }
 
 #[test]
-fn what_it_has_already_is_not_taken_for_the_sake_of_another_node() {
+fn a_vm_does_not_shrink_to_fit_another_node() {
     let mut story = busy_beside([other("pve2", 1, Mib::gib(2))]);
     story.vm(101).cpu.usage = cpu_usage(1.6);
     story.vm(101).memory.need = memory_need(3400);

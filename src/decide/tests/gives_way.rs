@@ -40,7 +40,7 @@ fn wait(story: &mut Story, minutes: u64) {
 }
 
 #[test]
-fn calm_vms_give_way_before_one_in_need_is_left_without() {
+fn calm_vms_give_way_before_a_vm_in_need_is_refused() {
     let mut story = a_calm_vm_on_a_full_node();
     joins(&mut story, holding(101, Mib::gib(2), 1900));
     let plan = story.step();
@@ -66,7 +66,7 @@ fn calm_vms_give_way_before_one_in_need_is_left_without() {
 }
 
 #[test]
-fn nobody_gives_way_to_a_lower_priority() {
+fn no_vm_gives_way_to_a_vm_of_lower_priority() {
     for (priority, gives_way) in [(100, true), (99, false)] {
         let mut story = a_calm_vm_on_a_full_node();
         let mut lower = story.settings.profiles["default"].clone();
@@ -222,7 +222,7 @@ fn only_a_vm_that_may_be_shrunk_gives_way() {
 }
 
 #[test]
-fn under_every_policy_the_calm_give_way() {
+fn a_calm_vm_gives_way_under_every_policy() {
     let mut story = nearly_full([holding(102, Mib::gib(10), 3000)], Mib::ZERO);
     under_the_classic_rule(&mut story, 102);
     wait(&mut story, 11);
@@ -235,7 +235,7 @@ fn under_every_policy_the_calm_give_way() {
 }
 
 #[test]
-fn the_calm_give_way_for_what_is_missing_of_a_growth_too() {
+fn a_calm_vm_also_gives_way_when_a_growth_fits_only_in_part() {
     for (free, gives_way) in [(300, true), (4000, false)] {
         let mut story = a_calm_vm_on_a_full_node();
         joins(&mut story, holding(101, Mib::gib(2), 1900));
@@ -248,7 +248,7 @@ fn the_calm_give_way_for_what_is_missing_of_a_growth_too() {
 }
 
 #[test]
-fn what_is_given_back_of_itself_is_not_taken_from_others_as_well() {
+fn memory_that_one_vm_returns_anyway_is_not_also_taken_from_other_vms() {
     let shrinks = |need| {
         let mut story = a_calm_vm_on_a_full_node();
         joins(&mut story, holding(103, Mib::gib(8), need));
@@ -269,7 +269,7 @@ fn what_is_given_back_of_itself_is_not_taken_from_others_as_well() {
 }
 
 #[test]
-fn a_vm_that_was_short_lately_does_not_give_way() {
+fn a_vm_that_was_short_in_the_last_ten_minutes_does_not_give_way() {
     for (minutes_ago, gives) in [(5, false), (11, true)] {
         let short = |_: &mut VmSettings, story: &mut Story| {
             let calm = story.vm(102).memory.need.clone();
@@ -289,7 +289,7 @@ fn a_vm_that_was_short_lately_does_not_give_way() {
 }
 
 #[test]
-fn nothing_is_taken_where_all_of_it_is_not_enough_for_anything() {
+fn no_vm_gives_way_if_all_spare_memory_is_too_little_for_a_growth() {
     for (spare, gives) in [(1000, false), (1200, true)] {
         let least = |own: &mut VmSettings, story: &mut Story| {
             let held = story.vm(102).memory.balloon.actual.get().unwrap();

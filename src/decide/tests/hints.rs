@@ -22,7 +22,7 @@ fn hinted(cores: u32) -> Story {
 }
 
 #[test]
-fn a_hint_gives_a_vm_what_it_is_about_to_need_and_no_longer_than_it_lasts() {
+fn a_hint_raises_the_size_of_a_vm_only_until_the_hint_expires() {
     let mut story = hinted(6);
     while !story.step().changes.is_empty() {}
     assert_eq!(story.vm(101).cpu.vcpus.get(), Some(6));

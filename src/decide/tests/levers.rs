@@ -62,7 +62,7 @@ fn a_module_adds_to_all_memory_also_while_some_is_in_the_balloon() {
 }
 
 #[test]
-fn a_guest_can_pay_for_the_page_structures_of_what_it_gets() {
+fn a_growth_is_limited_so_that_its_page_structures_fit_the_available_guest_memory() {
     let mut vm = hungry(4000);
     vm.memory.need = memory_need(4050).map(|mut need| {
         need.available = Some(Mib(46));
@@ -242,7 +242,7 @@ fn is_left(story: &mut Story, from: SizeValue) -> bool {
 }
 
 #[test]
-fn what_an_admin_sets_stays_in_the_direction_in_which_it_was_moved() {
+fn the_agent_does_not_reverse_a_manual_change_but_may_continue_its_direction() {
     assert!(
         is_left(&mut held_at_four(0.5), Some(2)),
         "raised: nothing is taken"
@@ -276,7 +276,7 @@ fn a_guest_that_is_short_gets_more_than_an_admin_has_left_it() {
 }
 
 #[test]
-fn what_an_admin_sets_stays_above_the_maximum_as_well() {
+fn a_manual_value_is_also_held_above_the_maximum() {
     let mut story = held_at_four(0.5);
     let own = story.settings.profiles.get_mut("default").unwrap();
     own.cpu.max = Some(Cores::whole(2));
@@ -304,7 +304,7 @@ fn a_balloon_that_was_given_to_pvestatd_is_left_alone_both_ways() {
 }
 
 #[test]
-fn what_an_admin_raised_by_one_lever_is_not_taken_back_by_another() {
+fn a_manual_increase_by_one_lever_is_not_undone_by_another_lever() {
     let mut story = held_at_four(2.0);
     let own = story.settings.profiles.get_mut("default").unwrap();
     own.memory.rule.steady.down = Duration::ZERO;

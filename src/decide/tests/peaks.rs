@@ -97,7 +97,7 @@ fn vcpus_are_there_a_moment_before_nine_and_the_reason_says_why() {
 }
 
 #[test]
-fn where_it_is_switched_off_nothing_is_given_before_nine() {
+fn with_prediction_off_a_vm_does_not_grow_before_its_daily_peak() {
     let mut story = story();
     set_predict(&mut story, false);
     days(&mut story, LEARNED);

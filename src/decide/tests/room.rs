@@ -73,7 +73,7 @@ fn promised_memory_is_not_promised_twice() {
 }
 
 #[test]
-fn what_a_change_in_hand_will_give_is_not_promised_twice() {
+fn the_resources_of_a_running_change_are_not_promised_twice() {
     let mut story = Story::with_vms([vm(101), vm(102)]);
     for (id, lever, from, to) in [
         (
@@ -133,7 +133,7 @@ pub(super) fn holding(id: u32, held: Mib, need: u64) -> VmView {
 }
 
 #[test]
-fn what_is_unknown_of_a_vm_is_promised_to_it() {
+fn a_vm_with_unknown_readings_counts_with_the_most_memory_that_it_may_use() {
     let mut silent = holding(102, Mib::gib(4), 2000);
     let mut hungry = vm(101);
     hungry.memory.need = memory_need(4000);
@@ -163,7 +163,7 @@ fn what_is_unknown_of_a_vm_is_promised_to_it() {
 }
 
 #[test]
-fn what_vms_that_are_not_selected_were_given_is_promised_to_them() {
+fn the_allocations_of_unselected_vms_count_as_promised() {
     let mut hungry = vm(101);
     hungry.memory.need = memory_need(4000);
     let mut story = nearly_full([hungry], Mib::gib(4));
@@ -231,7 +231,7 @@ fn granted(story: &mut Story) -> Vec<u32> {
 }
 
 #[test]
-fn who_was_refused_is_granted_only_when_there_is_clearly_room() {
+fn a_vm_that_was_refused_grows_only_when_there_is_clearly_room() {
     let mut story = nearly_full([holding(101, Mib::gib(4), 3700)], Mib::ZERO);
     assert!(granted(&mut story).is_empty());
     let reason = |story: &mut Story| story.reason(101, Resource::Memory).to_string();
@@ -270,7 +270,7 @@ fn who_was_refused_is_granted_only_when_there_is_clearly_room() {
 }
 
 #[test]
-fn what_is_kept_for_one_that_waits_is_not_given_to_others_of_its_rank_or_below() {
+fn room_reserved_for_a_waiting_vm_goes_to_no_vm_of_equal_or_lower_priority() {
     let mut story = nearly_full([holding(101, Mib::gib(4), 3700)], Mib::ZERO);
     assert!(granted(&mut story).is_empty());
     let mut lower = story.settings.profiles["default"].clone();
@@ -316,7 +316,7 @@ fn huge_pages_are_taken_from_the_node_already() {
 }
 
 #[test]
-fn who_got_nothing_of_a_room_that_was_divided_is_informed_that_the_node_is_full() {
+fn a_vm_that_gets_no_share_of_the_room_has_the_reason_host_full() {
     let hungry = |id| {
         let mut vm = vm(id);
         vm.cpu.usage = cpu_usage(2.0);
@@ -343,7 +343,7 @@ fn modules_of_huge_pages_draw_on_their_own_pool() {
 }
 
 #[test]
-fn a_vm_that_is_bound_to_memory_nodes_grows_by_what_is_free_there() {
+fn a_vm_that_is_bound_to_memory_nodes_grows_only_by_their_free_memory() {
     let mut story = nearly_full([holding(101, Mib::gib(4), 3700)], Mib::gib(8));
     let free = |mib| Some(Reading::known(Mib(mib), NOW, Source::Proc));
     story.vm(101).memory.bound_free = free(10);
@@ -360,7 +360,7 @@ fn a_vm_that_is_bound_to_memory_nodes_grows_by_what_is_free_there() {
 }
 
 #[test]
-fn what_a_guest_claims_and_the_node_does_not_see_gives_it_nothing_and_takes_nothing() {
+fn a_need_that_the_node_cannot_confirm_grows_no_vm_and_shrinks_no_other_vm() {
     // The guest has written to 1.1 of its 4 GiB.
     let mut liar = holding(101, Mib::gib(4), 4000);
     liar.memory.touched = Reading::known(Mib(1100), NOW, Source::Cgroup);

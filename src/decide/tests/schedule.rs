@@ -105,7 +105,7 @@ fn when_the_window_closes_the_vm_comes_down_as_its_policy_and_gates_say() {
 }
 
 #[test]
-fn a_lower_maximum_takes_memory_in_bounded_steps_and_never_what_is_needed() {
+fn a_lower_maximum_takes_memory_in_bounded_steps_and_never_below_the_need() {
     let mut story = story(Overrides {
         memory_max: Some(Mib::gib(2)),
         memory_min: Some(Mib::gib(1)),
@@ -139,7 +139,7 @@ fn a_backup_window_can_leave_everything_to_the_admin() {
 }
 
 #[test]
-fn what_a_policy_has_learned_outlives_a_window_with_another_policy_or_other_limits() {
+fn the_learned_state_outlives_a_window_with_another_policy_or_other_limits() {
     let learned = |sets: Option<Overrides>| {
         let mut story = story(sets.unwrap_or_default());
         pass(&mut story, HOUR * 9 - TICK * 900);

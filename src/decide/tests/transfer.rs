@@ -85,7 +85,7 @@ fn the_next_owner_decides_as_the_last_one_would_have() {
 }
 
 #[test]
-fn what_another_version_has_learned_is_learned_anew_and_the_rest_is_kept() {
+fn the_policy_state_of_another_version_is_dropped_and_the_other_learned_state_is_kept() {
     let mut story = story(PolicyKind::Adaptive);
     live(&mut story, 1, 0..300);
     let id = 101.try_into().unwrap();
@@ -108,7 +108,7 @@ fn what_another_version_has_learned_is_learned_anew_and_the_rest_is_kept() {
 }
 
 #[test]
-fn what_was_learned_of_a_large_vm_whose_need_falls_all_day_goes_with_it() {
+fn the_learned_state_of_a_large_vm_whose_need_falls_all_day_can_be_transferred() {
     let mut large = vm(101);
     let (cores, gib) = (256, 1024);
     large.can = can(cores, gib * 1024);
@@ -147,7 +147,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
 
     #[test]
-    fn what_goes_with_a_vm_is_small_and_holds_what_was_learned(
+    fn the_transferred_state_of_a_vm_is_small_and_keeps_the_learned_values(
         loads in proptest::collection::vec((0.0..9.0f64, 300u64..16_000), 1..600),
         both: bool,
     ) {

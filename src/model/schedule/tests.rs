@@ -130,7 +130,7 @@ fn a_time_that_is_not_there_is_as_much_later_as_the_clocks_are_put_forward() {
 }
 
 #[test]
-fn what_holds_is_what_the_open_windows_set() {
+fn the_open_windows_override_the_settings_and_the_later_window_wins() {
     let schedule = vec![
         Window {
             sets: Overrides {

@@ -190,7 +190,7 @@ fn above_the_rate_limit_events_are_sent_as_a_digest() {
 }
 
 #[test]
-fn a_recovery_reaches_whoever_got_notice_of_the_problem_whatever_the_severities() {
+fn a_channel_that_got_a_problem_also_gets_its_recovery_at_any_severity() {
     let only_warnings = Rules {
         route: Route {
             severities: BTreeSet::from([Warning]),

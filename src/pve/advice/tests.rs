@@ -46,7 +46,7 @@ fn words(advice: &Advice) -> String {
 }
 
 #[test]
-fn what_is_advised_for_each_kind_of_vm() {
+fn each_kind_of_vm_gets_the_expected_advice() {
     let here = places(6, &[]);
     for (config, set) in [
         (

@@ -174,7 +174,7 @@ fn a_vm_without_balloon_device_can_have_one_after_a_power_cycle() {
 }
 
 #[test]
-fn what_rules_a_lever_out_is_named() {
+fn the_obstacle_that_rules_out_a_lever_is_named() {
     let cases = [
         ("virtiofs0: share\n", "virtiofs", false, true),
         ("numa0: cpus=0-1,memory=4096\n", "NUMA", false, true),
@@ -208,7 +208,7 @@ fn what_rules_a_lever_out_is_named() {
 }
 
 #[test]
-fn where_qemu_disagrees_it_is_right_and_nothing_is_done_that_pve_would_get_wrong() {
+fn qemu_overrides_the_configuration_and_levers_that_pve_would_get_wrong_are_blocked() {
     // Recorded in 21-divergence-after-resume.txt: the guest completed an unplug late.
     let can = capabilities_of(
         "cores: 4\nvcpus: 2\nmemory: 3072\nhotplug: memory,cpu\nnuma: 1\n",

@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_set_has_the_defaults_of_pve() {
+    fn unset_options_have_the_defaults_of_pve() {
         let config = VmConfig::parse_container("hostname: bare\n");
         assert_eq!((config.cores, config.memory), (0, Mib(512)));
         assert_eq!(config.cpulimit, None);

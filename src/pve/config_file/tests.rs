@@ -149,7 +149,7 @@ fn booleans_and_property_strings_take_all_their_forms() {
 }
 
 #[test]
-fn what_rules_out_memory_hotplug_is_seen() {
+fn the_options_that_rule_out_memory_hotplug_are_parsed() {
     let text = "numa0: cpus=0-1,memory=1024\nhugepages: 1024\nvirtiofs0: share\ncpulimit: 1.5";
     let config = VmConfig::parse(text);
     assert!(config.custom_numa && config.virtiofs && !config.numa);
@@ -208,7 +208,7 @@ fn keys_that_do_not_matter_may_hold_anything() {
 }
 
 #[test]
-fn a_hostile_name_reaches_nobodys_terminal() {
+fn control_characters_in_a_hostile_name_do_not_reach_the_terminal() {
     let config = VmConfig::parse("name: a\u{1b}[2Jb\nlock: \u{1b}]0;x\n");
     assert_eq!(config.name.as_str(), "a?[2Jb");
     assert!(config.problems.iter().all(|p| !p.contains('\u{1b}')));
@@ -226,7 +226,7 @@ proptest! {
     }
 
     #[test]
-    fn what_qm_writes_is_read_back(
+    fn a_configuration_in_the_format_of_qm_is_parsed_to_the_same_values(
         sockets in 1u32..5, cores in 1u32..129, memory in 16u64..5_000_000,
         balloon in proptest::option::of(0u64..5_000_000), vcpus in proptest::option::of(1u32..512),
     ) {
@@ -243,7 +243,7 @@ proptest! {
 }
 
 #[test]
-fn a_fault_in_what_a_vm_is_given_is_distinguished_from_others() {
+fn a_fault_in_a_size_option_is_distinguished_from_other_faults() {
     for (text, is_open) in [
         ("memory: lots\n", true),
         ("vcpus: -1\n", true),
@@ -266,7 +266,7 @@ fn a_fault_in_what_a_vm_is_given_is_distinguished_from_others() {
 }
 
 #[test]
-fn what_a_vm_is_given_is_what_nobody_takes_back() {
+fn the_given_size_of_a_vm_respects_its_cpu_limit_and_its_balloon_minimum() {
     let given = |text: &str| {
         let config = VmConfig::parse(text);
         (config.cores_given(), config.memory_given())

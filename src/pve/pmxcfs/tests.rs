@@ -126,7 +126,7 @@ fn a_refused_replacement_names_the_file_and_clears_up() {
 }
 
 #[test]
-fn a_temporary_file_of_a_killed_process_is_in_nobodys_way() {
+fn a_temporary_file_of_a_killed_process_does_not_block_a_write() {
     let (_dir, layout) = node();
     let path = layout.pve().join("x.tmp.1.1");
     fs::write(&path, "torn").unwrap();

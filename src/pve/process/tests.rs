@@ -169,7 +169,7 @@ fn vcpu_threads_are_distinguished_from_the_others_by_their_names() {
 }
 
 #[test]
-fn what_a_thread_waited_for_a_cpu_is_the_second_number_of_schedstat() {
+fn the_wait_time_of_a_thread_is_the_second_number_of_schedstat() {
     let node = Node::new();
     for (id, schedstat) in [
         (4719, Some("1500000000 250000000 12\n")),

@@ -189,7 +189,7 @@ async fn a_monitor_that_serves_another_client_is_busy() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_qemu_that_hangs_half_way_keeps_nobody_waiting_and_what_it_said_counts() {
+async fn a_qemu_that_hangs_half_way_times_out_and_its_earlier_answers_count() {
     let mut script = recorded_101();
     script[3] = String::new();
     script.truncate(4);
@@ -213,7 +213,7 @@ async fn a_qemu_that_goes_away_half_way_leaves_its_first_answers() {
 }
 
 #[tokio::test]
-async fn nobody_behind_the_socket_is_unreachable() {
+async fn a_socket_that_is_missing_or_has_no_listener_is_unreachable() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("101.qmp");
     let missing = ask(&socket, LONG).await.unwrap_err();

@@ -144,7 +144,7 @@ impl Fate<'_> {
 
 #[test]
 #[ignore = "needs /dev/fuse and the right to mount"]
-fn whatever_happens_no_two_agents_get_in_each_others_way_and_all_is_well_again_after() {
+fn under_random_faults_no_two_agents_conflict_and_the_cluster_recovers() {
     let seed = crate::support::seed();
     eprintln!("seed {seed}");
     let two = |first| vec![busy(first, 3.0), busy(first + 1, 3.0)];

@@ -49,7 +49,7 @@ fn sets(levers: Levers) -> Vec<(String, Vec<Race>)> {
 }
 
 #[test]
-fn nobody_is_cheaper_than_the_clairvoyant() {
+fn no_contestant_is_cheaper_than_the_clairvoyant() {
     let prices = PriceList::default();
     let (_, races) = sets(LEVERS).swap_remove(1);
     for race in races {

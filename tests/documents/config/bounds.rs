@@ -79,7 +79,7 @@ fn more_vms_and_profiles_than_can_be_combined_are_refused() {
 }
 
 #[test]
-fn what_is_too_large_to_be_repeated_can_still_be_named() {
+fn a_value_that_is_too_large_for_an_alias_can_still_have_an_anchor() {
     let read = |text: &str| {
         config::read::<notify::Settings>(text.as_bytes(), std::path::Path::new("c.yaml"))
     };

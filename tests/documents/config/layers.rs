@@ -79,7 +79,7 @@ fn a_fault_names_the_file_that_it_is_in() {
 }
 
 #[test]
-fn what_fits_only_one_of_the_files_is_a_fault_of_both_together() {
+fn two_files_that_contradict_each_other_are_invalid_together() {
     let own = "profiles: {default: {memory: {min: 8GiB}}}\n";
     let shared = "profiles: {default: {memory: {max: 4GiB}}}\n";
     let error = read(own, shared).unwrap_err();
@@ -104,7 +104,7 @@ fn a_profile_of_the_cluster_can_be_named_by_the_nodes_own_file() {
 }
 
 #[test]
-fn no_secret_may_stand_in_the_clusters_file() {
+fn the_clusters_file_may_contain_no_secret() {
     let channel = |token: &str| {
         format!(
             "notify: {{channels: {{a: {{type: gotify, url: \"http://gotify.example\", token: {token}}}}}}}\n"

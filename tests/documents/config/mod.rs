@@ -165,7 +165,7 @@ fn a_folder_or_a_huge_file_is_refused() {
 }
 
 #[test]
-fn a_vm_comes_before_its_profile_before_the_default_profile_before_what_is_built_in() {
+fn settings_apply_in_the_order_vm_profile_default_profile_built_in() {
     let settings = config::load::<notify::Settings>(&data("good/layers.yaml"))
         .unwrap()
         .settings;
@@ -261,7 +261,7 @@ fn check_config_shows_the_profile_that_a_tag_would_pick() {
 }
 
 #[test]
-fn a_quiet_check_speaks_only_of_what_makes_the_file_unusable() {
+fn a_quiet_check_reports_only_the_faults_that_make_the_file_unusable() {
     let quiet = |file: PathBuf| {
         let args = CheckConfig {
             quiet: true,
@@ -449,7 +449,7 @@ fn a_list_of_any_length_can_be_shown() {
 }
 
 #[test]
-fn the_shipped_file_says_what_is_built_in() {
+fn the_shipped_file_equals_the_built_in_settings() {
     let loaded =
         config::load::<notify::Settings>(Path::new("etc/vm-autoscale/config.yaml")).unwrap();
     assert_eq!(loaded.settings, built_in(&loaded.settings));

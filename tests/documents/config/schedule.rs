@@ -29,7 +29,7 @@ fn line<'a>(text: &'a str, begin: &str) -> &'a str {
 }
 
 #[test]
-fn check_config_shows_what_holds_in_a_window_and_which_one_is_open() {
+fn check_config_shows_the_settings_of_a_window_and_which_window_is_open() {
     // 2026-11-24 is a Tuesday.
     let noon = shown(100, None, "2026-11-24T12:00", OutputFormat::Text);
     let min = "profiles.default.schedule.office, line 5";

@@ -133,7 +133,7 @@ fn every_new_file_loads_and_no_text_shows_a_secret() {
 }
 
 #[test]
-fn a_vm_keeps_its_rule_its_limits_and_what_is_scaled_of_it() {
+fn a_vm_keeps_its_rule_its_limits_and_its_scaled_resources() {
     let settings = settings("every-key.yaml");
     let web = vm(&settings, 101);
     assert_eq!(web.policy, PolicyKind::Threshold);

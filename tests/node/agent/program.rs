@@ -38,7 +38,7 @@ fn run_once_makes_the_change_and_waits_for_its_end() {
 }
 
 #[test]
-fn status_and_explain_tell_what_the_daemon_knows() {
+fn status_and_explain_show_the_state_of_the_daemon() {
     let node = Node::with([Vm::new(101).name("web").cores(4).vcpus(4).cpu(1.0)]);
     node.write_config(QUICK);
     let missing = node.agent(["status"]);
@@ -128,7 +128,7 @@ fn two_agents_never_run_on_one_node() {
 }
 
 #[test]
-fn a_stop_waits_for_the_change_in_hand() {
+fn a_stop_waits_for_the_running_change() {
     let node = Node::with([Vm::new(101).cores(4).vcpus(1).cpu(4.0)]);
     node.write_config(QUICK);
     node.faults("- {command: qm, args: set --vcpus, do: delay, seconds: 3}\n");

@@ -23,7 +23,7 @@ fn modest(id: u32) -> Vm {
 }
 
 #[test]
-fn memory_is_not_promised_again_while_a_change_is_in_hand() {
+fn memory_is_not_promised_again_while_a_change_runs() {
     let node = Node::shaped(small, [modest(101), modest(102).tags("")]);
     node.write_config(&format!("{QUICK}    memory: {{min: 8GiB}}\n"));
     // `qm` takes so long that the other VM opts in meanwhile.
@@ -44,7 +44,7 @@ fn memory_is_not_promised_again_while_a_change_is_in_hand() {
 }
 
 #[test]
-fn what_a_vm_that_did_not_opt_in_was_given_stays_its_own() {
+fn the_memory_of_a_vm_that_did_not_opt_in_is_not_given_to_other_vms() {
     let other = Vm::new(300).memory(10 * 1024).without("balloon").tags("");
     let node = Node::shaped(small, [modest(101), other.uses_memory(800.0)]);
     node.write_config(&format!("{QUICK}    memory: {{min: 8GiB}}\n"));

@@ -65,7 +65,7 @@ fn a_window_of_the_schedule_holds_while_it_is_open() {
 }
 
 #[test]
-fn a_calm_vm_comes_down_and_keeps_what_it_uses() {
+fn a_calm_vm_shrinks_to_the_vcpus_that_it_uses() {
     let node = Node::with([Vm::new(101).cores(8).vcpus(8).cpu(1.5)]);
     node.write_config(&format!("{QUICK}{GIVES_BACK}    cpu: {{low: 60%}}\n"));
     let _daemon = node.daemon();
@@ -163,7 +163,7 @@ fn memory_follows_need_and_the_takeover_is_reported_once() {
 }
 
 #[test]
-fn memory_that_nobody_needs_goes_back_in_steps() {
+fn memory_that_the_guest_does_not_need_is_returned_in_steps() {
     let node = Node::with([Vm::new(101)
         .memory(16384)
         .balloon(7168)

@@ -47,7 +47,7 @@ pub(super) fn get(node: &Node, who: &str, path: &str) -> Answer {
 }
 
 #[test]
-fn everybody_sees_and_does_what_proxmox_ve_grants() {
+fn each_user_has_the_access_that_proxmox_ve_grants() {
     let (node, daemon) = node();
     for (who, path, status) in [
         (ALICE, "guests/qemu/101", 200),
@@ -154,7 +154,7 @@ fn listen(node: &Node, who: &str) -> BufReader<UnixStream> {
 }
 
 #[test]
-fn the_stream_has_the_events_of_the_node_for_those_who_may_see_the_node() {
+fn the_stream_has_the_events_of_the_node_only_for_users_with_access_to_the_node() {
     let (node, _daemon) = node();
     let [mut of_alice, mut of_carol] = [ALICE, CAROL].map(|who| listen(&node, who));
     node.agent(["resume"]).succeeded();
@@ -233,7 +233,7 @@ fn a_ticket_is_renewed_for_its_owner_and_a_token_is_not() {
 }
 
 #[test]
-fn without_an_answer_of_proxmox_ve_nobody_gets_in_but_root_and_the_agent_decides() {
+fn without_an_answer_of_proxmox_ve_only_root_has_access_and_the_agent_still_decides() {
     let (node, daemon) = node();
     for mood in ["silent", "lies", "fails"] {
         node.write("var/lib/pve-sim/pvedaemon", mood);
@@ -258,7 +258,7 @@ fn without_an_answer_of_proxmox_ve_nobody_gets_in_but_root_and_the_agent_decides
 }
 
 #[test]
-fn who_fails_to_log_in_again_and_again_is_refused_without_asking() {
+fn an_address_with_repeated_failed_logins_is_refused_without_a_check() {
     let (node, _daemon) = node();
     let tries: Vec<u16> = (0..12)
         .map(|n| {

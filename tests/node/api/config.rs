@@ -54,7 +54,7 @@ fn settings_are_replaced_by_root_only_and_only_those_that_the_caller_read() {
 }
 
 #[test]
-fn nobody_but_root_writes_settings_whatever_proxmox_ve_grants() {
+fn only_root_writes_settings_regardless_of_the_rights_in_proxmox_ve() {
     let node = Node::with([Vm::new(101)]);
     node.write_config(QUICK);
     let daemon = node.daemon();

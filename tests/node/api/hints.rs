@@ -112,7 +112,7 @@ fn a_request_with_a_key_is_followed_once() {
 }
 
 #[test]
-fn what_the_agent_cannot_follow_is_refused_with_the_reason() {
+fn a_hint_that_the_agent_cannot_follow_is_refused_with_the_reason() {
     let (node, _daemon) = calm();
     let elsewhere = "memory: 1024\ntags: autoscale\n";
     node.write("etc/pve/nodes/pve2/qemu-server/103.conf", elsewhere);

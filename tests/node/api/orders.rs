@@ -125,7 +125,7 @@ fn without_an_agent_each_command_says_so_and_offline_does_without() {
 }
 
 #[test]
-fn apply_carries_out_what_the_caller_read_and_nothing_else() {
+fn apply_makes_only_the_change_that_the_caller_expects() {
     let node = Node::with([Vm::new(101).cores(8).vcpus(1).cpu(8.0)]);
     node.write_config(RECOMMEND);
     let daemon = node.daemon();

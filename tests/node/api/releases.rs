@@ -156,7 +156,7 @@ fn without_quorum_a_release_starts_no_command_and_survives_a_restart() {
 }
 
 #[test]
-fn without_an_agent_a_release_works_offline_and_says_what_is_in_its_way() {
+fn without_an_agent_a_release_works_offline_and_names_its_obstacle() {
     let (node, daemon) = grown();
     daemon.stop();
     lock(&node, true);

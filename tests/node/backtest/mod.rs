@@ -175,7 +175,7 @@ fn several_traces_may_follow_one_flag_and_memory_may_be_absent() {
 }
 
 #[test]
-fn what_cannot_be_run_is_said_with_its_place() {
+fn an_error_in_the_input_of_a_backtest_names_its_location() {
     let node = node();
     let bad = trace(
         &node,

@@ -45,7 +45,7 @@ fn the_record_of_a_container_is_run_with_the_levers_of_a_container() {
 }
 
 #[test]
-fn what_proxmox_recorded_is_run_and_its_gaps_are_said() {
+fn a_backtest_replays_the_records_of_proxmox_ve_and_reports_their_gaps() {
     let node = node();
     node.write_config("profiles:\n  default:\n    cpu: {max: 3}\n");
     record(&node);
@@ -147,7 +147,7 @@ fn a_window_that_raises_the_limits_counts() {
 
 #[test]
 #[allow(clippy::disallowed_methods, reason = "a test may wait for its process")]
-fn a_root_may_be_given_from_where_one_stands() {
+fn the_root_may_be_a_relative_path() {
     let node = node();
     record(&node);
     let run = std::process::Command::new(env!("CARGO_BIN_EXE_vm-autoscale"))
@@ -303,7 +303,7 @@ fn a_vm_keeps_at_least_its_balloon_and_an_unknown_vm_leaves_it_in_the_report() {
 }
 
 #[test]
-fn the_maximum_of_a_container_is_what_its_owner_set_and_not_what_the_agent_left() {
+fn the_maximum_of_a_container_comes_from_its_baseline_and_not_from_its_current_size() {
     let node = Node::with_containers([Ct::new(200)]);
     let facts = r#"{"version":1,"owner":"pve1","term":1,"written":"2026-01-01T00:00:00Z",
         "baseline":{"kind":"lxc","cores":2,"cpulimit":null,"memory":8192}}"#;

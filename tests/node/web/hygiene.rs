@@ -122,7 +122,7 @@ fn no_page_of_another_server_can_order() {
 }
 
 #[test]
-fn what_is_too_large_or_too_much_is_refused() {
+fn requests_that_are_too_large_or_too_frequent_are_refused() {
     let site = Site::with(QUICK, &[]);
     let post = "POST /api/v1/node/pause HTTP/1.1";
     assert_eq!(status(&site.ask(&[post], &"x".repeat(70 << 10))), 413);

@@ -70,7 +70,7 @@ fn proxmox_ve() -> String {
 
 #[test]
 #[ignore = "needs chromium-driver"]
-fn whoever_logs_in_at_proxmox_ve_sees_and_is_offered_what_it_grants() {
+fn a_user_of_proxmox_ve_sees_only_the_vms_and_actions_that_the_login_grants() {
     let site = Site::with(RECOMMEND, &["--login-url", &proxmox_ve()]);
     let browser = Browser::open(1280, false);
     browser.before_each_page(LATER);
@@ -282,7 +282,7 @@ fn pictures() -> PathBuf {
 
 #[test]
 #[ignore = "needs chromium-driver"]
-fn each_view_fits_each_screen_and_shuts_nobody_out() {
+fn each_view_fits_each_screen_and_passes_the_accessibility_check() {
     let site = Site::with(RECOMMEND, &[]);
     for (width, is_dark) in [(1280, false), (360, true), (3840, false)] {
         let browser = Browser::open(width, is_dark);

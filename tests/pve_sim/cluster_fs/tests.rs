@@ -168,7 +168,7 @@ fn files_end_at_a_mebibyte_and_directories_with_content_stay() {
 }
 
 #[test]
-fn the_made_up_files_tell_each_node_what_it_can_know() {
+fn the_generated_files_show_each_node_only_its_own_view_of_the_cluster() {
     let mut cluster = three();
     write(
         &mut cluster,
@@ -197,7 +197,7 @@ fn the_made_up_files_tell_each_node_what_it_can_know() {
 }
 
 #[test]
-fn a_change_that_nobody_else_received_is_gone_when_its_node_comes_back() {
+fn a_change_that_no_other_node_received_is_gone_when_its_node_comes_back() {
     let mut cluster = three();
     mkdir(&mut cluster, 0, "seen-by-all").unwrap();
     cluster.deliver(1, 1);

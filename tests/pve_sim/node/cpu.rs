@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_vm_leaves_the_others_get_by_weight() {
+    fn cpu_time_that_one_vm_leaves_unused_goes_to_the_other_vms_by_weight() {
         let claims = [
             claim(1.0, None, 100.0),
             claim(8.0, None, 100.0),

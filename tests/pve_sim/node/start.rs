@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn what_pve_cannot_start_is_refused_with_its_words() {
+    fn a_vm_that_pve_cannot_start_is_refused_with_the_message_of_pve() {
         let hotplug = "numa: 1\nhotplug: memory,cpu\n";
         for (lines, error) in [
             (

@@ -64,7 +64,7 @@ fn sections_are_found_in_any_case_and_unknown_ones_are_skipped() {
 }
 
 #[test]
-fn what_is_shown_by_default_includes_what_is_pending() {
+fn the_default_view_of_a_configuration_includes_pending_values() {
     let config = parsed(
         "balloon: 0\ncores: 4\nname: web\nvcpus: 2\n[PENDING]\ncores: 8\ndelete: balloon,vcpus\n",
     );

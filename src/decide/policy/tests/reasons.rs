@@ -104,7 +104,7 @@ fn the_free_memory_below_which_a_guest_grows_depends_on_its_kind() {
 type Lived = (f64, f64, u32);
 
 #[test]
-fn a_recommendation_reports_what_was_measured_and_what_is_a_first_step() {
+fn a_recommendation_distinguishes_a_measured_size_from_a_first_step() {
     use PolicyKind::{Adaptive, Threshold};
     use Resource::{Cpu, Memory};
     let full: &[Lived] = &[(0.3, 1.0, 60), (1.0, 1.0, 10)];

@@ -97,7 +97,7 @@ fn a_burst_of_a_second_is_no_reason_to_grow() {
 }
 
 #[test]
-fn who_looks_seldom_judges_by_all_that_was_used_since() {
+fn a_policy_that_runs_seldom_uses_all_samples_since_its_last_run() {
     let mut policy = Threshold::default();
     let now = Moment::from_millis(60_000);
     let usage: Vec<Sample> = (0..60)
@@ -112,7 +112,7 @@ fn who_looks_seldom_judges_by_all_that_was_used_since() {
 }
 
 #[test]
-fn what_was_used_under_another_size_says_nothing_of_this_one() {
+fn usage_under_the_previous_size_does_not_count_for_the_new_size() {
     let mut policy = Threshold::default();
     let mut held = 1.0;
     let mut grown_at = Vec::new();
@@ -128,7 +128,7 @@ fn what_was_used_under_another_size_says_nothing_of_this_one() {
 }
 
 #[test]
-fn who_is_held_back_waits_for_no_mean() {
+fn a_vm_that_is_short_grows_without_waiting_for_a_mean() {
     let mut policy = Threshold::default();
     let now = Moment::from_millis(1000);
     let usage = [Sample {
@@ -164,7 +164,7 @@ fn a_throttled_vm_below_the_threshold_grows_because_it_is_throttled() {
 }
 
 #[test]
-fn both_thresholds_are_foretold() {
+fn the_outlook_has_both_thresholds() {
     let mut policy = Threshold::default();
     let outlook = policy.want(&observation(&RULE, Moment::from_millis(1000), &[], 4.0));
     let outlook = outlook.outlook.unwrap();
@@ -192,7 +192,7 @@ fn an_almost_idle_vm_comes_down_by_two() {
 }
 
 #[test]
-fn nothing_is_wanted_beyond_the_limits() {
+fn the_policy_wants_no_size_beyond_the_limits() {
     let mut policy = Threshold::default();
     assert_eq!(ask(&mut policy, 5, 16.0, 16.0), 16.0);
     (10..=400).step_by(5).for_each(|second| {
@@ -251,7 +251,7 @@ fn the_smallest_rate_is_a_step_a_period() {
 }
 
 #[test]
-fn what_was_held_within_a_period_does_not_grow_with_the_changes() {
+fn the_list_of_sizes_within_a_period_stays_bounded_however_many_changes_occur() {
     let (mut settings, mut policy) = (paced(Some(100), None), Threshold::default());
     settings.steady.rate.period = Duration::from_secs(1800);
     for second in 0..1800 {
@@ -305,7 +305,7 @@ fn without_windows_both_ways_are_taken_at_once() {
 }
 
 #[test]
-fn what_would_not_have_passed_the_threshold_for_ten_minutes_does_for_now() {
+fn a_size_is_enough_if_the_usage_of_ten_minutes_stays_within_its_threshold() {
     let mut policy = Threshold::default();
     let enough = |policy: &mut Threshold, second: i64, used: f64, short: bool| {
         let now = Moment::from_millis(second * 1000);

@@ -137,7 +137,7 @@ fn followed(text: &str) -> Option<(Config, usize)> {
 }
 
 #[test]
-fn what_is_advised_for_recorded_vms_starts() {
+fn the_advised_configurations_of_recorded_vms_start() {
     let all = recorded();
     let advised: Vec<_> = all.iter().filter_map(|text| followed(text)).collect();
     println!(
@@ -156,7 +156,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(4000))]
 
     #[test]
-    fn what_is_advised_starts(text in any_config()) {
+    fn every_advised_configuration_starts(text in any_config()) {
         if let Some((config, _)) = followed(&text) {
             let started = Machine::start(&config, 20_000, CPUS);
             prop_assert!(started.is_ok(), "{:?}: {config:#?}", started.err());
@@ -259,7 +259,7 @@ fn qemu(arguments: &[String]) -> Result<(), String> {
 
 #[test]
 #[ignore = "needs QEMU"]
-fn what_is_advised_starts_in_a_real_qemu() {
+fn the_advised_configurations_start_in_a_real_qemu() {
     let mut runner = TestRunner::deterministic();
     let any = any_config();
     let mut generated = Vec::new();
@@ -302,7 +302,7 @@ fn what_is_advised_starts_in_a_real_qemu() {
 
 #[test]
 #[ignore = "needs QEMU"]
-fn what_qemu_itself_refuses_is_refused_by_a_real_one() {
+fn a_real_qemu_refuses_the_configurations_that_the_simulated_qemu_refuses() {
     let config = |text: &str| options(text);
     for (text, args, words) in [
         (
