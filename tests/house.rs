@@ -198,7 +198,8 @@ fn arrows(code: &str) -> Vec<String> {
     found
 }
 
-/// The lower-case word at the start of `text`: a room. What begins with a capital letter is a type of the crate's root.
+/// The lower-case word at the start of `text`: a room. A word with a capital first letter is a type
+/// of the crate's root.
 fn word(text: &str) -> Option<String> {
     let is_part = |c: char| c.is_ascii_lowercase() || c == '_';
     let word: String = text.chars().take_while(|c| is_part(*c)).collect();

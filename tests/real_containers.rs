@@ -112,7 +112,7 @@ impl Stage {
 
     /// Lets a container read so many MiB of the disk again and again.
     fn reads(&mut self, ct: u32, mib: u32) {
-        // The kernel drops the cache of a disk that nobody holds open.
+        // The kernel drops the cache of a disk that no process holds open.
         let reads = format!(
             "exec 3</dev/vda; while :; do dd if=/dev/vda of=/dev/null bs=1M count={mib}; done"
         );

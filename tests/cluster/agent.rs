@@ -19,13 +19,13 @@ use vm_autoscale::pve::levers::lever_states;
 use crate::handle::Handle;
 use crate::world::{NODES, World};
 
-/// A change that this agent saw take effect.
+/// A change whose effect this agent has verified.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Verified {
     pub(crate) done: Done,
-    /// Whether the agent has had a round since in which it could write it down.
+    /// Whether the agent has since had a round in which it could store the change.
     pub(crate) is_stored: bool,
-    /// Whether the VM had gone, and was taken over, before the agent's next round: it was stopped for that long.
+    /// Whether the VM had left and was taken over before the agent's next round, because the agent was stopped.
     pub(crate) overtaken: bool,
 }
 
@@ -38,10 +38,10 @@ pub(crate) struct Agent {
     pub(crate) learned: Learned,
     started: Moment,
     notes: Vec<Note>,
-    /// What it did and saw, by VM.
+    /// The changes that the agent made and verified, by VM.
     pub(crate) verified: BTreeMap<VmId, Verified>,
     pub(crate) settings: Settings,
-    /// The days that it told of.
+    /// The days that the agent reported.
     pub(crate) days: Vec<Day>,
 }
 
@@ -93,7 +93,7 @@ impl Agent {
         if world.borrow().fate[self.node].dead {
             return false;
         }
-        // What cannot be told allows nothing.
+        // If the round fails, the agent changes nothing.
         let Ok(view) = view else { return true };
         self.days.extend(view.day.clone());
         learn_from_cluster(&mut self.learned, &view, &self.name, readings.at);
@@ -124,7 +124,7 @@ impl Agent {
                 let Amount::Cpu(to) = change.to else {
                     unreachable!("only CPU is scaled here")
                 };
-                // `qm` is a process of its own: it comes to its end even when the agent dies.
+                // `qm` is a separate process: it finishes even when the agent dies.
                 match world
                     .borrow_mut()
                     .qm_set_vcpus(self.node, change.vm.get(), to.ceil())
@@ -188,7 +188,7 @@ impl Agent {
     }
 }
 
-/// What a node with room for everyone shows.
+/// The readings of a node with room for all VMs.
 pub(crate) fn readings(
     node: &NodeName,
     quorate: bool,
@@ -212,7 +212,7 @@ pub(crate) fn readings(
     }
 }
 
-/// A VM's QEMU on the node that looks.
+/// A VM's QEMU on the observing node.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Running {
     pub(crate) vcpus: u32,
@@ -311,5 +311,5 @@ pub(crate) fn view(
     view
 }
 
-/// The allocation of CPU that facts tell of.
+/// The CPU allocation that the facts record.
 pub(crate) const CPU: Resource = Resource::Cpu;

@@ -12,10 +12,10 @@ use crate::world::{CORES, Changed, NODES, World, config};
 /// The least time before a grow, and before a shrink, in the simulation's settings.
 pub(crate) const COOL_UP: Duration = Duration::from_secs(10);
 pub(crate) const COOL_DOWN: Duration = Duration::from_secs(60);
-/// A tick, the slowest delivery, and the time that one change may take: until then an order may not have been heard.
+/// The time until an order has reached every agent: a tick, the slowest delivery, and the duration of one change.
 const HEARD_WITHIN_MS: u64 = 5_000 + 2_000 + 3_000;
-/// The last look before a change is not older than this when `qm` is called: a second of a stale attribute, two of
-/// delivery, and what passes in between.
+/// The maximum age of the last check before a change when `qm` is called: one second for a stale attribute, two for
+/// delivery, and the time in between.
 const LAST_LOOK_MS: u64 = 5_000;
 
 impl World {
@@ -24,7 +24,7 @@ impl World {
         self.violations.push(format!("{at:.1} s: {text}"));
     }
 
-    /// An agent that has called `qm` must have had reason to believe that it may.
+    /// An agent that has called `qm` must have had reason to believe that the change was allowed.
     pub(crate) fn blame_hasty_calls(&mut self, node: usize, vm: u32) {
         let (now, name) = (self.now_ms, NODES[node]);
         if !self.fs.is_quorate(node) && now > self.quorum_seen_ms[node] + LAST_LOOK_MS {
@@ -79,7 +79,7 @@ impl World {
         };
         let passed = Duration::from_millis(change.at_ms - before.at_ms);
         let restarted = self.agent_since_ms[change.by] >= before.at_ms;
-        // A clock that was set in between tells an agent a false time of its own change; two agents compare none.
+        // If the clock was set in between, an agent has a false time for its own change. Two agents compare no clocks.
         let same_agent =
             before.by == change.by && !restarted && self.clocks_set_ms[change.by] < before.at_ms;
         if passed < cool && (before.by != change.by || same_agent) {
@@ -102,14 +102,14 @@ impl World {
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     last: BTreeMap<u32, (usize, vm_autoscale::model::Moment)>,
-    /// Changes that died with their agent before it could write them down.
+    /// Changes that were lost because their agent died before it could store them.
     pub(crate) lost_with_their_agent: usize,
-    /// Changes whose VM was with another agent before its own could write them down, since that one was stopped.
+    /// Changes whose VM another agent took over before their own agent, which was stopped, could store them.
     pub(crate) overtaken: usize,
 }
 
 impl Ledger {
-    /// Takes in what `agent` has seen since the last call.
+    /// Collects the changes that `agent` has verified since the last call.
     pub(crate) fn read(&mut self, agent: &Agent) {
         for (vm, verified) in &agent.verified {
             let entry = (agent.node, verified.done.at);
@@ -124,7 +124,7 @@ impl Ledger {
         }
     }
 
-    /// The agent is dead. What is not written down is lost, and must be the last change of its VM.
+    /// The agent is dead. A change that it has not stored is lost, and must be the last change of its VM.
     pub(crate) fn died(&mut self, agent: &Agent, world: &World) {
         self.read(agent);
         for vm in agent.verified.keys() {

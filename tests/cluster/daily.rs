@@ -1,4 +1,4 @@
-//! Stories of what one agent does for all, once a day.
+//! Stories of the daily work that one agent does for the whole cluster.
 
 use std::cell::RefCell;
 
@@ -13,14 +13,14 @@ use crate::world::{Fate, NODES, World};
 
 const MINUTE_MS: u64 = 60_000;
 const HOUR: u64 = 60;
-/// The time after which the VMs have another load: long enough for the agents to take back what is not needed.
+/// The time after which the VMs have another load: long enough for the agents to take back unused resources.
 const PHASE: u64 = 3 * HOUR;
 
 /// Three agents that look once a minute, which is often enough for what happens once a day.
 struct Days {
     world: RefCell<World>,
     agents: Vec<Agent>,
-    /// Who told of which day, after how many minutes.
+    /// Each daily report: the minute, the reporting node and the day.
     reported: Vec<(u64, usize, Day)>,
     minutes: u64,
 }
@@ -38,7 +38,7 @@ impl Days {
         }
     }
 
-    /// The last time that the duty was done was so long ago.
+    /// Sets the time since the daily work was last done.
     fn since_last(self, minutes: u64) -> Self {
         let files = Handle {
             world: &self.world,
@@ -93,7 +93,7 @@ fn one_agent_sends_the_daily_report_and_none_does_during_the_first_day() {
     };
     assert_eq!((day.nodes, day.agents, day.vms), (3, 3, 3));
     assert_eq!((day.faults, &day.attention), (0, &Vec::new()));
-    // What was changed in this very minute is not written down yet.
+    // The changes of the current minute are not stored yet.
     assert!(
         (changes - 3..=changes).contains(&day.changes) && day.changes > 10,
         "{} of {changes} changes",
@@ -124,7 +124,7 @@ fn if_the_agent_on_duty_dies_another_agent_takes_over_and_no_day_is_reported_twi
     turn.until(HOUR);
     let (minute, node, _) = turn.reported.remove(0);
     let (mut taken_over, mut lost) = (0, 0);
-    // Further operations than the duty has.
+    // More operations than the daily work has.
     for operations in 1..60 {
         let mut days = almost_a_day();
         days.until(minute - 1);
@@ -132,7 +132,7 @@ fn if_the_agent_on_duty_dies_another_agent_takes_over_and_no_day_is_reported_twi
             operations_left: Some(operations),
             dead: false,
         };
-        // The lock of a dead agent expires after two minutes, and the others look every ten.
+        // The lock of a dead agent expires after two minutes, and the other agents check every ten minutes.
         days.until(minute + 25);
         assert!(
             days.reported.len() <= 1,
@@ -146,7 +146,7 @@ fn if_the_agent_on_duty_dies_another_agent_takes_over_and_no_day_is_reported_twi
         }
     }
     assert!(taken_over > 5, "taken over {taken_over} times");
-    // Between the mark that the day was done and the telling there are only looks.
+    // Between marking the day as done and reporting it, the agent only reads.
     assert!(
         lost < taken_over * 2,
         "lost {lost}, taken over {taken_over}"

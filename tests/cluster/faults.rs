@@ -83,10 +83,10 @@ pub(crate) const HA_STATES: [&str; 7] = [
     "started", "error", "fence", "recovery", "migrate", "relocate", "freeze",
 ];
 
-/// A fault and how long after the one before it happens, in seconds.
+/// A fault, and its delay after the previous fault in seconds.
 pub(crate) type Step = (u8, Fault);
 
-/// Any schedule of `length` faults, moves the most frequent.
+/// Any schedule of `length` faults. Migrations are the most frequent.
 pub(crate) fn schedule(length: usize) -> impl Strategy<Value = Vec<Step>> {
     let node = 0u8..3;
     let vm = 0u8..16;
@@ -113,7 +113,7 @@ pub(crate) fn schedule(length: usize) -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec((1u8..25, fault), length)
 }
 
-/// Schedules of the agents' own processes, which the world does not hold.
+/// Faults of the agents' own processes, which are not part of the world.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ForAgents {
     Stall { node: usize, until_ms: u64 },
@@ -121,7 +121,7 @@ pub(crate) enum ForAgents {
 }
 
 impl World {
-    /// Makes it happen. What concerns the agents' processes is returned.
+    /// Applies the fault. Returns the part that concerns the agents' processes.
     pub(crate) fn happen(&mut self, fault: Fault) -> Option<ForAgents> {
         let now = self.now_ms;
         match fault {
@@ -226,7 +226,7 @@ impl World {
             .values_mut()
             .filter(|guest| guest.on == Some(node))
         {
-            // A minute until it is fenced, two until its lock has expired (pve-facts 8.3).
+            // The node is fenced after one minute, and its lock expires after two (pve-facts 8.3).
             let until_ms = now + 60_000 + self.dice.below(120_000);
             let to = to[self.dice.below(2) as usize];
             (guest.on, guest.moving) = (None, Some(Move::Recovering { to, until_ms }));
@@ -395,7 +395,7 @@ impl World {
         }
     }
 
-    /// Ends every fault: what is broken is repaired, what is on its way comes to its end.
+    /// Ends every fault: repairs all that is broken and completes all running operations.
     pub(crate) fn all_well(&mut self) {
         for node in 0..NODES.len() {
             self.return_node(node);

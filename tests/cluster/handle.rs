@@ -7,7 +7,7 @@ use vm_autoscale::cluster::{FilesError, SharedFiles};
 use crate::cluster_fs::{Change, Errno};
 use crate::world::World;
 
-/// A look that finds nothing is repeated so often, as the real one does.
+/// A read that finds nothing is repeated this many times, as in the product.
 const LOOKS: u32 = 10;
 
 /// The shared files as `node` sees them.
@@ -18,7 +18,7 @@ pub(crate) struct Handle<'w> {
 }
 
 impl Handle<'_> {
-    /// Nothing more is done by a process that is dead.
+    /// A dead process does no further operation.
     fn step(&self) -> Result<(), FilesError> {
         let mut world = self.world.borrow_mut();
         world.meanwhile(self.node);
@@ -57,7 +57,7 @@ impl Handle<'_> {
     }
 
     fn count(&self, path: &str) {
-        // What a writer that was cut off left behind is a matter of the fault, not of the agents' habits.
+        // Files that an interrupted writer left behind result from the fault, and do not count as writes of the agents.
         if path.starts_with("vm-autoscale/") && path.ends_with(".json") {
             self.world.borrow_mut().writes += 1;
         }
@@ -123,7 +123,7 @@ impl SharedFiles for Handle<'_> {
             offset: 0,
             data: text.as_bytes().to_vec(),
         })?;
-        // Somebody on this node has the file open: libfuse hides it first, and for everyone it is gone in between.
+        // A process on this node has the file open: libfuse hides it first, and no node sees the file in between.
         let is_open = self.world.borrow_mut().dice.chance(10);
         if is_open && self.world.borrow().fs.entry(self.node, path).is_some() {
             let directory = path.rsplit_once('/').map_or("", |(directory, _)| directory);

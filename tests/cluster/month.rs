@@ -8,7 +8,7 @@ const DAYS: usize = 30;
 /// The times of a day at which something happens.
 const TIMES: usize = 6;
 const BETWEEN: u64 = 4 * 3_600;
-/// The agents decide so often while nothing happens.
+/// The interval between the agents' decisions while nothing happens.
 const TICK_MS: u64 = 3_600_000;
 
 /// What happens at one of the times of a day.

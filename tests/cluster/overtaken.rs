@@ -20,7 +20,7 @@ use crate::world::{NODES, World, config};
 
 const VM: u32 = 101;
 
-/// A VM, and the agents of two nodes without the deciding.
+/// A VM, and the agents of two nodes without their decision logic.
 struct Pair {
     world: RefCell<World>,
     members: [Member; 2],

@@ -12,7 +12,7 @@ use crate::checks::{COOL_DOWN, COOL_UP, Ledger};
 use crate::faults::{ForAgents, Step, schedule};
 use crate::world::{Fate, NODES, World};
 
-/// An agent decides so often.
+/// The interval between the decisions of an agent.
 const TICK_MS: u64 = 5_000;
 /// systemd starts an agent again after this time.
 const RESTART_MS: u64 = 5_000;
@@ -28,7 +28,7 @@ pub(crate) struct Simulation {
     began_ms: u64,
 }
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Debug, Default, Clone, Copy)]
 struct Figures {
     virtual_ms: u64,
@@ -151,8 +151,9 @@ impl Simulation {
             lost_with_their_agent: self.ledger.lost_with_their_agent as u64,
             overtaken: self.ledger.overtaken as u64,
             writes: world.writes,
-            // Three per change (the intent, the outcome, what came of it in the configuration), one per owner; the settings of each VM once; one per start; one per node and hour; one per
-            // VM that goes away; one again for each that was undone; the daily sweep.
+            // Three per change (the intent, the outcome, the resulting configuration), one per owner; the settings of
+            // each VM once; one per start; one per node and hour; one per VM that goes away; one more for each write
+            // that was undone; the daily sweep.
             allowed: 3 * world.changes + world.completed_moves + u64::from(world.next_vm) - 101
                 + self.starts
                 + nodes * hours
@@ -164,7 +165,7 @@ impl Simulation {
     }
 }
 
-/// Runs one schedule to its end. An error tells every rule that was broken.
+/// Runs one schedule to its end. An error lists every rule that was broken.
 fn run(steps: &[Step], seed: u64) -> Result<Figures, String> {
     let mut simulation = Simulation::new(seed, 6);
     for step in steps {
@@ -174,7 +175,8 @@ fn run(steps: &[Step], seed: u64) -> Result<Figures, String> {
             return Err(world.violations.join("\n"));
         }
     }
-    // HA needs up to three minutes to recover what is dead, a clock may have to catch up with a cool-down.
+    // HA needs up to three minutes to recover the VMs of a dead node, and a clock may have to catch
+    // up with a cool-down.
     simulation.world.borrow_mut().all_well();
     simulation.run_for(200, TICK_MS);
     simulation.world.borrow_mut().all_well();

@@ -33,7 +33,7 @@ impl Dice {
     }
 }
 
-/// A live migration or a failover on its way.
+/// A running live migration or failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Move {
     /// Locked on the source; memory is copied until the time given, then it succeeds or fails.
@@ -77,7 +77,7 @@ pub(crate) struct Changed {
 /// What ends an agent's process at a random instant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Fate {
-    /// After so many more operations on shared files it is dead.
+    /// The agent dies after this many more operations on shared files.
     pub(crate) operations_left: Option<u32>,
     pub(crate) dead: bool,
 }
@@ -87,7 +87,7 @@ pub(crate) struct World {
     pub(crate) fs: Cluster,
     pub(crate) guests: BTreeMap<u32, Guest>,
     pub(crate) now_ms: u64,
-    /// What each node's clock shows beyond the true time.
+    /// The offset of each node's clock from the true time.
     pub(crate) skew_ms: [i64; 3],
     pub(crate) dice: Dice,
     pub(crate) fate: [Fate; 3],
@@ -235,7 +235,7 @@ impl World {
         self.now_ms < self.frozen_until_ms[node]
     }
 
-    /// Lets time pass, and whatever is on its way go on.
+    /// Lets time pass, and advances the running operations.
     pub(crate) fn advance(&mut self, ms: u64) {
         self.now_ms += ms;
         self.fs.set_time(self.now_ms);
@@ -402,7 +402,7 @@ impl World {
     /// checked and written with the new value first; then QEMU is asked; pve-facts 2).
     pub(crate) fn qm_set_vcpus(&mut self, node: usize, vm: u32, vcpus: u32) -> Result<(), String> {
         self.blame_hasty_calls(node, vm);
-        // Perl starts (recorded: 0.5 s and more): whatever happens now, the agent cannot see any more.
+        // Perl starts (recorded: 0.5 s and more). The agent can no longer see events from this point on.
         let starts = 300 + self.dice.below(1_200);
         self.advance(starts);
         let path = config(node, vm);

@@ -65,7 +65,7 @@ fn office(_: &mut Chance, second: i64) -> f64 {
     }
 }
 
-/// The agent's bill on this demand, told in shares of the maximum.
+/// The agent's bill on this demand, in shares of the maximum.
 fn bill(resource: Resource, demand: &Demand, predict: bool) -> Bill {
     let mut own = VmSettings::default();
     own.cpu.method = CpuMethod::Vcpus;

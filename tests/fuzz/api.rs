@@ -1,5 +1,6 @@
-//! The agent's socket, with a state, a hook, and a daemon that refuses every command. An input is `METHOD PATH`, header lines, an
-//! empty line and the body. Its framing is ours, so that no request waits for a rest that never comes: hyper reads that.
+//! The agent's socket, with a state, a hook, and a daemon that refuses every command. An input is
+//! `METHOD PATH`, header lines, an empty line and the body. The target adds the framing, which
+//! hyper parses, so that no request waits for missing bytes.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -21,7 +22,7 @@ use vm_autoscale::record::State;
 
 use super::Root;
 
-/// What the server may take at most: pvedaemon is not there, and commands are refused at once.
+/// The time limit for the server: pvedaemon is not there, and commands are refused at once.
 const WITHIN: Duration = Duration::from_secs(5);
 const STATE: &[u8] = include_bytes!("../data/fuzz/state/state");
 

@@ -1,5 +1,5 @@
-//! What a fuzzer feeds: every reader of bytes that another program, another node or a person wrote. Each takes any bytes,
-//! and answers or refuses; it never panics and never fills the memory.
+//! The fuzz targets: every reader of bytes that another program, another node or a person wrote. Each reader takes any
+//! bytes, and answers or refuses; it never panics and never fills the memory.
 
 #[path = "api.rs"]
 mod api;
@@ -60,7 +60,7 @@ fn read_config(data: &[u8]) {
     ));
 }
 
-/// A file of the predecessor. What the importer makes of it must load.
+/// A file of the predecessor. The importer's output must load.
 fn import_config(data: &[u8]) {
     let options = import::Options {
         hosts: Vec::new(),
@@ -108,7 +108,7 @@ fn read_shared(data: &[u8]) {
     let _ = black_box(HaStatus::read(&files));
     let _ = black_box(pause::for_cluster(&files));
     let _ = black_box(read_user_settings(&files, |_| true));
-    // A round reads what else the agents share: orders to release VMs, and who did the daily work.
+    // A round reads the other shared files: orders to release VMs, and the mark of the daily work.
     let node: NodeName = "pve1".parse().expect("a name");
     let seen = VmPresence {
         owner: node.clone(),
@@ -196,7 +196,7 @@ fn read_kernel(data: &[u8]) {
     ));
 }
 
-/// A monitor that says these bytes, whatever it is asked.
+/// A monitor that answers every request with these bytes.
 fn talk_qmp(data: &[u8]) {
     let root = Root::new();
     let socket = root.layout.root().join("qmp");
@@ -228,7 +228,7 @@ fn read_history(data: &[u8]) {
     let _ = black_box(record::history::last_changes(&root.layout.data_dir()));
 }
 
-/// What an agent of any version learned of a VM. What is understood can be stored again.
+/// The learned state of a VM from an agent of any version. A state that parses can be stored again.
 fn read_learned(data: &[u8]) {
     if let Ok(state) = serde_json::from_slice::<LearnedState>(data)
         && let Some(learned) = VmLearned::unpacked(state)

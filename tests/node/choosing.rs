@@ -67,7 +67,7 @@ fn pools_names_ranges_and_tags_select_and_exclude() {
     ));
     let daemon = node.daemon();
     eventually("it manages those", || managed(&daemon) == [101, 102, 201]);
-    // What the file selects is not released by taking a tag away.
+    // Removing a tag does not release a VM that the file selects.
     let refused = node.agent(["release", "102"]);
     assert_eq!(refused.code, Some(1));
     assert!(

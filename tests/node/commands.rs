@@ -310,7 +310,7 @@ fn prepare_shows_first_then_sets_and_a_power_cycle_does_the_rest() {
         history.contains("prepare by root@pam: qm set 101 --hotplug"),
         "{history}"
     );
-    // What the agent set by order is no edit by hand, after which it would wait.
+    // A value that the agent set on an order is not a manual edit, after which the agent would wait.
     node.set_load(101, |load| load.cpu = Curve::Constant(7.0));
     eventually("the VM gets more at once", || node.vm(101).vcpus >= 7);
     assert!(!daemon.log().contains("vcpus was changed by hand"));
@@ -434,7 +434,7 @@ fn a_vm_that_the_file_selects_is_released_offline_and_managed_again_later() {
     let run = node.agent(["release", "--all", "--offline"]);
     assert_eq!(run.code, Some(3), "{run:?}");
     assert!(run.stdout.contains("remove that entry"), "{run:?}");
-    // What the VMs may use again is more than the node has.
+    // After the release the VMs may use more memory than the node has.
     let room = "can now use 8 GiB of memory together, and it has 4 GiB";
     let text = run.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(text.contains(room), "{run:?}");

@@ -144,7 +144,7 @@ fn values_of_the_daemon(terminal: &Terminal, root: &Path) {
         &format!("vm-autoscale check-config --root={root} --profile database"),
     );
     terminal.offers(&format!("{start} notify-test "), ["archive", "oncall"]);
-    // Without a daemon's state there is nothing to offer, and nothing is said about it.
+    // Without a daemon's state the completion offers nothing and prints no error.
     let nowhere = "vm-autoscale --root /nonexistent explain 2";
     assert_eq!(terminal.after_tab(nowhere), nowhere);
 }

@@ -26,7 +26,7 @@ fn a_program_killed_after_a_shrink_gets_its_memory_back_for_a_day() {
     assert!(node.ct_conf(200).contains("memory: 4096\n"));
     let history = node.agent(["history", "200"]).stdout;
     assert!(history.contains("the kernel killed a process"), "{history}");
-    // It needs little again. The ten minutes after any shortage are over long before.
+    // The container needs little again. The ten minutes after a shortage have long passed.
     node.load_ct(200, |load| load.memory_mib = Curve::Constant(600.0));
     eventually("it rests for a day", || {
         let explained = node.agent(["explain", "200"]).stdout;

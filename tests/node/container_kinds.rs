@@ -15,7 +15,7 @@ struct Kind {
     shape: fn(Ct) -> Ct,
     /// Why the agent takes no memory from it, if so.
     keeps_memory: Option<&'static str>,
-    /// What else there is to know.
+    /// Further remarks.
     note: &'static str,
 }
 

@@ -54,7 +54,7 @@ fn the_simulated_agent_can_start_itself() {
 
 #[test]
 fn the_node_that_stays_has_its_commands_and_loads_to_turn_up() {
-    // Ends by itself when the VM has grown, or when the patience of the test is over.
+    // Ends by itself when the VM has grown, or when the test times out.
     let script = "
         qm config 101 | grep ^name
         load 102 memory 3GiB

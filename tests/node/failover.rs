@@ -94,7 +94,7 @@ fn memory_grows_only_as_far_as_another_node_has_room_and_shrinks_for_nothing() {
     let why = "pve2 could give it 7 GiB";
     let explained = || node.agent(["explain", "101"]).stdout;
     eventually("it is told why", || explained().contains(why));
-    // The other node fills up: what the VM has stays its own.
+    // The other node fills up, and the VM keeps its size.
     let full = Command::Other {
         node: "pve2".to_owned(),
         is: smaller(true, 1024),

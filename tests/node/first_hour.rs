@@ -10,13 +10,13 @@ use crate::page::has_table;
 use crate::support::scenario::{Curve, Ramp};
 use crate::support::{Node, Vm, eventually};
 
-/// Decisions of one second are the only setting that is not built in.
+/// The check interval of one second is the only setting that is not built in.
 const EMPTY: &str = "check_interval: 1s\n";
 
 /// A kind of VM.
 struct Kind {
     name: &'static str,
-    /// Makes one of a VM of 4 cores and 8 GiB, of which it has 2 cores and 2 GiB.
+    /// Makes this kind from a VM of 4 cores and 8 GiB that currently has 2 cores and 2 GiB.
     shape: fn(Vm) -> Vm,
     /// The options that the agent changes when the VM needs all its cores and twice its memory.
     changes: &'static [&'static str],
@@ -225,7 +225,7 @@ fn in_the_first_hour_each_kind_of_vm_is_only_given_more_and_release_restores_it(
     decides(&daemon, 8);
     let most = sizes();
 
-    // What is not needed any more stays theirs.
+    // The VMs keep the resources that they no longer need.
     for (id, _) in ids() {
         node.set_load(id, |load| {
             load.cpu = Curve::Constant(0.1);
@@ -252,7 +252,7 @@ fn in_the_first_hour_each_kind_of_vm_is_only_given_more_and_release_restores_it(
         node.qm(["reboot", &id.to_string()]).succeeded();
         eventually(&format!("{}: it has its own again", kind.name), || {
             let mut now = lines(&node.conf(id));
-            // The notes tell copies of the time before what the owner had set.
+            // Ignore the notes, which record the owner's settings for earlier copies.
             now.retain(|line| !line.starts_with('#'));
             now == then
         });

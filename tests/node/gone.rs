@@ -60,13 +60,13 @@ impl Scaled {
         for path in lost {
             fs::remove_dir_all(self.node.path(path)).unwrap();
         }
-        // The package brings one.
+        // The package installs a configuration file.
         self.node.write_config("");
         (self.node, self.before)
     }
 }
 
-/// Runs the one command that the page names. It puts the VM right.
+/// Runs the one command that the page names. The command restores the VM.
 #[track_caller]
 fn puts_right(node: &Node, command: &str, before: &BTreeSet<String>) {
     let run = node.agent(command.split(' '));
@@ -78,7 +78,7 @@ fn puts_right(node: &Node, command: &str, before: &BTreeSet<String>) {
 #[test]
 fn a_service_that_was_stopped_for_good_leaves_sizes_that_one_command_puts_back() {
     let (node, before) = Scaled::new().without_agent(&[]);
-    // The configuration would manage it whatever its tags: that matters only to an agent.
+    // The configuration would select the VM regardless of its tags, but that matters only to an agent.
     node.write_config("select: {vms: [101]}\n");
     puts_right(&node, "release --all --offline", &before);
 }
@@ -184,7 +184,7 @@ fn without_the_program_the_shared_file_has_the_former_values_for_qm() {
     }
     fs::remove_file(node.path(FACTS)).unwrap();
     node.qm(["set", "101", "--delete", "tags"]).succeeded();
-    // The line in the notes does no harm: it tells of sizes that the VM no longer has.
+    // The line in the notes does no harm: it names sizes that the VM no longer has.
     let mut now = lines(&node.conf(101));
     now.retain(|line| !line.starts_with('#'));
     assert_eq!(now, before);
@@ -226,7 +226,7 @@ fn clones_without_notes_are_named_by_doctor_and_get_the_settings_of_their_source
         .split_once(text)
         .and_then(|(_, rest)| rest.split_once('`'));
     let (line, _) = line.unwrap_or_else(|| panic!("{doctor}"));
-    // The exact line puts a copy right.
+    // The exact line restores a copy.
     node.qm(line.split(' ').skip(1)).succeeded();
     assert_eq!(sizes(&node.conf(300)), own, "{line}");
     for vm in [200, 400] {

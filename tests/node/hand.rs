@@ -1,5 +1,5 @@
-//! What people change by hand: seen in the configuration, told once, left alone for a while, and put back by `release`.
-//! Copies of a VM know what its owner had set.
+//! Manual changes: the agent sees them in the configuration, reports them once and leaves them alone for a while, and
+//! `release` restores them. Copies of a VM keep a record of the owner's settings.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ profiles:
     cooldown: {up: 1s, down: 1h}
 ";
 
-/// What the journal tells of changes by hand of `vm`.
+/// The journal's reports of manual changes of `vm`.
 fn changes_by_hand(daemon: &Daemon, vm: u32) -> Vec<String> {
     let log = daemon.log();
     let about = format!("VM {vm} ");
@@ -69,7 +69,7 @@ fn each_edit_is_reported_once_and_release_restores_the_edited_value() {
     applied(&daemon, 102, "memory");
     // Several steps for PVE: it plugs one vCPU after the other, and writes each down.
     node.qm(["set", "101", "--vcpus", "8"]).succeeded();
-    // pvestatd moves the balloon from now on, and nobody's hand does.
+    // pvestatd moves the balloon from now on, which is not a manual change.
     node.qm(["set", "102", "--shares", "500"]).succeeded();
     // Only pvestatd's lower limit: in QEMU nothing moves.
     node.qm(["set", "103", "--balloon", "3000"]).succeeded();
@@ -149,7 +149,7 @@ fn a_change_by_apply_and_a_balloon_that_still_moves_are_not_manual_changes() {
 
 const GENERATION: &str = "0c37d6b1-e164-4883-8dd7-6bf8c5a10162";
 
-/// A VM with the marks by which PVE tells VMs apart, as it makes them.
+/// A VM with the identifiers that PVE generates to distinguish VMs.
 fn marked(id: u32) -> Vm {
     let uuid = format!("uuid=1daaa778-c77d-46cc-87b2-f41dd36b8{id}");
     Vm::new(id).set("smbios1", uuid).set("vmgenid", GENERATION)
@@ -251,7 +251,7 @@ fn copies_of_a_vm_keep_a_record_of_the_owners_settings() {
         let line = format!("`qm set {vm} --balloon 1024 --vcpus 2 --delete shares`");
         assert!(doctor.contains(&line), "{line}: {doctor}");
     }
-    // The exact line puts a copy right, and then there is nothing to tell.
+    // The exact line restores a copy, and then there is nothing to report.
     let line = "set 300 --balloon 1024 --vcpus 2 --delete shares";
     node.qm(line.split(' ')).succeeded();
     assert!(!node.agent(["doctor"]).stdout.contains("qm set 300"));

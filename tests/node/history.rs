@@ -1,4 +1,4 @@
-//! Stories of the samples: what the agent saw is there after its end, for every reader.
+//! Stories of the samples: every reader can read them after the agent has ended.
 
 #![allow(
     clippy::unwrap_used,
@@ -71,7 +71,7 @@ fn samples_last_changes_and_daily_peaks_outlive_the_agent() {
     let trends = node.agent(["trends", "101"]).succeeded().stdout;
     assert!(trends.contains("unknown: two weeks of samples"), "{trends}");
 
-    // Two weeks with a peak in each hour, and what the agent has learned of them is lost.
+    // Two weeks with a peak in each hour. The agent's learned state for these weeks is lost.
     let quarter = Moment::now().as_millis() / 900_000 * 900;
     let past = "WITH RECURSIVE past(t) AS (SELECT ?1 - 14 * 86400 UNION ALL SELECT t + 900 FROM past WHERE t < ?1 - 900)
         INSERT OR REPLACE INTO quarter (guest, t, cpu_s, cpu, cpu_busy, cpu_peak, cpu_has)
@@ -160,7 +160,7 @@ fn another_program_may_read_the_database_while_the_agent_writes() {
         let db = rusqlite::Connection::open(&path)?;
         db.query_row("SELECT max(t) FROM minute", [], |row| row.get(0))
     };
-    // A thread of its own writes, some time after the minute.
+    // A separate thread writes the samples some time after the minute ends.
     let mut seen = None;
     eventually("the first minute is written", || {
         seen = newest_after(500).unwrap_or_default();
@@ -246,7 +246,7 @@ fn kill_while_writing(times: u32) {
             .arg(&path);
         let mut child = process.stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        // Each time somewhere else: in the first minutes, or when an hour or a day ends.
+        // Each kill is at another point: in the first minutes, or when an hour or a day ends.
         for _ in 0..=(turn * 37 % 200) {
             minute = lines.next().unwrap().unwrap().parse().unwrap();
         }
@@ -330,7 +330,7 @@ fn thirty_days_of_two_hundred_vms_stay_within_their_size() {
     let at = |minute| Moment::from_millis((30_000_000 + minute) * 60_000);
     for minute in 0..MINUTES {
         let now = at(minute);
-        // So many minutes wait for the thread at most.
+        // At most this many minutes are queued for the thread.
         if minute % 50 == 0 {
             runtime.block_on(recorder.stop(now, Mib::gib(1), &zone));
             assert_eq!(recorder.dropped(), 0, "the thread has taken all");

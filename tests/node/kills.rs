@@ -1,5 +1,5 @@
-//! The agent is killed at each step of a change, and at any instant. Afterwards each VM goes back to what its owner set,
-//! no change of a person was invented, and no cool-down was forgotten.
+//! The agent is killed at each step of a change, and at any instant. Afterwards each VM goes back to its owner's
+//! settings, the agent has reported no false manual change, and no cool-down was forgotten.
 //!
 //! `VM_AUTOSCALE_SEED` sets the seed, which is printed.
 
@@ -130,12 +130,12 @@ fn hasty_changes(node: &Node) -> Vec<String> {
     hasty
 }
 
-/// How long a change is waited for, and within which time of its begin the agent is killed.
+/// How long the test waits for a change, and how soon after the start of the change it kills the agent.
 const CHANGE_WITHIN: Duration = Duration::from_secs(8);
 const KILLED_WITHIN_MS: u64 = 1_500;
 
-/// Kills the agent so often, each time while it changes VMs, whose loads differ each time. Returns the number of kills, and of
-/// changes that it had begun.
+/// Kills the agent this many times, each time while it changes VMs with new loads. Returns the number of kills, and of
+/// changes that the agent had begun.
 fn killed_on_one_node(kills: u64, seed: u64) -> (u64, usize) {
     let mut dice = fastrand::Rng::with_seed(seed);
     let shape = |scenario: &mut support::scenario::Scenario| {
@@ -151,7 +151,8 @@ fn killed_on_one_node(kills: u64, seed: u64) -> (u64, usize) {
     while killed < kills {
         for vm in before.keys().filter(|id| **id != CONTAINER) {
             let cpu = dice.u64(..70) as f64 / 10.0;
-            // VM 106 fits its owner's balloon, which nobody else moves: a release takes no memory that the guest needs.
+            // VM 106 fits its owner's balloon, which only the agent moves: a release takes no
+            // memory that the guest needs.
             let memory = 500.0 + dice.u64(..4000) as f64;
             node.set_load(*vm, |load| {
                 (load.cpu, load.memory_mib) = (cpu.into(), memory.into())
@@ -161,7 +162,7 @@ fn killed_on_one_node(kills: u64, seed: u64) -> (u64, usize) {
         node.load_ct(CONTAINER, |load| load.cpu = cpu.into());
         let begun = node.commands().len();
         let daemon = node.daemon();
-        // Some die before their first change.
+        // Some agents die before their first change.
         if killed % 5 > 0 {
             let since = Instant::now();
             while node.commands().len() == begun && since.elapsed() < CHANGE_WITHIN {
@@ -173,7 +174,7 @@ fn killed_on_one_node(kills: u64, seed: u64) -> (u64, usize) {
             pause(lives);
             daemon.crash();
         });
-        // The last one dies before, while or after it releases a VM, which waits for no cool-down.
+        // The last agent dies before, while or after it releases a VM. A release waits for no cool-down.
         killed += 1;
         let is_last = killed == kills || time_is_over();
         if is_last {

@@ -60,7 +60,7 @@ fn a_used_up_budget_stops_growth_until_the_next_day() {
     eventually("the budget stops growth", || {
         code(&daemon) == "budget_used_up"
     });
-    // In a second in which the VM seems to use less than all, there is nothing to tell.
+    // In a second in which the VM does not seem saturated, the commands do not mention the budget.
     for (command, text) in [
         (
             "explain 101",

@@ -67,7 +67,7 @@ fn memory_beyond_the_balloon_comes_in_modules() {
     assert!(released.contains(line), "{released}");
 }
 
-/// PVE 8 brings QEMU 9 and before, PVE 9 brings QEMU 10; the guest's kernel decides what it tells of shortage.
+/// PVE 8 has QEMU 9 and earlier, PVE 9 has QEMU 10. The guest's kernel decides which signs of shortage it reports.
 #[test]
 fn guests_of_pve_8_and_pve_9_grow_alike() {
     for statistics in [
@@ -105,7 +105,7 @@ fn a_guest_that_does_not_online_modules_is_found_out() {
     let node = Node::with([vm]);
     node.write_config(&format!("{QUICK}{MORE_MEMORY}"));
     let daemon = node.daemon();
-    // By the outcome of the change; if the guest's statistics came too late for that, by the next decision.
+    // The outcome of the change reports the module, or the next decision if the guest's statistics came too late.
     eventually("the module that is offline is told", || {
         daemon.log().contains("brought")
     });
@@ -298,7 +298,7 @@ fn a_vcpu_given_back_late_is_put_right_before_the_next_change() {
     eventually("VM 101 gets there", || node.vm(101).vcpus == 8);
 }
 
-/// With the policy that takes memory at once, where the other one watches for minutes first.
+/// With the policy that takes memory at once; the other policy first watches for minutes.
 const UNPLUGS: &str = "check_interval: 1s
 profiles:
   default:

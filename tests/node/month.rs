@@ -109,7 +109,7 @@ impl Month {
         load(CALM / 2.0);
     }
 
-    /// Moves the clocks. The agent stands meanwhile, until the counters of the node have caught up.
+    /// Moves the clocks. The agent is stopped until the counters of the node have caught up.
     fn jump(&mut self) {
         self.daemon.signal(Signal::SIGSTOP);
         let before = self.node.truth().at_ms;
@@ -255,7 +255,7 @@ fn in_a_month_of_two_hundred_vms_the_agent_stays_small() {
     const VMS: u32 = 200;
     let days = live(30, VMS);
     let (second_week, last_week) = (&days[7..14], &days[23..]);
-    // The least of a week, since a single day can end in the middle of a tick.
+    // The minimum over a week, since a single day can end in the middle of a tick.
     let least =
         |week: &[Footprint], figure: fn(&Footprint) -> u64| week.iter().map(figure).min().unwrap();
     let growth = |figure| least(last_week, figure).saturating_sub(least(second_week, figure));

@@ -1,6 +1,6 @@
-//! The agent leaves its process with each command, each file of `/etc/pve` and each write to a disk. One such call fails, or
-//! is the last one before a kill: the first, the second and so on, until a run ends without reaching the number. Whatever
-//! the call was, a release restores what the owner set.
+//! The agent makes an external call for each command, each file of `/etc/pve` and each write to a disk. One such call
+//! fails, or is the last one before a kill: the first, the second and so on, until a run ends without reaching the
+//! number. After each run, a release restores the owner's settings.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

@@ -1,4 +1,4 @@
-//! What the reading commands print for programs is what `docs/output.schema.json` describes: every key, in every form.
+//! The machine-readable output of the reading commands matches `docs/output.schema.json`: every key, in every form.
 
 use serde_json::{Value, json};
 
@@ -15,7 +15,7 @@ notify:
     log: {type: command, program: /bin/true}
 ";
 
-/// The faults of what a command printed against its definition.
+/// The differences between the output of a command and its definition.
 fn faults(command: &str, printed: &Value) -> Vec<String> {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/output.schema.json");
     let mut schema: Value = serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap();
@@ -48,7 +48,7 @@ fn every_reading_command_prints_what_its_schema_describes() {
     node.write("day.csv", trace);
     let complies = |definition: &str, arguments: &[&str]| -> Run {
         let mut run = node.agent([arguments, &["--output-format", "json"]].concat());
-        // Where a configuration can go to stdout, the report of its making goes to stderr.
+        // If a command can print a configuration to stdout, it prints its report to stderr.
         if arguments[0] == "import-config" {
             std::mem::swap(&mut run.stdout, &mut run.stderr);
         }

@@ -124,7 +124,7 @@ fn prometheus_scrapes_with_a_token_alerts_and_answers_every_query_of_the_dashboa
         &dir.join("nginx.log"),
     );
 
-    // Prometheus as in the examples; what lasts is told at once.
+    // Prometheus as in the examples, but alerts fire at once instead of after a duration.
     fs::write(
         at("token"),
         "carol@pve!full=22222222-2222-3333-4444-555555555555",
@@ -220,7 +220,7 @@ fn victoria_metrics_accepts_the_data_for_the_datacenters_metric_servers() {
     let arguments = [
         format!("-storageDataPath={}", dir.display()),
         format!("-httpListenAddr=127.0.0.1:{port}"),
-        // What has just come in shows at once, not after 30 s.
+        // New samples are visible at once, not after 30 s.
         "-search.latencyOffset=1ms".to_owned(),
     ];
     let _victoria = start(
@@ -230,7 +230,7 @@ fn victoria_metrics_accepts_the_data_for_the_datacenters_metric_servers() {
     );
     eventually("VictoriaMetrics is up", || series(port, "1") == Some(1));
     let _daemon = node.daemon();
-    // The need for memory is known at the first decision. That for CPU would go out a minute later.
+    // The need for memory is known at the first decision. The need for CPU would be sent a minute later.
     let query = "vm_autoscale_memory_need_bytes{vmid=\"101\",nodename=\"pve1\",host=\"web\"}";
     eventually("VictoriaMetrics has the VM's need", || {
         series(port, query) == Some(1)

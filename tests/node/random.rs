@@ -51,7 +51,7 @@ impl Dice {
     }
 }
 
-/// What a guest has wrong with it, by its place; the first ones are well, so that most changes succeed.
+/// The defect of a guest, by its index. The first guests have none, so that most changes succeed.
 fn guest(place: u32) -> Vm {
     let vm = Vm::new(101 + place)
         .cores(8)
@@ -66,7 +66,7 @@ fn guest(place: u32) -> Vm {
         7 => guest.releases_vcpus = false,
         8 => guest.onlines_memory = false,
         9 => guest.balloon_driver = false,
-        // Statistics stop, and what is asked for comes late.
+        // Statistics stop, and the guest follows requests late.
         10 => guest.fresh_statistics = false,
         11 => (guest.vcpu_delay_s, guest.memory_delay_s) = (1.5, 3.0),
         _ => {}
@@ -97,7 +97,7 @@ fn truth(root: &Path) -> Truth {
     serde_json::from_str(&text).unwrap()
 }
 
-/// A random change of a VM that is now so.
+/// A random change of a VM in this state.
 fn change(dice: &mut Dice, vm: u32, now: &VmTruth) -> Change {
     let cores = |n: u64| Amount::Cpu(Cores::whole(n as u32));
     let mib = |n: u64| Amount::Memory(Mib(n));
@@ -141,7 +141,7 @@ fn change(dice: &mut Dice, vm: u32, now: &VmTruth) -> Change {
     }
 }
 
-/// Whether `now` is what an applied change says it is. `before` is what was so before it.
+/// Whether the state `now` matches an applied change. `before` is the state before the change.
 fn agrees(change: &Change, before: &VmTruth, now: &VmTruth) -> bool {
     let (to, grows) = (change.to.value(), change.grows());
     let beyond = |value: f64, slack: f64| {
@@ -164,7 +164,7 @@ fn agrees(change: &Change, before: &VmTruth, now: &VmTruth) -> bool {
         Lever::Balloon => beyond(now.balloon_mib as f64, 2.0),
         Lever::Dimm => {
             let plugged = to - change.from.value();
-            // What the balloon holds is online too, and it may have moved meanwhile.
+            // The memory in the balloon is online too, and the balloon may have moved meanwhile.
             let online = |vm: &VmTruth| vm.total_mib + (vm.memory_mib - vm.balloon_mib) as f64;
             beyond(now.memory_mib as f64, 0.0)
                 && (!grows || online(now) - online(before) >= plugged * 0.85)
@@ -177,7 +177,7 @@ fn agrees(change: &Change, before: &VmTruth, now: &VmTruth) -> bool {
 struct Record {
     /// Each truth that the node wrote, in order.
     truths: Vec<Truth>,
-    /// Each outcome, with what was so before the change and right after, and when that was written.
+    /// Each outcome, with the state before the change, and the state right after it with the time of its write.
     done: Vec<(Done, VmTruth, (u64, VmTruth))>,
 }
 
@@ -350,7 +350,7 @@ fn a_module_is_not_taken_for_used_because_the_balloon_gave_memory_back() {
     );
 }
 
-/// Each claim is held against what was so when it was made: the truths that the node wrote from then on, until it had
+/// Each claim is compared with the state at its time: the truths that the node wrote from then on, until the node had
 /// read everything again.
 fn judge(record: &Record, seed: u64) {
     let mut words: BTreeMap<&str, usize> = BTreeMap::new();

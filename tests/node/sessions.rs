@@ -1,5 +1,5 @@
-//! What an admin sees who types each command in a terminal of 80 columns, in bash and in zsh. No line is broken by the
-//! terminal, which breaks inside words.
+//! The output of each command in a terminal of 80 columns, in bash and in zsh. No line is broken by the terminal, which
+//! breaks inside words.
 //!
 //! `UPDATE=1` records the sessions in `tests/data/sessions`.
 
@@ -65,7 +65,7 @@ const COMMANDS: [&str; 28] = [
     "release --all",
 ];
 
-/// Those whose words are always the same. The others tell what the node does in that moment.
+/// The commands whose output is always the same. The other commands show the current activity of the node.
 const SAME_WORDS: [&str; 10] = [
     "explain 999",
     "check-config",
@@ -111,7 +111,7 @@ fn session(shell: &str) {
     fs::write(terminal.home().join("day.csv"), DAY).unwrap();
     let root = node.root().display().to_string();
     let home = terminal.home().display().to_string();
-    // Both are longer than the paths of a node.
+    // Both paths are longer than the paths on a real node.
     let on_a_node = |text: &str| text.replace(&root, "").replace(&home, "/root");
     let start = format!("cd; alias vm-autoscale='vm-autoscale --root {root}'\n");
     fs::write(terminal.home().join("start"), start).unwrap();

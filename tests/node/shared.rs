@@ -55,7 +55,7 @@ fn the_agent_on_duty_sends_the_daily_report_once() {
     node.write_config("check_interval: 1s\n");
     let mark = node.path("etc/pve/vm-autoscale/sweep.json");
     std::fs::create_dir_all(mark.parent().unwrap()).unwrap();
-    // Long ago, by a node that is no more.
+    // The mark is old, and its node no longer exists.
     std::fs::write(&mark, r#"{"at": "2020-01-01T00:00:00Z", "by": "pve9"}"#).unwrap();
     let daemon = node.daemon();
     let line = "the last day: agents on 1 of 1 node, ";

@@ -1,5 +1,5 @@
-//! What the agent claims is so: a dead or hanging daemon, a VM at its maximum, a change that is never made, and a guest
-//! that reports more than it uses.
+//! The agent reports the true state for a dead or hanging daemon, a VM at its maximum, a change that is never made, and
+//! a guest that reports more than it uses.
 
 use nix::sys::signal::Signal;
 
@@ -60,7 +60,7 @@ fn a_daemon_that_is_dead_or_hangs_is_reported_first_and_exits_with_3() {
         assert_eq!(code, Some(3), "{line}");
         assert!(line.contains("The agent does not run"), "{line}");
     }
-    // An order that nobody reads yet shows all the same.
+    // An order is shown even if no agent has read it yet.
     node.agent(["pause", "--offline"]).succeeded();
     let screen = node.agent(["status"]).stdout;
     assert!(screen.contains("Paused by root@pam"), "{screen}");
@@ -136,7 +136,7 @@ fn a_guest_that_reports_more_than_it_uses_starves_no_neighbour() {
             .uses_memory(900.0)
     };
     let liar = vm(101).guest(|guest| guest.claims_mib = Some(7000.0));
-    // Room for both as they are, and not for what VM 101 reports.
+    // The node has room for both VMs as they are, but not for the need that VM 101 reports.
     let node = Node::shaped(
         |scenario| {
             small(scenario);
@@ -182,7 +182,7 @@ fn memory_that_is_available_and_promised_is_reported_with_both_numbers() {
         "{screen}"
     );
     assert!(screen.contains("free; "), "{screen}");
-    // Who accepts the risk may promise more.
+    // An admin who accepts the risk may overcommit memory.
     let more = format!("{QUICK}    memory: {{min: 5GiB}}\nhost: {{memory_overcommit: 2}}\n");
     node.write_config(&more);
     daemon.signal(Signal::SIGHUP);

@@ -16,7 +16,7 @@ in_root apt-get install -qy --no-install-recommends sccache virtiofsd /packages/
   { cat "$work/install.log"; exit 1; }
 in_root sh -c 'cd /packages && apt-get download -q sccache virtiofsd' >/dev/null 2>&1
 
-# A node with guests under load, for our own.
+# A simulated node with guests under load, for vm-autoscale.
 mkdir -p "$root$node/var/lib/pve-sim" "$root$node/etc/vm-autoscale"
 cp "$root/etc/vm-autoscale/config.yaml" "$root$node/etc/vm-autoscale/"
 cp "$PVE_SIM" "$root/usr/local/bin/pve-sim"
@@ -28,7 +28,7 @@ cp "$PVE_SIM" "$root/usr/local/bin/pve-sim"
     printf '      hotplug: disk,network,usb,memory,cpu\n      memory: 4096\n    load: {cpu: 1.2}\n'
   done
 } >"$root$node/var/lib/pve-sim/scenario.yaml"
-# Mean time of a start that only tells the version, in milliseconds.
+# Mean time of a start that only prints the version, in milliseconds.
 start_up() {
   # shellcheck disable=SC2016
   in_root bash -c 'from=${EPOCHREALTIME/./}; for _ in {1..100}; do "$@" --version >/dev/null; done

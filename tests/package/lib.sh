@@ -1,4 +1,4 @@
-# Shared by the scripts in this directory: fresh Debian roots, a booted systemd in them, and stories to tell.
+# Shared by the scripts in this directory: fresh Debian roots, a booted systemd in them, and the runner of stories.
 #
 # A story is a function whose name begins with "it_" and reads as a sentence about the package. `tell_stories` runs each
 # in a fresh root; a story fails when one of its commands does, and is skipped when it calls `skip`.
@@ -20,7 +20,7 @@ fresh_root() {
   mount -t overlay overlay -o "lowerdir=$base,upperdir=$work/changes,workdir=$work/overlay" "$root"
   # The root is thrown away: dpkg need not wait for the disk.
   echo force-unsafe-io >"$root/etc/dpkg/dpkg.cfg.d/tests"
-  # There is no console, and nobody to watch progress. systemd's own timers may use apt at that moment.
+  # There is no console, and no user watches the progress. systemd's own timers may use apt at that moment.
   ln -s /dev/null "$root/etc/systemd/system/console-getty.service"
   printf 'quiet "2";\nDpkg::Use-Pty "0";\nDPkg::Lock::Timeout "300";\n' >"$root/etc/apt/apt.conf.d/99tests"
   mkdir -p "$root/packages"
@@ -86,7 +86,7 @@ boot_systemd() {
 
 is_up() {
   systemd_pid=$(ps -o pid= --ppid "$boot" | tr -d ' ')
-  # It exits with 1 where a unit failed that cannot work in namespaces.
+  # The command exits with 1 if a unit failed that cannot work in namespaces.
   [ -n "$systemd_pid" ] && [[ $(inside systemctl is-system-running 2>/dev/null || true) =~ running|degraded ]]
 }
 
@@ -105,7 +105,7 @@ inside() {
     nsenter -t "$systemd_pid" -m -p -u -i -C -r -w "$@" </dev/null
 }
 
-# --- Checks. Each says what it found when it fails.
+# --- Checks. A check that fails prints what it found.
 
 # Waits until a command succeeds.
 eventually() {
@@ -126,7 +126,7 @@ says() {
   grep -qE -- "$1" <<<"$text" || { printf 'expected /%s/ in:\n%s\n' "$1" "$text"; return 1; }
 }
 
-# It does not.
+# The text on standard input does not contain the pattern.
 does_not_say() {
   local text
   text=$(cat)
@@ -145,7 +145,7 @@ gone() {
 
 # --- Stories.
 
-# Ends a story that cannot be told here, with the reason.
+# Skips a story that cannot run here, with the reason.
 skip() {
   echo "$1"
   exit 77

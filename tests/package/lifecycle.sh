@@ -2,10 +2,10 @@
 # Install, upgrade, remove, reinstall, purge: what is on the disk after each, in a root where no systemd runs.
 source "$(dirname "$0")/lib.sh"
 
-# The shipped configuration never changes. dpkg asks about a conffile that both sides changed; where nobody can
-# answer (unattended-upgrades), the upgrade fails and leaves the package half-configured. New defaults go into the
-# binary, new explanations into the example. (Changed once, before the first release: the file no longer names limits,
-# which cut large VMs.)
+# The shipped configuration never changes. dpkg asks about a conffile that both sides changed; if no user can answer
+# (unattended-upgrades), the upgrade fails and leaves the package half-configured. New defaults go into the binary, new
+# explanations into the example. (Changed once, before the first release: the file no longer names limits, which cut
+# large VMs.)
 CONFFILE_SHA256=88185bdabc96b00550bda9d6540cddb2dceceaaec22ec76085e5ce95d50e8367
 
 install_new() { in_root apt-get install -qy /packages/new.deb; }
@@ -120,7 +120,7 @@ it_offers_on_a_terminal_to_give_back_what_guests_had() {
   local remove="unshare --mount --pid --fork --mount-proc=$root/proc chroot $root apt-get remove -qy vm-autoscale"
   echo y | env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin TERM=dumb script -qec "$remove" /dev/null >"$work/out"
   says 'Restore their original settings now\?' <"$work/out"
-  # Nothing can be put back without Proxmox VE. The removal goes on, and says what is left.
+  # No guest can be restored without Proxmox VE. The removal goes on, and says what is left.
   says 'To restore their original settings' <"$work/out"
   gone usr/bin/vm-autoscale
 }

@@ -4,7 +4,7 @@ source "$(dirname "$0")/lib.sh"
 
 gpg_home=$RESULTS.gpg-$SUITE
 export GNUPGHOME=$gpg_home
-# The URL is one of files, so that no story waits for a server. What apt checks is the same.
+# The URL points to local files, so that no story waits for a server. apt makes the same checks as for a server.
 export URL=file:/srv/repository
 
 # Keys for these tests only.
@@ -19,7 +19,7 @@ make_keys() {
 
 fingerprint() { gpg --list-keys --with-colons "$1@vm-autoscale.example" | awk -F: '/^fpr/ {print $10; exit}'; }
 
-# Publishes packages in the root's /srv/repository, as somebody who holds the key named first.
+# Publishes packages in the root's /srv/repository, signed with the key in the first argument.
 publish_as() {
   local holder=$1
   shift

@@ -5,8 +5,8 @@ source "$(dirname "$0")/lib.sh"
 
 node=/srv/node
 
-# A node with one saturated guest, and the service told to look there. Only the root differs from what is shipped:
-# configuration and state are the node's own.
+# A node with one saturated guest, and the service configured to use that node. Only the root differs from the shipped
+# unit: configuration and state are the node's own.
 simulate_node() {
   mkdir -p "$root$node/var/lib/pve-sim" "$root$node/etc" "$root/etc/vm-autoscale" "$root/var/lib/vm-autoscale"
   ln -s /etc/vm-autoscale "$root$node/etc/vm-autoscale"
@@ -45,7 +45,7 @@ drop_in() {
 }
 
 start_node() {
-  # Its pvedaemon answers from these, at the place where it was built. The boot hides earlier files in /tmp.
+  # The simulated pvedaemon reads these recordings at their path during the build. The boot hides earlier files in /tmp.
   local recordings
   recordings=$(realpath "$here/../data/recordings/auth")
   mkdir -p "/proc/$systemd_pid/root$recordings"
@@ -66,7 +66,7 @@ run_service() {
 
 property() { inside systemctl show -P "$1" vm-autoscale; }
 journal() { journal_of vm-autoscale "$@"; }
-# All that the processes of a unit have written. By the unit and not by `-u`, which also has what systemd says of it.
+# The output of all processes of a unit. Not selected by `-u`, which adds systemd's own messages about the unit.
 journal_of() {
   local unit=$1
   shift
@@ -74,7 +74,7 @@ journal_of() {
   inside journalctl --sync || true
   inside journalctl -q --no-pager -o cat "_SYSTEMD_UNIT=$unit.service" "$@"
 }
-# Not with `grep -q`, which goes at the first match: the writer fails then, and the pipe with it.
+# Not with `grep -q`, which exits at the first match: the writer fails then, and the pipe with it.
 journal_says() { journal | grep -E -- "$1" >/dev/null; }
 watches() { [ "$(property StatusText)" = "watching 1 VM" ]; }
 is_in_state() { [ "$(property ActiveState)" = "$1" ]; }
@@ -227,7 +227,7 @@ it_has_the_exposure_that_the_documentation_tells() {
   grep -qF "| $SUITE | $found |" "$here/../../docs/sandbox.md" || { echo "found $found"; cat "$work/exposure"; return 1; }
 }
 
-# What `qm set` writes (each path by its source), and what nothing that we start has a reason to write.
+# The paths that `qm set` writes (each by its source), and paths that no process of the unit needs to write.
 it_lets_qm_write_what_it_must_and_nothing_else() {
   pretend_qm_writes
   boot_systemd

@@ -21,7 +21,7 @@ pub(crate) fn around() -> NodeContext {
     }
 }
 
-/// One channel named `x`, told everything at once.
+/// One channel named `x`, which gets every event at once.
 pub(crate) fn only(kind: Kind) -> Settings {
     let mut settings = Settings {
         gather: Duration::ZERO,

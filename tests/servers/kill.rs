@@ -1,4 +1,5 @@
-//! Kill -9 at random instants, with a real process and a real server: what was told arrives, and what arrives twice says so.
+//! Kill -9 at random instants, with a real process and a real server: each accepted event arrives, and a duplicate is
+//! marked as one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -12,8 +13,8 @@ use super::{eventually, send_through};
 
 /// How often the process is killed.
 const LIVES: u32 = 30;
-/// What a life has to tell: all lives together less than what a channel keeps at most, 500, should none of them come to
-/// send anything.
+/// The events per process. The total of all processes stays below the 500 events that a channel keeps, in case no
+/// process sends anything.
 const EVENTS: u32 = 16;
 
 #[tokio::test]
@@ -21,7 +22,7 @@ const EVENTS: u32 = 16;
 async fn killed_at_any_instant_it_loses_nothing_that_won_command() {
     let server = Server::http();
     let dir = tempfile::tempdir().unwrap();
-    // Slow, so that many die between the sending and the answer.
+    // The server is slow, so that many processes die between the request and the answer.
     let url = server.url("later/25");
     let seed = std::env::var("VM_AUTOSCALE_SEED").ok();
     let seed = seed.and_then(|seed| seed.parse().ok());
@@ -44,7 +45,7 @@ async fn killed_at_any_instant_it_loses_nothing_that_won_command() {
             .unwrap();
         eventually("it tells", || !told_in(&log).is_empty()).await;
         if life % 2 == 0 {
-            // However long it takes to get ready to send: these die while they do.
+            // Wait for the first request, however long it takes, so that these processes die while they send.
             eventually("it sends", || server.record().len() > sent).await;
         }
         tokio::time::sleep(Duration::from_micros(dice.u64(0..80_000))).await;
@@ -82,7 +83,7 @@ async fn killed_at_any_instant_it_loses_nothing_that_won_command() {
     );
 }
 
-/// The events of which a process has said that it told them.
+/// The events that a process has confirmed as passed to the notifier.
 fn told_in(log: &Path) -> Vec<u64> {
     let text = std::fs::read_to_string(log).unwrap_or_default();
     let whole = text

@@ -10,7 +10,7 @@ use vm_autoscale::notify::{Answer, Command, Kind, NodeContext, Pve, test as test
 
 use super::{answer, answer_within, around, only, refused, send_through};
 
-/// A directory that nobody else can write to, which excludes /tmp, and a program in it.
+/// A directory that no other user can write to, which excludes /tmp, and a program in it.
 fn program(script: &str) -> (TempDir, PathBuf) {
     let home = std::env::var_os("HOME").map(PathBuf::from);
     let places = [Some(env!("CARGO_TARGET_TMPDIR").into()), home];

@@ -46,7 +46,7 @@ impl Server {
             .args(options)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            // It complains of every connection that a test ends in an unusual way.
+            // The server complains of every connection that a test ends in an unusual way.
             .stderr(Stdio::null())
             .spawn()
             .unwrap_or_else(|error| panic!("{PYTHON}: {error}"));
@@ -62,7 +62,7 @@ impl Server {
         }
     }
 
-    /// What it was sent so far, each line of its record.
+    /// The requests that the server has received so far: each line of its record.
     pub(crate) fn record(&self) -> Vec<serde_json::Value> {
         let text = std::fs::read_to_string(&self.record).unwrap_or_default();
         let whole = text
@@ -73,7 +73,7 @@ impl Server {
             .collect()
     }
 
-    /// The only thing that it was sent.
+    /// The only request that the server has received.
     #[track_caller]
     pub(crate) fn single(&self) -> serde_json::Value {
         let mut all = self.record();
@@ -103,7 +103,7 @@ pub(crate) struct Certificate {
 
 #[cfg(feature = "tls")]
 impl Certificate {
-    /// Signed by a certificate authority that nobody knows.
+    /// Signed by a private certificate authority.
     pub(crate) fn by_private_authority() -> Self {
         let new = Self::begin();
         new.openssl("req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=Home -keyout ca.key -out ca.pem");

@@ -1,4 +1,4 @@
-//! What many channels, many events and restarts make of it.
+//! Notifications with many channels, many events and restarts.
 
 use std::time::Duration;
 
@@ -57,7 +57,7 @@ async fn a_failing_channel_is_reported_through_the_others_once() {
     settings
         .channels
         .insert("other".to_owned(), through(&good.url("ok")));
-    // The other channel is told errors only, and the report all the same.
+    // The other channel subscribes only to errors, and still gets the report.
     for channel in settings.channels.values_mut() {
         channel.route.events = ["config_rejected", "refused"].map(topic).into();
     }
@@ -73,7 +73,7 @@ async fn a_failing_channel_is_reported_through_the_others_once() {
         .find(|subject| subject.contains("notification channel x"))
         .unwrap();
     assert!(report.contains("answered 401"), "{report}");
-    // Its token is put right: the end of the problem is told where its beginning was.
+    // The token is corrected: the channel that got the problem also gets the recovery.
     settings
         .channels
         .insert("x".to_owned(), through(&bad.url("ok")));

@@ -1,4 +1,4 @@
-//! TLS: what is trusted, and that nothing is said to a server that is not.
+//! TLS: which certificates are trusted. An untrusted server receives no data.
 
 use std::process::Command;
 

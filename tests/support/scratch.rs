@@ -47,7 +47,7 @@ fn end_processes_that_name(dir: &Path) -> bool {
     let dir = dir.as_os_str().as_bytes();
     let mut was_one = false;
     for process in fs::read_dir("/proc").into_iter().flatten().flatten() {
-        // A process that has ended has no command line, even if nobody has waited for it.
+        // A process that has ended has no command line, even if its parent has not waited for it.
         let command = fs::read(process.path().join("cmdline")).unwrap_or_default();
         if command.windows(dir.len()).any(|part| part == dir) {
             let number = process.file_name().to_string_lossy().parse();

@@ -112,7 +112,7 @@ impl Writer {
                 let _ = reports.send(written);
             }
         }
-        // The recorder has stopped, and nobody reads a report.
+        // The recorder has stopped, so an error can no longer be reported.
         let _ = self.write(room);
     }
 

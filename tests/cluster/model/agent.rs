@@ -1,4 +1,4 @@
-//! One agent of the model: where it is in its tick, and one step of it. All that it decides, the product's code decides.
+//! One agent of the model: its position in the tick, and one step. The product's code makes all its decisions.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -17,7 +17,7 @@ use super::shared::{Answer, Hand, Shared, Stepped, Tree, name, vm};
 use super::{Broken, Mutation, STEP_S, time};
 use crate::agent::{Running, readings, view};
 
-/// What an agent holds between its steps. Two are the same if they print the same.
+/// The state of an agent between its steps. Two states are equal if they print the same text.
 #[derive(Debug, Clone)]
 pub(crate) struct Mind {
     member: Member,
@@ -78,7 +78,7 @@ pub(crate) struct Sight {
     at: u8,
 }
 
-/// Where an agent is.
+/// The position of an agent in its tick.
 #[derive(Debug, Clone, PartialEq, Hash)]
 pub(crate) enum Phase {
     Off,
@@ -93,14 +93,14 @@ pub(crate) enum Phase {
         sight: Sight,
         answers: Vec<Answer>,
     },
-    /// It has decided to give the VM so many vCPUs, and has not begun to.
+    /// The agent has decided to give the VM this many vCPUs, and has not begun the change.
     Decided {
         mind: Arc<Mind>,
         from: u32,
         to: u32,
         at: u8,
     },
-    /// Taking the last look. What a rule can hold against it is what was to be seen when the look began.
+    /// The last check before a change. The agent breaks a rule only by facts that were visible when the check began.
     Looking {
         mind: Arc<Mind>,
         from: u32,
@@ -114,7 +114,7 @@ pub(crate) enum Phase {
         from: u32,
         to: u32,
     },
-    /// `qm` has ended, which the agent is still to learn.
+    /// `qm` has ended, and the agent does not know it yet.
     Called {
         mind: Arc<Mind>,
         from: u32,
@@ -124,7 +124,7 @@ pub(crate) enum Phase {
     },
 }
 
-/// What an agent is surrounded by in a step.
+/// The environment of an agent during a step.
 pub(crate) struct Around<'s> {
     pub(crate) node: usize,
     pub(crate) now: u8,
@@ -169,7 +169,7 @@ impl Sight {
 }
 
 impl Phase {
-    /// Whether there is a step that it can take now.
+    /// Whether the agent can take a step now.
     pub(crate) fn has_step(&self, now: u8) -> bool {
         match self {
             Self::Off => false,
@@ -178,8 +178,8 @@ impl Phase {
         }
     }
 
-    /// Whether it is in the middle of something that takes less than a step of time: a round or a last look, each of
-    /// which gives up after seconds, or a call of `qm` that follows on a look.
+    /// Whether the agent is in an operation that takes less than a step of time: a round or a last check, each of which
+    /// gives up after seconds, or the call of `qm` that follows a check.
     pub(crate) fn is_quick(&self) -> bool {
         matches!(
             self,
@@ -187,7 +187,7 @@ impl Phase {
         )
     }
 
-    /// One step, unless it is `qm` that has to take it.
+    /// Takes one step, unless the next step belongs to `qm`.
     pub(crate) fn step(self, around: &mut Around<'_>) -> (Self, Option<Broken>) {
         match self {
             Self::Idle { mind, .. } => {
@@ -226,7 +226,7 @@ impl Phase {
     }
 }
 
-/// The rule that a call of `qm` would break which follows on a look that begins now.
+/// The rule that a call of `qm` would break if its last check began now.
 fn blame(around: &Around<'_>) -> Option<Broken> {
     let tree = around.shared.view(around.node);
     match () {
@@ -279,7 +279,7 @@ fn round(
         mind: Mind::new(member, learned, Vec::new()),
         ticked: Some(at),
     };
-    // What cannot be told allows nothing.
+    // If the round fails, the agent changes nothing.
     let Ok(mut view) = found else {
         return (idle(member, learned), broken);
     };
@@ -298,7 +298,7 @@ fn round(
     (Phase::Decided { mind, from, to, at }, broken)
 }
 
-/// A step of the last look before a change.
+/// A step of the last check before a change.
 fn check_last(
     mind: Arc<Mind>,
     (from, to): (u32, u32),
@@ -307,7 +307,7 @@ fn check_last(
     around: &mut Around<'_>,
 ) -> (Phase, Option<Broken>) {
     let (node, now) = (around.node, around.now);
-    // What was so all the time is what it had to see.
+    // The agent had to see only a condition that held during the whole check.
     let blame = blame.filter(|then| self::blame(around) == Some(*then));
     let hand = Hand::new(around.shared, node, answers, around.mutation);
     let options = [("vcpus", to.to_string())];
@@ -340,7 +340,7 @@ fn check_last(
     }
 }
 
-/// The agent learns what became of its change.
+/// The agent learns the outcome of its change.
 fn learn(mind: &Mind, (from, to): (u32, u32), moved: bool, at: u8) -> Phase {
     let to = Amount::vcpus(to);
     let change = Change {

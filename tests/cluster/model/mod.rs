@@ -1,17 +1,17 @@
-//! The ownership protocol, model-checked: every order of steps of the agents, the cluster and what befalls it, within the
-//! bounds of a story, is walked through (stateright).
+//! The ownership protocol, model-checked: stateright explores every order of the steps of the agents, the cluster and
+//! its faults, within the bounds of a story.
 //!
 //! The agents run the product's own code: `Member::round`, `clear`, `decide::plan`, `Learned`. Each operation on shared
 //! files is a step of its own, between any two of which anything else can happen: migrations begin and end, nodes die,
 //! are cut off and come back, HA moves the VM, agents are killed and start again, writes reach other nodes late, the
 //! kernel shows an old state of quorum, writes hang and land later.
 //!
-//! What is taken for granted: a round, and a last look with the call of `qm` that follows on it, take less than 30 s
-//! (each gives up after seconds); writes reach connected nodes within 30 s; `qm` refuses under a lock, on the wrong node
-//! and without quorum, as recorded. That these hold is not the model's matter. A decision may be as old as it likes.
+//! Assumptions: a round, and a last check with the following call of `qm`, take less than 30 s (each gives up after
+//! seconds); writes reach connected nodes within 30 s; `qm` refuses under a lock, on the wrong node and without quorum,
+//! as recorded. The model does not verify these assumptions. A decision may have any age.
 //!
-//! Nothing is forgotten that an agent could read when it began to write. What the last owner writes down in the very
-//! moment in which the next one takes over can get lost: the walk found it. Nothing rests on it, since cool-downs begin
+//! An agent loses no fact that it could read when it began to write. A write of the previous owner can get lost if the
+//! next owner takes over at the same moment: the checker found this case. The loss is harmless, since cool-downs begin
 //! anew and the VM's size is read from QEMU.
 
 mod agent;
@@ -25,7 +25,7 @@ use vm_autoscale::model::Moment;
 use events::Budget;
 use state::Ownership;
 
-/// The third has no agent and no VM: it is there for the quorum.
+/// The third node has no agent and no VM: it exists for the quorum.
 const NODES: usize = 3;
 const AGENTS: usize = 2;
 const VM: u32 = 101;
@@ -75,16 +75,16 @@ enum Mutation {
     ForgetsCoolDown,
     /// Believes of every VM that it was never changed before.
     IgnoresFacts,
-    /// Changes a VM before its settings are kept.
+    /// Changes a VM before its settings are stored.
     KeepsNoBaseline,
-    /// Writes facts on the basis of what it read once, not of what is there.
+    /// Writes facts based on an earlier read, not on the current file.
     WritesFromMemory,
 }
 
-/// What may happen in a story, how often, and how far it is walked.
+/// The events of a story, their maximum counts, and the limit of the search.
 struct Story {
     budget: Budget,
-    /// So many steps are tried at most, the shortest ways first; `None` walks to the end.
+    /// The maximum number of steps to try, shortest paths first; `None` explores all.
     at_most: Option<usize>,
 }
 
@@ -127,7 +127,7 @@ const LATE_WRITE: Story = Story {
     at_most: Some(40_000),
 };
 
-/// Walks through a story; no rule may be broken. Returns whether both agents have changed the VM anywhere in it.
+/// Explores a story; no rule may be broken. Returns whether both agents changed the VM on any path.
 fn walk(name: &str, story: &Story) -> bool {
     let began = std::time::Instant::now();
     // One thread: the checker's own sharing of work costs more than a second one gains.

@@ -1,4 +1,5 @@
-//! The shared files of the model: one order of writes, of which each node has seen a part, and an agent's hand on them.
+//! The shared files of the model: one order of writes, of which each node has seen a part, and an
+//! agent's access to them.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -48,7 +49,7 @@ pub(crate) struct Shared {
     pub(crate) hanging: Option<(usize, Arc<str>)>,
     /// Whether quorum is never lost in this story.
     pub(crate) is_safe: bool,
-    /// The first facts ever written: what a mutant believes them to be for good.
+    /// The first facts ever written. A mutant believes that they never change.
     first: Option<Arc<str>>,
 }
 
@@ -73,7 +74,7 @@ impl Shared {
         }
     }
 
-    /// What all nodes will come to.
+    /// The state that all nodes will reach.
     pub(crate) fn agreed(&self) -> &Tree {
         &self.states[self.states.len() - 1]
     }
@@ -83,7 +84,7 @@ impl Shared {
         &self.states[self.seen[node].min(self.states.len() - 1)]
     }
 
-    /// Whether `node` is among more than half of all.
+    /// Whether `node` belongs to the majority.
     pub(crate) fn quorate(&self, node: usize) -> bool {
         let others = (0..NODES).filter(|other| self.up[*other] && self.cut != Some(*other));
         self.up[node] && self.cut != Some(node) && others.count() * 2 > NODES
@@ -99,7 +100,7 @@ impl Shared {
         self.forget_seen();
     }
 
-    /// Brings every node up to date that can be.
+    /// Updates every node that can be reached.
     pub(crate) fn deliver_all(&mut self) {
         for node in 0..NODES {
             if self.quorate(node) {
@@ -123,7 +124,7 @@ impl Shared {
         true
     }
 
-    /// Writes facts, and tells which rule that breaks.
+    /// Writes facts, and returns the rule that the write breaks.
     pub(crate) fn write_facts(
         &mut self,
         node: usize,
@@ -137,7 +138,7 @@ impl Shared {
         Ok((!kept).then_some(Broken::Baseline))
     }
 
-    /// States that everyone has left behind are of no more use.
+    /// Drop the states that all nodes have passed.
     fn forget_seen(&mut self) {
         for node in 0..NODES {
             if !self.up[node] {
@@ -156,7 +157,7 @@ fn facts(text: &str) -> Option<VmFacts> {
     serde_json::from_str(text).ok()
 }
 
-/// The vCPUs that the last change led to. They only ever grow in the model, so that the number tells its place.
+/// The vCPUs after the last change. They only grow in the model, so the number also orders the changes.
 fn last_change(text: &str) -> Option<u32> {
     let facts = facts(text)?;
     Some(facts.changes.get(&Resource::Cpu)?.to.value() as u32)
@@ -166,7 +167,7 @@ fn last_change(text: &str) -> Option<u32> {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Answer {
     Text(Option<Arc<str>>),
-    /// Facts, and the last change that was to be read in them.
+    /// Facts, and the last change that they contained.
     Facts(Option<Arc<str>>, Option<u32>),
     Bool(bool),
     Done,
@@ -174,11 +175,11 @@ pub(crate) enum Answer {
     Hangs,
 }
 
-/// An agent's hand on the shared files, which can do one thing at a time.
+/// An agent's access to the shared files, which does one operation per step.
 ///
-/// The agent's code is run from the beginning of a call for each single step of it: what was answered before is answered
-/// again, one operation more is really done, and the next one is where the call waits for its next step. So that
-/// everything else can happen between any two operations, and the code is the real one.
+/// Each step runs the agent's code from the beginning of the call: earlier operations get their recorded answers, one
+/// more operation is really done, and the call stops at the next one. So any other event can happen between two
+/// operations, and the code is the real one.
 pub(crate) struct Hand<'s> {
     pub(crate) node: usize,
     mutation: Mutation,
@@ -196,7 +197,7 @@ struct Now<'s> {
 }
 
 impl Now<'_> {
-    /// The last change that this call was to read in the facts.
+    /// The last change in the facts that this call has read.
     fn was_to_read(&self) -> Option<u32> {
         let mut read = self.answers.iter().filter_map(|answer| match answer {
             Answer::Facts(_, last) => *last,
@@ -206,10 +207,10 @@ impl Now<'_> {
     }
 }
 
-/// What a step came to.
+/// The result of a step.
 pub(crate) struct Stepped {
     pub(crate) answers: Vec<Answer>,
-    /// The call has not come to its end: what it returned means nothing.
+    /// The call has not finished, so its return value means nothing.
     pub(crate) waits: bool,
     pub(crate) broken: Option<Broken>,
 }

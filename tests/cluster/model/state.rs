@@ -11,10 +11,10 @@ use super::events::{Budget, Event};
 use super::shared::Shared;
 use super::{AGENTS, Broken, COOL, Mutation, STEP_S};
 
-/// What shows that something happens at all.
+/// The property that proves that the model makes changes at all.
 pub(crate) const BOTH: &str = "both agents change the VM";
 
-/// A move of the VM on its way.
+/// A running migration of the VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Move {
     /// Locked; its memory is being copied.
@@ -23,7 +23,7 @@ enum Move {
     Arrived,
 }
 
-/// Who changed the VM last.
+/// The agent that changed the VM last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Changed {
     by: usize,
@@ -186,7 +186,7 @@ impl State {
 
     fn lands(&mut self) {
         if let Some((node, text)) = self.shared.hanging.take() {
-            // It may undo what was written since, for a minute at most: then the owner puts it right.
+            // The late write may undo newer writes for at most a minute. Then the owner corrects the facts.
             let _ = self.shared.write_facts(node, &text);
         }
     }
@@ -346,7 +346,7 @@ impl Model for Ownership {
             }),
         ];
         if self.mutation == Mutation::None {
-            // Not for lack of anything happening.
+            // The rules must not hold only because nothing happens.
             properties.push(Property::sometimes(BOTH, |_, s: &State| s.both));
         }
         properties

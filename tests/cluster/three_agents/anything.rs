@@ -1,4 +1,4 @@
-//! A short time in which everything happens to the cluster, in random order, and what must hold all the while.
+//! A short run with every kind of fault in random order, and the rules that must hold throughout.
 //!
 //! The seed is printed; `VM_AUTOSCALE_SEED` sets it. It gives the events, not the moments at which processes get to run.
 
@@ -13,20 +13,20 @@ use super::stage::{Set, Stage, busy};
 use crate::support::{eventually, pause};
 
 const VMS: [u32; 6] = [101, 102, 103, 104, 105, 106];
-/// How long things happen.
+/// The duration of the random events.
 const LASTS: Duration = Duration::from_secs(40);
 /// The cool-down of this story.
 const BETWEEN_CHANGES_MS: u64 = 2_000;
-/// From the last look before a change to the start of `qm`, on a busy machine, and what the kernel may believe of the
-/// quorum until then.
+/// The time from the last check before a change to the start of `qm` on a busy machine, plus the time for which the
+/// kernel caches the state of the quorum.
 const ON_ITS_WAY_MS: u64 = 2_000;
 
 /// What is wrong with one node for a while.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Fault {
-    /// It does not reach the others.
+    /// The node does not reach the other nodes.
     CutOff,
-    /// The same, and the others never hear of its last changes.
+    /// The same, and the other nodes never receive its last changes.
     CutOffAbruptly,
     /// Its pmxcfs does not answer.
     Hangs,
@@ -71,7 +71,7 @@ impl Fate<'_> {
 
     fn change_load(&mut self) {
         let vm = self.any_vm();
-        // Each is far from most others: it asks for a change.
+        // The loads are far apart, so a new load usually causes a change.
         let cores = [0.25, 2.5, 7.0, 15.0][self.dice.usize(0..4)];
         let node = self.stage.served.owner(vm).unwrap();
         self.tell(format_args!("VM {vm} wants {cores} cores"));
@@ -216,7 +216,7 @@ fn no_two_within_a_cool_down(of_vm: &[Set]) {
 
 fn none_without_a_quorum(sets: &[Set], eras: &[Era]) {
     for set in sets {
-        // The last moment at which the node could change something: it is so until the next era begins.
+        // The last moment at which the node could change something: an era lasts until the next era begins.
         let until = eras
             .windows(2)
             .filter(|pair| pair[0].able[set.node])
@@ -232,8 +232,8 @@ fn none_without_a_quorum(sets: &[Set], eras: &[Era]) {
     }
 }
 
-/// Writes come of events: a change, a move, a start, or the loss of an earlier write. What a fault cuts short is written
-/// once more.
+/// Only events cause writes: a change, a move, a start, or the loss of an earlier write. A write that a fault
+/// interrupts is repeated.
 fn few_writes(fate: &Fate<'_>, sets: usize) {
     let Fate {
         moves,
@@ -254,7 +254,7 @@ fn few_writes(fate: &Fate<'_>, sets: usize) {
         "{sets} changes, {moves} moves, {starts} starts, {losses} losses: {facts} facts and {reports} reports written"
     );
     assert!(sets > VMS.len() && *moves > 0, "nothing happened");
-    // Of each change: the intent, the outcome, and what came of it in the configuration.
+    // For each change: the intent, the outcome, and the resulting configuration.
     assert!(facts <= VMS.len() * (1 + losses + faults) + 3 * sets + moves);
     assert!(reports <= starts + losses + faults);
 }

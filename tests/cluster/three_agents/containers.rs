@@ -1,4 +1,4 @@
-//! Containers move by a restart. What is known of them moves with them.
+//! Containers move by a restart. The agents' facts about a container move with it.
 
 use super::stage::{Stage, busy, container_config};
 use crate::support::container::Ct;

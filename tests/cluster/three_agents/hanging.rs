@@ -1,4 +1,4 @@
-//! A pmxcfs that does not answer: whoever asks it for something waits, and cannot even be killed.
+//! A pmxcfs that does not answer: each process that sends it a request waits, and cannot even be killed.
 
 use super::served::{Hang, now_ms};
 use super::stage::{COOLDOWN_MS, SETTINGS_FILE, Stage, busy};
@@ -43,7 +43,7 @@ fn an_agent_whose_etc_pve_hangs_goes_on_deciding_to_do_nothing() {
     let why = stage.why(2, 103);
     assert!(why.contains(no_answer), "{why}");
     let sets = stage.sets(103);
-    // One that was begun before waits inside `qm`.
+    // A change that began earlier waits inside `qm`.
     assert!(sets.iter().all(|set| set.at_ms <= hung + 2_000), "{sets:?}");
     assert_eq!(stage.log(2).matches(no_answer).count(), 1);
 
@@ -92,7 +92,7 @@ fn a_look_at_the_settings_that_hangs_holds_up_nothing_else() {
     stage
         .served
         .hang(0, Hang::Opening(SETTINGS_FILE.to_owned()));
-    // It looks every 30 s.
+    // The agent reads the file every 30 s.
     eventually("it looks at the file", || stage.served.is_waited_for(0));
     let had = stage.vcpus(0, 101);
     stage.set_load(0, 101, 12.0);

@@ -1,9 +1,9 @@
 //! Three agents as they are installed, a process each, on three simulated nodes over one cluster file system that is
 //! mounted on each of them: do they keep out of each other's way, whatever happens to nodes, network and VMs?
 //!
-//! /etc/pve is a real FUSE mount with pmxcfs's own rules, of the model that `cluster_fs` is: attributes are a second old
-//! on other nodes, changes come late, nothing is changed without a quorum, and any request can hang. The rest of
-//! `tests/cluster` tries the same agents' rooms with many more schedules, in one process and in simulated time.
+//! /etc/pve is a real FUSE mount of the model `cluster_fs`, with pmxcfs's own rules: attributes are a second old on
+//! other nodes, changes come late, nothing is changed without a quorum, and any request can hang. The rest of
+//! `tests/cluster` tests the same modules with many more schedules, in one process and in simulated time.
 //!
 //! Ignored unless asked for (`cargo test --test cluster -- --ignored`): they need FUSE and the right to mount, and fail
 //! without. Each story mounts in a namespace of its own, so that nothing stays mounted however it ends.

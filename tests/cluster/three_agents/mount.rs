@@ -20,7 +20,7 @@ use nix::mount::{MntFlags, umount2};
 use super::pmxcfs::{Done, OneNode, Wanted};
 use super::served::{Served, now_ms};
 
-/// How long the kernel believes what it was told of names and attributes (libfuse 2: entry_timeout, attr_timeout).
+/// How long the kernel caches names and attributes (libfuse 2: entry_timeout, attr_timeout).
 const BELIEVED: Duration = Duration::from_secs(1);
 /// Threads that answer: one request that hangs holds up no other.
 const THREADS: usize = 4;
@@ -52,7 +52,7 @@ impl Mount {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        // Also while somebody has a file open: it goes away with the last of them.
+        // This also works while files are open: the mount goes away when the last file is closed.
         umount2(&self.at, MntFlags::MNT_DETACH).ok();
     }
 }

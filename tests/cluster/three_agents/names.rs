@@ -32,7 +32,7 @@ impl Default for Names {
 }
 
 impl Names {
-    /// The number of what is at `path`.
+    /// The number of the file at `path`.
     pub(crate) fn number(&mut self, path: &str) -> u64 {
         if let Some(number) = self.numbers.get(path) {
             return *number;
@@ -48,7 +48,7 @@ impl Names {
         number
     }
 
-    /// The path of what has this number.
+    /// The path of the file with this number.
     pub(crate) fn path(&self, number: u64) -> Option<&str> {
         self.files.get(&number).map(|file| file.path.as_str())
     }
@@ -74,7 +74,7 @@ impl Names {
         }
     }
 
-    /// One process less; whether it was the last.
+    /// One process closes the file. Returns whether it was the last process.
     pub(crate) fn closed(&mut self, number: u64) -> bool {
         let Some(file) = self.files.get_mut(&number) else {
             return false;
@@ -83,7 +83,7 @@ impl Names {
         file.open == 0
     }
 
-    /// What was at `from` is at `to` now, in place of what was there.
+    /// Moves the file at `from` to `to`, and replaces any file there.
     pub(crate) fn moved(&mut self, from: &str, to: &str) {
         self.gone(to);
         if let Some(number) = self.numbers.remove(from) {
@@ -94,7 +94,7 @@ impl Names {
         }
     }
 
-    /// Nothing is at `path` any more: what comes there next is another file.
+    /// The file at `path` is gone: the next file at that path gets another number.
     pub(crate) fn gone(&mut self, path: &str) {
         if let Some(number) = self.numbers.remove(path) {
             self.files.remove(&number);

@@ -4,7 +4,7 @@ use super::served::now_ms;
 use super::stage::{COOLDOWN_MS, Stage, busy};
 use crate::support::eventually;
 
-/// The kernel believes what it was told of /etc/pve for a second, and `qm` starts late on a busy machine.
+/// The kernel caches the attributes of /etc/pve for a second, and `qm` starts late on a busy machine.
 const BELIEVED_MS: u64 = 3_000;
 
 #[test]
@@ -51,7 +51,7 @@ fn the_agent_of_a_node_that_is_cut_off_changes_nothing_and_goes_on_when_it_is_ba
     assert_eq!(told_of_quorum(&stage.log(2), no_quorum), 1);
 }
 
-/// How many lines of `log` tell of the problem itself, not of a command that failed for it.
+/// How many lines of `log` report the problem itself, not a command that failed because of it.
 fn told_of_quorum(log: &str, no_quorum: &str) -> usize {
     let lines = log.lines().filter(|line| line.contains(no_quorum));
     lines.filter(|line| !line.contains("pause")).count()

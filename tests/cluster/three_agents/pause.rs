@@ -14,7 +14,7 @@ fn a_pause_of_the_cluster_stops_every_agent_until_any_node_takes_it_back() {
     stage.start_all();
     let order = ["pause", "--cluster", "--reason", "storage is being moved"];
     stage.node(0).agent(order).succeeded();
-    // A tick later at most, and another for the order to get round; a busy machine takes its time.
+    // At most one tick, and another for the order to reach all nodes, with a margin for a busy machine.
     let paused = now_ms();
     for node in 0..NODES.len() {
         eventually("each agent knows it", || {
@@ -36,7 +36,7 @@ fn a_pause_of_the_cluster_stops_every_agent_until_any_node_takes_it_back() {
         let sets = stage.sets(vm);
         assert!(sets.iter().all(|set| set.at_ms < stopped), "{sets:?}");
     }
-    // What came of a change that was in hand is written down by then.
+    // By then the outcome of a running change is stored.
     let at_rest = stopped + COOLDOWN_MS;
     let shared = stage.served.accepted();
     let written = shared

@@ -11,7 +11,7 @@ use crate::cluster_fs::{Change, Errno as Refusal};
 
 /// The group www-data.
 const WWW_DATA: u32 = 33;
-/// What pmxcfs makes up at the top.
+/// The files that pmxcfs generates in its root directory.
 const MADE_UP: [&str; 8] = [
     ".clusterlog",
     ".members",
@@ -30,7 +30,7 @@ pub(crate) struct OneNode {
     pub(crate) node: usize,
 }
 
-/// What came of a request.
+/// The result of a request.
 pub(crate) type Done<T> = Result<T, Errno>;
 
 impl From<Refusal> for Errno {
@@ -88,7 +88,7 @@ impl OneNode {
         })
     }
 
-    /// Kind, mode with a quorum, size and time of what is at `path`.
+    /// Kind, mode with a quorum, size and time of the entry at `path`.
     fn entry_at(&self, state: &State, path: &str) -> Done<(FileType, u16, u64, u64)> {
         if path.is_empty() {
             return Ok((FileType::Directory, 0o755, 0, 0));
@@ -114,8 +114,8 @@ impl OneNode {
         })
     }
 
-    /// What a process of this node has open does not go away under it: libfuse 2 gives it another name first, and for
-    /// every node the old name is free in between (lib/fuse.c: hide_node).
+    /// A file that a process of this node has open is not removed: libfuse 2 renames it first, and the old name is free
+    /// on every node in between (lib/fuse.c: hide_node).
     fn hide_if_open(&self, state: &mut State, path: &str) -> Done<bool> {
         if !state.names[self.node].is_open(path) {
             return Ok(false);
@@ -223,7 +223,7 @@ impl OneNode {
         Ok(())
     }
 
-    /// All that is in a file.
+    /// The whole content of a file.
     pub(crate) fn read(&self, file: INodeNo) -> Done<Vec<u8>> {
         let state = self.enter();
         let path = self.path(&state, file)?;
@@ -238,14 +238,14 @@ impl OneNode {
         Ok(state.change(self.node, Change::Write { path, offset, data })?)
     }
 
-    /// A process closes a file; one that was hidden goes away with the last of them.
+    /// A process closes a file. A hidden file is removed when the last process closes it.
     pub(crate) fn close(&self, file: INodeNo) {
         let mut state = self.enter();
         if state.names[self.node].closed(file.0)
             && let Ok(path) = self.path(&state, file)
             && path.contains(".fuse_hidden")
         {
-            // Without a quorum it stays behind, as on a real node.
+            // Without a quorum the hidden file stays, as on a real node.
             self.unlink_now(&mut state, &path).ok();
         }
     }
@@ -280,7 +280,7 @@ impl OneNode {
         self.attributes(&mut state, &path)
     }
 
-    /// What is in a directory: number, kind and name.
+    /// The entries of a directory: number, kind and name.
     pub(crate) fn listing(&self, directory: INodeNo) -> Done<Vec<(u64, FileType, String)>> {
         let mut state = self.enter();
         let path = self.path(&state, directory)?;

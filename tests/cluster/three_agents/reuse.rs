@@ -1,4 +1,4 @@
-//! Numbers that are given anew: the next VM that is created gets the lowest one that is free.
+//! Reused VM numbers: the next VM that is created gets the lowest free number.
 
 use super::stage::{Stage, busy};
 use crate::support::{Vm, eventually};
@@ -38,7 +38,7 @@ fn a_new_vm_under_an_old_number_inherits_nothing() {
         "what it had is put back on release: {facts:#}"
     );
     let changes = facts["learned"]["cpu"]["changes"].as_array().unwrap();
-    // One may be in hand that is not told yet; none is from before.
+    // A running change may not be recorded yet. No change of the former VM is recorded.
     let begun = stage.sets_on(1).len();
     assert!(changes.len() <= begun, "{begun} changes: {facts:#}");
     assert!(

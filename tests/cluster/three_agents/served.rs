@@ -1,4 +1,4 @@
-//! One pmxcfs for all mounts: who sees what, who must wait, and what was changed by whom.
+//! One pmxcfs for all mounts: the view of each node, the requests that hang, and the changes that each node made.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
@@ -11,7 +11,7 @@ use crate::cluster_fs::{Change, Cluster, Errno};
 /// How long a change takes to reach the other nodes.
 const DELIVERED_AFTER_MS: u64 = 20;
 
-/// What a node's pmxcfs leaves unanswered.
+/// The requests that a node's pmxcfs does not answer.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) enum Hang {
     /// Nothing.
@@ -19,7 +19,7 @@ pub(crate) enum Hang {
     None,
     /// Every request.
     All,
-    /// Whoever opens the file at this path.
+    /// Each request that opens the file at this path.
     Opening(String),
 }
 
@@ -47,11 +47,11 @@ pub(crate) struct Era {
 #[derive(Debug)]
 pub(crate) struct Served {
     state: Mutex<State>,
-    /// Told when something stops hanging.
+    /// Notified when a hang ends.
     released: Condvar,
 }
 
-/// What is behind the lock.
+/// The state that the mutex protects.
 #[derive(Debug)]
 pub(crate) struct State {
     pub(crate) fs: Cluster,
@@ -91,11 +91,11 @@ impl Default for Served {
 
 impl Served {
     fn lock(&self) -> MutexGuard<'_, State> {
-        // A test that failed is told by itself; the mounts go on until they are taken away.
+        // A failed test reports its own failure; the mounts keep working until they are unmounted.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A request to `node`, which waits while that hangs; `opens` is what it wants to open, if so.
+    /// A request to `node`, which waits while the node hangs. `opens` is the file that the request opens, if any.
     pub(crate) fn enter(&self, node: usize, opens: Option<u64>) -> MutexGuard<'_, State> {
         let mut state = self.lock();
         state.waiting[node] += 1;
@@ -123,11 +123,11 @@ impl Served {
         self.lock().waiting[node] > 0
     }
 
-    /// Changes what connects the nodes, or which are up.
+    /// Changes the connections between the nodes, or which nodes are up.
     pub(crate) fn rewire(&self, change: impl FnOnce(&mut Cluster)) {
         let mut state = self.lock();
         state.fs.set_time(now_ms());
-        // What is due by now has come, also where nobody has asked since.
+        // Deliver the changes that are due, also to nodes that have had no request since.
         for node in 0..NODES.len() {
             state.fs.deliver_older(node, DELIVERED_AFTER_MS);
         }
@@ -135,7 +135,7 @@ impl Served {
         state.note_era();
     }
 
-    /// When which nodes could change anything.
+    /// The periods in which each node could make changes.
     pub(crate) fn eras(&self) -> Vec<Era> {
         self.lock().eras.clone()
     }
@@ -203,7 +203,7 @@ impl State {
         Ok(())
     }
 
-    /// The text of a file that pmxcfs makes up.
+    /// The text of a file that pmxcfs generates.
     pub(crate) fn made_up(&self, node: usize, path: &str) -> Option<String> {
         match path {
             ".rrd" => Some(self.told_by_pvestatd(node)),
@@ -212,7 +212,7 @@ impl State {
         }
     }
 
-    /// What the nodes that `node` reaches tell of themselves: room for any VM.
+    /// The status of the nodes that `node` reaches: each has room for any VM.
     fn told_by_pvestatd(&self, node: usize) -> String {
         let reached = (0..NODES.len()).filter(|other| self.fs.are_connected(node, *other));
         let line = |other| {
@@ -226,7 +226,7 @@ impl State {
         reached.map(line).collect()
     }
 
-    /// Where a link that pmxcfs makes up leads to.
+    /// The target of a link that pmxcfs generates.
     pub(crate) fn link(&self, node: usize, path: &str) -> Option<String> {
         let name = self.fs.name(node);
         match path {

@@ -1,4 +1,4 @@
-//! Three nodes, their agents and their VMs, and what an admin, PVE or fate does to them.
+//! Three nodes, their agents and their VMs, and the actions and faults that affect them.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ use crate::support::{Daemon, Node, Scratch, Vm, eventually};
 
 /// The settings of the cluster, under /etc/pve.
 pub(crate) const SETTINGS_FILE: &str = "vm-autoscale/config.yaml";
-/// Short waits, and memory left alone: one resource tells all.
+/// Short waits, and no scaling of memory: one resource is enough for these tests.
 const SETTINGS: &str = "\
 check_interval: 1s
 profiles:
@@ -34,11 +34,11 @@ pub(crate) const COOLDOWN_MS: u64 = 5_000;
 pub(crate) struct Stage {
     pub(crate) served: Arc<Served>,
     machines: Vec<Machine>,
-    /// What each VM wants, in cores: it takes its load along.
+    /// The load of each VM in cores. The load moves with the VM.
     loads: RefCell<BTreeMap<u32, Curve>>,
 }
 
-/// One node. The order is that in which they go.
+/// One node. The fields are dropped in this order.
 #[derive(Debug)]
 struct Machine {
     agent: RefCell<Option<Daemon>>,
@@ -150,13 +150,13 @@ impl Stage {
 
     /// Starts the agent of `node`.
     pub(crate) fn start(&self, node: usize) {
-        // What counts is what the cluster's file says.
+        // Only the settings in the cluster's file apply.
         self.node(node).write_config("");
         let daemon = self.node(node).daemon();
         self.machines[node].agent.replace(Some(daemon));
     }
 
-    /// What the agent of `node` says it knows.
+    /// The state that the agent of `node` reports.
     pub(crate) fn state(&self, node: usize) -> Option<Value> {
         self.machines[node].agent.borrow().as_ref()?.state()
     }
@@ -242,7 +242,7 @@ impl Stage {
     pub(crate) fn migrate(&self, vm: u32, to: usize) {
         let from = self.served.owner(vm).unwrap();
         let (here, there) = (config(NODES[from], vm), config(NODES[to], vm));
-        // Held to the end: no `qm` of the node comes in between.
+        // The lock is held to the end, so that no `qm` of the node runs in between.
         let _lock = self.node(from).lock_config(vm);
         let (source, target) = (self.node(from), self.node(to));
         let text = source.read(&here);
@@ -255,8 +255,8 @@ impl Stage {
         replace(&target.path(&there), &text).unwrap();
     }
 
-    /// Moves a container by a restart, in the order in which PVE does it (pve-container: LXC/Migrate.pm), where it has
-    /// this load then.
+    /// Moves a container by a restart, in the order in which PVE does it (pve-container: LXC/Migrate.pm). The container
+    /// has this load on the target.
     pub(crate) fn restart_on(&self, to: usize, ct: u32, load: Load) {
         let from = self.served.owner(ct).unwrap();
         let [here, there] = [from, to].map(|node| container_config(NODES[node], ct));
@@ -305,7 +305,7 @@ impl Stage {
         agent.expect("an agent runs there").crash();
     }
 
-    /// The node goes dark, with its agent and its VMs.
+    /// The node loses power, with its agent and its VMs.
     pub(crate) fn power_off(&self, node: usize) {
         self.kill_agent(node);
         for vm in self.node(node).truth().vms.into_keys() {
@@ -314,7 +314,7 @@ impl Stage {
         self.served.rewire(|fs| fs.set_up(node, false));
     }
 
-    /// It is back, with no VM of its own.
+    /// The node comes back, with no VM of its own.
     pub(crate) fn power_on(&self, node: usize) {
         self.served.rewire(|fs| fs.set_up(node, true));
         self.start(node);
@@ -362,13 +362,13 @@ impl Drop for Stage {
     }
 }
 
-/// A VM of 16 cores with one vCPU, which wants so many.
+/// A VM of 16 cores with one vCPU and this load.
 pub(crate) fn busy(id: u32, cores: f64) -> Vm {
     let memory_stays = Vm::new(id).balloon(4096).set("shares", 0);
     memory_stays.cores(16).vcpus(1).cpu(cores)
 }
 
-/// A moment as files tell it, in milliseconds since 1970.
+/// A timestamp from a file, in milliseconds since 1970.
 pub(crate) fn milliseconds(moment: &str) -> u64 {
     let moment: jiff::Timestamp = moment.parse().unwrap();
     u64::try_from(moment.as_millisecond()).unwrap()
@@ -384,7 +384,7 @@ pub(crate) fn container_config(node: &str, ct: u32) -> String {
     format!("etc/pve/nodes/{node}/lxc/{ct}.conf")
 }
 
-/// Replaces a file as everyone does in /etc/pve.
+/// Replaces a file as all programs do in /etc/pve.
 fn replace(path: &Path, text: &str) -> io::Result<()> {
     fs::create_dir_all(path.parent().unwrap())?;
     let temporary = path.with_extension("tmp.by-test");
@@ -392,7 +392,7 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
     fs::rename(&temporary, path)
 }
 
-/// Gives this thread, and what it starts, mounts of its own: they end with it.
+/// Gives this thread and its children their own mounts, which end with the thread.
 fn own_mounts() -> io::Result<()> {
     if !Path::new("/dev/fuse").exists() {
         return Err(io::Error::other("there is no /dev/fuse"));

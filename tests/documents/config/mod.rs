@@ -206,7 +206,7 @@ fn a_tag_picks_the_profile_below_a_vms_own_section() {
         "the VM's section does not fit the profile \"big\": memory.min 4GiB is above memory.max 2GiB"
     );
     assert_eq!(of(102, "other"), Selection::No);
-    // The tag of somebody else, which begins alike.
+    // An unrelated tag with the same prefix.
     assert_eq!(of(102, "autoscale-gone"), Selection::No);
 }
 

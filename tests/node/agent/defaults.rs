@@ -4,7 +4,7 @@
 use super::support::{Node, Vm, eventually};
 use super::{log_of, resource_state};
 
-/// Decisions of one second are the only setting that is not built in.
+/// The check interval of one second is the only setting that is not built in.
 const EMPTY: &str = "check_interval: 1s\n";
 
 #[test]

@@ -18,7 +18,7 @@ fn log_of(node: &Node, daemon: Daemon) -> String {
     node.read("var/lib/pve-sim/agent.log")
 }
 
-/// The state of one VM's resource, as the daemon tells it.
+/// The state of one VM's resource, as the daemon reports it.
 fn resource_state(daemon: &Daemon, vm: u32, resource: &str) -> Value {
     let state = daemon.state().unwrap_or_default();
     let vms = state["vms"].as_array().cloned().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! A policy that is a program of the admin's, on the daemon: what it answers, and what holds when it does not.
+//! The daemon with an admin's program as its policy: the program's answers, and the fallback when it does not answer.
 
 use super::support::{Node, QUICK, Vm, eventually};
 use super::{code, log_of, resource_state};

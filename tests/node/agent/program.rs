@@ -1,4 +1,4 @@
-//! The program as its admin meets it: how it starts, stops, reloads, and what it tells.
+//! The program as its admin sees it: start, stop, reload and output.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! A node that has not enough for all.
+//! A node that has too few resources for all its VMs.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ fn memory_is_not_promised_again_while_a_change_runs() {
     });
     let held = node.vm(101).balloon_mib + node.vm(102).balloon_mib;
     let log = log_of(&node, daemon);
-    // What the node uses itself and what is kept of the rest; a little of the former is page cache, which is available.
+    // Subtract the node's own use and the reserve. A little of the node's use is page cache, which is available.
     assert!(held <= (16 - 2 - 2) * 1024 + 308, "{held} MiB\n{log}");
 }
 

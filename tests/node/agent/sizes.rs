@@ -1,4 +1,4 @@
-//! What VMs are given and what they give back, and which are left alone.
+//! How VMs grow and shrink, and which VMs are left alone.
 
 use std::time::Duration;
 
@@ -70,7 +70,7 @@ fn a_calm_vm_shrinks_to_the_vcpus_that_it_uses() {
     node.write_config(&format!("{QUICK}{GIVES_BACK}    cpu: {{low: 60%}}\n"));
     let _daemon = node.daemon();
     eventually("VM 101 comes down", || node.vm(101).vcpus == 2);
-    // PVE writes it down after QEMU has done it.
+    // PVE updates the configuration after QEMU has made the change.
     eventually("the configuration follows", || {
         node.conf(101).contains("vcpus: 2")
     });
@@ -173,7 +173,7 @@ fn memory_that_the_guest_does_not_need_is_returned_in_steps() {
         "{QUICK}{GIVES_BACK}    memory: {{min: 1GiB, low: 60%}}\n"
     ));
     let daemon = node.daemon();
-    // Each step takes two readings, of one in five seconds.
+    // Each step takes two readings, which are five seconds apart.
     let three_minutes = Duration::from_secs(180);
     eventually_within(three_minutes, "what is free goes back", || {
         node.vm(101).balloon_mib < 3000

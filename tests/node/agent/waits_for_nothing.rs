@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::support::{Daemon, Node, QUICK, Vm, eventually};
 use super::{code, log_of, resource_state};
 
-/// Puts a pipe in the place of a file: who opens it to read waits until somebody writes, which nobody does.
+/// Replaces a file with a pipe that has no writer, so a process that opens it for reading blocks.
 fn hang(path: &Path) {
     let pipe = path.with_extension("pipe");
     mkfifo(&pipe, Mode::S_IRWXU).unwrap();
@@ -54,7 +54,7 @@ fn a_process_whose_files_hang_costs_its_own_vm_alone() {
         code(&daemon, 102, "cpu") == "unreadable"
     });
     decides_on(&daemon);
-    // A read that is only slow counts for a moment.
+    // A read that is only slow is also counted for a moment.
     eventually("both processes are counted, and no other", || {
         figure(&daemon, "/silent/processes") == 2
     });
@@ -73,7 +73,7 @@ fn four_hanging_commands_keep_no_vm_waiting_and_nothing_old_is_carried_out() {
     eventually("VM 105 waits for a slot", || {
         code(&daemon, 105, "cpu") == "waits_for_slot"
     });
-    // Its admin opts out while it waits.
+    // The admin opts the VM out while it waits.
     node.set_conf(105, "tags", None);
     eventually("VM 106 has 4 vCPUs", || node.vm(106).vcpus == 4);
     let of_vm_105 = |argv: &Vec<String>| argv.iter().any(|word| word == "105");
@@ -85,7 +85,7 @@ fn four_hanging_commands_keep_no_vm_waiting_and_nothing_old_is_carried_out() {
     eventually("the four that hang give their slots back", || {
         figure(&daemon, "/slots/waiting") == 4
     });
-    // Nobody waits for those that hang.
+    // The agent stops without waiting for the commands that hang.
     let log = log_of(&node, daemon);
     assert!(log.contains("VM 101: `qm` has not ended"), "{log}");
     assert!(log.contains("stopped: SIGTERM"), "{log}");

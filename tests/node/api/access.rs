@@ -1,4 +1,4 @@
-//! Who may do what, by the rights that a real Proxmox VE has answered: requests that a proxy passes on.
+//! Access control for requests that a proxy passes on, with the rights recorded from a real Proxmox VE.
 
 use std::io::{BufReader, Write};
 use std::os::unix::net::UnixStream;
@@ -21,7 +21,7 @@ const TOKEN_SPACE: &str =
     "Authorization: PVEAPIToken alice@pve!ci=11111111-2222-3333-4444-555555555555";
 const WRONG: &str = "Authorization: PVEAPIToken=alice@pve!ci=11111111-2222-3333-4444-555555555555x";
 
-/// VMs 101 to 104, as in the recordings; 101 needs more, and waits for somebody to apply that.
+/// VMs 101 to 104, as in the recordings. VM 101 needs more, and waits for a user to apply the change.
 fn node() -> (Node, Daemon) {
     let node = Node::with([
         Vm::new(101).cores(8).vcpus(1).cpu(4.0),
@@ -35,7 +35,7 @@ fn node() -> (Node, Daemon) {
     (node, daemon)
 }
 
-/// A request that a proxy passes on for somebody with this header.
+/// A request that a proxy passes on for the user with this header.
 pub(super) fn get(node: &Node, who: &str, path: &str) -> Answer {
     ask_as(
         node,
@@ -143,7 +143,7 @@ fn each_user_has_the_access_that_proxmox_ve_grants() {
     );
 }
 
-/// The event stream of somebody with this header, after its first decision.
+/// The event stream of the user with this header, after its first decision.
 fn listen(node: &Node, who: &str) -> BufReader<UnixStream> {
     let mut stream = connect(node);
     let head = "GET /api/v1/events/stream HTTP/1.1\r\nHost: h\r\nX-Forwarded-For: 203.0.113.9";

@@ -72,7 +72,7 @@ fn only_root_writes_settings_regardless_of_the_rights_in_proxmox_ve() {
     let carol = put("Cookie: PVEAuthCookie=PVE:carol@pve:6B0E1F61::c2ln");
     assert_eq!(carol.status, 403);
     assert_eq!(carol.body["message"], "only root@pam may do this");
-    // A password in the settings is nothing for everybody who may look at the node.
+    // Read access to the node must not reveal a password in the settings.
     node.write(
         FILE,
         "notify:\n  channels:\n    phone: {type: gotify, url: \"https://g.example\", token: hidden}\n",

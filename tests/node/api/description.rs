@@ -1,4 +1,4 @@
-//! Every answer that a story gets is held to the API's own description: its fields, and those that must be there.
+//! Every answer in a story is checked against the API's own description: the allowed and the required fields.
 
 use std::sync::LazyLock;
 
@@ -20,10 +20,10 @@ pub(super) fn routes() -> Vec<(String, String)> {
     methods.collect()
 }
 
-/// Fails unless an answer is as described. What is no route has no description, but for the form of a problem.
+/// Fails unless an answer is as described. For an unknown route, only the format of the problem is described.
 #[track_caller]
 pub(super) fn check(method: &str, path: &str, status: u16, body: &Value) {
-    // What is no HTTP is answered without a body.
+    // A request that is not HTTP gets an answer without a body.
     if body.is_null() {
         return;
     }

@@ -1,4 +1,4 @@
-//! Hints: what a person or a program knows is coming, from the order to the VM, and until it ends.
+//! Hints, by which a person or a program announces a load: from the order to the VM, and until the hint ends.
 
 use std::process::Command as Process;
 
@@ -11,7 +11,7 @@ use crate::support::{Daemon, Node, Run, Vm, eventually};
 
 const HINTS: &str = "guests/qemu/101/hints";
 
-/// VM 101 is content with one of its eight cores; 102 does not run.
+/// VM 101 needs only one of its eight cores; 102 does not run.
 fn calm() -> (Node, Daemon) {
     let node = Node::with([
         Vm::new(101).name("web").cores(8).vcpus(1).cpu(0.2),
@@ -169,7 +169,7 @@ fn alert(node: &Node, status: &str, vms: &[u32]) -> Answer {
 fn an_alert_is_a_hint_until_it_is_resolved_and_needs_the_rights_of_one() {
     let (node, daemon) = calm();
     for _ in 0..2 {
-        // Alertmanager repeats what still fires.
+        // Alertmanager repeats the alerts that still fire.
         let taken = alert(&node, "firing", &[101, 102]);
         assert_eq!(taken.status, 200, "{taken:?}");
         assert_eq!(taken.body["data"][0]["problem"], Value::Null);

@@ -90,7 +90,7 @@ pub(crate) fn answer(stream: UnixStream) -> Answer {
 
 fn read(mut stream: UnixStream) -> String {
     let mut bytes = Vec::new();
-    // After a refusal the connection may end hard.
+    // After a refusal the server may reset the connection.
     let _ = stream.read_to_end(&mut bytes);
     let _ = stream.shutdown(Shutdown::Both);
     String::from_utf8(bytes).unwrap()

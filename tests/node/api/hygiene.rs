@@ -101,7 +101,7 @@ fn a_large_or_broken_header_and_a_slow_sender_are_cut_off_and_the_tick_goes_on()
         .unwrap();
     assert_eq!(answer(garbage).status, 400);
 
-    // Both hang, and the agent decides all the same.
+    // Both clients hang, and the agent still decides.
     let at = || daemon.state().unwrap()["at"].clone();
     for _ in 0..3 {
         let before = at();
@@ -176,7 +176,7 @@ fn the_socket_replaces_a_stale_one_goes_with_the_agent_and_no_second_agent_takes
     node.write_config(QUICK);
     let socket = node.path("run/vm-autoscale/api.sock");
     fs::create_dir_all(socket.parent().unwrap()).unwrap();
-    // What a killed agent leaves: a socket that nobody listens on.
+    // A killed agent leaves a socket without a listener.
     drop(UnixListener::bind(&socket).unwrap());
     let alone = node.agent(["pause"]);
     assert_eq!(alone.code, Some(1), "{alone:?}");

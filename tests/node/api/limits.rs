@@ -10,7 +10,7 @@ const LIMITS: &str = "guests/qemu/101/limits";
 /// After [`QUICK`]: users can set the maximum of the cores, and of nothing else.
 const ALLOW: &str = "    allow: {cpu: {max: 2..6}}\n";
 
-/// VM 101 is content with one of its eight cores; 102 as well.
+/// VMs 101 and 102 each need only one of their eight cores.
 fn calm() -> (Node, Daemon) {
     let node = Node::with([101, 102].map(|id| Vm::new(id).cores(8).vcpus(1).cpu(0.2)));
     node.write_config(&format!("{QUICK}{ALLOW}"));

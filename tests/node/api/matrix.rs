@@ -13,7 +13,7 @@ const HALF: &str = "Cookie: PVEAuthCookie=PVE:!tfa!{\"totp\"%3Atrue}:6B0E22BF::c
 const ALICE: &str = "Cookie: PVEAuthCookie=PVE:alice@pve:6B0E1F5E::c2ln";
 const ROOT: &str = "Cookie: PVEAuthCookie=PVE:root@pam:6B0E1F5D::c2ln";
 
-/// Who asks about which VM, and the statuses that may answer: for a read of the VM, a read of the node, and a command.
+/// A caller, a VM, and the allowed statuses for a read of the VM, a read of the node, and a command.
 struct Row {
     who: &'static str,
     vm: u32,
@@ -22,7 +22,7 @@ struct Row {
     order: &'static [u16],
 }
 
-/// Routes that need no login, or show everybody his own part.
+/// Routes that need no login, or show each user only that user's part.
 const FOR_ALL: [&str; 2] = ["health", "openapi.json"];
 const OWN_PART: [&str; 6] = [
     "cluster/guests",
@@ -33,7 +33,8 @@ const OWN_PART: [&str; 6] = [
     "events/stream",
 ];
 
-/// The status of a request that a proxy passes on for somebody at `address`. An event stream never ends: the rest is not read.
+/// The status of a request that a proxy passes on for a client at `address`. The rest of the answer is not read,
+/// because an event stream never ends.
 fn status(node: &Node, method: &str, path: &str, who: &str, address: usize) -> u16 {
     let mut stream = connect(node);
     let request = format!(
@@ -61,10 +62,10 @@ fn every_route_judges_every_caller() {
     };
     let rows = [
         refused(NOBODY, &[401]),
-        // What a command needs depends on its fields, which are read first.
+        // The rights that a command needs depend on its fields, which are read first.
         refused(WRONG, &[400, 401]),
         refused(HALF, &[400, 401]),
-        // Not even the existence of a VM is told to those who may not see it.
+        // A user without access to a VM does not even learn that the VM exists.
         Row {
             who: ALICE,
             vm: 103,
@@ -72,7 +73,7 @@ fn every_route_judges_every_caller() {
             of_node: &[403],
             order: &[400, 403, 404],
         },
-        // Seen, and not to be changed. Samples come after a minute.
+        // Alice may see this VM but not change it. Samples come after a minute.
         Row {
             who: ALICE,
             vm: 102,
@@ -84,7 +85,7 @@ fn every_route_judges_every_caller() {
     for (address, row) in rows.iter().enumerate() {
         for (count, (method, template)) in vm_autoscale::api::routes().enumerate() {
             let path = template.replace("{kind}/{vmid}", &format!("qemu/{}", row.vm));
-            // Ten refused logins of one address are enough for a minute.
+            // Ten refused logins block an address for a minute.
             let address = 10 * address + count / 9 + 1;
             let got = status(&node, method, &path, row.who, address);
             let expected = match (method, template) {

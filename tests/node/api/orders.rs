@@ -153,7 +153,7 @@ fn apply_makes_only_the_change_that_the_caller_expects() {
         "{command}"
     );
     daemon.says("VM 101 (vm101): apply by root@pam: vCPUs 1 → ");
-    // The change is the agent's own: no hand change is told later.
+    // The change is the agent's own: the agent does not report it as a manual change later.
     let state = daemon.state().unwrap();
     daemon.eventually("it decides again", |now| now["at"] != state["at"]);
     assert!(!daemon.log().contains("by hand"), "{}", daemon.log());

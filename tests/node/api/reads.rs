@@ -71,7 +71,7 @@ fn each_reading_command_prints_what_the_api_answers() {
             let words = command.split(' ').chain(["--output-format", "json"]);
             let mut printed = node.agent(words).json();
             let answered = &mut answered.body["data"];
-            // When each of them looked, and how long ago the agent had decided then.
+            // Ignore the time of each request, and the age of the last decision at that time.
             for data in [&mut printed, &mut *answered] {
                 match path {
                     "cluster" => data["at"] = Value::Null,
@@ -166,7 +166,7 @@ pub(super) fn next(stream: &mut impl BufRead, name: &str) -> (String, Value) {
             stream.read_line(&mut line).unwrap() > 0,
             "the stream has ended"
         );
-        // Parts of the transfer's own stand between the lines.
+        // Lines of the transfer encoding appear between the lines of the events.
         match line.trim_end().split_once(": ") {
             Some(("id", text)) => id = text.to_owned(),
             Some(("event", text)) => is_it = text == name,
@@ -202,7 +202,7 @@ fn a_stream_goes_on_after_the_event_that_the_client_saw_last() {
     let different: BTreeSet<&String> = decisions.iter().collect();
     assert_eq!(different.len(), 4, "{decisions:?}");
     drop(first);
-    // Nobody listens, and the agent itself ends meanwhile.
+    // No client listens, and the agent itself ends meanwhile.
     node.agent(["resume"]).succeeded();
     assert!(daemon.stop().success());
     let daemon = node.daemon();

@@ -1,4 +1,4 @@
-//! A release that cannot finish: everybody sees it, it is tried again, and it can be taken back.
+//! A release that cannot finish: it is visible everywhere, the agent retries it, and a user can cancel it.
 
 use super::{QUICK, last_command};
 use crate::support::scenario::{Command, MonitorState};

@@ -1,4 +1,4 @@
-//! Users who share a node: none reads the past of another, and none fills the history.
+//! Users that share a node: no user reads the history of another user, and no user fills the history.
 
 use super::access::{ALICE, CAROL, get};
 use super::http::{ask, ask_as};
@@ -45,7 +45,7 @@ fn the_next_owner_of_a_number_sees_nothing_of_the_earlier_vm() {
         assert!(auditor.contains("secret launch"), "{auditor}");
     }
 
-    // The agent does not know who has the number of a guest that it does not manage.
+    // The agent does not know which guest has a number if it does not manage that guest.
     node.set_conf(101, "tags", None);
     for route in ["events", "ledger", "history", "trends"] {
         eventually(route, || ask(ALICE, route).status == 404);

@@ -87,7 +87,7 @@ fn a_trace_gives_the_changes_in_time_order_from_time_zero_and_sums_of_them() {
     let cpu = &report["total"]["cpu"];
     let hours = report["total"]["hours"].as_f64().unwrap();
     assert!((hours - 7500.0 / 3600.0).abs() < 1e-6, "{hours}");
-    // Six cores, whatever is needed; and the four that the peak needs.
+    // The fixed sizes: the maximum of six cores, and the four cores that the peak needs.
     assert!(
         (cpu["fixed_at_max"]["allocated_core_hours"]
             .as_f64()
@@ -102,7 +102,7 @@ fn a_trace_gives_the_changes_in_time_order_from_time_zero_and_sums_of_them() {
     assert_eq!(cpu["fixed_at_peak"]["unmet_core_hours"], 0.0);
     let allocations = pairs(&vm["cpu"]);
     assert_eq!(cpu["vm_autoscale"]["changes"], allocations.len() - 1);
-    // By the busy spell it is down to what is needed, and within it up again.
+    // The VM shrinks to its need before the busy spell, and grows again during the spell.
     let at = |time: f64| {
         allocations
             .iter()
@@ -258,7 +258,7 @@ fn a_page_of_many_vms_begins_with_an_index_of_them() {
         assert_eq!(html.matches(&section).count(), 1, "{html}");
     }
     assert!(!html.contains("href=\"http"));
-    // On a narrow screen each cell names its column, as the row of the heads is not shown.
+    // On a narrow screen each cell names its column, because the header row is not shown.
     let cells = html.matches("<td").count();
     assert_eq!(html.matches("<td data-column=\"").count(), cells);
 }
@@ -271,7 +271,7 @@ fn an_unwritable_page_is_an_error_before_the_run_and_an_old_page_stays() {
     let run = backtest(&node, &["--trace", &file, "--html", &page]);
     assert_eq!((run.code, run.stdout.as_str()), (Some(1), ""));
     assert!(run.stderr.contains(&page), "{}", run.stderr);
-    // A page of before is still there when a run fails.
+    // An earlier page is kept when a run fails.
     let page = trace(&node, "report.html", "before");
     let run = backtest(&node, &["--trace", "missing.csv", "--html", &page]);
     assert_eq!(run.code, Some(1));

@@ -1,4 +1,4 @@
-//! What Proxmox VE recorded, run within the limits of its VM.
+//! Backtests of the records of Proxmox VE, within the limits of the VM.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -240,7 +240,7 @@ fn memory_above_all_that_the_vm_has_is_the_nodes_view_and_left_out() {
     let notes = report["notes"].to_string();
     let said = "101 web: memory is left out: the record exceeds 100 % of the VM's memory";
     assert!(notes.contains(said), "{notes}");
-    // The CPU is run all the same.
+    // The backtest of the CPU still runs.
     assert!((report["vms"][0]["summary"]["hours"].as_f64().unwrap() - 2.0).abs() < 1e-6);
 }
 
@@ -250,7 +250,7 @@ fn records_are_read_four_at_a_time() {
     let node = Node::with(vms.iter().map(|vm| Vm::new(*vm).cores(4)));
     let meet = node.path("meet");
     std::fs::create_dir_all(&meet).unwrap();
-    // Each waits until it has seen four at work, and leaves a mark where it sees five.
+    // Each command waits until it has seen four running commands, and leaves a mark if it sees five.
     let script = format!(
         "#!/bin/sh\ncd {} || exit 1\ntouch at-work.$$\ntries=0\n\
          until [ -e four ]; do\n\

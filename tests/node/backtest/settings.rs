@@ -1,4 +1,4 @@
-//! By which settings a history is sized.
+//! The settings that a backtest uses.
 
 use super::{OFFICE, backtest, node, pairs, trace};
 

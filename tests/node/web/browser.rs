@@ -155,7 +155,7 @@ impl Browser {
         )
     }
 
-    /// What a script's promise comes to.
+    /// The result of a script's promise.
     #[track_caller]
     pub(super) fn wait_for(&self, promise: &str) -> Value {
         let script =
@@ -232,7 +232,7 @@ impl Browser {
         ));
     }
 
-    /// Moves the mouse over the first chart until a change is told. Returns what is told of it.
+    /// Moves the mouse over the first chart until the chart describes a change. Returns that description.
     pub(super) fn hover_over_a_change(&self) -> String {
         let plot = self.run(
             "const {left, top, width, height} = document.querySelector('.u-over').getBoundingClientRect();
@@ -291,7 +291,7 @@ impl Browser {
         fs::write(path, picture).unwrap();
     }
 
-    /// What axe-core has against the page for people who hear it or use the keyboard.
+    /// The violations that axe-core finds for users of a screen reader or a keyboard.
     pub(super) fn barriers(&self) -> String {
         let axe = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("target/axe/package/axe.min.js");
         let script = fs::read_to_string(&axe)

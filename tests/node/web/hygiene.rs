@@ -1,4 +1,4 @@
-//! What the page's server takes and refuses, and that the agent does not feel it.
+//! The requests that the page's server accepts and refuses. They must not affect the agent.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -167,7 +167,7 @@ fn slow_connections_are_cut_off_and_the_agent_goes_on_without_the_page() {
     let files = format!("/proc/{}/fd", site.web.pid());
     let open = || std::fs::read_dir(&files).unwrap().count();
     let at_first = open();
-    // It never reads, and the answers are more than the buffers of the kernel take.
+    // The client never reads, and the answers exceed the buffers of the kernel.
     let mut deaf = site.connect();
     let request = "GET /uplot.js HTTP/1.1\r\nHost: h\r\n\r\n";
     deaf.write_all(request.repeat(20_000).as_bytes()).unwrap();

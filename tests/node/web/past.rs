@@ -1,4 +1,4 @@
-//! A week behind a node: recorded loads, and what the agent's own decisions gave for them.
+//! A week of history for a node: recorded loads, and the agent's own decisions for them.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ const DAY_MS: i64 = 86_400_000;
 const DAYS: i64 = 7;
 /// The recordings are of machines with 32 GiB; the simulated node has 64 for all.
 const MEMORY_SHARE: f64 = 0.25;
-/// So many minutes wait for the recorder's thread at most.
+/// At most this many minutes are queued for the recorder's thread.
 const AT_ONCE: i64 = 50;
 
 /// A VM that has the same recorded day again and again.
@@ -65,7 +65,7 @@ impl Repeated {
         }
     }
 
-    /// The VM as it is after the last day, and goes on.
+    /// The VM with its size and load after the last day.
     pub(super) fn vm(&self) -> Vm {
         let last = |resource: usize| *self.wanted[resource].last().unwrap();
         let has = |resource: usize| self.given[resource].last().unwrap().1;

@@ -123,7 +123,7 @@ fn a_recommendation_is_applied_unless_it_has_changed() {
     let browser = Browser::open(1280, false);
     browser.go_as(ALICE, &site.url());
     browser.says("Recommended changes");
-    // As if the page had been open for long: what it shows is no longer recommended.
+    // As if the page had been open for long: the change that it shows is no longer recommended.
     browser.run(
         "const sent = window.fetch;
          window.fetch = (path, request) => sent(path, {...request, body: request.body?.replace(/\"to\":{\"cpu\":\\d+}/, '\"to\":{\"cpu\":7}')})
@@ -136,7 +136,7 @@ fn a_recommendation_is_applied_unless_it_has_changed() {
     eventually("VM 101 has what was recommended", || {
         site.node.vm(101).vcpus >= 4
     });
-    // What came of it outlives the recommendation.
+    // The outcome stays visible after the recommendation is gone.
     browser.says("VM 101: 1 core → ");
     browser.go(&format!("{}#/vm/101", site.url()));
     browser.says("Apply by alice@pve");
@@ -225,7 +225,7 @@ fn root_pauses_the_node_mends_the_configuration_and_sees_the_agent_restart() {
     browser.says("No timeline");
     site.agent = Some(site.node.daemon());
     browser.says("Live");
-    // What could not be asked before is asked again.
+    // The page repeats the requests that failed before.
     browser.says("Stop managing it");
     eventually("the page is as before", || {
         !browser.text().contains("does not answer")
@@ -275,7 +275,7 @@ fn the_page_is_used_by_keyboard_alone() {
     });
 }
 
-/// Pictures of this run, for whoever wants to look at it.
+/// Screenshots of this run, for manual inspection.
 fn pictures() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("target/pictures")
 }

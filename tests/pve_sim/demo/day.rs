@@ -16,7 +16,7 @@ use vm_autoscale::model::{Cores, GuestKind, Mib, Moment, Resource, Settings, VmS
 /// The minutes of the day. The recordings have a line for each minute.
 pub(crate) const MINUTES: usize = 1440;
 const MINUTE: Duration = Duration::from_secs(60);
-/// The step between two fixed sizes, in cores and MiB: nobody orders a VM with 12,345 MiB.
+/// The step between two fixed sizes, in cores and MiB: no customer orders a VM with 12,345 MiB.
 const FIXED_STEP: (f64, f64) = (1.0, 1024.0);
 
 /// The VMs with their number, name and recording.

@@ -205,8 +205,8 @@ pub(crate) fn shape(value: &Value) -> Value {
     }
 }
 
-/// vCPUs, memory modules, memory and balloon. What the guest itself told (statistics) is not compared, and pvestatd,
-/// which ran beside the recording, may have let the balloon grow on.
+/// vCPUs, memory modules, memory and balloon. The guest's own statistics are not compared, and pvestatd, which ran
+/// beside the recording, may have let the balloon grow on.
 fn qemu_differences(
     found: &mut Vec<String>,
     expected: &Value,

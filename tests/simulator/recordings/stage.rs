@@ -263,8 +263,8 @@ fn connect_to(node: &Node, vmid: u32) -> nix::Result<OwnedFd> {
     connect(client.as_raw_fd(), &address).map(|()| client)
 }
 
-/// Connects and leaves until QEMU's queue of clients is full; those who left stay in it. The one that is still taken
-/// out of the queue by the hanging QEMU is replaced.
+/// Connects and disconnects until QEMU's queue of clients is full; closed connections stay in the queue. The hanging
+/// QEMU still takes one connection from the queue, and that connection is replaced.
 fn fill_queue(node: &Node, vmid: u32) {
     let full_for = Duration::from_millis(300);
     let mut since = Instant::now();
