@@ -315,6 +315,8 @@ impl Route {
             | Self::Ledger(Some(vm))
             | Self::LedgerCsv(Some(vm))
             | Self::Report(Report::DoctorOf(vm)) => Some(Right::on_vm(*vm, &["VM.Audit"])),
+            // The check measures VMs and looks for files that the text names.
+            Self::Report(Report::CheckConfig) => Some(Right::of_root()),
             // The response shows all nodes.
             Self::Report(Report::Cluster) => Some(Right::on_cluster(&["Sys.Audit"])),
             Self::Node

@@ -70,8 +70,8 @@ fn limit_report(report: &mut Value, seen: &BTreeSet<VmId>) {
     if let Some(Value::Array(vms)) = report.get_mut("vms") {
         vms.retain(is_seen);
     }
-    // These lists have the sentences of `doctor`.
-    for list in ["attention", "node"] {
+    // These lists have the sentences of `doctor` and `check-config`.
+    for list in ["attention", "node", "notes", "warnings"] {
         if let Some(Value::Array(sentences)) = report.get_mut(list) {
             sentences.retain(|one| {
                 let text = one.as_str().or_else(|| one["message"].as_str());
@@ -125,8 +125,12 @@ mod tests {
         let mut report = json!({
             "attention": ["Paused by a", "CT 205 is being released by b", "VM 101 is being released by a"],
             "node": node,
+            "notes": ["VM 102 can be a copy of VM 103", "CT 205: its notes record larger original sizes"],
+            "warnings": [{"message": "VM 102 (db) needs 3 cores"}],
         });
         limit_report(&mut report, &seen);
+        assert_eq!(report["notes"], json!([]));
+        assert_eq!(report["warnings"], json!([]));
         assert_eq!(
             report["attention"],
             json!(["Paused by a", "VM 101 is being released by a"])

@@ -70,7 +70,7 @@ pub(super) fn add(
             notes.extend(larger.map(|command| {
                 let kind = config.kind();
                 format!(
-                    "the notes of {kind} {vm} record larger original sizes; if they \
+                    "{kind} {vm}: its notes record larger original sizes; if they \
                          are right, this command restores them: `{command}`"
                 )
             }));

@@ -110,6 +110,7 @@ fn each_user_has_the_access_that_proxmox_ve_grants() {
         "needs VM.Config.CPU and VM.Config.Memory on /vms/102"
     );
     assert_eq!(post(CAROL, "node/pause", "").status, 403);
+    assert_eq!(post(CAROL, "config/check", r#"{"text": ""}"#).status, 403);
     assert_eq!(post("X-Other: 1", "node/pause", "").status, 401);
     let foreign = ask_as(
         &node,

@@ -33,13 +33,29 @@ const OWN_PART: [&str; 6] = [
     "events/stream",
 ];
 
+/// A body with the fields that the route requires, so that the request reaches the check of its rights.
+fn valid_body(method: &str, path: &str) -> &'static str {
+    match (method, path.rsplit('/').next().unwrap()) {
+        ("PUT", "config") | ("POST", "check") => r#"{"text": ""}"#,
+        ("POST", "hints") => r#"{"cpu": 2, "for": 60}"#,
+        ("PUT", "limits") => r#"{"cpu": {"max": 2}}"#,
+        ("POST", "alertmanager") => {
+            r#"{"alerts": [{"status": "firing", "fingerprint": "a", "labels": {"vmid": "102"},
+                "annotations": {"vm_autoscale_cpu": "2"}}]}"#
+        }
+        _ => "",
+    }
+}
+
 /// The status of a request that a proxy passes on for a client at `address`. The rest of the answer is not read,
 /// because an event stream never ends.
 fn status(node: &Node, method: &str, path: &str, who: &str, address: usize) -> u16 {
     let mut stream = connect(node);
+    let body = valid_body(method, path);
     let request = format!(
         "{method} /api/v1/{path} HTTP/1.1\r\nHost: pve1:9808\r\nOrigin: https://pve1:9808\r\n\
-         Content-Type: application/json\r\nContent-Length: 0\r\nX-Forwarded-For: 203.0.113.{address}\r\n{who}\r\n\r\n"
+         Content-Type: application/json\r\nContent-Length: {}\r\nX-Forwarded-For: 203.0.113.{address}\r\n{who}\r\n\r\n{body}",
+        body.len()
     );
     stream.write_all(request.as_bytes()).unwrap();
     let mut line = [0; 12];
@@ -62,16 +78,15 @@ fn every_route_judges_every_caller() {
     };
     let rows = [
         refused(NOBODY, &[401]),
-        // The rights that a command needs depend on its fields, which are read first.
-        refused(WRONG, &[400, 401]),
-        refused(HALF, &[400, 401]),
+        refused(WRONG, &[401]),
+        refused(HALF, &[401]),
         // A user without access to a VM does not even learn that the VM exists.
         Row {
             who: ALICE,
             vm: 103,
             of_vm: &[404],
             of_node: &[403],
-            order: &[400, 403, 404],
+            order: &[403, 404],
         },
         // Alice may see this VM but not change it. Samples come after a minute.
         Row {
@@ -79,7 +94,7 @@ fn every_route_judges_every_caller() {
             vm: 102,
             of_vm: &[200, 404, 503],
             of_node: &[403],
-            order: &[400, 403],
+            order: &[403],
         },
     ];
     for (address, row) in rows.iter().enumerate() {
@@ -92,6 +107,8 @@ fn every_route_judges_every_caller() {
                 (_, path) if FOR_ALL.contains(&path) => &[200][..],
                 // No login replaces the signature.
                 (_, "hooks/{hook}") => &[401],
+                // Only a ticket can be renewed.
+                (_, "session/renew") if row.who == WRONG => &[400],
                 (_, path) if OWN_PART.contains(&path) && row.who == ALICE => &[200],
                 ("GET", path) if path.contains("{vmid}") => row.of_vm,
                 ("GET", _) | (_, "config/check") => row.of_node,

@@ -58,6 +58,7 @@ fn each_reading_command_prints_what_the_api_answers() {
             "ledger?from=2026-12-01&to=2027-01-31",
         ),
         ("hint 101", "guests/qemu/101/hints"),
+        ("limits 101", "guests/qemu/101/limits"),
         ("apply", "recommendations"),
         ("check-config", "config"),
         ("doctor", "doctor"),
