@@ -21,13 +21,14 @@ use super::client::ORDER_WITHIN;
 use super::fields::VmFilter;
 use super::past::{CSV, CSV_PATHS};
 use super::respond::{Answered, Shared, data, unavailable};
+use super::routes::Route;
 use crate::model::{NodeName, VmId};
 use crate::record::VmState;
 
 /// The time limit for the answer of another node to a query over the cluster.
 const QUERY_WITHIN: Duration = Duration::from_secs(3);
-/// The time limit for the past of a guest from its own node, which asks all other nodes first.
-pub(super) const PAST_WITHIN: Duration = Duration::from_secs(10);
+/// The time limit for reading a guest from its own node. For the guest's past, that node asks all other nodes first.
+const READ_WITHIN: Duration = Duration::from_secs(10);
 /// Marks a request that an agent has sent. It is not passed on again.
 const HOP: HeaderName = HeaderName::from_static("x-vm-autoscale-hop");
 /// The value of [`HOP`] in a request that another agent passed on.
@@ -149,12 +150,18 @@ impl Shared {
     pub(super) async fn pass_on(
         &self,
         node: NodeName,
+        route: Route,
         head: &Parts,
         body: Bytes,
     ) -> Result<Answered, Problem> {
         let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
         let request = PeerRequest::new(head.method.clone(), path.to_owned(), &head.headers, body);
-        let (status, body) = self.ask_peer(node, request).await?;
+        // Commands and the checks of `doctor` start processes.
+        let within = match route {
+            Route::Order(_) | Route::Report(_) => ORDER_WITHIN,
+            _ => READ_WITHIN,
+        };
+        let (status, body) = self.ask_peer(node, request, within).await?;
         let is_csv = status.is_success() && head.uri.path().ends_with(CSV_PATHS);
         Ok(match is_csv {
             true => Answered::Text(CSV, String::from_utf8_lossy(&body).into_owned()),
@@ -174,16 +181,17 @@ impl Shared {
         body: Bytes,
     ) -> Result<(StatusCode, Bytes), Problem> {
         let request = PeerRequest::new(Method::POST, path, headers, body);
-        self.ask_peer(node, request).await
+        self.ask_peer(node, request, ORDER_WITHIN).await
     }
 
     async fn ask_peer(
         &self,
         node: NodeName,
         request: PeerRequest,
+        within: Duration,
     ) -> Result<(StatusCode, Bytes), Problem> {
-        let answer = timeout(ORDER_WITHIN, self.sources.peers.ask(node.clone(), request)).await;
-        let answer = answer.unwrap_or_else(|_| Err(no_answer(ORDER_WITHIN)));
+        let answer = timeout(within, self.sources.peers.ask(node.clone(), request)).await;
+        let answer = answer.unwrap_or_else(|_| Err(no_answer(within)));
         answer.map_err(|why| unavailable(&format!("the guest is on node {node}: {why}")))
     }
 

@@ -3,7 +3,7 @@
 
 mod reads;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -19,12 +19,13 @@ use serde_json::{Value, json};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
 
+use self::reads::LastBody;
 use super::answer::{Answer, Hinted, LimitsSet, Problem, ProblemCode, Waiting};
 use super::caller::Caller;
 use super::client::DEADLINE;
 use super::fields::{self, Range};
 use super::order::Order;
-use super::peers::{Missing, PAST_WITHIN};
+use super::peers::Missing;
 use super::repeats::request_key;
 use super::routes::{self, Named, Route};
 use super::server::{Request, Sources, StateFeed};
@@ -72,7 +73,8 @@ pub(super) struct Shared {
     pub(super) sources: Arc<Sources>,
     /// The counters for `/metrics`.
     counts: Arc<Mutex<Counts>>,
-    last_list: Mutex<reads::LastList>,
+    last_list: LastBody<Vec<VmId>>,
+    last_state: LastBody<Option<BTreeSet<VmId>>>,
     /// The slots for event streams.
     pub(super) streams: Arc<Semaphore>,
     /// The slots for processes that create reports.
@@ -96,7 +98,8 @@ impl Shared {
             state: state.subscribe(),
             counts: Arc::new(Mutex::new(Counts::from_now(&sources.data))),
             sources: Arc::new(sources),
-            last_list: Mutex::default(),
+            last_list: LastBody::default(),
+            last_state: LastBody::default(),
             streams: Arc::new(Semaphore::new(STREAMS)),
             reports: Semaphore::new(REPORTS),
             reads: Arc::new(Semaphore::new(1)),
@@ -128,12 +131,12 @@ impl Shared {
         {
             // Without the guest's node, the other nodes still have their part of its past.
             if route.joins_nodes() {
-                let passed = timeout(PAST_WITHIN, self.pass_on(there, &head, Bytes::new())).await;
-                return match passed {
+                return match self.pass_on(there, route, &head, Bytes::new()).await {
                     // The web service there answers so while its agent does not run.
-                    Ok(Ok(Answered::Json(StatusCode::SERVICE_UNAVAILABLE, _)) | Err(_))
-                    | Err(_) => self.respond(route, named, caller, head, sent).await,
-                    Ok(Ok(answer)) => Ok(answer),
+                    Ok(Answered::Json(StatusCode::SERVICE_UNAVAILABLE, _)) | Err(_) => {
+                        self.respond(route, named, caller, head, sent).await
+                    }
+                    answer => answer,
                 };
             }
             // The other node limits the requests of this node as a whole, so only permitted ones go there.
@@ -142,7 +145,7 @@ impl Shared {
                 let by = caller.may_order(access, node, &order.read(&sent)?).await?;
                 self.allowances.count_command(&by, Some(vm))?;
             }
-            return self.pass_on(there, &head, sent).await;
+            return self.pass_on(there, route, &head, sent).await;
         }
         if !route.has_query() {
             fields::no_query(query)?;

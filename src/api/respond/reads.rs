@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use hyper::StatusCode;
@@ -28,25 +28,27 @@ use crate::record::{State, VmState};
 /// The time for which a scrape waits for the disk.
 const COUNTS_WITHIN: Duration = Duration::from_secs(2);
 
-/// The last response with a list of guests. Most callers ask for the same list after each tick, and encoding it takes
-/// most of the time of such a request.
+/// The body of the last response of one route. Most callers ask for the same part of the state after each tick, and
+/// encoding it takes most of the time of such a request. `P` describes the part.
 #[derive(Default)]
-pub(super) struct LastList {
-    state: Weak<State>,
-    ids: Vec<VmId>,
-    body: Bytes,
-}
+pub(super) struct LastBody<P>(Mutex<(Weak<State>, P, Bytes)>);
 
-impl LastList {
-    /// The body of the response with `vms`, which are a part of `state`.
-    fn body(&mut self, state: &Arc<State>, vms: Vec<&VmState>) -> Result<Bytes, Problem> {
-        let ids: Vec<VmId> = vms.iter().map(|vm| vm.vmid).collect();
+impl<P: PartialEq> LastBody<P> {
+    /// The response with `part` of `state`. `encode` is called unless the last response had the same.
+    fn answer(
+        &self,
+        state: &Arc<State>,
+        part: P,
+        encode: impl FnOnce(&P) -> Result<Bytes, Problem>,
+    ) -> Result<Answered, Problem> {
+        // A panic leaves the earlier body, which is valid.
+        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let state = Arc::downgrade(state);
-        if !self.state.ptr_eq(&state) || self.ids != ids {
-            let body = encode(&vms)?;
-            *self = Self { state, ids, body };
+        if !last.0.ptr_eq(&state) || last.1 != part {
+            let body = encode(&part)?;
+            *last = (state, part, body);
         }
-        Ok(self.body.clone())
+        Ok(Answered::Json(StatusCode::OK, last.2.clone()))
     }
 }
 
@@ -63,11 +65,14 @@ impl Shared {
     /// The whole state, without the VMs that the caller has no permission to see.
     pub(super) async fn node_state(&self, caller: &Caller) -> Result<Answered, Problem> {
         let seen = caller.visible(&self.sources.access).await?;
-        let mut state = self.state()?;
-        if let Some(seen) = seen {
-            visible::limit_state(Arc::make_mut(&mut state), &seen);
-        }
-        data(&state)
+        let state = self.state()?;
+        self.last_state.answer(&state, seen, |seen| {
+            let mut state = Arc::clone(&state);
+            if let Some(seen) = seen {
+                visible::limit_state(Arc::make_mut(&mut state), seen);
+            }
+            encode(&state)
+        })
     }
 
     /// The data that `explain` shows, with the changes of the guest `only`. Without the history, it still has the state.
@@ -102,15 +107,9 @@ impl Shared {
             .vms
             .iter()
             .filter(|vm| is_seen(vm) && is_asked(vm) && filter.fits(vm));
-        // A panic leaves the earlier list, which is valid.
-        let mut last = self
-            .last_list
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        Ok(Answered::Json(
-            StatusCode::OK,
-            last.body(&state, vms.collect())?,
-        ))
+        let vms: Vec<&VmState> = vms.collect();
+        let ids = vms.iter().map(|vm| vm.vmid).collect();
+        self.last_list.answer(&state, ids, |_| encode(&vms))
     }
 
     /// The output of a command of the program, without the parts that the caller has no permission to see. `sent` is the
