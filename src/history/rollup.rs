@@ -1,6 +1,6 @@
 //! The rollups of minutes into quarters of an hour, hours and days, and the removal of old rows.
 
-use rusqlite::{Transaction, params};
+use rusqlite::{Connection, Transaction, params};
 
 use super::store::{DAY, LEVELS, Level, known, limits, row};
 use super::usage::Row;
@@ -15,11 +15,8 @@ pub(super) fn roll_up(
     most: Mib,
 ) -> rusqlite::Result<bool> {
     for level in &LEVELS[1..] {
-        let span = last.map(|last| level.together(last));
-        if let Some(ended) = span.filter(|span| *span != level.together(t)) {
-            for start in ended.step_by(level.step as usize) {
-                roll(tx, level, start)?;
-            }
+        if let Some(last) = last.filter(|last| level.together(*last) != level.together(t)) {
+            roll_span(tx, level, last)?;
         }
         // After the clock was set back, the rollup of this span may exist already and must be updated.
         let start = level.start(t);
@@ -41,6 +38,12 @@ pub(super) fn roll_up(
         shrink(tx, most)?;
     }
     Ok(day_ended)
+}
+
+/// Writes the rows of `level` that are rolled up together with the minute `t`.
+pub(super) fn roll_span(tx: &Transaction<'_>, level: &Level, t: i64) -> rusqlite::Result<()> {
+    let mut starts = level.together(t).step_by(level.step as usize);
+    starts.try_for_each(|start| roll(tx, level, start))
 }
 
 /// Whether `level` has a row that starts at `start`.
@@ -130,14 +133,33 @@ fn forget(tx: &Transaction<'_>, level: &Level, now: i64) -> rusqlite::Result<()>
     Ok(())
 }
 
+/// Returns free pages to the file system until the file is not larger than `most`. Other free pages stay for new rows.
+pub(super) fn truncate(db: &Connection, most: Mib) -> rusqlite::Result<()> {
+    let excess = pragma(db, "page_count")? - pages(db, most)?;
+    if excess > 0 {
+        // Each step frees one page.
+        let mut vacuum = db.prepare(&format!("PRAGMA incremental_vacuum({excess})"))?;
+        let mut steps = vacuum.query([])?;
+        while steps.next()?.is_some() {}
+    }
+    Ok(())
+}
+
+fn pragma(db: &Connection, name: &str) -> rusqlite::Result<i64> {
+    db.query_row(&format!("PRAGMA {name}"), [], |row| row.get(0))
+}
+
+/// The number of pages in `size`.
+fn pages(db: &Connection, size: Mib) -> rusqlite::Result<i64> {
+    Ok(i64::try_from(size.bytes()).unwrap_or(i64::MAX) / pragma(db, "page_size")?)
+}
+
 /// Deletes the oldest quarters of an hour and then the oldest hours, a week at a time, until the database is not larger
 /// than `most`.
 fn shrink(tx: &Transaction<'_>, most: Mib) -> rusqlite::Result<()> {
-    let pragma =
-        |name: &str| tx.query_row(&format!("PRAGMA {name}"), [], |row| row.get::<_, i64>(0));
-    let most = i64::try_from(most.bytes()).unwrap_or(i64::MAX) / pragma("page_size")?;
+    let most = pages(tx, most)?;
     for level in &LEVELS[1..3] {
-        while pragma("page_count")? - pragma("freelist_count")? > most {
+        while pragma(tx, "page_count")? - pragma(tx, "freelist_count")? > most {
             let table = level.table;
             let oldest = format!("DELETE FROM {table} WHERE t < ?1 + (SELECT min(t) FROM {table})");
             if tx.execute(&oldest, [7 * DAY])? == 0 {

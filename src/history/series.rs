@@ -249,10 +249,14 @@ fn default_step(length: i64, age: i64) -> i64 {
 
 /// Checks the step of a query.
 fn checked_step(step: Duration, age: i64) -> Result<i64, HistoryError> {
+    const LONGEST_STEP: i64 = 400 * DAY;
     let refused = |why: String| Err(HistoryError::Query(why));
     let step = i64::try_from(step.as_secs()).unwrap_or(i64::MAX);
     if step == 0 || step % 60 != 0 {
         return refused("the step must be a whole number of minutes".to_owned());
+    }
+    if step > LONGEST_STEP {
+        return refused("the step must not be longer than 400 days".to_owned());
     }
     if !is_kept(step, age) {
         let kept = "minutes are kept for 2 days, quarters of an hour for 35, hours for 400";

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rusqlite::{Connection, ErrorCode, OptionalExtension, Transaction, params};
 
-use super::rollup::roll_up;
+use super::rollup::{roll_up, truncate};
 use super::usage::{Limits, Row};
 use crate::model::{GuestKind, Mib, VmId, VmName, VmView};
 use file::check;
@@ -175,8 +175,7 @@ impl Store {
         let rows = minutes.iter().flat_map(|batch| &batch.rows);
         let present: BTreeSet<VmId> = rows.map(|(guest, _)| guest.vmid).collect();
         self.guests.retain(|vm, _| present.contains(vm));
-        let vacuum = self.db.execute_batch("PRAGMA incremental_vacuum(1000)");
-        let done = vacuum
+        let done = truncate(&self.db, most)
             .map_err(StoreError::from)
             .and_then(|()| check(&self.db));
         match done {

@@ -192,6 +192,9 @@ async fn a_query_over_thousands_of_years_is_refused() {
         let series = reader.series(id(101), Moment::from_millis(begin), NOW, None);
         assert!(matches!(series, Err(HistoryError::Query(_))));
     }
+    let step = Some(Duration::from_secs(9_223_372_036_854_720_000));
+    let series = reader.series(id(101), Moment::from_millis(-60_000), NOW, step);
+    assert!(matches!(series, Err(HistoryError::Query(_))));
 }
 
 #[test]

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use rusqlite::Connection;
 
 use super::{BUSY, LEVELS, Store, StoreError, VERSION, limits};
+use crate::history::rollup::roll_span;
 use crate::history::segments;
 use crate::model::Moment;
 
@@ -39,6 +40,16 @@ impl Store {
         store.db.execute_batch(limits::TABLE)?;
         let last = "SELECT max(t) FROM minute WHERE t <= ?1";
         store.last = store.db.query_row(last, [now], |row| row.get(0))?;
+
+        // If the clock is behind, the agent will not see the last spans of its earlier run end.
+        let newest = "SELECT max(t) FROM minute WHERE t > ?1";
+        if let Some(newest) = store.db.query_row(newest, [now], |row| row.get(0))? {
+            let tx = store.db.transaction()?;
+            for level in &LEVELS[1..] {
+                roll_span(&tx, level, newest)?;
+            }
+            tx.commit()?;
+        }
         Ok(store)
     }
 

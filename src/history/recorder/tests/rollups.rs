@@ -41,3 +41,43 @@ fn a_clock_that_is_days_behind_for_a_minute_destroys_no_rollup() {
         assert_eq!(measured(&path, level, 86_400), 86_400, "{level}");
     }
 }
+
+#[test]
+fn a_start_with_a_clock_that_is_behind_loses_no_rollup() {
+    let (_dir, path) = file();
+    let stopped = 86_400 + 11 * 3600 + 3000;
+    drop(minutes_until(&path, stopped));
+    let mut store = Store::open(&path, -86_400).unwrap();
+    let guest = Guest::new(id(101), GuestKind::Qemu, None, &VmName::new("web"));
+    for t in [-86_400, 3 * 86_400] {
+        let rows = vec![(guest.clone(), usage(1000))];
+        store.add(&[Batch { t, rows }], MOST).unwrap();
+    }
+    for level in 1..=3 {
+        assert_eq!(measured(&path, level, 2 * 86_400), stopped, "{level}");
+    }
+}
+
+#[test]
+fn a_lower_size_limit_shrinks_the_file_at_the_end_of_the_day_and_keeps_the_days() {
+    let (_dir, path) = file();
+    let mut store = Store::open(&path, 0).unwrap();
+    let name = VmName::new("web");
+    let guest = |vm| Guest::new(id(vm), GuestKind::Qemu, None, &name);
+    let minute = |t| Batch {
+        t,
+        rows: (101..161).map(|vm| (guest(vm), usage(1000))).collect(),
+    };
+    let end = 16 * 86_400;
+    let hours: Vec<Batch> = (0..end).step_by(3600).map(minute).collect();
+    store.add(&hours, MOST).unwrap();
+    let size = |store: &Store| {
+        let checkpoint = "PRAGMA wal_checkpoint(TRUNCATE)";
+        store.db.query_row(checkpoint, [], |_| Ok(())).unwrap();
+        Mib::from_bytes(fs::metadata(&path).unwrap().len() + Mib(1).bytes() - 1)
+    };
+    assert!(size(&store) > Mib(1));
+    store.add(&[minute(end)], Mib(1)).unwrap();
+    assert_eq!(size(&store), Mib(1));
+    assert_eq!(measured(&path, 3, end), 16 * 24 * 60);
+}
