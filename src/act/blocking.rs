@@ -2,19 +2,65 @@
 
 use std::time::Duration;
 
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
 /// The time limit for one access to /etc/pve or to the disk.
 pub(super) const FILES_LIMIT: Duration = Duration::from_secs(5);
+
+/// The threads for such accesses. A thread that hangs cannot be ended, and the readings need the others of the pool.
+static THREADS: Semaphore = Semaphore::const_new(16);
 
 /// Runs `work` in a thread that may block, with a time limit.
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
-    match tokio::time::timeout(FILES_LIMIT, tokio::task::spawn_blocking(work)).await {
+    within(&THREADS, FILES_LIMIT, work).await
+}
+
+async fn within<T: Send + 'static>(
+    threads: &'static Semaphore,
+    limit: Duration,
+    work: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    let run = async {
+        // The semaphore is never closed.
+        let thread = threads.acquire().await;
+        let work = move || {
+            let _thread = thread;
+            work()
+        };
+        spawn_blocking(work).await
+    };
+    match timeout(limit, run).await {
         Ok(Ok(result)) => result,
         Ok(Err(_)) => Err("reading /etc/pve failed".to_owned()),
         Err(_) => Err(format!(
             "/etc/pve did not answer within {} s",
-            FILES_LIMIT.as_secs()
+            limit.as_secs()
         )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::channel;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn accesses_that_hang_occupy_a_limited_number_of_threads() {
+        static TWO: Semaphore = Semaphore::const_new(2);
+        let mut gates = Vec::new();
+        for _ in 0..5 {
+            let (gate, closed) = channel::<()>();
+            let hang = move || closed.recv().map_err(|e| e.to_string());
+            assert!(within(&TWO, Duration::from_millis(5), hang).await.is_err());
+            gates.push(gate);
+        }
+        let hanging = gates.iter().filter(|gate| gate.send(()).is_ok());
+        assert_eq!(hanging.count(), 2);
+        assert_eq!(within(&TWO, FILES_LIMIT, || Ok(7)).await, Ok(7));
     }
 }
