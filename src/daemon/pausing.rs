@@ -13,9 +13,16 @@ use crate::paths::Layout;
 /// 10 s (pve-facts 7.7).
 const WITHIN: Duration = Duration::from_secs(15);
 
-/// One command at a time, so that a blocked /etc/pve occupies one thread and not the whole thread pool. Hints and
-/// limits have their own semaphore, so a pause does not wait for them.
-static TURN: Semaphore = Semaphore::const_new(1);
+/// One access to the pause of `scope` at a time, so that a blocked /etc/pve occupies one thread and not the whole thread
+/// pool. The pause of the node waits neither for that of the cluster, nor for hints and limits.
+fn turn(scope: PauseScope) -> &'static Semaphore {
+    static NODE: Semaphore = Semaphore::const_new(1);
+    static CLUSTER: Semaphore = Semaphore::const_new(1);
+    match scope {
+        PauseScope::Node => &NODE,
+        PauseScope::Cluster => &CLUSTER,
+    }
+}
 
 /// Pauses `scope` and returns the pause that was read back.
 pub(super) async fn begin(
@@ -44,37 +51,32 @@ pub(super) async fn begin(
         }
         active_pause(&layout, scope)?.ok_or_else(|| "another command ended the pause".to_owned())
     };
-    let paused = blocking(&TURN, write).await;
+    let paused = blocking(turn(scope), write).await;
     paused
         .map(|pause| Paused { pause })
-        .map_err(|why| failed(format!("the {scope} was not paused: {why}")))
+        .map_err(|why| failed(format!("the {scope} may not be paused: {why}")))
 }
 
 /// Ends the pause of `scope` and returns whether another pause is in force.
 pub(super) async fn end(layout: Layout, scope: PauseScope) -> Result<Resumed, Problem> {
-    let remove = move || {
-        let was_paused = match scope {
-            PauseScope::Cluster => {
-                let files = Mounted::new(layout.clone());
-                pause::resume_cluster(&files).map_err(|e| e.to_string())?
-            }
-            PauseScope::Node => {
-                let path = layout.pause_file();
-                pause::resume_node(&path).map_err(|e| format!("{}: {e}", path.display()))?
-            }
-        };
-        let other = match scope {
-            PauseScope::Cluster => PauseScope::Node,
-            PauseScope::Node => PauseScope::Cluster,
-        };
-        Ok(Resumed {
-            was_paused,
-            still: active_pause(&layout, other)?,
-        })
+    let other = match scope {
+        PauseScope::Cluster => PauseScope::Node,
+        PauseScope::Node => PauseScope::Cluster,
     };
-    blocking(&TURN, remove)
-        .await
-        .map_err(|why| failed(format!("the {scope} may still be paused: {why}")))
+    let (files, path) = (Mounted::new(layout.clone()), layout.pause_file());
+    let remove = move || match scope {
+        PauseScope::Cluster => pause::resume_cluster(&files).map_err(|e| e.to_string()),
+        PauseScope::Node => {
+            pause::resume_node(&path).map_err(|e| format!("{}: {e}", path.display()))
+        }
+    };
+    let unknown = |why| failed(format!("the {scope} may still be paused: {why}"));
+    let was_paused = blocking(turn(scope), remove).await.map_err(unknown)?;
+    let still = blocking(turn(other), move || active_pause(&layout, other)).await;
+    Ok(Resumed {
+        was_paused,
+        still: still.map_err(unknown)?,
+    })
 }
 
 fn active_pause(layout: &Layout, scope: PauseScope) -> Result<Option<Pause>, String> {
