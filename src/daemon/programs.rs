@@ -2,10 +2,12 @@
 //!
 //! The tick does not wait for the programs. It uses the answers that have arrived.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::thread::JoinHandle;
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use crate::model::{
@@ -14,6 +16,7 @@ use crate::model::{
 };
 use crate::observe::Readings;
 use crate::pve::dialog::Dialog;
+use crate::record::HourlyWarnings;
 
 /// The time after which a failed program is started again.
 const RESTART_AFTER: Duration = Duration::from_secs(30);
@@ -22,12 +25,15 @@ type Answers = BTreeMap<(VmId, Resource), ProgramAnswer>;
 
 /// The running programs by command line.
 #[derive(Default)]
-pub(super) struct Programs(BTreeMap<Argv, Worker>);
+pub(super) struct Programs {
+    workers: BTreeMap<Argv, Worker>,
+    warnings: HourlyWarnings,
+}
 
 impl Programs {
     /// Copies the latest answers into `readings`: for each VM, those of the program that its present settings select.
     pub(super) fn fill_in(&self, readings: &mut Readings, settings: &Settings) {
-        if self.0.is_empty() {
+        if self.workers.is_empty() {
             return;
         }
         let now = readings.at;
@@ -36,7 +42,7 @@ impl Programs {
                 continue;
             };
             let own = own.at(now, &settings.zone).settings;
-            let worker = self.0.get(&own.command);
+            let worker = self.workers.get(&own.command);
             let Some(worker) = worker.filter(|_| own.policy == PolicyKind::Command) else {
                 continue;
             };
@@ -49,13 +55,13 @@ impl Programs {
     /// Whether a question has no answer yet. A program that does not answer in time counts as failed, which is an
     /// answer.
     pub(super) fn are_busy(&self) -> bool {
-        let mut workers = self.0.values();
+        let mut workers = self.workers.values();
         workers.any(|worker| worker.answers().len() < worker.asked)
     }
 
     /// Whether any program is in use.
     pub(super) fn are_asked(&self) -> bool {
-        !self.0.is_empty()
+        !self.workers.is_empty()
     }
 
     /// Stops the programs that are no longer in `settings`.
@@ -64,19 +70,19 @@ impl Programs {
         let all = own.flatten().map(|own| &own.command);
         let profiles = settings.profiles.values().map(|own| &own.command);
         let named: BTreeSet<&Argv> = all.chain(profiles).collect();
-        self.0.retain(|program, _| named.contains(program));
+        self.workers.retain(|program, _| named.contains(program));
     }
 
     /// Removes the answers about VMs that no longer exist.
     pub(super) fn forget(&self, exists: impl Fn(VmId) -> bool) {
-        for worker in self.0.values() {
+        for worker in self.workers.values() {
             worker.answers().retain(|(vm, _), _| exists(*vm));
         }
     }
 
     /// Stops all programs and waits for their end, which takes a few seconds at most.
     pub(super) fn stop(&mut self) {
-        let workers = std::mem::take(&mut self.0).into_values();
+        let workers = std::mem::take(&mut self.workers).into_values();
         let threads: Vec<JoinHandle<()>> = workers.map(|worker| worker.thread).collect();
         for thread in threads {
             // A thread that panicked has ended too.
@@ -92,8 +98,18 @@ impl Programs {
             by_program.entry(program).or_default().push(question);
         }
         for (program, questions) in by_program {
-            let start = || Worker::start(Arc::clone(&program));
-            let worker = self.0.entry(Arc::clone(&program)).or_insert_with(start);
+            let worker = match self.workers.entry(Arc::clone(&program)) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(new) => match Worker::start(Arc::clone(&program)) {
+                    Ok(worker) => new.insert(worker),
+                    // The next decision tries again.
+                    Err(e) => {
+                        let why = format!("cannot be started: {e}");
+                        self.warnings.warn(&failure(&program, &why));
+                        continue;
+                    }
+                },
+            };
             worker.asked = questions.len();
             worker.ask(questions);
         }
@@ -110,7 +126,7 @@ struct Worker {
 }
 
 impl Worker {
-    fn start(program: Argv) -> Self {
+    fn start(program: Argv) -> io::Result<Self> {
         // At most one round of questions is queued: older questions are outdated by the next round.
         let (sender, questions) = sync_channel(1);
         let answers = Arc::<Mutex<Answers>>::default();
@@ -118,15 +134,17 @@ impl Worker {
             program,
             dialog: None,
             failed: None,
+            warnings: HourlyWarnings::default(),
+            is_reported: false,
             restart_after: RESTART_AFTER,
             answers: Arc::downgrade(&answers),
         };
-        Self {
+        Ok(Self {
             questions: sender,
             asked: 0,
             answers,
-            thread: std::thread::spawn(move || conversation.go_on(&questions)),
-        }
+            thread: thread::Builder::new().spawn(move || conversation.go_on(&questions))?,
+        })
     }
 
     fn answers(&self) -> std::sync::MutexGuard<'_, Answers> {
@@ -145,6 +163,9 @@ struct Conversation {
     dialog: Option<Dialog>,
     /// The time and the reason of the last failure. `None` after a round without failures.
     failed: Option<(Instant, String)>,
+    warnings: HourlyWarnings,
+    /// Whether the journal has a failure without its end.
+    is_reported: bool,
     restart_after: Duration,
     /// The answers; dropped when the agent no longer needs them.
     answers: Weak<Mutex<Answers>>,
@@ -172,15 +193,15 @@ impl Conversation {
             answers.insert(about, answer);
         }
         // A program that fails at one VM only answers the questions about the others after each start.
-        if all_answered && self.failed.take().is_some() {
+        if all_answered && self.failed.take().is_some() && std::mem::take(&mut self.is_reported) {
             let name = command_line(&self.program);
             tracing::info!("the policy program {name} answers again");
         }
         Some(())
     }
 
-    /// The size that the program requests. A failed program gets no question for `restart_after`, and each new reason
-    /// is logged once.
+    /// The size that the program requests. A failed program gets no question for `restart_after`, and each reason is
+    /// logged at most once an hour.
     fn answer(&mut self, question: &ProgramQuestion) -> Result<Amount, String> {
         if let Some((at, why)) = &self.failed
             && at.elapsed() < self.restart_after
@@ -191,11 +212,10 @@ impl Conversation {
         if let Err(why) = &answer {
             self.dialog = None;
             let before = self.failed.replace((Instant::now(), why.clone()));
-            if before.is_none_or(|(_, before)| before != *why) {
-                let name = command_line(&self.program);
-                tracing::warn!(
-                    "the policy program {name} {why}; the policy adaptive decides until it answers"
-                );
+            let is_same = self.is_reported && before.is_some_and(|(_, before)| before == *why);
+            if !is_same && self.warnings.is_new(why) {
+                tracing::warn!("{}", failure(&self.program, why));
+                self.is_reported = true;
             }
         }
         answer
@@ -208,6 +228,12 @@ impl Conversation {
         };
         dialog.ask(question)
     }
+}
+
+/// The journal's line about a program that failed. `why` continues a sentence that begins with the program's name.
+fn failure(program: &Argv, why: &str) -> String {
+    let name = command_line(program);
+    format!("the policy program {name} {why}; the policy adaptive decides until it answers")
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::Path;
 use std::process::{Child, ChildStdin, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, killpg};
@@ -71,35 +72,40 @@ impl Dialog {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
-        let mut child = (command.spawn()).map_err(|e| format!("cannot be started: {e}"))?;
+        let not_started = |e| format!("cannot be started: {e}");
+        let mut child = command.spawn().map_err(not_started)?;
         let streams = (child.stdin.take(), child.stdout.take(), child.stderr.take());
         let (Some(stdin), Some(stdout), Some(stderr)) = streams else {
             return Err("has no standard input, output or error".to_owned());
         };
+        // At most one line is queued. A program that writes without a question blocks on its full pipe.
+        let (sender, lines) = sync_channel(1);
+        // If a thread cannot be started, dropping the dialog ends the program.
+        let dialog = Self {
+            child,
+            stdin,
+            lines,
+            asked: 0,
+        };
         let name = command_line(argv);
-        std::thread::spawn(move || {
+        let errors = move || {
             pass_on(stderr, |line| {
                 let line = format!("the policy program {name}: {line}\n");
                 // Without a reader, the line is lost.
                 let _ = io::stderr().write_all(line.as_bytes());
             });
-        });
-        // At most one line is queued. A program that writes without a question blocks on its full pipe.
-        let (sender, lines) = sync_channel(1);
-        std::thread::spawn(move || {
+        };
+        let answers = move || {
             let mut stdout = BufReader::new(stdout);
             while let Some(line) = next_line(&mut stdout) {
                 if sender.send(line).is_err() {
                     return;
                 }
             }
-        });
-        Ok(Self {
-            child,
-            stdin,
-            lines,
-            asked: 0,
-        })
+        };
+        thread::Builder::new().spawn(errors).map_err(not_started)?;
+        thread::Builder::new().spawn(answers).map_err(not_started)?;
+        Ok(dialog)
     }
 
     /// Sends a question and waits for the size that the program wants. After an error, the caller must start the

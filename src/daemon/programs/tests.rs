@@ -46,10 +46,14 @@ fn only_the_answers_of_a_vms_own_program_count() {
         );
     }
     // VM 101 and VM 103 had the program six before the configuration changed.
-    let programs = Programs(BTreeMap::from([
+    let workers = BTreeMap::from([
         (program("four"), worker(&[(101, 4)])),
         (program("six"), worker(&[(101, 6), (102, 6), (103, 6)])),
-    ]));
+    ]);
+    let programs = Programs {
+        workers,
+        ..Programs::default()
+    };
     let mut readings = Readings::with_vms([vm(101), vm(102), vm(103)]);
     programs.fill_in(&mut readings, &settings);
     let answers = readings.vms.values().map(|vm| {
@@ -81,6 +85,8 @@ fn a_program_that_ends_at_each_second_question_is_one_line_in_the_journal() {
         program: script(ANSWER),
         dialog: None,
         failed: None,
+        warnings: HourlyWarnings::default(),
+        is_reported: false,
         restart_after: Duration::ZERO,
         answers: Arc::downgrade(&answers),
     };
@@ -111,7 +117,12 @@ fn a_program_that_ends_at_each_second_question_is_one_line_in_the_journal() {
         }
         conversation.program = script(&format!("while {ANSWER}; do :; done"));
         conversation.round(&questions).unwrap();
-        conversation.round(&questions).unwrap();
+        // The program ends after each good round.
+        conversation.program = script(&format!("{ANSWER}; {ANSWER}"));
+        conversation.dialog = None;
+        for _ in 0..6 {
+            conversation.round(&questions).unwrap();
+        }
     });
     let log = std::fs::read_to_string(log.path()).unwrap();
     assert_eq!(log.matches("has ended").count(), 1, "{log}");
@@ -120,11 +131,12 @@ fn a_program_that_ends_at_each_second_question_is_one_line_in_the_journal() {
 
 #[test]
 fn the_answers_about_a_deleted_vm_are_removed() {
-    let programs = Programs(BTreeMap::from([(
-        script(""),
-        worker(&[(101, 4), (102, 6)]),
-    )]));
+    let workers = BTreeMap::from([(script(""), worker(&[(101, 4), (102, 6)]))]);
+    let programs = Programs {
+        workers,
+        ..Programs::default()
+    };
     programs.forget(|vm| vm == id(102));
-    let answers = programs.0[&script("")].answers();
+    let answers = programs.workers[&script("")].answers();
     assert!(answers.keys().eq([&(id(102), Resource::Cpu)]));
 }
