@@ -55,9 +55,10 @@ impl PastPeaks {
         if self.reading.is_some() {
             return;
         }
-        let new = learned
-            .without_peaks()
-            .filter(|one| !self.read.contains(one));
+        // A policy that has its peaks loses them when the clock is set back. Then they are read again.
+        let without: BTreeSet<_> = learned.without_peaks().collect();
+        self.read.retain(|one| without.contains(one));
+        let new = without.difference(&self.read).copied();
         let new = new.filter_map(|(vm, resource)| {
             let guest = Guest::from(snapshot.vms.get(&vm)?);
             Some((vm, resource, guest))
