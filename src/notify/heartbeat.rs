@@ -13,6 +13,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use super::channel::{Answer, NodeContext};
 use super::http::{self, Http};
 use super::notifier::Shared;
+use super::outage::Outage;
 use super::parse::secret;
 use super::secret::{SecretSource, Secrets};
 use crate::config::Section;
@@ -61,10 +62,11 @@ impl Heartbeat {
     pub(super) async fn run(self, shared: Weak<Shared>) {
         let mut ticks = interval(self.every);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut failures: u32 = 0;
+        let (mut failures, mut outage) = (0_u32, Outage::default());
+        let mut failing_since = None;
         let what = WHAT.to_owned();
         loop {
-            ticks.tick().await;
+            let now = ticks.tick().await;
             let Some(shared) = shared.upgrade() else {
                 return;
             };
@@ -72,16 +74,16 @@ impl Heartbeat {
                 continue;
             }
             let Some(why) = self.call(&shared.context).await.why().map(str::to_owned) else {
-                if failures >= REPORTED_AFTER {
-                    let (what, after) = (what.clone(), self.every * failures);
-                    let why = None;
+                if let Some(after) = outage.worked(now) {
+                    let (what, why) = (what.clone(), None);
                     shared.report(WHAT, EventKind::Recovered { what, after, why });
                 }
-                failures = 0;
+                (failures, failing_since) = (0, None);
                 continue;
             };
             failures = failures.saturating_add(1);
-            if failures == REPORTED_AFTER {
+            let since = *failing_since.get_or_insert(now);
+            if failures >= REPORTED_AFTER && outage.failed(since, now) {
                 let (what, why) = (what.clone(), format!("the heartbeat {why}"));
                 tracing::warn!("{why}");
                 shared.report(WHAT, EventKind::Degraded { what, why });

@@ -18,6 +18,7 @@ mod mail;
 mod mail_name;
 mod message;
 mod notifier;
+mod outage;
 mod outbox;
 mod parse;
 mod preset;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::News;
+use crate::notify::outage::Outage;
 
 /// The pause after the first failure. It doubles with each further failure.
 pub(super) const FIRST_PAUSE: Duration = Duration::from_secs(5);
@@ -17,7 +18,7 @@ const PATIENCE: u32 = 4;
 pub(super) struct Health {
     failures: u32,
     failing_since: Option<Instant>,
-    reported: bool,
+    outage: Outage,
     not_before: Instant,
     random: fastrand::Rng,
 }
@@ -27,7 +28,7 @@ impl Health {
         Self {
             failures: 0,
             failing_since: None,
-            reported: false,
+            outage: Outage::default(),
             not_before: now,
             random,
         }
@@ -53,11 +54,8 @@ impl Health {
     pub(super) fn succeeded(&mut self, now: Instant) -> Option<News> {
         self.failures = 0;
         self.not_before = now;
-        let since = self.failing_since.take();
-        let reported = std::mem::replace(&mut self.reported, false);
-        since
-            .filter(|_| reported)
-            .map(|since| News::Works(now.saturating_duration_since(since)))
+        self.failing_since = None;
+        self.outage.worked(now).map(News::Works)
     }
 
     /// Records a failure with its reason `why`; `after` is the wait that the server requests. Returns news at once, or
@@ -70,17 +68,14 @@ impl Health {
         temporary: bool,
     ) -> Option<News> {
         self.failures = self.failures.saturating_add(1);
-        self.failing_since.get_or_insert(now);
+        let since = *self.failing_since.get_or_insert(now);
         let doubled = FIRST_PAUSE.saturating_mul(1 << (self.failures - 1).min(10));
         let requested = after.unwrap_or_default();
         // Jitter, so that the nodes of a cluster do not all try at the same time.
         let jitter = 0.8 + 0.4 * self.random.f64();
         let pause = doubled.min(LONGEST_PAUSE).mul_f64(jitter);
         self.not_before = now + pause.max(requested.min(LONGEST_PAUSE));
-        if self.reported || (temporary && self.failures < PATIENCE) {
-            return None;
-        }
-        self.reported = true;
-        Some(News::Failing(why.to_owned()))
+        let lasts = !temporary || self.failures >= PATIENCE;
+        (lasts && self.outage.failed(since, now)).then(|| News::Failing(why.to_owned()))
     }
 }
