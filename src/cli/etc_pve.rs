@@ -5,8 +5,11 @@
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use super::sleep;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
 use super::status::read_state;
+use super::{blocking, sleep};
 use crate::model::{GuestKind, VmId};
 use crate::paths::Layout;
 use crate::pve::VmList;
@@ -54,6 +57,20 @@ pub(super) fn answers_within(layout: &Layout, limit: Duration) -> bool {
         pause = (pause * 2).min(CHECK_AGAIN);
     }
     true
+}
+
+/// Runs `work`, which can hang although the check has passed: it writes to /etc/pve, or reads the files of processes.
+///
+/// # Errors
+/// The work has not ended within the time limit. It can still end later.
+pub(super) fn with_deadline<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, String> {
+    /// A write fails with "busy" after 10 s while the cluster synchronises (pve-facts 7.7).
+    const LIMIT: Duration = Duration::from_secs(15);
+    blocking(async { timeout(LIMIT, spawn_blocking(work)).await })?
+        .map_err(|_| format!("no answer within {} s", LIMIT.as_secs()))?
+        .map_err(|e| e.to_string())
 }
 
 /// The message if the cluster has no guest `vm`. `None` if it has one, or if that cannot be read.

@@ -57,8 +57,15 @@ fn release_all(args: &Args, layout: &Layout, format: OutputFormat) -> CommandRes
             exits.push(Exit::from(order(vm, &owner, layout)));
         }
     }
-    if let (false, Some(warning)) = (exits.is_empty(), overfull(layout, &node)) {
-        tell(warning);
+    if !exits.is_empty() {
+        let layout = layout.clone();
+        match etc_pve::with_deadline(move || overfull(&layout, &node)) {
+            Ok(None) => {}
+            Ok(Some(warning)) => tell(warning),
+            Err(why) => tell(format_args!(
+                "WARN it is unknown whether the running VMs fit into the memory of this node: {why}"
+            )),
+        }
     }
     let worst = [Exit::Failed, Exit::Attention, Exit::Done];
     if let Some(exit) = worst.into_iter().find(|exit| exits.contains(exit)) {
@@ -99,7 +106,9 @@ fn order(vm: VmId, owner: &NodeName, layout: &Layout) -> CommandResult {
         since: Moment::now(),
     };
     let kind = etc_pve::kind(layout, vm);
-    cluster::order_release(&Mounted::new(layout.clone()), vm, &order)
+    let files = Mounted::new(layout.clone());
+    let write = move || cluster::order_release(&files, vm, &order).map_err(|e| e.to_string());
+    (etc_pve::with_deadline(write).flatten())
         .map_err(|why| format!("{kind} {vm} on node {owner}: {why}"))?;
     // The order is given nevertheless, because the other node can have other settings.
     if let Some(why) = offline::refusal(layout, owner, vm) {

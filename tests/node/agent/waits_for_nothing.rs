@@ -146,7 +146,25 @@ fn while_etc_pve_hangs_the_agent_goes_on_and_every_command_ends() {
         let run = node.agent(words.split(' '));
         assert!(matches!(run.code, Some(0 | 1 | 3)), "{words}: {run:?}");
     }
+    // The pause of the node needs only its own disk, also while a command for the cluster hangs.
+    hang(&node.path("etc/pve/vm-autoscale/pause"));
+    let run = node.agent(["resume"]);
+    assert!(run.stderr.contains("may still be paused"), "{run:?}");
+    node.agent(["pause"]).succeeded();
     assert!(daemon.stop().success());
+}
+
+#[test]
+fn a_release_of_all_vms_ends_although_the_process_of_another_vm_hangs() {
+    let node = Node::with([Vm::new(101), Vm::new(102).without("tags")]);
+    node.write_config(QUICK);
+    let daemon = node.daemon();
+    eventually("the agent watches", || {
+        !code(&daemon, 101, "cpu").is_empty()
+    });
+    hang_process(&node, 102);
+    let run = node.agent(["release", "--all"]).succeeded();
+    assert!(run.stderr.contains("no answer within 15 s"), "{run:?}");
 }
 
 #[test]
