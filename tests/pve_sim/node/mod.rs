@@ -103,11 +103,26 @@ async fn live(layout: Layout, scenario: Scenario, with_parent: bool) -> Result<(
             _ = terminate.recv() => break,
             _ = interrupt.recv() => break,
         }
-        shared.0.borrow_mut().tick()?;
+        take_step(&shared).await?;
         attend_sockets(&shared)?;
     }
     shared.0.borrow_mut().shut_down();
     Ok(())
+}
+
+/// Advances the model and writes the files. The files of a thousand VMs take longer than a client waits for QEMU, so the
+/// monitors answer in between.
+async fn take_step(shared: &Shared) -> Result<()> {
+    /// The number of VMs whose files are written without an interruption.
+    const AT_ONCE: usize = 32;
+    let running = shared.0.borrow_mut().advance()?;
+    for (count, id) in running.into_iter().enumerate() {
+        shared.0.borrow().write_vm(id)?;
+        if count >= AT_ONCE {
+            tokio::task::yield_now().await;
+        }
+    }
+    shared.0.borrow_mut().write()
 }
 
 /// Returns when standard input has ended; never returns without `with_parent`.

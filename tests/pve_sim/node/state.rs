@@ -256,8 +256,8 @@ impl Node {
         self.sockets.insert(id, handle);
     }
 
-    /// Runs one step.
-    pub(crate) fn tick(&mut self) -> Result<()> {
+    /// Advances the model to the present. Returns the running VMs, whose files are then outdated.
+    pub(crate) fn advance(&mut self) -> Result<Vec<u32>> {
         let now = self.now();
         let dt = now - self.at;
         self.at = now;
@@ -275,7 +275,7 @@ impl Node {
             }
             self.write_rrd()?;
         }
-        self.write()
+        Ok(self.vms.keys().copied().collect())
     }
 
     fn move_vms(&mut self, now: f64, dt: f64) {
@@ -342,11 +342,15 @@ impl Node {
         }
     }
 
-    fn write(&mut self) -> Result<()> {
+    /// Writes the files of the VM `id`, if it runs.
+    pub(crate) fn write_vm(&self, id: u32) -> Result<()> {
+        let refresh = |vm| files::refresh(&self.layout, vm, -UP_ALREADY);
+        self.vms.get(&id).map_or(Ok(()), refresh)
+    }
+
+    /// Writes all other files.
+    pub(crate) fn write(&mut self) -> Result<()> {
         let layout = &self.layout;
-        for vm in self.vms.values() {
-            files::refresh(layout, vm, -UP_ALREADY)?;
-        }
         for container in self.containers.values() {
             container.write(layout)?;
         }
