@@ -223,6 +223,13 @@ fn calm(stage: &Stage) {
         for id in [stage.struck, OTHER].into_iter().filter(|id| !small(*id)) {
             // The agent can still follow the need of a moment ago: then this is said again.
             let name = id.to_string();
+            // A repaired configuration can have the small balloon although QEMU has not, and `qm` skips equal values.
+            if id != CONTAINER
+                && sizes(stage, id).1 > SMALL_MIB as f64
+                && stage.conf(id).contains("balloon: 2048")
+            {
+                stage.qm(["set", &name, "--balloon", "2112"]);
+            }
             match id {
                 CONTAINER => stage.pct(["set", &name, "--cpulimit", "1", "--memory", "2048"]),
                 _ => stage.qm(["set", &name, "--vcpus", "1", "--balloon", "2048"]),
@@ -451,7 +458,7 @@ fn in_parallel(rows: &[String], work: impl Fn(&str) -> Vec<String> + Sync) -> Ro
     let nodes = std::env::var("NODES")
         .ok()
         .and_then(|nodes| nodes.parse().ok())
-        .unwrap_or(8);
+        .unwrap_or(20);
     let first = seed() as usize % rows.len().max(1);
     let rows = rows[first..].iter().chain(&rows[..first]);
     let (next, done) = (Mutex::new(rows), Mutex::new(Rows::new()));
