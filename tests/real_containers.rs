@@ -327,8 +327,9 @@ fn random_shrinks_kill_no_process() {
     });
     let output = stage.serial.run("cat /tmp/shrinks");
     eprintln!("{output}");
-    let kills: u64 = containers.iter().map(|(id, _)| stage.oom_kills(*id)).sum();
-    assert_eq!(kills, 0, "{output}");
+    for (id, _) in &containers {
+        assert_eq!(stage.oom_kills(*id), 0, "CT {id}: {output}");
+    }
     assert!(output.contains(" other 0"), "{output}");
     assert!(
         !output.contains("applied 0") && !output.contains("undone 0"),

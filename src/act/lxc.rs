@@ -32,6 +32,9 @@ const WATCH: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The shrink harms the container if its processes wait for memory for longer than this during [`WATCH`].
 const STALLED: Duration = Duration::from_millis(100);
+/// The memory that a shrink must leave beside the memory that the kernel cannot reclaim. With less, the start of a small
+/// program makes the kernel kill a process: seen in `tests/real_containers.rs`, where some shrinks left 1 MiB.
+const LEAST_ROOM: Mib = Mib(8);
 
 /// The time in which pvestatd moves a container to its CPUs: twice its interval of 10 s.
 const REBALANCED: Duration = Duration::from_secs(20);
@@ -252,7 +255,18 @@ async fn try_soft_limit(group: &ContainerCgroup, to: Mib) -> Result<(), CommandR
     let set = spawn_blocking(move || lowered.set_soft_limit(to)).await;
     let set = set.map_err(io::Error::other).flatten();
     set.map_err(|e| CommandResult::Failed(format!("its soft memory limit cannot be set: {e}")))?;
-    watch(group, &before, to).await
+    watch(group, &before, to).await?;
+    check_room(&group.memory().map_err(|e| unreadable(&e))?, to)
+}
+
+/// Refuses a hard `limit` that leaves the container no room for another process.
+fn check_room(memory: &ContainerMemory, limit: Mib) -> Result<(), CommandResult> {
+    let occupied = memory.occupied();
+    if occupied + LEAST_ROOM > limit {
+        let why = format!("the kernel cannot free enough memory: {occupied} are in use");
+        return Err(CommandResult::Undone(why));
+    }
+    Ok(())
 }
 
 /// Sets the limits unless the container has more, as after an edit by an admin. Only a watched shrink lowers a limit.

@@ -31,3 +31,16 @@ fn only_out_of_memory_events_long_stalls_and_many_refaults_count_as_harm() {
         |m| (m.stalled, m.limit) = (Duration::from_secs(1), 1 << 30)
     ));
 }
+
+#[test]
+fn a_hard_limit_must_leave_room_beside_the_memory_that_the_kernel_cannot_reclaim() {
+    let memory = |kept: u64| ContainerMemory {
+        current: Mib(63).bytes(),
+        droppable: Mib(63 - kept).bytes(),
+        kept: Mib(kept).bytes(),
+        ..ContainerMemory::default()
+    };
+    assert_eq!(check_room(&memory(56), Mib(64)), Ok(()));
+    let refused = check_room(&memory(57), Mib(64));
+    assert!(matches!(refused, Err(CommandResult::Undone(_))));
+}
