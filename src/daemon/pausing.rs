@@ -54,7 +54,7 @@ pub(super) async fn begin(
     let paused = blocking(turn(scope), write).await;
     paused
         .map(|pause| Paused { pause })
-        .map_err(|why| failed(format!("the {scope} may not be paused: {why}")))
+        .map_err(|why| failed(format!("the pause of the {scope} is not confirmed: {why}")))
 }
 
 /// Ends the pause of `scope` and returns whether another pause is in force.
