@@ -72,8 +72,7 @@ fn work_through(row: &str, expected: &[String]) -> Vec<String> {
                 node.commands().iter().any(|argv| argv[0] == "pvesh")
             });
         }
-        let expected = expected.get(at).and_then(|it| it.parse().ok());
-        let mut outcome = outcome(&node, expected);
+        let mut outcome = outcome(&node, expected.get(at));
         if *effect == "do: hang" {
             // The guest keeps what it got before its command hung, which depends on the moment.
             for whom in [&mut outcome.cpu, &mut outcome.memory] {

@@ -1,10 +1,10 @@
 //! Each file that the agent reads, damaged in each way, while it runs and when it starts.
 
 use std::fs::{self, File, Permissions};
-use std::os::unix::fs::{FileTypeExt, OpenOptionsExt, PermissionsExt, symlink};
+use std::os::unix::fs::{FileTypeExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-use nix::fcntl::OFlag;
+use nix::sys::signal::Signal;
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 
@@ -157,13 +157,11 @@ impl<'a> Damaged<'a> {
     }
 
     pub(super) fn repair(self) {
-        // Readers that wait for the pipe go on, as after a file system that hung.
+        // Readers that wait for the pipe go on, as after a file system that hung. The pipe stays open until it is
+        // replaced: a reader that opened it again meanwhile would wait for ever.
         let is_pipe = |file: fs::Metadata| file.file_type().is_fifo();
-        if self.path.symlink_metadata().is_ok_and(is_pipe) {
-            let mut writer = File::options();
-            writer.write(true).custom_flags(OFlag::O_NONBLOCK.bits());
-            writer.open(&self.path).ok();
-        }
+        let _writer = (self.path.symlink_metadata().is_ok_and(is_pipe))
+            .then(|| File::options().read(true).write(true).open(&self.path));
         let is_other = !self.existed
             || self.aside.exists()
             || self.path.symlink_metadata().is_ok_and(|it| !it.is_file());
@@ -254,7 +252,7 @@ fn work_through(file: &str, expected: &[String], damages: &[Damage], restart: bo
         calm(&node);
         let damaged = Damaged::new(&node, &present(&node, file), *damage);
         if restart {
-            daemon.signal(nix::sys::signal::Signal::SIGKILL);
+            daemon.signal(Signal::SIGKILL);
             eventually("the agent is dead", || !daemon.is_alive());
             daemon = node.daemon();
         } else if *damage == Damage::Pipe && file.starts_with("etc/pve") {
@@ -265,17 +263,20 @@ fn work_through(file: &str, expected: &[String], damages: &[Damage], restart: bo
             outlast_ticks(&daemon, 3);
         }
         rise(&node);
-        let outcome = outcome(&node, expected.and_then(|it| it.parse().ok()));
+        let outcome = outcome(&node, expected);
         if !(restart && file == "etc/vm-autoscale/config.yaml") {
             check_promises(&node, &mut daemon, &name);
         }
         damaged.repair();
         if !daemon.is_alive() {
             daemon = node.daemon();
+        } else if file == "etc/vm-autoscale/config.yaml" {
+            daemon.signal(Signal::SIGHUP);
         }
         check_recovery(&node, &name);
         println!("{name}: {outcome}");
-        outcome.to_string()
+        let met = expected.filter(|cell| outcome.meets(cell));
+        met.map_or_else(|| outcome.to_string(), String::clone)
     };
     let expected = (0..damages.len()).map(|at| expected.get(at));
     let cells = damages.iter().zip(expected);

@@ -8,16 +8,17 @@
 
 mod commands;
 mod files;
+mod served;
 mod system;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::ops::Deref;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use self::served::{Served, Whom};
 use crate::support::container::Ct;
 use crate::support::scenario::Command;
 use crate::support::{Daemon, Node, Vm, eventually, eventually_within, pause, seed, time_is_over};
@@ -61,66 +62,6 @@ impl Deref for Stage {
 
     fn deref(&self) -> &Node {
         &self.node
-    }
-}
-
-/// What the two VMs get while something is broken.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Served {
-    cpu: Whom,
-    memory: Whom,
-}
-
-/// Who gets more of a resource.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Whom {
-    All,
-    Other,
-    Nobody,
-}
-
-impl Whom {
-    const WORDS: [(Self, &'static str); 3] = [
-        (Self::All, "all"),
-        (Self::Other, "other"),
-        (Self::Nobody, "none"),
-    ];
-
-    fn new(struck: bool, other: bool) -> Self {
-        match (struck, other) {
-            (true, true) => Self::All,
-            (false, true) => Self::Other,
-            (_, false) => Self::Nobody,
-        }
-    }
-}
-
-impl fmt::Display for Served {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let word = |whom| Whom::WORDS.iter().find(|(known, _)| *known == whom);
-        let word = |whom| word(whom).map_or("", |(_, word)| word);
-        match self.cpu == self.memory {
-            true => f.write_str(word(self.cpu)),
-            false => write!(f, "{}/{}", word(self.cpu), word(self.memory)),
-        }
-    }
-}
-
-impl std::str::FromStr for Served {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let read = |word: &str| {
-            let known = Whom::WORDS.iter().find(|(_, known)| *known == word);
-            known
-                .map(|(whom, _)| *whom)
-                .ok_or(format!("{text:?} is no outcome"))
-        };
-        let (cpu, memory) = text.split_once('/').unwrap_or((text, text));
-        Ok(Self {
-            cpu: read(cpu)?,
-            memory: read(memory)?,
-        })
     }
 }
 
@@ -286,7 +227,7 @@ fn served(stage: &Stage) -> Served {
 }
 
 /// What the VMs get while something is broken: `expected` if that comes, or else what there is in the end.
-fn outcome(stage: &Stage, expected: Option<Served>) -> Served {
+fn outcome(stage: &Stage, expected: Option<&String>) -> Served {
     let all = Served {
         cpu: Whom::All,
         memory: Whom::All,
@@ -295,8 +236,9 @@ fn outcome(stage: &Stage, expected: Option<Served>) -> Served {
     loop {
         let now = served(stage);
         let waited = began.elapsed();
-        // Who must wait is watched for a while; who must be served may take long.
-        let settled = now == all || waited > WATCHED_FOR && expected == Some(now);
+        // A guest that must not grow is watched for a while. A guest that must grow may take long.
+        let settled =
+            now == all || waited > WATCHED_FOR && expected.is_some_and(|cell| now.meets(cell));
         if settled || waited > SERVED_WITHIN {
             return now;
         }
@@ -442,7 +384,12 @@ fn counted(text: &str) -> String {
         .lines()
         .filter(|line| line.starts_with("| "))
         .flat_map(|line| line.split('|'));
-    let outcomes = cells.filter(|cell| cell.trim().split('/').all(|word| words.contains(&word)));
+    let outcomes = cells.filter(|cell| {
+        cell.trim()
+            .trim_end_matches('+')
+            .split('/')
+            .all(|word| words.contains(&word))
+    });
     // Four of them stand in the table that explains the words.
     let count = outcomes.count() - words.len();
     let line = |line: &str| match line.starts_with(COUNT) {
@@ -458,7 +405,7 @@ fn in_parallel(rows: &[String], work: impl Fn(&str) -> Vec<String> + Sync) -> Ro
     let nodes = std::env::var("NODES")
         .ok()
         .and_then(|nodes| nodes.parse().ok())
-        .unwrap_or(20);
+        .unwrap_or(26);
     let first = seed() as usize % rows.len().max(1);
     let rows = rows[first..].iter().chain(&rows[..first]);
     let (next, done) = (Mutex::new(rows), Mutex::new(Rows::new()));
