@@ -87,7 +87,7 @@ fn work_through(row: &str, expected: &[String]) -> Vec<String> {
         }
         // If the fault killed the agent, systemd starts it again. What the VMs had got until then depends on the moment.
         let outcome = match daemon.is_alive() {
-            true => outcome.to_string(),
+            true => outcome.as_cell(expected.get(at)),
             false => {
                 daemon = node.daemon();
                 STOPPED.to_owned()

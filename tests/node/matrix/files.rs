@@ -53,6 +53,8 @@ const DAMAGES: [Damage; 13] = [
     Damage::Frozen,
 ];
 
+const OWN_CONFIG: &str = "etc/vm-autoscale/config.yaml";
+
 /// The files, under the root. `PID` and `TID` are those of VM 101 and of its first vCPU.
 const FILES: &[&str] = &[
     // The node, from the kernel.
@@ -101,7 +103,7 @@ const FILES: &[&str] = &[
     "etc/pve/vm-autoscale/pause",
     "etc/pve/vm-autoscale/vms",
     // The agent's own.
-    "etc/vm-autoscale/config.yaml",
+    OWN_CONFIG,
     "run/vm-autoscale/api.sock",
     "run/vm-autoscale/state.json",
     "var/lib/vm-autoscale",
@@ -264,19 +266,16 @@ fn work_through(file: &str, expected: &[String], damages: &[Damage], restart: bo
         }
         rise(&node);
         let outcome = outcome(&node, expected);
-        if !(restart && file == "etc/vm-autoscale/config.yaml") {
+        if !(restart && file == OWN_CONFIG) {
             check_promises(&node, &mut daemon, &name);
         }
         damaged.repair();
         if !daemon.is_alive() {
             daemon = node.daemon();
-        } else if file == "etc/vm-autoscale/config.yaml" {
-            daemon.signal(Signal::SIGHUP);
         }
         check_recovery(&node, &name);
         println!("{name}: {outcome}");
-        let met = expected.filter(|cell| outcome.meets(cell));
-        met.map_or_else(|| outcome.to_string(), String::clone)
+        outcome.as_cell(expected)
     };
     let expected = (0..damages.len()).map(|at| expected.get(at));
     let cells = damages.iter().zip(expected);
@@ -295,7 +294,16 @@ fn whole_table(title: &str, restart: bool) {
         DAMAGES.len(),
     );
     let found = in_parallel(&rows, |file| {
-        work_through(file, expected.get(file).unwrap_or(&none), &DAMAGES, restart)
+        let expected = expected.get(file).unwrap_or(&none);
+        if !restart || file != OWN_CONFIG {
+            return work_through(file, expected, &DAMAGES, restart);
+        }
+        // Each cell has a new node: without its settings, the agent would keep the sizes that `calm` sets for an hour.
+        let cell = |at| {
+            let expected = expected.get(at..).unwrap_or_default();
+            work_through(file, expected, &DAMAGES[at..=at], restart)
+        };
+        (0..DAMAGES.len()).flat_map(cell).collect()
     });
     if updates() {
         return update(title, &rows, expected, found);

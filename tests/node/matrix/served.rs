@@ -34,6 +34,12 @@ impl Whom {
 }
 
 impl Served {
+    /// The text for the page: the `expected` cell if this outcome meets it.
+    pub(super) fn as_cell(self, expected: Option<&String>) -> String {
+        let met = expected.filter(|cell| self.meets(cell));
+        met.map_or_else(|| self.to_string(), String::clone)
+    }
+
     /// Whether this is the outcome in `cell` of the page. A cell that ends with `+` also allows more growth.
     pub(super) fn meets(self, cell: &str) -> bool {
         match cell.strip_suffix('+').map(str::parse::<Self>) {
