@@ -86,8 +86,8 @@ fn in_a_month_of_ten_vms_no_rule_is_broken_and_the_shared_files_stay_small() {
 
 #[test]
 #[ignore = "takes minutes: tests/campaign runs it"]
-fn in_a_month_of_two_hundred_vms_no_rule_is_broken_and_the_shared_files_stay_small() {
+fn after_three_weeks_the_shared_files_of_two_hundred_vms_hardly_grow() {
     let shared = month(200);
-    // The sum is not flat after a month: it still grows by about 1 % a day.
-    assert!(shared.iter().all(|bytes| *bytes < 200 * 2048), "{shared:?}");
+    // A VM has a file from its first change on, and the policies learn its days for three weeks, so the sum grows at first.
+    assert!(shared[DAYS - 1] * 20 <= shared[DAYS - 8] * 21, "{shared:?}");
 }
