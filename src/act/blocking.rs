@@ -9,7 +9,8 @@ use tokio::time::timeout;
 /// The time limit for one access to /etc/pve or to the disk.
 pub(super) const FILES_LIMIT: Duration = Duration::from_secs(5);
 
-/// The threads for such accesses. A thread that hangs cannot be ended, and the readings need the others of the pool.
+/// Limits the threads that access /etc/pve. A thread that hangs cannot be ended, and the observer needs the rest of the
+/// pool.
 static THREADS: Semaphore = Semaphore::const_new(16);
 
 /// Runs `work` in a thread that may block, with a time limit.

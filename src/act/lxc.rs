@@ -32,8 +32,9 @@ const WATCH: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The shrink harms the container if its processes wait for memory for longer than this during [`WATCH`].
 const STALLED: Duration = Duration::from_millis(100);
-/// The memory that a shrink must leave beside the memory that the kernel cannot reclaim. With less, the start of a small
-/// program makes the kernel kill a process: seen in `tests/real_containers.rs`, where some shrinks left 1 MiB.
+/// The memory that a shrink must leave beside the memory that the kernel cannot reclaim. The value is an estimate
+/// for the start of a small program. Without this room, the kernel killed a process in one run of
+/// `tests/real_containers.rs`, in which some shrinks left only 1 MiB.
 const LEAST_ROOM: Mib = Mib(8);
 
 /// The time in which pvestatd moves a container to its CPUs: twice its interval of 10 s.

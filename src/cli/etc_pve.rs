@@ -59,7 +59,7 @@ pub(super) fn answers_within(layout: &Layout, limit: Duration) -> bool {
     true
 }
 
-/// Runs `work`, which can hang although the check has passed: it writes to /etc/pve, or reads the files of processes.
+/// Runs `work` with a time limit. A write to /etc/pve or a read in /proc can hang although [`check_answers`] passed.
 ///
 /// # Errors
 /// The work has not ended within the time limit. It can still end later.

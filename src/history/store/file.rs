@@ -41,7 +41,7 @@ impl Store {
         let last = "SELECT max(t) FROM minute WHERE t <= ?1";
         store.last = store.db.query_row(last, [now], |row| row.get(0))?;
 
-        // If the clock is behind, the agent will not see the last spans of its earlier run end.
+        // Minutes after `now` mean that the clock is behind. No later minute would trigger their rollups, so write them now.
         let newest = "SELECT max(t) FROM minute WHERE t > ?1";
         if let Some(newest) = store.db.query_row(newest, [now], |row| row.get(0))? {
             let tx = store.db.transaction()?;
