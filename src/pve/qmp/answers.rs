@@ -2,7 +2,7 @@
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
-use serde_json::Value;
+use serde_json::value::RawValue;
 use tokio::time::{Instant, timeout_at};
 
 use super::session::{Refusal, Session};
@@ -186,7 +186,7 @@ impl Visit<'_> {
         &mut self,
         command: &'static str,
         arguments: Option<&'static str>,
-    ) -> Result<Value, Refusal> {
+    ) -> Result<Box<RawValue>, Refusal> {
         if let Some(why) = &self.over {
             return Err(Refusal::Broken(why.clone()));
         }
@@ -199,17 +199,19 @@ impl Visit<'_> {
     }
 }
 
-fn typed<T: DeserializeOwned>(answer: Result<Value, Refusal>) -> Answer<T> {
+fn typed<T: DeserializeOwned>(answer: Result<Box<RawValue>, Refusal>) -> Answer<T> {
     match answer {
-        Ok(value) => {
-            serde_json::from_value(value).map_err(|error| sanitize(&error.to_string(), 200))
+        Ok(json) => {
+            serde_json::from_str(json.get()).map_err(|error| sanitize(&error.to_string(), 200))
         }
         Err(Refusal::Error { text, .. } | Refusal::Broken(text)) => Err(text),
     }
 }
 
 /// As [`typed`], but a missing device is a valid answer (recorded in qmp-no-balloon-device.json).
-fn unless_no_device<T: DeserializeOwned>(answer: Result<Value, Refusal>) -> Answer<Option<T>> {
+fn unless_no_device<T: DeserializeOwned>(
+    answer: Result<Box<RawValue>, Refusal>,
+) -> Answer<Option<T>> {
     match answer {
         Err(Refusal::Error { class, .. })
             if matches!(class.as_str(), "DeviceNotActive" | "DeviceNotFound") =>

@@ -1,7 +1,9 @@
 //! One connection to a QMP monitor: lines of JSON with a size limit, one command at a time, as in the client of Proxmox
 //! VE.
 
-use serde_json::Value;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::value::RawValue;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 
@@ -17,6 +19,25 @@ pub(super) enum Refusal {
     Error { class: String, text: String },
     /// The connection was closed, or the answer was unexpected. No further command is possible.
     Broken(String),
+}
+
+/// A line from QEMU: the greeting, an event, an answer or an error.
+#[derive(Deserialize)]
+struct Line {
+    #[serde(rename = "QMP")]
+    greeting: Option<IgnoredAny>,
+    event: Option<IgnoredAny>,
+    id: Option<Box<RawValue>>,
+    #[serde(rename = "return")]
+    answer: Option<Box<RawValue>>,
+    error: Option<Failure>,
+}
+
+/// The error with which QEMU refuses a command.
+#[derive(Deserialize, Default)]
+struct Failure {
+    class: Option<String>,
+    desc: Option<String>,
 }
 
 /// A connection to a monitor. Dropping it frees the monitor for other clients.
@@ -35,22 +56,22 @@ impl Session {
 
     /// Waits for the greeting and ends the negotiation mode.
     pub(super) async fn greet(&mut self) -> Result<(), String> {
-        self.line().await?.get("QMP").ok_or("no QMP greeting")?;
+        self.line().await?.greeting.ok_or("no QMP greeting")?;
         match self.command("qmp_capabilities", None).await {
             Ok(_) => Ok(()),
             Err(Refusal::Error { text, .. } | Refusal::Broken(text)) => Err(text),
         }
     }
 
-    /// Sends one command and waits for its answer. Events in between are ignored. `arguments` is a JSON object.
+    /// Sends one command and waits for its answer, which is JSON. Events in between are ignored. `arguments` is a JSON object.
     pub(super) async fn command(
         &mut self,
         name: &'static str,
         arguments: Option<&'static str>,
-    ) -> Result<Value, Refusal> {
+    ) -> Result<Box<RawValue>, Refusal> {
         self.next_id += 1;
-        let id = format!("vm-autoscale-{}", self.next_id);
-        let mut request = format!(r#"{{"execute":"{name}","id":"{id}""#);
+        let id = format!(r#""vm-autoscale-{}""#, self.next_id);
+        let mut request = format!(r#"{{"execute":"{name}","id":{id}"#);
         if let Some(arguments) = arguments {
             request.extend([r#","arguments":"#, arguments]);
         }
@@ -58,31 +79,28 @@ impl Session {
         let sent = self.stream.get_mut().write_all(request.as_bytes()).await;
         sent.map_err(|error| Refusal::Broken(error.to_string()))?;
         loop {
-            let mut line = self.line().await.map_err(Refusal::Broken)?;
-            if line.get("event").is_some() {
+            let line = self.line().await.map_err(Refusal::Broken)?;
+            if line.event.is_some() {
                 continue;
             }
-            if line.get("id").and_then(Value::as_str) != Some(&id) {
+            if line.id.is_none_or(|answered| answered.get() != id) {
                 return Err(Refusal::Broken("an answer to another question".to_owned()));
             }
-            if let Some(answer) = line.get_mut("return") {
-                return Ok(answer.take());
-            }
-            let part = |key: &str| {
-                let text = line
-                    .pointer(&format!("/error/{key}"))
-                    .and_then(Value::as_str);
-                sanitize(text.unwrap_or("unknown error"), 200)
-            };
-            return Err(Refusal::Error {
-                class: part("class"),
-                text: part("desc"),
+            return line.answer.ok_or_else(|| {
+                let Failure { class, desc } = line.error.unwrap_or_default();
+                let clean = |text: Option<String>| {
+                    sanitize(text.as_deref().unwrap_or("unknown error"), 200)
+                };
+                Refusal::Error {
+                    class: clean(class),
+                    text: clean(desc),
+                }
             });
         }
     }
 
-    /// Reads the next line as JSON. serde_json limits the depth, [`LINE_MAX`] the length.
-    async fn line(&mut self) -> Result<Value, String> {
+    /// Reads the next line as JSON, with at most [`LINE_MAX`] bytes.
+    async fn line(&mut self) -> Result<Line, String> {
         let mut line = Vec::new();
         let mut bounded = (&mut self.stream).take(LINE_MAX);
         let read = bounded.read_until(b'\n', &mut line).await;
