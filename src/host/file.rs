@@ -12,6 +12,9 @@ pub const FILE_MAX: u64 = 1 << 20;
 /// generates have no limit (pmxcfs/status.c), and /proc/cpuinfo has 1.5 KiB per CPU.
 pub const LIST_MAX: u64 = 64 << 20;
 
+/// The size in bytes below which a file of a process or a control group is read in one call.
+pub(super) const COUNTERS_MAX: usize = 2048;
+
 /// The size limit of a file that the agent wrote itself, in bytes: twice the learned state of 5,000 VMs.
 const OWN_MAX: u64 = 128 << 20;
 
@@ -132,7 +135,7 @@ pub fn read_text(path: &Path) -> Result<String, ReadError> {
 /// # Errors
 /// As [`read_bytes`].
 pub fn read_counters(path: &Path) -> Result<String, ReadError> {
-    let mut page = [0; 2048];
+    let mut page = [0; COUNTERS_MAX];
     match File::open(path).and_then(|mut file| file.read(&mut page)) {
         Ok(length) if length < page.len() => {
             Ok(String::from_utf8_lossy(&page[..length]).into_owned())

@@ -3,6 +3,7 @@
 //!
 //! This module does not depend on Proxmox VE. The caller passes all paths, so that any tree like /proc can be read.
 
+mod counter_file;
 mod cpu;
 pub mod file;
 mod memory;
@@ -11,6 +12,7 @@ mod pressure;
 mod replace;
 mod systemd;
 
+pub use counter_file::CounterFile;
 pub use cpu::{CpuTimes, in_fast_cpus, numbers};
 pub use file::ReadError;
 pub use memory::Memory;

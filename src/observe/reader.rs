@@ -11,11 +11,14 @@ use std::time::Duration;
 
 use crate::model::{Cores, Mib, VmId};
 use crate::paths::Layout;
-use crate::pve::cgroup::{Cgroup, CpuStat, MemoryUse};
-use crate::pve::process::{QemuProcess, VcpuThread};
+use crate::pve::cgroup::{Cgroup, CpuStat, CpuStatFile, MemoryUse};
+use crate::pve::process::{QemuProcess, VcpuFiles, VcpuThread};
 
-/// The interval for the quota, the memory and the list of threads: half of the largest age of a reading.
+/// The interval for the quota, the memory and the number of threads: half of the largest age of a reading.
 pub(super) const READ_EVERY: Duration = Duration::from_secs(5);
+/// The interval for the list of threads while their number stays the same. A new vCPU does not change the number if
+/// another thread of QEMU ends at that time.
+const LIST_EVERY: Duration = Duration::from_secs(30);
 
 /// The amount of data to read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,11 +34,25 @@ pub(super) enum Depth {
 /// The state of a VM between readings.
 #[derive(Debug, Default)]
 pub(super) struct Reader {
-    /// The pid file at the last reading. QEMU creates a new one at each start.
-    pid_file: Option<FileId>,
-    process: Option<QemuProcess>,
-    threads: Vec<VcpuThread>,
+    cpu_stat: Option<CpuStatFile>,
+    /// `None` while the VM does not run.
+    listing: Option<Listing>,
     slow: Option<SlowValues>,
+}
+
+/// A QEMU process and the last listing of its threads.
+#[derive(Debug)]
+struct Listing {
+    /// The time of the listing, since the observer started.
+    at: Duration,
+    /// QEMU creates a new pid file at each start.
+    pid_file: Option<FileId>,
+    process: QemuProcess,
+    /// The uptime of QEMU at the time of the listing.
+    uptime: Result<Duration, String>,
+    /// The number of all threads before the listing.
+    thread_count: Option<u64>,
+    vcpus: VcpuFiles,
 }
 
 /// Identifies a file that was replaced: the inode and the time of the last write.
@@ -53,8 +70,6 @@ pub(super) struct SlowValues {
     pub(super) swapped_or_merged: Mib,
     /// The most memory that the VM has used since its start.
     pub(super) memory_peak: Option<Mib>,
-    /// The uptime of QEMU at that time.
-    uptime: Result<Duration, String>,
 }
 
 /// The CPU counters of a VM's control group, with the time since the observer started.
@@ -92,11 +107,15 @@ impl Reader {
         at: Duration,
         depth: Depth,
     ) -> Numbers {
-        let cgroup = Cgroup::new(layout, vm);
-        let stat = cgroup.cpu_stat().map_err(|e| e.to_string());
+        if depth == Depth::All {
+            *self = Self::default();
+        }
+        let file = || Cgroup::new(layout, vm).cpu_stat_file();
+        let stat = self.cpu_stat.get_or_insert_with(file).read();
+        let stat = stat.map_err(|e| e.to_string());
         let process = match depth {
             Depth::CpuTime => Ok(None),
-            Depth::Usual | Depth::All => self.process(layout, vm, &cgroup, at, depth),
+            Depth::Usual | Depth::All => self.process(layout, vm, at),
         };
         Numbers {
             cpu: CpuTime { at, stat },
@@ -108,71 +127,98 @@ impl Reader {
         &mut self,
         layout: &Layout,
         vm: VmId,
-        cgroup: &Cgroup,
         at: Duration,
-        depth: Depth,
     ) -> Result<Option<ProcessNumbers>, String> {
-        if depth == Depth::All {
-            *self = Self::default();
-        }
-        // While all vCPU threads exist, the process is the same one.
         let recent = self.slow.take();
-        let recent = recent.filter(|slow| at.saturating_sub(slow.at) < READ_EVERY);
-        let known = self.process.take();
-        let same = (known.as_ref())
-            .filter(|_| recent.is_some() && !self.threads.is_empty())
-            .and_then(|process| process.same_threads(&self.threads));
-        let (process, threads, slow) = match (known, same) {
-            (Some(process), Some(threads)) => (process, threads, recent),
+        let mut recent = recent.filter(|slow| at.saturating_sub(slow.at) < READ_EVERY);
+
+        // While all vCPU threads exist, the process is the same one.
+        let mut known = self.listing.take();
+        let same = (known.as_mut())
+            .filter(|known| recent.is_some() || known.is_current(layout, vm, at))
+            .and_then(|known| known.vcpus.read());
+        let (listing, threads) = match (known, same) {
+            (Some(listing), Some(threads)) => (listing, threads),
             (known, _) => {
-                let pid_file = file_id(&layout.pid_file(vm));
-                let is_same = pid_file.is_some() && pid_file == self.pid_file;
-                self.pid_file = pid_file;
-                let Some((process, threads)) = find(layout, vm, known.filter(|_| is_same))? else {
-                    return Ok(None);
-                };
-                (process, threads, recent.filter(|_| is_same))
+                let known = known.filter(|known| known.has_same_pid_file(layout, vm));
+                recent = recent.filter(|_| known.is_some());
+                match Listing::find(layout, vm, at, known.map(|known| known.process))? {
+                    Some(found) => found,
+                    None => return Ok(None),
+                }
             }
         };
 
-        let slow = slow.unwrap_or_else(|| SlowValues {
+        let cgroup = || Cgroup::new(layout, vm);
+        let slow = recent.unwrap_or_else(|| SlowValues::read(&cgroup(), &listing.process, at));
+        let tell = !threads.is_empty() && threads.iter().all(|thread| thread.waited.is_some());
+        let stalled = || cgroup().waited_for_cpu().ok();
+        let numbers = ProcessNumbers {
+            pid: listing.process.pid(),
+            uptime: (listing.uptime.clone()).map(|then| then + at.saturating_sub(listing.at)),
+            threads,
+            stalled: if tell { None } else { stalled() },
+            slow: slow.clone(),
+        };
+        (self.listing, self.slow) = (Some(listing), Some(slow));
+        Ok(Some(numbers))
+    }
+}
+
+impl SlowValues {
+    fn read(cgroup: &Cgroup, process: &QemuProcess, at: Duration) -> Self {
+        Self {
             at,
             limit: cgroup.cpu_limit().map_err(|e| e.to_string()),
             memory: cgroup.memory().map_err(|e| e.to_string()),
             swapped_or_merged: cgroup.swapped() + process.merged(),
             memory_peak: cgroup.memory_peak(),
-            uptime: process.uptime().map_err(|e| e.to_string()),
-        });
-        let tell = !threads.is_empty() && threads.iter().all(|thread| thread.waited.is_some());
-        let stalled = || cgroup.waited_for_cpu().ok();
-        let numbers = ProcessNumbers {
-            pid: process.pid(),
-            uptime: (slow.uptime.clone()).map(|then| then + at.saturating_sub(slow.at)),
-            threads: threads.clone(),
-            stalled: if tell { None } else { stalled() },
-            slow: slow.clone(),
-        };
-        (self.process, self.threads, self.slow) = (Some(process), threads, Some(slow));
-        Ok(Some(numbers))
+        }
     }
 }
 
-/// The process of `vm` and its vCPU threads; `None` if the VM does not run. `known` is the process of the last reading.
-fn find(
-    layout: &Layout,
-    vm: VmId,
-    known: Option<QemuProcess>,
-) -> Result<Option<(QemuProcess, Vec<VcpuThread>)>, String> {
-    let with_threads = |process: QemuProcess| {
-        let threads = process.vcpu_threads().unwrap_or_default();
-        (process, threads)
-    };
-    match known.map(with_threads) {
-        Some((process, threads)) if !threads.is_empty() => Ok(Some((process, threads))),
-        _ => {
-            let found = QemuProcess::find(layout, vm).map_err(|e| e.to_string())?;
-            Ok(found.map(with_threads))
+impl Listing {
+    /// The process of `vm` and its vCPU threads; `None` if the VM does not run. `known` is the process of the last reading.
+    fn find(
+        layout: &Layout,
+        vm: VmId,
+        at: Duration,
+        known: Option<QemuProcess>,
+    ) -> Result<Option<(Self, Vec<VcpuThread>)>, String> {
+        let pid_file = file_id(&layout.pid_file(vm));
+        let list = |process: QemuProcess| {
+            let thread_count = process.thread_count();
+            let threads = process.vcpu_threads().unwrap_or_default();
+            let listing = Self {
+                at,
+                pid_file,
+                uptime: process.uptime().map_err(|e| e.to_string()),
+                thread_count,
+                vcpus: process.vcpu_files(&threads),
+                process,
+            };
+            (listing, threads)
+        };
+        match known.map(list) {
+            Some((listing, threads)) if !threads.is_empty() => Ok(Some((listing, threads))),
+            _ => {
+                let found = QemuProcess::find(layout, vm).map_err(|e| e.to_string())?;
+                Ok(found.map(list))
+            }
         }
+    }
+
+    fn has_same_pid_file(&self, layout: &Layout, vm: VmId) -> bool {
+        self.pid_file.is_some() && self.pid_file == file_id(&layout.pid_file(vm))
+    }
+
+    /// Whether a new listing at `at` is unnecessary.
+    fn is_current(&self, layout: &Layout, vm: VmId, at: Duration) -> bool {
+        at.saturating_sub(self.at) < LIST_EVERY
+            && self.uptime.is_ok()
+            && self.has_same_pid_file(layout, vm)
+            && self.thread_count.is_some()
+            && self.thread_count == self.process.thread_count()
     }
 }
 

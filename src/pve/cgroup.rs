@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::VmConfig;
 use crate::host::file::read_counters;
-use crate::host::{ReadError, time_stalled};
+use crate::host::{CounterFile, ReadError, time_stalled};
 use crate::model::{Cores, Mib, VmId};
 use crate::paths::Layout;
 
@@ -40,15 +40,31 @@ pub struct MemoryUse {
     pub file: u64,
 }
 
+/// The file `cpu.stat` of a control group, for repeated readings.
+#[derive(Debug)]
+pub struct CpuStatFile(CounterFile);
+
+impl CpuStatFile {
+    /// Reads CPU time and throttling.
+    ///
+    /// # Errors
+    /// When the file cannot be read, or lacks `usage_usec`.
+    pub fn read(&mut self) -> Result<CpuStat, ReadError> {
+        let stat = self.0.read(CpuStat::parse)?;
+        stat.ok_or_else(|| lacks(self.0.path(), "usage_usec"))
+    }
+}
+
 impl CpuStat {
     fn parse(text: &str) -> Option<Self> {
-        let micros = |key| value_of(text, key).map(Duration::from_micros);
+        let keys = ["usage_usec", "nr_periods", "nr_throttled", "throttled_usec"];
+        let [usage, periods, throttled_periods, throttled] = values_of(text, keys);
         Some(Self {
-            usage: micros("usage_usec")?,
+            usage: Duration::from_micros(usage?),
             // These counters are absent while the cpu controller is off for the scope. Then there is no quota either.
-            periods: value_of(text, "nr_periods").unwrap_or(0),
-            throttled_periods: value_of(text, "nr_throttled").unwrap_or(0),
-            throttled: micros("throttled_usec").unwrap_or(Duration::ZERO),
+            periods: periods.unwrap_or(0),
+            throttled_periods: throttled_periods.unwrap_or(0),
+            throttled: Duration::from_micros(throttled.unwrap_or(0)),
         })
     }
 }
@@ -89,6 +105,11 @@ impl Cgroup {
     pub fn cpu_stat(&self) -> Result<CpuStat, ReadError> {
         let path = self.path.join("cpu.stat");
         CpuStat::parse(&read_counters(&path)?).ok_or_else(|| lacks(&path, "usage_usec"))
+    }
+
+    /// The file for repeated readings of CPU time and throttling.
+    pub fn cpu_stat_file(&self) -> CpuStatFile {
+        CpuStatFile(CounterFile::new(self.path.join("cpu.stat")))
     }
 
     /// Reads the CPU quota; `None` means no limit.
@@ -158,10 +179,22 @@ fn parse_limit(text: &str) -> Option<Option<Cores>> {
 
 /// The number after `key` in a file with lines `key number`.
 pub(super) fn value_of(text: &str, key: &str) -> Option<u64> {
-    text.lines().find_map(|line| {
-        let (name, value) = line.split_once(' ')?;
-        (name == key).then(|| value.trim().parse().ok()).flatten()
-    })
+    let [value] = values_of(text, [key]);
+    value
+}
+
+/// The numbers after each of `keys`, in one pass.
+fn values_of<const N: usize>(text: &str, keys: [&str; N]) -> [Option<u64>; N] {
+    let mut values = [None; N];
+    for (name, number) in text.lines().filter_map(|line| line.split_once(' ')) {
+        if let Some(at) = keys.iter().position(|key| *key == name) {
+            values[at] = values[at].or(number.trim().parse().ok());
+            if values.iter().all(Option::is_some) {
+                break;
+            }
+        }
+    }
+    values
 }
 
 pub(super) fn lacks(path: &Path, what: &str) -> ReadError {

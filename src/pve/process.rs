@@ -1,13 +1,14 @@
 //! Reads a VM's QEMU process: whether it runs, its uptime, and the CPU time of each vCPU thread.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use procfs::{FromRead, Uptime};
 
 use super::Launch;
-use crate::host::ReadError;
 use crate::host::file::{read_bytes, read_counters};
+use crate::host::{CounterFile, ReadError};
 use crate::model::{Mib, VmId};
 use crate::paths::Layout;
 
@@ -31,6 +32,27 @@ pub struct VcpuThread {
     /// The time for which the thread was ready to run but had no CPU, since its start; `None` if the kernel does not
     /// report it.
     pub waited: Option<Duration>,
+}
+
+/// The vCPU threads of one listing, for repeated readings of their times.
+#[derive(Debug, Default)]
+pub struct VcpuFiles(Vec<(VcpuThread, CounterFile)>);
+
+impl VcpuFiles {
+    /// Reads the current times of the threads. `None` if there is no thread, a thread has ended, or the kernel has no
+    /// scheduler statistics; the caller must then list the threads again.
+    pub fn read(&mut self) -> Option<Vec<VcpuThread>> {
+        let now = |(thread, file): &mut (VcpuThread, CounterFile)| {
+            let (time, waited) = file.read(scheduled).ok()??;
+            Some(VcpuThread {
+                time,
+                waited: Some(waited),
+                ..*thread
+            })
+        };
+        let threads: Vec<VcpuThread> = self.0.iter_mut().map(now).collect::<Option<_>>()?;
+        (!threads.is_empty()).then_some(threads)
+    }
 }
 
 impl VcpuThread {
@@ -148,19 +170,21 @@ impl QemuProcess {
         Ok(threads)
     }
 
-    /// Reads the current times of `threads`. `None` if a thread has ended or the kernel has no scheduler statistics;
-    /// the caller must then list the threads again.
-    pub fn same_threads(&self, threads: &[VcpuThread]) -> Option<Vec<VcpuThread>> {
-        let now = |thread: &VcpuThread| {
+    /// The files from which the times of `threads` can be read again.
+    pub fn vcpu_files(&self, threads: &[VcpuThread]) -> VcpuFiles {
+        let with_file = |thread: &VcpuThread| {
             let file = format!("{}/task/{}/schedstat", self.pid, thread.thread_id);
-            let (time, waited) = scheduled(&self.proc.join(file))?;
-            Some(VcpuThread {
-                time,
-                waited: Some(waited),
-                ..*thread
-            })
+            (*thread, CounterFile::new(self.proc.join(file)))
         };
-        threads.iter().map(now).collect()
+        VcpuFiles(threads.iter().map(with_file).collect())
+    }
+
+    /// The number of all threads of the process, if it is known. The directory `task` has two links and one more for each
+    /// thread (kernel: fs/proc/base.c: proc_task_getattr).
+    pub fn thread_count(&self) -> Option<u64> {
+        let tasks = self.proc.join(format!("{}/task", self.pid));
+        let count = tasks.metadata().ok()?.nlink().checked_sub(2);
+        count.filter(|count| *count > 0)
     }
 }
 
@@ -176,7 +200,8 @@ fn vcpu_thread(directory: &Path) -> Result<Option<VcpuThread>, ReadError> {
     let (Some(index), Some(thread_id)) = (index, thread_id.and_then(|id| id.parse().ok())) else {
         return Ok(None);
     };
-    let (time, waited) = match scheduled(&directory.join("schedstat")) {
+    let schedstat = read_counters(&directory.join("schedstat")).ok();
+    let (time, waited) = match schedstat.as_deref().and_then(scheduled) {
         Some((time, waited)) => (time, Some(waited)),
         None => (ticks(Stat::read(&directory.join("stat"))?.used), None),
     };
@@ -191,8 +216,7 @@ fn vcpu_thread(directory: &Path) -> Result<Option<VcpuThread>, ReadError> {
 /// The time for which a thread ran, and the time for which it was ready to run but had no CPU: the first two numbers of
 /// `schedstat`, in nanoseconds (kernel: Documentation/scheduler/sched-stats.rst). Without scheduler statistics, the
 /// file is missing or contains zeroes.
-fn scheduled(path: &Path) -> Option<(Duration, Duration)> {
-    let text = read_counters(path).ok()?;
+fn scheduled(text: &str) -> Option<(Duration, Duration)> {
     let mut numbers = text.split_whitespace().map(str::parse::<u64>);
     let (ran, waited) = (numbers.next()?.ok()?, numbers.next()?.ok()?);
     (ran > 0).then(|| (Duration::from_nanos(ran), Duration::from_nanos(waited)))

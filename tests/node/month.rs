@@ -12,7 +12,7 @@ use std::os::unix::fs::FileExt;
 use nix::sys::signal::Signal;
 
 use crate::kills::{RESTLESS, lines};
-use crate::support::scenario::{Command, OtherSpec, Scenario};
+use crate::support::scenario::{Command, OtherSpec, Scenario, is_kept_open};
 use crate::support::{Daemon, Node, Scratch, Vm, eventually, library, seed};
 
 const STEP_S: i64 = 6 * 3600;
@@ -45,6 +45,7 @@ const DAY: [Event; 4] = [
 #[derive(Debug, Clone, Copy)]
 struct Footprint {
     anonymous_kib: u64,
+    /// Without one for each existing file that the agent keeps open: their number follows the vCPUs.
     descriptors: usize,
     data_bytes: u64,
     /// Files with the baseline of a VM that no longer exists.
@@ -192,9 +193,12 @@ impl Month {
         let data = data.flatten().filter_map(|file| file.metadata().ok());
         let deleted = (101..self.next_id).filter(|id| !self.owned.contains_key(id));
         let baselines = deleted.map(|id| format!("etc/pve/vm-autoscale/vms/{id}.json"));
+        let open = fs::read_dir(format!("{process}/fd")).unwrap().flatten();
+        let open: Vec<_> = open.flat_map(|fd| fs::read_link(fd.path())).collect();
+        let kept: BTreeSet<_> = open.iter().filter(|path| is_kept_open(path)).collect();
         Footprint {
             anonymous_kib: self.daemon.memory_kib("RssAnon"),
-            descriptors: fs::read_dir(format!("{process}/fd")).unwrap().count(),
+            descriptors: open.len() - kept.len(),
             data_bytes: data.map(|file| file.len()).sum(),
             stale_baselines: baselines
                 .filter(|file| self.node.path(file).exists())
@@ -244,13 +248,7 @@ fn live(days: usize, vms: u32) -> Vec<Footprint> {
 }
 
 #[test]
-#[ignore = "needs the machine for itself: `tests/campaign month` runs it"]
-fn after_three_eventful_days_a_release_restores_all_settings() {
-    live(3, 8);
-}
-
-#[test]
-#[ignore = "takes minutes: `tests/campaign month` runs it"]
+#[ignore = "takes minutes: tests/campaign runs it"]
 fn in_a_month_of_two_hundred_vms_the_agent_stays_small() {
     const VMS: u32 = 200;
     let days = live(30, VMS);

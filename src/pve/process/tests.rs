@@ -1,4 +1,5 @@
 use std::fs;
+use std::process::{Command, Stdio};
 
 use proptest::prelude::*;
 
@@ -193,6 +194,19 @@ fn threads_of_a_process_that_ended_are_missing() {
     let process = node.find().unwrap().unwrap();
     fs::remove_dir_all(node.process()).unwrap();
     assert!(process.vcpu_threads().unwrap_err().is_missing());
+}
+
+#[test]
+fn the_kernel_counts_the_threads_of_a_process_in_the_links_of_a_directory() {
+    let mut cat = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
+    let process = QemuProcess {
+        proc: "/proc".into(),
+        pid: cat.id(),
+        started: 0,
+    };
+    assert_eq!(process.thread_count(), Some(1));
+    cat.wait().unwrap();
+    assert_eq!(process.thread_count(), None);
 }
 
 #[test]

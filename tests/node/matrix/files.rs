@@ -9,6 +9,7 @@ use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 
 use super::*;
+use crate::support::scenario::is_kept_open;
 
 /// The ways in which a file can be damaged, in the order of the page's columns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -145,9 +146,11 @@ impl<'a> Damaged<'a> {
         }
         if damage != Damage::Frozen {
             make(damage, &whole, &made);
+            let old = kept_open(&path);
             fs::rename(&path, &aside).ok();
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::rename(&made, &path).ok();
+            end_reads(old);
         }
         Self {
             node,
@@ -169,13 +172,28 @@ impl<'a> Damaged<'a> {
             || self.path.symlink_metadata().is_ok_and(|it| !it.is_file());
         // What was frozen is still there, also a directory or a socket.
         if self.damage != Damage::Frozen && is_other {
+            let damaged = kept_open(&self.path);
             fs::remove_file(&self.path)
                 .or_else(|_| fs::remove_dir_all(&self.path))
                 .ok();
             fs::rename(&self.aside, &self.path).ok();
+            end_reads(damaged);
         }
         self.node
             .control(&Command::LeaveAlone { files: Vec::new() });
+    }
+}
+
+/// The file at `path`, if the agent can have it open.
+fn kept_open(path: &Path) -> Option<File> {
+    let is_file = path.symlink_metadata().is_ok_and(|it| it.is_file());
+    (is_file && is_kept_open(path)).then(|| File::options().write(true).open(path).ok())?
+}
+
+/// Empties a file that has lost its path, so that the agent reads its successor.
+fn end_reads(file: Option<File>) {
+    if let Some(file) = file {
+        file.set_len(0).unwrap();
     }
 }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 
 use super::cpu::parse_cpu_max;
-use super::layout::Layout;
+use super::layout::{Layout, remove_ended};
 use super::machine::Config;
 use super::vm::Vm;
 use crate::faults::read_plain;
@@ -76,8 +76,8 @@ pub(crate) fn vanish(layout: &Layout, vm: &Vm) {
     for file in ["pid", "qmp"] {
         fs::remove_file(layout.runtime(vm.id, file)).ok();
     }
-    fs::remove_dir_all(layout.path(&format!("proc/{}", vm.pid))).ok();
-    fs::remove_dir_all(layout.scope(vm.id)).ok();
+    remove_ended(&layout.path(&format!("proc/{}", vm.pid))).ok();
+    remove_ended(&layout.scope(vm.id)).ok();
 }
 
 /// The present quota and weight of a VM's scope; `None` if a file is being written.
@@ -105,7 +105,7 @@ pub(crate) fn refresh(layout: &Layout, vm: &Vm, node_started: f64) -> Result<()>
         ("memory.pressure", vm.memory_pressure.text()),
         ("io.pressure", vm.io_pressure.text()),
     ] {
-        layout.replace_at(&scope.join(name), &text)?;
+        layout.update_at(&scope.join(name), &text)?;
     }
     refresh_process(layout, vm, node_started)
 }
@@ -124,7 +124,7 @@ fn refresh_process(layout: &Layout, vm: &Vm, node_started: f64) -> Result<()> {
     let threads = vm.machine.vcpus.len() + 1;
     let stat = |thread: &Thread<'_>| stat_line(thread, (threads, started), vm);
     layout.replace_at(&process.join("stat"), &stat(&whole))?;
-    layout.replace_at(&process.join("status"), &status(vm, threads))?;
+    layout.update_at(&process.join("status"), &status(vm, threads))?;
     let main = Thread {
         used_s: vm.emulator_s,
         ..whole
@@ -168,7 +168,7 @@ fn write_task(layout: &Layout, tasks: &Path, thread: &Thread<'_>, stat: &str) ->
         &dir.join("schedstat"),
         &format!("{ran} {waited} {}\n", ran / 4_000_000),
     )?;
-    layout.replace_at(&dir.join("stat"), stat)
+    layout.update_at(&dir.join("stat"), stat)
 }
 
 fn remove_ended_tasks(tasks: &Path, vm: &Vm) -> Result<()> {
@@ -180,7 +180,7 @@ fn remove_ended_tasks(tasks: &Path, vm: &Vm) -> Result<()> {
             .and_then(|name| name.parse().ok());
         let alive = |id| id == vm.pid || vm.machine.vcpus.iter().any(|vcpu| vcpu.tid == id);
         if !id.is_some_and(alive) {
-            fs::remove_dir_all(entry.path())?;
+            remove_ended(&entry.path())?;
         }
     }
     Ok(())

@@ -1,14 +1,16 @@
 //! The paths under the root directory, and the replacement of files. Files are replaced atomically, so a reader gets
-//! either the old or the new text, as from the kernel.
+//! either the old or the new text, as from the kernel. The counters of CPU time are written in place, because the agent
+//! keeps their files open.
 
-use std::fs;
-use std::os::unix::fs::symlink;
+use std::fs::{self, File};
+use std::os::unix::fs::{FileExt, OpenOptionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, Result};
+use nix::fcntl::OFlag;
 
-use super::scenario::STATE_DIR;
+use super::scenario::{STATE_DIR, is_kept_open};
 
 /// A root directory.
 #[derive(Debug, Clone)]
@@ -129,6 +131,19 @@ impl Layout {
         self.replace_at(&self.root.join(relative), text)
     }
 
+    /// As [`Self::replace_at`], unless the file has this text already. Reading costs much less than replacing.
+    pub(crate) fn update_at(&self, path: &Path, text: &str) -> Result<()> {
+        let mut present = vec![0; text.len() + 1];
+        // A test can have put a pipe in the place of the file.
+        let file = (File::options().read(true))
+            .custom_flags(OFlag::O_NONBLOCK.bits())
+            .open(path);
+        match file.and_then(|file| file.read_at(&mut present, 0)) {
+            Ok(length) if present[..length] == *text.as_bytes() => Ok(()),
+            _ => self.replace_at(path, text),
+        }
+    }
+
     /// Replaces the file at `path`, which must be under the root directory, atomically.
     pub(crate) fn replace_at(&self, path: &Path, text: &str) -> Result<()> {
         let left_alone = self
@@ -138,11 +153,38 @@ impl Layout {
         if left_alone.iter().any(|file| file == path) {
             return Ok(());
         }
-        let made = self.state("tmp").join("next");
-        fs::write(&made, text)
-            .and_then(|()| fs::rename(&made, path))
-            .with_context(|| format!("replacing {}", path.display()))
+        let old = is_kept_open(path).then(|| File::options().write(true).open(path).ok());
+        let old = old.flatten();
+        let is_covered = |old: &&File| old.metadata().is_ok_and(|it| it.len() <= text.len() as u64);
+        let written = match old.as_ref().filter(is_covered) {
+            Some(old) => old.write_all_at(text.as_bytes(), 0),
+            None => {
+                let made = self.state("tmp").join("next");
+                fs::write(&made, text)
+                    .and_then(|()| fs::rename(&made, path))
+                    .and_then(|()| old.map_or(Ok(()), |old| old.set_len(0)))
+            }
+        };
+        written.with_context(|| format!("replacing {}", path.display()))
     }
+}
+
+/// Removes the directory of a process, a thread or a control group. Files that are still open give no more values, as in
+/// the kernel.
+pub(crate) fn remove_ended(directory: &Path) -> std::io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let (path, kind) = (entry.path(), entry.file_type()?);
+        if kind.is_dir() {
+            remove_ended(&path)?;
+        } else if kind.is_file() && is_kept_open(&path) {
+            let file = File::options().write(true).open(&path);
+            fs::remove_file(&path)?;
+            // The agent cannot have opened a file that a test has forbidden.
+            file.map_or(Ok(()), |file| file.set_len(0))?;
+        }
+    }
+    fs::remove_dir_all(directory)
 }
 
 fn make_dir(path: &Path) -> Result<()> {

@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 
 use super::files::HZ;
-use super::layout::Layout;
+use super::layout::{Layout, remove_ended};
 use super::machine::{Config, MIB, Machine};
 use super::scenario::RealSpec;
 
@@ -165,7 +165,7 @@ impl RealVm {
         for entry in fs::read_dir(shown.join("task"))? {
             let entry = entry?;
             if !threads.contains(&entry.file_name()) {
-                fs::remove_dir_all(entry.path())?;
+                remove_ended(&entry.path())?;
             }
         }
         self.refresh_scope(layout, &stat, up)
@@ -226,8 +226,8 @@ impl RealVm {
         for file in ["pid", "qmp", "serial0"] {
             fs::remove_file(layout.runtime(self.id, file)).ok();
         }
-        fs::remove_dir_all(layout.path(&format!("proc/{}", self.child.id()))).ok();
-        fs::remove_dir_all(layout.scope(self.id)).ok();
+        remove_ended(&layout.path(&format!("proc/{}", self.child.id()))).ok();
+        remove_ended(&layout.scope(self.id)).ok();
     }
 }
 

@@ -477,3 +477,9 @@ pub(crate) enum Command {
 
 /// The directory for scenario and control files, relative to the root directory.
 pub(crate) const STATE_DIR: &str = "var/lib/pve-sim";
+
+/// Whether the agent keeps the file at `path` open. The kernel ends the reads of such a file when its thread or control group
+/// ends; the simulated node empties the file instead.
+pub(crate) fn is_kept_open(path: &std::path::Path) -> bool {
+    path.ends_with("cpu.stat") || path.ends_with("schedstat")
+}
