@@ -30,7 +30,10 @@ const COMMANDS: [(&str, &[&str]); 11] = [
     ("qm set 101 --cpulimit", PLAIN_PLACES),
     ("qm set 101 --memory", PLAIN_PLACES),
     ("qm set 101 --vcpus", PLACES),
-    ("qm set 101 --balloon", PLACES),
+    (
+        "qm set 101 --balloon",
+        &["start", "locked", "pending_written", "end"],
+    ),
     (REVERT, &["start", "end"]),
     ("pct set 200 --cpulimit", PLAIN_PLACES),
     ("pct set 200 --memory", PLAIN_PLACES),
@@ -79,7 +82,12 @@ fn work_through(row: &str, expected: &[String]) -> Vec<String> {
                 *whom = Whom::new(false, *whom != Whom::Nobody);
             }
         }
-        // A fault at the end of a command comes after the guest has more.
+        // A fault at the end of a command comes after the guest has more. Only `qm set` can leave a value pending.
+        if *effect != "do: leave_pending" {
+            eventually(&format!("{name}: the fault has struck"), || {
+                node.fired().lines().count() > before.lines().count()
+            });
+        }
         pause(Duration::from_secs(2));
         node.faults("");
         if let Some(unread) = unread {

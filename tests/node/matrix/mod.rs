@@ -83,8 +83,9 @@ fn stage_for(struck: u32, option: &str) -> Stage {
     let container = Ct::new(CONTAINER).set("cores", CORES).set("cpulimit", 1);
     let (first, container, settings) = match (struck, option) {
         (VM, "--cpulimit") => {
+            // At a maximum of all cores, the agent deletes `cpulimit`.
             let limited = vm(VM).vcpus(CORES).set("cpulimit", 1);
-            (limited, container, "cpu: {method: cpulimit}")
+            (limited, container, "cpu: {method: cpulimit, max: 3}")
         }
         (VM, "--memory") => (vm(VM).memory(SMALL_MIB), container, "memory: {max: 8GiB}"),
         (VM, _) => (vm(VM), container, ""),
