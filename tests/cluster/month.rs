@@ -31,6 +31,14 @@ fn events(simulation: &Simulation, vms: u32, day: usize, time: usize) -> Vec<Fau
         Fault::Edit { vm: any() },
         Fault::Load { vm: any(), tenths },
     ];
+    // A VM's file gets the learned state with its first change. Each VM has one in the first two weeks, so that later growth is
+    // a leak.
+    let turn = (day * TIMES + time) as u32;
+    let in_turn = (0..vms).filter(|vm| vm % (14 * TIMES as u32) == turn);
+    events.extend(in_turn.map(|vm| Fault::Load {
+        vm: vm as u8,
+        tenths: 70,
+    }));
     match time {
         1 => events.push(Fault::NodeDies {
             node,
@@ -88,6 +96,5 @@ fn in_a_month_of_ten_vms_no_rule_is_broken_and_the_shared_files_stay_small() {
 #[ignore = "takes minutes: tests/campaign runs it"]
 fn after_three_weeks_the_shared_files_of_two_hundred_vms_hardly_grow() {
     let shared = month(200);
-    // A VM has a file from its first change on, and the policies learn its days for three weeks, so the sum grows at first.
     assert!(shared[DAYS - 1] * 20 <= shared[DAYS - 8] * 21, "{shared:?}");
 }
