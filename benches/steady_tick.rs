@@ -6,6 +6,9 @@
 //! 1,000; no started process; 50 MB of writes a day with 100 VMs. The samples and the ledger add 27 MB:
 //! `history::recorder::tests::files` measures them. Exported metrics and an open event stream
 //! may add 0.05 ms for each VM. A flood of requests must not make ticks longer.
+//!
+//! With the word `hour`, the benchmark instead prints the memory of the daemon every five minutes for an hour. The goal:
+//! the memory stays flat.
 
 #![allow(
     clippy::expect_used,
@@ -63,6 +66,9 @@ fn main() {
         true => vec![0, 100, 1000],
         false => counts,
     };
+    if std::env::args().any(|word| word == "hour") {
+        return counts.into_iter().for_each(watch_memory);
+    }
     println!(
         "{:>6} {:>6} {:>7}  {:>12} {:>11}  {:>9} {:>9} {:>7}  {:>9}  {:>10}  {:>9}",
         "VMs",
@@ -90,8 +96,23 @@ fn main() {
     }
 }
 
-/// Runs the daemon on a node with `count` VMs and prints a line. Returns the CPU time of a tick.
-fn measure(count: u32, guests: Guests, beside: Beside) -> Duration {
+/// Runs the daemon on a node with `count` calm VMs for an hour, and prints its memory.
+fn watch_memory(count: u32) {
+    let node = node_with(count, Guests::Calm);
+    node.write_config("check_interval: 1s\n");
+    let daemon = node.daemon();
+    for minutes in (5..=60).step_by(5) {
+        pause(Duration::from_secs(300));
+        let [resident, own] = ["VmRSS", "RssAnon"].map(|key| daemon.memory_kib(key));
+        println!(
+            "{count} VMs after {minutes:>2} minutes: {resident} KiB resident, {own} KiB without files"
+        );
+    }
+    assert!(daemon.stop().success());
+}
+
+/// A node with `count` VMs whose sizes fit their needs.
+fn node_with(count: u32, guests: Guests) -> Node {
     let used = match guests {
         Guests::Calm => 1500.0,
         Guests::Tight => 3600.0,
@@ -106,7 +127,12 @@ fn measure(count: u32, guests: Guests, beside: Beside) -> Duration {
         scenario.node.memory_mib = 16 << 20;
         scenario.node.update_ms = 1000;
     };
-    let node = Node::shaped(roomy, vms);
+    Node::shaped(roomy, vms)
+}
+
+/// Runs the daemon on a node with `count` VMs and prints a line. Returns the CPU time of a tick.
+fn measure(count: u32, guests: Guests, beside: Beside) -> Duration {
+    let node = node_with(count, guests);
     let export = match beside {
         Beside::Export => "metrics: {textfile: true, pve_servers: true}\n",
         Beside::Nothing | Beside::Flood => "",
