@@ -317,7 +317,7 @@ fn the_documented_query_answers_while_the_agent_writes() {
 }
 
 #[test]
-#[ignore = "takes minutes: tests/campaign runs it"]
+#[ignore = "takes minutes: `tests/campaign history` runs it"]
 fn thirty_days_of_two_hundred_vms_stay_within_their_size() {
     const VMS: u32 = 200;
     const MINUTES: i64 = 30 * 1440;

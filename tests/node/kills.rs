@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::support;
 use support::container::Ct;
-use support::{Daemon, Node, Vm, eventually, eventually_within, pause, time_is_over};
+use support::{Daemon, Node, Vm, eventually, eventually_within, pause};
 
 /// Changes in both directions all the time.
 pub(crate) const RESTLESS: &str = "\
@@ -134,9 +134,9 @@ fn hasty_changes(node: &Node) -> Vec<String> {
 const CHANGE_WITHIN: Duration = Duration::from_secs(8);
 const KILLED_WITHIN_MS: u64 = 1_500;
 
-/// Kills the agent this many times, each time while it changes VMs with new loads. Returns the number of kills, and of
+/// Kills the agent this many times, each time while it changes VMs with new loads. Returns the number of
 /// changes that the agent had begun.
-fn killed_on_one_node(kills: u64, seed: u64) -> (u64, usize) {
+fn killed_on_one_node(kills: u64, seed: u64) -> usize {
     let mut dice = fastrand::Rng::with_seed(seed);
     let shape = |scenario: &mut support::scenario::Scenario| {
         // Ten nodes share two cores.
@@ -147,8 +147,7 @@ fn killed_on_one_node(kills: u64, seed: u64) -> (u64, usize) {
     keep_tags(&node);
     let before = configurations(&node);
     node.write_config(RESTLESS);
-    let mut killed = 0;
-    while killed < kills {
+    for killed in 0..kills {
         for vm in before.keys().filter(|id| **id != CONTAINER) {
             let cpu = dice.u64(..70) as f64 / 10.0;
             // VM 106 fits its owner's balloon, which only the agent moves: a release takes no
@@ -175,35 +174,30 @@ fn killed_on_one_node(kills: u64, seed: u64) -> (u64, usize) {
             daemon.crash();
         });
         // The last agent dies before, while or after it releases a VM. A release waits for no cool-down.
-        killed += 1;
-        let is_last = killed == kills || time_is_over();
-        if is_last {
+        if killed + 1 == kills {
             let hasty = hasty_changes(&node);
             assert!(hasty.is_empty(), "{hasty:#?}");
             node.agent(["release", "103"]);
         }
         dies.join().unwrap();
-        if is_last {
-            break;
-        }
     }
     let changes = node.commands().len();
     all_is_as_it_was(&node, &before);
-    (killed, changes)
+    changes
 }
 
 /// Kills so many agents, on several nodes at a time.
 fn killed_at_any_instant(nodes: u64, kills: u64) {
     let seed = support::seed();
     println!("VM_AUTOSCALE_SEED={seed}");
-    let (killed, changes) = std::thread::scope(|scope| {
+    let killed = nodes * kills;
+    let changes: usize = std::thread::scope(|scope| {
         let nodes = (0..nodes).map(|node| {
             let seed = seed.wrapping_mul(1_000).wrapping_add(node);
             scope.spawn(move || killed_on_one_node(kills, seed))
         });
         let nodes: Vec<_> = nodes.collect();
-        let figures = nodes.into_iter().map(|node| node.join().unwrap());
-        figures.fold((0, 0), |sum, node| (sum.0 + node.0, sum.1 + node.1))
+        nodes.into_iter().map(|node| node.join().unwrap()).sum()
     });
     println!("{killed} kills during {changes} changes");
     assert!(

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::thread;
 
 use crate::kills::{RESTLESS, all_is_as_it_was, lines};
-use crate::support::{Daemon, Node, Vm, eventually, library, time_is_over};
+use crate::support::{Daemon, Node, Vm, eventually, library};
 
 const VM: u32 = 101;
 /// So many numbers are tried at the same time. The runs mostly wait.
@@ -77,7 +77,7 @@ fn strike_every(step: usize) {
         });
         let is_over = struck.contains(&None);
         calls += struck.iter().flatten().count();
-        if is_over || time_is_over() {
+        if is_over {
             break;
         }
     }
