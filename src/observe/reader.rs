@@ -36,13 +36,13 @@ pub(super) enum Depth {
 pub(super) struct Reader {
     cpu_stat: Option<CpuStatFile>,
     /// `None` while the VM does not run.
-    listing: Option<Listing>,
+    listing: Option<ThreadList>,
     slow: Option<SlowValues>,
 }
 
 /// A QEMU process and the last listing of its threads.
 #[derive(Debug)]
-struct Listing {
+struct ThreadList {
     /// The time of the listing, since the observer started.
     at: Duration,
     /// QEMU creates a new pid file at each start.
@@ -142,7 +142,7 @@ impl Reader {
             (known, _) => {
                 let known = known.filter(|known| known.has_same_pid_file(layout, vm));
                 recent = recent.filter(|_| known.is_some());
-                match Listing::find(layout, vm, at, known.map(|known| known.process))? {
+                match ThreadList::find(layout, vm, at, known.map(|known| known.process))? {
                     Some(found) => found,
                     None => return Ok(None),
                 }
@@ -177,7 +177,7 @@ impl SlowValues {
     }
 }
 
-impl Listing {
+impl ThreadList {
     /// The process of `vm` and its vCPU threads; `None` if the VM does not run. `known` is the process of the last reading.
     fn find(
         layout: &Layout,
