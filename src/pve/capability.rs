@@ -186,7 +186,7 @@ fn dimm(
         return no(&memory_disagreement(config, memory.total()));
     }
 
-    let sizes = ladder.all_sizes();
+    let sizes: Vec<Mib> = ladder.sizes().collect();
     let most = sizes.last().copied().unwrap_or(memory.total());
     let now = Capability::Now {
         least: Amount::Memory(ladder.fixed()),

@@ -76,13 +76,6 @@ impl Ladder {
             .take_while(move |size| *size <= most)
     }
 
-    /// [`Ladder::sizes`] as a list, which is allocated once.
-    pub fn all_sizes(&self) -> Vec<Mib> {
-        let mut sizes = Vec::with_capacity(SLOTS + 1);
-        sizes.extend(self.sizes());
-        sizes
-    }
-
     /// The smallest size of at least `memory`, to which Proxmox VE rounds up when a VM grows; `None` above the maximum.
     pub fn at_least(&self, memory: Mib) -> Option<Mib> {
         self.sizes().find(|size| *size >= memory)

@@ -11,8 +11,6 @@ use crate::model::sanitize;
 
 /// The size limit of a line. 512 vCPUs need about 120 KiB.
 const LINE_MAX: u64 = 1 << 20;
-/// The size of the read buffer. Each answer of a usual visit fits into it.
-const BUFFER: usize = 1000;
 
 /// The reason why a command has no answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,7 +49,7 @@ pub(super) struct Session {
 impl Session {
     pub(super) fn new(stream: UnixStream) -> Self {
         Self {
-            stream: BufReader::with_capacity(BUFFER, stream),
+            stream: BufReader::new(stream),
             next_id: 0,
         }
     }
