@@ -1,5 +1,4 @@
-//! Files of the kernel that the agent reads each second. They stay open, because opening and closing such a file costs
-//! twice as much as reading it.
+//! Files of the kernel that the agent reads each second. They stay open, which saves two of three system calls.
 //!
 //! The kernel generates the text again for each read at offset 0. After the thread has ended or the control group was
 //! removed, the read fails, so an open file never shows the counters of a successor.

@@ -16,8 +16,8 @@ use crate::pve::process::{QemuProcess, VcpuFiles, VcpuThread};
 
 /// The interval for the quota, the memory and the number of threads: half of the largest age of a reading.
 pub(super) const READ_EVERY: Duration = Duration::from_secs(5);
-/// The interval for the list of threads while their number stays the same. A new vCPU does not change the number if
-/// another thread of QEMU ends at that time.
+/// The longest time between two listings of the threads. The number of threads alone can hide a new vCPU: another thread
+/// of QEMU can end at the same time.
 const LIST_EVERY: Duration = Duration::from_secs(30);
 
 /// The amount of data to read.
@@ -212,7 +212,7 @@ impl ThreadList {
         self.pid_file.is_some() && self.pid_file == file_id(&layout.pid_file(vm))
     }
 
-    /// Whether a new listing at `at` is unnecessary.
+    /// Whether the list is still valid at `at`.
     fn is_current(&self, layout: &Layout, vm: VmId, at: Duration) -> bool {
         at.saturating_sub(self.at) < LIST_EVERY
             && self.uptime.is_ok()

@@ -35,7 +35,7 @@ pub struct VcpuThread {
 }
 
 /// The vCPU threads of one listing, for repeated readings of their times.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct VcpuFiles(Vec<(VcpuThread, CounterFile)>);
 
 impl VcpuFiles {
