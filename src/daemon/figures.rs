@@ -1,13 +1,13 @@
 //! Measures the agent itself: the duration of ticks, the missed ticks, and the failures of its surroundings.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::Duration;
 
 use nix::sys::resource::{UsageWho, getrusage};
 use tokio::time::Instant;
 
-use crate::host::file::read_text;
+use crate::host::CounterFile;
 use crate::model::{
     Ages, Boundary, Failures, Mib, Moment, Power, Snapshot, TICK_LIMITS, TickTimes, VmView,
     sanitize,
@@ -102,13 +102,13 @@ pub(super) fn own_use() -> (Duration, Mib) {
             u64::try_from(time.tv_sec() * 1_000_000 + time.tv_usec()).unwrap_or(0),
         )
     });
-    // proc(5): `VmRSS:  12345 kB`.
-    let status = read_text("/proc/self/status".as_ref()).unwrap_or_default();
-    let resident = status.lines().find_map(|line| {
-        let kib = line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB")?;
-        kib.parse::<u64>().ok()
-    });
-    (cpu, Mib(resident.unwrap_or(0) / 1024))
+    // proc(5): the second number is the resident memory in pages.
+    static STATM: LazyLock<Mutex<CounterFile>> =
+        LazyLock::new(|| Mutex::new(CounterFile::new("/proc/self/statm".into())));
+    let mut statm = STATM.lock().unwrap_or_else(PoisonError::into_inner);
+    let pages = statm.read(|text| text.split(' ').nth(1)?.parse::<u64>().ok());
+    let bytes = pages.ok().flatten().unwrap_or(0) * procfs::page_size();
+    (cpu, Mib::from_bytes(bytes))
 }
 
 #[cfg(test)]

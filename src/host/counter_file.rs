@@ -1,4 +1,4 @@
-//! Files of the kernel that the agent reads each second. They stay open, which saves two of three system calls.
+//! Files of the kernel that the agent reads repeatedly. They stay open, which saves two of three system calls.
 //!
 //! The kernel generates the text again for each read at offset 0. After the thread has ended or the control group was
 //! removed, the read fails, so an open file never shows the counters of a successor.
@@ -24,12 +24,18 @@ static FREE: LazyLock<AtomicU64> = LazyLock::new(|| {
 pub struct CounterFile {
     path: PathBuf,
     open: Option<OpenFile>,
+    /// Whether the file was read before. A file that is read only once is not kept open.
+    was_read: bool,
 }
 
 impl CounterFile {
-    /// The file at `path`. The first read opens it.
+    /// The file at `path`. It stays open from the second read on.
     pub fn new(path: PathBuf) -> Self {
-        Self { path, open: None }
+        Self {
+            path,
+            open: None,
+            was_read: false,
+        }
     }
 
     /// The path of the file.
@@ -48,7 +54,7 @@ impl CounterFile {
         }
         self.open = None;
         let value = parse(&read_counters(&self.path)?);
-        if value.is_some() {
+        if value.is_some() && std::mem::replace(&mut self.was_read, true) {
             self.open = OpenFile::open(&self.path, &FREE);
         }
         Ok(value)
@@ -114,7 +120,10 @@ mod tests {
     fn an_open_file_of_a_process_that_ended_is_missing() {
         let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
         let mut file = CounterFile::new(format!("/proc/{}/stat", child.id()).into());
-        assert_eq!(file.read(first_number).unwrap(), Some(child.id().into()));
+        for stays_open in [false, true] {
+            assert_eq!(file.read(first_number).unwrap(), Some(child.id().into()));
+            assert_eq!(file.open.is_some(), stays_open);
+        }
         child.wait().unwrap();
         assert!(file.read(first_number).unwrap_err().is_missing());
         assert!(file.open.is_none());
@@ -126,7 +135,9 @@ mod tests {
         let path = dir.path().join("cpu.stat");
         fs::write(&path, "900\n").unwrap();
         let mut file = CounterFile::new(path.clone());
-        assert_eq!(file.read(first_number).unwrap(), Some(900));
+        for _ in 0..2 {
+            assert_eq!(file.read(first_number).unwrap(), Some(900));
+        }
         fs::write(&path, "").unwrap();
         fs::remove_file(&path).unwrap();
         fs::write(&path, "1\n").unwrap();

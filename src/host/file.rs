@@ -13,7 +13,7 @@ pub const FILE_MAX: u64 = 1 << 20;
 pub const LIST_MAX: u64 = 64 << 20;
 
 /// The size in bytes below which a file of a process or a control group is read in one call.
-pub(super) const COUNTERS_MAX: usize = 2048;
+pub(super) const COUNTERS_MAX: usize = 4096;
 
 /// The size limit of a file that the agent wrote itself, in bytes: twice the learned state of 5,000 VMs.
 const OWN_MAX: u64 = 128 << 20;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crate::model::{Cores, Mib, VmId};
 use crate::paths::Layout;
-use crate::pve::cgroup::{Cgroup, CpuStat, CpuStatFile, MemoryUse};
+use crate::pve::cgroup::{Cgroup, CpuStat, MemoryUse};
 use crate::pve::process::{QemuProcess, VcpuFiles, VcpuThread};
 
 /// The interval for the quota, the memory and the number of threads: half of the largest age of a reading.
@@ -34,7 +34,7 @@ pub(super) enum Depth {
 /// The state of a VM between readings.
 #[derive(Debug, Default)]
 pub(super) struct Reader {
-    cpu_stat: Option<CpuStatFile>,
+    cgroup: Option<Cgroup>,
     /// `None` while the VM does not run.
     listing: Option<ThreadList>,
     slow: Option<SlowValues>,
@@ -110,13 +110,15 @@ impl Reader {
         if depth == Depth::All {
             *self = Self::default();
         }
-        let file = || Cgroup::new(layout, vm).cpu_stat_file();
-        let stat = self.cpu_stat.get_or_insert_with(file).read();
-        let stat = stat.map_err(|e| e.to_string());
+        let cgroup = self.cgroup.take();
+        let cgroup = cgroup.unwrap_or_else(|| Cgroup::new(layout, vm));
+        let stat = cgroup.cpu_stat().map_err(|e| e.to_string());
         let process = match depth {
             Depth::CpuTime => Ok(None),
-            Depth::Usual | Depth::All => self.process(layout, vm, at),
+            Depth::Usual | Depth::All => self.process(layout, vm, &cgroup, at),
         };
+        // The files of a control group that no longer exists are closed.
+        self.cgroup = stat.is_ok().then_some(cgroup);
         Numbers {
             cpu: CpuTime { at, stat },
             process,
@@ -127,6 +129,7 @@ impl Reader {
         &mut self,
         layout: &Layout,
         vm: VmId,
+        cgroup: &Cgroup,
         at: Duration,
     ) -> Result<Option<ProcessNumbers>, String> {
         let recent = self.slow.take();
@@ -149,10 +152,9 @@ impl Reader {
             }
         };
 
-        let cgroup = || Cgroup::new(layout, vm);
-        let slow = recent.unwrap_or_else(|| SlowValues::read(&cgroup(), &listing.process, at));
+        let slow = recent.unwrap_or_else(|| SlowValues::read(cgroup, &listing.process, at));
         let tell = !threads.is_empty() && threads.iter().all(|thread| thread.waited.is_some());
-        let stalled = || cgroup().waited_for_cpu().ok();
+        let stalled = || cgroup.waited_for_cpu().ok();
         let numbers = ProcessNumbers {
             pid: listing.process.pid(),
             uptime: (listing.uptime.clone()).map(|then| then + at.saturating_sub(listing.at)),

@@ -2,20 +2,23 @@
 //!
 //! The scope also contains the VM's helper processes (swtpm, virtiofsd), so the values include them.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use super::VmConfig;
-use crate::host::file::read_counters;
 use crate::host::{CounterFile, ReadError, time_stalled};
 use crate::model::{Cores, Mib, VmId};
 use crate::paths::Layout;
 
 /// A VM's control group. If the VM does not run, its readings fail with an error for which [`ReadError::is_missing`] is
-/// true.
+/// true. Files that are read repeatedly stay open.
 #[derive(Debug, Clone)]
 pub struct Cgroup {
     path: PathBuf,
+    /// The files that were read, by name.
+    files: Arc<Mutex<BTreeMap<&'static str, CounterFile>>>,
 }
 
 /// The counters in `cpu.stat`, since the scope was created at the VM's start.
@@ -38,21 +41,6 @@ pub struct MemoryUse {
     pub current: u64,
     /// The bytes of `current` that are file cache.
     pub file: u64,
-}
-
-/// The file `cpu.stat` of a control group, for repeated readings.
-#[derive(Debug)]
-pub struct CpuStatFile(CounterFile);
-
-impl CpuStatFile {
-    /// Reads CPU time and throttling.
-    ///
-    /// # Errors
-    /// When the file cannot be read, or lacks `usage_usec`.
-    pub fn read(&mut self) -> Result<CpuStat, ReadError> {
-        let stat = self.0.read(CpuStat::parse)?;
-        stat.ok_or_else(|| lacks(self.0.path(), "usage_usec"))
-    }
 }
 
 impl CpuStat {
@@ -90,7 +78,10 @@ impl MemoryUse {
 impl Cgroup {
     /// The control group at `path`.
     pub(super) fn at(path: PathBuf) -> Self {
-        Self { path }
+        Self {
+            path,
+            files: Arc::default(),
+        }
     }
 
     /// The scope of `vm`.
@@ -98,18 +89,32 @@ impl Cgroup {
         Self::at(layout.scope(vm))
     }
 
+    /// Reads the file `name`. `expected` names the content that `parse` needs.
+    fn read<T>(
+        &self,
+        name: &'static str,
+        expected: &str,
+        parse: impl Fn(&str) -> Option<T>,
+    ) -> Result<T, ReadError> {
+        // A panic leaves at most a closed file.
+        let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
+        let file = files.entry(name);
+        let file = file.or_insert_with(|| CounterFile::new(self.path.join(name)));
+        let value = file.read(parse)?;
+        value.ok_or_else(|| lacks(file.path(), expected))
+    }
+
+    /// Reads the number of bytes in the file `name`.
+    fn bytes(&self, name: &'static str) -> Result<u64, ReadError> {
+        self.read(name, "a number of bytes", |text| text.trim().parse().ok())
+    }
+
     /// Reads CPU time and throttling.
     ///
     /// # Errors
     /// When the file cannot be read, or lacks `usage_usec`.
     pub fn cpu_stat(&self) -> Result<CpuStat, ReadError> {
-        let path = self.path.join("cpu.stat");
-        CpuStat::parse(&read_counters(&path)?).ok_or_else(|| lacks(&path, "usage_usec"))
-    }
-
-    /// The file for repeated readings of CPU time and throttling.
-    pub fn cpu_stat_file(&self) -> CpuStatFile {
-        CpuStatFile(CounterFile::new(self.path.join("cpu.stat")))
+        self.read("cpu.stat", "usage_usec", CpuStat::parse)
     }
 
     /// Reads the CPU quota; `None` means no limit.
@@ -117,8 +122,7 @@ impl Cgroup {
     /// # Errors
     /// When the file cannot be read or parsed.
     pub fn cpu_limit(&self) -> Result<Option<Cores>, ReadError> {
-        let path = self.path.join("cpu.max");
-        parse_limit(&read_counters(&path)?).ok_or_else(|| lacks(&path, "QUOTA PERIOD"))
+        self.read("cpu.max", "QUOTA PERIOD", parse_limit)
     }
 
     /// Reads the memory of the node that the VM uses.
@@ -126,26 +130,21 @@ impl Cgroup {
     /// # Errors
     /// When either file cannot be read or parsed.
     pub fn memory(&self) -> Result<MemoryUse, ReadError> {
-        let path = self.path.join("memory.current");
-        let current = read_counters(&path)?.trim().parse();
-        let current = current.map_err(|_| lacks(&path, "a number of bytes"))?;
-        let path = self.path.join("memory.stat");
-        let file = value_of(&read_counters(&path)?, "file").ok_or_else(|| lacks(&path, "file"))?;
-        Ok(MemoryUse { current, file })
+        Ok(MemoryUse {
+            current: self.bytes("memory.current")?,
+            file: self.read("memory.stat", "file", |text| value_of(text, "file"))?,
+        })
     }
 
     /// The most memory that the group has used since the start of the VM, file cache of the node included. `None` if the
     /// kernel does not report it (before 5.19).
     pub fn memory_peak(&self) -> Option<Mib> {
-        let text = read_counters(&self.path.join("memory.peak")).ok()?;
-        text.trim().parse().ok().map(Mib::from_bytes)
+        self.bytes("memory.peak").ok().map(Mib::from_bytes)
     }
 
     /// The VM's memory that the node has swapped out; zero if the kernel does not count it.
     pub fn swapped(&self) -> Mib {
-        let text = read_counters(&self.path.join("memory.swap.current"));
-        let bytes = text.ok().and_then(|text| text.trim().parse().ok());
-        Mib::from_bytes(bytes.unwrap_or(0))
+        Mib::from_bytes(self.bytes("memory.swap.current").unwrap_or(0))
     }
 
     /// The total time for which the VM's threads have waited for a CPU of the node, since the start of the VM.
@@ -267,6 +266,16 @@ mod tests {
             file: 2,
         };
         assert_eq!(odd.without_cache(), 0);
+    }
+
+    #[test]
+    fn a_file_that_is_read_repeatedly_is_not_opened_again() {
+        let (_dir, scope) = scope_with(&[("memory.peak", "1048576\n")]);
+        for _ in 0..2 {
+            assert_eq!(scope.memory_peak(), Some(Mib(1)));
+        }
+        std::fs::remove_file(scope.path.join("memory.peak")).unwrap();
+        assert_eq!(scope.memory_peak(), Some(Mib(1)));
     }
 
     proptest! {

@@ -481,5 +481,14 @@ pub(crate) const STATE_DIR: &str = "var/lib/pve-sim";
 /// Whether the agent keeps the file at `path` open. The kernel ends the reads of such a file when its thread or control group
 /// ends; the simulated node empties the file instead.
 pub(crate) fn is_kept_open(path: &std::path::Path) -> bool {
-    path.ends_with("cpu.stat") || path.ends_with("schedstat")
+    let names = [
+        "schedstat",
+        "cpu.stat",
+        "cpu.max",
+        "memory.current",
+        "memory.stat",
+        "memory.peak",
+        "memory.swap.current",
+    ];
+    names.iter().any(|name| path.ends_with(name))
 }
