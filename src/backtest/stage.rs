@@ -107,7 +107,7 @@ impl Stage {
                 ..owner(own)
             },
             can: can((kind, resource), grid),
-            levers: BTreeMap::new(),
+            levers: Vec::new(),
             cpu: cpu(resource, lever, grid, start),
             memory: memory(resource, lever, grid, start),
             answers: BTreeMap::new(),
@@ -253,7 +253,7 @@ impl Stage {
                     }
                 }
             }
-            let states = self.lever.map(|lever| (lever, lever_state(vm, lever, now)));
+            let states = self.lever.map(|lever| lever_state(vm, lever, now));
             vm.levers = states.into_iter().collect();
         }
         &self.snapshot

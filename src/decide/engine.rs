@@ -79,7 +79,7 @@ fn judge(
     settings: &Settings,
     now: Moment,
 ) -> Vec<Proposal> {
-    let mut proposals = Vec::new();
+    let mut proposals = Vec::with_capacity(snapshot.vms.len() * Resource::ALL.len());
     for vm in snapshot.vms.values() {
         let held = |reason: Reason| Resource::ALL.map(|r| Proposal::held(vm, r, reason.clone()));
         match settings.selection(&vm.candidate()) {

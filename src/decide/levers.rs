@@ -1,6 +1,5 @@
 //! Chooses the lever that moves a resource of a VM now, by the settings and by what the VM supports.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::model::{
@@ -87,7 +86,7 @@ impl UsableLever {
     pub(super) fn granted(&self, extra: Size) -> Size {
         match &self.stops {
             Stops::Every(_) => self.allocation + extra,
-            Stops::At(_) => self
+            Stops::At { .. } => self
                 .stops
                 .down(self.allocation + extra)
                 .max(self.allocation),
@@ -146,7 +145,7 @@ pub(super) fn usable(
         (GuestKind::Qemu, Resource::Memory) => memory(vm, settings, now, oldest),
         (GuestKind::Lxc, resource) => {
             let lever = of_container(resource, vm, settings)?;
-            let usable = usable_lever(&vm.levers, lever, now, oldest)?;
+            let usable = usable_lever(vm, lever, now, oldest)?;
             Ok(Levers::only(match lever {
                 Lever::Cores => within_quota(usable, vm),
                 _ => usable,
@@ -191,12 +190,12 @@ fn fixed(why: &str) -> Reason {
 /// `lever`, if the VM has it and it can move now. An unknown size is reported first, because it can be the cause of
 /// the obstacle.
 fn usable_lever(
-    levers: &BTreeMap<Lever, LeverState>,
+    vm: &VmView,
     lever: Lever,
     now: Moment,
     oldest: Duration,
 ) -> Result<UsableLever, Reason> {
-    let Some(state) = levers.get(&lever) else {
+    let Some(state) = vm.lever(lever) else {
         return Err(no(&format!("the guest has no {lever}")));
     };
     let usable = measured(state, now, oldest)?;
@@ -212,7 +211,7 @@ fn cpu(
     now: Moment,
     oldest: Duration,
 ) -> Result<Levers, Reason> {
-    let usable = |lever| usable_lever(&vm.levers, lever, now, oldest);
+    let usable = |lever| usable_lever(vm, lever, now, oldest);
     let vcpus = || usable(Lever::Vcpus);
     let one_core = Cores::whole(1);
     let most = settings.cpu.max.unwrap_or(one_core);
@@ -263,7 +262,7 @@ fn memory(
     now: Moment,
     oldest: Duration,
 ) -> Result<Levers, Reason> {
-    let usable = |lever| usable_lever(&vm.levers, lever, now, oldest);
+    let usable = |lever| usable_lever(vm, lever, now, oldest);
     let balloon = || usable(Lever::Balloon);
     let modules = || {
         let mut modules = usable(Lever::Dimm)?;

@@ -61,7 +61,7 @@ pub(crate) fn vm(id: u32) -> VmView {
             ..OwnerSettings::default()
         },
         can: can(8, 16 * 1024),
-        levers: BTreeMap::new(),
+        levers: Vec::new(),
         cpu: CpuView {
             ceiling: 8,
             configured: 2,

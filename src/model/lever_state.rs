@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use super::{Amount, Capability, Lever, Reading, Reason, Size};
+use super::{Amount, Capability, Lever, Mib, Reading, Reason, Size};
 
 /// The state of one lever of one guest.
 ///
@@ -38,8 +38,13 @@ pub struct LeverState {
 pub enum Stops {
     /// Every multiple of this size.
     Every(Size),
-    /// Only these sizes, in ascending order.
-    At(Arc<[Size]>),
+    /// Only the sizes that memory modules can reach, without the memory that the guest cannot use.
+    At {
+        /// The memory with each number of modules, in ascending order.
+        totals: Arc<[Mib]>,
+        /// The memory that the guest cannot use. Only larger totals are stops.
+        unusable: Mib,
+    },
 }
 
 /// Sizes that differ by less are the same stop.
@@ -52,9 +57,10 @@ impl Stops {
     pub fn up(&self, size: Size) -> Size {
         match self {
             Self::Every(grain) => *grain * (size / *grain - ROUNDING).ceil(),
-            Self::At(stops) => {
-                let smaller = stops.partition_point(|stop| *stop < size - Size(ROUNDING));
-                stops.get(smaller).or(stops.last()).copied().unwrap_or(size)
+            Self::At { totals, unusable } => {
+                let (totals, stop) = usable(totals, *unusable);
+                let smaller = totals.partition_point(|total| stop(total) < size - Size(ROUNDING));
+                totals.get(smaller).or(totals.last()).map_or(size, stop)
             }
         }
     }
@@ -63,11 +69,10 @@ impl Stops {
     pub fn down(&self, size: Size) -> Size {
         match self {
             Self::Every(grain) => *grain * (size / *grain + ROUNDING).floor(),
-            Self::At(stops) => {
-                let fitting = stops.partition_point(|stop| *stop <= size + Size(ROUNDING));
-                stops
-                    .get(fitting.saturating_sub(1))
-                    .map_or(size, |stop| *stop)
+            Self::At { totals, unusable } => {
+                let (totals, stop) = usable(totals, *unusable);
+                let fitting = totals.partition_point(|total| stop(total) <= size + Size(ROUNDING));
+                totals.get(fitting.saturating_sub(1)).map_or(size, stop)
             }
         }
     }
@@ -76,7 +81,7 @@ impl Stops {
     pub fn step_up(&self, size: Size) -> Size {
         match self {
             Self::Every(grain) => *grain,
-            Self::At(_) => positive(self.up(size + BEYOND) - size),
+            Self::At { .. } => positive(self.up(size + BEYOND) - size),
         }
     }
 
@@ -84,7 +89,7 @@ impl Stops {
     pub fn step_down(&self, size: Size) -> Size {
         match self {
             Self::Every(grain) => *grain,
-            Self::At(_) => positive(size - self.down(size - BEYOND)),
+            Self::At { .. } => positive(size - self.down(size - BEYOND)),
         }
     }
 
@@ -92,8 +97,11 @@ impl Stops {
     pub fn finest_step(&self) -> Size {
         match self {
             Self::Every(grain) => *grain,
-            Self::At(stops) => {
-                let steps = stops.windows(2).map(|pair| pair[1] - pair[0]);
+            Self::At { totals, unusable } => {
+                let (totals, stop) = usable(totals, *unusable);
+                let steps = totals
+                    .windows(2)
+                    .map(|pair| stop(&pair[1]) - stop(&pair[0]));
                 let steps = steps.filter(|step| *step > Size::ZERO);
                 steps.fold(Size::INFINITE, Size::min)
             }
@@ -106,6 +114,16 @@ impl Stops {
         (0..count).for_each(|_| to = self.down(to - BEYOND).min(to));
         size - to
     }
+}
+
+/// The totals above `unusable`, and the function that turns one of them into a stop.
+fn usable(totals: &[Mib], unusable: Mib) -> (&[Mib], impl Fn(&Mib) -> Size + Copy) {
+    let too_small = totals
+        .iter()
+        .take_while(|total| **total <= unusable)
+        .count();
+    let stop = move |total: &Mib| Size::from(total.saturating_sub(unusable));
+    (&totals[too_small..], stop)
 }
 
 fn positive(step: Size) -> Size {

@@ -175,7 +175,7 @@ pub struct VmView {
     /// The capabilities of the levers.
     pub can: Capabilities,
     /// The states of the levers.
-    pub levers: BTreeMap<Lever, LeverState>,
+    pub levers: Vec<LeverState>,
     /// The CPU of the guest.
     pub cpu: CpuView,
     /// The memory of the guest.
@@ -196,6 +196,11 @@ pub struct VmView {
 }
 
 impl VmView {
+    /// The state of `lever`, if the guest has it.
+    pub fn lever(&self, lever: Lever) -> Option<&LeverState> {
+        self.levers.iter().find(|state| state.lever == lever)
+    }
+
     /// VM or container.
     pub fn kind(&self) -> GuestKind {
         match self.container {

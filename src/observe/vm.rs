@@ -304,7 +304,7 @@ impl VmView {
             unreadable: config.fault(vm),
             owner_settings: config.owner_settings(),
             can: Capabilities::none(unknown),
-            levers: BTreeMap::new(),
+            levers: Vec::new(),
             cpu: CpuView {
                 ceiling: config.useful_vcpus(),
                 configured: config.plugged_vcpus(),

@@ -5,6 +5,7 @@
 //! Memory.pm: config; pve-docs: qm.adoc.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::advice::{Levers, Where, advise};
@@ -59,7 +60,7 @@ pub fn capabilities(config: &VmConfig, running: Option<Running<'_>>, wish: Wish)
         },
         balloon: balloon(config, &running, wish),
         dimm,
-        sizes: sizes.into(),
+        sizes,
         disagreements: disagreements(config, &running),
         container: BTreeMap::new(),
     }
@@ -149,8 +150,8 @@ fn dimm(
     running: &Running<'_>,
     ladder: &Ladder,
     wish: Wish,
-) -> (Capability, Vec<Mib>) {
-    let no = |why: &str| (Capability::no(why), Vec::new());
+) -> (Capability, Arc<[Mib]>) {
+    let no = |why: &str| (Capability::no(why), Arc::default());
     if config.virtiofs {
         return no("memory hotplug does not work together with virtiofs");
     }
@@ -164,7 +165,7 @@ fn dimm(
     let after = |why: &str| {
         (
             after_power_cycle(why, settings(config, running, wish, Levers::MODULES)),
-            Vec::new(),
+            Arc::default(),
         )
     };
     if !config.hotplug.contains(&Hotplug::Memory) {
@@ -186,7 +187,7 @@ fn dimm(
         return no(&memory_disagreement(config, memory.total()));
     }
 
-    let sizes: Vec<Mib> = ladder.sizes().collect();
+    let sizes = ladder.shared_sizes();
     let most = sizes.last().copied().unwrap_or(memory.total());
     let now = Capability::Now {
         least: Amount::Memory(ladder.fixed()),

@@ -1,7 +1,9 @@
 //! The memory sizes that a VM with memory hotplug can have. Proxmox VE plugs modules of fixed sizes in a fixed order
 //! (qemu-server: Memory.pm: foreach_dimm, get_max_mem).
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use super::config_file::{AddressBits, Hugepages, VmConfig};
 use crate::host::ReadError;
@@ -25,7 +27,7 @@ const COMMON_BITS: u32 = 40;
 const FALLBACK_BITS: u32 = 36;
 
 /// The ladder of one VM: its possible memory sizes.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ladder {
     fixed: Mib,
     first: Mib,
@@ -74,6 +76,18 @@ impl Ladder {
         std::iter::once(self.fixed)
             .chain(plugged)
             .take_while(move |size| *size <= most)
+    }
+
+    /// [`Self::sizes`] as a list that all VMs with this ladder share. Most nodes have one or two ladders.
+    pub fn shared_sizes(&self) -> Arc<[Mib]> {
+        static LISTS: Mutex<BTreeMap<Ladder, Arc<[Mib]>>> = Mutex::new(BTreeMap::new());
+        // The map is consistent even after a panic.
+        let mut lists = LISTS.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(list) = lists.get(self) {
+            return Arc::clone(list);
+        }
+        lists.retain(|_, list| Arc::strong_count(list) > 1);
+        Arc::clone(lists.entry(self.clone()).or_insert(self.sizes().collect()))
     }
 
     /// The smallest size of at least `memory`, to which Proxmox VE rounds up when a VM grows; `None` above the maximum.

@@ -2,7 +2,7 @@
 //!
 //! The functions have no side effects: they convert the readings of the VM to one [`LeverState`] for each lever.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::container_levers;
@@ -32,14 +32,12 @@ const MODULES_AT_A_TIME: usize = 16;
 const BOOT: Duration = Duration::from_secs(120);
 
 /// The state of each lever of `vm`, at `now`.
-pub fn lever_states(vm: &VmView, now: Moment) -> BTreeMap<Lever, LeverState> {
+pub fn lever_states(vm: &VmView, now: Moment) -> Vec<LeverState> {
     let levers: &[Lever] = match vm.kind() {
         GuestKind::Qemu => &[Lever::Vcpus, Lever::Cpulimit, Lever::Balloon, Lever::Dimm],
         GuestKind::Lxc => &[Lever::Quota, Lever::Limit, Lever::Cores],
     };
-    let states = levers
-        .iter()
-        .map(|lever| (*lever, lever_state(vm, *lever, now)));
+    let states = levers.iter().map(|lever| lever_state(vm, *lever, now));
     states.collect()
 }
 
@@ -140,11 +138,12 @@ fn modules(vm: &VmView, now: Moment) -> LeverState {
     let has = usable.get().unwrap_or_default();
     let total = vm.memory.ceiling.get().unwrap_or_default();
     let in_balloon = total.saturating_sub(has);
-    let too_small = vm.can.sizes.partition_point(|size| *size <= in_balloon);
-    let sizes = vm.can.sizes[too_small..].iter();
-    let sizes = sizes.map(|size| size.saturating_sub(in_balloon));
-    let last = sizes.clone().next_back().unwrap_or(has);
-    let stops = Stops::At(sizes.map(Size::from).collect());
+    let last = vm.can.sizes.last();
+    let last = last.map_or(has, |last| last.saturating_sub(in_balloon));
+    let stops = Stops::At {
+        totals: Arc::clone(&vm.can.sizes),
+        unusable: in_balloon,
+    };
 
     // The page structures of a new module may use at most half of the guest's available memory.
     let available = vm.memory.need.value().and_then(|need| need.available);

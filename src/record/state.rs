@@ -255,8 +255,9 @@ impl State {
         last: impl Fn(VmId, Resource) -> Option<Done>,
     ) -> Self {
         let host = &snapshot.host;
-        let vms = plan.verdicts.chunk_by(|a, b| a.vm == b.vm);
-        let vms = vms.filter_map(|verdicts| VmState::new(snapshot, verdicts, &last));
+        let by_vm = plan.verdicts.chunk_by(|a, b| a.vm == b.vm);
+        let mut vms = Vec::with_capacity(plan.verdicts.len() / Resource::ALL.len());
+        vms.extend(by_vm.filter_map(|verdicts| VmState::new(snapshot, verdicts, &last)));
         Self {
             version: STATE_VERSION,
             at: snapshot.at,
@@ -273,7 +274,7 @@ impl State {
                 memory_available: host.memory_available.clone(),
                 memory_promised: plan.memory_promised,
             },
-            vms: vms.collect(),
+            vms,
         }
     }
 

@@ -270,7 +270,7 @@ pub(crate) fn view(
             ..Capabilities::none("not part of the model")
         },
         owner_settings: config.owner_settings(),
-        levers: BTreeMap::new(),
+        levers: Vec::new(),
         cpu: CpuView {
             ceiling: config.max_vcpus(),
             configured: config.plugged_vcpus(),

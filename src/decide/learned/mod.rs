@@ -340,7 +340,7 @@ impl Learned {
 
 /// The position of a lever of `vm`, as read back.
 pub(super) fn position(vm: &VmView, lever: Lever) -> Option<Amount> {
-    vm.levers.get(&lever)?.position.get()
+    vm.lever(lever)?.position.get()
 }
 
 impl VmLearned {
