@@ -1,16 +1,18 @@
 //! Schedules the queries to QEMU's monitors. A working monitor answers in 2 ms, and the tick waits for it. A monitor
 //! that does not answer is queried at growing intervals, and no tick waits for it.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::iter::from_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout_at};
 
 use crate::model::VmId;
+use crate::paths::Layout;
 use crate::pve::qmp::{self, Answers, Questions};
 
 /// The number of monitors that are queried at the same time.
@@ -46,7 +48,6 @@ pub(super) enum MemoryState {
 #[derive(Debug)]
 pub(super) struct Question {
     pub(super) vm: VmId,
-    pub(super) socket: PathBuf,
     pub(super) memory_state: MemoryState,
     pub(super) questions: Questions,
 }
@@ -58,8 +59,11 @@ pub(super) type QueryResult = (VmId, Result<Answers, String>);
 #[derive(Debug)]
 pub(super) struct Monitors {
     queries: BTreeMap<VmId, QueryState>,
-    running: JoinSet<QueryResult>,
+    /// The results that were not taken yet, at most one for each VM.
+    results: mpsc::UnboundedReceiver<QueryResult>,
+    report: mpsc::UnboundedSender<QueryResult>,
     slots: Arc<Semaphore>,
+    runtime: Handle,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -73,52 +77,42 @@ struct QueryState {
     early: Duration,
 }
 
-impl Default for Monitors {
-    fn default() -> Self {
+impl Monitors {
+    /// `runtime` runs the queries. It must not depend on the tick, because a query occupies its monitor until it ends.
+    pub(super) fn new(runtime: Handle) -> Self {
+        let (report, results) = mpsc::unbounded_channel();
         Self {
             queries: BTreeMap::new(),
-            running: JoinSet::new(),
+            results,
+            report,
             slots: Arc::new(Semaphore::new(AT_A_TIME)),
+            runtime,
         }
     }
-}
 
-impl Monitors {
     /// Queries the monitors that are due. Returns the answers that have arrived, including late ones of earlier calls.
-    pub(super) async fn ask(&mut self, questions: Vec<Question>) -> Vec<QueryResult> {
+    pub(super) async fn ask(
+        &mut self,
+        layout: &Layout,
+        questions: Vec<Question>,
+    ) -> Vec<QueryResult> {
         let now = Instant::now();
-        let until = now + WITHIN;
-        // The tick waits only for monitors that answered the last time.
-        let mut awaited = BTreeSet::new();
+        // The tick waits only for monitors that answered the last time. Each of their queries has a sender until it ends.
+        let (awaited, mut all_ended) = mpsc::channel(1);
         for question in questions {
             let before = self.queries.get(&question.vm).copied();
             if before.is_some_and(|query| !query.is_due(question.memory_state, now)) {
                 continue;
             }
             let silent = before.map_or(0, |query| query.silent);
-            if silent == 0 {
-                awaited.insert(question.vm);
-            }
-            self.start_query(question, silent, now);
+            self.note_start(question.vm, silent, now);
+            self.start_query(layout, question, (silent == 0).then(|| awaited.clone()));
         }
-        let mut results = Vec::new();
-        loop {
-            let next = match self.running.try_join_next() {
-                None if awaited.is_empty() => return results,
-                None => timeout_at(until, self.running.join_next()).await,
-                arrived => Ok(arrived),
-            };
-            match next {
-                Ok(Some(Ok(result))) => {
-                    self.store_result(&result);
-                    awaited.remove(&result.0);
-                    results.push(result);
-                }
-                // A query does not panic.
-                Ok(Some(Err(_))) => {}
-                Ok(None) | Err(_) => return results,
-            }
-        }
+        drop(awaited);
+        let _ = timeout_at(now + WITHIN, all_ended.recv()).await;
+        let results: Vec<QueryResult> = from_fn(|| self.results.try_recv().ok()).collect();
+        results.iter().for_each(|result| self.store_result(result));
+        results
     }
 
     /// Removes the VMs for which `runs` is false.
@@ -135,13 +129,8 @@ impl Monitors {
             .count()
     }
 
-    fn start_query(&mut self, question: Question, silent: u32, now: Instant) {
-        let Question {
-            vm,
-            socket,
-            questions,
-            ..
-        } = question;
+    /// Stores that a query begins `now`, after `silent` queries without an answer.
+    fn note_start(&mut self, vm: VmId, silent: u32, now: Instant) {
         // The first interval of each VM has another length, so that later ticks query a fifth of the VMs each.
         let is_first = !self.queries.contains_key(&vm);
         let early = if is_first { vm.get() % 5 } else { 0 };
@@ -152,12 +141,26 @@ impl Monitors {
             silent,
         };
         self.queries.insert(vm, query);
-        let slots = Arc::clone(&self.slots);
-        self.running.spawn(async move {
+    }
+
+    /// Starts a query, which drops `awaited` after it has sent its result.
+    fn start_query(
+        &self,
+        layout: &Layout,
+        question: Question,
+        awaited: Option<mpsc::Sender<Infallible>>,
+    ) {
+        let Question { vm, questions, .. } = question;
+        let (socket, slots) = (layout.qmp_socket(vm), Arc::clone(&self.slots));
+        let report = self.report.clone();
+        self.runtime.spawn(async move {
             // The semaphore is never closed.
             let _slot = slots.acquire().await;
-            let answers = qmp::ask_for(questions, &socket, qmp::BORROW).await;
-            (vm, answers.map_err(|e| e.to_string()))
+            // Queries that wait for a slot stay small.
+            let answers = Box::pin(qmp::ask_for(questions, &socket, qmp::BORROW)).await;
+            // The receiver is gone only if the agent stops.
+            let _ = report.send((vm, answers.map_err(|e| e.to_string())));
+            drop(awaited);
         });
     }
 
@@ -257,20 +260,22 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_agent_does_not_wait_twice_for_a_monitor_that_accepts_and_stays_silent() {
         let folder = tempfile::tempdir().unwrap();
-        let socket = folder.path().join("101.qmp");
+        let (layout, vm) = (Layout::new(folder.path()), VmId::try_from(101).unwrap());
+        let socket = layout.qmp_socket(vm);
+        std::fs::create_dir_all(socket.parent().unwrap()).unwrap();
         let _listener = tokio::net::UnixListener::bind(&socket).unwrap();
-        let mut monitors = Monitors::default();
+        let mut monitors = Monitors::new(Handle::current());
         let question = || Question {
-            vm: VmId::try_from(101).unwrap(),
-            socket: socket.clone(),
+            vm,
             memory_state: MemoryState::Unknown,
             questions: Questions::All,
         };
-        let first = monitors.ask(vec![question()]).await;
+        let first = monitors.ask(&layout, vec![question()]).await;
         assert!(matches!(first.as_slice(), [(_, Err(_))]), "{first:?}");
         tokio::time::sleep(Duration::from_millis(950)).await;
-        let again = monitors.ask(vec![question()]).await;
+        let again = monitors.ask(&layout, vec![question()]).await;
         assert!(again.is_empty(), "it is asked, and not waited for");
-        assert_eq!((monitors.silent(), monitors.running.len()), (1, 1));
+        assert_eq!(monitors.silent(), 1);
+        assert!(monitors.queries[&vm].is_running);
     }
 }

@@ -62,13 +62,15 @@ pub struct Observer {
     /// The failures since the last call of `take_failures`.
     failures: Vec<(Boundary, String)>,
     host: Node,
+    /// The runtime for work that continues between the calls.
+    background: Handle,
     pvesh: Pvesh,
     fallback: Option<JoinHandle<Vec<GuestResources>>>,
     fallback_asked: Option<Instant>,
 }
 
 impl Observer {
-    /// Creates an observer for `node`.
+    /// Creates an observer for `node`. The present runtime runs its queries to QEMU and `pvesh`.
     pub fn new(layout: Layout, node: NodeName) -> Self {
         Self {
             clock: OwnClock::start(),
@@ -86,9 +88,10 @@ impl Observer {
             changed: BTreeSet::new(),
             other_guests: Workers::default(),
             other_resources: BTreeMap::new(),
-            monitors: Monitors::default(),
+            monitors: Monitors::new(Handle::current()),
             failures: Vec::new(),
             host: Node::default(),
+            background: Handle::current(),
             pvesh: Pvesh::new(&layout, CommandLimits::default()),
             fallback: None,
             fallback_asked: None,
@@ -129,8 +132,7 @@ impl Observer {
     pub async fn tight_memory(&mut self) -> Vec<MemoryNeed> {
         let tight = self.watched.iter().filter(|(_, vm)| vm.is_tight());
         let questions = tight.filter_map(|(vm, watched)| {
-            let memory_state = watched.memory_state(watched.pid()?);
-            Some(self.question(*vm, memory_state, !watched.names_vcpus()))
+            Some(watched.question(*vm, watched.pid()?, !watched.names_vcpus()))
         });
         let questions: Vec<Question> = questions.collect();
         if questions.is_empty() {

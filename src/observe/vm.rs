@@ -13,13 +13,13 @@ use crate::model::{
 };
 use crate::pve::levers::lever_states;
 use crate::pve::process::VcpuThread;
-use crate::pve::qmp::Answers;
+use crate::pve::qmp::{Answers, Questions};
 use crate::pve::{GuestResources, Running, VmConfig, Wish, capabilities};
 
 use super::clock::TimePoint;
 use super::guest::{self, StatsTracker};
 use super::meter::{Counters, CpuMeter};
-use super::monitors::MemoryState;
+use super::monitors::{MemoryState, Question};
 use super::reader::{CpuTime, ProcessNumbers};
 
 /// The state of a managed VM of this node. All times are by the agent's own clock ([`TimePoint::own`]).
@@ -84,6 +84,25 @@ impl Watched {
     /// The process at the last reading.
     pub(super) fn pid(&self) -> Option<u32> {
         self.pid
+    }
+
+    /// The query to the QEMU process `pid` of `vm`. `vcpus` says whether it includes the vCPUs, which is necessary only if
+    /// QEMU does not report their threads.
+    pub(super) fn question(&self, vm: VmId, pid: u32, vcpus: bool) -> Question {
+        let memory = match &self.answers {
+            Some((_, Ok(answers))) if self.pid == Some(pid) => {
+                answers.memory.as_ref().ok().copied()
+            }
+            _ => None,
+        };
+        Question {
+            vm,
+            memory_state: self.memory_state(pid),
+            questions: match vcpus {
+                true => Questions::All,
+                false => Questions::WithoutVcpus { memory },
+            },
+        }
     }
 
     /// Whether QEMU reports the threads of its vCPUs.

@@ -11,11 +11,10 @@ use crate::model::{
 use crate::observe::clock::TimePoint;
 use crate::observe::container::{ContainerReading, HostSize, WatchedContainer};
 use crate::observe::files::{Files, Listed, Needed};
-use crate::observe::monitors::{MemoryState, Question};
+use crate::observe::monitors::Question;
 use crate::observe::other_guests::{self, OtherGuest};
 use crate::observe::reader::{Depth, Numbers, Reader};
 use crate::pve::VmConfig;
-use crate::pve::qmp::Questions;
 
 /// The time limit for /etc/pve in a tick. It usually answers in milliseconds.
 const FILES_LIMIT: Duration = Duration::from_millis(50);
@@ -123,31 +122,14 @@ impl Observer {
         let mut questions = Vec::new();
         for vm in numbers.keys() {
             let Some(process) = process(vm) else { continue };
-            let memory_state = self
-                .watched
-                .entry(*vm)
-                .or_default()
-                .memory_state(process.pid);
-            questions.push(self.question(*vm, memory_state, process.threads.is_empty()));
+            let watched = self.watched.entry(*vm).or_default();
+            questions.push(watched.question(*vm, process.pid, process.threads.is_empty()));
         }
         self.ask_monitors(questions).await;
     }
 
-    /// The query to QEMU. It includes the vCPUs only if QEMU does not report their threads.
-    pub(super) fn question(&self, vm: VmId, memory_state: MemoryState, vcpus: bool) -> Question {
-        Question {
-            vm,
-            socket: self.layout.qmp_socket(vm),
-            memory_state,
-            questions: match vcpus {
-                true => Questions::All,
-                false => Questions::WithoutVcpus,
-            },
-        }
-    }
-
     pub(super) async fn ask_monitors(&mut self, questions: Vec<Question>) {
-        for (vm, answers) in self.monitors.ask(questions).await {
+        for (vm, answers) in self.monitors.ask(&self.layout, questions).await {
             let point = self.clock.now();
             let failure = match &answers {
                 Ok(answers) => answers
@@ -226,7 +208,7 @@ impl Observer {
         if self.fallback.is_none() && is_due && watched_for_long && vms.values().any(blind) {
             let pvesh = self.pvesh.clone();
             self.fallback_asked = Some(Instant::now());
-            self.fallback = Some(tokio::spawn(async move {
+            self.fallback = Some(self.background.spawn(async move {
                 pvesh.cluster_resources().await.unwrap_or_else(|e| {
                     tracing::debug!("{e}");
                     Vec::new()

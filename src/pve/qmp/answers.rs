@@ -20,7 +20,11 @@ pub enum Questions {
     /// All queries.
     All,
     /// All queries except that for the vCPUs, whose threads can be counted without QEMU.
-    WithoutVcpus,
+    WithoutVcpus {
+        /// The last answer of the same QEMU process about its memory. While the balloon reports the same total, no
+        /// module was plugged or unplugged, and this query is omitted, too.
+        memory: Option<MemorySize>,
+    },
 }
 
 /// The answers of one connection to QEMU's monitor. Each answer can fail on its own.
@@ -159,18 +163,22 @@ pub(super) async fn collect(
     // The most important queries are the first, in case that the time is too short for all.
     let status = visit.ask("query-status", None).await;
     let guest_stats = visit.ask("qom-get", Some(balloon_stats)).await;
-    let balloon = visit.ask("query-balloon", None).await;
-    let memory = visit.ask("query-memory-size-summary", None).await;
+    let balloon: Answer<Option<Balloon>> = unless_no_device(visit.ask("query-balloon", None).await);
+    let total = balloon.as_ref().ok().and_then(|it| it.as_ref()?.max_mem);
+    let memory = match questions {
+        Questions::WithoutVcpus { memory: Some(last) } if total == Some(last.total()) => Ok(last),
+        _ => typed(visit.ask("query-memory-size-summary", None).await),
+    };
     let vcpus = match questions {
         Questions::All => typed(visit.ask("query-cpus-fast", None).await),
-        Questions::WithoutVcpus => Err("QEMU was not asked for its vCPUs".to_owned()),
+        Questions::WithoutVcpus { .. } => Err("QEMU was not asked for its vCPUs".to_owned()),
     };
     Answers {
         status: typed(status),
         vcpus,
-        balloon: unless_no_device(balloon),
+        balloon,
         guest_stats: unless_no_device(guest_stats).map(|raw: Option<RawStats>| raw.map(Into::into)),
-        memory: typed(memory),
+        memory,
     }
 }
 

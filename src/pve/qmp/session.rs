@@ -11,6 +11,8 @@ use crate::model::sanitize;
 
 /// The size limit of a line. 512 vCPUs need about 120 KiB.
 const LINE_MAX: u64 = 1 << 20;
+/// The size of one read in bytes. The statistics of a guest, the longest usual answer, have about 700.
+const READ_SIZE: usize = 1000;
 
 /// The reason why a command has no answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,7 +51,7 @@ pub(super) struct Session {
 impl Session {
     pub(super) fn new(stream: UnixStream) -> Self {
         Self {
-            stream: BufReader::new(stream),
+            stream: BufReader::with_capacity(READ_SIZE, stream),
             next_id: 0,
         }
     }

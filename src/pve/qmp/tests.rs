@@ -128,10 +128,30 @@ async fn a_recorded_guest_reports_everything() {
 #[tokio::test]
 async fn a_question_that_is_not_put_costs_nothing() {
     let monitor = monitor(&greeting(), recorded_101());
-    let answers = ask_for(Questions::WithoutVcpus, &monitor.socket, LONG).await;
+    let answers = ask_for(
+        Questions::WithoutVcpus { memory: None },
+        &monitor.socket,
+        LONG,
+    )
+    .await;
     assert!(answers.unwrap().memory.is_ok());
     let asked = monitor.asked.await.unwrap();
     assert!(!asked.contains(&"query-cpus-fast".to_owned()), "{asked:?}");
+}
+
+#[tokio::test]
+async fn the_memory_is_queried_again_only_if_the_balloon_reports_another_total() {
+    // The recorded VM has 1 GiB in modules.
+    for (plugged, is_queried) in [(Mib(1024), false), (Mib(512), true)] {
+        let monitor = monitor(&greeting(), recorded_101());
+        let base = Mib(1024);
+        let memory = Some(MemorySize { base, plugged });
+        let answers = ask_for(Questions::WithoutVcpus { memory }, &monitor.socket, LONG).await;
+        assert_eq!(answers.unwrap().memory.unwrap().plugged, Mib(1024));
+        let asked = monitor.asked.await.unwrap();
+        let query = "query-memory-size-summary".to_owned();
+        assert_eq!(asked.contains(&query), is_queried, "{asked:?}");
+    }
 }
 
 #[tokio::test]
