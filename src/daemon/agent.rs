@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
@@ -21,6 +22,7 @@ use super::programs::Programs;
 use super::publish::Shown;
 use super::releases::Releases;
 use super::reports::reports;
+use super::runtimes::within;
 use super::spent::SpentElsewhere;
 use super::store::Store;
 use super::users::Users;
@@ -58,6 +60,8 @@ pub(super) enum Input {
 pub(super) struct Agent {
     pub(super) layout: Layout,
     pub(super) options: Options,
+    /// The runtime for the timers and the readings of the ticks.
+    pub(super) tick_runtime: Handle,
     pub(super) node: NodeName,
     pub(super) config: Configuration,
     pub(super) started: Moment,
@@ -97,7 +101,11 @@ pub(super) struct Agent {
 
 impl Agent {
     /// Reads the configuration and the stored data.
-    pub(super) async fn new(layout: Layout, options: Options) -> Result<Self, DaemonError> {
+    pub(super) async fn new(
+        layout: Layout,
+        options: Options,
+        tick_runtime: Handle,
+    ) -> Result<Self, DaemonError> {
         let keeps = !options.dry_run;
         let config = Configuration::open(&layout, keeps).await?;
         let node = name_of_node(&layout).await?;
@@ -142,6 +150,7 @@ impl Agent {
             config,
             layout,
             options,
+            tick_runtime,
             node,
             learned,
             store,
@@ -230,7 +239,7 @@ impl Agent {
     /// Samples the counters that rise between ticks. Returns true if a guest is so short of memory that the agent must
     /// decide before the next regular tick.
     pub(super) async fn sample(&mut self) -> bool {
-        self.observer.sample().await;
+        within(&self.tick_runtime, self.observer.sample()).await;
         let needs = self.observer.tight_memory().await;
         needs.iter().any(decide::is_tight) || self.observer.has_short_container()
     }
@@ -261,7 +270,7 @@ impl Agent {
             // samples of full usage.
             for _ in 0..2 {
                 tokio::time::sleep(super::SAMPLE_EVERY).await;
-                self.observer.sample().await;
+                within(&self.tick_runtime, self.observer.sample()).await;
             }
             let (mut snapshot, mut plan) = self.decide().await;
             if self.programs.are_asked() {

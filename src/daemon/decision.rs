@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::agent::Agent;
 use super::cluster::{self, learn_from_cluster};
+use super::runtimes::within;
 use super::spent;
 use crate::cluster::{AgentReport, View};
 use crate::decide;
@@ -18,10 +19,8 @@ const SETTLED: Duration = Duration::from_secs(300);
 impl Agent {
     pub(super) async fn observe(&mut self) -> Readings {
         let settings = &self.config.settings;
-        let readings = self
-            .observer
-            .read(settings, &self.changes.running_changes)
-            .await;
+        let readings = self.observer.read(settings, &self.changes.running_changes);
+        let readings = within(&self.tick_runtime, readings).await;
         self.observed = self.began.elapsed();
         for (boundary, why) in self.observer.take_failures() {
             self.failures.count(boundary, &why);
@@ -37,7 +36,8 @@ impl Agent {
         if !self.options.dry_run {
             let report = self.own_report();
             let busy = self.commands.busy(&self.executor);
-            let (view, found) = self.cluster.round(&readings, &busy, report).await;
+            let round = self.cluster.round(&readings, &busy, report);
+            let (view, found) = within(&self.tick_runtime, round).await;
             learn_from_cluster(&mut self.learned, &view, &self.node, readings.at);
             self.revert_pending(&view);
             self.take_orders(&view.release_orders);

@@ -26,6 +26,7 @@ mod release;
 mod release_orders;
 mod releases;
 mod reports;
+mod runtimes;
 mod spent;
 mod store;
 mod user_orders;
@@ -33,6 +34,7 @@ mod users;
 
 use std::time::Duration;
 
+use tokio::runtime::Handle;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until, timeout};
@@ -90,14 +92,23 @@ impl DaemonError {
 ///
 /// # Errors
 /// [`DaemonError`], before anything was changed.
-pub async fn run(layout: Layout, options: Options) -> Result<Option<State>, DaemonError> {
+pub fn run(layout: Layout, options: Options) -> Result<Option<State>, DaemonError> {
+    runtimes::block_on(|tick_runtime| work(layout, options, tick_runtime))
+        .map_err(|e| DaemonError::Node(format!("cannot start: {e}")))?
+}
+
+async fn work(
+    layout: Layout,
+    options: Options,
+    tick_runtime: Handle,
+) -> Result<Option<State>, DaemonError> {
     // A dry run changes nothing, so it can run while the daemon runs.
     let _lock = if options.dry_run {
         None
     } else {
         Some(instance::lock(&layout)?)
     };
-    let mut agent = Agent::new(layout, options).await?;
+    let mut agent = Agent::new(layout, options, tick_runtime).await?;
     if options.once {
         return Ok(Some(agent.once().await));
     }
@@ -132,7 +143,10 @@ impl Signals {
 /// Runs samples, ticks and reloads until a signal stops the daemon. Returns the name of the signal.
 async fn serve(agent: &mut Agent, signals: &mut Signals) -> &'static str {
     let began = Instant::now();
-    let mut beat = interval_at(began, SAMPLE_EVERY);
+    let mut beat = {
+        let _entered = agent.tick_runtime.enter();
+        interval_at(began, SAMPLE_EVERY)
+    };
     beat.set_missed_tick_behavior(MissedTickBehavior::Skip);
     // The first decision needs two samples.
     let mut next_tick = began + SAMPLE_EVERY;

@@ -1,0 +1,49 @@
+//! The two runtimes of the daemon.
+//!
+//! The main thread runs the ticks with a runtime of its own, so their timers wake no other thread, and readings that hang
+//! take no threads from commands. Changes, commands, messages and the API run in the background and never delay a tick.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::pin;
+
+use tokio::runtime::{Builder, Handle};
+
+/// The threads for readings. A reading that hangs keeps its thread: up to 32 each of managed VMs, managed containers and
+/// other guests, and two of /etc/pve.
+const READING_THREADS: usize = 100;
+/// The threads for other work that can hang on /etc/pve or the disk.
+const BACKGROUND_THREADS: usize = 100;
+
+/// Runs the future of `start` in this thread, with the background runtime as its context. `start` gets the runtime of the
+/// ticks.
+///
+/// # Errors
+/// When a runtime cannot be created.
+pub(super) fn block_on<F: Future>(start: impl FnOnce(Handle) -> F) -> io::Result<F::Output> {
+    let ticks = Builder::new_current_thread()
+        .max_blocking_threads(READING_THREADS)
+        .enable_all()
+        .build()?;
+    // Two workers: a slow task must not stop the API. More workers would be idle.
+    let background = Builder::new_multi_thread()
+        .worker_threads(2)
+        .max_blocking_threads(BACKGROUND_THREADS)
+        .enable_all()
+        .build()?;
+    let end = ticks.block_on(within(background.handle(), start(ticks.handle().clone())));
+    // A thread that hangs in /etc/pve cannot be ended: do not wait for it.
+    background.shutdown_background();
+    ticks.shutdown_background();
+    Ok(end)
+}
+
+/// Runs `future` so that `runtime` gets its timers, tasks and blocking work.
+pub(super) async fn within<F: Future>(runtime: &Handle, future: F) -> F::Output {
+    let mut future = pin!(future);
+    poll_fn(|context| {
+        let _entered = runtime.enter();
+        future.as_mut().poll(context)
+    })
+    .await
+}
