@@ -27,6 +27,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use nix::time::clock_getcpuclockid;
+use nix::unistd::Pid;
 use support::{Daemon, Node, Vm, eventually_within, pause};
 
 /// The number of ticks before the measurement. In these, everything is read for the first time, and the memory for this
@@ -120,7 +122,9 @@ fn node_with(count: u32, guests: Guests) -> Node {
     let vms = (0..count).map(|i| {
         let vm = Vm::new(1000 + i).cores(4).vcpus(2).memory(4096);
         // With a balloon below its memory, the VM would start small and grow.
-        vm.balloon(4096).cpu(1.2).uses_memory(used)
+        // The counters of the simulated node rise once a second, so one sample can contain two steps. These must not fill
+        // both vCPUs.
+        vm.balloon(4096).cpu(0.9).uses_memory(used)
     });
     let roomy = |scenario: &mut support::scenario::Scenario| {
         scenario.node.cpus = (2 * count).max(64);
@@ -144,7 +148,7 @@ fn measure(count: u32, guests: Guests, beside: Beside) -> Duration {
     let daemon = node.daemon();
     let ticks = || {
         daemon
-            .state()
+            .state_file()
             .map_or(0, |state| figure(&state, "/ticks/count"))
     };
     let wait_for = |tick| {
@@ -177,14 +181,14 @@ fn measure(count: u32, guests: Guests, beside: Beside) -> Duration {
         let figures = [
             first,
             ticks(),
-            (cpu_time(&daemon) - cpu).as_millis() as u64,
+            (cpu_time(&daemon) - cpu).as_micros() as u64,
             log_size(&node) - written,
         ];
         is_over.store(true, Ordering::Relaxed);
         figures
     });
-    let cpu = Duration::from_millis(cpu);
-    let state = daemon.state().unwrap();
+    let cpu = Duration::from_micros(cpu);
+    let state = daemon.state_file().unwrap();
     // An agent that cannot decide would be cheap.
     let is_measured = |vm: &&serde_json::Value| vm["cpu"]["need"].is_number();
     let judged = state["vms"]
@@ -265,16 +269,10 @@ fn figure(state: &serde_json::Value, pointer: &str) -> u64 {
         .unwrap_or(0)
 }
 
-/// The total CPU time of the daemon, from fields 14 and 15 of proc(5) `stat`, in ticks of 10 ms.
+/// The total CPU time of the daemon. /proc has it only in ticks of 10 ms, which is a sixth of the goal for an empty node.
 fn cpu_time(daemon: &Daemon) -> Duration {
-    let stat = fs::read_to_string(format!("/proc/{}/stat", daemon.pid())).unwrap();
-    let (_, fields) = stat.rsplit_once(") ").unwrap();
-    let ticks = fields
-        .split(' ')
-        .skip(11)
-        .take(2)
-        .map(|field| field.parse::<u64>().unwrap());
-    Duration::from_millis(ticks.sum::<u64>() * 10)
+    let clock = clock_getcpuclockid(Pid::from_raw(daemon.pid() as i32));
+    clock.unwrap().now().unwrap().into()
 }
 
 /// The size of the files to which the agent appends: events, changes of the learned state, and notifications.

@@ -297,6 +297,7 @@ impl Agent {
 
             self.begin_all(&mut plan);
             self.publish(&snapshot, &plan);
+            self.shown.write_due();
             let begun = self.changes.resources();
             tried.extend(begun.iter().copied());
             self.finish(super::ONCE_WITHIN).await;

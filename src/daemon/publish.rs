@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::agent::Agent;
 use super::figures::{self, FailureLog};
@@ -21,28 +21,35 @@ use crate::record::{AgentState, HourlyWarnings, State};
 
 /// The time limit for writing the state file when the agent stops.
 const WRITE_WITHIN: Duration = Duration::from_secs(1);
-/// The pause after each write of the state file, for each ten VMs in it and at most. The file has 2 KiB for each VM.
-/// After the longest pause, the state is not yet old ([`State::is_old`]).
-const PAUSE_PER_TEN_VMS: Duration = Duration::from_millis(500);
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+/// The shortest time between two writes of the state file: five samples. After this time, the state is not yet old
+/// ([`State::is_old`]).
+const WRITE_EVERY: Duration = Duration::from_millis(4500);
 
 /// The published state. The API gets it at once; a thread that may block writes the file.
 pub(super) struct Shown {
     state: Option<Arc<State>>,
     feed: StateFeed,
+    /// The states for the file, and the time of the last one.
+    file_feed: StateFeed,
+    written: Option<Instant>,
+    /// Whether the state has changed since.
+    is_unwritten: bool,
     /// `None` for a dry run, which writes no file, and after [`Self::close`].
     writing: Option<JoinHandle<()>>,
 }
 
 impl Shown {
-    /// Starts without a state. Each published state is written to `file`, if there is one.
+    /// Starts without a state. The state is written to `file`, if there is one.
     pub(super) fn new(file: Option<PathBuf>, failures: &FailureLog) -> Self {
-        let feed = StateFeed::default();
-        let write = |file| tokio::spawn(keep_file(feed.subscribe(), file, failures.clone()));
+        let file_feed = StateFeed::default();
+        let write = |file| tokio::spawn(keep_file(file_feed.subscribe(), file, failures.clone()));
         Self {
             state: None,
             writing: file.map(write),
-            feed,
+            feed: StateFeed::default(),
+            file_feed,
+            written: None,
+            is_unwritten: false,
         }
     }
 
@@ -57,6 +64,7 @@ impl Shown {
     fn replace(&mut self, state: State) {
         self.state = Some(Arc::new(state));
         self.feed.send_replace(self.state.clone());
+        self.is_unwritten = true;
     }
 
     /// Changes the published state, if there is one.
@@ -64,20 +72,36 @@ impl Shown {
         if let Some(state) = &mut self.state {
             change(Arc::make_mut(state));
             self.feed.send_replace(self.state.clone());
+            self.is_unwritten = true;
+        }
+    }
+
+    /// Starts a write of the file, if the state has changed and the last write is not recent.
+    pub(super) fn write_due(&mut self) {
+        if self.written.is_none_or(|at| at.elapsed() >= WRITE_EVERY) {
+            self.write_changes();
+        }
+    }
+
+    fn write_changes(&mut self) {
+        if std::mem::take(&mut self.is_unwritten) {
+            self.file_feed.send_replace(self.state.clone());
+            self.written = Some(Instant::now());
         }
     }
 
     /// Waits until the file contains the last published state, for a limited time.
     pub(super) async fn close(&mut self) {
-        // The writer ends when the old sender is dropped.
-        self.feed = StateFeed::default();
+        self.write_changes();
+        // The writer and the readers of the API end when the old senders are dropped.
+        (self.feed, self.file_feed) = Default::default();
         if let Some(writing) = self.writing.take() {
             let _ = timeout(WRITE_WITHIN, writing).await;
         }
     }
 }
 
-/// Writes each published state to `path`. If several states follow each other quickly, only the last one is written.
+/// Writes the states of `feed` to `path`. If several arrive during a write, only the last one is written.
 async fn keep_file(
     mut feed: watch::Receiver<Option<Arc<State>>>,
     path: PathBuf,
@@ -88,9 +112,6 @@ async fn keep_file(
         let Some(state) = feed.borrow_and_update().clone() else {
             continue;
         };
-        let pause = PAUSE_PER_TEN_VMS
-            .mul_f64((state.vms.len() / 10) as f64)
-            .min(LONGEST_PAUSE);
         let file = path.clone();
         let written = spawn_blocking(move || state.write(&file)).await;
         let written = written.unwrap_or_else(|e| Err(std::io::Error::other(e)));
@@ -101,8 +122,6 @@ async fn keep_file(
                 "cannot write {path}: {e}; `status` shows outdated values if the agent hangs"
             ));
         }
-        // The pause ends early when the agent stops.
-        let _ = timeout(pause, feed.clone().wait_for(|_| false)).await;
     }
 }
 

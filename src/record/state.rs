@@ -1,5 +1,5 @@
 //! The state file `run/vm-autoscale/state.json`: the present state of the agent, the node and its VMs. The daemon
-//! replaces the file every few seconds. Commands read it if the daemon does not answer on its socket.
+//! replaces the file every five seconds. Commands read it if the daemon does not answer on its socket.
 
 mod json;
 mod recommendation;

@@ -1,8 +1,11 @@
 //! Runs the agent and the commands with a time limit, and the daemon in the background.
 
 use std::fs;
+use std::io::Write;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command as Process, ExitStatus, Stdio};
+use std::time::Duration;
 use std::time::Instant;
 
 use nix::sys::signal::{Signal, kill};
@@ -141,13 +144,37 @@ impl Daemon {
         });
     }
 
-    /// The state file; `None` before the first one.
+    /// The state as `status` gets it: from the socket, or else from the file. `None` before the first decision.
     pub(crate) fn state(&self) -> Option<serde_json::Value> {
+        self.state_from_socket().or_else(|| self.state_file())
+    }
+
+    fn state_from_socket(&self) -> Option<serde_json::Value> {
+        // Tests ask in loops, and each answer costs the agent CPU time.
+        pause(Duration::from_millis(60));
+        let mut stream = UnixStream::connect(self.root.join("run/vm-autoscale/api.sock")).ok()?;
+        // A stopped agent accepts connections and does not answer.
+        stream
+            .set_read_timeout(Some(Duration::from_secs(5)))
+            .unwrap();
+        stream
+            .write_all(b"GET /api/v1/node HTTP/1.1\r\nHost: h\r\n\r\n")
+            .ok()?;
+        let answer = std::io::read_to_string(stream).ok()?;
+        let (_, body) = answer
+            .strip_prefix("HTTP/1.1 200")?
+            .split_once("\r\n\r\n")?;
+        let mut body: serde_json::Value = serde_json::from_str(body).ok()?;
+        Some(body.get_mut("data").expect("the state").take())
+    }
+
+    /// The state file, which the agent writes every five seconds; `None` before the first one.
+    pub(crate) fn state_file(&self) -> Option<serde_json::Value> {
         let text = fs::read_to_string(self.root.join("run/vm-autoscale/state.json")).ok()?;
         Some(serde_json::from_str(&text).unwrap())
     }
 
-    /// Waits until `is_so` returns true for the state file.
+    /// Waits until `is_so` returns true for the state.
     #[track_caller]
     pub(crate) fn eventually(&self, what: &str, is_so: impl Fn(&serde_json::Value) -> bool) {
         eventually(what, || self.state().is_some_and(|state| is_so(&state)));

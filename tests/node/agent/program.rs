@@ -111,6 +111,36 @@ fn the_last_change_is_known_after_a_restart() {
 }
 
 #[test]
+fn the_state_file_gets_every_fifth_decision_and_the_last_one() {
+    let node = Node::with([Vm::new(101)]);
+    node.write_config(QUICK);
+    let daemon = node.daemon();
+    let at = |state: serde_json::Value| {
+        state["at"]
+            .as_str()
+            .unwrap()
+            .parse::<jiff::Timestamp>()
+            .unwrap()
+    };
+    let mut written = Vec::new();
+    eventually("the file is replaced twice", || {
+        written.extend(daemon.state_file().map(at));
+        written.dedup();
+        written.len() == 3
+    });
+    assert!(
+        written[2].duration_since(written[0]).as_secs() >= 5,
+        "{written:?}"
+    );
+    daemon.eventually("the agent decides again", |state| {
+        at(state.clone()) > written[2]
+    });
+    daemon.stop();
+    let last = serde_json::from_str(&node.read("run/vm-autoscale/state.json")).unwrap();
+    assert!(at(last) > written[2]);
+}
+
+#[test]
 fn two_agents_never_run_on_one_node() {
     let node = Node::with([Vm::new(101)]);
     node.write_config(QUICK);
