@@ -21,6 +21,11 @@ impl Agent {
         let settings = &self.config.settings;
         let readings = self.observer.read(settings, &self.changes.running_changes);
         let readings = within(&self.tick_runtime, readings).await;
+        let advance = self.observer.take_clock_advance();
+        if !advance.is_zero() {
+            self.learned.postpone(advance);
+            self.learned.vms().for_each(|vm| self.store.note_change(vm));
+        }
         self.observed = self.began.elapsed();
         for (boundary, why) in self.observer.take_failures() {
             self.failures.count(boundary, &why);

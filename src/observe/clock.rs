@@ -14,6 +14,8 @@ pub(super) struct OwnClock {
     began_at: Moment,
     /// The difference between the node's clock and this one, in milliseconds.
     ahead: i64,
+    /// The value of `ahead` at the last call of [`Self::take_advance`].
+    reported: i64,
 }
 
 /// One point in time by both clocks.
@@ -35,12 +37,19 @@ impl OwnClock {
             began: Instant::now(),
             began_at: Moment::now(),
             ahead: 0,
+            reported: 0,
         }
     }
 
     /// The time since the observer began.
     pub(super) fn elapsed(&self) -> Duration {
         self.began.elapsed()
+    }
+
+    /// The time by which the node's clock was set forward since the last call.
+    pub(super) fn take_advance(&mut self) -> Duration {
+        let before = std::mem::replace(&mut self.reported, self.ahead);
+        Duration::from_millis(self.ahead.saturating_sub(before).try_into().unwrap_or(0))
     }
 
     /// Reads both clocks.

@@ -4,8 +4,9 @@ mod sources;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
@@ -193,6 +194,11 @@ impl Observer {
             monitors: self.monitors.silent(),
             etc_pve: !self.files.is_idle() && self.valid_answer().is_none(),
         }
+    }
+
+    /// The time by which the node's clock was set forward since the last call, as far as the readings have shown it.
+    pub fn take_clock_advance(&mut self) -> Duration {
+        self.clock.take_advance()
     }
 
     /// The failures since the last call.

@@ -2,12 +2,15 @@
 //! `release` restores them. Copies of a VM keep a record of the owner's settings.
 
 use std::collections::BTreeSet;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 
 use serde_json::Value;
 
+use crate::kills::RESTLESS;
 use crate::support;
 use support::scenario::{Command, Curve};
-use support::{Daemon, Node, QUICK, Vm, eventually};
+use support::{Daemon, Node, QUICK, Vm, eventually, library};
 
 /// The agent gives at once, and takes nothing for an hour.
 const GIVES: &str = "\
@@ -51,6 +54,32 @@ pub(crate) fn decides(daemon: &Daemon, times: u32) {
         let before = daemon.state().unwrap_or_default()["at"].clone();
         daemon.eventually("it decides", |state| state["at"] != before);
     }
+}
+
+#[test]
+fn a_clock_that_is_set_forward_does_not_end_the_hold_of_an_edit() {
+    const DAY_S: i64 = 86_400;
+    let node = Node::with([Vm::new(101).cores(8).vcpus(2).cpu(1.2)]);
+    node.write_config(RESTLESS);
+    let clock = File::create(node.path("clock")).unwrap();
+    clock.set_len(16).unwrap();
+    let daemon = node.daemon_where([
+        ("LD_PRELOAD", library("clocks", node.root())),
+        ("CLOCK_AHEAD", node.path("clock")),
+    ]);
+    decides(&daemon, 3);
+    node.qm(["set", "101", "--vcpus", "8"]).succeeded();
+    let is_held = |state: &Value| {
+        let why = state["vms"][0]["cpu"]["why"].as_str();
+        why.is_some_and(|why| why.contains("an admin set 8"))
+    };
+    daemon.eventually("the agent would shrink the VM", is_held);
+
+    clock.write_all_at(&DAY_S.to_ne_bytes(), 8).unwrap();
+    node.control(&Command::Clock { ahead_s: DAY_S });
+    decides(&daemon, 15);
+    assert_eq!(node.vm(101).vcpus, 8, "{}", daemon.log());
+    daemon.eventually("the hold lasts", is_held);
 }
 
 #[test]

@@ -76,9 +76,9 @@ impl Month {
         let root = Scratch::new();
         let clock_file = root.path().join("clock");
         let clock = File::create(&clock_file).unwrap();
-        clock.set_len(8).unwrap();
+        clock.set_len(16).unwrap();
         let variables = [
-            ("LD_PRELOAD", library("month", root.path())),
+            ("LD_PRELOAD", library("clocks", root.path())),
             ("CLOCK_AHEAD", clock_file),
         ];
         let shape = |scenario: &mut Scenario| {

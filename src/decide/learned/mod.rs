@@ -249,6 +249,27 @@ impl Learned {
         }
     }
 
+    /// Moves all cool-downs, holds, back-offs and counted changes later by `advance`, the time by which the clock was set
+    /// forward, so that none of them ends early.
+    pub fn postpone(&mut self, advance: Duration) {
+        let later = |at: &mut Option<Moment>| *at = at.map(|at| at + advance);
+        let minutes = i64::try_from(advance.as_secs() / 60).unwrap_or(0);
+        for vm in self.vms.values_mut() {
+            for resource in [&mut vm.cpu, &mut vm.memory] {
+                later(&mut resource.last_change);
+                later(&mut resource.refused);
+                resource.changes.iter_mut().for_each(|at| *at += minutes);
+            }
+            for hold in vm.holds.values_mut() {
+                hold.at = hold.at + advance;
+            }
+            later(&mut vm.hurt_until);
+            for failures in vm.levers.values_mut().chain(vm.shrinks.values_mut()) {
+                later(&mut failures.rest_until);
+            }
+        }
+    }
+
     /// The time of the last decision.
     pub fn decided(&self) -> Moment {
         self.decided

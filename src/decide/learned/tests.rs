@@ -2,9 +2,20 @@ use super::*;
 use crate::model::fixture::{NOW, vm};
 use crate::model::{ByHand, Caps, Change, Reading, SizeOption, VmName};
 
+const DAY: Duration = Duration::from_secs(86_400);
+
 #[test]
 fn a_clock_that_is_set_back_lengthens_no_hold_and_no_cap() {
-    const DAY: Duration = Duration::from_secs(86_400);
+    holds_last_a_day_from(NOW - DAY * 7, Duration::ZERO);
+}
+
+#[test]
+fn a_clock_that_is_set_forward_shortens_no_hold_and_no_cap() {
+    holds_last_a_day_from(NOW + DAY * 7, DAY * 7);
+}
+
+/// Starts holds of a day. Then the clock shows `start`, of which `advance` is known as a step forward.
+fn holds_last_a_day_from(start: Moment, advance: Duration) {
     let (vm, mut learned) = (vm(101), Learned::default());
     let edit = ByHand {
         vm: vm.id,
@@ -21,7 +32,8 @@ fn a_clock_that_is_set_back_lengthens_no_hold_and_no_cap() {
         per_day: Some(1),
     };
 
-    for (now, holds) in [(NOW - DAY * 7, true), (NOW - DAY * 6, false)] {
+    learned.postpone(advance);
+    for (now, holds) in [(start, true), (start + DAY, false)] {
         learned.begin(now);
         assert_eq!(
             learned

@@ -1,5 +1,6 @@
 // Lets a test move all clocks of a process forward. The test loads this library into the agent and the simulated node
-// (LD_PRELOAD). The file that CLOCK_AHEAD names has the seconds by which the clocks are ahead, as a 64-bit number.
+// (LD_PRELOAD). The file that CLOCK_AHEAD names has two 64-bit numbers: the seconds by which all clocks are ahead,
+// and the seconds by which the date was set forward in addition.
 // libfaketime does not do: Rust waits with futex(2) until a time of the monotonic clock, which must be moved back.
 
 #define _GNU_SOURCE
@@ -22,7 +23,7 @@ __attribute__((constructor)) static void begin(void) {
   real_clock = dlsym(RTLD_NEXT, "clock_gettime");
   real_syscall = dlsym(RTLD_NEXT, "syscall");
   int file = open(getenv("CLOCK_AHEAD"), O_RDONLY);
-  ahead = mmap(NULL, sizeof *ahead, PROT_READ, MAP_SHARED, file, 0);
+  ahead = mmap(NULL, 2 * sizeof *ahead, PROT_READ, MAP_SHARED, file, 0);
   if (ahead == MAP_FAILED) abort();
   close(file);
 }
@@ -30,6 +31,7 @@ __attribute__((constructor)) static void begin(void) {
 int clock_gettime(clockid_t clock, struct timespec *time) {
   int result = real_clock(clock, time);
   if (clock == CLOCK_REALTIME || clock == CLOCK_MONOTONIC) time->tv_sec += *ahead;
+  if (clock == CLOCK_REALTIME) time->tv_sec += ahead[1];
   return result;
 }
 
