@@ -179,6 +179,8 @@ impl Database {
         };
         let done = store.and_then(|mut store| {
             let done = work(&mut store);
+            // The next write is minutes away and needs few of the cached pages. If the call fails, the cache stays.
+            let _ = store.db.execute_batch("PRAGMA shrink_memory");
             self.store = Some(store);
             done
         });
