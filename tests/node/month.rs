@@ -4,10 +4,12 @@
 //!
 //! The agent sees each jump as a gap, after which `adaptive` takes nothing. So the VMs have the policy `threshold`;
 //! `tests/decisions` has weeks of `adaptive`. `VM_AUTOSCALE_SEED` sets the seed, which is printed with each step.
+//! After a failure, the test prints the shortest history that fails, too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use nix::sys::signal::Signal;
 
@@ -41,6 +43,14 @@ const DAY: [Event; 4] = [
     Event::Replacement,
 ];
 
+/// Six hours in which `event` happens to the VM that the agent has just `changed`, and the VM `busy` needs more.
+#[derive(Debug, Clone, Copy)]
+struct Step {
+    event: Event,
+    changed: u32,
+    busy: u32,
+}
+
 /// What the agent holds at the end of a day.
 #[derive(Debug, Clone, Copy)]
 struct Footprint {
@@ -72,7 +82,9 @@ fn config_file(node: &str, id: u32) -> String {
 }
 
 impl Month {
-    fn begin(vms: u32) -> Self {
+    /// Starts a node with the VMs `ids`. New VMs get numbers from `next_id` on.
+    fn begin(ids: &[u32], next_id: u32) -> Self {
+        let (vms, ids) = (ids.len() as u32, ids.iter().copied());
         let root = Scratch::new();
         let clock_file = root.path().join("clock");
         let clock = File::create(&clock_file).unwrap();
@@ -88,12 +100,11 @@ impl Month {
             scenario.node.cluster = Some("test".into());
             scenario.others.insert("pve2".into(), OtherSpec::default());
         };
-        let ids = 101..101 + vms;
         let node = Node::under(root, &variables, shape, ids.clone().map(vm));
         fs::create_dir_all(node.path("etc/pve/nodes/pve2/qemu-server")).unwrap();
         node.write_config(RESTLESS);
         Self {
-            next_id: ids.end,
+            next_id,
             owned: ids.map(|id| (id, lines(&node.conf(id)))).collect(),
             daemon: node.daemon(),
             node,
@@ -123,12 +134,12 @@ impl Month {
         self.daemon.signal(Signal::SIGCONT);
     }
 
-    /// Lets six hours pass in which `event` happens to the VM `id`, and the VM `busy` needs more.
-    fn step(&mut self, event: Event, id: u32, busy: u32) {
-        self.start_event(event, id);
+    /// Runs `step` and checks the invariants.
+    fn step(&mut self, step: Step) {
+        self.start_event(step.event, step.changed);
         self.jump();
-        self.burst(busy);
-        self.end_event(event, id);
+        self.burst(step.busy);
+        self.end_event(step.event, step.changed);
 
         assert!(self.daemon.is_alive());
         for (id, vm) in self.node.truth().vms {
@@ -219,21 +230,54 @@ impl Month {
     }
 }
 
+/// The shortest end of `history` that fails on a new node, among those with 1, 2, 4, … steps; else the whole history. Each
+/// step comes with the VMs and the next free number before it.
+fn shortest_failing(history: &[(Vec<u32>, u32, Step)]) -> Vec<Step> {
+    let last = |length: usize| &history[history.len() - length..];
+    let fails = |length: &usize| {
+        let (ids, next_id, first) = &last(*length)[0];
+        let replay = || {
+            let mut month = Month::begin(ids, *next_id);
+            month.burst(first.changed);
+            last(*length)
+                .iter()
+                .for_each(|(.., step)| month.step(*step));
+        };
+        catch_unwind(replay).is_err()
+    };
+    let mut lengths = (0..)
+        .map(|n| 1 << n)
+        .take_while(|length| *length < history.len());
+    let length = lengths.find(fails).unwrap_or(history.len());
+    last(length).iter().map(|(.., step)| *step).collect()
+}
+
 /// Lets the days pass, and returns the footprint after each.
 fn live(days: usize, vms: u32) -> Vec<Footprint> {
-    let mut month = Month::begin(vms);
+    let mut month = Month::begin(&Vec::from_iter(101..101 + vms), 101 + vms);
     let seed = seed();
     let mut dice = fastrand::Rng::with_seed(seed);
-    let mut footprints = Vec::new();
-    // Each event happens to the VM that the agent has just changed.
+    let (mut footprints, mut history) = (Vec::new(), Vec::new());
     let mut changed = 101;
     month.burst(changed);
     for day in 1..=days {
         for event in DAY {
-            let others = month.owned.keys().filter(|id| **id != changed);
-            let busy = dice.choice(others.copied().collect::<Vec<_>>()).unwrap();
-            println!("seed {seed}, day {day}: {event:?} of VM {changed}, VM {busy} is busy");
-            month.step(event, changed, busy);
+            let ids: Vec<u32> = month.owned.keys().copied().collect();
+            let others: Vec<&u32> = ids.iter().filter(|id| **id != changed).collect();
+            let busy = *dice.choice(others).unwrap();
+            let step = Step {
+                event,
+                changed,
+                busy,
+            };
+            println!("seed {seed}, day {day}: {step:?}");
+            history.push((ids, month.next_id, step));
+            if let Err(violation) = catch_unwind(AssertUnwindSafe(|| month.step(step))) {
+                drop(month);
+                let shortest = shortest_failing(&history);
+                println!("seed {seed}, the shortest history that fails: {shortest:#?}");
+                resume_unwind(violation);
+            }
             changed = busy;
         }
         let footprint = month.footprint();
@@ -257,7 +301,7 @@ fn in_a_month_of_two_hundred_vms_the_agent_stays_small() {
     let least =
         |week: &[Footprint], figure: fn(&Footprint) -> u64| week.iter().map(figure).min().unwrap();
     let growth = |figure| least(last_week, figure).saturating_sub(least(second_week, figure));
-    // The goals are 20 MiB for 100 VMs and 60 MiB for 1,000. The caches of both databases fill for weeks.
+    // The goals are 20 MiB for 100 VMs and 60 MiB for 1,000.
     assert!(
         least(last_week, |day| day.anonymous_kib) <= 25_000,
         "{days:?}"
