@@ -387,8 +387,9 @@ impl Node {
         }
         if !spec.shares_etc_pve && self.registry.refresh(layout) {
             let version = self.registry.version(&spec.name, self.began_unix_s);
-            self.make_up(".version", &version)?;
+            // As in pmxcfs, the list is never older than its counter. Readers rely on that.
             self.make_up(".vmlist", &self.registry.vmlist())?;
+            self.make_up(".version", &version)?;
         }
         let truth = serde_json::to_string(&self.truth())?;
         layout.replace_at(&layout.state("truth.json"), &truth)
