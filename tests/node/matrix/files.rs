@@ -150,6 +150,11 @@ impl<'a> Damaged<'a> {
             fs::rename(&path, &aside).ok();
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::rename(&made, &path).ok();
+            if old.is_some() {
+                // The open file is emptied, so the repair needs a copy.
+                fs::remove_file(&aside).unwrap();
+                fs::write(&aside, &whole).unwrap();
+            }
             end_reads(old);
         }
         Self {
