@@ -112,7 +112,7 @@ impl Watched {
     }
 
     /// The memory state of the guest, if the process is still `pid`.
-    pub(super) fn memory_state(&self, pid: u32) -> MemoryState {
+    fn memory_state(&self, pid: u32) -> MemoryState {
         match &self.answers {
             Some((_, Ok(_))) if self.pid == Some(pid) => match self.is_tight() {
                 true => MemoryState::Tight {
