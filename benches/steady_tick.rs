@@ -269,7 +269,7 @@ fn figure(state: &serde_json::Value, pointer: &str) -> u64 {
         .unwrap_or(0)
 }
 
-/// The total CPU time of the daemon. /proc has it only in ticks of 10 ms, which is a sixth of the goal for an empty node.
+/// The total CPU time of the daemon. /proc counts in steps of 10 ms, and an empty node uses about 50 ms in a run.
 fn cpu_time(daemon: &Daemon) -> Duration {
     let clock = clock_getcpuclockid(Pid::from_raw(daemon.pid() as i32));
     clock.unwrap().now().unwrap().into()

@@ -29,10 +29,11 @@ const WRITE_EVERY: Duration = Duration::from_millis(4500);
 pub(super) struct Shown {
     state: Option<Arc<State>>,
     feed: StateFeed,
-    /// The states for the file, and the time of the last one.
+    /// The states for the writer of the file.
     file_feed: StateFeed,
+    /// The time at which the writer got its last state.
     written: Option<Instant>,
-    /// Whether the state has changed since.
+    /// Whether the state has changed since that time.
     is_unwritten: bool,
     /// `None` for a dry run, which writes no file, and after [`Self::close`].
     writing: Option<JoinHandle<()>>,

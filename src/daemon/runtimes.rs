@@ -1,7 +1,7 @@
 //! The two runtimes of the daemon.
 //!
 //! The main thread runs the ticks with a runtime of its own, so their timers wake no other thread, and readings that hang
-//! take no threads from commands. Changes, commands, messages and the API run in the background and never delay a tick.
+//! take no threads from commands. Changes, commands, messages and the API run in the background runtime.
 
 use std::future::poll_fn;
 use std::io;

@@ -78,7 +78,7 @@ struct QueryState {
 }
 
 impl Monitors {
-    /// `runtime` runs the queries. It must not depend on the tick, because a query occupies its monitor until it ends.
+    /// `runtime` runs the queries. It must not be the runtime of the ticks: a slow tick would keep monitors occupied.
     pub(super) fn new(runtime: Handle) -> Self {
         let (report, results) = mpsc::unbounded_channel();
         Self {

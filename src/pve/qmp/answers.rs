@@ -21,8 +21,9 @@ pub enum Questions {
     All,
     /// All queries except that for the vCPUs, whose threads can be counted without QEMU.
     WithoutVcpus {
-        /// The last answer of the same QEMU process about its memory. While the balloon reports the same total, no
-        /// module was plugged or unplugged, and this query is omitted, too.
+        /// The last answer of the same QEMU process about its memory. The memory is queried again only if
+        /// `max_mem` of the balloon, which includes the modules (pve-qemu: virtio-balloon-improve-query-balloon.patch),
+        /// differs from this total.
         memory: Option<MemorySize>,
     },
 }
