@@ -9,9 +9,9 @@ use std::pin::pin;
 
 use tokio::runtime::{Builder, Handle};
 
-/// The threads for readings. A reading that hangs keeps its thread: up to 32 each of managed VMs, managed containers and
+/// The threads for readings. A reading that hangs keeps its thread: up to 256 each of managed VMs, managed containers and
 /// other guests, and two of /etc/pve.
-const READING_THREADS: usize = 100;
+const READING_THREADS: usize = 3 * 256 + 2;
 /// The threads for other work that can hang on /etc/pve or the disk.
 const BACKGROUND_THREADS: usize = 100;
 

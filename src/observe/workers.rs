@@ -13,8 +13,9 @@ use tokio::time::timeout;
 
 /// The time after which a thread counts as hanging. Reading one VM takes about 50 µs.
 const HANGS: Duration = Duration::from_millis(100);
-/// The largest number of hanging threads. Further items are unknown.
-const HANGING: usize = 32;
+/// The largest number of hanging threads: one failed storage can stop all guests that use it. Further items are unknown.
+/// `TasksMax=` of the unit allows this number for each kind of guest.
+const HANGING: usize = 256;
 
 /// The workers by item. `W` is the state of a worker between calls, `R` the result of a call.
 #[derive(Debug)]
@@ -133,11 +134,15 @@ async fn finish<K, W, R, I>(
         if left == 0 || most == 0 || (hangs && (threads >= most || lock(queue).is_empty())) {
             return;
         }
-        // One thread processes all items. If it hangs, another one continues.
+        // One thread processes all items. While all threads hang, their number doubles, so that many hanging items
+        // delay the tick only by a few times `HANGS`.
         if threads == 0 || hangs {
-            let (round, queue, work) = (Arc::clone(round), Arc::clone(queue), Arc::clone(work));
-            tokio::task::spawn_blocking(move || work_off(&round, &queue, &*work));
-            threads += 1;
+            let more = threads.clamp(1, most - threads);
+            for _ in 0..more {
+                let (round, queue, work) = (Arc::clone(round), Arc::clone(queue), Arc::clone(work));
+                tokio::task::spawn_blocking(move || work_off(&round, &queue, &*work));
+            }
+            threads += more;
         }
         before = left;
         // The number of remaining items shows whether the round ended or the time is over.
@@ -209,6 +214,26 @@ mod tests {
         assert_eq!(read(&mut workers, &gate).await.len(), 20);
         assert_eq!(workers.idle[&7], 2, "and it remembers what it read");
         assert_eq!(workers.idle[&8], 4);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_hundred_workers_that_hang_block_no_other_worker() {
+        let (release, gate) = mpsc::channel::<()>();
+        let gate = Arc::new(Mutex::new(gate));
+        let mut workers: Workers<u32, (), ()> = Workers::default();
+        for _ in 0..2 {
+            let gate = Arc::clone(&gate);
+            let work = move |key, _: &mut (), ()| {
+                if key < 100 {
+                    lock(&gate).recv().ok();
+                }
+            };
+            let items = (0..110).map(|key| (key, ())).collect();
+            let read = workers.run(items, work).await.into_keys();
+            assert_eq!(Vec::from_iter(read), Vec::from_iter(100..110));
+            assert_eq!(workers.hanging(), 100);
+        }
+        drop(release);
     }
 
     #[tokio::test(flavor = "multi_thread")]

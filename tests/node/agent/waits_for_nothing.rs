@@ -7,6 +7,7 @@ use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 use serde_json::Value;
 
+use super::support::scenario::Scenario;
 use super::support::{Daemon, Node, QUICK, Vm, eventually};
 use super::{code, log_of, resource_state};
 
@@ -60,6 +61,25 @@ fn a_process_whose_files_hang_costs_its_own_vm_alone() {
     });
     let screen = node.agent(["status", "--agent"]).succeeded().stdout;
     assert!(screen.contains("the process files of 2 VMs"), "{screen}");
+    assert!(log_of(&node, daemon).contains("stopped: SIGTERM"));
+}
+
+#[test]
+fn a_vm_grows_while_the_files_of_120_others_hang() {
+    let stuck = 101..=220;
+    let vms = stuck.clone().map(Vm::new).chain([busy(221)]);
+    let roomy = |scenario: &mut Scenario| {
+        (scenario.node.cpus, scenario.node.memory_mib) = (1024, 1 << 20);
+        scenario.node.update_ms = 250;
+    };
+    let node = Node::shaped(roomy, vms);
+    stuck.for_each(|vm| hang_process(&node, vm));
+    node.write_config(QUICK);
+    let daemon = node.daemon();
+    eventually("VM 221 has 4 vCPUs", || node.vm(221).vcpus == 4);
+    eventually("the processes are counted", || {
+        figure(&daemon, "/silent/processes") == 120
+    });
     assert!(log_of(&node, daemon).contains("stopped: SIGTERM"));
 }
 
