@@ -62,7 +62,8 @@ fn shared_bytes(simulation: &Simulation) -> usize {
     texts.map(|text| text.len()).sum()
 }
 
-/// Lets the month pass. Returns the bytes of the shared files after each day.
+/// Lets the month pass. Returns the bytes of the shared files for each existing VM, after each day. The number of VMs
+/// varies: a VM that is locked or on a stopped node cannot be deleted.
 fn month(vms: u32) -> Vec<usize> {
     let mut simulation = Simulation::new(crate::simulation::seed(), vms);
     let mut faults = 0;
@@ -75,13 +76,14 @@ fn month(vms: u32) -> Vec<usize> {
             }
             simulation.run_for(BETWEEN, TICK_MS);
         }
-        shared.push(shared_bytes(&simulation));
+        let existing = simulation.world.borrow().guests.len();
+        shared.push(shared_bytes(&simulation) / existing);
         let violations = simulation.world.borrow().violations.join("\n");
         assert!(violations.is_empty(), "day {day}: {violations}");
     }
     let changes = simulation.world.borrow().changes;
     println!(
-        "{DAYS} virtual days of {vms} VMs, faults: {faults}, changes: {changes}, shared bytes: {shared:?}"
+        "{DAYS} virtual days of {vms} VMs, faults: {faults}, changes: {changes}, shared bytes per VM: {shared:?}"
     );
     shared
 }
@@ -89,7 +91,7 @@ fn month(vms: u32) -> Vec<usize> {
 #[test]
 fn in_a_month_of_ten_vms_no_rule_is_broken_and_the_shared_files_stay_small() {
     let shared = month(10);
-    assert!(shared.iter().all(|bytes| *bytes < 10 * 2048), "{shared:?}");
+    assert!(shared.iter().all(|bytes| *bytes < 2048), "{shared:?}");
 }
 
 #[test]
