@@ -328,13 +328,10 @@ fn random_shrinks_kill_no_process() {
     let output = stage.serial.run("cat /tmp/shrinks");
     eprintln!("{output}");
     for (id, _) in &containers {
-        assert_eq!(stage.oom_kills(*id), 0, "CT {id}: {output}");
+        assert_eq!(stage.oom_kills(*id), 0, "CT {id}");
     }
-    assert!(output.contains(" other 0"), "{output}");
-    assert!(
-        !output.contains("applied 0") && !output.contains("undone 0"),
-        "{output}"
-    );
+    assert!(output.contains(" other 0"));
+    assert!(!output.contains("applied 0") && !output.contains("undone 0"));
     // The same without the agent's care: the kernel kills within a second.
     let below = "echo 5M >/node/sys/fs/cgroup/lxc/200/memory.max; sleep 2";
     stage.serial.run(below);

@@ -2,6 +2,7 @@
 //! these shrinks. The kernel must not kill a process because of any of them.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use tokio::sync::mpsc;
@@ -19,16 +20,20 @@ struct Tally {
     other: u32,
 }
 
-/// Shrinks each of the `containers` `times` times, all containers in parallel, and prints the number of each outcome.
+/// Shrinks each of the `containers` `times` times, and prints the number of each outcome. The containers share the slots of
+/// one executor, as in the agent.
 pub(crate) fn run(root: &Path, containers: &[u32], times: u32, seed: u64) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()?;
     let tally = runtime.block_on(async {
+        let layout = Layout::new(root);
+        let qm = Qm::new(&layout, CommandLimits::default());
+        let executor = Executor::new(layout.clone(), "pve1".parse()?, qm);
         let mut running = tokio::task::JoinSet::new();
         for id in containers {
-            let (layout, id) = (Layout::new(root), *id);
-            running.spawn(async move { shrink(layout, id, times, seed).await });
+            let (layout, executor) = (layout.clone(), executor.clone());
+            running.spawn(shrink(layout, executor, *id, times, seed));
         }
         let mut all = Tally::default();
         while let Some(one) = running.join_next().await {
@@ -47,12 +52,16 @@ pub(crate) fn run(root: &Path, containers: &[u32], times: u32, seed: u64) -> Res
     Ok(())
 }
 
-async fn shrink(layout: Layout, id: u32, times: u32, seed: u64) -> Result<Tally> {
+async fn shrink(
+    layout: Layout,
+    executor: Executor,
+    id: u32,
+    times: u32,
+    seed: u64,
+) -> Result<Tally> {
     let vm = VmId::try_from(id)?;
     let group = ContainerCgroup::new(&layout, vm);
     let whole = group.memory_limit()?.context("it has no limit")?;
-    let qm = Qm::new(&layout, CommandLimits::default());
-    let executor = Executor::new(layout, "pve1".parse()?, qm);
     let mut random = seed ^ u64::from(id).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let mut tally = Tally::default();
     while tally.shrinks < times {
@@ -79,20 +88,14 @@ async fn shrink(layout: Layout, id: u32, times: u32, seed: u64) -> Result<Tally>
     Ok(tally)
 }
 
-/// Makes a change. A change that was skipped is decided again, as at the agent's next tick: fifty executors wait for one
-/// lock in an emulated guest, and can exceed its time limit.
+/// Makes a change as soon as a slot is free. A growth can use the slot for urgent changes.
 async fn change(executor: &Executor, vm: VmId, from: Mib, to: Mib) -> Result<Outcome> {
-    const TICKS: u32 = 5;
-    for _ in 1..TICKS {
-        match attempt(executor, vm, from, to).await? {
-            Outcome::Skipped(why) => eprintln!("CT {vm}: skipped: {why}"),
-            outcome => return Ok(outcome),
+    let slot = loop {
+        match executor.free_slot(to > from) {
+            None => tokio::time::sleep(Duration::from_millis(200)).await,
+            slot => break slot,
         }
-    }
-    attempt(executor, vm, from, to).await
-}
-
-async fn attempt(executor: &Executor, vm: VmId, from: Mib, to: Mib) -> Result<Outcome> {
+    };
     let (reports, mut reported) = mpsc::unbounded_channel();
     let change = Change {
         vm,
@@ -103,7 +106,7 @@ async fn attempt(executor: &Executor, vm: VmId, from: Mib, to: Mib) -> Result<Ou
         reason: Reason::Fits,
     };
     let tags = executor.config(vm).await.map_err(anyhow::Error::msg)?.tags;
-    executor.carry_out(None, vec![change], &tags, reports).await;
+    executor.carry_out(slot, vec![change], &tags, reports).await;
     while let Some(report) = reported.recv().await {
         if let Report::Done(done) = report {
             return Ok(done.outcome);
