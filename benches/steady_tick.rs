@@ -34,6 +34,9 @@ use support::{Daemon, Node, Vm, eventually_within, pause};
 /// The number of ticks before the measurement. In these, everything is read for the first time, and the memory for this
 /// is freed again.
 const WARM_UP: u64 = 10;
+/// The same for guests with little memory. The agent reports each shortage once, after a minute; the events of that minute
+/// would count 1,440 times in the writes of a day.
+const TIGHT_WARM_UP: u64 = 80;
 /// The number of measured ticks, one a second: a minute, which contains each task that runs once a minute.
 const TICKS: u64 = 60;
 /// The number of clients that send requests without a pause.
@@ -119,12 +122,13 @@ fn node_with(count: u32, guests: Guests) -> Node {
         Guests::Calm => 1500.0,
         Guests::Tight => 3600.0,
     };
+    // The counters of the simulated node rise in steps, so one sample can contain two of them, and more if the simulator is
+    // late with thousands of VMs. These must not fill both vCPUs.
+    let cores = if count > 1000 { 0.2 } else { 0.9 };
     let vms = (0..count).map(|i| {
         let vm = Vm::new(1000 + i).cores(4).vcpus(2).memory(4096);
         // With a balloon below its memory, the VM would start small and grow.
-        // The counters of the simulated node rise once a second, so one sample can contain two steps. These must not fill
-        // both vCPUs.
-        vm.balloon(4096).cpu(0.9).uses_memory(used)
+        vm.balloon(4096).cpu(cores).uses_memory(used)
     });
     let roomy = |scenario: &mut support::scenario::Scenario| {
         scenario.node.cpus = (2 * count).max(64);
@@ -157,7 +161,10 @@ fn measure(count: u32, guests: Guests, beside: Beside) -> Duration {
             ticks() >= tick
         });
     };
-    wait_for(WARM_UP);
+    wait_for(match guests {
+        Guests::Calm => WARM_UP,
+        Guests::Tight => TIGHT_WARM_UP,
+    });
     let socket = node.path("run/vm-autoscale/api.sock");
     if beside == Beside::Flood {
         node.write("var/lib/pve-sim/pvedaemon", "silent");
