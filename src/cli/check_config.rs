@@ -113,7 +113,7 @@ const STDIN: &str = "-";
 /// Runs the command: checks the file, and compares its maximums with what the VMs of this node need now.
 pub(super) fn command(args: &CheckConfig, layout: &Layout, format: OutputFormat) -> CommandResult {
     let mut args = args.clone();
-    let answers = etc_pve::check_answers(layout);
+    let answers = etc_pve::check_and_watch(layout);
 
     // With `--cluster`, the given file takes the place of the cluster's file, not of the node's.
     let mut name = layout.pve().join(cluster::CONFIG);

@@ -9,13 +9,16 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::status::read_state;
-use super::{blocking, sleep};
+use super::{blocking, sleep, tell};
 use crate::model::{GuestKind, VmId};
 use crate::paths::Layout;
 use crate::pve::VmList;
 
 /// The time limit for reading. A busy pmxcfs needs milliseconds.
 const WITHIN: Duration = Duration::from_secs(3);
+/// The time limit for a command that is already at work. A write fails with "busy" after 10 s while the cluster
+/// synchronises (pve-facts 7.7).
+const AT_WORK: Duration = Duration::from_secs(15);
 /// The longest pause before the other process is checked again.
 const CHECK_AGAIN: Duration = Duration::from_millis(20);
 
@@ -26,12 +29,40 @@ const CHECK_AGAIN: Duration = Duration::from_millis(20);
 pub(super) fn check_answers(layout: &Layout) -> Result<(), String> {
     match answers_within(layout, WITHIN) {
         true => Ok(()),
-        false => Err(format!(
-            "{} has not answered for {} s: see `systemctl status pve-cluster corosync`, and try again when it does",
-            layout.pve().display(),
-            WITHIN.as_secs()
-        )),
+        false => Err(no_answer(layout, WITHIN)),
     }
+}
+
+/// As [`check_answers`]. A thread then repeats the check, and ends the command with the exit code 1 if /etc/pve begins to
+/// hang. An interrupted release can be repeated, as after a crash.
+///
+/// # Errors
+/// /etc/pve hangs now.
+pub(super) fn check_and_watch(layout: &Layout) -> Result<(), String> {
+    check_answers(layout)?;
+    let layout = layout.clone();
+    let watch = move || {
+        sleep(WITHIN);
+        while answers_within(&layout, AT_WORK) {
+            sleep(WITHIN);
+        }
+        tell(no_answer(&layout, AT_WORK));
+        std::process::exit(1);
+    };
+    if let Err(e) = std::thread::Builder::new().spawn(watch) {
+        tell(format_args!(
+            "WARN this command has no time limit for /etc/pve: {e}"
+        ));
+    }
+    Ok(())
+}
+
+fn no_answer(layout: &Layout, limit: Duration) -> String {
+    format!(
+        "{} has not answered for {} s: see `systemctl status pve-cluster corosync`, and try again when it does",
+        layout.pve().display(),
+        limit.as_secs()
+    )
 }
 
 /// Whether /etc/pve does not hang for longer than `limit`.
@@ -66,10 +97,8 @@ pub(super) fn answers_within(layout: &Layout, limit: Duration) -> bool {
 pub(super) fn with_deadline<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, String> {
-    /// A write fails with "busy" after 10 s while the cluster synchronises (pve-facts 7.7).
-    const LIMIT: Duration = Duration::from_secs(15);
-    blocking(async { timeout(LIMIT, spawn_blocking(work)).await })?
-        .map_err(|_| format!("no answer within {} s", LIMIT.as_secs()))?
+    blocking(async { timeout(AT_WORK, spawn_blocking(work)).await })?
+        .map_err(|_| format!("no answer within {} s", AT_WORK.as_secs()))?
         .map_err(|e| e.to_string())
 }
 

@@ -281,7 +281,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 
     // Check the preconditions that several commands share.
     if cli.command.reads_etc_pve()
-        && let Err(why) = etc_pve::check_answers(&layout)
+        && let Err(why) = etc_pve::check_and_watch(&layout)
     {
         return fail(why).into();
     }

@@ -2,12 +2,13 @@
 
 use std::fs;
 use std::path::Path;
+use std::thread;
 
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 use serde_json::Value;
 
-use super::support::scenario::Scenario;
+use super::support::scenario::{Command, Scenario};
 use super::support::{Daemon, Node, QUICK, Vm, eventually};
 use super::{code, log_of, resource_state};
 
@@ -172,6 +173,45 @@ fn while_etc_pve_hangs_the_agent_goes_on_and_every_command_ends() {
     assert!(run.stderr.contains("may still be paused"), "{run:?}");
     node.agent(["pause"]).succeeded();
     assert!(daemon.stop().success());
+}
+
+#[test]
+fn commands_end_if_etc_pve_begins_to_hang_while_they_work() {
+    let interrupted = |words: &str, file: &str| {
+        let node = Node::with([busy(101)]);
+        node.write_config(QUICK);
+        let file = node.path(file);
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        hang(&file);
+        node.control(&Command::LeaveAlone {
+            files: vec!["etc/pve/.members".into()],
+        });
+        let members = node.path("etc/pve/.members");
+        let silent_writer = thread::spawn(move || {
+            // This returns when the command has opened the file, after its first check of /etc/pve.
+            let pipe = fs::File::options().write(true).open(&file).unwrap();
+            hang(&members);
+            pipe
+        });
+        let run = node.agent(words.split(' '));
+        assert_eq!(run.code, Some(1), "{words}: {run:?}");
+        assert!(run.stderr.contains("has not answered for 15 s"), "{run:?}");
+        silent_writer.join().unwrap();
+    };
+    thread::scope(|scope| {
+        let settings = "etc/pve/vm-autoscale/config.yaml";
+        for (words, file) in [
+            ("doctor", settings),
+            ("check-config", settings),
+            ("notify-test", settings),
+            ("prepare 101", settings),
+            ("release --all", settings),
+            ("release 101 --offline", settings),
+            ("status --cluster", "etc/pve/vm-autoscale/nodes/pve1.json"),
+        ] {
+            scope.spawn(move || interrupted(words, file));
+        }
+    });
 }
 
 #[test]
