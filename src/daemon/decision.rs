@@ -9,7 +9,9 @@ use super::runtimes::within;
 use super::spent;
 use crate::cluster::{AgentReport, View};
 use crate::decide;
-use crate::model::{ClusterFindings, EventKind, Plan, Problem, SizeOption, Snapshot, VmId};
+use crate::model::{
+    Boundary, ClusterFindings, EventKind, Plan, Problem, SizeOption, Snapshot, VmId,
+};
 use crate::observe::Readings;
 
 /// The time after the start at which the need of all guests is known. Before that, the report to the other nodes has no
@@ -145,6 +147,10 @@ impl Agent {
             self.tell(None, EventKind::Daily(day));
         }
         let why = |why| format!("/etc/pve/vm-autoscale cannot be kept up to date: {why}");
-        self.watch.note(Problem::SharedFiles, view.problem.map(why));
+        let why = view.problem.map(why);
+        if let Some(why) = &why {
+            self.failures.count(Boundary::EtcPve, why);
+        }
+        self.watch.note(Problem::SharedFiles, why);
     }
 }

@@ -143,8 +143,11 @@ impl Agent {
                 self.cluster.note_edit(change.vm, learned);
             }
         }
-        if let Some(silence) = &self.pve_silence {
-            let why = silence.borrow();
+        if let Some(silence) = &mut self.pve_silence {
+            let why = silence.borrow_and_update();
+            if let Some(failure) = why.as_ref().filter(|_| why.has_changed()) {
+                self.failures.count(Boundary::Pvedaemon, failure);
+            }
             let why = (why.as_ref()).map(|why| format!("only root can use the agent's API: {why}"));
             self.watch.note(Problem::PveApi, why);
         }
@@ -170,6 +173,7 @@ impl Agent {
             samples.charge(snapshot, settings, self.observed, longest);
             match news {
                 Some(EventKind::Degraded { why, .. }) => {
+                    self.failures.count(Boundary::Disk, &why);
                     self.watch.note(Problem::History, Some(why));
                 }
                 Some(_) => self.watch.note(Problem::History, None),

@@ -124,6 +124,10 @@ pub enum Boundary {
     Monitors,
     /// `qm` and `pct`, which change guests.
     Qm,
+    /// `pvesh`, which reports guests that the agent cannot measure itself.
+    Pvesh,
+    /// pvedaemon, which checks the users of the API.
+    Pvedaemon,
     /// The state file, the history and the learned state.
     Disk,
 }
@@ -135,6 +139,8 @@ impl fmt::Display for Boundary {
             Self::Processes => "/proc and control groups",
             Self::Monitors => "QEMU monitors",
             Self::Qm => "qm",
+            Self::Pvesh => "pvesh",
+            Self::Pvedaemon => "pvedaemon",
             Self::Disk => "disk",
         })
     }

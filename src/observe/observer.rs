@@ -66,7 +66,7 @@ pub struct Observer {
     /// The runtime for work that continues between the calls.
     background: Handle,
     pvesh: Pvesh,
-    fallback: Option<JoinHandle<Vec<GuestResources>>>,
+    fallback: Option<JoinHandle<Result<Vec<GuestResources>, String>>>,
     fallback_asked: Option<Instant>,
 }
 

@@ -215,8 +215,8 @@ fn a_change_that_cannot_be_made_for_long_is_a_problem() {
     );
 }
 
-#[test]
-fn pvesh_is_asked_again_as_long_as_a_vm_cannot_be_measured() {
+/// A node with a VM whose CPU usage only `pvesh` can report.
+fn node_with_unmeasurable_vm() -> Node {
     let node = Node::with([Vm::new(101)]);
     let file = "sys/fs/cgroup/qemu.slice/101.scope/cpu.stat";
     node.control(&Command::LeaveAlone {
@@ -224,10 +224,30 @@ fn pvesh_is_asked_again_as_long_as_a_vm_cannot_be_measured() {
     });
     node.write(file, "");
     node.write_config("");
+    node
+}
+
+#[test]
+fn pvesh_is_asked_again_as_long_as_a_vm_cannot_be_measured() {
+    let node = node_with_unmeasurable_vm();
     let daemon = node.daemon();
     eventually("pvesh was asked twice", || {
         let commands = node.commands();
         commands.iter().filter(|argv| argv[0] == "pvesh").count() >= 2
+    });
+    daemon.stop();
+}
+
+#[test]
+fn failures_of_pvesh_and_of_the_shared_files_are_counted() {
+    let node = node_with_unmeasurable_vm();
+    node.faults("- {command: pvesh, do: fail, text: no, code: 255}\n");
+    node.write("etc/pve/vm-autoscale/nodes", "no directory");
+    let daemon = node.daemon();
+    daemon.eventually("both are counted", |state| {
+        let failures = &state["agent"]["figures"]["failures"];
+        let why = failures["etc_pve"]["why"].as_str().unwrap_or_default();
+        why.contains("cannot be kept up to date") && failures["pvesh"].is_object()
     });
     daemon.stop();
 }

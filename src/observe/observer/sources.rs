@@ -208,12 +208,8 @@ impl Observer {
         if self.fallback.is_none() && is_due && watched_for_long && vms.values().any(blind) {
             let pvesh = self.pvesh.clone();
             self.fallback_asked = Some(Instant::now());
-            self.fallback = Some(self.background.spawn(async move {
-                pvesh.cluster_resources().await.unwrap_or_else(|e| {
-                    tracing::debug!("{e}");
-                    Vec::new()
-                })
-            }));
+            let ask = async move { pvesh.cluster_resources().await.map_err(|e| e.to_string()) };
+            self.fallback = Some(self.background.spawn(ask));
         }
     }
 
@@ -228,7 +224,11 @@ impl Observer {
         let Some(asked) = self.fallback.take_if(|asked| asked.is_finished()) else {
             return;
         };
-        for guest in asked.await.unwrap_or_default() {
+        let guests = match asked.await.map_err(|e| e.to_string()).flatten() {
+            Ok(guests) => guests,
+            Err(why) => return self.failures.push((Boundary::Pvesh, why)),
+        };
+        for guest in guests {
             if let Some(watched) = self.watched.get_mut(&guest.vmid) {
                 watched.reported = Some((at, guest));
             }

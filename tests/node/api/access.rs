@@ -252,6 +252,9 @@ fn without_an_answer_of_proxmox_ve_only_root_has_access_and_the_agent_still_deci
     eventually("an admin hears of it", || {
         log().contains("only root can use the agent's API")
     });
+    daemon.eventually("the failures are counted", |state| {
+        state["agent"]["figures"]["failures"]["pvedaemon"].is_object()
+    });
     node.write("var/lib/pve-sim/pvedaemon", "");
     assert_eq!(get(&node, ALICE, "guests/qemu/101").status, 200);
     let again = "the agent can check API permissions with Proxmox VE again";
