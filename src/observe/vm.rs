@@ -368,6 +368,16 @@ mod tests {
     use crate::pve::qmp::{GuestStats, MemorySize};
 
     #[test]
+    fn statistics_from_the_future_stay_unknown_until_the_guest_reports_again() {
+        let (mut watched, mut point) = (Watched::default(), OwnClock::start().now());
+        let future = point.now + BOOT;
+        assert!(watched.own_time_of(future, point).is_err());
+        point.now = future + BOOT;
+        assert!(watched.own_time_of(future, point).is_err());
+        assert_eq!(watched.own_time_of(point.now, point), Ok(point.own));
+    }
+
+    #[test]
     fn a_visit_of_the_monitor_that_is_cut_off_does_not_make_a_tight_guest_calm() {
         let stats = GuestStats {
             available: Some(Mib(100)),
