@@ -11,6 +11,10 @@ use vm_autoscale::model::{Amount, Change, Lever, Mib, Outcome, Reason, VmId, VmN
 use vm_autoscale::paths::Layout;
 use vm_autoscale::pve::{CommandLimits, ContainerCgroup, Qm};
 
+/// The containers that share the slots of one executor. Each shrink is watched for two seconds, so one executor for fifty
+/// containers takes too long; fifty executors overload an emulated guest.
+const PER_EXECUTOR: usize = 13;
+
 /// The outcomes of the shrinks.
 #[derive(Debug, Default)]
 struct Tally {
@@ -20,20 +24,20 @@ struct Tally {
     other: u32,
 }
 
-/// Shrinks each of the `containers` `times` times, and prints the number of each outcome. The containers share the slots of
-/// one executor, as in the agent.
+/// Shrinks each of the `containers` `times` times, and prints the number of each outcome.
 pub(crate) fn run(root: &Path, containers: &[u32], times: u32, seed: u64) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()?;
     let tally = runtime.block_on(async {
         let layout = Layout::new(root);
-        let qm = Qm::new(&layout, CommandLimits::default());
-        let executor = Executor::new(layout.clone(), "pve1".parse()?, qm);
         let mut running = tokio::task::JoinSet::new();
-        for id in containers {
-            let (layout, executor) = (layout.clone(), executor.clone());
-            running.spawn(shrink(layout, executor, *id, times, seed));
+        for group in containers.chunks(PER_EXECUTOR) {
+            let qm = Qm::new(&layout, CommandLimits::default());
+            let executor = Executor::new(layout.clone(), "pve1".parse()?, qm);
+            for id in group {
+                running.spawn(shrink(layout.clone(), executor.clone(), *id, times, seed));
+            }
         }
         let mut all = Tally::default();
         while let Some(one) = running.join_next().await {
