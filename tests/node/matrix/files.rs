@@ -71,6 +71,8 @@ const FILES: &[&str] = &[
     "etc/pve/.version",
     "etc/pve/datacenter.cfg",
     "etc/pve/user.cfg",
+    "etc/pve/status.cfg",
+    "etc/pve/priv/lock",
     "etc/pve/ha/resources.cfg",
     "etc/pve/ha/manager_status",
     // VM 101, and VM 103, which never opted in.
@@ -91,13 +93,16 @@ const FILES: &[&str] = &[
     "sys/fs/cgroup/qemu.slice/101.scope/memory.stat",
     "sys/fs/cgroup/qemu.slice/101.scope/memory.swap.current",
     // Container 200, in place of VM 101.
+    "etc/pve/nodes/pve1/lxc/200.conf",
     "sys/fs/cgroup/lxc/200/cgroup.events",
     "sys/fs/cgroup/lxc/200/cpu.stat",
     "sys/fs/cgroup/lxc/200/memory.current",
     "sys/fs/cgroup/lxc/200/memory.events.local",
+    "sys/fs/cgroup/lxc/200/memory.high",
     "sys/fs/cgroup/lxc/200/memory.stat",
     // What the agents share.
     "etc/pve/vm-autoscale/vms/101.json",
+    "etc/pve/vm-autoscale/users/101.json",
     "etc/pve/vm-autoscale/nodes/pve1.json",
     "etc/pve/vm-autoscale/sweep.json",
     "etc/pve/vm-autoscale/config.yaml",
@@ -106,10 +111,13 @@ const FILES: &[&str] = &[
     // The agent's own.
     OWN_CONFIG,
     "run/vm-autoscale/api.sock",
+    "run/vm-autoscale/qm",
     "run/vm-autoscale/state.json",
+    "run/vm-autoscale/web.sock",
     "var/lib/vm-autoscale",
     "var/lib/vm-autoscale/history.db",
     "var/lib/vm-autoscale/history.jsonl",
+    "var/lib/vm-autoscale/lowered",
     "var/lib/vm-autoscale/memory.json",
     "var/lib/vm-autoscale/memory.log",
     "var/lib/vm-autoscale/cluster-config.json",
@@ -254,11 +262,35 @@ fn present(node: &Node, file: &str) -> String {
     file.replace("PID", &pid).replace("TID", &vcpu)
 }
 
+/// A node whose agent uses `file`.
+fn stage_with(file: &str) -> Stage {
+    let of_container = file.contains("lxc") || file.ends_with("lowered");
+    let node = stage(if of_container { CONTAINER } else { VM });
+    let more = match file.rsplit('/').next() {
+        // No server listens there, so the events stay in the spool.
+        Some("notify.jsonl") => {
+            "notify: {channels: {notify: {type: webhook, url: 'http://127.0.0.1:9/'}}}\n"
+        }
+        Some("status.cfg") => {
+            node.write(file, "influxdb: db\n\tserver 127.0.0.1\n\tport 9\n");
+            "metrics: {pve_servers: true}\n"
+        }
+        _ => return node,
+    };
+    node.write_config(&(node.read(OWN_CONFIG) + more));
+    node
+}
+
 /// Works through the cells of one file. `restart` has the agent start while the file is damaged.
 fn work_through(file: &str, expected: &[String], damages: &[Damage], restart: bool) -> Vec<String> {
-    let node = stage(if file.contains("lxc") { CONTAINER } else { VM });
+    let node = stage_with(file);
     let mut daemon = node.daemon();
     knows_both(&daemon);
+    if file.contains("spool") {
+        // Only warnings and errors are stored.
+        node.write("etc/pve/vm-autoscale/config.yaml", "no_such_key: 1\n");
+        eventually("an event waits in the spool", || node.path(file).exists());
+    }
     let cell = |(damage, expected): (&Damage, Option<&String>)| {
         if let Some(known) = expected.filter(|_| updates()) {
             return known.clone();
@@ -276,16 +308,17 @@ fn work_through(file: &str, expected: &[String], damages: &[Damage], restart: bo
         }
         calm(&node);
         let damaged = Damaged::new(&node, &present(&node, file), *damage);
+        if !restart && file == "etc/pve/.vmlist" {
+            // The agent reads this list only after the configuration of a guest has changed.
+            node.set_conf(103, "name", Some(&format!("{damage:?}")));
+            outlast_ticks(&daemon, 3);
+        }
         if restart {
             daemon.signal(Signal::SIGKILL);
             eventually("the agent is dead", || !daemon.is_alive());
             daemon = node.daemon();
         } else if *damage == Damage::Pipe && file.starts_with("etc/pve") {
             outlast_last_answer(&daemon);
-        } else if file == "etc/pve/.vmlist" {
-            // The agent reads this list only after the configuration of a guest has changed.
-            node.set_conf(103, "name", Some(&format!("{damage:?}")));
-            outlast_ticks(&daemon, 3);
         }
         rise(&node);
         let outcome = outcome(&node, expected);

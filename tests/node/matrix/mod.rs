@@ -172,6 +172,10 @@ fn calm(stage: &Stage) {
             {
                 stage.qm(["set", &name, "--balloon", "2112"]);
             }
+            // The same applies to `pct`.
+            if id == CONTAINER {
+                stage.pct(["set", &name, "--cpulimit", "1.5", "--memory", "2112"]);
+            }
             match id {
                 CONTAINER => stage.pct(["set", &name, "--cpulimit", "1", "--memory", "2048"]),
                 _ => stage.qm(["set", &name, "--vcpus", "1", "--balloon", "2048"]),

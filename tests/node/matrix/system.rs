@@ -26,7 +26,7 @@ type Repair<'a> = Box<dyn FnOnce() + 'a>;
 type Strike = for<'a> fn(&'a System, &Daemon) -> Repair<'a>;
 
 /// What goes wrong, in the words of the page.
-const FAULTS: [(&str, Strike); 15] = [
+const FAULTS: [(&str, Strike); 19] = [
     ("the disk with `/var/lib` is full", |system, _| {
         system.disks[0].fill()
     }),
@@ -59,6 +59,21 @@ const FAULTS: [(&str, Strike); 15] = [
     (
         "the monitor of VM 101 refuses connections",
         |system, daemon| break_monitor(system, daemon, MonitorState::Refuses),
+    ),
+    ("the monitor of VM 101 sends no JSON", |system, daemon| {
+        break_monitor(system, daemon, MonitorState::Garbage)
+    }),
+    (
+        "the monitor of VM 101 answers with errors",
+        |system, daemon| break_monitor(system, daemon, MonitorState::Fails),
+    ),
+    (
+        "the monitor of VM 101 cuts its answers off",
+        |system, daemon| break_monitor(system, daemon, MonitorState::CutOff),
+    ),
+    (
+        "the monitor of VM 101 never ends its answer",
+        |system, daemon| break_monitor(system, daemon, MonitorState::Endless),
     ),
     ("`/etc/pve` hangs", |system, daemon| {
         let repair = damage(system, "etc/pve/.version", Damage::Pipe);

@@ -61,9 +61,17 @@ async fn converse(node: &Shared, id: u32, stream: UnixStream) -> std::io::Result
             return Ok(());
         };
         until_it_answers(node, id).await;
-        let reply = match request {
-            Ok(request) => answer(node, id, &request, &mut negotiated),
-            Err(error) => failed(Failure::generic(format!("JSON parse error, {error}")), None),
+        let reply = match (node.with_vm(id, |vm, _| vm.monitor), request) {
+            (Some(MonitorState::Garbage), _) => return write.write_all(b"\xff}not JSON\n").await,
+            (Some(MonitorState::CutOff), _) => return write.write_all(br#"{"return": {"#).await,
+            (Some(MonitorState::Endless), _) => loop {
+                write.write_all(&[b' '; 4096]).await?;
+            },
+            (Some(MonitorState::Fails), Ok(request)) if negotiated => {
+                failed(Failure::generic("the command failed"), request.get("id"))
+            }
+            (_, Ok(request)) => answer(node, id, &request, &mut negotiated),
+            (_, Err(error)) => failed(Failure::generic(format!("JSON parse error, {error}")), None),
         };
         send(&mut write, reply).await?;
     }

@@ -391,6 +391,14 @@ pub(crate) enum MonitorState {
     Hangs,
     /// The socket refuses connections, although the process runs.
     Refuses,
+    /// Each answer is text that is not JSON.
+    Garbage,
+    /// Each answer is an error.
+    Fails,
+    /// The connection closes in the middle of each answer.
+    CutOff,
+    /// An answer never ends.
+    Endless,
 }
 
 /// A command to a running node. Each is a file `<anything>.json` in `var/lib/pve-sim/control/`. The node removes the

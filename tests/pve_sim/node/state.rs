@@ -270,8 +270,10 @@ impl Node {
             self.ballooned_at = now;
             self.balloon();
             for (id, container) in &self.containers {
-                let config = self.container_config(*id)?;
-                container.rebalance(&self.layout, &config, self.scenario.node.cpus)?;
+                // A test can damage the configuration.
+                if let Ok(config) = self.container_config(*id) {
+                    container.rebalance(&self.layout, &config, self.scenario.node.cpus)?;
+                }
             }
             self.write_rrd()?;
         }
