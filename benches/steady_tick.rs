@@ -3,7 +3,7 @@
 //! `cargo bench --bench steady_tick [VMS…]`. The VMs are simulated, with the same files and monitors as on a node. The
 //! CPU time is the time that the kernel reports for the process, so other load on the machine has little effect. The
 //! goals: 0.1 ms for each VM and tick, and 1 ms for the tick itself; 20 MiB of memory with 100 VMs, and 60 MiB with
-//! 1,000; no started process; 50 MB of writes a day with 100 VMs. The samples and the ledger add 27 MB:
+//! 1,000; at most 2 s for a tick with 5,000; no started process; 50 MB of writes a day with 100 VMs. The samples and the ledger add 27 MB:
 //! `history::recorder::tests::files` measures them. Exported metrics and an open event stream
 //! may add 0.05 ms for each VM. A flood of requests must not make ticks longer.
 //!
