@@ -293,7 +293,11 @@ impl World {
                     fails,
                 } if self.now_ms >= until_ms => self.hand_over(vm, to, fails),
                 Move::Arrived { at, until_ms } if self.now_ms >= until_ms => {
-                    self.unlock(vm, at, step)
+                    match self.fs.agreed().get(&config(at, vm)) {
+                        Some(_) => self.unlock(vm, at, step),
+                        // The source was cut off before its rename reached the others. An admin moves the file.
+                        None => self.recover(vm, at, step),
+                    }
                 }
                 Move::Recovering { to, until_ms } if self.now_ms >= until_ms => {
                     self.recover(vm, to, step)
