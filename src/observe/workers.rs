@@ -13,8 +13,8 @@ use tokio::time::timeout;
 
 /// The time after which a thread counts as hanging. Reading one VM takes about 50 µs.
 const HANGS: Duration = Duration::from_millis(100);
-/// The largest number of hanging threads: one failed storage can stop all guests that use it. Further items are unknown.
-/// `TasksMax=` of the unit allows this number for each kind of guest.
+/// The largest number of hanging threads. Further items are unknown. `TasksMax=` of the unit allows this number for each
+/// kind of guest.
 const HANGING: usize = 256;
 
 /// The workers by item. `W` is the state of a worker between calls, `R` the result of a call.

@@ -172,7 +172,7 @@ fn calm(stage: &Stage) {
             {
                 stage.qm(["set", &name, "--balloon", "2112"]);
             }
-            // The same applies to `pct`.
+            // The simulated `pct` skips equal values too, so the container gets other values first.
             if id == CONTAINER {
                 stage.pct(["set", &name, "--cpulimit", "1.5", "--memory", "2112"]);
             }
