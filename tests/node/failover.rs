@@ -9,7 +9,8 @@
 use crate::support;
 
 use nix::sys::signal::Signal;
-use support::scenario::{Command, Curve, OtherSpec, Ramp, Scenario};
+use support::command::Command;
+use support::scenario::{Curve, OtherSpec, Ramp, Scenario};
 use support::{Node, Vm, eventually};
 
 const RESOURCES: &str = "etc/pve/ha/resources.cfg";

@@ -7,7 +7,7 @@ use std::fs;
 use serde_json::Value;
 
 use crate::kills::lines;
-use crate::support::scenario::Command;
+use crate::support::command::Command;
 use crate::support::{Daemon, Node, Vm, eventually};
 
 const FACTS: &str = "etc/pve/vm-autoscale/vms/101.json";

@@ -9,7 +9,8 @@ use serde_json::Value;
 
 use crate::kills::RESTLESS;
 use crate::support;
-use support::scenario::{Command, Curve};
+use support::command::Command;
+use support::scenario::Curve;
 use support::{Daemon, Node, QUICK, Vm, eventually, library};
 
 /// The agent gives at once, and takes nothing for an hour.

@@ -14,7 +14,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use nix::sys::signal::Signal;
 
 use crate::kills::{RESTLESS, lines};
-use crate::support::scenario::{Command, OtherSpec, Scenario, is_kept_open};
+use crate::support::command::Command;
+use crate::support::kept_open::is_kept_open;
+use crate::support::scenario::{OtherSpec, Scenario};
 use crate::support::{Daemon, Node, Scratch, Vm, eventually, library, seed};
 
 const STEP_S: i64 = 6 * 3600;

@@ -17,7 +17,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use support::scenario::{Command, MonitorState, STATE_DIR};
+use support::command::Command;
+use support::scenario::{MonitorState, STATE_DIR};
 use support::truth::{Truth, VmTruth};
 use support::{Node, Vm, eventually_within, pause};
 use vm_autoscale::act::{Executor, Report};

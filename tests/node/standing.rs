@@ -3,7 +3,8 @@
 
 use nix::sys::signal::Signal;
 
-use crate::support::scenario::{Command, Scenario};
+use crate::support::command::Command;
+use crate::support::scenario::Scenario;
 use crate::support::{GIVES_BACK, MORE_MEMORY, Node, QUICK, Vm, eventually, eventually_within};
 
 const COMMANDS: [&str; 7] = [

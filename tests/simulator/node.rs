@@ -9,7 +9,8 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use support::scenario::{Command, MonitorState};
+use support::command::Command;
+use support::scenario::MonitorState;
 use support::{Monitor, Node, Vm, eventually};
 
 /// Long enough to see that no greeting comes.

@@ -13,7 +13,7 @@ use std::process::{Command as Process, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use support::scenario::Command;
+use support::command::Command;
 use support::{Node, Run, Vm, eventually};
 
 fn scope(node: &Node, file: &str) -> String {

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::scenario::{Command, ContainerSpec, Curve, Load, Scenario};
+use super::command::Command;
+use super::scenario::{ContainerSpec, Curve, Load, Scenario};
 use super::truth::ContainerTruth;
 use super::{Node, Run};
 

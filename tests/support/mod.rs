@@ -30,6 +30,10 @@
 
 #[path = "../pve_sim/node/clock.rs"]
 mod clock;
+#[path = "../pve_sim/node/command.rs"]
+pub(crate) mod command;
+#[path = "../pve_sim/node/kept_open.rs"]
+pub(crate) mod kept_open;
 #[path = "../pve_sim/node/scenario.rs"]
 pub(crate) mod scenario;
 #[path = "../pve_sim/node/truth.rs"]

@@ -9,9 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command as Process, Stdio};
 
 use super::clock::unix_millis;
-use super::scenario::{
-    Command, GuestSpec, Load, MonitorState, NodeSpec, STATE_DIR, Scenario, VmSpec,
-};
+use super::command::Command;
+use super::scenario::{GuestSpec, Load, MonitorState, NodeSpec, STATE_DIR, Scenario, VmSpec};
 use super::truth::{Truth, VmTruth};
 use super::{Daemon, Monitor, Run, Scratch, Vm, eventually, process};
 

@@ -14,8 +14,9 @@ use serde_json::Value;
 use super::NODES;
 use super::mount::Mount;
 use super::served::{Hang, Served, now_ms};
+use crate::support::command::Command;
 use crate::support::container::Ct;
-use crate::support::scenario::{Command, Curve, Load, STATE_DIR};
+use crate::support::scenario::{Curve, Load, STATE_DIR};
 use crate::support::{Daemon, Node, Scratch, Vm, eventually};
 
 /// The settings of the cluster, under /etc/pve.

@@ -5,7 +5,8 @@ use std::os::unix::fs::PermissionsExt;
 
 use serde_json::Value;
 
-use super::support::scenario::{Command, MonitorState};
+use super::support::command::Command;
+use super::support::scenario::MonitorState;
 use super::support::{Node, Vm, eventually};
 use super::{QUICK, code, log_of, resource_state};
 

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::support::scenario::{Command, Scenario};
+use super::support::command::Command;
+use super::support::scenario::Scenario;
 use super::support::{Node, Vm, eventually, pause};
 use super::{QUICK, code, log_of, resource_state};
 

@@ -8,7 +8,8 @@ use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 use serde_json::Value;
 
-use super::support::scenario::{Command, Scenario};
+use super::support::command::Command;
+use super::support::scenario::Scenario;
 use super::support::{Daemon, Node, QUICK, Vm, eventually};
 use super::{code, log_of, resource_state};
 

@@ -1,7 +1,8 @@
 //! A release that cannot finish: it is visible everywhere, the agent retries it, and a user can cancel it.
 
 use super::{QUICK, last_command};
-use crate::support::scenario::{Command, MonitorState};
+use crate::support::command::Command;
+use crate::support::scenario::MonitorState;
 use crate::support::{self, Daemon, Node, Vm, eventually};
 
 /// A node whose VM 101 the agent has grown from 1 vCPU.

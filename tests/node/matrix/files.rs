@@ -9,7 +9,7 @@ use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 
 use super::*;
-use crate::support::scenario::is_kept_open;
+use crate::support::kept_open::is_kept_open;
 
 /// The ways in which a file can be damaged, in the order of the page's columns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -19,8 +19,8 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use self::served::{Served, Whom};
+use crate::support::command::Command;
 use crate::support::container::Ct;
-use crate::support::scenario::Command;
 use crate::support::{Daemon, Node, Vm, eventually, eventually_within, pause, seed, time_is_over};
 
 /// The agent decides each second, and takes nothing from a VM, so that only needs move sizes.

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
+use super::command::Command;
 use super::load::Demand;
-use super::scenario::Command;
 use super::state::Node;
 
 impl Node {

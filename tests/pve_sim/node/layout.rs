@@ -10,7 +10,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use anyhow::{Context, Result};
 use nix::fcntl::OFlag;
 
-use super::scenario::{STATE_DIR, is_kept_open};
+use super::kept_open::is_kept_open;
+use super::scenario::STATE_DIR;
 
 /// A root directory.
 #[derive(Debug, Clone)]

@@ -6,12 +6,14 @@
 
 mod ballooning;
 pub(crate) mod clock;
+pub(crate) mod command;
 pub(crate) mod container;
 mod control;
 mod cpu;
 mod files;
 mod guest;
 mod host;
+mod kept_open;
 pub(crate) mod layout;
 mod load;
 mod machine;

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use super::compare::{differ, normal, shape};
 use super::recording::directory;
 use super::stage::{Circumstances, node, wait_for_pvestatd};
-use crate::support::scenario::{Command, MonitorState};
+use crate::support::command::Command;
+use crate::support::scenario::MonitorState;
 use crate::support::{Node, Run, eventually};
 
 /// The state in which an answer was recorded.

@@ -10,7 +10,8 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockType, UnixAddr, connect, soc
 use serde_json::{Value, json};
 
 use super::recording::{Recording, directory};
-use crate::support::scenario::{Ballooning, Command, Curve, MonitorState, Scenario, VmSpec};
+use crate::support::command::Command;
+use crate::support::scenario::{Ballooning, Curve, MonitorState, Scenario, VmSpec};
 use crate::support::{Node, eventually};
 
 /// How many times quicker than PVE the commands wait. A vCPU's unplug has 1.2 s at this speed.

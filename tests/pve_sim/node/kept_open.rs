@@ -1,0 +1,18 @@
+//! The files of the kernel that the agent opens once and reads again and again.
+
+use std::path::Path;
+
+/// Whether the agent keeps the file at `path` open. The kernel ends the reads of such a file when its thread or control group
+/// ends; the simulated node empties the file instead.
+pub(crate) fn is_kept_open(path: &Path) -> bool {
+    let names = [
+        "schedstat",
+        "cpu.stat",
+        "cpu.max",
+        "memory.current",
+        "memory.stat",
+        "memory.peak",
+        "memory.swap.current",
+    ];
+    names.iter().any(|name| path.ends_with(name))
+}
