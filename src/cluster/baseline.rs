@@ -108,17 +108,19 @@ impl Baseline {
 
     /// Whether the author of each value in `is` is known and no change is unfinished.
     pub(super) fn is_settled(&self, is: &OwnerSettings) -> bool {
-        let Some(intents) = &self.intents else {
-            return false;
-        };
-        let is_known = |option| {
-            let value = is.get(option);
-            match intents.get(&option) {
-                Some(intent) => !intent.is_open() && intent.to == value,
-                None => self.own.get(option) == value,
-            }
-        };
-        self.own.max_vcpus == is.max_vcpus && SizeOption::ALL.into_iter().all(is_known)
+        let is_known = |option| self.explains_value(option, is.get(option));
+        self.intents.is_some()
+            && self.open().next().is_none()
+            && self.own.max_vcpus == is.max_vcpus
+            && SizeOption::ALL.into_iter().all(is_known)
+    }
+
+    /// Whether `value` is the target of the last intent for `option`, or the owner's value if there is no intent.
+    fn explains_value(&self, option: SizeOption, value: SizeValue) -> bool {
+        match self.intents.as_ref().and_then(|all| all.get(&option)) {
+            Some(intent) => intent.to == value,
+            None => self.own.get(option) == value,
+        }
     }
 
     /// The unfinished changes.
@@ -185,8 +187,15 @@ impl Baseline {
     }
 
     /// Stores a change that the agent made and that ended at `at`. Its intent can be lost, because a delayed write of
-    /// the previous owner can have overwritten it. `applied` says whether the value reached its target.
-    pub(super) fn note_change(&mut self, change: &Change, applied: bool, at: Moment) {
+    /// the previous owner can have overwritten it. `applied` says whether the value reached its target. `is` is the
+    /// present configuration, if the VM is still on this node.
+    pub(super) fn note_change(
+        &mut self,
+        change: &Change,
+        applied: bool,
+        at: Moment,
+        is: Option<&OwnerSettings>,
+    ) {
         // Translate the lever into options of the configuration. `cpulimit` is stored in thousandths of a core.
         let [from, to] = [change.from, change.to].map(|amount| amount.value());
         let made = match change.lever {
@@ -206,6 +215,8 @@ impl Baseline {
         // Update the intent of each option, or recreate it if it was lost.
         for (option, from, to) in made {
             let [from, to] = [from, to].map(|value| Some(value.round() as u64));
+            // A release or an order can have replaced the value since the change.
+            let is_replaced = is.is_some_and(|is| self.explains_value(option, is.get(option)));
             let intents = self.intents.get_or_insert_default();
             let in_steps = matches!(option, SizeOption::Vcpus | SizeOption::Memory);
             match intents.get_mut(&option) {
@@ -214,7 +225,7 @@ impl Baseline {
                     let is_it = intent.to == to && intent.at <= at;
                     intent.reached |= applied && is_it && !in_steps;
                 }
-                _ if self.own.get(option) == to => {}
+                _ if is_replaced || self.own.get(option) == to => {}
                 _ => {
                     // The quota in the configuration is rounded up, so that it can differ from `to`.
                     intents.insert(option, Intent::new(from, to, at));

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    Amount, Done, LearnedState, Lever, MOST_CHANGES, Moment, NodeName, Outcome, Resource,
-    SizeOption, VmId, sanitize,
+    Amount, Done, LearnedState, Lever, MOST_CHANGES, Moment, NodeName, Outcome, OwnerSettings,
+    Resource, SizeOption, VmId, sanitize,
 };
 use crate::pve::{VmConfig, read_notes};
 
@@ -305,8 +305,14 @@ impl VmFacts {
         regained
     }
 
-    /// Stores a change that took effect, and the learned state after it.
-    pub fn record(&mut self, done: &Done, learned: Option<&LearnedState>) {
+    /// Stores a change that took effect, and the learned state after it. `is` is the present configuration, if the VM is
+    /// still on this node.
+    pub fn record(
+        &mut self,
+        done: &Done,
+        learned: Option<&LearnedState>,
+        is: Option<&OwnerSettings>,
+    ) {
         let change = &done.change;
         let to = done.now.get().unwrap_or(change.to);
         let last = LastChange {
@@ -317,7 +323,7 @@ impl VmFacts {
             to,
         };
         let applied = done.outcome == Outcome::Applied;
-        self.baseline.note_change(change, applied, done.at);
+        self.baseline.note_change(change, applied, done.at, is);
         self.changes.insert(change.lever.resource(), last);
         self.written = done.at;
         self.learned = learned.cloned();

@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::model::{Done, Hold, LearnedState, Moment, NodeName, Pause, Resource, VmId, VmPresence};
+use crate::pve::VmConfig;
 
-use super::clearance::{Denied, free_config};
+use super::clearance::{Denied, free_config, text_of};
 use super::edits::Edits;
 use super::facts::{LastChange, VmFacts};
 use super::files::{FilesError, SharedFiles};
@@ -355,9 +356,13 @@ impl Member {
             if unstored.done.is_empty() {
                 facts.record_learned(unstored.learned.as_ref(), clock.now);
             }
+            let is = match text_of(files, &self.node, vm) {
+                Err(Denied::Moved(_)) => None,
+                text => Some(VmConfig::parse(&text?).owner_settings()),
+            };
             for (resource, done) in &unstored.done {
                 if !unstored.was_overtaken(*resource, &facts, &self.node) {
-                    facts.record(done, unstored.learned.as_ref());
+                    facts.record(done, unstored.learned.as_ref(), is.as_ref());
                 }
             }
             for at in &unstored.times {

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vm_autoscale::cluster::{AgentReport, Member, Note, Round, View, authorize};
+use vm_autoscale::cluster::{AgentReport, Member, Note, Round, View, authorize, intend};
 use vm_autoscale::daemon::learn_from_cluster;
 use vm_autoscale::decide::{Learned, VmLearned};
 use vm_autoscale::model::{
@@ -102,6 +102,18 @@ impl Pair {
         }
     }
 
+    /// The agent of the first node stores its intent and sets the vCPUs.
+    fn set_vcpus(&self, vcpus: u32) {
+        self.intend("vcpus", &vcpus.to_string());
+        self.world.borrow_mut().qm_set_vcpus(0, VM, vcpus).unwrap();
+    }
+
+    fn intend(&self, option: &str, value: &str) {
+        let (world, now) = (&self.world, self.now(0));
+        let options = [(option, value.to_owned())];
+        intend(&Handle { world, node: 0 }, &name(0), vm(), &options, now).unwrap();
+    }
+
     fn migrate(&mut self, to: usize) {
         let from = std::mem::replace(&mut self.home, to);
         let rename = cluster_fs::Change::Rename {
@@ -152,6 +164,22 @@ fn a_late_note_is_written_if_no_other_agent_made_a_change_since() {
     pair.round(1, None);
     pair.migrate(0);
     pair.round(0, Some(late));
+    assert_eq!(pair.last(), ("pve1".to_owned(), Amount::vcpus(4)));
+}
+
+#[test]
+fn a_change_that_is_stored_after_an_unfinished_release_makes_no_edit_of_the_owners_value() {
+    let mut pair = Pair::new();
+    let first = pair.change(0, 1, 2);
+    pair.set_vcpus(2);
+    pair.round(0, Some(first));
+    let late = pair.change(0, 2, 4);
+    pair.set_vcpus(4);
+    // The release restores the vCPUs, and its next command fails.
+    pair.set_vcpus(1);
+    pair.intend("delete", "tags");
+    assert_eq!(pair.round(0, Some(late)).by_hand, []);
+    assert_eq!(pair.round(0, None).by_hand, []);
     assert_eq!(pair.last(), ("pve1".to_owned(), Amount::vcpus(4)));
 }
 

@@ -67,9 +67,9 @@ fn a_value_that_a_person_sets_right_after_a_change_is_not_the_agents() {
         Amount::Memory(Mib(3072)),
     );
     let person = "balloon: 2048\nshares: 0\n";
-    baseline.note_change(&change, false, NOW);
+    baseline.note_change(&change, false, NOW, None);
     assert_eq!(edited(&baseline, person), [], "it did not get there");
-    baseline.note_change(&change, true, NOW);
+    baseline.note_change(&change, true, NOW, None);
     assert_eq!(
         edited(&baseline, person),
         [(SizeOption::Balloon, Some(2048))]
@@ -88,8 +88,13 @@ fn a_quota_that_is_rounded_up_and_a_vcpu_that_is_written_late_are_the_agents() {
     baseline.intend(&settings(before), &took, NOW);
     let cores = |cores| Amount::Cpu(Cores::milli(cores));
     let quota = change(Lever::Cpulimit, cores(5000), cores(2300));
-    baseline.note_change(&quota, true, NOW);
-    baseline.note_change(&change(Lever::Vcpus, cores(4000), cores(2000)), true, NOW);
+    baseline.note_change(&quota, true, NOW, None);
+    baseline.note_change(
+        &change(Lever::Vcpus, cores(4000), cores(2000)),
+        true,
+        NOW,
+        None,
+    );
     assert_eq!(edited(&baseline, "cpulimit: 2.31\nvcpus: 3\n"), []);
 }
 
