@@ -117,10 +117,15 @@ pub(super) fn standstill(state: &State, now: Moment) -> Option<String> {
              `journalctl -u vm-autoscale` shows why it stopped."
         ));
     }
-    state.is_old(now).then(|| {
-        format!(
+    state.is_old(now).then(|| match state.at > now {
+        true => {
+            "The agent has decided nothing since the clock was set back; if this lasts, it hangs \
+                 (`systemctl restart vm-autoscale`)."
+                .to_owned()
+        }
+        false => format!(
             "The agent hangs: it has decided nothing for {age} (`systemctl restart vm-autoscale`)."
-        )
+        ),
     })
 }
 

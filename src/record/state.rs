@@ -311,8 +311,10 @@ impl State {
     }
 
     /// Whether the state is older than it should be at `now`. A tick can wait some seconds for slow files and monitors.
+    /// A state from the future is old too: the clock was set back, and the agent has not decided since.
     pub fn is_old(&self, now: Moment) -> bool {
-        now.since(self.at) > self.agent.check_interval + Duration::from_secs(8)
+        let distance = now.since(self.at).max(self.at.since(now));
+        distance > self.agent.check_interval + Duration::from_secs(8)
     }
 
     /// Whether the process that wrote the state still exists. Another process can have its ID by now: see

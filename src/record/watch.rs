@@ -110,14 +110,21 @@ impl Watch {
     /// Moves all stored times back with a clock that was set back, so that each problem keeps its age.
     fn follow_clock(&mut self, now: Moment) {
         let back = std::mem::replace(&mut self.evaluated, now).since(now);
+        self.times().for_each(|at| *at = *at - back);
+    }
+
+    /// Moves all stored times with a clock that was set forward by `advance`.
+    pub fn postpone(&mut self, advance: Duration) {
+        self.times().for_each(|at| *at = *at + advance);
+    }
+
+    fn times(&mut self) -> impl Iterator<Item = &mut Moment> {
         let ongoing = self
             .problems
             .values_mut()
             .flat_map(|p| [&mut p.since, &mut p.seen]);
         let skipped = self.skipped.values_mut().map(|(_, at)| at);
-        for at in ongoing.chain(skipped).chain(self.ended.values_mut()) {
-            *at = *at - back;
-        }
+        ongoing.chain(skipped).chain(self.ended.values_mut())
     }
 
     /// The programs that the kernels of the guests have killed, in at most one event a minute for each guest.
@@ -238,8 +245,9 @@ impl Watch {
                 degraded(Problem::Program(vm.id), vm_ref(vm.id), why);
             }
         }
+        // A time is in the future if it was taken after a step of the clock and then moved with that step.
         self.skipped
-            .retain(|_, (_, at)| now.since(*at) < SKIP_VALID);
+            .retain(|_, (_, at)| now.since(*at).max(at.since(now)) < SKIP_VALID);
         for ((vm, resource), (why, _)) in &self.skipped {
             let why = present::blocked_change(*resource, why);
             degraded(Problem::ChangeBlocked(*vm, *resource), vm_ref(*vm), why);

@@ -108,6 +108,14 @@ fn a_vm_with_a_fault_is_red_and_a_vm_that_waits_is_yellow() {
 }
 
 #[test]
+fn a_state_from_before_the_clock_was_set_back_is_not_fresh() {
+    let mut state = state();
+    state.at = NOW + Duration::from_secs(3600);
+    let text = plain(&state, 200);
+    assert!(text.contains("since the clock was set back"), "{text}");
+}
+
+#[test]
 fn a_pause_an_old_state_and_a_faulty_file_come_before_the_table() {
     let mut state = state();
     state.at = NOW - Duration::from_secs(90);

@@ -314,3 +314,16 @@ fn a_clock_that_is_set_back_does_not_delay_a_report() {
     life.snapshot.at = life.snapshot.at - CALM;
     assert!(!life.live(15, |_| ()).is_empty());
 }
+
+#[test]
+fn a_clock_that_is_set_forward_does_not_hasten_a_report() {
+    let mut life = Life::new();
+    life.reason = Some(Reason::Unmeasured {
+        why: "gone".to_owned(),
+    });
+    assert!(life.live(10, |_| ()).is_empty());
+    life.snapshot.at = life.snapshot.at + CALM;
+    life.watch.postpone(CALM);
+    assert!(life.live(5, |_| ()).is_empty());
+    assert!(!life.live(10, |_| ()).is_empty());
+}
