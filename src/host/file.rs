@@ -5,6 +5,8 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
+use super::open_reads::OpenRead;
+
 /// The default size limit of a file, in bytes. pmxcfs stores files of at most 1 MiB (pmxcfs/memdb.h); most files in
 /// /proc and in cgroups are smaller.
 pub const FILE_MAX: u64 = 1 << 20;
@@ -108,6 +110,7 @@ fn read_bounded(path: &Path, most: u64) -> Result<Vec<u8>, ReadError> {
     };
     // This capacity holds most files at once: the kernel generates no more of a file than the buffer can hold.
     let mut bytes = Vec::with_capacity(4096);
+    let _read = OpenRead::begin(path);
     let file = File::open(path).map_err(io_error)?;
     file.take(most + 1)
         .read_to_end(&mut bytes)
@@ -170,6 +173,7 @@ pub fn read_lines(
         path: path.to_owned(),
         error,
     };
+    let _read = OpenRead::begin(path);
     let file = File::open(path).map_err(io_error)?;
     let mut lines = BufReader::new(file.take(LIST_MAX + 1));
     let (mut line, mut read) = (Vec::new(), 0);

@@ -1,5 +1,5 @@
-//! The node: its readings from /proc (CPU, memory with the reclaimable ARC, pressure), atomic replacement of files, and
-//! systemd.
+//! The node: its readings from /proc (CPU, memory with the reclaimable ARC, pressure), atomic replacement of files,
+//! threads for work that can hang, and systemd.
 //!
 //! This module does not depend on Proxmox VE. The caller passes all paths, so that any tree like /proc can be read.
 
@@ -8,14 +8,18 @@ mod cpu;
 pub mod file;
 mod memory;
 pub mod nodes;
+mod open_reads;
 mod pressure;
 mod replace;
 mod systemd;
+mod threads;
 
 pub use counter_file::CounterFile;
 pub use cpu::{CpuTimes, in_fast_cpus, numbers};
 pub use file::ReadError;
 pub use memory::Memory;
+pub use open_reads::{hanging_read, watch_reads};
 pub use pressure::time_stalled;
 pub use replace::{How, Loaded, load, replace_file, save, set_aside, write_whole};
 pub use systemd::tell_systemd;
+pub use threads::{NoAnswer, Threads};
