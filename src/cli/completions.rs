@@ -13,6 +13,7 @@ use clap::Arg;
 use clap_complete::engine::{ArgValueCandidates, CompletionCandidate, complete};
 
 use super::{Exit, etc_pve, print};
+use crate::host::Threads;
 use crate::paths::Layout;
 use crate::pve::VmList;
 use crate::record::State;
@@ -122,8 +123,11 @@ type Words = Vec<(String, Option<String>)>;
 
 /// The VMs and containers of the node of `state`, managed or not; none if /etc/pve hangs.
 fn of_node(layout: &Layout, state: &State) -> Words {
+    static THREAD: Threads = Threads::new(1, PATIENCE);
     let answers = etc_pve::answers_within(layout, PATIENCE);
-    let Some(list) = answers.then(|| VmList::read(layout).ok()).flatten() else {
+    let layout = layout.clone();
+    let read = || super::blocking(THREAD.run(move || VmList::read(&layout)));
+    let Some(Ok(Ok(Ok(list)))) = answers.then(read) else {
         return Vec::new();
     };
     let here = list.known().filter(|(_, guest)| guest.node == state.node);

@@ -119,7 +119,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
             findings.push(examine(layout, &node, &settings, &datacenter, *vm).await);
         }
         let vms = (managed.as_slice(), args.vm);
-        notes.extend(leftovers::add(&mut findings, layout, &node, &settings, vms));
+        notes.extend(leftovers::add(&mut findings, layout, &node, &settings, vms).await);
         for vm in &mut findings {
             vm.has_problem = troubled.contains(&vm.vmid);
         }

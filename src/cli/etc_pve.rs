@@ -2,14 +2,13 @@
 //! killed: the kernel does not interrupt a request that pmxcfs has accepted (linux: fs/fuse/dev.c:
 //! request_wait_answer). So another process reads first.
 
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use tokio::task::spawn_blocking;
-use tokio::time::timeout;
-
 use super::status::read_state;
 use super::{blocking, sleep, tell};
+use crate::host::{Threads, hanging_read, watch_reads};
 use crate::model::{GuestKind, VmId};
 use crate::paths::Layout;
 use crate::pve::VmList;
@@ -29,24 +28,30 @@ const CHECK_AGAIN: Duration = Duration::from_millis(20);
 pub(super) fn check_answers(layout: &Layout) -> Result<(), String> {
     match answers_within(layout, WITHIN) {
         true => Ok(()),
-        false => Err(no_answer(layout, WITHIN)),
+        false => Err(no_answer(&layout.pve(), WITHIN)),
     }
 }
 
-/// As [`check_answers`]. A thread then repeats the check, and ends the command with the exit code 1 if /etc/pve begins to
-/// hang. An interrupted release can be repeated, as after a crash.
+/// As [`check_answers`]. A thread then repeats the check, and ends the command with the exit code 1 if /etc/pve or one of
+/// its files begins to hang. An interrupted release can be repeated, as after a crash.
 ///
 /// # Errors
 /// /etc/pve hangs now.
 pub(super) fn check_and_watch(layout: &Layout) -> Result<(), String> {
     check_answers(layout)?;
+    watch_reads(layout.pve());
     let layout = layout.clone();
     let watch = move || {
-        sleep(WITHIN);
-        while answers_within(&layout, AT_WORK) {
+        let hanging = loop {
             sleep(WITHIN);
-        }
-        tell(no_answer(&layout, AT_WORK));
+            if let Some(file) = hanging_read(AT_WORK) {
+                break file;
+            }
+            if !answers_within(&layout, AT_WORK) {
+                break layout.pve();
+            }
+        };
+        tell(no_answer(&hanging, AT_WORK));
         std::process::exit(1);
     };
     if let Err(e) = std::thread::Builder::new().spawn(watch) {
@@ -57,10 +62,10 @@ pub(super) fn check_and_watch(layout: &Layout) -> Result<(), String> {
     Ok(())
 }
 
-fn no_answer(layout: &Layout, limit: Duration) -> String {
+fn no_answer(path: &Path, limit: Duration) -> String {
     format!(
         "{} has not answered for {} s: see `systemctl status pve-cluster corosync`, and try again when it does",
-        layout.pve().display(),
+        path.display(),
         limit.as_secs()
     )
 }
@@ -97,18 +102,17 @@ pub(super) fn answers_within(layout: &Layout, limit: Duration) -> bool {
 pub(super) fn with_deadline<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, String> {
-    blocking(async { timeout(AT_WORK, spawn_blocking(work)).await })?
-        .map_err(|_| format!("no answer within {} s", AT_WORK.as_secs()))?
-        .map_err(|e| e.to_string())
+    static THREADS: Threads = Threads::new(16, AT_WORK);
+    blocking(THREADS.run(work))?.map_err(|e| e.to_string())
 }
 
 /// The message if the cluster has no guest `vm`. `None` if it has one, or if that cannot be read.
 pub(super) fn no_such_vm(layout: &Layout, vm: VmId) -> Option<String> {
     let state = read_state(layout).ok();
-    if state.is_some_and(|state| state.vm(vm).is_some()) || check_answers(layout).is_err() {
+    if state.is_some_and(|state| state.vm(vm).is_some()) {
         return None;
     }
-    let guests = VmList::read(layout).ok()?;
+    let guests = guests(layout)?;
     (!guests.has(vm)).then(|| unknown(vm))
 }
 
@@ -121,11 +125,15 @@ pub(super) fn unknown(vm: VmId) -> String {
 
 /// The kind of `vm` as the cluster lists it. A guest that cannot be looked up counts as a VM.
 pub(super) fn kind(layout: &Layout, vm: VmId) -> GuestKind {
-    let guests = check_answers(layout)
-        .ok()
-        .and_then(|()| VmList::read(layout).ok());
-    let kind = guests.and_then(|guests| guests.get(vm)?.kind);
+    let kind = guests(layout).and_then(|guests| guests.get(vm)?.kind);
     kind.unwrap_or_default()
+}
+
+/// The guests of the cluster, unless their list cannot be read in time.
+fn guests(layout: &Layout) -> Option<VmList> {
+    check_answers(layout).ok()?;
+    let layout = layout.clone();
+    with_deadline(move || VmList::read(&layout)).ok()?.ok()
 }
 
 #[cfg(test)]

@@ -48,12 +48,16 @@ pub(super) fn unknown_profile(settings: &Settings, tags: &[String]) -> Option<St
 /// The same for the VM `vm`; `None` also if its configuration cannot be read.
 pub(super) fn unknown_profile_of(layout: &Layout, vm: VmId) -> Option<String> {
     etc_pve::check_answers(layout).ok()?;
-    let (settings, list) = (
-        read_active_settings(layout).ok()?,
-        VmList::read(layout).ok()?,
-    );
-    let text = pmxcfs::read_vm_config(layout, &list.get(vm)?.node, vm).ok()??;
-    unknown_profile(&settings, &VmConfig::parse(&text).tags)
+    let layout = layout.clone();
+    let read = move || {
+        let (settings, list) = (
+            read_active_settings(&layout).ok()?,
+            VmList::read(&layout).ok()?,
+        );
+        let text = pmxcfs::read_vm_config(&layout, &list.get(vm)?.node, vm).ok()??;
+        unknown_profile(&settings, &VmConfig::parse(&text).tags)
+    };
+    etc_pve::with_deadline(read).ok()?
 }
 
 fn text(managed: &Managed) -> String {

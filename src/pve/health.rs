@@ -3,10 +3,12 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::time::Duration;
 
 use serde::Serialize;
 
 use super::{Pvesh, pmxcfs};
+use crate::host::Threads;
 use crate::host::file::read_bytes;
 use crate::model::sanitize;
 use crate::paths::Layout;
@@ -41,7 +43,7 @@ pub async fn checks(layout: &Layout, pvesh: &Pvesh) -> Vec<Check> {
         Check::from_result(cluster_files(layout)),
         Check::from_result(journal(layout)),
         Check::from_result(config_file(&layout.config_file())),
-        Check::from_result(other_autoscaler(layout)),
+        Check::from_result(search_processes(layout).await),
     ]
 }
 
@@ -118,6 +120,19 @@ fn config_file(path: &Path) -> Result<String, String> {
 
 /// The scripts of the autoscalers for VMs and for containers that this agent replaces. Both run as `python3 …/SCRIPT`.
 const OTHERS: [&str; 2] = ["autoscale.py", "lxc_autoscale.py"];
+
+/// Searches for another autoscaler, with a time limit: the command line of a process that is stuck in the kernel hangs.
+async fn search_processes(layout: &Layout) -> Result<String, String> {
+    static THREADS: Threads = Threads::new(4, Duration::from_secs(10));
+    let layout = layout.clone();
+    let found = THREADS.run(move || other_autoscaler(&layout)).await;
+    found.map_err(|why| {
+        format!(
+            "it is unknown whether another autoscaler runs: cannot read the command line of a process ({why}); \
+             `ps -eo pid,stat,comm` shows a stuck process with the state D"
+        )
+    })?
+}
 
 /// Two autoscalers would undo each other's changes.
 fn other_autoscaler(layout: &Layout) -> Result<String, String> {

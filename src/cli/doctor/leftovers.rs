@@ -1,10 +1,13 @@
 //! VMs with sizes that an agent set, and that no agent restores: VMs that are not managed, and copies without the notes
 //! of their source.
 
+use std::time::Duration;
+
 use super::VmFindings;
 use crate::cli::manage::unknown_profile;
 use crate::cluster::restore::{command, steps, steps_of_stopped};
 use crate::cluster::{Copied, Mounted, Sources, VmFacts, larger_by_notes};
+use crate::host::Threads;
 use crate::model::{GuestKind, Moment, NodeName, OwnerSettings, Settings, VmId};
 use crate::paths::Layout;
 use crate::pve::container::Life;
@@ -12,7 +15,7 @@ use crate::pve::{ContainerCgroup, QemuProcess, VmConfig, VmList, pmxcfs};
 
 /// Adds the findings about the VMs of this node that are not `managed`, and returns notes about all VMs that can be copies or
 /// have a tag with an unknown profile. With `only`, just those about this VM.
-pub(super) fn add(
+pub(super) async fn add(
     findings: &mut Vec<VmFindings>,
     layout: &Layout,
     node: &NodeName,
@@ -31,7 +34,7 @@ pub(super) fn add(
             continue;
         };
         let (config, is_managed) = (VmConfig::parse(&text), managed.contains(&vm));
-        let runs = runs(layout, vm, config.kind());
+        let runs = runs(layout, vm, config.kind()).await;
         if !is_managed && let Some(why) = unknown_profile(settings, &config.tags) {
             notes.push(format!("{} {vm}: {why}", config.kind()));
         }
@@ -96,14 +99,14 @@ pub(super) fn add(
 }
 
 /// Whether `vm` runs. A VM of which this is unknown counts as running.
-fn runs(layout: &Layout, vm: VmId, kind: GuestKind) -> bool {
-    match kind {
-        GuestKind::Qemu => !matches!(QemuProcess::find(layout, vm), Ok(None)),
-        GuestKind::Lxc => {
-            let life = ContainerCgroup::new(layout, vm).life();
-            !matches!(life, Ok(Life::Stopped))
-        }
-    }
+async fn runs(layout: &Layout, vm: VmId, kind: GuestKind) -> bool {
+    static THREADS: Threads = Threads::new(256, Duration::from_secs(2));
+    let layout = layout.clone();
+    let is_stopped = move || match kind {
+        GuestKind::Qemu => matches!(QemuProcess::find(&layout, vm), Ok(None)),
+        GuestKind::Lxc => matches!(ContainerCgroup::new(&layout, vm).life(), Ok(Life::Stopped)),
+    };
+    THREADS.run(is_stopped).await != Ok(true)
 }
 
 /// The commands that restore the owner's settings of `vm`. The second one, `line`, could take memory that a running guest
