@@ -24,7 +24,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("cluster", &["model", "paths", "host", "pve", "config"]),
     ("observe", &["model", "paths", "host", "pve"]),
     ("decide", &["model"]),
-    ("act", &["model", "paths", "pve", "cluster"]),
+    ("act", &["model", "paths", "host", "pve", "cluster"]),
     ("record", &["model", "host", "present"]),
     ("history", &["model"]),
     ("notify", &["model", "host", "present", "pve", "config"]),

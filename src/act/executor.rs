@@ -2,15 +2,16 @@
 //! back.
 
 mod catch_up;
+mod decision;
 mod restore;
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{self, Baseline, Mounted, pause};
+use crate::host::Threads;
 use crate::model::{
     Amount, ByHand, Change, Done, GuestKind, Lever, Moment, NodeName, Outcome, Reading, Slots, VmId,
 };
@@ -18,7 +19,7 @@ use crate::paths::Layout;
 use crate::pve::{CommandLimits, Qm, VmConfig, pmxcfs};
 
 use super::actuator::Actuator;
-use super::blocking::blocking;
+use super::blocking::{FILES_LIMIT, blocking};
 use super::guest::{self, GuestReaction, POLL_INTERVAL};
 use super::judge::{CommandResult, EDITED, RETAGGED, judge};
 use super::levers;
@@ -26,11 +27,7 @@ use super::lxc::Lxc;
 use super::qemu::Qemu;
 use super::setter::{SetError, Setter};
 use super::slots::{QmSlots, Slot};
-
-/// The age at which a remaining shrink of a VM is dropped: its need can have grown since the decision.
-const SHRINKS_EXPIRE_AFTER: Duration = Duration::from_secs(10);
-/// The same for a growth, which does no harm if it is late. The change before it can take 20 s or more.
-const GROWTHS_EXPIRE_AFTER: Duration = Duration::from_secs(60);
+use decision::Decision;
 
 /// A report of the executor to the daemon.
 #[derive(Debug, Clone, PartialEq)]
@@ -115,30 +112,25 @@ impl Executor {
         tags: &[String],
         reports: mpsc::UnboundedSender<Report>,
     ) {
-        let ordered = Instant::now();
+        let at = Instant::now();
+        let decision = Decision { at, tags };
         for change in changes {
             let started = Instant::now();
-            let expires_after = match change.grows() {
-                true => GROWTHS_EXPIRE_AFTER,
-                false => SHRINKS_EXPIRE_AFTER,
-            };
             let slot = match slot.take() {
                 Some(slot) => Ok(slot),
-                None => match self.slots.next_slot().await {
-                    Ok(_) if ordered.elapsed() > expires_after => Err(format!(
-                        "it was decided more than {} s ago, and the need can have changed; apply it again",
-                        expires_after.as_secs()
-                    )),
-                    slot => slot,
-                },
+                None => self.slots.next_slot().await,
             };
+            let slot = slot.and_then(|slot| decision.check_age(&change).map(|()| slot));
             let (outcome, now) = match slot {
                 Ok(slot) => match change.lever.guest() {
                     GuestKind::Qemu => {
-                        self.attempt(&self.qemu, &change, tags, slot, &reports)
+                        self.attempt(&self.qemu, &change, decision, slot, &reports)
                             .await
                     }
-                    GuestKind::Lxc => self.attempt(&self.lxc, &change, tags, slot, &reports).await,
+                    GuestKind::Lxc => {
+                        self.attempt(&self.lxc, &change, decision, slot, &reports)
+                            .await
+                    }
                 },
                 Err(why) => {
                     let seen = match change.lever.guest() {
@@ -162,8 +154,15 @@ impl Executor {
     }
 
     /// Completes or reverts changes that an earlier process left unfinished.
-    pub fn recover(&self) {
-        self.lxc.recover();
+    pub async fn recover(&self) {
+        static THREADS: Threads = Threads::new(2, FILES_LIMIT);
+        let lxc = self.lxc.clone();
+        if let Err(why) = THREADS.run(move || lxc.recover()).await {
+            tracing::warn!(
+                "cannot read {}: {why}; a container can keep a lowered soft limit until the next start of the agent",
+                self.layout.lowered_dir().display()
+            );
+        }
     }
 
     /// Makes one change. The slot is free again while the value settles.
@@ -171,11 +170,11 @@ impl Executor {
         &self,
         actuator: &impl Actuator,
         change: &Change,
-        tags: &[String],
+        decision: Decision<'_>,
         slot: Slot,
         reports: &mpsc::UnboundedSender<Report>,
     ) -> (Outcome, Reading<Amount>) {
-        let made = slot.during(self.make_change(actuator, change, tags, reports));
+        let made = slot.during(self.make_change(actuator, change, decision, reports));
         let made = match made.await {
             Ok(made) => made,
             Err(why) => return (why, actuator.read(change.vm, change.lever).await),
@@ -210,7 +209,7 @@ impl Executor {
         &self,
         actuator: &A,
         change: &Change,
-        tags: &[String],
+        decision: Decision<'_>,
         reports: &mpsc::UnboundedSender<Report>,
     ) -> Result<AttemptedChange<A::Before>, Outcome> {
         let decided_with = self.config(change.vm).await.map_err(Outcome::Skipped)?;
@@ -223,7 +222,7 @@ impl Executor {
 
         // The tags select the VM and its profile. They are checked before `prepare`, which would store a new baseline
         // for a VM that was just released.
-        if self.config(change.vm).await.map_err(Outcome::Skipped)?.tags != tags {
+        if self.config(change.vm).await.map_err(Outcome::Skipped)?.tags != decision.tags {
             return Err(Outcome::Skipped(RETAGGED.to_owned()));
         }
         let config = self.prepare(change, reports).await;
@@ -237,6 +236,8 @@ impl Executor {
         }
         actuator.reconcile(change, &config).await?;
         let before = actuator.before(change).await;
+        // The checks above can be slow, for example while `qm config` waits.
+        decision.check_age(change).map_err(Outcome::Skipped)?;
         let mut ran = actuator.set(change, &config).await;
         let written = self.config(change.vm).await;
         // The agent raises the limit of a container in the kernel itself, so the limit does not prove that `pct` worked.

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
+use crate::host::Threads;
 use crate::model::{Amount, Change, Lever, Mib, Moment, VmId};
 use crate::paths::Layout;
 use crate::pve::process::QemuProcess;
@@ -58,7 +58,7 @@ pub(super) async fn guest_reaction(
         _ if !change.grows() => GuestReaction::UsesAll,
         (Lever::Vcpus, _, Amount::Cpu(to)) => {
             let (layout, vm) = (layout.clone(), change.vm);
-            let seen = read_process(move || Ok(vcpus(&layout, vm, to.ceil()))).await;
+            let seen = read_process(vm, move || Ok(vcpus(&layout, vm, to.ceil()))).await;
             seen.unwrap_or_else(GuestReaction::Unreported)
         }
         (Lever::Dimm, Amount::Memory(from), Amount::Memory(to)) => {
@@ -69,18 +69,14 @@ pub(super) async fn guest_reaction(
     }
 }
 
-/// The time limit for files of a VM's process and control group.
-const PROCESS_LIMIT: Duration = Duration::from_secs(2);
-
-/// Runs `read` in a thread that may block, with a time limit.
+/// Runs `read`, which reads files of the process or the control group of `vm`, in a thread that may block.
 pub(super) async fn read_process<T: Send + 'static>(
+    vm: VmId,
     read: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
-    match timeout(PROCESS_LIMIT, spawn_blocking(read)).await {
-        Ok(Ok(result)) => result,
-        Ok(Err(e)) => Err(e.to_string()),
-        Err(_) => Err("reading its files in /proc and /sys/fs/cgroup takes too long".to_owned()),
-    }
+    static THREADS: Threads = Threads::new(48, Duration::from_secs(2));
+    let read = THREADS.run_for(vm, read).await;
+    read.map_err(|_| "reading its files in /proc and /sys/fs/cgroup takes too long".to_owned())?
 }
 
 /// Checks that Proxmox VE finds the process of `vm`. Otherwise `qm set` takes the VM for a stopped one and changes only
@@ -92,7 +88,7 @@ pub(super) async fn check_process(layout: &Layout, vm: VmId) -> Result<(), Strin
         Ok(None) => Err("its process is gone".to_owned()),
         Err(e) => Err(e.to_string()),
     };
-    read_process(find).await
+    read_process(vm, find).await
 }
 
 /// The thread of a vCPU that the guest does not bring online never runs.

@@ -142,7 +142,7 @@ pub(super) async fn read(layout: &Layout, vm: VmId, lever: Lever) -> Reading<Amo
     let now = Moment::now();
     if lever == Lever::Cpulimit {
         let cgroup = Cgroup::new(layout, vm);
-        let limit = read_process(move || cgroup.cpu_limit().map_err(|e| e.to_string()));
+        let limit = read_process(vm, move || cgroup.cpu_limit().map_err(|e| e.to_string()));
         match limit.await {
             Ok(Some(limit)) => return Reading::known(Amount::Cpu(limit), now, Source::Cgroup),
             // Without a quota the number of vCPUs is the limit.

@@ -5,14 +5,16 @@
 //! follows. The agent watches the container after each of the two steps and reverts the shrink at the first sign of
 //! harm.
 
-use std::fs::{self, File};
-use std::io::{self, Read};
-use std::path::PathBuf;
+mod group;
+mod lowered;
+
+use std::io;
 use std::time::Duration;
 
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
+use crate::host::Threads;
 use crate::model::{Amount, Change, Cores, Lever, Mib, Moment, Outcome, Reading, Source, VmId};
 use crate::paths::Layout;
 use crate::pve::container::{ContainerMemory, USED_CACHE};
@@ -24,6 +26,8 @@ use super::guest::GuestReaction;
 use super::judge::{CommandResult, EDITED};
 use super::levers;
 use super::setter::Setter;
+pub(super) use group::Group;
+use lowered::restore_soft_limit;
 
 /// The time for which a container is watched after each of the two steps of a shrink. The kernel's OOM killer acts
 /// within a second (measured).
@@ -40,6 +44,9 @@ const LEAST_ROOM: Mib = Mib(8);
 /// The time in which pvestatd moves a container to its CPUs: twice its interval of 10 s.
 const REBALANCED: Duration = Duration::from_secs(20);
 
+/// One thread writes and removes the notes about lowered limits, so that they keep their order.
+static NOTES: Threads = Threads::new(1, FILES_LIMIT);
+
 /// Changes the levers of containers.
 #[derive(Debug, Clone)]
 pub(super) struct Lxc {
@@ -53,46 +60,8 @@ impl Lxc {
         Self { layout, pct }
     }
 
-    /// Restores the soft limits of containers whose shrink was interrupted because the agent was killed.
-    pub(super) fn recover(&self) {
-        let entries = fs::read_dir(self.layout.lowered_dir());
-        for entry in entries.into_iter().flatten().flatten() {
-            let name = entry.file_name();
-            let Some(vm) = name.to_str().and_then(|name| name.parse().ok()) else {
-                continue;
-            };
-            // The note is empty if the container had a soft limit, or if the agent was killed while it wrote the note.
-            let mut note = String::new();
-            let file = File::open(entry.path());
-            let _ = file.and_then(|file| file.take(64).read_to_string(&mut note));
-            let had_soft_limit = note != NO_LIMIT;
-            if let Err(e) = restore_soft_limit(&self.group(vm), had_soft_limit) {
-                tracing::warn!(
-                    "CT {vm}: its soft memory limit could not be put back after a shrink that was cut off: {e}"
-                );
-            }
-            self.forget_lowered(vm);
-        }
-    }
-
-    /// Stores on disk that the soft limit of `vm` is about to be lowered, and whether it had one.
-    fn note_lowered(&self, vm: VmId, had_soft_limit: bool) -> io::Result<()> {
-        fs::create_dir_all(self.layout.lowered_dir())?;
-        let note = if had_soft_limit { "" } else { NO_LIMIT };
-        fs::write(self.lowered(vm), note)
-    }
-
-    fn forget_lowered(&self, vm: VmId) {
-        // The next start handles a note that could not be removed, and restores the same limit again.
-        let _ = fs::remove_file(self.lowered(vm));
-    }
-
-    fn lowered(&self, vm: VmId) -> PathBuf {
-        self.layout.lowered_dir().join(vm.to_string())
-    }
-
-    fn group(&self, vm: VmId) -> ContainerCgroup {
-        ContainerCgroup::new(&self.layout, vm)
+    fn group(&self, vm: VmId) -> Group {
+        Group::new(&self.layout, vm)
     }
 
     /// Sets the memory with `pct`, and nothing else.
@@ -112,7 +81,7 @@ impl Lxc {
     /// memory above the owner's value is removed in small steps, each of which is watched. A step that harms the
     /// container is reverted, and no step follows it.
     pub(super) async fn restore_memory(&self, vm: VmId, to: Mib) -> Option<CommandResult> {
-        let has = match self.group(vm).memory_limit() {
+        let has = match self.group(vm).memory_limit().await {
             Ok(Some(has)) if has > to => has,
             Ok(Some(_)) => return Some(self.grow(vm, to).await),
             Err(e) if !e.is_missing() => return Some(unreadable(&e)),
@@ -125,7 +94,8 @@ impl Lxc {
         if ran != CommandResult::Returned || next == to {
             return Some(ran);
         }
-        let is_lower = matches!(self.group(vm).memory_limit(), Ok(Some(limit)) if limit < has);
+        let is_lower =
+            matches!(self.group(vm).memory_limit().await, Ok(Some(limit)) if limit < has);
         let kept = || CommandResult::Failed(format!("the kernel keeps the limit of {has}"));
         (!is_lower).then(kept)
     }
@@ -133,17 +103,16 @@ impl Lxc {
     /// Shrinks the memory in two steps, and reverts them at the first sign of harm.
     async fn shrink(&self, vm: VmId, from: Mib, to: Mib) -> CommandResult {
         let group = self.group(vm);
-        let had_soft_limit = match group.has_soft_limit() {
+        let had_soft_limit = match group.read(ContainerCgroup::has_soft_limit).await {
             Ok(had) => had,
             Err(e) => return unreadable(&e),
         };
         let lxc = self.clone();
-        let note = spawn_blocking(move || lxc.note_lowered(vm, had_soft_limit));
         // A shrink that waited for a hanging disk would be outdated.
-        let noted = timeout(FILES_LIMIT, note)
-            .await
-            .unwrap_or_else(|late| Ok(Err(late.into())));
-        if let Err(e) = noted.unwrap_or_else(|e| Err(e.into())) {
+        let noted = NOTES
+            .run(move || lxc.note_lowered(vm, had_soft_limit))
+            .await;
+        if let Err(e) = noted.map_err(io::Error::other).flatten() {
             let path = self.layout.lowered_dir();
             return CommandResult::Failed(format!("{} cannot be written: {e}", path.display()));
         }
@@ -152,31 +121,26 @@ impl Lxc {
             Err(ran) => ran,
         };
         // The soft limit is set to match the present hard limit, whether the shrink succeeded or not.
-        let lxc = self.clone();
-        let restored = spawn_blocking(move || {
-            restore_soft_limit(&group, had_soft_limit).map(|()| lxc.forget_lowered(vm))
-        });
-        if let Ok(Err(e)) = restored.await {
-            tracing::warn!("CT {vm}: its soft memory limit could not be put back: {e}");
+        let restored = spawn_blocking(move || restore_soft_limit(&group.files, had_soft_limit));
+        match restored.await.map_err(io::Error::other).flatten() {
+            Ok(()) => {
+                let lxc = self.clone();
+                // A note that stays does no harm.
+                let _ = NOTES.run(move || lxc.forget_lowered(vm)).await;
+            }
+            Err(e) => tracing::warn!("CT {vm}: its soft memory limit could not be put back: {e}"),
         }
         ran
     }
 
     /// Sets the new size with `pct`, and restores the previous size if the new one harms the container.
-    async fn set_watched(
-        &self,
-        vm: VmId,
-        group: &ContainerCgroup,
-        from: Mib,
-        to: Mib,
-    ) -> CommandResult {
-        let before = match group.memory() {
+    async fn set_watched(&self, vm: VmId, group: &Group, from: Mib, to: Mib) -> CommandResult {
+        let before = match group.memory().await {
             Ok(before) => before,
             Err(e) => return unreadable(&e),
         };
         // An admin can have set another size while the soft limit was watched.
-        let is_unchanged = || matches!(group.memory_limit(), Ok(Some(limit)) if limit == from);
-        if !is_unchanged() {
+        if !group.has_limit(from).await {
             return CommandResult::Declined(EDITED.to_owned());
         }
         let ran = self.set_memory(vm, to).await;
@@ -188,7 +152,7 @@ impl Lxc {
             return ran;
         }
         // `pct` does not set the kernel's limit if the configuration already had this size.
-        if is_unchanged()
+        if group.has_limit(from).await
             && let Err(e) = set_limits(group, to).await
         {
             tracing::debug!("CT {vm}: {e}; `pct set` has set the limits alone");
@@ -203,7 +167,7 @@ impl Lxc {
     }
 
     /// Restores the previous memory of the container. Returns `why`, with the errors of the restoration.
-    async fn give_back(&self, vm: VmId, group: &ContainerCgroup, from: Mib, why: String) -> String {
+    async fn give_back(&self, vm: VmId, group: &Group, from: Mib, why: String) -> String {
         // The kernel's limit is set first, because `pct` needs a second to start.
         let mut result = match raise_limits(group, from).await {
             Ok(()) => why,
@@ -224,20 +188,6 @@ impl Lxc {
     }
 }
 
-/// The content of the note for a container that had no soft limit.
-const NO_LIMIT: &str = "max";
-
-/// Sets the soft limit to match the hard limit, or removes it if the container had none.
-fn restore_soft_limit(group: &ContainerCgroup, had_soft_limit: bool) -> io::Result<()> {
-    match group.memory_limit() {
-        Ok(Some(limit)) if had_soft_limit => group.set_soft_limit(limit),
-        Ok(_) => group.lift_soft_limit(),
-        // The container has stopped, and its limits no longer exist.
-        Err(e) if e.is_missing() => Ok(()),
-        Err(e) => Err(io::Error::other(e)),
-    }
-}
-
 /// The result if a container's control group cannot be read: the container has stopped, or the kernel reported an
 /// error.
 fn unreadable(error: &ReadError) -> CommandResult {
@@ -249,15 +199,15 @@ fn unreadable(error: &ReadError) -> CommandResult {
 }
 
 /// Sets the soft limit to `to` and watches the container. The error is the result of the shrink.
-async fn try_soft_limit(group: &ContainerCgroup, to: Mib) -> Result<(), CommandResult> {
-    let before = group.memory().map_err(|e| unreadable(&e))?;
-    let lowered = group.clone();
+async fn try_soft_limit(group: &Group, to: Mib) -> Result<(), CommandResult> {
+    let before = group.memory().await.map_err(|e| unreadable(&e))?;
+    let lowered = group.files.clone();
     // The kernel reclaims the memory above the limit before the call returns, which can take a while.
     let set = spawn_blocking(move || lowered.set_soft_limit(to)).await;
     let set = set.map_err(io::Error::other).flatten();
     set.map_err(|e| CommandResult::Failed(format!("its soft memory limit cannot be set: {e}")))?;
     watch(group, &before, to).await?;
-    check_room(&group.memory().map_err(|e| unreadable(&e))?, to)
+    check_room(&group.memory().await.map_err(|e| unreadable(&e))?, to)
 }
 
 /// Refuses a hard `limit` that leaves the container no room for another process.
@@ -271,28 +221,24 @@ fn check_room(memory: &ContainerMemory, limit: Mib) -> Result<(), CommandResult>
 }
 
 /// Sets the limits unless the container has more, as after an edit by an admin. Only a watched shrink lowers a limit.
-async fn raise_limits(group: &ContainerCgroup, limit: Mib) -> io::Result<()> {
-    match group.memory_limit() {
+async fn raise_limits(group: &Group, limit: Mib) -> io::Result<()> {
+    match group.memory_limit().await {
         Ok(Some(has)) if has > limit => Ok(()),
         _ => set_limits(group, limit).await,
     }
 }
 
-async fn set_limits(group: &ContainerCgroup, limit: Mib) -> io::Result<()> {
-    let group = group.clone();
+async fn set_limits(group: &Group, limit: Mib) -> io::Result<()> {
+    let group = group.files.clone();
     let set = spawn_blocking(move || group.set_limits(limit));
     set.await.map_err(io::Error::other)?
 }
 
 /// Watches a container with the new `limit`. The error is [`CommandResult::Undone`] if the container needs more.
-async fn watch(
-    group: &ContainerCgroup,
-    before: &ContainerMemory,
-    limit: Mib,
-) -> Result<(), CommandResult> {
+async fn watch(group: &Group, before: &ContainerMemory, limit: Mib) -> Result<(), CommandResult> {
     let deadline = Instant::now() + WATCH;
     loop {
-        let now = group.memory().map_err(|e| unreadable(&e))?;
+        let now = group.memory().await.map_err(|e| unreadable(&e))?;
         if let Some(harm) = harm(before, &now) {
             return Err(CommandResult::Undone(harm.to_owned()));
         }
@@ -333,16 +279,16 @@ impl Actuator for Lxc {
 
     async fn read(&self, guest: VmId, lever: Lever) -> Reading<Amount> {
         let group = self.group(guest);
-        let cpus = || group.cpus().map(Amount::vcpus);
+        let cpus = || group.read(|files| files.cpus().map(Amount::vcpus));
         let amount = match lever {
-            Lever::Cores => cpus(),
-            Lever::Quota => match group.common.cpu_limit() {
+            Lever::Cores => cpus().await,
+            Lever::Quota => match group.read(|files| files.common.cpu_limit()).await {
                 Ok(Some(limit)) => Ok(Amount::Cpu(limit)),
                 // Without a quota the number of CPUs is the limit.
-                Ok(None) => cpus(),
+                Ok(None) => cpus().await,
                 Err(e) => Err(e),
             },
-            _ => match group.memory_limit() {
+            _ => match group.memory_limit().await {
                 Ok(Some(limit)) => Ok(Amount::Memory(limit)),
                 Ok(None) => return Reading::unknown("the container runs without a memory limit"),
                 Err(e) => Err(e),
@@ -372,7 +318,7 @@ impl Actuator for Lxc {
                 CommandResult::from_set(self.pct.set(vm, &[("cores", to.ceil().to_string())]).await)
             }
             // A quota of all CPUs is the same as no limit. Proxmox VE refuses the value 0 for a running container.
-            (_, _, Amount::Cpu(to)) => match self.group(vm).cpus() {
+            (_, _, Amount::Cpu(to)) => match self.group(vm).read(ContainerCgroup::cpus).await {
                 Ok(cpus) if to >= Cores::whole(cpus) => {
                     let delete = [("delete", "cpulimit".to_owned())];
                     CommandResult::from_set(self.pct.set(vm, &delete).await)

@@ -192,9 +192,11 @@ impl Setter {
         self.qm.revert(vm, option).await.map(|_| ())
     }
 
-    /// Forgets the checked configurations of the guests that do not exist.
+    /// Forgets the checked configurations and the marker files of the guests that do not exist.
     pub(super) fn forget_checks(&self, exists: impl Fn(VmId) -> bool) {
-        self.checked().retain(|vm, _| exists(*vm));
+        for (vm, _) in self.checked().extract_if(|vm, _| !exists(*vm)) {
+            self.qm.forget(vm);
+        }
     }
 
     /// The guests on which a `qm` of an earlier process is still running.

@@ -44,9 +44,10 @@ pub fn order_release(
 /// # Errors
 /// The order cannot be removed and is still valid.
 pub fn end_release(files: &impl SharedFiles, vm: VmId) -> Result<bool, FilesError> {
-    match files.read(&path(vm))? {
-        Some(_) => files.remove(&path(vm)),
-        None => Ok(false),
+    match files.read(&path(vm)) {
+        Ok(None) => Ok(false),
+        // An unreadable file also counts as an order.
+        Ok(Some(_)) | Err(_) => files.remove(&path(vm)),
     }
 }
 

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
-use tokio::task::spawn_blocking;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::certificates::Certificates;
 use super::changes::Changes;
@@ -24,6 +23,7 @@ use super::releases::Releases;
 use super::reports::reports;
 use super::runtimes::within;
 use super::spent::SpentElsewhere;
+use super::startup::{from_disk, name_of_node};
 use super::store::Store;
 use super::users::Users;
 use super::{DaemonError, Options};
@@ -37,11 +37,8 @@ use crate::metrics::Exporter;
 use crate::model::{Change, Done, Event, EventKind, Moment, NodeName, Resource, VmId};
 use crate::observe::Observer;
 use crate::paths::Layout;
-use crate::pve::{CommandLimits, Qm, node_name};
+use crate::pve::{CommandLimits, Qm};
 use crate::record::{self, State, Watch};
-
-/// The time limit at the start for reading the node's name from /etc/pve.
-const NAME_WITHIN: Duration = Duration::from_secs(10);
 
 /// The number of seconds for which a single decision waits for the policy programs: longer than a program may take to
 /// start.
@@ -110,11 +107,19 @@ impl Agent {
         let config = Configuration::open(&layout, keeps).await?;
         let node = name_of_node(&layout).await?;
         let failures = FailureLog::default();
-        let (store, learned) = Store::open(&layout, keeps, &failures);
-        let last = record::history::last_changes(&layout.data_dir()).unwrap_or_else(|e| {
-            tracing::warn!("the history cannot be read: {e}; `status` shows no earlier changes");
-            BTreeMap::new()
-        });
+        let log = failures.clone();
+        let read = move |layout: &Layout| {
+            let last = record::history::last_changes(&layout.data_dir()).unwrap_or_else(|e| {
+                tracing::warn!(
+                    "the history cannot be read: {e}; `status` shows no earlier changes"
+                );
+                BTreeMap::new()
+            });
+            let releases = Releases::open(layout.releases_dir());
+            (Store::open(layout, keeps, &log), last, releases)
+        };
+        let ((store, learned), last, releases) =
+            from_disk(&layout.data_dir(), &layout, read).await?;
         let qm = Qm::new(&layout, CommandLimits::default());
         let still_running = qm.still_running();
         if keeps {
@@ -136,7 +141,7 @@ impl Agent {
             past_peaks: PastPeaks::new(&layout),
             programs: Programs::default(),
             shown: Shown::new(keeps.then(|| layout.state_file()), &failures),
-            commands: Commands::new(Releases::open(layout.releases_dir()), still_running),
+            commands: Commands::new(releases, still_running),
             ticks: TickMeter::default(),
             failures,
             users,
@@ -163,12 +168,12 @@ impl Agent {
     }
 
     /// Reads the node and its VMs for the first time, and opens the sockets.
-    pub(super) async fn start(&mut self) {
+    pub(super) async fn start(&mut self) -> Result<(), DaemonError> {
         if !self.options.dry_run {
-            self.executor.recover();
+            self.executor.recover().await;
         }
-        self.outlets
-            .open(&self.config.notify, &self.layout, &self.node);
+        let notify = &self.config.notify;
+        self.outlets.open(notify, &self.layout, &self.node).await?;
         let readings = self.observe().await;
         let presence = readings.presence();
         let managed = presence.values().filter(|vm| vm.owner == self.node).count();
@@ -190,6 +195,7 @@ impl Agent {
         }
         self.open_socket();
         self.open_certificates();
+        Ok(())
     }
 
     /// Starts the service that sends the node's certificate to the process of the web page.
@@ -348,7 +354,7 @@ impl Agent {
         self.close().await;
         // If a shrink of a container was interrupted, the container must get its previous soft limit back.
         if !self.options.dry_run {
-            self.executor.recover();
+            self.executor.recover().await;
         }
         // This comes last, because a program can be stuck in the kernel.
         self.programs.stop();
@@ -373,16 +379,4 @@ impl Agent {
             kind,
         });
     }
-}
-
-async fn name_of_node(layout: &Layout) -> Result<NodeName, DaemonError> {
-    let layout = layout.clone();
-    let read = timeout(NAME_WITHIN, spawn_blocking(move || node_name(&layout)));
-    let why = match read.await {
-        Ok(Ok(Ok(name))) => return Ok(name),
-        Ok(Ok(Err(e))) => e.to_string(),
-        Ok(Err(e)) => e.to_string(),
-        Err(_) => format!("/etc/pve did not answer within {} s", NAME_WITHIN.as_secs()),
-    };
-    Err(DaemonError::Node(why))
 }

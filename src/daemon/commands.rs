@@ -16,6 +16,7 @@ use super::releases::Releases;
 use crate::act::Executor;
 use crate::api::{Answer, Problem, Request};
 use crate::model::{Done, Hold, VmId};
+use crate::record::{HourlyWarnings, OpenRelease};
 
 pub(super) use records::{DETAIL_MAX, outcome};
 
@@ -31,8 +32,8 @@ pub(super) enum Ended {
     Attempt(VmId, Result<Finished, String>),
     /// There is nothing to release; with the reason.
     Pointless(VmId, String),
-    /// The agent repaired the settings that an interrupted change left, as far as possible.
-    Repair(VmId),
+    /// The agent repaired the settings that an interrupted change left, as far as possible. The text is the result.
+    Repair(VmId, String),
     /// The hints or limits of a VM were changed, or not. The value says whether the request was a copy of an earlier one.
     UserSettings(VmId, Request, Result<bool, Problem>),
     /// The settings of the cluster were replaced.
@@ -65,6 +66,7 @@ pub(super) struct Commands {
     still_running: BTreeSet<VmId>,
     /// The time of the last repair of each VM.
     repairs: BTreeMap<VmId, Instant>,
+    repair_results: HourlyWarnings,
     /// `prepare` commands that wait for the end of a change of the same VM.
     waiting: Vec<Request>,
     /// The number of running tasks.
@@ -91,6 +93,7 @@ impl Commands {
             preparing: BTreeSet::new(),
             still_running,
             repairs: BTreeMap::new(),
+            repair_results: HourlyWarnings::default(),
             waiting: Vec::new(),
             running: 0,
             begun: Instant::now(),
@@ -150,16 +153,13 @@ impl Commands {
     }
 
     /// Runs `work` to repair the settings of `vm`, unless a command is working on the VM or the last repair is recent.
-    pub(super) fn repair(&mut self, vm: VmId, work: impl Future<Output = ()> + Send + 'static) {
+    pub(super) fn repair(&mut self, vm: VmId, work: impl Future<Output = String> + Send + 'static) {
         let tried = self.repairs.get(&vm);
         let rests = tried.is_some_and(|tried| tried.elapsed() < REPAIR_AGAIN);
         if !self.work_on(vm) && !rests {
             self.repairs.insert(vm, Instant::now());
             self.preparing.insert(vm);
-            self.spawn(async move {
-                work.await;
-                Ended::Repair(vm)
-            });
+            self.spawn(async move { Ended::Repair(vm, work.await) });
         }
     }
 
@@ -174,7 +174,7 @@ impl Commands {
     }
 
     /// The unfinished releases.
-    pub(super) fn open_releases(&self) -> Vec<crate::record::OpenRelease> {
+    pub(super) fn open_releases(&self) -> Vec<OpenRelease> {
         self.releases.all()
     }
 

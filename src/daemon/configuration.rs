@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
+use super::DaemonError;
+use super::startup::from_disk;
 use crate::cluster::{self, ActiveSettings, FilesError, Mounted, SharedSettings};
-use crate::config::LoadError;
 use crate::model::{Hook, Pause, Settings};
 use crate::notify;
 use crate::observe::BlockingWorker;
@@ -51,14 +52,16 @@ impl Configuration {
     ///
     /// # Errors
     /// The node's own file cannot be used.
-    pub(super) async fn open(layout: &Layout, keeps: bool) -> Result<Self, LoadError> {
+    pub(super) async fn open(layout: &Layout, keeps: bool) -> Result<Self, DaemonError> {
         let mut watcher = BlockingWorker::new(Mounted::new(layout.clone()));
         let known = match watcher.read(FIRST_LOOK, read_cluster_settings).await {
             Some(Ok(text)) => SharedSettings::Text(text),
             Some(Err(why)) => SharedSettings::Unread(why.to_string()),
             None => SharedSettings::Unread(format!("no answer for {} s", FIRST_LOOK.as_secs())),
         };
-        let active = cluster::active_settings::<notify::Settings>(layout, &known)?;
+        let shared = known.clone();
+        let read = move |layout: &Layout| cluster::active_settings(layout, &shared);
+        let active = from_disk(&layout.config_file(), layout, read).await??;
         let mut configuration = Self {
             layout: layout.clone(),
             settings: Settings::default(),

@@ -26,6 +26,7 @@ impl Agent {
         let advance = self.observer.take_clock_advance();
         if !advance.is_zero() {
             self.learned.postpone(advance);
+            self.watch.postpone(advance);
             self.learned.vms().for_each(|vm| self.store.note_change(vm));
         }
         self.observed = self.began.elapsed();
@@ -101,14 +102,9 @@ impl Agent {
             left.entry(*vm).or_default().push(*option);
         }
         for (vm, options) in left {
-            let (executor, kind) = (self.executor.clone(), self.observer.vm_ref(vm).kind);
-            self.commands.repair(vm, async move {
-                let result = executor.revert_pending(vm, &options).await;
-                tracing::info!(
-                    VMID = vm.get(),
-                    "{kind} {vm}: an interrupted change had left a pending value: {result}"
-                );
-            });
+            let executor = self.executor.clone();
+            let revert = async move { executor.revert_pending(vm, &options).await };
+            self.commands.repair(vm, revert);
         }
     }
 

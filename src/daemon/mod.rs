@@ -28,6 +28,7 @@ mod releases;
 mod reports;
 mod runtimes;
 mod spent;
+mod startup;
 mod store;
 mod user_orders;
 mod users;
@@ -113,7 +114,7 @@ async fn work(
         return Ok(Some(agent.once().await));
     }
     let mut signals = Signals::new()?;
-    agent.start().await;
+    agent.start().await?;
     let why = serve(&mut agent, &mut signals).await;
     tell_systemd("STOPPING=1");
     agent.stop(why).await;

@@ -105,7 +105,7 @@ pub async fn release(layout: &Layout, vm: VmId) -> Result<Released, DaemonError>
         let why = format!("a change of VM {vm} is still in progress: try again in a moment");
         return Err(DaemonError::Node(why));
     }
-    executor.recover();
+    executor.recover().await;
     let datacenter = datacenter(layout, &settings).map_err(|e| DaemonError::Node(e.to_string()))?;
 
     // If the VM is not on this node, `pointless` reports this below.

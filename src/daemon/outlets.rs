@@ -10,7 +10,9 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 
+use super::DaemonError;
 use super::figures::FailureLog;
+use super::startup::from_disk;
 use crate::model::{Boundary, Event, NodeName};
 use crate::notify::{self, NodeContext, Notifier};
 use crate::paths::Layout;
@@ -68,14 +70,24 @@ impl Outlets {
     }
 
     /// Adds the notification channels.
-    pub(super) fn open(&mut self, settings: &notify::Settings, layout: &Layout, node: &NodeName) {
+    pub(super) async fn open(
+        &mut self,
+        settings: &notify::Settings,
+        layout: &Layout,
+        node: &NodeName,
+    ) -> Result<(), DaemonError> {
         let context = NodeContext::new(node.clone(), layout.root());
-        let spool = layout.data_dir().join("spool");
-        // If the directory cannot be created, the notifier reports this at its first write.
-        let _ = std::fs::create_dir_all(&spool);
-        let notifier = Arc::new(Notifier::start(settings, &spool, context));
+        let place = layout.data_dir().join("spool");
+        let (settings, spool) = (settings.clone(), place.clone());
+        let start = move |_: &Layout| {
+            // If the directory cannot be created, the notifier reports this at its first write.
+            let _ = std::fs::create_dir_all(&spool);
+            Notifier::start(&settings, &spool, context)
+        };
+        let notifier = Arc::new(from_disk(&place, layout, start).await?);
         self.notifier = Some(Arc::clone(&notifier));
         self.write_with(layout, Some(notifier));
+        Ok(())
     }
 
     fn write_with(&mut self, layout: &Layout, notifier: Option<Arc<Notifier>>) {

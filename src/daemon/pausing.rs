@@ -2,22 +2,21 @@
 
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
-
 use crate::api::{Paused, Problem, ProblemCode, Resumed};
 use crate::cluster::{Mounted, pause};
+use crate::host::Threads;
 use crate::model::{Actor, Moment, NodeName, Pause, PauseScope};
 use crate::paths::Layout;
 
 /// The time limit for a change in /etc/pve. A write blocks while the cluster synchronises, and fails with "busy" after
 /// 10 s (pve-facts 7.7).
-const WITHIN: Duration = Duration::from_secs(15);
+pub(super) const WITHIN: Duration = Duration::from_secs(15);
 
 /// One access to the pause of `scope` at a time, so that a blocked /etc/pve occupies one thread and not the whole thread
 /// pool. The pause of the node waits neither for that of the cluster, nor for hints and limits.
-fn turn(scope: PauseScope) -> &'static Semaphore {
-    static NODE: Semaphore = Semaphore::const_new(1);
-    static CLUSTER: Semaphore = Semaphore::const_new(1);
+fn turn(scope: PauseScope) -> &'static Threads {
+    static NODE: Threads = Threads::new(1, WITHIN);
+    static CLUSTER: Threads = Threads::new(1, WITHIN);
     match scope {
         PauseScope::Node => &NODE,
         PauseScope::Cluster => &CLUSTER,
@@ -97,20 +96,8 @@ fn failed(why: String) -> Problem {
 
 /// Runs `work`, which accesses /etc/pve, for a limited time, when it is its `turn`.
 pub(super) async fn blocking<T: Send + 'static>(
-    turn: &'static Semaphore,
+    turn: &'static Threads,
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
-    let silent = || format!("no answer within {} s", WITHIN.as_secs());
-    let turn = tokio::time::timeout(WITHIN, turn.acquire()).await;
-    // The semaphore is never closed.
-    let turn = turn.map_err(|_| silent())?.map_err(|e| e.to_string())?;
-    let work = move || {
-        let _turn = turn;
-        work()
-    };
-    match tokio::time::timeout(WITHIN, tokio::task::spawn_blocking(work)).await {
-        Ok(Ok(result)) => result,
-        Ok(Err(e)) => Err(e.to_string()),
-        Err(_) => Err(silent()),
-    }
+    turn.run(work).await.map_err(|why| why.to_string())?
 }

@@ -6,16 +6,14 @@
 #[cfg(feature = "tls")]
 mod connection;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::StatusCode;
 use hyper::body::Bytes;
-use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::api::{PeerRequest, Peers, Pending};
+use crate::host::Threads;
 use crate::model::NodeName;
 use crate::paths::{Layout, WEB_PORT};
 use crate::pve::{Members, certificates_of};
@@ -27,8 +25,6 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 #[derive(Debug, Clone)]
 pub(super) struct WebPeers {
     layout: Layout,
-    /// One read at a time: an access to /etc/pve can block forever.
-    turn: Arc<Semaphore>,
 }
 
 /// The address of a node, and the certificates in /etc/pve, in PEM.
@@ -42,7 +38,6 @@ impl WebPeers {
     pub(super) fn new(layout: &Layout) -> Self {
         Self {
             layout: layout.clone(),
-            turn: Arc::new(Semaphore::new(1)),
         }
     }
 
@@ -51,17 +46,9 @@ impl WebPeers {
         self,
         read: impl FnOnce(&Layout) -> Result<T, String> + Send + 'static,
     ) -> Result<T, String> {
-        let done = async {
-            // The semaphore is never closed.
-            let turn = self.turn.acquire_owned().await.ok();
-            let work = move || {
-                let _turn = turn;
-                read(&self.layout)
-            };
-            spawn_blocking(work).await.map_err(|e| e.to_string())?
-        };
-        let done = timeout(CONNECT_WITHIN, done).await;
-        done.unwrap_or_else(|_| Err("/etc/pve does not answer".to_owned()))
+        static THREAD: Threads = Threads::new(1, CONNECT_WITHIN);
+        let done = THREAD.run(move || read(&self.layout)).await;
+        done.map_err(|_| "/etc/pve does not answer".to_owned())?
     }
 }
 

@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
-use tokio::time::timeout;
-
 use crate::act::Executor;
 use crate::api::Prepared;
 use crate::cluster::{self, Mounted};
+use crate::host::Threads;
 use crate::model::{GuestKind, NodeName, Setting, Settings, VmId, VmSettings};
 use crate::observe::inspect;
 use crate::paths::Layout;
@@ -62,8 +60,8 @@ pub(super) async fn prepare(
     Ok(prepared)
 }
 
-/// The time limit for reading /etc/pve.
-const FILES_LIMIT: Duration = Duration::from_secs(10);
+/// The threads that read /etc/pve.
+static THREADS: Threads = Threads::new(2, Duration::from_secs(10));
 
 /// The settings of `vm`, or those that it would have if it were managed, and whether high availability may start it on
 /// another node.
@@ -74,19 +72,15 @@ async fn read_shared(
     vm: VmId,
 ) -> Result<(VmSettings, bool), String> {
     let (layout, node) = (layout.clone(), node.clone());
-    let read = spawn_blocking(move || {
+    let read = THREADS.run(move || {
         let text = pmxcfs::read_vm_config(&layout, &node, vm)?;
         let datacenter = Datacenter::read(&layout)?;
         let fails_over = cluster::may_fail_over(&Mounted::new(layout), vm);
         Ok::<_, pmxcfs::PmxcfsError>((text, datacenter, fails_over))
     });
-    let Ok(read) = timeout(FILES_LIMIT, read).await else {
-        return Err(format!(
-            "/etc/pve did not answer within {} s",
-            FILES_LIMIT.as_secs()
-        ));
-    };
-    let read = read.map_err(|e| e.to_string())?;
+    let read = read
+        .await
+        .map_err(|e| format!("cannot read /etc/pve: {e}"))?;
     let (text, datacenter, fails_over) = read.map_err(|e| e.to_string())?;
     let config = text.map(|text| VmConfig::parse(&text)).unwrap_or_default();
     let own = settings.after_opt_in(&datacenter.candidate(vm, &config))?;

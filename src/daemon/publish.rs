@@ -247,3 +247,22 @@ impl Agent {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_state_that_changes_each_second_is_written_every_five_seconds() {
+        let mut shown = Shown::new(None, &FailureLog::default());
+        let mut file = shown.file_feed.subscribe();
+        let mut writes = 0;
+        for _ in 0..60 {
+            shown.is_unwritten = true;
+            shown.write_due();
+            writes += usize::from(file.borrow_and_update().has_changed());
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+        assert_eq!(writes, 12);
+    }
+}

@@ -2,9 +2,9 @@
 //! succeeds.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::agent::Agent;
@@ -13,11 +13,17 @@ use super::release::{self, Finished};
 use super::releases::{self, Ordered, Release};
 use crate::api::{Answer, Problem, ProblemCode, Request, Waiting};
 use crate::cluster::{self, Mounted, ReleaseOrder};
+use crate::host::Threads;
 use crate::model::{
     Actor, Command, CommandOutcome, CommandRecord, EventKind, Moment, Reading, VmId, sanitize,
 };
 use crate::paths::Layout;
 use crate::pve::VmList;
+
+/// The threads for the orders in /etc/pve, and for those on the disk. They have no time limit: a write that landed after
+/// the end of its release would order the release again.
+static SHARED: Threads = Threads::new(2, Duration::MAX);
+static DISK: Threads = Threads::new(2, Duration::MAX);
 
 impl Agent {
     pub(super) fn release(&mut self, vm: VmId, request: Request) {
@@ -41,10 +47,15 @@ impl Agent {
         self.try_releases();
     }
 
-    /// Starts the releases that were ordered on other nodes.
+    /// Starts the releases that were ordered on other nodes. An order that stays after its end is only removed again.
     pub(super) fn take_orders(&mut self, orders: &[(VmId, ReleaseOrder)]) {
         for (vm, order) in orders {
-            if !self.commands.releases.contains(*vm) {
+            if self.commands.releases.contains(*vm) {
+                continue;
+            }
+            if self.commands.releases.was_taken(*vm, order.since) {
+                self.end_order(*vm);
+            } else {
                 let (reply, _) = oneshot::channel();
                 let request = Request {
                     id: u64::try_from(order.since.as_millis()).unwrap_or(0),
@@ -59,17 +70,17 @@ impl Agent {
     }
 
     /// Removes the order of another node to release `vm`, if there is one. Only the node of the VM ends an order.
-    pub(super) fn end_order(&self, vm: VmId) {
+    pub(super) fn end_order(&mut self, vm: VmId) {
         if !self.observer.is_here(vm) {
-            return;
+            return self.commands.releases.forget_orders(vm);
         }
         let files = Mounted::new(self.layout.clone());
-        spawn_blocking(move || {
-            // If the order cannot be removed, it is executed again, and then there is nothing to do.
+        tokio::spawn(SHARED.run(move || {
+            // If the order cannot be removed, the next round tries again.
             if let Err(why) = cluster::end_release(&files, vm) {
                 tracing::debug!("VM {vm}: the order to release it stays: {why}");
             }
-        });
+        }));
     }
 
     /// Starts the attempts that are due, except for VMs that are being changed.
@@ -112,7 +123,7 @@ impl Agent {
                 // From now on this node keeps the order of another node itself. If that order cannot be removed, it
                 // is executed again.
                 let files = Mounted::new(layout.clone());
-                let _ = spawn_blocking(move || cluster::end_release(&files, vm)).await;
+                let _ = SHARED.run(move || cluster::end_release(&files, vm)).await;
                 let result = release::attempt(&executor, &layout, &node, &settings, vm).await;
                 Ended::Attempt(vm, result)
             });
@@ -220,14 +231,14 @@ impl Agent {
     /// Ends a release and removes its file.
     fn end_release(&mut self, vm: VmId) -> Option<Release> {
         let file = self.commands.releases.file(vm);
-        spawn_blocking(move || {
+        tokio::spawn(DISK.run(move || {
             if let Err(e) = releases::forget(&file) {
                 tracing::warn!(
                     "{} cannot be removed ({e}): VM {vm} is released again at the next start",
                     file.display()
                 );
             }
-        });
+        }));
         self.commands.releases.remove(vm)
     }
 
@@ -266,7 +277,7 @@ async fn keep(file: PathBuf, ordered: Ordered) -> Result<(), String> {
         releases::keep(&file, &ordered)
             .map_err(|e| format!("{} cannot be written: {e}", file.display()))
     };
-    spawn_blocking(write).await.map_err(|e| e.to_string())?
+    DISK.run(write).await.map_err(|e| e.to_string())?
 }
 
 /// Passes a release on to the agent of the node to which the VM has moved.
@@ -284,5 +295,5 @@ async fn hand_over(layout: &Layout, vm: VmId, ordered: &Ordered) {
         }
     };
     // This fails only after a panic, which was already printed.
-    let _ = spawn_blocking(write).await;
+    let _ = SHARED.run(write).await;
 }

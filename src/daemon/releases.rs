@@ -13,13 +13,16 @@ use tokio::time::Instant;
 use crate::api::{Answer, Problem, Request, Waiting};
 use crate::host::{self, Loaded};
 use crate::model::{Actor, Moment, VmId};
-use crate::record::OpenRelease;
+use crate::record::{HourlyWarnings, OpenRelease, without_numbers};
 
 /// The pause before the second attempt. It doubles with each attempt, up to [`LONGEST_PAUSE`].
 const FIRST_PAUSE: Duration = Duration::from_secs(5);
 /// The longest pause. It is short because a lock or a lost quorum can end at any time, and an attempt that meets one
 /// starts no process.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+
+/// The time after which an order of another node counts as removed if no round has listed it.
+const UNLISTED: Duration = Duration::from_secs(30);
 
 /// An ordered release, as stored in its file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +41,8 @@ pub(super) struct Release {
     pub(super) ordered: Ordered,
     /// The reason why the last attempt failed; empty until the first one has ended.
     pub(super) why: String,
+    /// The reasons of the last hour.
+    reasons: HourlyWarnings,
     /// Whether an attempt is running.
     pub(super) runs: bool,
     /// The pause after the next attempt that fails.
@@ -54,6 +59,8 @@ pub(super) struct Release {
 pub(super) struct Releases {
     directory: PathBuf,
     open: BTreeMap<VmId, Release>,
+    /// The orders of other nodes, by VM and time of the order, with the time at which a round last listed them.
+    taken: BTreeMap<(VmId, Moment), Instant>,
 }
 
 impl Releases {
@@ -83,7 +90,11 @@ impl Releases {
                 ),
             }
         }
-        Self { directory, open }
+        Self {
+            directory,
+            open,
+            taken: BTreeMap::new(),
+        }
     }
 
     pub(super) fn get_mut(&mut self, vm: VmId) -> Option<&mut Release> {
@@ -92,6 +103,17 @@ impl Releases {
 
     pub(super) fn contains(&self, vm: VmId) -> bool {
         self.open.contains_key(&vm)
+    }
+
+    /// Whether the order that another node gave for `vm` at `since` was taken before. From now on, it counts as taken.
+    pub(super) fn was_taken(&mut self, vm: VmId, since: Moment) -> bool {
+        self.taken.retain(|_, listed| listed.elapsed() < UNLISTED);
+        self.taken.insert((vm, since), Instant::now()).is_some()
+    }
+
+    /// Forgets the orders for `vm`, which has left the node. If it returns with its order, the release starts again.
+    pub(super) fn forget_orders(&mut self, vm: VmId) {
+        self.taken.retain(|(of, _), _| *of != vm);
     }
 
     /// Adds a release. Its first attempt is due at once.
@@ -136,6 +158,7 @@ impl Release {
         Self {
             ordered,
             why: String::new(),
+            reasons: HourlyWarnings::default(),
             runs: false,
             pause: FIRST_PAUSE,
             next: Instant::now(),
@@ -167,10 +190,11 @@ impl Release {
         }
     }
 
-    /// Records that an attempt failed because of `why`. Returns whether the reason is new, and the pause before the
-    /// next attempt.
+    /// Records that an attempt failed because of `why`. Returns whether the reason is new within the last hour, and the
+    /// pause before the next attempt.
     pub(super) fn failed(&mut self, why: String) -> (bool, Duration) {
-        let news = self.why != why;
+        let reason = without_numbers(&why);
+        let news = without_numbers(&self.why) != reason && self.reasons.is_new(&reason);
         let pause = self.pause;
         self.why = why;
         self.next = Instant::now() + pause;
@@ -259,6 +283,14 @@ mod tests {
             release.failed("no quorum".to_owned()),
             (true, LONGEST_PAUSE)
         );
+        let reasons = [
+            "locked",
+            "no quorum",
+            "failed after 1 s",
+            "failed after 2 s",
+        ];
+        let news = reasons.map(|why| release.failed(why.to_owned()).0);
+        assert_eq!(news, [false, false, true, false]);
         assert_eq!(releases.due(Instant::now()), []);
         assert_eq!(releases.due(Instant::now() + LONGEST_PAUSE), [vm]);
     }

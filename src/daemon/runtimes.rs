@@ -9,11 +9,14 @@ use std::pin::pin;
 
 use tokio::runtime::{Builder, Handle};
 
-/// The threads for readings. A reading that hangs keeps its thread: up to 256 each of managed VMs, managed containers and
-/// other guests, and two of /etc/pve.
-const READING_THREADS: usize = 3 * 256 + 2;
-/// The threads for other work that can hang on /etc/pve or the disk.
-const BACKGROUND_THREADS: usize = 100;
+use crate::observe::HANGING_READINGS;
+
+/// The threads for readings. A reading that hangs keeps its thread: up to [`HANGING_READINGS`] each of managed VMs,
+/// managed containers and other guests, and two of /etc/pve.
+const READING_THREADS: usize = 3 * HANGING_READINGS + 2;
+/// The threads for other work that can hang: about 150 for all [`crate::host::Threads`] together, and the rest for the writers
+/// and the notification channels.
+const BACKGROUND_THREADS: usize = 180;
 
 /// Runs the future of `start` in this thread, with the background runtime as its context. `start` gets the runtime of the
 /// ticks.
@@ -46,4 +49,19 @@ pub(super) async fn within<F: Future>(runtime: &Handle, future: F) -> F::Output 
         future.as_mut().poll(context)
     })
     .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_unit_allows_all_threads_and_leaves_tasks_for_the_commands() {
+        let mut unit = include_str!("../../debian/vm-autoscale.service").lines();
+        let most = unit
+            .find_map(|line| line.strip_prefix("TasksMax="))
+            .unwrap();
+        let most: usize = most.parse().unwrap();
+        assert!(most >= READING_THREADS + BACKGROUND_THREADS + 64);
+    }
 }

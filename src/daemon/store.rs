@@ -308,6 +308,21 @@ mod tests {
         }
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_thousand_changes_in_ten_seconds_are_written_in_two_steps() {
+        let root = tempfile::tempdir().unwrap();
+        let (mut store, mut learned) = open(&Layout::new(root.path()), false);
+        let (orders, mut written) = mpsc::channel(1000);
+        store.orders = Some(orders);
+        for _ in 0..1000 {
+            store.note_change(vm(101));
+            store.write_due(&mut learned, |_| true);
+            tokio::time::advance(Duration::from_millis(10)).await;
+        }
+        assert_eq!(written.len(), 2);
+        assert!(matches!(written.recv().await, Some(Order::Changes(lines)) if lines.len() == 1));
+    }
+
     /// What an agent knows of a hundred busy VMs after three weeks.
     fn known() -> Learned {
         let mut learned = Learned::default();

@@ -2,13 +2,11 @@
 
 mod checks;
 
-use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
-
 use super::agent::Agent;
 use super::commands::Ended;
-use super::pausing::blocking;
+use super::pausing::{WITHIN, blocking};
 use crate::api::{Answer, Hinted, LimitsSet, Problem, ProblemCode, Request};
+use crate::host::Threads;
 use crate::model::{
     Actor, Amount, AskedLimits, Command, Hint, Moment, REASON_MAX, RequestKey, Resource, UserLimit,
     UserSettings, VmId, sanitize,
@@ -20,7 +18,7 @@ const HINTS: usize = 8;
 /// The largest number of remembered requests for one VM. They are in a small file in /etc/pve.
 const REQUESTS: usize = 200;
 /// One command at a time, so that a blocked /etc/pve occupies one thread.
-static TURN: Semaphore = Semaphore::const_new(1);
+static TURN: Threads = Threads::new(1, WITHIN);
 
 impl Agent {
     /// Stores or removes hints or limits. The next decision follows them.
@@ -122,7 +120,7 @@ impl Agent {
         }
         let (layout, node) = (self.layout.clone(), self.node.clone());
         self.commands.spawn(async move {
-            let elsewhere = spawn_blocking(move || on_other_node(&layout, &node, vm)).await;
+            let elsewhere = TURN.run(move || on_other_node(&layout, &node, vm)).await;
             let problem = elsewhere.ok().flatten().unwrap_or(problem);
             Ended::Command(request, Err(problem))
         });

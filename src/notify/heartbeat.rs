@@ -2,12 +2,13 @@
 //! Uptime Kuma ("push") and Healthchecks expect a GET request.
 
 use std::ops::RangeInclusive;
-use std::sync::Weak;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use reqwest::{Client, Url};
 use serde::Serialize;
+use tokio::task::spawn_blocking;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::channel::{Answer, NodeContext};
@@ -76,7 +77,7 @@ impl Heartbeat {
             let Some(why) = self.call(&shared.context).await.why().map(str::to_owned) else {
                 if let Some(after) = outage.worked(now) {
                     let (what, why) = (what.clone(), None);
-                    shared.report(WHAT, EventKind::Recovered { what, after, why });
+                    report(shared, EventKind::Recovered { what, after, why }).await;
                 }
                 (failures, failing_since) = (0, None);
                 continue;
@@ -86,7 +87,7 @@ impl Heartbeat {
             if failures >= REPORTED_AFTER && outage.failed(since, now) {
                 let (what, why) = (what.clone(), format!("the heartbeat {why}"));
                 tracing::warn!("{why}");
-                shared.report(WHAT, EventKind::Degraded { what, why });
+                report(shared, EventKind::Degraded { what, why }).await;
             }
         }
     }
@@ -106,4 +107,10 @@ impl Heartbeat {
         http::exchange(&self.http, url, &secrets, request).await?;
         Ok(())
     }
+}
+
+/// Reports the health of the heartbeat through the channels, in a thread that may block: the outboxes write to the disk.
+async fn report(shared: Arc<Shared>, kind: EventKind) {
+    // This fails only after a panic, which was already printed.
+    let _ = spawn_blocking(move || shared.report(WHAT, kind)).await;
 }

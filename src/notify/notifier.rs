@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, timeout_at};
 
 use super::channel::NodeContext;
@@ -156,11 +156,21 @@ impl Notifier {
     pub async fn stop(&self, deadline: Duration) {
         let deadline = Instant::now() + deadline;
         self.0.replace_heartbeat(None);
-        let mut tasks = Vec::new();
-        for (name, channel) in self.0.channels().iter_mut() {
-            channel.orders.send_modify(|orders| orders.finish = true);
-            tasks.extend(channel.task.take().map(|task| (name.clone(), task)));
-        }
+        // A reload keeps the channels locked while it reads the disk.
+        let shared = Arc::clone(&self.0);
+        let finish = spawn_blocking(move || {
+            let mut tasks = Vec::new();
+            for (name, channel) in shared.channels().iter_mut() {
+                channel.orders.send_modify(|orders| orders.finish = true);
+                tasks.extend(channel.task.take().map(|task| (name.clone(), task)));
+            }
+            tasks
+        });
+        let Ok(Ok(tasks)) = timeout_at(deadline, finish).await else {
+            return tracing::warn!(
+                "the disk does not answer: waiting notifications are not sent now"
+            );
+        };
         for (name, mut task) in tasks {
             if timeout_at(deadline, &mut task).await.is_err() {
                 tracing::warn!(
@@ -230,7 +240,7 @@ impl Shared {
             .as_millis()
             .unsigned_abs()
             .saturating_mul(PER_MILLISECOND);
-        let next = |last: u64| born.max(last + 1);
+        let next = |last: u64| born.max(last.saturating_add(1));
         let update = |last| Some(next(last));
         let last = self
             .last_id

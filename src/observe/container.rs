@@ -294,20 +294,16 @@ pub fn container_power(layout: &Layout, vm: VmId, group: &ContainerCgroup) -> Po
     }
 }
 
-/// Inspects one container once, for commands; `None` if `vm` is not a container of `node`.
+/// Inspects one container once, for commands; `None` if `vm` is not a container of `node`. Blocks.
 ///
 /// # Errors
 /// The configuration is not readable.
-pub(super) async fn inspect(
+pub(super) fn inspect(
     layout: &Layout,
     node: &NodeName,
     vm: VmId,
 ) -> Result<Option<Inspection>, String> {
-    let (files, owner) = (layout.clone(), node.clone());
-    let read = move || pmxcfs::read_vm_config(&files, &owner, vm);
-    let text = tokio::task::spawn_blocking(read).await;
-    let text = text.map_err(|e| e.to_string())?;
-    let text = text.map_err(|e| e.to_string())?;
+    let text = pmxcfs::read_vm_config(layout, node, vm).map_err(|e| e.to_string())?;
     let config = text.map(|text| VmConfig::parse(&text));
     let Some(config) = config.filter(|config| config.container.is_some()) else {
         return Ok(None);

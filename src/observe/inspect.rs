@@ -4,10 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::Serialize;
-use tokio::task::spawn_blocking;
-use tokio::time::timeout;
 
-use crate::host::CpuTimes;
+use crate::host::{CpuTimes, Threads};
 use crate::model::{
     Capabilities, CpuMethod, GuestKind, Limits, MemoryMethod, Mib, Moment, NodeName, VmId, VmName,
     VmSettings,
@@ -25,8 +23,6 @@ use super::guest::{self, StatsTracker};
 
 /// The number of attempts if the QMP monitor serves another client or answers late.
 const TRIES: u32 = 10;
-/// The time limit for the files of a guest and of the node.
-const FILES_LIMIT: Duration = Duration::from_secs(10);
 /// The pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -72,9 +68,11 @@ pub async fn inspect(
     own: &VmSettings,
     fails_over: bool,
 ) -> Result<Inspection, String> {
-    if let Some(container) = container::inspect(layout, node, vm).await? {
+    let as_container = move |layout: &_, node: &_| container::inspect(layout, node, vm);
+    if let Some(container) = read_files(layout, node, vm, as_container).await? {
         return Ok(container);
     }
+    let as_vm = move |layout: &_, node: &_| Files::read(layout, node, vm, fails_over);
     let Files {
         config,
         next,
@@ -82,7 +80,7 @@ pub async fn inspect(
         vcpus,
         host_bits,
         places,
-    } = read_files(layout, node, vm, fails_over).await?;
+    } = read_files(layout, node, vm, as_vm).await?;
     let answers = match runs {
         true => Some(ask(layout, vm).await),
         false => None,
@@ -189,22 +187,17 @@ struct Files {
     places: Where,
 }
 
-/// Reads the files in a thread that may block, with a time limit.
-async fn read_files(
+/// Reads files about `vm` in a thread that may block, with a time limit.
+async fn read_files<T: Send + 'static>(
     layout: &Layout,
     node: &NodeName,
     vm: VmId,
-    fails_over: bool,
-) -> Result<Files, String> {
+    read: impl FnOnce(&Layout, &NodeName) -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    static THREADS: Threads = Threads::new(48, Duration::from_secs(10));
     let (layout, node) = (layout.clone(), node.clone());
-    let read = spawn_blocking(move || Files::read(&layout, &node, vm, fails_over));
-    match timeout(FILES_LIMIT, read).await {
-        Ok(read) => read.map_err(|e| e.to_string())?,
-        Err(_) => Err(format!(
-            "the files of VM {vm} did not answer within {} s",
-            FILES_LIMIT.as_secs()
-        )),
-    }
+    let read = THREADS.run_for(vm, move || read(&layout, &node)).await;
+    read.map_err(|why| format!("cannot read the files of VM {vm}: {why}"))?
 }
 
 impl Files {

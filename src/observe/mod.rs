@@ -27,3 +27,4 @@ pub use container::container_power;
 pub use inspect::{Inspection, inspect};
 pub use observer::Observer;
 pub use unreadable_items::unreadable_items;
+pub use workers::HANGING_READINGS;

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 const HANGS: Duration = Duration::from_millis(100);
 /// The largest number of hanging threads. Further items are unknown. `TasksMax=` of the unit allows this number for each
 /// kind of guest.
-const HANGING: usize = 256;
+pub const HANGING_READINGS: usize = 256;
 
 /// The workers by item. `W` is the state of a worker between calls, `R` the result of a call.
 #[derive(Debug)]
@@ -69,7 +69,7 @@ where
         let queue: VecDeque<(K, W, I)> = free
             .map(|(key, item)| (key, idle.remove(&key).unwrap_or_default(), item))
             .collect();
-        let most = HANGING.saturating_sub(self.busy.len());
+        let most = HANGING_READINGS.saturating_sub(self.busy.len());
         self.busy.extend(queue.iter().map(|(key, ..)| *key));
         let round = Arc::new(Round {
             done: Mutex::new(Vec::with_capacity(queue.len())),

@@ -138,6 +138,12 @@ impl Qm {
         self.running.clean_up();
     }
 
+    /// Removes the marker file of `vm`, which no longer exists.
+    pub fn forget(&self, vm: VmId) {
+        // A file that stays does no harm.
+        let _ = fs::remove_file(self.running.0.join(vm.to_string()));
+    }
+
     /// Reverts the pending value of an option.
     ///
     /// # Errors

@@ -31,6 +31,11 @@ impl HourlyWarnings {
     }
 }
 
+/// `line` without its digits. Failures that differ only in a duration or a process ID are then equal.
+pub fn without_numbers(line: &str) -> String {
+    line.replace(|c: char| c.is_ascii_digit(), "")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,7 +9,7 @@ mod state;
 mod watch;
 
 pub use history::History;
-pub use hourly_warnings::HourlyWarnings;
+pub use hourly_warnings::{HourlyWarnings, without_numbers};
 pub use state::{
     AgentState, HostState, LastingProblem, OpenRelease, Recommendation, ResourceState,
     STATE_VERSION, State, VmState,

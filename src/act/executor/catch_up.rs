@@ -8,8 +8,8 @@ use tokio::time::sleep;
 
 use super::{Executor, Report};
 use crate::act::judge::CommandResult;
+use crate::act::lxc::Group;
 use crate::model::{Amount, Change, Lever, Outcome};
-use crate::pve::ContainerCgroup;
 
 /// The pause before the first attempt, and the longest pause. An attempt that finds a lock starts no process.
 const PAUSE: Duration = Duration::from_secs(5);
@@ -34,14 +34,14 @@ impl Executor {
         let Amount::Memory(size) = change.to else {
             return;
         };
-        let (vm, group) = (change.vm, ContainerCgroup::new(&self.layout, change.vm));
+        let (vm, group) = (change.vm, Group::new(&self.layout, change.vm));
         let mut pause = PAUSE;
         loop {
             sleep(pause).await;
             pause = (pause * 2).min(LONGEST_PAUSE);
 
             // Stop if the write is no longer needed.
-            if !matches!(group.memory_limit(), Ok(Some(limit)) if limit == size) {
+            if !group.has_limit(size).await {
                 return;
             }
             // The container was released.

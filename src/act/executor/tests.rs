@@ -1,3 +1,6 @@
+use std::time::Duration;
+
+use super::decision::SHRINKS_EXPIRE_AFTER;
 use super::*;
 use crate::model::{Cores, Mib, Reason, VmName};
 

@@ -1,6 +1,6 @@
 //! Executes the commands in parallel to the ticks.
 
-use tokio::task::spawn_blocking;
+use std::time::Duration;
 
 use super::{Applying, Ended, Event};
 use crate::api::{Answer, Problem, ProblemCode, Reloaded, Request};
@@ -10,7 +10,15 @@ use crate::daemon::configure::configure;
 use crate::daemon::manage::manage;
 use crate::daemon::prepare::prepare;
 use crate::daemon::{apply, pausing};
+use crate::host::Threads;
 use crate::model::{Change, Command, Done, EventKind, VmId};
+use crate::record::without_numbers;
+
+/// The threads that write the settings of the cluster.
+static WRITES: Threads = Threads::new(1, pausing::WITHIN);
+/// The threads that read the configuration again. They have no time limit, so that a slow disk loses no change of the
+/// settings.
+static READS: Threads = Threads::new(4, Duration::MAX);
 
 impl Agent {
     /// Processes an event of the command queue.
@@ -23,7 +31,8 @@ impl Agent {
                     Ended::Command(request, result) => self.command_ended(request, result),
                     Ended::Attempt(vm, result) => self.attempt_ended(vm, result),
                     Ended::Pointless(vm, why) => self.release_given_up(vm, why),
-                    Ended::Repair(vm) => {
+                    Ended::Repair(vm, result) => {
+                        self.tell_of_repair(vm, &result);
                         self.commands.preparing.remove(&vm);
                         self.observer.changed(vm);
                     }
@@ -39,6 +48,18 @@ impl Agent {
                     Ended::Reread(read, request) => self.reloaded(*read, request),
                 }
             }
+        }
+    }
+
+    /// Logs the `result` of a repair. A repair that fails is repeated every minute, and logged once an hour.
+    fn tell_of_repair(&mut self, vm: VmId, result: &str) {
+        let results = &mut self.commands.repair_results;
+        if results.is_new(&format!("{vm} {}", without_numbers(result))) {
+            let kind = self.observer.vm_ref(vm).kind;
+            tracing::info!(
+                VMID = vm.get(),
+                "{kind} {vm}: an interrupted change had left a pending value: {result}"
+            );
         }
     }
 
@@ -59,9 +80,13 @@ impl Agent {
             }),
             Command::Reload => self.reload(Some(request)),
             Command::Configure { text, digest } => self.commands.spawn(async move {
-                let written =
-                    spawn_blocking(move || configure(&layout, &text, digest.as_deref())).await;
-                let failed = |e| Problem::new(ProblemCode::Failed, format!("{e}"));
+                let written = WRITES
+                    .run(move || configure(&layout, &text, digest.as_deref()))
+                    .await;
+                let failed = |e| {
+                    let why = format!("the new settings are not confirmed: {e}");
+                    Problem::new(ProblemCode::Failed, why)
+                };
                 match written.map_err(failed).flatten() {
                     Ok(()) => Ended::Configured(request),
                     Err(problem) => Ended::Command(request, Err(problem)),
@@ -88,9 +113,10 @@ impl Agent {
 
     /// Reads the configuration again, in a thread that may block. `request` is the command that ordered this, if any.
     pub(in crate::daemon) fn reload(&mut self, request: Option<Request>) {
-        let read = spawn_blocking(self.config.reading());
+        let read = READS.run(self.config.reading());
         self.commands.spawn(async move {
-            let read = read.await.unwrap_or_else(|e| Err(e.to_string()));
+            let read = read.await;
+            let read = read.unwrap_or_else(|e| Err(format!("cannot read the configuration: {e}")));
             Ended::Reread(Box::new(read), request)
         });
     }

@@ -163,3 +163,27 @@ fn a_damaged_memory_is_set_aside_and_named() {
             .exists()
     );
 }
+
+#[test]
+fn a_history_that_cannot_be_written_is_counted() {
+    let node = Node::with([Vm::new(101)]);
+    node.write_config(QUICK);
+    node.write("var/lib/vm-autoscale/history.db/in-the-way", "");
+    node.daemon().eventually("it is counted", |state| {
+        let why = &state["agent"]["figures"]["failures"]["disk"]["why"];
+        why.as_str().is_some_and(|why| why.contains("history.db"))
+    });
+}
+
+#[test]
+fn the_marker_of_a_deleted_vm_is_removed() {
+    let node = Node::with([Vm::new(101).cores(4).vcpus(1).cpu(4.0), Vm::new(102)]);
+    node.write_config(QUICK);
+    let daemon = node.daemon();
+    daemon.says("→ 4");
+    let marker = node.path("run/vm-autoscale/qm/101");
+    assert!(marker.exists());
+    node.control(&Command::Stop { vm: 101 });
+    std::fs::remove_file(node.path("etc/pve/nodes/pve1/qemu-server/101.conf")).unwrap();
+    eventually("the marker is gone", || !marker.exists());
+}

@@ -6,6 +6,7 @@ mod policy_program;
 mod program;
 mod room;
 mod sizes;
+mod time_limits;
 mod waits_for_nothing;
 use crate::support;
 

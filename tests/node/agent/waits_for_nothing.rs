@@ -2,26 +2,26 @@
 
 use std::fs;
 use std::path::Path;
-use std::thread;
 
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 use serde_json::Value;
 
 use super::support::command::Command;
+use super::support::container::Ct;
 use super::support::scenario::Scenario;
-use super::support::{Daemon, Node, QUICK, Vm, eventually};
+use super::support::{Daemon, GIVES_BACK, Node, QUICK, Vm, eventually, library};
 use super::{code, log_of, resource_state};
 
 /// Replaces a file with a pipe that has no writer, so a process that opens it for reading blocks.
-fn hang(path: &Path) {
+pub(super) fn hang(path: &Path) {
     let pipe = path.with_extension("pipe");
     mkfifo(&pipe, Mode::S_IRWXU).unwrap();
     fs::rename(pipe, path).unwrap();
 }
 
 /// The command line of a VM's QEMU hangs, as it does while the process is stuck in the kernel.
-fn hang_process(node: &Node, vm: u32) {
+pub(super) fn hang_process(node: &Node, vm: u32) {
     let pid = node.read(&format!("run/qemu-server/{vm}.pid"));
     hang(&node.path(&format!("proc/{}/cmdline", pid.trim())));
 }
@@ -41,7 +41,7 @@ fn decides_on(daemon: &Daemon) {
     });
 }
 
-fn busy(vm: u32) -> Vm {
+pub(super) fn busy(vm: u32) -> Vm {
     Vm::new(vm).cores(4).vcpus(1).cpu(4.0)
 }
 
@@ -128,6 +128,20 @@ fn a_vm_that_opts_out_between_the_decision_and_the_command_is_not_changed() {
 }
 
 #[test]
+fn a_shrink_is_dropped_if_the_checks_before_it_take_longer_than_ten_seconds() {
+    let node = Node::with([Vm::new(101).cores(4).vcpus(4).cpu(0.1).without("balloon")]);
+    node.write_config(&format!("{QUICK}{GIVES_BACK}"));
+    node.faults("- {command: qm, args: config 101, do: delay, seconds: 11}\n");
+    let daemon = node.daemon_with(["--verbose"]);
+    eventually("the change has begun", || !node.fired().is_empty());
+    node.set_load(101, |load| load.cpu = 4.0.into());
+
+    daemon.says("skipped: it was decided more than 10 s ago");
+    let sets_vcpus = |argv: &Vec<String>| argv.iter().any(|word| word == "--vcpus");
+    assert!(!node.commands().iter().any(sets_vcpus));
+}
+
+#[test]
 fn while_etc_pve_hangs_the_agent_goes_on_and_every_command_ends() {
     let node = Node::with([busy(101)]);
     node.write_config("check_interval: 1s\nprofiles:\n  default: {mode: observe}\n");
@@ -177,55 +191,93 @@ fn while_etc_pve_hangs_the_agent_goes_on_and_every_command_ends() {
 }
 
 #[test]
-fn commands_end_if_etc_pve_begins_to_hang_while_they_work() {
-    let interrupted = |words: &str, file: &str| {
-        let node = Node::with([busy(101)]);
-        node.write_config(QUICK);
-        let file = node.path(file);
-        fs::create_dir_all(file.parent().unwrap()).unwrap();
-        hang(&file);
-        node.control(&Command::LeaveAlone {
-            files: vec!["etc/pve/.members".into()],
-        });
-        let members = node.path("etc/pve/.members");
-        let silent_writer = thread::spawn(move || {
-            // This returns when the command has opened the file, after its first check of /etc/pve.
-            let pipe = fs::File::options().write(true).open(&file).unwrap();
-            hang(&members);
-            pipe
-        });
-        let run = node.agent(words.split(' '));
-        assert_eq!(run.code, Some(1), "{words}: {run:?}");
-        assert!(run.stderr.contains("has not answered for 15 s"), "{run:?}");
-        silent_writer.join().unwrap();
+fn the_attempts_to_release_a_vm_whose_process_hangs_occupy_one_thread() {
+    let node = Node::with([Vm::new(101), Vm::new(102)]);
+    node.write_config(QUICK);
+    let daemon = node.daemon();
+    decides_on(&daemon);
+    hang_process(&node, 101);
+    let waiting_threads = || {
+        let tasks = fs::read_dir(format!("/proc/{}/task", daemon.pid())).unwrap();
+        let waits = |task: &fs::DirEntry| {
+            fs::read_to_string(task.path().join("wchan"))
+                .is_ok_and(|place| place == "wait_for_partner" || place == "fifo_open")
+        };
+        tasks.flatten().filter(waits).count()
     };
-    thread::scope(|scope| {
-        let settings = "etc/pve/vm-autoscale/config.yaml";
-        for (words, file) in [
-            ("doctor", settings),
-            ("check-config", settings),
-            ("notify-test", settings),
-            ("prepare 101", settings),
-            ("release --all", settings),
-            ("release 101 --offline", settings),
-            ("status --cluster", "etc/pve/vm-autoscale/nodes/pve1.json"),
-        ] {
-            scope.spawn(move || interrupted(words, file));
-        }
-    });
+    let release = || node.agent(["release", "101"]);
+    assert!(!release().stdout.contains("released"));
+    let after_one = waiting_threads();
+    assert!(after_one > 0, "the kernel shows no thread that waits");
+    release();
+    release();
+    assert!(waiting_threads() <= after_one + 1, "one more for the tick");
+    node.agent(["release", "102"]).succeeded();
 }
 
 #[test]
-fn a_release_of_all_vms_ends_although_the_process_of_another_vm_hangs() {
-    let node = Node::with([Vm::new(101), Vm::new(102).without("tags")]);
+fn vms_grow_and_the_agent_stops_while_each_write_to_the_disk_and_the_log_hangs() {
+    let node = Node::with([Vm::new(101).cores(4).vcpus(1), busy(102)]);
     node.write_config(QUICK);
-    let daemon = node.daemon();
-    eventually("the agent watches", || {
-        !code(&daemon, 101, "cpu").is_empty()
+    let flags = ["disk-hangs", "log-hangs"].map(|flag| node.path(flag));
+    let daemon = node.daemon_where([
+        ("LD_PRELOAD", &library("hanging", node.root())),
+        ("DISK_HANGS", &flags[0]),
+        ("LOG_HANGS", &flags[1]),
+    ]);
+    decides_on(&daemon);
+    flags.iter().for_each(|flag| fs::write(flag, "").unwrap());
+    node.set_load(101, |load| load.cpu = 4.0.into());
+    eventually("both VMs have 4 vCPUs", || {
+        node.vm(101).vcpus == 4 && node.vm(102).vcpus == 4
     });
-    hang_process(&node, 102);
-    let run = node.agent(["release", "--all"]).succeeded();
-    assert!(run.stderr.contains("no answer within 15 s"), "{run:?}");
+    eventually("both kinds of writes hang", || {
+        flags.iter().all(|flag| flag.metadata().unwrap().len() > 0)
+    });
+    decides_on(&daemon);
+    // The stop reads this directory.
+    fs::create_dir_all(node.path("var/lib/vm-autoscale/lowered")).unwrap();
+    hang(&node.path("var/lib/vm-autoscale/lowered/200"));
+    assert!(daemon.stop().success());
+}
+
+#[test]
+fn an_order_that_cannot_be_removed_is_answered_once() {
+    let node = Node::with([Vm::new(101).without("tags"), Vm::new(102)]);
+    node.write_config(QUICK);
+    node.write("etc/pve/vm-autoscale/releases/101.json/in-the-way", "");
+    let daemon = node.daemon();
+    daemon.says("is not managed");
+    decides_on(&daemon);
+    decides_on(&daemon);
+    let log = log_of(&node, daemon);
+    assert_eq!(log.matches("is not managed").count(), 1, "{log}");
+}
+
+#[test]
+fn the_api_answers_while_the_control_groups_of_changing_containers_hang() {
+    let containers = 200..203;
+    let shape = |scenario: &mut Scenario| {
+        for id in containers.clone() {
+            let ct = Ct::new(id).set("cores", 4).set("cpulimit", 1);
+            ct.uses(3.5, 300.0).on(scenario);
+        }
+    };
+    let node = Node::shaped(shape, [Vm::new(101).cores(4).vcpus(1)]);
+    node.write_config(QUICK);
+    node.faults("- {command: pct, args: set, do: delay, seconds: 5}\n");
+    let daemon = node.daemon();
+    eventually("all changes have begun", || node.fired().len() >= 3);
+    let files = containers.map(|id| format!("sys/fs/cgroup/lxc/{id}/cpu.max"));
+    let files: Vec<_> = files.map(Into::into).collect();
+    node.control(&Command::LeaveAlone {
+        files: files.clone(),
+    });
+    files.iter().for_each(|file| hang(&node.root().join(file)));
+    daemon.says("no answer within 10 s");
+    node.set_load(101, |load| load.cpu = 4.0.into());
+    eventually("VM 101 has 4 vCPUs", || node.vm(101).vcpus == 4);
+    node.agent(["pause"]).succeeded();
 }
 
 #[test]

@@ -1,0 +1,38 @@
+//! The decision behind a change. The executor drops a change whose decision is outdated.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::model::Change;
+
+/// The age at which a shrink is dropped: its need can have grown since the decision.
+pub(super) const SHRINKS_EXPIRE_AFTER: Duration = Duration::from_secs(10);
+/// The same for a growth, which does no harm if it is late. The change before it can take 20 s or more.
+const GROWTHS_EXPIRE_AFTER: Duration = Duration::from_secs(60);
+
+/// The conditions under which changes were decided.
+#[derive(Clone, Copy)]
+pub(super) struct Decision<'a> {
+    /// The time of the decision.
+    pub(super) at: Instant,
+    /// The tags of the VM.
+    pub(super) tags: &'a [String],
+}
+
+impl Decision<'_> {
+    /// Refuses a `change` whose decision is too old.
+    pub(super) fn check_age(self, change: &Change) -> Result<(), String> {
+        let expires_after = match change.grows() {
+            true => GROWTHS_EXPIRE_AFTER,
+            false => SHRINKS_EXPIRE_AFTER,
+        };
+        match self.at.elapsed() > expires_after {
+            true => Err(format!(
+                "it was decided more than {} s ago, and the need can have changed; apply it again",
+                expires_after.as_secs()
+            )),
+            false => Ok(()),
+        }
+    }
+}

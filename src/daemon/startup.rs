@@ -1,0 +1,39 @@
+//! Reads files at the start of the agent, with a time limit.
+//!
+//! If a file hangs, the agent ends with the reason, and systemd starts it again. An agent that went on without the file
+//! would later replace it, and lose what it contains.
+
+use std::path::Path;
+use std::time::Duration;
+
+use super::DaemonError;
+use crate::host::Threads;
+use crate::model::NodeName;
+use crate::paths::Layout;
+use crate::pve::node_name;
+
+/// Runs `read`, which reads files in `place`. A disk is often slow while the node boots.
+pub(super) async fn from_disk<T: Send + 'static>(
+    place: &Path,
+    layout: &Layout,
+    read: impl FnOnce(&Layout) -> T + Send + 'static,
+) -> Result<T, DaemonError> {
+    static THREAD: Threads = Threads::new(1, Duration::from_secs(30));
+    let layout = layout.clone();
+    THREAD.run(move || read(&layout)).await.map_err(|why| {
+        let place = place.display();
+        DaemonError::Node(format!(
+            "cannot read {place}: {why}; `dmesg` shows faults of the disk"
+        ))
+    })
+}
+
+/// The name of this node, from /etc/pve.
+pub(super) async fn name_of_node(layout: &Layout) -> Result<NodeName, DaemonError> {
+    static THREAD: Threads = Threads::new(1, Duration::from_secs(10));
+    let layout = layout.clone();
+    match THREAD.run(move || node_name(&layout)).await {
+        Ok(name) => name.map_err(|e| DaemonError::Node(e.to_string())),
+        Err(why) => Err(DaemonError::Node(format!("cannot read /etc/pve: {why}"))),
+    }
+}
