@@ -129,12 +129,15 @@ impl Dialog {
             RecvTimeoutError::Timeout => format!("did not answer within {} s", limit.as_secs()),
             RecvTimeoutError::Disconnected => "has ended".to_owned(),
         })?;
-        size(&answer, id, question)
+        requested_size(&answer, id, question.max)
     }
 }
 
-/// The size in the answer to the question `id`.
-fn size(answer: &[u8], id: u64, question: &ProgramQuestion) -> Result<Amount, String> {
+/// The size in the answer to the question `id`, which is about a resource with the maximum `max`.
+///
+/// # Errors
+/// The answer has no possible size. The text continues a sentence that begins with the name of the program.
+pub fn requested_size(answer: &[u8], id: u64, max: Amount) -> Result<Amount, String> {
     if answer.len() as u64 >= LINE_MAX {
         return Err("answered with a line of 64 KiB or more".to_owned());
     }
@@ -143,10 +146,10 @@ fn size(answer: &[u8], id: u64, question: &ProgramQuestion) -> Result<Amount, St
     let refused = match line {
         Line { id: same, .. } if same != id => "answered with the id of another question",
         Line { want, .. } if want < 0.0 => "answered with a size below zero",
-        Line { want, .. } if want > WANT_MAX * question.max.value() => {
+        Line { want, .. } if want > WANT_MAX * max.value() => {
             "answered with more than 100 times the maximum; sizes are in cores and MiB"
         }
-        Line { want, .. } => return Ok(question.resource.amount(want)),
+        Line { want, .. } => return Ok(max.resource().amount(want)),
     };
     Err(refused.to_owned())
 }
@@ -189,33 +192,28 @@ impl Drop for Dialog {
         while self.lines.recv_timeout(left()).is_ok() {}
         // This also ends remaining child processes.
         let _ = killpg(group, Signal::SIGKILL);
-        let _ = self.child.wait();
+        // A program that is stuck in the kernel does not end: do not wait for it.
+        let deadline = Instant::now() + GRACE;
+        while matches!(self.child.try_wait(), Ok(None)) && Instant::now() < deadline {
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "each program has a thread of its own"
+            )]
+            std::thread::sleep(Duration::from_millis(5));
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Moment, Resource, VmName};
+    use crate::model::Resource;
 
     #[test]
     fn an_answer_that_is_no_possible_size_is_refused_with_the_reason() {
         let mib = |mib| Resource::Memory.amount(mib);
-        let question = ProgramQuestion {
-            program: Argv::default(),
-            vm: 101.try_into().unwrap(),
-            name: VmName::new("web"),
-            resource: Resource::Memory,
-            time: Moment::default(),
-            allocation: mib(2048.0),
-            min: mib(1024.0),
-            max: mib(8192.0),
-            step: mib(64.0),
-            used: vec![mib(1500.0)],
-            short: false,
-        };
         let line = |id: u64, want: &str| format!("{{\"id\": {id}, \"want\": {want}}}\n");
-        let size = |answer: &str| size(answer.as_bytes(), 7, &question);
+        let size = |answer: &str| requested_size(answer.as_bytes(), 7, mib(8192.0));
         assert_eq!(size(&line(7, "0")), Ok(mib(0.0)));
         assert_eq!(
             size(&line(7, "9000")),

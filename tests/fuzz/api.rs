@@ -1,4 +1,5 @@
-//! The agent's socket, with a state, a hook, and a daemon that refuses every command. An input is
+//! The agent's socket, with a state, a hook, a daemon that refuses every command, and another node that answers with the
+//! body of the request. An input is
 //! `METHOD PATH`, header lines, an empty line and the body. The target adds the framing, which
 //! hyper parses, so that no request waits for missing bytes.
 
@@ -7,17 +8,21 @@ use std::collections::BTreeMap;
 use std::future::ready;
 use std::hint::black_box;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use hyper::StatusCode;
+use hyper::body::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::timeout;
 use vm_autoscale::access::{Access, PveDaemon};
-use vm_autoscale::api::{Problem, ProblemCode, Request, Server, Sources, StateFeed};
-use vm_autoscale::model::{Amount, Cores, Hook, VmId};
+use vm_autoscale::api::{
+    PeerRequest, Peers, Pending, Problem, ProblemCode, Request, Server, Sources, StateFeed,
+};
+use vm_autoscale::model::{Amount, Cores, Hook, NodeName, VmId};
 use vm_autoscale::record::State;
 
 use super::Root;
@@ -36,7 +41,23 @@ pub(super) fn ask(data: &[u8]) {
     AGENT.with_borrow_mut(|agent| agent.ask(data));
 }
 
+/// The other node, with its next answer.
+#[derive(Default)]
+struct Peer(Mutex<Bytes>);
+
+impl Peers for Peer {
+    fn names(&self) -> Pending<Vec<NodeName>> {
+        Box::pin(ready(Ok(vec!["pve2".parse().expect("a name")])))
+    }
+
+    fn ask(&self, _: NodeName, _: PeerRequest) -> Pending<(StatusCode, Bytes)> {
+        let answer = self.0.lock().expect("no thread panics").clone();
+        Box::pin(ready(Ok((StatusCode::OK, answer))))
+    }
+}
+
 struct Agent {
+    peer: Arc<Peer>,
     _server: Server,
     _feed: StateFeed,
     requests: Receiver<Request>,
@@ -61,13 +82,14 @@ impl Agent {
             lasts: Duration::from_secs(600),
         };
         let hooks = BTreeMap::from([("build".to_owned(), hook)]);
+        let peer = Arc::new(Peer::default());
         let sources = Sources {
             node: state.node.clone(),
             access: Access::new(PveDaemon::new(Some(root.layout.root().join("nobody")))),
             data: root.layout.data_dir(),
             last_read: vm_autoscale::history::LastRead::default(),
             hooks: tokio::sync::watch::Sender::new(hooks).subscribe(),
-            peers: Arc::new(()),
+            peers: peer.clone(),
             report: Box::new(move |_, _| Box::pin(ready(Err(refused())))),
         };
         let feed = StateFeed::new(Some(Arc::new(state)));
@@ -75,6 +97,7 @@ impl Agent {
         let opened = runtime.block_on(async { Server::open(&socket, sources, &feed) });
         let (server, requests) = opened.expect("a socket");
         Self {
+            peer,
             _server: server,
             _feed: feed,
             requests,
@@ -85,6 +108,7 @@ impl Agent {
     }
 
     fn ask(&mut self, data: &[u8]) {
+        *self.peer.0.lock().expect("no thread panics") = Bytes::copy_from_slice(parts(data).1);
         let (requests, socket) = (&mut self.requests, &self.socket);
         let daemon = async {
             while let Some(request) = requests.recv().await {
@@ -117,10 +141,15 @@ fn refused() -> Problem {
     Problem::new(ProblemCode::Conflict, "refused")
 }
 
-fn request(data: &[u8]) -> Vec<u8> {
+/// The head and the body of an input.
+fn parts(data: &[u8]) -> (&[u8], &[u8]) {
     let end = data.windows(2).position(|pair| pair == b"\n\n");
     let (head, body) = data.split_at(end.unwrap_or(data.len()));
-    let body = body.get(2..).unwrap_or_default();
+    (head, body.get(2..).unwrap_or_default())
+}
+
+fn request(data: &[u8]) -> Vec<u8> {
+    let (head, body) = parts(data);
     let mut lines = head.split(|byte| *byte == b'\n');
     let first = lines.next().unwrap_or_default();
     let (method, path) = match first.iter().position(|byte| *byte == b' ') {

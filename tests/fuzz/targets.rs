@@ -18,14 +18,16 @@ use vm_autoscale::cluster::{
 };
 use vm_autoscale::decide::{Learned, VmLearned};
 use vm_autoscale::host::{CpuTimes, Memory};
-use vm_autoscale::model::{LearnedState, Moment, NodeName, OwnerSettings, VmId, VmPresence};
+use vm_autoscale::model::{
+    Event, EventKind, LearnedState, Moment, NodeName, OwnerSettings, Resource, VmId, VmPresence,
+};
 use vm_autoscale::paths::Layout;
 use vm_autoscale::pve::{
-    Cgroup, Datacenter, GuestResources, Launch, Members, RrdPoint, VmConfig, VmList, qmp,
-    read_notes,
+    Cgroup, ContainerCgroup, Datacenter, GuestResources, Launch, Members, RrdPoint, VmConfig,
+    VmList, dialog, ladder, nodes, qmp, read_notes,
 };
-use vm_autoscale::record::State;
-use vm_autoscale::{config, import, notify, record};
+use vm_autoscale::record::{State, history};
+use vm_autoscale::{config, import, metrics, notify};
 
 /// A reader under test, by the name of its folder in `tests/data/fuzz`.
 type Target = (&'static str, fn(&[u8]));
@@ -44,6 +46,8 @@ pub(crate) const TARGETS: &[Target] = &[
     ("qmp", talk_qmp),
     ("state", read_state),
     ("history", read_history),
+    ("spool", read_spool),
+    ("policy", read_policy_answer),
     ("learned", read_learned),
     ("trace", read_trace),
 ];
@@ -81,7 +85,7 @@ fn read_vm_config(data: &[u8]) {
     black_box(Launch::parse(data));
 }
 
-/// The lists that pmxcfs makes, `.vmlist` and `.members`, and the files with pools and tags.
+/// The lists that pmxcfs makes, `.vmlist` and `.members`, `.rrd`, and the files with pools, tags and metric servers.
 fn read_lists(data: &[u8]) {
     let root = Root::new();
     root.put(&root.layout.vmlist(), data);
@@ -91,6 +95,13 @@ fn read_lists(data: &[u8]) {
     root.put(&root.layout.user_config(), data);
     root.put(&root.layout.datacenter_config(), data);
     let _ = black_box(Datacenter::read(&root.layout));
+    black_box(metrics::skipped_servers(&String::from_utf8_lossy(data)));
+    // `.rrd` is read only if the cluster has another node.
+    let members =
+        br#"{"nodename": "pve1", "version": 1, "nodelist": {"pve2": {"id": 2, "online": 1}}}"#;
+    root.put(&root.layout.members(), members);
+    root.put(&root.layout.rrd(), data);
+    let _ = black_box(nodes::others(&root.layout));
 }
 
 /// Files of other agents in `/etc/pve`: facts, reports, pause, orders, settings of users; and the state of HA.
@@ -173,7 +184,7 @@ fn ask_pvedaemon(data: &[u8]) {
 fn read_kernel(data: &[u8]) {
     let root = Root::new();
     let vm = VmId::try_from(101).expect("101 is a VMID");
-    for name in ["stat", "meminfo", "pressure/cpu"] {
+    for name in ["stat", "meminfo", "cpuinfo", "pressure/cpu"] {
         root.put(&root.layout.proc().join(name), data);
     }
     for name in [
@@ -194,6 +205,41 @@ fn read_kernel(data: &[u8]) {
         group.memory(),
         group.swapped(),
     ));
+    let _ = black_box(ladder::host_address_bits(&root.layout));
+    read_container(&root, data);
+}
+
+/// The control group of a container.
+fn read_container(root: &Root, data: &[u8]) {
+    let vm = VmId::try_from(200).expect("200 is a VMID");
+    let folder = root.layout.container_group(vm);
+    // One input must be valid for files of both kinds, so its first line is the single value.
+    let value = data.split(|byte| *byte == b'\n').next().unwrap_or(data);
+    let table = data.get(value.len() + 1..).unwrap_or(data);
+    for name in [
+        "cpuset.cpus.effective",
+        "memory.current",
+        "memory.high",
+        "memory.max",
+        "memory.swap.current",
+    ] {
+        root.put(&folder.join(name), value);
+    }
+    for name in ["cgroup.events", "memory.events.local", "memory.stat"] {
+        root.put(&folder.join(name), table);
+    }
+    let group = ContainerCgroup::new(&root.layout, vm);
+    let _ = black_box((
+        group.life(),
+        group.cpus(),
+        group.growth_room(),
+        group.memory_limit(),
+    ));
+    let _ = black_box(
+        group
+            .memory()
+            .map(|memory| (memory.need(), memory.occupied())),
+    );
 }
 
 /// A monitor that answers every request with these bytes.
@@ -225,7 +271,51 @@ fn read_state(data: &[u8]) {
 fn read_history(data: &[u8]) {
     let root = Root::new();
     root.put(&root.layout.data_dir().join("history.jsonl"), data);
-    let _ = black_box(record::history::last_changes(&root.layout.data_dir()));
+    let directory = root.layout.data_dir();
+    let _ = black_box(history::last_changes(&directory));
+    let _ = black_box(history::since(&directory, None));
+    let search = history::Search {
+        last: 10,
+        ..Default::default()
+    };
+    let _ = black_box(history::latest(&directory, &search, |_| true));
+}
+
+/// The notifications that an earlier process has not sent.
+fn read_spool(data: &[u8]) {
+    let root = Root::new();
+    let spool = root.layout.data_dir();
+    root.put(&spool.join("hook.jsonl"), data);
+    let mut settings = notify::Settings::default();
+    let kind = notify::Kind::Command(notify::Command {
+        program: "/bin/true".into(),
+        args: Vec::new(),
+    });
+    settings
+        .channels
+        .insert("hook".to_owned(), notify::ChannelSettings::new(kind));
+    // The runtime never runs, so nothing is sent.
+    let runtime = tokio::runtime::Builder::new_current_thread().build();
+    let runtime = runtime.expect("a runtime");
+    let _entered = runtime.enter();
+    let node = notify::NodeContext::new("pve1".parse().expect("a name"), root.layout.root());
+    let notifier = notify::Notifier::start(&settings, &spool, node);
+    let why = "line 3: unknown key".to_owned();
+    notifier.notify(&Event {
+        at: Moment::from_millis(1_800_000_000_000),
+        node: "pve1".parse().expect("a name"),
+        vm: None,
+        kind: EventKind::ConfigRejected { why },
+    });
+}
+
+/// The answer of a policy program. An accepted size is at most 100 times the maximum.
+fn read_policy_answer(data: &[u8]) {
+    for resource in Resource::ALL {
+        if let Ok(size) = dialog::requested_size(data, 1, resource.amount(8192.0)) {
+            assert!((0.0..=819_200.0).contains(&size.value()), "{size}");
+        }
+    }
 }
 
 /// The learned state of a VM from an agent of any version. A state that parses can be stored again.
