@@ -7,8 +7,8 @@
 //! `history::recorder::tests::files` measures them. Exported metrics and an open event stream
 //! may add 0.05 ms for each VM. A flood of requests must not make ticks longer.
 //!
-//! With the word `hour`, the benchmark instead prints the memory of the daemon every five minutes for an hour. The goal:
-//! the memory stays flat.
+//! With the word `hour`, the benchmark instead runs busy VMs for an hour. Every five minutes it prints the memory of the
+//! daemon, which must stay flat, and the bytes that the kernel has to write to the disk for the daemon.
 
 #![allow(
     clippy::expect_used,
@@ -21,6 +21,7 @@ mod support;
 
 use std::fs;
 use std::io::{Read, Write, copy, sink};
+use std::os::unix::fs::symlink;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,6 +30,7 @@ use std::time::Duration;
 
 use nix::time::clock_getcpuclockid;
 use nix::unistd::Pid;
+use support::scenario::{Curve, Scenario, Square};
 use support::{Daemon, Node, Vm, eventually_within, pause};
 
 /// The number of ticks before the measurement. In these, everything is read for the first time, and the memory for this
@@ -72,7 +74,7 @@ fn main() {
         false => counts,
     };
     if std::env::args().any(|word| word == "hour") {
-        return counts.into_iter().for_each(watch_memory);
+        return counts.into_iter().for_each(watch_an_hour);
     }
     println!(
         "{:>6} {:>6} {:>7}  {:>12} {:>11}  {:>9} {:>9} {:>7}  {:>9}  {:>10}  {:>9}",
@@ -101,19 +103,66 @@ fn main() {
     }
 }
 
-/// Runs the daemon on a node with `count` calm VMs for an hour, and prints its memory.
-fn watch_memory(count: u32) {
-    let node = node_with(count, Guests::Calm);
+/// Runs the daemon on a node with `count` busy VMs for an hour, and prints its memory and its writes.
+fn watch_an_hour(count: u32) {
+    let node = Node::shaped(roomy(2 * count), (0..count).map(busy_vm));
     node.write_config("check_interval: 1s\n");
+    // The node is in memory, where the kernel counts no writes. Only the data of the agent are on a disk.
+    let disk = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let data = node.path("var/lib/vm-autoscale");
+    fs::remove_dir(&data).unwrap();
+    symlink(disk.path(), data).unwrap();
     let daemon = node.daemon();
+    let written = || {
+        let io = fs::read_to_string(format!("/proc/{}/io", daemon.pid())).unwrap();
+        let bytes = io
+            .lines()
+            .find_map(|line| line.strip_prefix("write_bytes: "));
+        bytes.unwrap().parse::<f64>().unwrap() / 1e6
+    };
     for minutes in (5..=60).step_by(5) {
         pause(Duration::from_secs(300));
         let [resident, own] = ["VmRSS", "RssAnon"].map(|key| daemon.memory_kib(key));
+        let (mb, commands) = (written(), node.commands().len());
         println!(
-            "{count} VMs after {minutes:>2} minutes: {resident} KiB resident, {own} KiB without files"
+            "{count} VMs after {minutes:>2} minutes: {resident} KiB resident, {own} KiB without files, {commands} commands, \
+             {mb:.2} MB written"
         );
     }
+    let a_day = written() * 24.0;
     assert!(daemon.stop().success());
+    let saved = fs::metadata(disk.path().join("memory.json")).unwrap().len();
+    let a_day = a_day + (saved * SAVES_A_DAY) as f64 / 1e6;
+    println!("{a_day:.1} MB a day");
+}
+
+/// A VM whose CPU load changes all the time, and whose need of memory has a peak every 40 to 90 minutes.
+fn busy_vm(number: u32) -> Vm {
+    let wave = |low, high, period_s, duty| {
+        Curve::Square(Square {
+            low,
+            high,
+            period_s,
+            duty,
+        })
+    };
+    let spread = f64::from(number % 100);
+    let vm = Vm::new(1000 + number)
+        .cores(4)
+        .vcpus(1)
+        .memory(8192)
+        .balloon(4096);
+    vm.cpu(wave(0.4, 1.9, 60.0 + 30.0 * spread, 0.1))
+        .uses_memory(wave(1500.0, 3000.0, 2400.0 + 30.0 * spread, 0.05))
+}
+
+/// Gives a node room for `count` VMs with two vCPUs.
+fn roomy(count: u32) -> impl FnOnce(&mut Scenario) {
+    move |scenario| {
+        scenario.node.cpus = (2 * count).max(64);
+        scenario.node.memory_mib = 16 << 20;
+        scenario.node.update_ms = 1000;
+    }
 }
 
 /// A node with `count` VMs whose sizes fit their needs.
@@ -130,12 +179,7 @@ fn node_with(count: u32, guests: Guests) -> Node {
         // With a balloon below its memory, the VM would start small and grow.
         vm.balloon(4096).cpu(cores).uses_memory(used)
     });
-    let roomy = |scenario: &mut support::scenario::Scenario| {
-        scenario.node.cpus = (2 * count).max(64);
-        scenario.node.memory_mib = 16 << 20;
-        scenario.node.update_ms = 1000;
-    };
-    Node::shaped(roomy, vms)
+    Node::shaped(roomy(count), vms)
 }
 
 /// Runs the daemon on a node with `count` VMs and prints a line. Returns the CPU time of a tick.
