@@ -12,3 +12,4 @@ mod fuzz;
 mod generated;
 mod import;
 mod links;
+mod unit;

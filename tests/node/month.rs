@@ -308,6 +308,9 @@ fn in_a_month_of_two_hundred_vms_the_agent_stays_small() {
         least(last_week, |day| day.anonymous_kib) <= 25_000,
         "{days:?}"
     );
+    // Flat: within a tenth, which is about the difference between two days.
+    let kib = |day: &Footprint| day.anonymous_kib;
+    assert!(growth(kib) <= least(second_week, kib) / 10, "{days:?}");
     assert!(growth(|day| day.descriptors as u64) <= 4, "{days:?}");
     // The history may take 0.8 MB for each VM.
     assert!(days[29].data_bytes <= u64::from(VMS) * 800_000, "{days:?}");

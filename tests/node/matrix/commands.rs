@@ -103,7 +103,7 @@ fn work_through(row: &str, expected: &[String]) -> Vec<String> {
         };
         check_promises(&node, &mut daemon, &name);
         check_recovery(&node, &name);
-        println!("{name}: {outcome}");
+        count_cell(&name, &outcome);
         outcome
     };
     let cells = EFFECTS.iter().enumerate();

@@ -330,7 +330,7 @@ fn work_through(file: &str, expected: &[String], damages: &[Damage], restart: bo
             daemon = node.daemon();
         }
         check_recovery(&node, &name);
-        println!("{name}: {outcome}");
+        count_cell(&name, outcome);
         outcome.as_cell(expected)
     };
     let expected = (0..damages.len()).map(|at| expected.get(at));

@@ -12,16 +12,18 @@ mod served;
 mod system;
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::ops::Deref;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use self::served::{Served, Whom};
 use crate::support::command::Command;
 use crate::support::container::Ct;
-use crate::support::{Daemon, Node, Vm, eventually, eventually_within, pause, seed, time_is_over};
+use crate::support::{Daemon, Node, Vm, eventually, eventually_within, pause, seed};
 
 /// The agent decides each second, and takes nothing from a VM, so that only needs move sizes.
 const CONFIG: &str = "\
@@ -49,6 +51,22 @@ const CONTAINER_NEEDS_MIB: f64 = 1900.0;
 const VM: u32 = 101;
 const CONTAINER: u32 = 200;
 const OTHER: u32 = 102;
+
+/// The fewest cells of a campaign.
+const LEAST_CELLS: usize = 900;
+/// The cells that this process has checked.
+static CELLS: AtomicUsize = AtomicUsize::new(0);
+
+/// Prints and counts a cell that was checked.
+fn count_cell(name: &str, outcome: impl Display) {
+    CELLS.fetch_add(1, Ordering::Relaxed);
+    println!("{name}: {outcome}");
+}
+
+/// Whether the matrix begins no further cell. On a slow machine, the campaign rather takes longer than checks too few.
+fn time_is_over() -> bool {
+    crate::support::time_is_over() && CELLS.load(Ordering::Relaxed) >= LEAST_CELLS
+}
 
 /// A node with both guests.
 struct Stage {

@@ -19,6 +19,9 @@ pub(super) const TITLE: &str = "The node";
 const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 /// While this file exists, `tests/node/no_memory.c` refuses new processes.
 const NO_MEMORY: &str = "no-memory";
+/// While these files exist, `tests/node/hanging.c` blocks writes.
+const DISK_HANGS: &str = "disk-hangs";
+const LOG_HANGS: &str = "log-hangs";
 
 /// Ends a fault.
 type Repair<'a> = Box<dyn FnOnce() + 'a>;
@@ -26,20 +29,25 @@ type Repair<'a> = Box<dyn FnOnce() + 'a>;
 type Strike = for<'a> fn(&'a System, &Daemon) -> Repair<'a>;
 
 /// What goes wrong, in the words of the page.
-const FAULTS: [(&str, Strike); 19] = [
+const FAULTS: [(&str, Strike); 21] = [
     ("the disk with `/var/lib` is full", |system, _| {
         system.disks[0].fill()
     }),
     ("the disk with `/run` is full", |system, _| {
         system.disks[1].fill()
     }),
+    ("each write to `/var/lib` hangs", |system, _| {
+        system.create(DISK_HANGS)
+    }),
+    ("each write to the log hangs", |system, _| {
+        system.create(LOG_HANGS)
+    }),
     ("the agent can open no more files", take_descriptors),
     ("no `qm` can be started", |system, _| {
         damage(system, "usr/sbin/qm", Damage::Directory)
     }),
     ("the node has no memory for a new process", |system, _| {
-        system.stage.write(NO_MEMORY, "");
-        Box::new(|| fs::remove_file(system.stage.path(NO_MEMORY)).unwrap())
+        system.create(NO_MEMORY)
     }),
     ("the clock goes back by an hour", |system, _| {
         system.set_clock(-3600)
@@ -141,17 +149,26 @@ impl System {
 
     fn daemon(&self) -> Daemon {
         let path = |path: &str| self.stage.path(path);
-        let no_memory = library("no_memory", self.stage.root());
-        let libraries = format!("{FAKETIME} {}", no_memory.display());
+        let [no_memory, hanging] =
+            ["no_memory", "hanging"].map(|name| library(name, self.stage.root()));
+        let libraries = format!("{FAKETIME} {} {}", no_memory.display(), hanging.display());
         self.stage.daemon_where([
             ("NOTIFY_SOCKET", path("notify")),
             ("LD_PRELOAD", libraries.into()),
             ("NO_MEMORY", path(NO_MEMORY)),
+            ("DISK_HANGS", path(DISK_HANGS)),
+            ("LOG_HANGS", path(LOG_HANGS)),
             ("FAKETIME_TIMESTAMP_FILE", path("clock")),
             ("FAKETIME_NO_CACHE", "1".into()),
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1".into()),
             ("NO_FAKE_STAT", "1".into()),
         ])
+    }
+
+    /// Creates a file that makes a preloaded library fail.
+    fn create(&self, flag: &'static str) -> Repair<'_> {
+        self.stage.write(flag, "");
+        Box::new(move || fs::remove_file(self.stage.path(flag)).unwrap())
     }
 
     /// Sets the clock of the node by so many seconds.
@@ -226,7 +243,7 @@ fn work_through(name: &str, expected: Option<&String>) -> String {
     check_promises(&system.stage, &mut daemon, name);
     repair();
     check_recovery(&system.stage, name);
-    println!("{name}: {outcome}");
+    count_cell(name, outcome);
     outcome.to_string()
 }
 
