@@ -140,8 +140,10 @@ impl Lxc {
             Err(e) => return unreadable(&e),
         };
         // An admin can have set another size while the soft limit was watched.
-        if !group.has_limit(from).await {
-            return CommandResult::Declined(EDITED.to_owned());
+        match group.memory_limit().await {
+            Ok(Some(limit)) if limit == from => {}
+            Ok(_) => return CommandResult::Declined(EDITED.to_owned()),
+            Err(e) => return unreadable(&e),
         }
         let ran = self.set_memory(vm, to).await;
         if ran != CommandResult::Returned {
