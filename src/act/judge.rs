@@ -60,8 +60,11 @@ pub(super) fn judge(
     guest: &GuestReaction,
     pending: bool,
 ) -> Outcome {
-    if let CommandResult::Undone(why) = ran {
-        return Outcome::Undone(why.clone());
+    match ran {
+        CommandResult::Undone(why) => return Outcome::Undone(why.clone()),
+        // No command ran, so the agent has not set the value that was read back.
+        CommandResult::Declined(why) if why == EDITED => return Outcome::Skipped(why.clone()),
+        _ => {}
     }
     let value = match seen {
         Reading::Known { value, .. } => value.value(),
@@ -166,6 +169,16 @@ mod tests {
             Moment::from_millis(0),
             Source::Qemu,
         )
+    }
+
+    #[test]
+    fn a_size_that_a_person_has_set_is_no_progress_of_a_change_that_did_not_run() {
+        let edited = CommandResult::Declined(EDITED.to_owned());
+        for cores in [1, 2, 3] {
+            let guest = &GuestReaction::UsesAll;
+            let outcome = judge(&vcpus(4, 2), &edited, &seen(cores), guest, false);
+            assert_eq!(outcome, Outcome::Skipped(EDITED.to_owned()));
+        }
     }
 
     #[test]
