@@ -21,6 +21,8 @@ struct Tally {
     shrinks: u32,
     applied: u32,
     undone: u32,
+    /// The attempts that the executor skipped because the emulated guest was too slow. They are no shrinks.
+    late: u32,
     other: u32,
 }
 
@@ -45,13 +47,14 @@ pub(crate) fn run(root: &Path, containers: &[u32], times: u32, seed: u64) -> Res
             all.shrinks += one.shrinks;
             all.applied += one.applied;
             all.undone += one.undone;
+            all.late += one.late;
             all.other += one.other;
         }
         Ok::<_, anyhow::Error>(all)
     })?;
     println!(
-        "shrinks {} applied {} undone {} other {}",
-        tally.shrinks, tally.applied, tally.undone, tally.other
+        "shrinks {} applied {} undone {} late {} other {}",
+        tally.shrinks, tally.applied, tally.undone, tally.late, tally.other
     );
     Ok(())
 }
@@ -76,8 +79,8 @@ async fn shrink(
         let share = 20 + random % 75;
         let to = Mib((whole.0 * share / 100).max(16));
         let outcome = change(&executor, vm, whole, to).await?;
-        tally.shrinks += 1;
         match outcome {
+            Outcome::Skipped(why) if is_late(&why) => tally.late += 1,
             Outcome::Applied => tally.applied += 1,
             Outcome::Undone(_) => tally.undone += 1,
             other => {
@@ -85,11 +88,17 @@ async fn shrink(
                 tally.other += 1;
             }
         }
-        if group.memory_limit()? != Some(whole) {
+        tally.shrinks = tally.applied + tally.undone + tally.other;
+        while group.memory_limit()? != Some(whole) {
             change(&executor, vm, to, whole).await?;
         }
     }
     Ok(tally)
+}
+
+/// Whether a change was skipped for one of the time limits of the executor.
+fn is_late(why: &str) -> bool {
+    why.contains("did not answer within") || why.contains("was decided more than")
 }
 
 /// Makes a change as soon as a slot is free. A growth can use the slot for urgent changes.
