@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 use hyper::body::Bytes;
+#[cfg(feature = "tls")]
 use tokio::time::timeout;
 
 use crate::api::{PeerRequest, Peers, Pending};
