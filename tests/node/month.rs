@@ -308,7 +308,7 @@ fn in_a_month_of_two_hundred_vms_the_agent_stays_small() {
         least(last_week, |day| day.anonymous_kib) <= 25_000,
         "{days:?}"
     );
-    // Flat: within a tenth, which is about the difference between two days.
+    // Flat: the last week is at most a tenth above the second week.
     let kib = |day: &Footprint| day.anonymous_kib;
     assert!(growth(kib) <= least(second_week, kib) / 10, "{days:?}");
     assert!(growth(|day| day.descriptors as u64) <= 4, "{days:?}");
