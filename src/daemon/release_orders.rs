@@ -47,7 +47,8 @@ impl Agent {
         self.try_releases();
     }
 
-    /// Starts the releases that were ordered on other nodes. An order that stays after its end is only removed again.
+    /// Starts the releases that were ordered on other nodes. If the file of a finished order still exists, the agent only
+    /// tries again to remove the file.
     pub(super) fn take_orders(&mut self, orders: &[(VmId, ReleaseOrder)]) {
         for (vm, order) in orders {
             if self.commands.releases.contains(*vm) {

@@ -12,7 +12,7 @@ use crate::model::NodeName;
 use crate::paths::Layout;
 use crate::pve::node_name;
 
-/// Runs `read`, which reads files in `place`. A disk is often slow while the node boots.
+/// Runs `read`, which reads files in `place`. The time limit is a third of `TimeoutStartSec=` of the unit.
 pub(super) async fn from_disk<T: Send + 'static>(
     place: &Path,
     layout: &Layout,

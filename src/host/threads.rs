@@ -78,7 +78,7 @@ impl Threads {
         answer
     }
 
-    /// Runs `work`, and puts its `thread` there if it gets one.
+    /// Runs `work`. When the work starts, `thread` gets its handle.
     async fn run_noting<T: Send + 'static>(
         &'static self,
         thread: &mut Option<AbortHandle>,

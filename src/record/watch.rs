@@ -245,7 +245,7 @@ impl Watch {
                 degraded(Problem::Program(vm.id), vm_ref(vm.id), why);
             }
         }
-        // A time is in the future if it was taken after a step of the clock and then moved with that step.
+        // A change that was skipped right after a clock step has the new time, so `postpone` moves it into the future.
         self.skipped
             .retain(|_, (_, at)| now.since(*at).max(at.since(now)) < SKIP_VALID);
         for ((vm, resource), (why, _)) in &self.skipped {
