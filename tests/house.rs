@@ -105,6 +105,25 @@ fn an_arrow_in_test_code_does_not_count() {
     assert_eq!(arrows("crate::host::save(path)"), ["host"]);
 }
 
+#[test]
+fn the_daemon_has_a_thread_for_each_kind_of_work_even_if_all_others_hang() {
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    // The commands are processes of their own.
+    let of_daemon = files(&source).into_iter();
+    let of_daemon = of_daemon.filter(|file| !file.starts_with(source.join("cli")));
+    let code: String = of_daemon
+        .map(|file| without_tests(&fs::read_to_string(file).unwrap()))
+        .collect();
+    let sum_after = |text: &str| -> usize {
+        let numbers = code.split(text).skip(1);
+        let number = |rest: &str| rest.split([',', ';']).next()?.parse::<usize>().ok();
+        numbers.map(|rest| number(rest).unwrap()).sum()
+    };
+    let pools = sum_after("Threads::new(");
+    let most = sum_after("const BACKGROUND_THREADS: usize = ");
+    assert!(pools > 0 && pools + 30 <= most, "{pools} of {most}");
+}
+
 /// The rooms with what each imports, and one place for each.
 fn rooms() -> BTreeMap<String, BTreeMap<String, String>> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");

@@ -2,17 +2,16 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use nix::unistd::{Uid, User, geteuid};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::api::{self, WEB_USER};
+use crate::host::Threads;
 use crate::paths::Layout;
 use crate::pve::page_certificate;
 
@@ -51,8 +50,7 @@ impl Drop for Certificates {
 }
 
 async fn hand_over(listener: UnixListener, layout: Layout) {
-    // One read at a time: an access to /etc/pve can block forever.
-    let turn = Arc::new(Semaphore::new(1));
+    static THREAD: Threads = Threads::new(1, WITHIN);
     loop {
         let Ok((mut stream, _)) = listener.accept().await else {
             tokio::time::sleep(WITHIN).await;
@@ -61,26 +59,15 @@ async fn hand_over(listener: UnixListener, layout: Layout) {
         if !is_web(&stream) {
             continue;
         }
-        let text = match Arc::clone(&turn).try_acquire_owned() {
-            Err(_) => silent(),
-            Ok(turn) => {
-                let layout = layout.clone();
-                let read = tokio::task::spawn_blocking(move || {
-                    let _turn = turn;
-                    page_certificate(&layout).unwrap_or_else(|e| format!("! {e}"))
-                });
-                timeout(WITHIN, read)
-                    .await
-                    .map_or_else(|_| silent(), |read| read.unwrap_or_else(|_| silent()))
-            }
+        let layout = layout.clone();
+        let text = match THREAD.run(move || page_certificate(&layout)).await {
+            Ok(Ok(certificate)) => certificate,
+            Ok(Err(e)) => format!("! {e}"),
+            Err(_) => "! /etc/pve does not answer".to_owned(),
         };
         // A peer that has disconnected sends another request.
         let _ = timeout(WITHIN, stream.write_all(text.as_bytes())).await;
     }
-}
-
-fn silent() -> String {
-    "! /etc/pve does not answer".to_owned()
 }
 
 /// Whether the peer is the process of the web page or root. The user of the daemon counts as root.

@@ -14,9 +14,9 @@ use crate::observe::HANGING_READINGS;
 /// The threads for readings. A reading that hangs keeps its thread: up to [`HANGING_READINGS`] each of managed VMs,
 /// managed containers and other guests, and two of /etc/pve.
 const READING_THREADS: usize = 3 * HANGING_READINGS + 2;
-/// The threads for other work that can hang: about 150 for all [`crate::host::Threads`] together, and the rest for the writers
-/// and the notification channels.
-const BACKGROUND_THREADS: usize = 180;
+/// The threads for other work that can hang: those of all [`crate::host::Threads`], and at least 30 more for the writers
+/// and the notification channels. `tests/house.rs` checks the sum.
+const BACKGROUND_THREADS: usize = 210;
 
 /// Runs the future of `start` in this thread, with the background runtime as its context. `start` gets the runtime of the
 /// ticks.

@@ -3,14 +3,13 @@
 //! A thread that hangs cannot be ended. So each kind of work has a fixed number of threads, and one kind cannot take the
 //! threads of the others.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, spawn_blocking};
-use tokio::time::timeout;
-
-use crate::model::VmId;
+use tokio::time::{Instant, timeout};
 
 /// The reason why work has no result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -28,8 +27,18 @@ pub enum NoAnswer {
 pub struct Threads {
     free: Semaphore,
     limit: Duration,
-    /// The threads of [`Self::run_for`] that have exceeded the time limit.
-    late: Mutex<Vec<(VmId, AbortHandle)>>,
+    /// The work of [`Self::run_for`] that has started.
+    started: Mutex<Vec<Started>>,
+}
+
+/// Work for one subject.
+#[derive(Debug)]
+struct Started {
+    /// The hash of the subject.
+    subject: u64,
+    /// The time of the call.
+    at: Instant,
+    thread: AbortHandle,
 }
 
 impl Threads {
@@ -38,7 +47,7 @@ impl Threads {
         Self {
             free: Semaphore::const_new(count),
             limit,
-            late: Mutex::new(Vec::new()),
+            started: Mutex::new(Vec::new()),
         }
     }
 
@@ -50,38 +59,47 @@ impl Threads {
         &'static self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, NoAnswer> {
-        self.run_noting(&mut None, work).await
+        self.run_noting(drop, work).await
     }
 
-    /// As [`Self::run`], for the files of one guest. While earlier work for `vm` hangs, this fails at once, so that retries
-    /// for one guest do not take the threads of the other guests.
+    /// As [`Self::run`], for one `subject`, such as a guest or a file. While earlier work for the subject hangs, this fails
+    /// at once, so that retries do not take the threads of the other subjects.
     ///
     /// # Errors
     /// [`NoAnswer`].
     pub async fn run_for<T: Send + 'static>(
         &'static self,
-        vm: VmId,
+        subject: impl Hash,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, NoAnswer> {
-        let late = || {
+        let mut hasher = DefaultHasher::new();
+        subject.hash(&mut hasher);
+        let (subject, at) = (hasher.finish(), Instant::now());
+        let running = || {
             // A panic of another thread leaves the list valid.
-            let mut late = self.late.lock().unwrap_or_else(PoisonError::into_inner);
-            late.retain(|(_, thread)| !thread.is_finished());
-            late
+            let mut started = self.started.lock().unwrap_or_else(PoisonError::into_inner);
+            started.retain(|work| !work.thread.is_finished());
+            started
         };
-        if late().iter().any(|(of, _)| *of == vm) {
+        let hangs = |work: &Started| work.subject == subject && work.at.elapsed() >= self.limit;
+        if running().iter().any(hangs) {
             return Err(NoAnswer::Late(self.limit));
         }
-        let mut thread = None;
-        let answer = self.run_noting(&mut thread, work).await;
-        late().extend(thread.filter(|_| answer.is_err()).map(|it| (vm, it)));
-        answer
+        // The work is noted at its start, because the caller can give up before the time limit.
+        let note = |thread| {
+            running().push(Started {
+                subject,
+                at,
+                thread,
+            });
+        };
+        self.run_noting(note, work).await
     }
 
-    /// Runs `work`. When the work starts, `thread` gets its handle.
+    /// Runs `work`. When the work starts, `note` gets the handle of its thread.
     async fn run_noting<T: Send + 'static>(
         &'static self,
-        thread: &mut Option<AbortHandle>,
+        note: impl FnOnce(AbortHandle),
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, NoAnswer> {
         let run = async {
@@ -91,7 +109,7 @@ impl Threads {
                 let _permit = permit;
                 work()
             });
-            *thread = Some(running.abort_handle());
+            note(running.abort_handle());
             running.await.map_err(|_| NoAnswer::Ended)
         };
         let answer = timeout(self.limit, run).await;
@@ -132,7 +150,7 @@ mod tests {
     #[tokio::test]
     async fn a_guest_whose_files_hang_occupies_one_thread() {
         static FOUR: Threads = Threads::new(4, Duration::from_millis(5));
-        let [stuck, other] = ["101", "102"].map(|vm| vm.parse().unwrap());
+        let [stuck, other] = [101, 102];
         let mut gates = Vec::new();
         for _ in 0..5 {
             let (gate, work) = hanging();
@@ -142,5 +160,18 @@ mod tests {
         while FOUR.run_for(other, || 7).await != Ok(7) {}
         assert_eq!(open(&gates), 1);
         while FOUR.run_for(stuck, || 7).await != Ok(7) {}
+    }
+
+    #[tokio::test]
+    async fn work_that_hangs_counts_although_its_caller_has_given_up() {
+        static FOUR: Threads = Threads::new(4, Duration::from_millis(20));
+        let mut gates = Vec::new();
+        for _ in 0..3 {
+            let (gate, work) = hanging();
+            let _ = timeout(Duration::from_millis(1), FOUR.run_for("file", work)).await;
+            tokio::time::sleep(FOUR.limit).await;
+            gates.push(gate);
+        }
+        assert_eq!(open(&gates), 1);
     }
 }
