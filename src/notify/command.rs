@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::channel::Answer;
+use super::files::access;
 use super::message::Message;
 use super::program;
 use crate::config::Section;
@@ -35,7 +36,9 @@ impl Command {
     pub(super) async fn send(&self, message: &Message, limit: Duration) -> Result<(), Answer> {
         let json = serde_json::to_vec(message);
         let json = json.map_err(|error| Answer::refused(error.to_string()))?;
-        let path = trusted_command(&self.program, &self.args)
+        let args = self.args.clone();
+        let path = access(&self.program, move |path| trusted_command(path, &args))
+            .await?
             .map_err(|why| Answer::refused(format!("cannot be used: {why}")))?;
         program::feed(&path, &self.args, &json, limit).await
     }

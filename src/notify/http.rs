@@ -220,18 +220,13 @@ async fn trust(_: ClientBuilder, _: &Path) -> Result<ClientBuilder, Answer> {
 /// The certificates in `file` in PEM; at least one.
 #[cfg(feature = "tls")]
 pub(super) async fn certificates(file: &Path) -> Result<Vec<Vec<u8>>, Answer> {
-    use tokio::io::AsyncReadExt;
+    use super::files::{access, read_start};
     const END: &str = "-----END CERTIFICATE-----";
     /// The maximum number of bytes that are read: many times all authorities of Debian.
     const CERTIFICATES: u64 = 4 << 20;
     let unusable = |why| Answer::refused(format!("its ca_file {} {why}", file.display()));
-    let mut text = Vec::new();
-    let read = async {
-        let file = tokio::fs::File::open(file).await?;
-        file.take(CERTIFICATES).read_to_end(&mut text).await
-    };
-    read.await
-        .map_err(|error| unusable(format!("cannot be read: {error}")))?;
+    let text = access(file, |file| read_start(file, CERTIFICATES)).await?;
+    let text = text.map_err(|error| unusable(format!("cannot be read: {error}")))?;
     let text = String::from_utf8_lossy(&text);
     let blocks = text
         .split_inclusive(END)

@@ -3,9 +3,8 @@
 
 use std::net::IpAddr;
 
-use tokio::io::AsyncReadExt;
-
 use super::channel::NodeContext;
+use super::files::{access, read_start};
 
 /// The maximum number of bytes that are read from `/etc/hosts`.
 const LONGEST: u64 = 64 * 1024;
@@ -14,11 +13,10 @@ const LONGEST: u64 = 64 * 1024;
 /// there, as a literal; else the short name.
 pub(super) async fn mail_name(around: &NodeContext) -> String {
     let node = around.node.to_string();
-    let mut text = Vec::new();
-    if let Ok(file) = tokio::fs::File::open(around.root.join("etc/hosts")).await {
-        // If the file cannot be read, the short name is used.
-        let _ = file.take(LONGEST).read_to_end(&mut text).await;
-    }
+    let hosts = around.root.join("etc/hosts");
+    let Ok(Ok(text)) = access(&hosts, |file| read_start(file, LONGEST)).await else {
+        return node;
+    };
     name_in(&String::from_utf8_lossy(&text), &node).unwrap_or(node)
 }
 

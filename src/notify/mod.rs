@@ -11,6 +11,7 @@
 
 mod channel;
 mod command;
+mod files;
 mod gotify;
 mod heartbeat;
 mod http;
@@ -49,7 +50,7 @@ pub use message::{Message, MessageEvent};
 pub use notifier::Notifier;
 pub use preset::{PRESETS, Preset};
 pub use pve::Pve;
-pub use secret::{Secret, SecretError, SecretSource};
+pub use secret::{Secret, SecretSource};
 pub use settings::{ChannelSettings, Route, Settings, Templates};
 pub use smtp::{Login, Smtp, SmtpTls};
 pub use template::TemplateError;

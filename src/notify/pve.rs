@@ -5,13 +5,14 @@
 //! `system-mail` with the severity `unknown`. The exit status of the forwarder is always 0; its errors are in the
 //! journal only (`proxmox-notify: src/lib.rs: new_forwarded_mail`; `proxmox-mail-forward: src/main.rs`).
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use lettre::message::Mailbox;
 use serde::Serialize;
 
 use super::channel::{Answer, NodeContext};
+use super::files::access;
 use super::mail;
 use super::message::Message;
 use super::program;
@@ -48,7 +49,13 @@ impl Pve {
             Some(program) => vec![program.clone()],
             None => PLACES.iter().map(|place| node.root.join(place)).collect(),
         };
-        let forwarder = places.into_iter().find(|place| place.is_file());
+        let mut forwarder = None;
+        for place in places {
+            if access(&place, Path::is_file).await? {
+                forwarder = Some(place);
+                break;
+            }
+        }
         let forwarder = forwarder.ok_or_else(|| {
             Answer::refused(
                 "needs proxmox-mail-forward: install the package proxmox-mail-forward, or use another channel type",

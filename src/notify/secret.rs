@@ -5,9 +5,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Serialize, Serializer};
-use tokio::io::AsyncReadExt;
 
 use super::channel::{Answer, NodeContext};
+use super::files::{access, read_start};
 
 /// The text that is printed instead of a secret.
 const REDACTED: &str = "<redacted>";
@@ -57,7 +57,7 @@ pub enum SecretSource {
 
 /// A secret that could not be read. The message names the source and never shows the content.
 #[derive(Debug, thiserror::Error)]
-pub enum SecretError {
+enum SecretError {
     /// The file could not be read.
     #[error("the secret in {} cannot be read: {source}", .file.display())]
     Unreadable {
@@ -85,20 +85,19 @@ impl SecretSource {
     /// Reads the secret. `credentials` is the directory in `$CREDENTIALS_DIRECTORY`.
     ///
     /// # Errors
-    /// The file or the credential is missing, too large, empty or not UTF-8.
-    pub async fn read(&self, credentials: Option<&Path>) -> Result<Secret, SecretError> {
-        match self {
-            Self::Inline(secret) => Ok(secret.clone()),
-            Self::File(file) => read_file(file).await,
-            Self::Credential(name) => match credentials {
-                Some(dir) => read_file(&dir.join(name)).await,
-                None => Err(SecretError::NoCredentials(name.clone())),
-            },
-        }
+    /// The file or the credential is missing, too large, empty or not UTF-8, or it does not answer.
+    pub(super) async fn read(&self, credentials: Option<&Path>) -> Result<Secret, Answer> {
+        let secret = match (self, credentials) {
+            (Self::Inline(secret), _) => Ok(secret.clone()),
+            (Self::File(file), _) => access(file, read_file).await?,
+            (Self::Credential(name), Some(dir)) => access(&dir.join(name), read_file).await?,
+            (Self::Credential(name), None) => Err(SecretError::NoCredentials(name.clone())),
+        };
+        secret.map_err(|error| Answer::refused(error.to_string()))
     }
 }
 
-async fn read_file(file: &Path) -> Result<Secret, SecretError> {
+fn read_file(file: &Path) -> Result<Secret, SecretError> {
     let unreadable = |source| SecretError::Unreadable {
         file: file.to_owned(),
         source,
@@ -108,16 +107,10 @@ async fn read_file(file: &Path) -> Result<Secret, SecretError> {
         why,
     };
     // Reading a FIFO or a device could wait forever.
-    let kind = tokio::fs::metadata(file).await.map_err(unreadable)?;
-    if !kind.is_file() {
+    if !file.metadata().map_err(unreadable)?.is_file() {
         return Err(unusable("is not a regular file"));
     }
-    let mut bytes = Vec::new();
-    let open = tokio::fs::File::open(file).await.map_err(unreadable)?;
-    open.take(LONGEST + 1)
-        .read_to_end(&mut bytes)
-        .await
-        .map_err(unreadable)?;
+    let bytes = read_start(file, LONGEST + 1).map_err(unreadable)?;
     if bytes.len() as u64 > LONGEST {
         return Err(unusable("is longer than 16 KiB"));
     }
@@ -147,8 +140,7 @@ impl<'a> Secrets<'a> {
 
     /// Reads a secret and adds it.
     pub(super) async fn read(&mut self, source: &SecretSource) -> Result<String, Answer> {
-        let secret = source.read(self.credentials).await;
-        let secret = secret.map_err(|error| Answer::refused(error.to_string()))?;
+        let secret = source.read(self.credentials).await?;
         let text = secret.expose().to_owned();
         self.read.push(secret);
         Ok(text)
@@ -207,12 +199,13 @@ mod tests {
             let file = dir.path().join(name);
             std::fs::write(&file, content).unwrap();
             let error = SecretSource::File(file).read(None).await.unwrap_err();
-            let text = error.to_string();
+            let text = error.why().unwrap();
             assert!(text.ends_with(why), "{text}");
             assert!(!text.contains("tok\u{fffd}"), "{text}");
         }
         let missing = SecretSource::Credential("gotify".to_owned());
-        let text = missing.read(None).await.unwrap_err().to_string();
+        let error = missing.read(None).await.unwrap_err();
+        let text = error.why().unwrap();
         assert!(text.contains("LoadCredential=gotify:"), "{text}");
     }
 }
