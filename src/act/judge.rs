@@ -24,7 +24,9 @@ pub(super) enum CommandResult {
     Declined(String),
     /// The command was killed or did not finish. It may have made a part of the change.
     Interrupted(String),
-    /// The guest needed the memory and got it back.
+    /// No command ran, because an admin has set another value in the meantime.
+    Overtaken,
+    /// The guest needed the memory, or the agent could not rule that out. The guest got the memory back.
     Undone(String),
 }
 
@@ -60,11 +62,9 @@ pub(super) fn judge(
     guest: &GuestReaction,
     pending: bool,
 ) -> Outcome {
-    match ran {
-        CommandResult::Undone(why) => return Outcome::Undone(why.clone()),
-        // No command ran, so the agent has not set the value that was read back.
-        CommandResult::Declined(why) if why == EDITED => return Outcome::Skipped(why.clone()),
-        _ => {}
+    // In these cases the agent has not set the value that was read back.
+    if let CommandResult::Undone(_) | CommandResult::Overtaken = ran {
+        return without_effect(change, ran);
     }
     let value = match seen {
         Reading::Known { value, .. } => value.value(),
@@ -105,9 +105,16 @@ pub(super) fn judge(
         ));
     }
 
-    // The value did not move towards the target: the command's result decides the outcome.
+    if pending {
+        return Outcome::Pending("the value waits for the next power cycle".to_owned());
+    }
+    without_effect(change, ran)
+}
+
+/// The outcome of a change that did not move the value towards the target.
+fn without_effect(change: &Change, ran: &CommandResult) -> Outcome {
     match ran {
-        _ if pending => Outcome::Pending("the value waits for the next power cycle".to_owned()),
+        CommandResult::Overtaken => Outcome::Skipped(EDITED.to_owned()),
         CommandResult::Interrupted(why) => {
             Outcome::Unknown(format!("{why}; the change can still take effect"))
         }
@@ -136,7 +143,7 @@ fn tolerance(change: &Change) -> f64 {
 /// The observation, followed by the error of the command, if any.
 fn with_error(ran: &CommandResult, seen: String) -> String {
     match ran {
-        CommandResult::Returned => seen,
+        CommandResult::Returned | CommandResult::Overtaken => seen,
         CommandResult::Failed(why)
         | CommandResult::Declined(why)
         | CommandResult::Interrupted(why)
@@ -173,7 +180,7 @@ mod tests {
 
     #[test]
     fn a_size_that_a_person_has_set_is_no_progress_of_a_change_that_did_not_run() {
-        let edited = CommandResult::Declined(EDITED.to_owned());
+        let edited = CommandResult::Overtaken;
         for cores in [1, 2, 3] {
             let guest = &GuestReaction::UsesAll;
             let outcome = judge(&vcpus(4, 2), &edited, &seen(cores), guest, false);

@@ -11,7 +11,6 @@ mod lowered;
 use std::io;
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use crate::host::Threads;
@@ -23,7 +22,7 @@ use crate::pve::{ContainerCgroup, ReadError, SHRINK_SHARE, VmConfig};
 use super::actuator::Actuator;
 use super::blocking::FILES_LIMIT;
 use super::guest::GuestReaction;
-use super::judge::{CommandResult, EDITED};
+use super::judge::CommandResult;
 use super::levers;
 use super::setter::Setter;
 pub(super) use group::Group;
@@ -116,13 +115,13 @@ impl Lxc {
             let path = self.layout.lowered_dir();
             return CommandResult::Failed(format!("{} cannot be written: {e}", path.display()));
         }
-        let ran = match try_soft_limit(&group, to).await {
+        let restore = move |files: &ContainerCgroup| restore_soft_limit(files, had_soft_limit);
+        let ran = match try_soft_limit(&group, to, restore).await {
             Ok(()) => self.set_watched(vm, &group, from, to).await,
             Err(ran) => ran,
         };
         // The soft limit is set to match the present hard limit, whether the shrink succeeded or not.
-        let restored = spawn_blocking(move || restore_soft_limit(&group.files, had_soft_limit));
-        match restored.await.map_err(io::Error::other).flatten() {
+        match group.raise(restore).await {
             Ok(()) => {
                 let lxc = self.clone();
                 // A note that stays does no harm.
@@ -142,7 +141,7 @@ impl Lxc {
         // An admin can have set another size while the soft limit was watched.
         match group.memory_limit().await {
             Ok(Some(limit)) if limit == from => {}
-            Ok(_) => return CommandResult::Declined(EDITED.to_owned()),
+            Ok(_) => return CommandResult::Overtaken,
             Err(e) => return unreadable(&e),
         }
         let ran = self.set_memory(vm, to).await;
@@ -154,18 +153,19 @@ impl Lxc {
             return ran;
         }
         // `pct` does not set the kernel's limit if the configuration already had this size.
+        let limits = |size| move |files: &ContainerCgroup| files.set_limits(size);
         if group.has_limit(from).await
-            && let Err(e) = set_limits(group, to).await
+            && let Err(e) = group.lower(limits(to), limits(from)).await
         {
             tracing::debug!("CT {vm}: {e}; `pct set` has set the limits alone");
         }
-        match watch(group, &before, to).await {
-            Ok(()) => CommandResult::Returned,
-            Err(CommandResult::Undone(why)) => {
-                CommandResult::Undone(self.give_back(vm, group, from, why).await)
-            }
-            Err(ran) => ran,
-        }
+        let why = match watch(group, &before, to).await {
+            Ok(()) => return CommandResult::Returned,
+            Err(CommandResult::Undone(why)) => why,
+            Err(CommandResult::Failed(e)) => format!("the agent cannot watch the container: {e}"),
+            Err(stopped) => return stopped,
+        };
+        CommandResult::Undone(self.give_back(vm, group, from, why).await)
     }
 
     /// Restores the previous memory of the container. Returns `why`, with the errors of the restoration.
@@ -200,13 +200,16 @@ fn unreadable(error: &ReadError) -> CommandResult {
     }
 }
 
-/// Sets the soft limit to `to` and watches the container. The error is the result of the shrink.
-async fn try_soft_limit(group: &Group, to: Mib) -> Result<(), CommandResult> {
+/// Sets the soft limit to `to` and watches the container. `restore` reverts a write that ends too late. The error is the
+/// result of the shrink.
+async fn try_soft_limit(
+    group: &Group,
+    to: Mib,
+    restore: impl FnOnce(&ContainerCgroup) -> io::Result<()> + Send + 'static,
+) -> Result<(), CommandResult> {
     let before = group.memory().await.map_err(|e| unreadable(&e))?;
-    let lowered = group.files.clone();
-    // The kernel reclaims the memory above the limit before the call returns, which can take a while.
-    let set = spawn_blocking(move || lowered.set_soft_limit(to)).await;
-    let set = set.map_err(io::Error::other).flatten();
+    let write = move |files: &ContainerCgroup| files.set_soft_limit(to);
+    let set = group.lower(write, restore).await;
     set.map_err(|e| CommandResult::Failed(format!("its soft memory limit cannot be set: {e}")))?;
     watch(group, &before, to).await?;
     check_room(&group.memory().await.map_err(|e| unreadable(&e))?, to)
@@ -226,14 +229,8 @@ fn check_room(memory: &ContainerMemory, limit: Mib) -> Result<(), CommandResult>
 async fn raise_limits(group: &Group, limit: Mib) -> io::Result<()> {
     match group.memory_limit().await {
         Ok(Some(has)) if has > limit => Ok(()),
-        _ => set_limits(group, limit).await,
+        _ => group.raise(move |files| files.set_limits(limit)).await,
     }
-}
-
-async fn set_limits(group: &Group, limit: Mib) -> io::Result<()> {
-    let group = group.files.clone();
-    let set = spawn_blocking(move || group.set_limits(limit));
-    set.await.map_err(io::Error::other)?
 }
 
 /// Watches a container with the new `limit`. The error is [`CommandResult::Undone`] if the container needs more.

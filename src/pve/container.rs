@@ -147,7 +147,10 @@ impl ContainerCgroup {
         let path = self.path.join("memory.stat");
         let text = read_text(&path)?;
         let stat = |key: &str| value_of(&text, key).ok_or_else(|| lacks(&path, key));
-        let droppable_slab = stat("slab_reclaimable")?;
+        let sum = |keys: &[&str]| {
+            let add = |sum: u64, key: &&str| Ok(sum.saturating_add(stat(key)?));
+            keys.iter().try_fold(0, add)
+        };
         // The kernel counts `high`, `max` and `oom` in the group whose limit was reached, and `oom_kill` in the group of
         // the killed process, which is never this one. `memory.events` adds the events of all nested groups, so it does
         // not show whose limit killed a process (admin-guide/cgroup-v2.rst; mm/memcontrol.c: mem_cgroup_oom).
@@ -162,10 +165,10 @@ impl ContainerCgroup {
         let stalled = self.common.waited_for_memory().unwrap_or_default();
         Ok(ContainerMemory {
             current: self.number("memory.current")?,
-            droppable: stat("inactive_file")? + stat("active_file")? + droppable_slab,
-            kept: (stat("anon")? + stat("shmem")? + stat("kernel")?).saturating_sub(droppable_slab),
+            droppable: sum(&["inactive_file", "active_file", "slab_reclaimable"])?,
+            kept: sum(&["anon", "shmem", "kernel"])?.saturating_sub(stat("slab_reclaimable")?),
             swapped,
-            refaults: stat("workingset_refault_file")? + stat("workingset_refault_anon")?,
+            refaults: sum(&["workingset_refault_file", "workingset_refault_anon"])?,
             high: event("high")?,
             max: event("max")?,
             out_of_memory: event("oom")?,

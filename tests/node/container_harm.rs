@@ -5,9 +5,10 @@ use std::fs;
 
 use crate::containers::{code, guest_state, memory};
 use crate::support;
+use support::command::Command;
 use support::container::Ct;
 use support::scenario::Curve;
-use support::{Node, QUICK, eventually};
+use support::{Node, QUICK, eventually, library};
 
 #[test]
 fn a_program_killed_after_a_shrink_gets_its_memory_back_for_a_day() {
@@ -32,6 +33,49 @@ fn a_program_killed_after_a_shrink_gets_its_memory_back_for_a_day() {
         let explained = node.agent(["explain", "200"]).stdout;
         code(&daemon, 200, "memory") == "memory_in_use" && explained.contains("for 24 h")
     });
+    daemon.stop();
+}
+
+#[test]
+fn a_container_that_cannot_be_watched_after_a_shrink_gets_its_memory_back() {
+    const STAT: &str = "sys/fs/cgroup/lxc/200/memory.stat";
+    let node = Node::with_containers([Ct::new(200).set("memory", 4096).uses(0.2, 600.0)]);
+    node.write_config(&memory("{min: 512MiB}"));
+    let daemon = node.daemon();
+    eventually("the hard limit is lower", || {
+        node.ct(200).memory_mib < 4096.0
+    });
+    let files = vec![STAT.into()];
+    node.control(&Command::LeaveAlone { files });
+    fs::write(node.path(STAT), "nonsense\n").unwrap();
+    daemon.says("the agent cannot watch the container");
+    assert_eq!(node.ct(200).memory_mib, 4096.0);
+    assert!(node.ct_conf(200).contains("memory: 4096\n"));
+    daemon.stop();
+}
+
+#[test]
+fn a_soft_limit_that_the_kernel_accepts_too_late_does_not_stay() {
+    let node = Node::with_containers([Ct::new(200).set("memory", 4096).uses(0.2, 600.0)]);
+    node.write_config(&memory("{min: 512MiB}"));
+    let flag = node.path("limit-hangs");
+    fs::write(&flag, "").unwrap();
+    let daemon = node.daemon_where([
+        ("LD_PRELOAD", &library("hanging", node.root())),
+        ("LIMIT_HANGS", &flag),
+    ]);
+    daemon.says("its soft memory limit cannot be set: no answer within 10 s");
+    // No further shrink may set the soft limit.
+    node.agent(["pause"]).succeeded();
+    let soft_limit = node.path("sys/fs/cgroup/lxc/200/memory.high");
+    let written = || soft_limit.metadata().and_then(|it| it.modified()).ok();
+    let (before, whole) = (written(), fs::read(&soft_limit).unwrap());
+    fs::remove_file(flag).unwrap();
+    eventually("the late write is made and reverted", || {
+        written() > before && fs::read(&soft_limit).unwrap() == whole
+    });
+    let ct = node.ct(200);
+    assert_eq!((ct.soft_mib, ct.memory_mib), (Some(4064.0), 4096.0));
     daemon.stop();
 }
 

@@ -9,12 +9,13 @@ use super::Executor;
 use crate::act::actuator::Actuator;
 use crate::act::blocking::blocking;
 use crate::act::guest::POLL_INTERVAL;
-use crate::act::judge::CommandResult;
+use crate::act::judge::{CommandResult, EDITED};
+use crate::act::lxc::Group;
 use crate::act::setter::SetError;
 use crate::cluster::restore::{Step, again};
 use crate::cluster::{VmFacts, end_release, larger_by_notes, remove_user_settings, text_of};
 use crate::model::{GuestKind, Mib, Moment, SizeOption, VmId};
-use crate::pve::{ContainerCgroup, pmxcfs};
+use crate::pve::pmxcfs;
 
 /// The time limit for reading settings back.
 const SETTLE: Duration = Duration::from_secs(5);
@@ -82,7 +83,10 @@ impl Executor {
             if let (GuestKind::Lxc, Some(memory)) = (kind, step.memory()) {
                 match self.restore_memory(vm, memory).await? {
                     CommandResult::Returned => {}
-                    CommandResult::Undone(why) => refused.push(self.memory_stays(vm, memory, &why)),
+                    CommandResult::Undone(why) => {
+                        refused.push(self.memory_stays(vm, memory, &why).await)
+                    }
+                    CommandResult::Overtaken => failed.push(EDITED.to_owned()),
                     CommandResult::Failed(why)
                     | CommandResult::Declined(why)
                     | CommandResult::Interrupted(why) => failed.push(why),
@@ -137,9 +141,8 @@ impl Executor {
     }
 
     /// The warning that the container `vm` keeps more memory than the `owner` gave it.
-    fn memory_stays(&self, vm: VmId, owner: Mib, why: &str) -> String {
-        let has = ContainerCgroup::new(&self.layout, vm).memory_limit();
-        let has = match has {
+    async fn memory_stays(&self, vm: VmId, owner: Mib, why: &str) -> String {
+        let has = match Group::new(&self.layout, vm).memory_limit().await {
             Ok(Some(has)) => format!("at {has}"),
             _ => "as it is".to_owned(),
         };

@@ -1,17 +1,23 @@
-//! Reads the control group of a container in threads that may block.
+//! Reads and writes the control group of a container in threads that may block.
 
 use std::io;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use crate::host::Threads;
+use crate::host::{NoAnswer, Threads};
 use crate::model::{Mib, VmId};
 use crate::paths::Layout;
 use crate::pve::container::ContainerMemory;
 use crate::pve::{ContainerCgroup, ReadError};
 
-/// The time limit is long, because a read that fails ends the watch of a shrink.
-static THREADS: Threads = Threads::new(16, Duration::from_secs(10));
+/// The time limit of each access. It is long, because a shrink is reverted if a read fails, and because the kernel
+/// reclaims the memory above a lower limit before the write returns.
+const WITHIN: Duration = Duration::from_secs(10);
+
+static READS: Threads = Threads::new(16, WITHIN);
+// Two kinds of writes, so that a limit can be raised while the write that lowers it hangs.
+static LOWERS: Threads = Threads::new(8, WITHIN);
+static RAISES: Threads = Threads::new(8, WITHIN);
 
 /// The control group of a container.
 #[derive(Debug, Clone)]
@@ -37,18 +43,49 @@ impl Group {
         read: fn(&ContainerCgroup) -> Result<T, ReadError>,
     ) -> Result<T, ReadError> {
         let files = self.files.clone();
-        let answer = THREADS.run_for(self.vm, move || read(&files)).await;
+        let answer = READS.run_for(self.vm, move || read(&files)).await;
         answer.map_err(|why| ReadError::Io {
             path: self.path.clone(),
             error: io::Error::other(why),
         })?
     }
 
+    /// Runs `write`, which lowers a limit. If `write` ends after the time limit, its thread runs `undo`, because the
+    /// caller no longer watches the container.
+    pub(super) async fn lower(
+        &self,
+        write: impl FnOnce(&ContainerCgroup) -> io::Result<()> + Send + 'static,
+        undo: impl FnOnce(&ContainerCgroup) -> io::Result<()> + Send + 'static,
+    ) -> io::Result<()> {
+        let (vm, files, deadline) = (self.vm, self.files.clone(), Instant::now() + WITHIN);
+        let work = move || {
+            let written = write(&files);
+            if Instant::now() < deadline {
+                return written;
+            }
+            if let Err(e) = undo(&files) {
+                tracing::warn!("CT {vm}: the agent cannot restore its memory limit: {e}");
+            }
+            Err(io::Error::other(NoAnswer::Late(WITHIN)))
+        };
+        LOWERS.run_for(vm, work).await.map_err(io::Error::other)?
+    }
+
+    /// Runs `write`, which raises or restores a limit, with a time limit.
+    pub(super) async fn raise(
+        &self,
+        write: impl FnOnce(&ContainerCgroup) -> io::Result<()> + Send + 'static,
+    ) -> io::Result<()> {
+        let files = self.files.clone();
+        let answer = RAISES.run_for(self.vm, move || write(&files)).await;
+        answer.map_err(io::Error::other)?
+    }
+
     pub(super) async fn memory(&self) -> Result<ContainerMemory, ReadError> {
         self.read(ContainerCgroup::memory).await
     }
 
-    pub(super) async fn memory_limit(&self) -> Result<Option<Mib>, ReadError> {
+    pub(in crate::act) async fn memory_limit(&self) -> Result<Option<Mib>, ReadError> {
         self.read(ContainerCgroup::memory_limit).await
     }
 
