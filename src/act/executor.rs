@@ -6,6 +6,8 @@ mod decision;
 mod restore;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
@@ -55,6 +57,8 @@ pub struct Executor {
     lxc: Lxc,
     files: Mounted,
     slots: QmSlots,
+    /// Set in all earlier clones by [`Self::drop_decisions`].
+    is_outdated: Arc<AtomicBool>,
 }
 
 /// The state around a change that `qm` or `pct` has made or tried.
@@ -83,7 +87,14 @@ impl Executor {
             setter,
             files,
             slots: QmSlots::default(),
+            is_outdated: Arc::default(),
         }
+    }
+
+    /// Makes all earlier clones of this executor skip the changes whose command has not started yet. The daemon calls this
+    /// when it gets other settings.
+    pub fn drop_decisions(&mut self) {
+        std::mem::take(&mut self.is_outdated).store(true, Ordering::Relaxed);
     }
 
     fn setter(&self, kind: GuestKind) -> &Setter {
@@ -112,15 +123,18 @@ impl Executor {
         tags: &[String],
         reports: mpsc::UnboundedSender<Report>,
     ) {
-        let at = Instant::now();
-        let decision = Decision { at, tags };
+        let decision = Decision {
+            at: Instant::now(),
+            tags,
+            is_outdated: &self.is_outdated,
+        };
         for change in changes {
             let started = Instant::now();
             let slot = match slot.take() {
                 Some(slot) => Ok(slot),
                 None => self.slots.next_slot().await,
             };
-            let slot = slot.and_then(|slot| decision.check_age(&change).map(|()| slot));
+            let slot = slot.and_then(|slot| decision.check(&change).map(|()| slot));
             let (outcome, now) = match slot {
                 Ok(slot) => match change.lever.guest() {
                     GuestKind::Qemu => {
@@ -237,7 +251,7 @@ impl Executor {
         actuator.reconcile(change, &config).await?;
         let before = actuator.before(change).await;
         // The checks above can be slow, for example while `qm config` waits.
-        decision.check_age(change).map_err(Outcome::Skipped)?;
+        decision.check(change).map_err(Outcome::Skipped)?;
         let mut ran = actuator.set(change, &config).await;
         let written = self.config(change.vm).await;
         // The agent raises the limit of a container in the kernel itself, so the limit does not prove that `pct` worked.

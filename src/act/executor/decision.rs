@@ -1,5 +1,6 @@
 //! The decision behind a change. The executor drops a change whose decision is outdated.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -18,18 +19,23 @@ pub(super) struct Decision<'a> {
     pub(super) at: Instant,
     /// The tags of the VM.
     pub(super) tags: &'a [String],
+    /// Whether the agent has got other settings since the decision.
+    pub(super) is_outdated: &'a AtomicBool,
 }
 
 impl Decision<'_> {
-    /// Refuses a `change` whose decision is too old.
-    pub(super) fn check_age(self, change: &Change) -> Result<(), String> {
+    /// Refuses a `change` whose decision is too old, or was made with other settings.
+    pub(super) fn check(self, change: &Change) -> Result<(), String> {
+        if self.is_outdated.load(Ordering::Relaxed) {
+            return Err("the settings of the agent were changed after the decision".to_owned());
+        }
         let expires_after = match change.grows() {
             true => GROWTHS_EXPIRE_AFTER,
             false => SHRINKS_EXPIRE_AFTER,
         };
         match self.at.elapsed() > expires_after {
             true => Err(format!(
-                "it was decided more than {} s ago, and the need can have changed; apply it again",
+                "the change was decided more than {} s ago, so the need may be different now; apply the change again",
                 expires_after.as_secs()
             )),
             false => Ok(()),

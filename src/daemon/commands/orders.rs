@@ -123,7 +123,11 @@ impl Agent {
 
     /// Applies the configuration that was read. An invalid configuration changes nothing.
     fn reloaded(&mut self, read: Reread, request: Option<Request>) {
+        let before = self.config.digest.clone();
         let entered = self.config.enter(read);
+        if self.config.digest != before || self.config.hold.is_some() {
+            self.executor.drop_decisions();
+        }
         self.programs.keep(&self.config.settings);
         self.outlets.reload(&self.config.notify);
         let origin = self.config.origin();

@@ -2,6 +2,7 @@
 
 mod defaults;
 mod faults;
+mod outdated;
 mod policy_program;
 mod program;
 mod room;

@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::support::command::Command;
 use super::support::container::Ct;
 use super::support::scenario::Scenario;
-use super::support::{Daemon, GIVES_BACK, Node, QUICK, Vm, eventually, library};
+use super::support::{Daemon, Node, QUICK, Vm, eventually, library};
 use super::{code, log_of, resource_state};
 
 /// Replaces a file with a pipe that has no writer, so a process that opens it for reading blocks.
@@ -111,34 +111,6 @@ fn four_hanging_commands_keep_no_vm_waiting_and_nothing_old_is_carried_out() {
     let log = log_of(&node, daemon);
     assert!(log.contains("VM 101: `qm` has not ended"), "{log}");
     assert!(log.contains("stopped: SIGTERM"), "{log}");
-}
-
-#[test]
-fn a_vm_that_opts_out_between_the_decision_and_the_command_is_not_changed() {
-    let node = Node::with([busy(101)]);
-    node.write_config(QUICK);
-    node.faults("- {command: qm, args: config 101, do: delay, seconds: 5}\n");
-    let daemon = node.daemon_with(["--verbose"]);
-    eventually("the change has begun", || !node.fired().is_empty());
-    node.set_conf(101, "tags", None);
-
-    daemon.says("skipped: its tags were changed after the decision");
-    assert_eq!(node.vm(101).vcpus, 1);
-    assert!(!node.path("etc/pve/vm-autoscale/vms/101.json").exists());
-}
-
-#[test]
-fn a_shrink_is_dropped_if_the_checks_before_it_take_longer_than_ten_seconds() {
-    let node = Node::with([Vm::new(101).cores(4).vcpus(4).cpu(0.1).without("balloon")]);
-    node.write_config(&format!("{QUICK}{GIVES_BACK}"));
-    node.faults("- {command: qm, args: config 101, do: delay, seconds: 11}\n");
-    let daemon = node.daemon_with(["--verbose"]);
-    eventually("the change has begun", || !node.fired().is_empty());
-    node.set_load(101, |load| load.cpu = 4.0.into());
-
-    daemon.says("skipped: it was decided more than 10 s ago");
-    let sets_vcpus = |argv: &Vec<String>| argv.iter().any(|word| word == "--vcpus");
-    assert!(!node.commands().iter().any(sets_vcpus));
 }
 
 #[test]

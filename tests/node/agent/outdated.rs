@@ -1,0 +1,48 @@
+//! The agent drops a change whose decision is no longer valid when its command can start.
+
+use nix::sys::signal::Signal;
+
+use super::support::{GIVES_BACK, Node, QUICK, Vm, eventually};
+use super::waits_for_nothing::busy;
+
+#[test]
+fn a_vm_that_opts_out_between_the_decision_and_the_command_is_not_changed() {
+    let node = Node::with([busy(101)]);
+    node.write_config(QUICK);
+    node.faults("- {command: qm, args: config 101, do: delay, seconds: 5}\n");
+    let daemon = node.daemon_with(["--verbose"]);
+    eventually("the change has begun", || !node.fired().is_empty());
+    node.set_conf(101, "tags", None);
+
+    daemon.says("skipped: its tags were changed after the decision");
+    assert_eq!(node.vm(101).vcpus, 1);
+    assert!(!node.path("etc/pve/vm-autoscale/vms/101.json").exists());
+}
+
+#[test]
+fn a_shrink_is_dropped_if_the_checks_before_it_take_longer_than_ten_seconds() {
+    let node = Node::with([Vm::new(101).cores(4).vcpus(4).cpu(0.1).without("balloon")]);
+    node.write_config(&format!("{QUICK}{GIVES_BACK}"));
+    node.faults("- {command: qm, args: config 101, do: delay, seconds: 11}\n");
+    let daemon = node.daemon_with(["--verbose"]);
+    eventually("the change has begun", || !node.fired().is_empty());
+    node.set_load(101, |load| load.cpu = 4.0.into());
+
+    daemon.says("skipped: the change was decided more than 10 s ago");
+    let sets_vcpus = |argv: &Vec<String>| argv.iter().any(|word| word == "--vcpus");
+    assert!(!node.commands().iter().any(sets_vcpus));
+}
+
+#[test]
+fn a_vm_that_is_excluded_between_the_decision_and_the_command_is_not_changed() {
+    let node = Node::with([busy(101)]);
+    node.write_config(QUICK);
+    node.faults("- {command: qm, args: config 101, do: delay, seconds: 5}\n");
+    let daemon = node.daemon_with(["--verbose"]);
+    eventually("the change has begun", || !node.fired().is_empty());
+    node.write_config(&format!("{QUICK}select: {{exclude: [101]}}\n"));
+    daemon.signal(Signal::SIGHUP);
+
+    daemon.says("skipped: the settings of the agent were changed after the decision");
+    assert_eq!(node.vm(101).vcpus, 1);
+}
