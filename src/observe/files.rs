@@ -14,6 +14,8 @@ use super::other_nodes::OtherNodes;
 
 /// The interval for pools and registered tags, which only people change.
 const DATACENTER_EVERY: Duration = Duration::from_secs(10);
+/// The time for which the last known pools and tags stand in for unreadable ones.
+const DATACENTER_KEPT: Duration = Duration::from_secs(30);
 
 /// The parts of /etc/pve that only some settings need.
 #[derive(Debug, Clone, Copy, Default)]
@@ -87,11 +89,11 @@ impl Files {
 
     /// Reads everything that is `needed`. Blocks while /etc/pve blocks.
     pub(super) fn read_listing(&mut self, needed: Needed) -> Listing {
-        let datacenter = self.datacenter();
-        let vms = match &datacenter {
-            Err(why) if needed.membership => Err(why.clone()),
+        let vms = match self.refresh_datacenter() {
+            Err(why) if needed.membership => Err(why),
             _ => self.vms(),
         };
+        let datacenter = self.datacenter.as_ref().map(|(_, last)| last.clone());
         Listing {
             datacenter: datacenter.unwrap_or_default(),
             others: if needed.other_nodes {
@@ -104,24 +106,21 @@ impl Files {
         }
     }
 
-    /// The pools and registered tags; the last known ones if they cannot be read now.
+    /// Reads the pools and registered tags again if they are due.
     ///
     /// # Errors
-    /// They were never read, so it is unknown which guests are excluded.
-    fn datacenter(&mut self) -> Result<Datacenter, String> {
-        if let Some((at, datacenter)) = &self.datacenter
-            && at.elapsed() < DATACENTER_EVERY
-        {
-            return Ok(datacenter.clone());
+    /// They were not read within [`DATACENTER_KEPT`], so it is unknown which guests are excluded.
+    fn refresh_datacenter(&mut self) -> Result<(), String> {
+        let age = (self.datacenter.as_ref()).map_or(Duration::MAX, |(at, _)| at.elapsed());
+        if age < DATACENTER_EVERY {
+            return Ok(());
         }
-        match (Datacenter::read(&self.layout), &self.datacenter) {
-            (Ok(read), _) => {
-                self.datacenter = Some((Instant::now(), read.clone()));
-                Ok(read)
-            }
-            (Err(_), Some((_, last))) => Ok(last.clone()),
-            (Err(e), None) => Err(e.to_string()),
+        match Datacenter::read(&self.layout) {
+            Ok(read) => self.datacenter = Some((Instant::now(), read)),
+            Err(e) if age > DATACENTER_KEPT => return Err(e.to_string()),
+            Err(_) => {}
         }
+        Ok(())
     }
 
     fn vms(&mut self) -> Result<Arc<BTreeMap<VmId, Listed>>, String> {

@@ -1,6 +1,8 @@
 //! Which VMs are managed: by `manage`, pools, names, ranges and tags, and by which tags an admin trusts.
 
-use crate::support::{Daemon, Node, QUICK, Vm, eventually};
+use std::time::Duration;
+
+use crate::support::{Daemon, Node, QUICK, Vm, eventually, pause};
 
 /// The VMs that the daemon manages now.
 fn managed(daemon: &Daemon) -> Vec<u64> {
@@ -122,4 +124,21 @@ fn unreadable_pools_stop_the_agent_only_if_a_pool_excludes_vms() {
             .json();
         assert_eq!(state["vms"].as_array().unwrap().len(), managed, "{select}");
     }
+}
+
+#[test]
+fn pools_that_become_unreadable_stop_the_agent_if_a_pool_excludes_vms() {
+    let node = Node::with([Vm::new(101).cores(4).vcpus(1)]);
+    node.write_config(&format!("{QUICK}select: {{exclude: ['pool:prod']}}\n"));
+    let daemon = node.daemon();
+    eventually("the daemon manages the VM", || managed(&daemon) == [101]);
+    let _ = std::fs::remove_file(node.path("etc/pve/user.cfg"));
+    std::fs::create_dir(node.path("etc/pve/user.cfg")).unwrap();
+    eventually("the agent counts the failure", || {
+        let status = node.agent(["status", "--agent"]).stdout;
+        status.contains("user.cfg")
+    });
+    node.set_load(101, |load| load.cpu = 4.0.into());
+    pause(Duration::from_secs(5));
+    assert_eq!(node.vm(101).vcpus, 1);
 }
