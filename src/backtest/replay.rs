@@ -9,6 +9,7 @@
 //! tick decides nothing and plans the same shrink as before, the ticks before it would not have decided either.
 //! Otherwise the replay restores the state before the time span and searches the first tick that decides.
 
+use std::io::Write;
 use std::time::Duration;
 
 use crate::decide::{self, Learned};
@@ -295,7 +296,9 @@ impl Run<'_> {
 
     /// Asks the policy program. The next tick uses the answer, as in the daemon.
     fn ask(&mut self, question: &ProgramQuestion) {
-        let start = || Dialog::start(&question.program);
+        // Without a reader, the line is lost.
+        let log = |line: &str| drop(writeln!(std::io::stderr(), "{line}"));
+        let start = || Dialog::start(&question.program, log);
         let answer = match self.program.get_or_insert_with(start) {
             Ok(dialog) => dialog.ask(question),
             Err(why) => Err(why.clone()),

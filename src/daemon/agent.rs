@@ -297,7 +297,7 @@ impl Agent {
                 .retain(|change| !tried.contains(&resource(change)));
             let decided = self.state_after(&snapshot, &plan);
             if self.options.dry_run {
-                self.programs.stop();
+                self.programs.stop().await;
                 return decided;
             }
 
@@ -309,7 +309,7 @@ impl Agent {
             self.finish(super::ONCE_WITHIN).await;
             if begun.is_empty() || !self.changes.are_postponed() {
                 let state = self.shown.state().cloned().unwrap_or(decided);
-                self.programs.stop();
+                self.programs.stop().await;
                 self.close().await;
                 return state;
             }
@@ -357,7 +357,7 @@ impl Agent {
             self.executor.recover().await;
         }
         // This comes last, because a program can be stuck in the kernel.
-        self.programs.stop();
+        self.programs.stop().await;
     }
 
     /// Writes and sends the queued data.

@@ -20,6 +20,8 @@ use crate::record::HourlyWarnings;
 
 /// The time after which a failed program is started again.
 const RESTART_AFTER: Duration = Duration::from_secs(30);
+/// The time limit for the end of all programs. A thread that waits for the first answer needs up to 12 s.
+const STOP_WITHIN: Duration = Duration::from_secs(12);
 
 type Answers = BTreeMap<(VmId, Resource), ProgramAnswer>;
 
@@ -80,13 +82,13 @@ impl Programs {
         }
     }
 
-    /// Stops all programs and waits for their end, which takes a few seconds at most.
-    pub(super) fn stop(&mut self) {
+    /// Stops all programs and waits for their end, at most for [`STOP_WITHIN`].
+    pub(super) async fn stop(&mut self) {
         let workers = std::mem::take(&mut self.workers).into_values();
         let threads: Vec<JoinHandle<()>> = workers.map(|worker| worker.thread).collect();
-        for thread in threads {
-            // A thread that panicked has ended too.
-            let _ = thread.join();
+        let began = Instant::now();
+        while !threads.iter().all(JoinHandle::is_finished) && began.elapsed() < STOP_WITHIN {
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
 
@@ -224,7 +226,9 @@ impl Conversation {
     fn ask(&mut self, question: &ProgramQuestion) -> Result<Amount, String> {
         let dialog = match self.dialog.take() {
             Some(dialog) => self.dialog.insert(dialog),
-            None => self.dialog.insert(Dialog::start(&self.program)?),
+            None => self.dialog.insert(Dialog::start(&self.program, |line| {
+                tracing::info!("{line}")
+            })?),
         };
         dialog.ask(question)
     }

@@ -3,7 +3,7 @@
 //! The calls block until the answer arrives, usually for at most a second, so the daemon runs each program in its own
 //! thread.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;
 use std::process::{Child, ChildStdin, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
@@ -59,11 +59,11 @@ pub struct Dialog {
 }
 
 impl Dialog {
-    /// Starts the program. Some lines of its stderr go to the agent's stderr, each with the name of the program.
+    /// Starts the program. `log` gets some lines of its stderr, each with the name of the program, and must not block.
     ///
     /// # Errors
     /// The reason why the program cannot be started, as the rest of a sentence that begins with the program's name.
-    pub fn start(argv: &Argv) -> Result<Self, String> {
+    pub fn start(argv: &Argv, log: fn(&str)) -> Result<Self, String> {
         let (program, args) = argv.split_first().ok_or("is not named")?;
         let program = trusted_command(Path::new(program), args)
             .map_err(|why| format!("cannot be used: {why}"))?;
@@ -90,9 +90,7 @@ impl Dialog {
         let name = command_line(argv);
         let errors = move || {
             pass_on(stderr, |line| {
-                let line = format!("the policy program {name}: {line}\n");
-                // Without a reader, the line is lost.
-                let _ = io::stderr().write_all(line.as_bytes());
+                log(&format!("the policy program {name}: {line}"))
             });
         };
         let answers = move || {

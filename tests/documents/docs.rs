@@ -274,7 +274,7 @@ fn the_example_of_a_policy_program_answers_what_the_agent_asks() {
         "-c".to_owned(),
         policy_program(),
     ];
-    let mut dialog = Dialog::start(&argv.into()).unwrap();
+    let mut dialog = Dialog::start(&argv.into(), |line| eprintln!("{line}")).unwrap();
     let mut wants = |used, short| {
         let answer = dialog.ask(&question(used, short));
         answer.unwrap().value()
