@@ -1,11 +1,28 @@
 //! The learned state of one guest, in the form in which it moves between nodes.
 
-use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
-/// The learned state of one guest, as stored and sent.
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// The learned state of one guest, as stored and sent: any JSON value.
 ///
 /// Only `decide` creates and reads it. All other rooms pass it on unread, because another version of the agent may have
-/// written it.
+/// written it. The agent keeps one for each guest that it has changed, so the type holds text: a tree of values takes
+/// more than ten times the memory.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct LearnedState(pub serde_json::Value);
+#[serde(from = "Value", into = "Value")]
+pub struct LearnedState(Arc<str>);
+
+impl From<Value> for LearnedState {
+    fn from(value: Value) -> Self {
+        Self(value.to_string().into())
+    }
+}
+
+impl From<LearnedState> for Value {
+    /// A state that is nested too deeply for the parser becomes `null`, which `decide` treats as unreadable.
+    fn from(state: LearnedState) -> Self {
+        serde_json::from_str(&state.0).unwrap_or_default()
+    }
+}

@@ -2,7 +2,7 @@
 //! else happens to another VM, and the clocks jump by six hours. The agent must serve each busy VM, must stay small, and must
 //! restore all settings in the end.
 //!
-//! The agent sees each jump as a gap, after which `adaptive` takes nothing. So the VMs have the policy `threshold`;
+//! The agent sees each jump as a gap, after which `adaptive` takes nothing. So every second VM has the policy `threshold`;
 //! `tests/decisions` has weeks of `adaptive`. `VM_AUTOSCALE_SEED` sets the seed, which is printed with each step.
 //! After a failure, the test prints the shortest history that fails, too.
 
@@ -75,7 +75,8 @@ struct Month {
 }
 
 fn vm(id: u32) -> Vm {
-    let vm = Vm::new(id).cores(CORES).vcpus(VCPUS);
+    let tags = ["autoscale", "autoscale-usual"][id as usize % 2];
+    let vm = Vm::new(id).tags(tags).cores(CORES).vcpus(VCPUS);
     vm.cpu(CALM).uses_memory(2000.0)
 }
 
@@ -104,7 +105,7 @@ impl Month {
         };
         let node = Node::under(root, &variables, shape, ids.clone().map(vm));
         fs::create_dir_all(node.path("etc/pve/nodes/pve2/qemu-server")).unwrap();
-        node.write_config(RESTLESS);
+        node.write_config(&format!("{RESTLESS}  usual: {{policy: adaptive}}\n"));
         Self {
             next_id,
             owned: ids.map(|id| (id, lines(&node.conf(id)))).collect(),

@@ -29,13 +29,13 @@ impl VmLearned {
         if value.to_string().len() > LEARNED_MAX {
             forget_policies(&mut value);
         }
-        (value.to_string().len() <= LEARNED_MAX).then_some(LearnedState(value))
+        (value.to_string().len() <= LEARNED_MAX).then(|| value.into())
     }
 
     /// Reads what [`VmLearned::packed`] of any version wrote. `None` if even the state without the policies is not
     /// readable.
     pub fn unpacked(state: LearnedState) -> Option<Self> {
-        let LearnedState(mut value) = state;
+        let mut value = Value::from(state);
         if value.get(VERSION).and_then(Value::as_u64) != Some(LEARNED_VERSION) {
             forget_policies(&mut value);
         }

@@ -17,7 +17,7 @@ fn demand(seed: u32, tick: u32) -> (f64, u64) {
 }
 
 /// A story with short cool-downs, so that they hide no difference.
-fn story(policy: PolicyKind) -> Story {
+pub(super) fn story(policy: PolicyKind) -> Story {
     let mut story = Story::with_vms([vm(101)]);
     let own = story.settings.profiles.get_mut("default").unwrap();
     (own.policy, own.cooldown.up, own.cooldown.down) = (policy, TICK, TICK);
@@ -25,7 +25,7 @@ fn story(policy: PolicyKind) -> Story {
 }
 
 /// Runs `ticks`. Returns the size after each.
-fn live(story: &mut Story, seed: u32, ticks: std::ops::Range<u32>) -> Vec<(u32, u64)> {
+pub(super) fn live(story: &mut Story, seed: u32, ticks: std::ops::Range<u32>) -> Vec<(u32, u64)> {
     let mut sizes = Vec::new();
     for tick in ticks {
         let (cpu, memory) = demand(seed, tick);
@@ -90,19 +90,19 @@ fn the_policy_state_of_another_version_is_dropped_and_the_other_learned_state_is
     live(&mut story, 1, 0..300);
     let id = 101.try_into().unwrap();
     let own = story.learned.of_vm(id).unwrap().clone();
-    let LearnedState(mut packed) = own.packed().unwrap();
+    let mut packed = serde_json::Value::from(own.packed().unwrap());
     packed["learned_version"] = 2.into();
     packed["cpu"]["policy"] = serde_json::json!({"adaptive": {"cpu": {"books": []}}});
     packed["memory"]["added_later"] = 7.into();
-    let unpacked = VmLearned::unpacked(LearnedState(packed.clone())).unwrap();
+    let unpacked = VmLearned::unpacked(LearnedState::from(packed.clone())).unwrap();
     assert_eq!(unpacked, own.without_policies());
     // The version is right, but the state of a policy has another form.
     packed["learned_version"] = 1.into();
-    let unpacked = VmLearned::unpacked(LearnedState(packed)).unwrap();
-    let unpacked = unpacked.packed().unwrap().0;
+    let unpacked = VmLearned::unpacked(LearnedState::from(packed)).unwrap();
+    let unpacked = serde_json::Value::from(unpacked.packed().unwrap());
     assert!(unpacked["cpu"]["policy"].is_null() && unpacked["memory"]["policy"].is_object());
     assert_eq!(
-        VmLearned::unpacked(LearnedState(serde_json::json!("nonsense"))),
+        VmLearned::unpacked(LearnedState::from(serde_json::json!("nonsense"))),
         None
     );
 }
@@ -131,7 +131,7 @@ fn the_learned_state_of_a_large_vm_whose_need_falls_all_day_can_be_transferred()
         .of_vm(101.try_into().unwrap())
         .unwrap()
         .packed();
-    let LearnedState(packed) = packed.unwrap();
+    let packed = serde_json::Value::from(packed.unwrap());
     let bytes = packed.to_string().len();
     assert!(
         packed["memory"]["policy"].is_object(),
@@ -167,11 +167,11 @@ proptest! {
             story.step();
         }
         let own = story.learned.of_vm(101.try_into().unwrap()).unwrap();
-        let LearnedState(packed) = own.packed().unwrap();
+        let packed = serde_json::Value::from(own.packed().unwrap());
         let bytes = packed.to_string().len();
         prop_assert!(bytes <= LEARNED_MAX, "{} bytes", bytes);
         prop_assert!(packed["cpu"]["policy"].is_object(), "left behind in {} bytes", bytes);
-        let again = VmLearned::unpacked(LearnedState(packed.clone())).unwrap().packed().unwrap();
-        prop_assert_eq!(again, LearnedState(packed));
+        let again = VmLearned::unpacked(LearnedState::from(packed.clone())).unwrap().packed().unwrap();
+        prop_assert_eq!(again, LearnedState::from(packed));
     }
 }
