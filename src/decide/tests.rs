@@ -13,6 +13,7 @@ mod properties;
 mod room;
 mod schedule;
 mod starts;
+mod stored;
 mod transfer;
 
 use crate::model::{

@@ -325,6 +325,11 @@ fn read_learned(data: &[u8]) {
     {
         black_box(learned.packed());
     }
+    // `memory.json`.
+    if let Ok(mut learned) = serde_json::from_slice::<Learned>(data) {
+        learned.postpone(Duration::from_secs(3600));
+        black_box(learned.without_peaks().count());
+    }
     // The part of a line of `memory.log` that belongs to a VM.
     if let Ok(later) = serde_json::from_slice::<VmLearned>(data) {
         let vm = VmId::try_from(101).expect("101 is a VMID");
