@@ -8,7 +8,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::decide::Learned;
 use crate::history::{FILE, Guest, Reader};
-use crate::model::{Moment, Resource, Snapshot, VmId, Zone};
+use crate::model::{Moment, Resource, Size, Snapshot, VmId, Zone};
 use crate::paths::Layout;
 
 /// The number of resources that are read at a time, which limits the memory.
@@ -46,7 +46,7 @@ impl PastPeaks {
         if let Some(reading) = self.reading.take_if(|reading| reading.is_finished()) {
             for (vm, resource, peaks) in reading.await.unwrap_or_default() {
                 let peaks = peaks.into_iter();
-                let peaks = peaks.map(|(at, peak)| (zone.second_of_week(at), peak));
+                let peaks = peaks.map(|(at, peak)| (zone.second_of_week(at), Size(peak)));
                 learned.learn_peaks(vm, resource, peaks);
             }
         }

@@ -260,7 +260,7 @@ mod tests {
     use super::*;
     use crate::decide;
     use crate::model::fixture::{self, cpu_usage, later, memory_need, node, with_levers};
-    use crate::model::{Resource, Settings};
+    use crate::model::{Resource, Settings, Size};
 
     fn open(layout: &Layout, keeps: bool) -> (Store, Learned) {
         Store::open(layout, keeps, &FailureLog::default())
@@ -343,7 +343,7 @@ mod tests {
                 Resource::Memory => 4096.0,
             };
             let quarters = 0..21 * 96;
-            let peaks = quarters.map(|n| (n * 900, least * (1.0 + f64::from(n % 97) / 97.0)));
+            let peaks = quarters.map(|n| (n * 900, Size(least * (1.0 + f64::from(n % 97) / 97.0))));
             learned.learn_peaks(vm, resource, peaks);
         }
         learned

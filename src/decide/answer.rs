@@ -1,7 +1,7 @@
 //! The size that a VM should have: the answer of its policy, and what applies to every policy.
 
 use crate::model::{
-    Cores, Hint, Lever, Limits, Moment, Outlook, PolicyKind, ProgramQuestion, Reason, Size, VmView,
+    Hint, Lever, Limits, Moment, Outlook, PolicyKind, ProgramQuestion, Reason, Size, VmView,
 };
 
 use super::engine::Evaluation;
@@ -49,9 +49,9 @@ impl Evaluation<'_> {
         let usage = usage::measure(vm, resource, self.now, self.oldest)?;
         let (want, question) = self.run_policy(vm, levers, &range, &usage, learned);
         let mut answer = PolicyAnswer {
-            wanted: Size(want.amount),
-            enough: Size(want.enough),
-            need: Size(want.need),
+            wanted: want.amount,
+            enough: want.enough,
+            need: want.need,
             reason: want.reason,
             outlook: want.outlook,
             question,
@@ -90,7 +90,7 @@ impl Evaluation<'_> {
     }
 
     /// Gives the measurements to the policy of the VM. Returns its answer, and the next question to the policy program if
-    /// the VM has one. Policies work with plain numbers.
+    /// the VM has one.
     fn run_policy(
         &self,
         vm: &VmView,
@@ -108,14 +108,14 @@ impl Evaluation<'_> {
             longest_gap: self.longest_gap,
             resource,
             usage: &usage.samples,
-            allocation: lever.allocation.0,
+            allocation: lever.allocation,
             short: usage.short,
-            waiting: usage.waiting.map(Cores::as_f64),
+            waiting: usage.waiting,
             more_can_wait: usage.more_can_wait,
             throttled: usage.throttled,
-            min: range.bottom.0,
-            max: range.top.0,
-            grain: lever.finest_step().0,
+            min: range.bottom,
+            max: range.top,
+            grain: lever.finest_step(),
             settings: self.rule(resource),
         };
 
@@ -128,7 +128,7 @@ impl Evaluation<'_> {
 
         // The program decides within the limits of this moment, not within the widest ones.
         let range = Range::within_limits(&self.limits(vm, lever), lever, levers.ceiling());
-        let limits = (range.bottom.0, range.top.0);
+        let limits = (range.bottom, range.top);
         let question = program::question(vm, self.own(), &observation, limits);
         let answer = vm.answers.get(&resource);
         let want = program::answered(answer, &observation, self.oldest, want);

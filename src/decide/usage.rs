@@ -66,7 +66,7 @@ pub(super) fn measure(
             let sample = Sample {
                 at: now,
                 span: Duration::ZERO,
-                value: believed.as_f64(),
+                value: believed.into(),
             };
             Ok(Usage {
                 samples: vec![sample],
@@ -165,7 +165,7 @@ fn samples(usage: &CpuUsage, now: Moment) -> Vec<Sample> {
         Sample {
             at: end,
             span: sample.span,
-            value: sample.mean.as_f64(),
+            value: sample.mean.into(),
         }
     });
     let mut samples: Vec<Sample> = from_the_last.collect();

@@ -3,13 +3,13 @@
 use std::iter::Sum;
 use std::ops::{Add, AddAssign, Div, Mul, Neg, Sub, SubAssign};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::{Amount, Cores, Mib};
 
 /// A size in the unit of its resource: cores or mebibytes. Unlike an [`Amount`], it can be negative, as a difference, and
 /// infinite, as an absent limit. [`Resource::amount`](super::Resource::amount) converts it back.
-#[derive(Debug, Clone, Copy, Default, PartialEq, PartialOrd, Serialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, PartialOrd, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Size(pub f64);
 
@@ -96,6 +96,13 @@ impl Mul<f64> for Size {
     type Output = Self;
     fn mul(self, factor: f64) -> Self {
         Self(self.0 * factor)
+    }
+}
+
+impl Div<f64> for Size {
+    type Output = Self;
+    fn div(self, divisor: f64) -> Self {
+        Self(self.0 / divisor)
     }
 }
 

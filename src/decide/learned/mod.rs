@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    Amount, Done, LearnedState, Lever, Moment, Outcome, Reason, Resource, VmId, VmView,
+    Amount, Done, LearnedState, Lever, Moment, Outcome, Reason, Resource, Size, VmId, VmView,
 };
 
 mod hand_hold;
@@ -345,7 +345,7 @@ impl Learned {
         &mut self,
         vm: VmId,
         resource: Resource,
-        peaks: impl Iterator<Item = (u32, f64)>,
+        peaks: impl Iterator<Item = (u32, Size)>,
     ) {
         let state = self.vms.get_mut(&vm).map(|vm| vm.resource(resource));
         if let Some(policy) = state.and_then(|state| state.policy.as_mut()) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::Reason;
+use crate::model::{Amount, Cores, Reason, Size};
 
 use super::window::{Demand, PeakWindow, Rule};
 use super::{FULL, Observation, Want, mean, with_headroom, within};
@@ -28,24 +28,24 @@ const WINDOW: Duration = Duration::from_secs(30 * 60);
 /// write and, if a vCPU is removed, a halt of the guest.
 const WASTE_LIMIT: f64 = 3600.0;
 /// The smallest step of a CPU lever.
-const LEAST: f64 = 0.1;
+const LEAST: Cores = Cores::milli(100);
 
 /// The state of the rule for one VM.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Cpu {
+pub(super) struct CpuRule {
     window: PeakWindow,
     /// The time for which the VM has used its whole allocation.
     full_for: Duration,
-    allocation: f64,
+    allocation: Size,
 }
 
-impl Cpu {
+impl CpuRule {
     /// Adds the measurements and returns the wanted size.
     pub(super) fn want(&mut self, observation: &Observation<'_>) -> Want {
         let rule = Rule {
             window: WINDOW,
             waste_limit: WASTE_LIMIT,
-            least: LEAST,
+            least: LEAST.into(),
             after_growth: Duration::ZERO,
         };
         let (most, full) = self.measure(observation);
@@ -61,7 +61,7 @@ impl Cpu {
             }),
             is_full: self.is_full(),
             waited,
-            grows: (FULL * observation.allocation, FULL_FOR),
+            grows: (observation.allocation * FULL, FULL_FOR),
         };
         self.window.want(observation, &rule, since, now)
     }
@@ -73,7 +73,7 @@ impl Cpu {
 
     /// Adds the samples. Returns the highest usage, which is a lower bound of the need, and the mean usage since the VM
     /// began to use its whole allocation.
-    fn measure(&mut self, observation: &Observation<'_>) -> (f64, f64) {
+    fn measure(&mut self, observation: &Observation<'_>) -> (Size, Size) {
         // Usage above the allocation comes from clock errors or from QEMU's own threads. It is not a need of the guest.
         let most_possible = observation
             .allocation
@@ -85,13 +85,13 @@ impl Cpu {
             self.full_for = Duration::ZERO;
             self.allocation = observation.allocation;
         }
-        let waiting = observation.waiting.unwrap_or(0.0);
-        let mut most: f64 = 0.0;
+        let waiting = Size::from(observation.waiting.unwrap_or_default());
+        let mut most = Size::ZERO;
         let mut full_from = 0;
         for (index, sample) in observation.usage.iter().enumerate() {
             let used = within(sample.value, most_possible);
             most = most.max(used);
-            if throttled || used + waiting >= FULL * observation.allocation {
+            if throttled || used + waiting >= observation.allocation * FULL {
                 self.full_for = self.full_for.saturating_add(sample.span).min(FULL_FOR * 2);
             } else {
                 self.full_for = Duration::ZERO;
@@ -104,36 +104,38 @@ impl Cpu {
 
     /// The size for a VM that uses its whole allocation: from the waiting time of its vCPUs, or from its last higher
     /// need.
-    fn when_full(&self, observation: &Observation<'_>, waited: Option<f64>) -> f64 {
+    fn when_full(&self, observation: &Observation<'_>, waited: Option<Size>) -> Size {
         let clearly = observation.allocation * CLEARLY_MORE;
         waited
             .or_else(|| self.window.last_above(clearly))
-            .map_or(UNKNOWN_NEED_FACTOR * observation.allocation, |need| {
+            .map_or(observation.allocation * UNKNOWN_NEED_FACTOR, |need| {
                 with_headroom(observation, need)
             })
-            .max(observation.allocation + observation.grain.max(0.0))
+            .max(observation.allocation + observation.grain.max(Size::ZERO))
     }
 }
 
 /// The need that follows from the waiting time of the vCPUs, if it is clearly more than the allocation.
-fn need_with_waiting(observation: &Observation<'_>) -> Option<f64> {
+fn need_with_waiting(observation: &Observation<'_>) -> Option<Size> {
     let waiting = observation.waiting.filter(|_| !observation.more_can_wait)?;
     // A busy node reads the counters late, so the usage can seem larger than the allocation. This excess does not show
     // how much more the VM needs.
     let used = within(mean(observation.usage), observation.allocation);
-    Some(used + waiting).filter(|need| *need > observation.allocation * CLEARLY_MORE)
+    Some(used + waiting.into()).filter(|need| *need > observation.allocation * CLEARLY_MORE)
 }
 
 /// The reason for the growth of a VM that uses its whole allocation, with the mean usage of that time.
-fn full_use(observation: &Observation<'_>, used: f64) -> Reason {
+fn full_use(observation: &Observation<'_>, used: Size) -> Reason {
     let usage = observation.resource.amount(used);
-    let least = (1.0 - FULL) * observation.allocation;
-    let waiting = observation.waiting.filter(|waiting| *waiting >= least);
+    let least = observation.allocation * (1.0 - FULL);
+    let waiting = observation
+        .waiting
+        .filter(|waiting| Size::from(*waiting) >= least);
     match (observation.throttled, waiting) {
         (Some(held_back), _) if observation.short => Reason::Throttled { usage, held_back },
-        (_, Some(waiting)) if used < FULL * observation.allocation => Reason::WaitsForCpu {
+        (_, Some(waiting)) if used < observation.allocation * FULL => Reason::WaitsForCpu {
             usage,
-            waiting: observation.resource.amount(waiting),
+            waiting: Amount::Cpu(waiting),
         },
         _ => Reason::Saturated { usage },
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{KnownPeak, Moment, Reason, Resource};
+use crate::model::{KnownPeak, Moment, Reason, Resource, Size};
 
 use super::{Observation, Want, size, with_headroom, within};
 
@@ -32,7 +32,7 @@ const LISTED: usize = 20;
 pub(super) struct Forecast {
     /// The peaks of the last [`DAYS`] days by quarter of the day: working days first, then weekends. Shared, because
     /// `backtest` keeps many copies.
-    quarters: Arc<BTreeMap<u32, VecDeque<f64>>>,
+    quarters: Arc<BTreeMap<u32, VecDeque<Size>>>,
     /// The present quarter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     present: Option<Present>,
@@ -43,7 +43,7 @@ pub(super) struct Forecast {
 struct Present {
     quarter: u32,
     since: Moment,
-    peak: f64,
+    peak: Size,
 }
 
 /// The number of the quarter that contains this second of the week. Quarters of weekends follow those of working days.
@@ -56,7 +56,7 @@ impl Forecast {
     /// Stores the need, and raises `want` if more is expected now or within [`LEAD`].
     pub(super) fn adjust(&mut self, observation: &Observation<'_>, mut want: Want) -> Want {
         let needs = observation.usage.iter().map(|sample| sample.value);
-        let need = within(needs.fold(0.0, f64::max), observation.max);
+        let need = within(needs.fold(Size::ZERO, Size::max), observation.max);
         self.learn(observation.now, quarter(observation.second_of_week), need);
         if !observation.settings.predict {
             return want;
@@ -90,7 +90,7 @@ impl Forecast {
     }
 
     /// Adds the need to the present quarter, or starts the next quarter.
-    fn learn(&mut self, now: Moment, quarter: u32, need: f64) {
+    fn learn(&mut self, now: Moment, quarter: u32, need: Size) {
         let length = Duration::from_secs(QUARTER.into());
         match &mut self.present {
             Some(present) if present.quarter == quarter && now.since(present.since) <= length => {
@@ -110,12 +110,12 @@ impl Forecast {
     }
 
     /// Keeps the peak of a quarter that is over.
-    fn keep(&mut self, quarter: u32, peak: f64) {
+    fn keep(&mut self, quarter: u32, peak: Size) {
         let peaks = Arc::make_mut(&mut self.quarters)
             .entry(quarter)
             .or_default();
         // Two decimals are enough and limit the stored size.
-        peaks.push_back((peak * 100.0).round() / 100.0);
+        peaks.push_back(Size((peak.0 * 100.0).round() / 100.0));
         while peaks.len() > DAYS {
             peaks.pop_front();
         }
@@ -127,20 +127,20 @@ impl Forecast {
     }
 
     /// Stores the peaks of earlier quarters, oldest first, each with the second of the week at its start.
-    pub(super) fn learn_past(&mut self, peaks: impl Iterator<Item = (u32, f64)>) {
+    pub(super) fn learn_past(&mut self, peaks: impl Iterator<Item = (u32, Size)>) {
         for (second_of_week, peak) in peaks {
             self.keep(quarter(second_of_week), peak);
         }
     }
 
     /// The need of a quarter on which all of the last days agree; zero if there are fewer than [`DAYS`].
-    fn expected(&self, quarter: u32) -> f64 {
+    fn expected(&self, quarter: u32) -> Size {
         let peaks = self
             .quarters
             .get(&quarter)
             .filter(|peaks| peaks.len() == DAYS);
-        let least = peaks.map(|peaks| peaks.iter().copied().fold(f64::INFINITY, f64::min));
-        least.unwrap_or(0.0)
+        let least = peaks.map(|peaks| peaks.iter().copied().fold(Size::INFINITE, Size::min));
+        least.unwrap_or_default()
     }
 
     /// The expected peaks, in the order of the day.
@@ -153,7 +153,7 @@ impl Forecast {
             } else {
                 self.expected(quarter - 1)
             };
-            (before > 0.0 && expected > before * RISE).then(|| KnownPeak {
+            (before > Size::ZERO && expected > before * RISE).then(|| KnownPeak {
                 at: clock(*quarter),
                 days: if *quarter < QUARTERS {
                     "mon tue wed thu fri"

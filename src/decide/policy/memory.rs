@@ -14,7 +14,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::decide::gates::{least_free, memory_margin};
-use crate::model::{Mib, Moment, Reason};
+use crate::model::{Mib, Moment, Reason, Size};
 
 use super::window::{Demand, PeakWindow, Rule};
 use super::{Observation, Want, with_headroom, within};
@@ -37,14 +37,14 @@ const WINDOW: Duration = Duration::from_secs(3 * 3600);
 /// The cost of ten changes, in MiB-seconds. One change costs as much as one GiB held for three minutes.
 const WASTE_LIMIT: f64 = 10.0 * 180.0 * 1024.0;
 /// The smallest shrink: the smallest memory module.
-const LEAST: f64 = 512.0;
+const LEAST: Mib = Mib(512);
 
 /// The state of the rule for one VM.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Memory {
+pub(super) struct MemoryRule {
     window: PeakWindow,
     /// The need and the allocation at the previous tick.
-    before: Option<(f64, f64)>,
+    before: Option<(Size, Size)>,
     rise: Option<Rise>,
 }
 
@@ -53,32 +53,35 @@ pub(super) struct Memory {
 struct Rise {
     at: Moment,
     /// The allocation before the growth.
-    allocation: f64,
+    allocation: Size,
     /// The number of doublings of the reserve.
     doublings: u32,
 }
 
-impl Memory {
+impl MemoryRule {
     /// Adds the measurements and returns the wanted size.
     pub(super) fn want(&mut self, observation: &Observation<'_>) -> Want {
         let rule = Rule {
             window: WINDOW,
             waste_limit: WASTE_LIMIT,
-            least: LEAST,
+            least: LEAST.into(),
             after_growth: WINDOW,
         };
         let allocation = observation.allocation;
         let need = within(
-            observation.usage.last().map_or(0.0, |sample| sample.value),
+            observation
+                .usage
+                .last()
+                .map_or(Size::ZERO, |sample| sample.value),
             observation.max,
         );
         let killed = self.program_killed(need, allocation);
         // The real need is unknown in these cases: it was more than the allocation.
-        let is_full = observation.short || killed || need >= FULL * allocation;
+        let is_full = observation.short || killed || need >= allocation * FULL;
         let known = if is_full { need.max(allocation) } else { need };
         let known = within(known, observation.max);
         let since = self.window.take_in(observation, known);
-        let free = |need| least_free(observation.kind, Mib::from_f64(need)).as_f64();
+        let free = |need: Size| Size::from(least_free(observation.kind, Mib::from_f64(need.0)));
         let least = if is_full {
             (need + free(need)).max(known * DISTRESS)
         } else {
@@ -101,22 +104,25 @@ impl Memory {
             grow,
             is_full,
             waited: None,
-            grows: ((allocation - free(allocation)).max(0.0), Duration::ZERO),
+            grows: (
+                (allocation - free(allocation)).max(Size::ZERO),
+                Duration::ZERO,
+            ),
         };
         self.window.want(observation, &rule, since, now)
     }
 
     /// Whether usage dropped in the way that follows when the guest's kernel kills a program because of a memory
     /// shortage.
-    fn program_killed(&mut self, value: f64, allocation: f64) -> bool {
+    fn program_killed(&mut self, value: Size, allocation: Size) -> bool {
         let before = self.before.replace((value, allocation));
         before.is_some_and(|(need, held)| {
-            held == allocation && need >= NEARLY_FULL * held && value <= need - KILLED * held
+            held == allocation && need >= held * NEARLY_FULL && value <= need - held * KILLED
         })
     }
 
     /// The reserve beyond the least size. For consecutive growths it is 0, 1, 3, 7 … times the margin.
-    fn ahead(&mut self, now: Moment, value: f64, allocation: f64) -> f64 {
+    fn ahead(&mut self, now: Moment, value: Size, allocation: Size) -> Size {
         let doublings = match self.rise {
             Some(rise) if rise.at <= now && now.since(rise.at) <= SAME_RISE => {
                 let grown = u32::from(rise.allocation < allocation);
@@ -129,7 +135,7 @@ impl Memory {
             allocation,
             doublings,
         });
-        let margin = memory_margin(Mib::from_f64(value)).as_f64();
+        let margin = Size::from(memory_margin(Mib::from_f64(value.0)));
         margin * f64::from(2_u32.pow(doublings) - 1)
     }
 }

@@ -1,6 +1,6 @@
 //! The policies: each algorithm has its own file and implements the trait [`Policy`].
 //!
-//! A policy works with plain numbers of one resource, in cores or mebibytes. It does not know limits, holds, the room
+//! A policy works with the [`Size`]s of one resource. It does not know limits, holds, the room
 //! of the node or levers; these are applied later.
 
 mod cpu;
@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::decide::gates::memory_margin;
 use crate::model::{
-    GuestKind, KnownPeak, Mib, Moment, Outlook, Percent, PolicyKind, Reason, Resource,
-    ResourceSettings,
+    Cores, GuestKind, KnownPeak, Mib, Moment, Outlook, Percent, PolicyKind, Reason, Resource,
+    ResourceSettings, Size,
 };
 
 /// Usage of this share of the allocation counts as full: samples of one second are accurate to about one percent.
@@ -25,7 +25,7 @@ pub(crate) const FULL: f64 = 0.99;
 /// The size that is enough for now follows the peak of this time.
 const ENOUGH_WINDOW: Duration = Duration::from_secs(600);
 
-/// Usage over a span of time, in cores or mebibytes.
+/// Usage over a span of time.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Sample {
     /// The end of the span.
@@ -33,7 +33,7 @@ pub struct Sample {
     /// The length of the span: a second for CPU in the daemon, a step of the trace in `backtest`, zero for memory.
     pub span: Duration,
     /// The mean of the span. Never above the allocation at that time.
-    pub value: f64,
+    pub value: Size,
 }
 
 /// The measurements of one resource of one VM at one tick.
@@ -53,22 +53,22 @@ pub struct Observation<'a> {
     /// The measurements since the previous tick, oldest first; at least one.
     pub usage: &'a [Sample],
     /// The present size of the VM.
-    pub allocation: f64,
+    pub allocation: Size,
     /// Whether the guest shows a shortage: throttled CPU, swap-in, failed allocations.
     pub short: bool,
     /// The mean number of threads that waited for a CPU of the node or for the next quota period: need beyond the
     /// usage. `None` if this is not measured, and for memory.
-    pub waiting: Option<f64>,
+    pub waiting: Option<Cores>,
     /// Whether more threads can have waited than `waiting` says.
     pub more_can_wait: bool,
     /// The share of quota periods in which the VM was throttled. `None` without a quota, and for memory.
     pub throttled: Option<Percent>,
     /// The lower limit for the wanted size.
-    pub min: f64,
+    pub min: Size,
     /// The upper limit for the wanted size.
-    pub max: f64,
+    pub max: Size,
     /// The smallest step of the lever.
-    pub grain: f64,
+    pub grain: Size,
     /// The settings of this resource.
     pub settings: &'a ResourceSettings,
 }
@@ -76,13 +76,13 @@ pub struct Observation<'a> {
 /// The answer of a policy.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Want {
-    /// The wanted size in cores or mebibytes; the present size if nothing is to change.
-    pub amount: f64,
+    /// The wanted size; the present size if nothing is to change.
+    pub amount: Size,
     /// The size that is enough for now, at most `amount`. The VM gives up the rest first if another VM needs it and the
     /// node has no room.
-    pub enough: f64,
+    pub enough: Size,
     /// The need, as the policy measures it.
-    pub need: f64,
+    pub need: Size,
     /// The reason.
     pub reason: Reason,
     /// The next steps of the policy. `None` if the policy does not predict them.
@@ -99,9 +99,9 @@ pub trait Policy {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Adaptive {
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    cpu: Option<cpu::Cpu>,
+    cpu: Option<cpu::CpuRule>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    memory: Option<memory::Memory>,
+    memory: Option<memory::MemoryRule>,
     #[serde(default)]
     forecast: forecast::Forecast,
 }
@@ -153,7 +153,7 @@ impl State {
     }
 
     /// Learns the needs of earlier quarters of an hour, unless peaks are known.
-    pub fn learn_peaks(&mut self, peaks: impl Iterator<Item = (u32, f64)>) {
+    pub fn learn_peaks(&mut self, peaks: impl Iterator<Item = (u32, Size)>) {
         match self {
             Self::Adaptive(policy) if !policy.forecast.knows_peaks() => {
                 policy.forecast.learn_past(peaks);
@@ -187,7 +187,7 @@ impl Policy for State {
 }
 
 /// `need` plus the configured headroom; for memory at least the margin.
-fn with_headroom(observation: &Observation<'_>, need: f64) -> f64 {
+fn with_headroom(observation: &Observation<'_>, need: Size) -> Size {
     let amount = need * (1.0 + observation.settings.headroom.fraction());
     match observation.resource {
         Resource::Cpu => amount,
@@ -195,37 +195,37 @@ fn with_headroom(observation: &Observation<'_>, need: f64) -> f64 {
     }
 }
 
-/// `need` in MiB plus the margin that every guest keeps.
-fn with_margin(need: f64) -> f64 {
-    need + memory_margin(Mib::from_f64(need)).as_f64()
+/// The memory `need` plus the margin that every guest keeps.
+fn with_margin(need: Size) -> Size {
+    need + memory_margin(Mib::from_f64(need.0)).into()
 }
 
 /// The smallest size of the lever that is at least `amount`, within the limits.
-fn size(observation: &Observation<'_>, amount: f64) -> f64 {
+fn size(observation: &Observation<'_>, amount: Size) -> Size {
     let Observation {
         min, max, grain, ..
     } = *observation;
-    let grain = if grain.is_finite() && grain > 0.0 {
+    let grain = if grain.0.is_finite() && grain > Size::ZERO {
         grain
     } else {
-        1.0
+        Size(1.0)
     };
     // A rounding error must not add a step.
     let steps = ((amount - min) / grain - 1e-9).ceil();
-    within(min + steps * grain, max).max(min.min(max))
+    within(min + grain * steps, max).max(min.min(max))
 }
 
 /// `value`, limited to 0 … `most`. NaN becomes 0.
-fn within(value: f64, most: f64) -> f64 {
-    if value.is_nan() {
-        0.0
+fn within(value: Size, most: Size) -> Size {
+    if value.0.is_nan() {
+        Size::ZERO
     } else {
-        value.clamp(0.0, most.max(0.0))
+        value.clamp(Size::ZERO, most.max(Size::ZERO))
     }
 }
 
 /// The mean of the samples, weighted by their length. Samples without length have equal weight.
-pub(crate) fn mean(samples: &[Sample]) -> f64 {
+pub(crate) fn mean(samples: &[Sample]) -> Size {
     let total: f64 = samples.iter().map(|s| s.span.as_secs_f64()).sum();
     let share = |sample: &Sample| {
         if total > 0.0 {

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::model::{Outlook, ProgramAnswer, ProgramQuestion, Reason, VmSettings, VmView};
+use crate::model::{Outlook, ProgramAnswer, ProgramQuestion, Reason, Size, VmSettings, VmView};
 
 use super::{Observation, Want};
 
@@ -18,7 +18,7 @@ pub(in crate::decide) fn question(
     vm: &VmView,
     own: &VmSettings,
     observation: &Observation<'_>,
-    (min, max): (f64, f64),
+    (min, max): (Size, Size),
 ) -> ProgramQuestion {
     let resource = observation.resource;
     ProgramQuestion {
@@ -49,8 +49,8 @@ pub(in crate::decide) fn answered(
     let (why, since) = match answer {
         Some(ProgramAnswer::Wants { amount, asked }) if observation.now.since(*asked) <= oldest => {
             return Want {
-                amount: amount.value(),
-                enough: amount.value(),
+                amount: (*amount).into(),
+                enough: (*amount).into(),
                 need: adaptive.need,
                 reason: Reason::AskedByProgram { wants: *amount },
                 // The next steps of the program are unknown. The measured needs do not depend on the policy.
@@ -108,20 +108,20 @@ mod tests {
             longest_gap: Duration::from_secs(300),
             resource: Resource::Cpu,
             usage: &[],
-            allocation: 8.0,
+            allocation: Size(8.0),
             short: false,
             waiting: None,
             more_can_wait: false,
             throttled: None,
-            min: 1.0,
-            max: 16.0,
-            grain: 1.0,
+            min: Size(1.0),
+            max: Size(16.0),
+            grain: Size(1.0),
             settings: &rule,
         };
         let adaptive = Want {
-            amount: adaptive,
-            enough: adaptive,
-            need: 0.3,
+            amount: Size(adaptive),
+            enough: Size(adaptive),
+            need: Size(0.3),
             reason: Reason::Fits,
             outlook: Some(Outlook {
                 grows_at: None,
@@ -136,7 +136,7 @@ mod tests {
         let want = answered(answer, &observation, Duration::from_secs(10), adaptive);
         assert!(want.enough <= want.amount);
         assert_eq!(want.outlook, measured, "whoever decides");
-        want.amount
+        want.amount.0
     }
 
     #[test]

@@ -60,7 +60,7 @@ impl Vm {
             } else {
                 Duration::ZERO
             },
-            value: used,
+            value: Size(used),
         };
         self.ask(&[sample], short)
     }
@@ -74,14 +74,14 @@ impl Vm {
             longest_gap: Duration::from_secs(300),
             resource: self.resource,
             usage,
-            allocation: self.allocation,
+            allocation: Size(self.allocation),
             short,
-            waiting: self.waiting,
+            waiting: self.waiting.map(Cores::from_f64),
             more_can_wait: self.more_can_wait,
             throttled: None,
-            min,
-            max,
-            grain,
+            min: Size(min),
+            max: Size(max),
+            grain: Size(grain),
             settings: &RULE,
         })
     }
@@ -90,7 +90,7 @@ impl Vm {
     fn live(&mut self, demand: f64) -> f64 {
         let want = self.tell(demand.min(self.allocation), false);
         let (min, max, grain) = self.limits;
-        self.allocation = ((want.amount / grain - 1e-9).ceil() * grain).clamp(min, max);
+        self.allocation = ((want.amount.0 / grain - 1e-9).ceil() * grain).clamp(min, max);
         self.allocation
     }
 }
@@ -192,8 +192,8 @@ proptest! {
                 vm.now = Moment::from_millis(*clock / 2);
                 vm.limits = (*min, min + more, *grain);
                 let want = vm.tell(*used, *short);
-                prop_assert!(want.amount.is_finite() && want.need.is_finite());
-                prop_assert!(want.amount >= *min && want.amount <= min + more);
+                prop_assert!(want.amount.0.is_finite() && want.need.0.is_finite());
+                prop_assert!(want.amount.0 >= *min && want.amount.0 <= min + more);
             }
         }
     }
@@ -236,10 +236,18 @@ fn full_use_gives_four_times_as_much_whatever_came_before() {
 fn the_throttling_of_the_second_before_a_growth_does_not_lead_to_the_next_one() {
     let mut vm = calm_vm(Resource::Cpu, 0.3);
     vm.look = Duration::from_secs(1);
-    vm.allocation = vm.tell(1.0, true).amount;
+    vm.allocation = vm.tell(1.0, true).amount.0;
     assert_eq!(vm.allocation, 4.0);
-    assert_eq!(vm.tell(1.0, true).amount, 4.0, "the old limit throttled it");
-    assert_eq!(vm.tell(2.0, true).amount, 8.0, "the new limit throttles it");
+    assert_eq!(
+        vm.tell(1.0, true).amount.0,
+        4.0,
+        "the old limit throttled it"
+    );
+    assert_eq!(
+        vm.tell(2.0, true).amount.0,
+        8.0,
+        "the new limit throttles it"
+    );
 }
 
 #[test]
@@ -348,14 +356,14 @@ fn a_guest_whose_use_drops_from_nearly_all_it_has_gets_half_as_much_again() {
         matches!(want.reason, Reason::ProgramKilled { .. }),
         "{want:?}"
     );
-    assert_eq!(want.amount, 1.5 * held);
+    assert_eq!(want.amount.0, 1.5 * held);
 }
 
 #[test]
 fn a_guest_in_distress_grows_and_keeps_at_least_its_former_size_for_hours() {
     let mut vm = calm_vm(Resource::Memory, 3000.0);
     let before = vm.allocation;
-    vm.allocation = vm.tell(3000.0, true).amount;
+    vm.allocation = vm.tell(3000.0, true).amount.0;
     assert!(vm.allocation > 1.4 * before);
     let down = sizes(&mut vm, 2 * 3600, |_| 3000.0);
     assert!(vm.allocation >= before, "{down:?}");

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Amount, Moment, Outlook, Percent, Reason, Resource};
+use crate::model::{Amount, Cores, Mib, Moment, Outlook, Percent, Reason, Resource, Size};
 
 use super::window::PeakWindow;
 use super::{ENOUGH_WINDOW, FULL, Observation, Policy, Sample, Want, mean, with_headroom};
 
-/// The memory step in MiB, as in the predecessor. The CPU step is one core.
-const MEMORY_STEP_MIB: f64 = 512.0;
+/// The memory step, as in the predecessor. The CPU step is one core.
+const MEMORY_STEP: Mib = Mib(512);
 /// The number of steps up, by the position between the threshold and full usage. At full usage the need is unknown:
 /// four steps take a VM from 1 to 9 cores in two changes.
 const TIERS_UP: [(f64, f64); 3] = [(0.9, 4.0), (0.5, 2.0), (0.0, 1.0)];
@@ -38,7 +38,7 @@ const MIXED: Duration = Duration::from_secs(2);
 pub struct Threshold {
     /// The recent CPU samples at the present allocation, and that allocation.
     #[serde(default, rename = "lately")]
-    recent: (Vec<Sample>, f64),
+    recent: (Vec<Sample>, Size),
     /// The parts of the stabilization windows, oldest first.
     parts: VecDeque<Part>,
     /// The recent sizes of the VM, oldest first, each with the last time at which the VM had it.
@@ -53,15 +53,15 @@ pub struct Threshold {
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 struct Held {
     until: Moment,
-    size: f64,
+    size: Size,
 }
 
 /// The smallest and the largest wanted size in a part of the window.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 struct Part {
     start: Moment,
-    least: f64,
-    most: f64,
+    least: Size,
+    most: Size,
 }
 
 impl Policy for Threshold {
@@ -75,37 +75,12 @@ impl Policy for Threshold {
                 outlook: Some(self.outlook(observation)),
             };
         };
-        let share = usage / observation.allocation.max(f64::EPSILON);
+        let share = usage / observation.allocation.max(Size(f64::EPSILON));
         self.usages.take_in(observation, usage);
         if observation.short || share >= FULL {
             self.usages.note_full();
         }
-        let (high, low) = (observation.settings.high, observation.settings.low);
-        let shown = Percent::from_fraction(share);
-        let tolerance = observation.settings.steady.tolerance.fraction();
-        let above = share > high.fraction() * (1.0 + tolerance);
-        let (right, reason) = if above || observation.short {
-            let reason = match observation.resource.amount(usage) {
-                _ if above => Reason::AboveThreshold { usage: shown, high },
-                need @ Amount::Memory(_) => Reason::ShortOfMemory { need },
-                usage @ Amount::Cpu(_) => Reason::Throttled {
-                    usage,
-                    held_back: observation.throttled.unwrap_or_default(),
-                },
-            };
-            let gone = (share - high.fraction()) / (1.0 - high.fraction()).max(f64::EPSILON);
-            let more = observation.allocation + step(observation.resource) * steps(&TIERS_UP, gone);
-            (with_room(observation, usage, more), reason)
-        } else if share < low.fraction() * (1.0 - tolerance) {
-            let reason = Reason::BelowThreshold { usage: shown, low };
-            let gone = 1.0 - share / low.fraction();
-            let less =
-                observation.allocation - step(observation.resource) * steps(&TIERS_DOWN, gone);
-            let less = with_room(observation, usage, less).min(observation.allocation);
-            (less, reason)
-        } else {
-            (observation.allocation, Reason::Fits)
-        };
+        let (right, reason) = by_thresholds(observation, usage, share);
         let right = right.clamp(observation.min.min(observation.max), observation.max);
         let (least, most) = self.take_in(observation, right);
         let before = self.at_start_of_period(observation);
@@ -136,7 +111,7 @@ impl Threshold {
         let (settings, resource) = (observation.settings, observation.resource);
         let tolerance = settings.steady.tolerance.fraction();
         let at = |threshold: Percent, tolerated: f64| {
-            Some(resource.amount(threshold.fraction() * tolerated * observation.allocation))
+            Some(resource.amount(observation.allocation * (threshold.fraction() * tolerated)))
         };
         let measured = match resource {
             Resource::Cpu => CPU_MEAN,
@@ -155,7 +130,7 @@ impl Threshold {
 
     /// The usage: memory now, CPU as a mean. `None` if the VM was measured for too short a time at its present size and
     /// is not short.
-    fn usage(&mut self, observation: &Observation<'_>) -> Option<f64> {
+    fn usage(&mut self, observation: &Observation<'_>) -> Option<Size> {
         if observation.resource == Resource::Memory {
             return Some(mean(observation.usage));
         }
@@ -180,7 +155,7 @@ impl Threshold {
 
     /// Stores the wanted size. Returns the smallest size of the window for growth and the largest size of the window
     /// for shrinking.
-    fn take_in(&mut self, observation: &Observation<'_>, right: f64) -> (f64, f64) {
+    fn take_in(&mut self, observation: &Observation<'_>, right: Size) -> (Size, Size) {
         let (now, steady) = (observation.now, &observation.settings.steady);
         let longest = steady.up.max(steady.down);
         let start = start_of_part(now, PART.max(longest / 30));
@@ -216,7 +191,7 @@ impl Threshold {
 
     /// The size at which the usage of the last ten minutes stays below `high`. The present size if the VM is short or
     /// was measured for less time.
-    fn enough_now(&self, observation: &Observation<'_>) -> f64 {
+    fn enough_now(&self, observation: &Observation<'_>) -> Size {
         let (now, usages) = (observation.now, &self.usages);
         if observation.short || !usages.observed_for(now, ENOUGH_WINDOW) {
             return observation.allocation;
@@ -226,7 +201,7 @@ impl Threshold {
     }
 
     /// The size of the VM at the start of the `rate` period, or the oldest known size.
-    fn at_start_of_period(&mut self, observation: &Observation<'_>) -> f64 {
+    fn at_start_of_period(&mut self, observation: &Observation<'_>) -> Size {
         let rate = observation.settings.steady.rate;
         let (now, size) = (observation.now, observation.allocation);
         if rate.up.is_none() && rate.down.is_none() {
@@ -243,6 +218,35 @@ impl Threshold {
             self.held.pop_front();
         }
         self.held.front().map_or(size, |first| first.size)
+    }
+}
+
+/// The size that the thresholds ask for at this `usage`, which is `share` of the allocation, and the reason.
+fn by_thresholds(observation: &Observation<'_>, usage: Size, share: f64) -> (Size, Reason) {
+    let (high, low) = (observation.settings.high, observation.settings.low);
+    let shown = Percent::from_fraction(share);
+    let tolerance = observation.settings.steady.tolerance.fraction();
+    let above = share > high.fraction() * (1.0 + tolerance);
+    if above || observation.short {
+        let reason = match observation.resource.amount(usage) {
+            _ if above => Reason::AboveThreshold { usage: shown, high },
+            need @ Amount::Memory(_) => Reason::ShortOfMemory { need },
+            usage @ Amount::Cpu(_) => Reason::Throttled {
+                usage,
+                held_back: observation.throttled.unwrap_or_default(),
+            },
+        };
+        let gone = (share - high.fraction()) / (1.0 - high.fraction()).max(f64::EPSILON);
+        let more = observation.allocation + step(observation.resource) * steps(&TIERS_UP, gone);
+        (with_room(observation, usage, more), reason)
+    } else if share < low.fraction() * (1.0 - tolerance) {
+        let reason = Reason::BelowThreshold { usage: shown, low };
+        let gone = 1.0 - share / low.fraction();
+        let less = observation.allocation - step(observation.resource) * steps(&TIERS_DOWN, gone);
+        let less = with_room(observation, usage, less).min(observation.allocation);
+        (less, reason)
+    } else {
+        (observation.allocation, Reason::Fits)
     }
 }
 
@@ -274,7 +278,7 @@ fn without_first(samples: &[Sample], mut time: Duration) -> Vec<Sample> {
 }
 
 /// Limits a growth to `right` by the rate. `before` is the size at the start of the period. One step is always allowed.
-fn at_most_up(observation: &Observation<'_>, before: f64, right: f64) -> f64 {
+fn at_most_up(observation: &Observation<'_>, before: Size, right: Size) -> Size {
     let Some(share) = observation.settings.steady.rate.up else {
         return right;
     };
@@ -283,7 +287,7 @@ fn at_most_up(observation: &Observation<'_>, before: f64, right: f64) -> f64 {
 }
 
 /// Limits a shrink to `right` by the rate. `before` is the size at the start of the period. One step is always allowed.
-fn at_most_down(observation: &Observation<'_>, before: f64, right: f64) -> f64 {
+fn at_most_down(observation: &Observation<'_>, before: Size, right: Size) -> Size {
     let Some(share) = observation.settings.steady.rate.down else {
         return right;
     };
@@ -292,23 +296,23 @@ fn at_most_down(observation: &Observation<'_>, before: f64, right: f64) -> f64 {
 }
 
 /// The largest change from `before` that a rate of `share` allows, in whole steps.
-fn largest_step(resource: Resource, before: f64, share: Percent) -> f64 {
+fn largest_step(resource: Resource, before: Size, share: Percent) -> Size {
     let step = step(resource);
-    (before * share.fraction() / step).ceil().max(1.0) * step
+    step * (before * share.fraction() / step).ceil().max(1.0)
 }
 
 /// `size`, plus the steps that are missing for the headroom above `usage`.
-fn with_room(observation: &Observation<'_>, usage: f64, size: f64) -> f64 {
+fn with_room(observation: &Observation<'_>, usage: Size, size: Size) -> Size {
     let step = step(observation.resource);
     let missing = with_headroom(observation, usage) - size;
     // A rounding error must not add a step.
-    size + (missing / step - 1e-9).ceil().max(0.0) * step
+    size + step * (missing / step - 1e-9).ceil().max(0.0)
 }
 
-fn step(resource: Resource) -> f64 {
+fn step(resource: Resource) -> Size {
     match resource {
-        Resource::Cpu => 1.0,
-        Resource::Memory => MEMORY_STEP_MIB,
+        Resource::Cpu => Cores::whole(1).into(),
+        Resource::Memory => MEMORY_STEP.into(),
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Amount, Moment, NextShrink, Outlook, Reason};
+use crate::model::{Amount, Moment, NextShrink, Outlook, Reason, Size};
 
 use super::{ENOUGH_WINDOW, Observation, Want, size, with_headroom, within};
 
@@ -25,8 +25,8 @@ pub(super) struct Rule {
     pub(super) window: Duration,
     /// The cost of unused allocation at which the VM shrinks, in core-seconds or MiB-seconds.
     pub(super) waste_limit: f64,
-    /// The smallest excess that leads to a shrink, in cores or MiB; at least one step of the lever.
-    pub(super) least: f64,
+    /// The smallest excess that leads to a shrink; at least one step of the lever.
+    pub(super) least: Size,
     /// The time after a growth in which the VM does not shrink.
     pub(super) after_growth: Duration,
 }
@@ -34,25 +34,25 @@ pub(super) struct Rule {
 /// The present need, as the rule of one resource judges it.
 pub(super) struct Demand {
     /// The measured need.
-    pub(super) need: f64,
+    pub(super) need: Size,
     /// The size of an immediate growth and its reason.
-    pub(super) grow: Option<(f64, Reason)>,
+    pub(super) grow: Option<(Size, Reason)>,
     /// Whether the VM uses its whole allocation.
     pub(super) is_full: bool,
     /// The need above the allocation, if waiting threads show it.
-    pub(super) waited: Option<f64>,
+    pub(super) waited: Option<Size>,
     /// The usage at which the VM grows, and the time for which it must last.
-    pub(super) grows: (f64, Duration),
+    pub(super) grows: (Size, Duration),
 }
 
 /// The peaks and regretted shrinks of the last 24 hours, and the cost of the present excess.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct PeakWindow {
     /// Each need that no later need has exceeded, oldest and largest first.
-    peaks: VecDeque<(Moment, f64)>,
+    peaks: VecDeque<(Moment, Size)>,
     /// In the same form, the needs at which the VM used its whole allocation. They can have been larger.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
-    full: VecDeque<(Moment, f64)>,
+    full: VecDeque<(Moment, Size)>,
     /// The growths that followed a shrink within the window, oldest first.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     regrets: VecDeque<Moment>,
@@ -63,14 +63,14 @@ pub(super) struct PeakWindow {
     last: Option<Moment>,
     /// The last growth of the allocation.
     grown: Option<Moment>,
-    allocation: f64,
+    allocation: Size,
     /// The cost of the allocation above the peak of the window, in core-seconds or MiB-seconds.
     waste: f64,
 }
 
 impl PeakWindow {
     /// Stores the need and the allocation. Returns the time since the previous call; zero after a gap.
-    pub(super) fn take_in(&mut self, observation: &Observation<'_>, need: f64) -> Duration {
+    pub(super) fn take_in(&mut self, observation: &Observation<'_>, need: Size) -> Duration {
         let (now, allocation) = (observation.now, observation.allocation);
         let since = self
             .last
@@ -104,13 +104,13 @@ impl PeakWindow {
     pub(super) fn bounds(
         &self,
         observation: &Observation<'_>,
-        waited: Option<f64>,
+        waited: Option<Size>,
     ) -> (Option<Amount>, Option<Amount>) {
         let Some((now, _)) = self.peaks.back() else {
             return (None, None);
         };
         let size = |span| {
-            let need = highest(&self.peaks, *now, span).max(waited.unwrap_or(0.0));
+            let need = highest(&self.peaks, *now, span).max(waited.unwrap_or_default());
             observation.resource.amount(enough(observation, need))
         };
         let is_measured = waited.is_some()
@@ -143,12 +143,12 @@ impl PeakWindow {
     }
 
     /// The highest need within `span` before `now`.
-    pub(super) fn peak(&self, now: Moment, span: Duration) -> f64 {
+    pub(super) fn peak(&self, now: Moment, span: Duration) -> Size {
         highest(&self.peaks, now, span)
     }
 
     /// The last need above `value` within a day.
-    pub(super) fn last_above(&self, value: f64) -> Option<f64> {
+    pub(super) fn last_above(&self, value: Size) -> Option<Size> {
         let above = self.peaks.partition_point(|(_, peak)| *peak > value);
         let last = above.checked_sub(1)?;
         self.peaks.get(last).map(|(_, peak)| *peak)
@@ -214,14 +214,14 @@ impl PeakWindow {
         observation: &Observation<'_>,
         rule: &Rule,
         since: Duration,
-        enough: f64,
-    ) -> f64 {
+        enough: Size,
+    ) -> Size {
         let excess = self.allocation - enough;
         if excess < least(observation, rule) {
             self.waste = 0.0;
             return self.allocation;
         }
-        self.waste = (self.waste + excess * since.as_secs_f64()).min(rule.waste_limit);
+        self.waste = (self.waste + excess.0 * since.as_secs_f64()).min(rule.waste_limit);
         let paid =
             self.waste >= rule.waste_limit * 0.9999 && observation.now >= self.may_shrink(rule);
         if paid && self.observed_for(observation.now, rule.window) {
@@ -257,7 +257,7 @@ impl PeakWindow {
 
         // The excess grows whenever a peak leaves the window. The last peak is the present need, which stays.
         for (index, (at, peak)) in self.peaks.iter().enumerate().skip(holding) {
-            let unpaid = (rule.waste_limit - waste).max(0.0) / excess(*peak);
+            let unpaid = (rule.waste_limit - waste).max(0.0) / excess(*peak).0;
             let not_before = (from + Duration::from_secs_f64(unpaid)).max(earliest);
             let leaves = *at + length;
             if not_before <= leaves || index + 1 == self.peaks.len() {
@@ -268,7 +268,7 @@ impl PeakWindow {
                     watch_first: false,
                 });
             }
-            waste += excess(*peak) * leaves.since(from).as_secs_f64();
+            waste += excess(*peak).0 * leaves.since(from).as_secs_f64();
             from = leaves;
         }
         None
@@ -276,7 +276,7 @@ impl PeakWindow {
 }
 
 /// Adds a need to `entries`, of which each is larger than the later ones.
-fn add(entries: &mut VecDeque<(Moment, f64)>, now: Moment, need: f64) {
+fn add(entries: &mut VecDeque<(Moment, Size)>, now: Moment, need: Size) {
     let mut peak = need;
     while let Some((_, last)) = entries.back().filter(|(_, last)| *last <= need * MERGED) {
         peak = peak.max(*last);
@@ -286,9 +286,9 @@ fn add(entries: &mut VecDeque<(Moment, f64)>, now: Moment, need: f64) {
 }
 
 /// The largest need in `entries` within `span` before `now`; zero if there is none.
-fn highest(entries: &VecDeque<(Moment, f64)>, now: Moment, span: Duration) -> f64 {
+fn highest(entries: &VecDeque<(Moment, Size)>, now: Moment, span: Duration) -> Size {
     let before = entries.partition_point(|(at, _)| now.since(*at) > span);
-    entries.get(before).map_or(0.0, |(_, peak)| *peak)
+    entries.get(before).map_or(Size::ZERO, |(_, peak)| *peak)
 }
 
 /// Removes entries that are older than a day or in the future. The entries are sorted by time.
@@ -305,11 +305,11 @@ fn forget<T>(entries: &mut VecDeque<T>, now: Moment, at: impl Fn(&T) -> Moment) 
 }
 
 /// The size for a peak: with headroom, in whole steps of the lever.
-fn enough(observation: &Observation<'_>, peak: f64) -> f64 {
+fn enough(observation: &Observation<'_>, peak: Size) -> Size {
     size(observation, with_headroom(observation, peak))
 }
 
 /// The smallest excess that leads to a shrink, with a tolerance for rounding errors.
-fn least(observation: &Observation<'_>, rule: &Rule) -> f64 {
+fn least(observation: &Observation<'_>, rule: &Rule) -> Size {
     rule.least.max(observation.grain) * 0.999
 }

@@ -22,7 +22,7 @@ fn a_growth_names_the_usage_that_led_to_it_and_not_the_mean_since_the_last_decis
     let sample = |(before, value): (u32, f64)| Sample {
         at: now - second * (4 - before),
         span: second,
-        value,
+        value: Size(value),
     };
     let usage: Vec<Sample> = (0..).zip(usage).map(sample).collect();
     let reason = vm.ask(&usage, false).reason;
@@ -56,7 +56,7 @@ fn a_shrink_names_the_need_and_the_peak_that_was_kept() {
     let reason = (0..2 * 3600).find_map(|second| {
         let used = if second == 0 { 0.8 } else { 0.5 };
         let want = vm.tell(used, false);
-        (want.amount < 7.0).then_some(want.reason)
+        (want.amount.0 < 7.0).then_some(want.reason)
     });
     let text = reason.unwrap().to_string();
     assert_eq!(text, "needs 0.5 cores, peak of the last 30 min 0.8");
@@ -73,7 +73,7 @@ fn a_container_needs_a_tenth_free_and_a_vm_512_mib() {
         let mut vm = Vm::new(PolicyKind::Adaptive, Resource::Memory);
         (vm.kind, vm.allocation, vm.limits) = (kind, 512.0, (256.0, 4096.0, 16.0));
         let want = vm.tell(used, false);
-        assert_eq!(want.amount > 512.0, grows, "{kind:?} with {used} MiB");
+        assert_eq!(want.amount.0 > 512.0, grows, "{kind:?} with {used} MiB");
         let at = want.outlook.unwrap().grows_at.unwrap();
         assert_eq!(at.value(), grows_at, "{kind:?}");
     }
@@ -93,7 +93,7 @@ fn the_free_memory_below_which_a_guest_grows_depends_on_its_kind() {
         let grows = |allocation: f64| {
             let mut vm = Vm::new(PolicyKind::Adaptive, Resource::Memory);
             (vm.kind, vm.allocation, vm.limits) = (kind, allocation, (0.0, 131_072.0, 64.0));
-            vm.tell(need, false).amount > allocation
+            vm.tell(need, false).amount.0 > allocation
         };
         assert!(!grows(need + free), "{kind} with a need of {need}");
         assert!(grows(need + free - 1.0), "{kind} with a need of {need}");
@@ -137,7 +137,7 @@ fn a_recommendation_distinguishes_a_measured_size_from_a_first_step() {
         let want = last.unwrap();
         let outlook = want.outlook.unwrap();
         let upper = outlook.upper.map(|size| size.value());
-        let told = (want.amount, outlook.lower.unwrap().value(), upper);
+        let told = (want.amount.0, outlook.lower.unwrap().value(), upper);
         assert_eq!(told, expected, "{kind:?}, {resource}, {lived:?}");
     }
 }

@@ -33,7 +33,7 @@ fn one_look(
     let usage = [Sample {
         at: now,
         span: Duration::from_secs(seconds),
-        value: usage,
+        value: Size(usage),
     }];
     seen_by(policy, settings, now, &usage, allocation)
 }
@@ -48,6 +48,7 @@ fn seen_by(
     policy
         .want(&observation(settings, now, usage, allocation))
         .amount
+        .0
 }
 
 fn observation<'a>(
@@ -63,14 +64,14 @@ fn observation<'a>(
         longest_gap: Duration::from_secs(300),
         resource: Resource::Cpu,
         usage,
-        allocation,
+        allocation: Size(allocation),
         short: false,
         waiting: None,
         more_can_wait: false,
         throttled: None,
-        min: 1.0,
-        max: 16.0,
-        grain: 1.0,
+        min: Size(1.0),
+        max: Size(16.0),
+        grain: Size(1.0),
         settings,
     }
 }
@@ -104,7 +105,7 @@ fn a_policy_that_runs_seldom_uses_all_samples_since_its_last_run() {
         .map(|before| Sample {
             at: now - Duration::from_secs(before),
             span: Duration::from_secs(1),
-            value: if before < 3 { 4.0 } else { 2.0 },
+            value: Size(if before < 3 { 4.0 } else { 2.0 }),
         })
         .rev()
         .collect();
@@ -134,13 +135,13 @@ fn a_vm_that_is_short_grows_without_waiting_for_a_mean() {
     let usage = [Sample {
         at: now,
         span: Duration::from_secs(1),
-        value: 1.0,
+        value: Size(1.0),
     }];
     let seen = Observation {
         short: true,
         ..observation(&RULE, now, &usage, 1.0)
     };
-    assert_eq!(policy.want(&seen).amount, 5.0);
+    assert_eq!(policy.want(&seen).amount.0, 5.0);
 }
 
 #[test]
@@ -149,7 +150,7 @@ fn a_throttled_vm_below_the_threshold_grows_because_it_is_throttled() {
     let usage = [Sample {
         at: now,
         span: Duration::from_secs(1),
-        value: 0.3,
+        value: Size(0.3),
     }];
     let held_back = Percent::whole(33);
     let seen = Observation {
@@ -158,7 +159,7 @@ fn a_throttled_vm_below_the_threshold_grows_because_it_is_throttled() {
         ..observation(&RULE, now, &usage, 1.0)
     };
     let want = Threshold::default().want(&seen);
-    assert!(want.amount > 1.0);
+    assert!(want.amount.0 > 1.0);
     let usage = Resource::Cpu.amount(0.3);
     assert_eq!(want.reason, Reason::Throttled { usage, held_back });
 }
@@ -312,11 +313,11 @@ fn a_size_is_enough_if_the_usage_of_ten_minutes_stays_within_its_threshold() {
         let usage = [Sample {
             at: now,
             span: Duration::from_secs(5),
-            value: used,
+            value: Size(used),
         }];
         let mut seen = observation(&RULE, now, &usage, 10.0);
         seen.short = short;
-        policy.want(&seen).enough
+        policy.want(&seen).enough.0
     };
     // The usage stays between the thresholds, so the policy itself does not shrink the VM.
     for second in (0..1200).step_by(5) {
