@@ -221,7 +221,7 @@ impl Access {
         let ticket = match self.pve.log_in(&credential.user(), &ticket, from).await {
             Ok((200, body)) => match serde_json::from_slice::<Data<Login>>(&body) {
                 Ok(Data { data }) => Ok(data.ticket),
-                Err(_) => Err(Denied::Silent("its answer cannot be understood".to_owned())),
+                Err(_) => Err(Denied::Silent("the answer cannot be understood".to_owned())),
             },
             Ok((status, _)) => Err(self.refused(status, from)),
             Err(denied) => Err(denied),
@@ -232,7 +232,7 @@ impl Access {
     /// The error for a status other than 200. A rejected login is counted for the address.
     fn refused(&self, status: u16, from: &str) -> Denied {
         if status != 401 {
-            return Denied::Silent(format!("it answered {status}"));
+            return Denied::Silent(format!("the answer has the status {status}"));
         }
         self.senders.reject(from);
         Denied::Login
@@ -272,7 +272,7 @@ impl Access {
         let _turn = self.senders.turn(from).await?;
         let answer = match self.pve.get(&question.1, credential, from).await {
             Ok((200, body)) => read(&body)
-                .ok_or_else(|| Denied::Silent("its answer cannot be understood".to_owned())),
+                .ok_or_else(|| Denied::Silent("the answer cannot be understood".to_owned())),
             Ok((status, _)) => Err(self.refused(status, from)),
             Err(denied) => Err(denied),
         };

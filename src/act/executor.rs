@@ -327,7 +327,9 @@ impl Executor {
             }
             match pmxcfs::read_vm_config(&layout, &node, vm) {
                 Ok(Some(text)) => Ok(VmConfig::parse(&text)),
-                Ok(None) => Err(format!("its configuration is no longer under node {node}")),
+                Ok(None) => Err(format!(
+                    "the guest's configuration is no longer under node {node}"
+                )),
                 Err(e) => Err(e.to_string()),
             }
         })

@@ -85,7 +85,7 @@ pub(super) async fn check_process(layout: &Layout, vm: VmId) -> Result<(), Strin
     let layout = layout.clone();
     let find = move || match QemuProcess::find(&layout, vm) {
         Ok(Some(_)) => Ok(()),
-        Ok(None) => Err("its process is gone".to_owned()),
+        Ok(None) => Err("the VM's process has ended".to_owned()),
         Err(e) => Err(e.to_string()),
     };
     read_process(vm, find).await
@@ -95,7 +95,7 @@ pub(super) async fn check_process(layout: &Layout, vm: VmId) -> Result<(), Strin
 fn vcpus(layout: &Layout, vm: VmId, plugged: u32) -> GuestReaction {
     let threads = match QemuProcess::find(layout, vm) {
         Ok(Some(process)) => process.vcpu_threads(),
-        Ok(None) => return GuestReaction::Unreported("its process is gone".to_owned()),
+        Ok(None) => return GuestReaction::Unreported("the VM's process has ended".to_owned()),
         Err(e) => Err(e),
     };
     match threads {
@@ -122,7 +122,7 @@ fn module(now: Result<Mib, String>, before: Option<Mib>, plugged: Mib) -> GuestR
         (Err(why), _) => return GuestReaction::Unreported(why),
         (_, None) => {
             return GuestReaction::Unreported(
-                "it did not report its memory before the change".to_owned(),
+                "the guest did not report its memory before the change".to_owned(),
             );
         }
     };
@@ -179,7 +179,7 @@ async fn settled_memory(layout: &Layout, vm: VmId) -> Result<Mib, String> {
             return Ok(next.online);
         }
         if Instant::now() >= deadline {
-            return Err("its balloon and its statistics did not settle".to_owned());
+            return Err("the balloon and the guest's statistics did not settle".to_owned());
         }
     }
 }

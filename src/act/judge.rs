@@ -11,7 +11,7 @@ use super::setter::SetError;
 /// The reason for skipping a change that an edit has overtaken.
 pub(super) const EDITED: &str = "another value was set before this change had finished";
 /// The reason why a change is skipped after an opt-out, a release or the choice of another profile.
-pub(super) const RETAGGED: &str = "its tags were changed after the decision";
+pub(super) const RETAGGED: &str = "the guest's tags were changed after the decision";
 
 /// The result of the command that made a change.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -183,8 +183,9 @@ impl Lxc {
         | CommandResult::Declined(e)
         | CommandResult::Interrupted(e) = CommandResult::from_set(set)
         {
-            result +=
-                &format!("; its configuration is not put back ({e}): pct set {vm} --memory {size}");
+            result += &format!(
+                "; the container's configuration was not restored ({e}): pct set {vm} --memory {size}"
+            );
         }
         result
     }
@@ -194,7 +195,7 @@ impl Lxc {
 /// error.
 fn unreadable(error: &ReadError) -> CommandResult {
     if error.is_missing() {
-        CommandResult::Declined("it has stopped".to_owned())
+        CommandResult::Declined("the container has stopped".to_owned())
     } else {
         CommandResult::Failed(error.to_string())
     }
@@ -210,7 +211,11 @@ async fn try_soft_limit(
     let before = group.memory().await.map_err(|e| unreadable(&e))?;
     let write = move |files: &ContainerCgroup| files.set_soft_limit(to);
     let set = group.lower(write, restore).await;
-    set.map_err(|e| CommandResult::Failed(format!("its soft memory limit cannot be set: {e}")))?;
+    set.map_err(|e| {
+        CommandResult::Failed(format!(
+            "the container's soft memory limit cannot be set: {e}"
+        ))
+    })?;
     watch(group, &before, to).await?;
     check_room(&group.memory().await.map_err(|e| unreadable(&e))?, to)
 }

@@ -327,9 +327,9 @@ impl Shared {
             key,
             reply,
         };
-        self.commands
-            .try_send(request)
-            .map_err(|_| unavailable("the agent accepts no commands: it is stopping or hangs"))?;
+        self.commands.try_send(request).map_err(|_| {
+            unavailable("the agent is stopping or not responding, and accepts no commands")
+        })?;
         match timeout(OUTCOME_WITHIN, outcome).await {
             Ok(Ok(Ok(Answer::Waiting(waiting)))) => accepted(&waiting),
             Ok(Ok(Ok(answer))) => data(&answer),
@@ -339,7 +339,10 @@ impl Shared {
             )),
             Err(_) => accepted(&Waiting {
                 id,
-                why: format!("it has not ended within {} s", OUTCOME_WITHIN.as_secs()),
+                why: format!(
+                    "the command has not ended within {} s",
+                    OUTCOME_WITHIN.as_secs()
+                ),
                 next_try: None,
             }),
         }

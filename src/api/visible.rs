@@ -125,7 +125,7 @@ mod tests {
         let mut report = json!({
             "attention": ["Paused by a", "CT 205 is being released by b", "VM 101 is being released by a"],
             "node": node,
-            "notes": ["VM 102 can be a copy of VM 103", "CT 205: its notes record larger original sizes"],
+            "notes": ["VM 102 may be a copy of VM 103", "CT 205: its notes record larger original sizes"],
             "warnings": [{"message": "VM 102 (db) needs 3 cores"}],
         });
         limit_report(&mut report, &seen);

@@ -351,7 +351,7 @@ fn warnings(found: &Inspection) -> Vec<String> {
         let unknown = found.advice.not_known.iter();
         let unknown: String = unknown.map(|what| format!("; unknown: {what}")).collect();
         let purpose = match found.advice.start {
-            Start::NeedsRepair => "as it is, the VM does not start; to repair it",
+            Start::NeedsRepair => "the VM does not start with its current settings; to repair them",
             _ => "one power cycle would allow more live changes",
         };
         all.push(format!("{purpose}: `{command}`{unknown}"));

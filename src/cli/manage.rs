@@ -66,7 +66,8 @@ fn text(managed: &Managed) -> String {
         None => format!("{kind} {vm} was already managed with the profile {profile}.\n"),
         Some(command) => format!(
             "{kind} {vm} is now managed with the profile {profile}.\n  {command}\n\
-             `vm-autoscale explain {vm}` shows what the agent does and why; `vm-autoscale release {vm}` undoes it.\n"
+             `vm-autoscale explain {vm}` shows what the agent does and why; `vm-autoscale release {vm}` undoes the \
+             changes.\n"
         ),
     }
 }

@@ -94,7 +94,8 @@ fn overfull(layout: &Layout, node: &NodeName) -> Option<String> {
     let sum: Mib = own.filter_map(|(vm, _)| given(vm)).sum();
     (sum > total).then(|| {
         format!(
-            "WARN the running VMs of this node can now use {sum} of memory together, and it has {total}: move or stop some"
+            "WARN the running VMs of this node can now use {sum} of memory together, but the node has {total}: move \
+             or stop some VMs"
         )
     })
 }
@@ -113,11 +114,12 @@ fn order(vm: VmId, owner: &NodeName, layout: &Layout) -> CommandResult {
     // The order is given nevertheless, because the other node can have other settings.
     if let Some(why) = offline::refusal(layout, owner, vm) {
         return Err(Failure::attention(format!(
-            "{kind} {vm}: the agent of node {owner} refuses the release if it has the settings of this node: {why}"
+            "{kind} {vm}: the agent of node {owner} will refuse the release if that node has the same settings as \
+             this node: {why}"
         )));
     }
     Ok(say(&format!(
-        "{kind} {vm}: the agent of node {owner} makes the release as soon as that agent runs\n"
+        "{kind} {vm}: the agent of node {owner} will release the guest as soon as that agent runs\n"
     )))
 }
 
@@ -141,7 +143,7 @@ fn release(vm: VmId, offline: bool, layout: &Layout, format: OutputFormat) -> Co
                     GuestKind::Qemu => "",
                 };
                 return Err(Failure::attention(format!(
-                    "{kind} {vm} is not released yet: {}{steps}; the agent tries again and changes nothing else of it. \
+                    "{kind} {vm} is not released yet: {}{steps}; the agent retries and makes no other change to the guest. \
                      `vm-autoscale release {vm} --cancel` cancels the release",
                     waiting.why
                 )));
@@ -160,7 +162,7 @@ fn cancel(vm: VmId, layout: &Layout) -> CommandResult {
     )?;
     let kind = agent::kind(layout, vm);
     Ok(say(&format!(
-        "the release of {kind} {vm} is cancelled: the agent manages it again\n"
+        "the release of {kind} {vm} is cancelled: the agent manages the guest again\n"
     )))
 }
 

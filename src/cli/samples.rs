@@ -242,7 +242,7 @@ fn lines(resource: Resource, trend: &Trend) -> Vec<(&'static str, String)> {
     }
     if let Some(size) = &trend.fixed_size {
         let more = match size.at_least {
-            true => "; the VM used its whole allocation at times, so it can have needed more",
+            true => "; the VM used its whole allocation at times, so it may have needed more",
             false => "",
         };
         lines.push((

@@ -119,7 +119,7 @@ pub(super) fn standstill(state: &State, now: Moment) -> Option<String> {
     }
     state.is_old(now).then(|| match state.at > now {
         true => {
-            "The agent has decided nothing since the clock was set back; if this lasts, it hangs \
+            "The agent has decided nothing since the clock was set back; if this continues, the agent is stuck \
                  (`systemctl restart vm-autoscale`)."
                 .to_owned()
         }
@@ -193,7 +193,8 @@ pub(super) fn holds(state: &State, now: Moment) -> Vec<String> {
         let (vm, by, why) = (release.vmid, &release.by, &release.why);
         let kind = state.kind(vm);
         lines.push(format!(
-            "{kind} {vm} is being released by {by}; not finished yet: {why}; `vm-autoscale release {vm} --cancel` cancels it"
+            "{kind} {vm} is being released by {by}; not finished yet: {why}; `vm-autoscale release {vm} --cancel` \
+             cancels the release"
         ));
     }
     lines

@@ -43,22 +43,22 @@ pub enum Denied {
     #[error("{0} paused the cluster")]
     Paused(String),
     /// High availability works on the VM.
-    #[error("its HA state is {0}")]
+    #[error("the guest's HA state is {0}")]
     Ha(String),
     /// The VM is no longer on this node.
-    #[error("its configuration is no longer under node {0}")]
+    #[error("the guest's configuration is no longer under node {0}")]
     Moved(NodeName),
     /// The VM is locked.
-    #[error("its configuration is locked ({0})")]
+    #[error("the guest's configuration is locked ({0})")]
     Locked(String),
     /// The configuration of the VM is not readable.
-    #[error("its configuration is not readable: {0}")]
+    #[error("the guest's configuration is not readable: {0}")]
     Unreadable(String),
     /// The shared data belong to an earlier VM with the same number. The next round removes them.
-    #[error("the shared data of its number belong to an earlier VM")]
+    #[error("the shared data for this VMID belong to an earlier guest")]
     Earlier,
     /// The agent of another node manages the VM.
-    #[error("the agent of node {0} manages it")]
+    #[error("the agent of node {0} manages the guest")]
     NotOwner(NodeName),
 }
 

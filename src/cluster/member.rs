@@ -224,12 +224,12 @@ impl Member {
         }
         let Some(own) = self.own.get_mut(&vm).filter(|own| own.read.is_some()) else {
             return Some(Hold::HandOver {
-                why: "its shared data were not read yet".to_owned(),
+                why: "the guest's shared data were not read yet".to_owned(),
             });
         };
         own.edits.recognise(&seen.uuid);
         self.unstored.contains_key(&vm).then(|| Hold::HandOver {
-            why: "its last change is not stored yet".to_owned(),
+            why: "the guest's last change is not stored yet".to_owned(),
         })
     }
 

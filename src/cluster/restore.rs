@@ -175,7 +175,7 @@ pub fn memory_step(config: &VmConfig, baseline: &OwnerSettings) -> Option<Step> 
 
 /// What to do about memory that `vm` keeps after its release.
 pub fn again(vm: VmId) -> String {
-    format!("run `vm-autoscale release {vm}` again when it needs less")
+    format!("run `vm-autoscale release {vm}` again when the guest needs less")
 }
 
 /// The steps for a VM that does not run, with its `memory`, and warnings as with [`steps`].

@@ -83,7 +83,7 @@ impl LastRound {
         findings.by_hand.retain(|edit| !edit.settled);
         let new = vms.iter().filter(|(_, seen)| seen.free);
         for (vm, _) in new.filter(|(vm, _)| !self.covered.contains(vm)) {
-            let why = "its shared data are being read".to_owned();
+            let why = "the guest's shared data are being read".to_owned();
             findings.holds.entry(*vm).or_insert(Hold::HandOver { why });
         }
         findings

@@ -58,9 +58,9 @@ impl Place {
     fn find(layout: &Layout, node: &NodeName) -> Result<Self, String> {
         let members = Members::read(layout).map_err(|e| e.to_string())?;
         let member = members.nodes.get(node);
-        let member = member.ok_or_else(|| "it is not in the cluster".to_owned())?;
+        let member = member.ok_or_else(|| "the node is not in the cluster".to_owned())?;
         if member.online == 0 {
-            return Err("it is offline".to_owned());
+            return Err("the node is offline".to_owned());
         }
         Ok(Self {
             address: member.ip.clone().unwrap_or_else(|| node.to_string()),

@@ -43,8 +43,8 @@ pub(super) fn managed_again(settings: &Settings, vm: &Candidate<'_>) -> Option<S
     refusal(settings, vm)?;
     let entry = settings.select.listed(vm)?;
     Some(format!(
-        "the agent manages it again when it starts, since select.vms has {entry}: remove that entry, or add the VM to \
-         select.exclude"
+        "the agent will manage the guest again when the service starts, because select.vms has {entry}: remove that \
+         entry, or add the guest to select.exclude"
     ))
 }
 
@@ -93,7 +93,7 @@ pub(super) async fn gone(
 ) -> Result<Option<String>, String> {
     let is_here = executor.is_here(vm).await?;
     Ok((!is_here).then(|| {
-        format!("VM {vm} has no configuration on node {node}: release it on the node that has it")
+        format!("VM {vm} has no configuration on node {node}: run the release on the node that hosts the VM")
     }))
 }
 
@@ -110,7 +110,7 @@ pub(super) async fn attempt(
 ) -> Result<Finished, String> {
     let config = executor.config(vm).await?;
     if let Some(lock) = &config.lock {
-        return Err(format!("its configuration is locked ({lock})"));
+        return Err(format!("the guest's configuration is locked ({lock})"));
     }
     if let Some(fault) = config.fault(vm) {
         return Err(fault);
@@ -216,7 +216,7 @@ async fn plug_again(
         why = refused
             .into_iter()
             .next()
-            .unwrap_or_else(|| "it waits for a power cycle".to_owned());
+            .unwrap_or_else(|| "the change waits for a power cycle".to_owned());
     }
     match executor.config(vmid).await {
         Ok(now) if now.memory == had => released.commands.push(command),

@@ -185,7 +185,7 @@ impl Release {
     /// The condition that the release waits for, as text.
     pub(super) fn waits_for(&self) -> &str {
         match self.why.as_str() {
-            "" => "its settings are being put back",
+            "" => "the guest's settings are being restored",
             why => why,
         }
     }

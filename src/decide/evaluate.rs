@@ -317,7 +317,7 @@ fn limit_to_numa_nodes(vm: &VmView, lever: &UsableLever, to: Size) -> Result<Siz
     let free = match free {
         Reading::Known { value, .. } => *value,
         Reading::Unknown(why) => {
-            let why = format!("the memory nodes to which it is bound: {why}");
+            let why = format!("the memory nodes to which the VM is bound: {why}");
             return Err(Reason::Unmeasured { why });
         }
     };

@@ -249,7 +249,10 @@ fn within_quota(mut lever: UsableLever, vm: &VmView) -> UsableLever {
         let more = Size::from(Cores::whole(quota.ceil())) - lever.allocation;
         lever.grow_at_most = lever.grow_at_most.min(more);
         if more <= Size::ZERO && lever.no_grow.is_none() {
-            let why = format!("its cpulimit allows no more than {}", Amount::Cpu(quota));
+            let why = format!(
+                "the VM's cpulimit allows no more than {}",
+                Amount::Cpu(quota)
+            );
             lever.no_grow = Some(no(&why));
         }
     }

@@ -64,7 +64,7 @@ pub struct FixedSize {
     pub for_99_percent: f64,
     /// The size that is sufficient for every minute.
     pub for_all: f64,
-    /// Whether the VM used its whole allocation at such times, so that it can have needed more.
+    /// Whether the VM used its whole allocation at such times, so that it may have needed more.
     pub at_least: bool,
     /// The mean allocation, for comparison.
     pub had: f64,

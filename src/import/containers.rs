@@ -29,8 +29,8 @@ const TMPFS: &str =
 const STEPS: &str = "the agent chooses the size of a step";
 const BOOST: &str = "the default policy, adaptive, grows to the need at once and shrinks again: remove policy: threshold";
 const ON_NODE: &str = "the agent runs on the node";
-const NIGHT: &str = "the agent takes what is not used at any hour; profiles.default.schedule can set other limits for a \
-    time of the day";
+const NIGHT: &str = "the agent reclaims unused resources at all hours; profiles.default.schedule can set other \
+    limits by time of day";
 
 /// The section that all containers have, in the new file.
 const FOR_ALL: &str = "profiles.default";

@@ -130,7 +130,7 @@ impl Server {
         let answer = request.send().await.map_err(failed)?;
         match answer.status() {
             status if status.is_success() => Ok(()),
-            status => Err(format!("it answered {status}")),
+            status => Err(format!("the server answered {status}")),
         }
     }
 }

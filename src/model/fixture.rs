@@ -106,7 +106,7 @@ pub(crate) fn can(cores: u32, mib: u64) -> Capabilities {
         vcpus: now(Amount::vcpus(1), Amount::vcpus(cores)),
         cpulimit: now(Amount::Cpu(Cores::milli(100)), Amount::vcpus(cores)),
         balloon: now(memory(16), memory(mib)),
-        dimm: Capability::no("it was started without memory hotplug"),
+        dimm: Capability::no("the VM was started without memory hotplug"),
         container: BTreeMap::new(),
         sizes: [].into(),
         disagreements: Vec::new(),

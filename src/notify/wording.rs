@@ -31,7 +31,7 @@ pub(super) fn advice(event: &Event) -> String {
     match &event.kind {
         EventKind::Changed(done) => match &done.outcome {
             Outcome::Applied => format!("no action is needed; `vm-autoscale explain {vm}` shows the decision."),
-            Outcome::Partial(_) => format!("`vm-autoscale doctor {vm}` shows what prevents the rest."),
+            Outcome::Partial(_) => format!("`vm-autoscale doctor {vm}` shows why the change is incomplete."),
             Outcome::Pending(_) => format!(
                 "shut the VM down and start it again; `vm-autoscale prepare {vm}` shows settings that allow such a change \
                  without a power cycle."

@@ -279,7 +279,7 @@ fn known<T, E: ToString>(read: Result<T, E>, now: Moment) -> Reading<T> {
 /// Whether the container `vm` runs, according to its control group.
 pub fn container_power(layout: &Layout, vm: VmId, group: &ContainerCgroup) -> Power {
     if is_cgroup_v1(layout) {
-        let why = "the node has control groups of version 1: start it without \
+        let why = "the node has control groups of version 1: boot the node without \
                    systemd.unified_cgroup_hierarchy=0";
         return Power::Unknown(why.to_owned());
     }
@@ -287,7 +287,7 @@ pub fn container_power(layout: &Layout, vm: VmId, group: &ContainerCgroup) -> Po
         Ok(Life::Runs) => Power::Running,
         Ok(Life::Frozen) => Power::Suspended("frozen".to_owned()),
         Ok(Life::Stopped) if is_started(layout, vm) => Power::Unknown(format!(
-            "it runs outside of the control group lxc/{vm}, as after an upgrade from PVE 6: restart it"
+            "the container runs outside of the control group lxc/{vm}, as after an upgrade from PVE 6: restart the container"
         )),
         Ok(Life::Stopped) => Power::Stopped,
         Err(e) => Power::Unknown(e.to_string()),

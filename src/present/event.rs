@@ -72,7 +72,7 @@ impl fmt::Display for EventKind {
                     let hold = span(*hold);
                     write!(
                         f,
-                        "the agent leaves it for {hold}, unless the VM is short; "
+                        "the agent keeps this value for {hold}, unless the VM needs more; "
                     )?;
                 }
                 write!(f, "`vm-autoscale release` restores {to} from now on")?;

@@ -17,11 +17,13 @@ impl Reason {
         let text = match self {
             just_changed!() | Self::Fits => {
                 return rule.unwrap_or_else(|| {
-                    "the policy asks for at least one step more or less than the allocation"
+                    "the policy asks for a size at least one step above or below the allocation"
                         .to_owned()
                 });
             }
-            Self::PeakAhead { .. } => "the peak needs more, or does not come",
+            Self::PeakAhead { .. } => {
+                "the VM needs more during the peak, or the peak does not occur"
+            }
             Self::AskedByProgram { .. } => "the policy program asks for another size",
             Self::Hinted { until, .. } => {
                 return format!(
@@ -44,7 +46,7 @@ impl Reason {
             Self::FirstLowReading => "the next reading is low as well",
             Self::OneThread { .. } => "more than one thread of the guest has work",
             Self::Unseen { .. } => {
-                "the guest uses what it reports; `memory.min` gives the VM a size of its own"
+                "the guest writes to the memory that it reports as needed; `memory.min` sets a minimum size for the VM"
             }
             Self::GuestIgnores { .. } => "the guest brings its vCPUs online",
             Self::Booting { .. } => "the guest has been up for a while",
@@ -97,7 +99,7 @@ impl Reason {
             }
             Self::NoFailoverFit { .. } => {
                 return format!(
-                    "another node has more {resource} free, or `host.failover_fit` does not ask for it"
+                    "another node has more {resource} free, or `host.failover_fit` no longer requires room on another node"
                 );
             }
             Self::Unmeasured { .. } | Self::Unreadable { .. } => "the values can be read",
@@ -109,7 +111,7 @@ impl Reason {
             Self::KeepsMargin { .. } => "the guest needs less",
             Self::MemoryInUse { until } => {
                 return format!(
-                    "the container is short of memory, or has had enough of it for {}",
+                    "the container is short of memory, or has had enough memory for {}",
                     remaining(*until, now)
                 );
             }

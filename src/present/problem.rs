@@ -14,7 +14,7 @@ pub fn quorum_problem(quorate: &Reading<bool>) -> Option<String> {
                 .to_owned(),
         ),
         Reading::Unknown(why) => Some(format!(
-            "/etc/pve cannot be read ({why}); the agent changes no VM until it can be read again"
+            "/etc/pve cannot be read ({why}); the agent changes no VM until /etc/pve can be read again"
         )),
     }
 }
@@ -22,7 +22,7 @@ pub fn quorum_problem(quorate: &Reading<bool>) -> Option<String> {
 /// A pause that may exist: `file` describes the unreadable file.
 pub fn possible_pause(file: &str) -> String {
     format!(
-        "the agent changes no VM: {file} can contain a pause; `vm-autoscale resume` removes the file"
+        "the agent changes no VM: {file} may contain a pause; `vm-autoscale resume` removes the file"
     )
 }
 
@@ -67,7 +67,7 @@ pub fn verdict_problem(verdict: &Verdict, host: &HostLimits) -> Option<String> {
             besides(promised)
         ),
         Reason::NoFailoverFit { node, .. } => format!(
-            "no other node could run the VM with more ({node} could give it most); see host.failover_fit"
+            "no other node could run the VM at a larger size ({node} has the most room); see host.failover_fit"
         ),
         Reason::MemoryNodesFull { free } => {
             format!("the memory nodes to which the VM is bound have {free} free")
@@ -84,9 +84,9 @@ pub fn verdict_problem(verdict: &Verdict, host: &HostLimits) -> Option<String> {
 fn raises_ceiling(vm: VmId, lever: Option<Lever>) -> String {
     match lever {
         Some(Lever::Quota) => {
-            format!("the container has no more CPUs; `pct set {vm} --cores N` gives it more")
+            format!("the container has no more CPUs; `pct set {vm} --cores N` adds CPUs")
         }
-        Some(Lever::Cores | Lever::Limit) => "the node has no more".to_owned(),
+        Some(Lever::Cores | Lever::Limit) => "the node has no more capacity".to_owned(),
         _ => format!("`vm-autoscale prepare {vm}` raises the limit"),
     }
 }

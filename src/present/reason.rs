@@ -160,7 +160,7 @@ impl Reason {
             }
             Self::InProgress => "an earlier change is still in progress".to_owned(),
             Self::WaitsForSlot => {
-                "the agent is changing other VMs; it decides again when one of these changes is made".to_owned()
+                "the agent is changing other VMs and decides again when one of these changes has finished".to_owned()
             }
             Self::Watching { until: end } => format!(
                 "needs less than its allocation; the agent observes the VM before the first shrink, {}",
@@ -213,7 +213,7 @@ impl Reason {
                 besides(promised)
             ),
             Self::NoFailoverFit { most, node } => {
-                format!("no other node could run the VM with more: {node} could give it {most}")
+                format!("no other node could run the VM at a larger size: {node} has room for {most}")
             }
             Self::Unmeasured { why } => format!("not measured: {why}"),
             Self::NoLever { why } => format!("no lever can change the allocation: {why}"),

@@ -62,7 +62,8 @@ impl Where {
 
 fn on_node(obstacle: Obstacle, name: Option<&str>) -> Obstacle {
     let Some(name) = name else { return obstacle };
-    let with = |why: &str| format!("on node {name}, where high availability may start it: {why}");
+    let with =
+        |why: &str| format!("on node {name}, where high availability may start the VM: {why}");
     match &obstacle {
         Obstacle::Refused { why } => Obstacle::Refused { why: with(why) },
         Obstacle::Unknown { why } => Obstacle::Unknown { why: with(why) },
@@ -169,9 +170,9 @@ pub fn advise(config: &VmConfig, places: &Where, wish: Wish, levers: Levers) -> 
     match places.against(&config).first() {
         Some(Obstacle::Refused { why }) => {
             advice.start = Start::Refused;
-            advice
-                .not_advised
-                .push(format!("as it is, the VM does not start: {why}"));
+            advice.not_advised.push(format!(
+                "the VM does not start with its current settings: {why}"
+            ));
             return advice;
         }
         Some(Obstacle::Unknown { why }) => {
@@ -246,7 +247,7 @@ fn repair(advice: &mut Advice, config: &mut VmConfig, places: &Where) {
         step.push(line(
             "numa",
             1,
-            "without it the VM does not start with memory hotplug",
+            "without NUMA the VM does not start with memory hotplug",
         ));
     }
     let ladder = Ladder::for_config(config, places.here.address_bits);
@@ -279,7 +280,7 @@ fn vcpu_step(config: &VmConfig, places: &Where, wish: Wish) -> Step {
         return Err("PVE plugs vCPUs on x86_64 only".to_owned());
     }
     let Some(cpus) = places.cpus() else {
-        return Err("the CPUs of a node on which it may start are not known".to_owned());
+        return Err("the VM may start on a node whose number of CPUs is not known".to_owned());
     };
 
     // `cores` is per socket. The division rounds down, so the total stays within the limits.
@@ -298,7 +299,7 @@ fn vcpu_step(config: &VmConfig, places: &Where, wish: Wish) -> Step {
     }
     if grows {
         if config.custom_numa {
-            return Err("its NUMA topology (numa0 to numa7) names its cores".to_owned());
+            return Err("the VM's NUMA topology (numa0 to numa7) names its cores".to_owned());
         }
         step.push(line(
             "cores",

@@ -71,7 +71,7 @@ fn vcpus(config: &VmConfig, running: &Running<'_>, wish: Wish) -> Capability {
         return Capability::no("PVE plugs vCPUs on x86_64 only");
     }
     if !config.hotplug.contains(&Hotplug::Cpu) {
-        let why = "it was started without CPU hotplug";
+        let why = "the VM was started without CPU hotplug";
         return after_power_cycle(why, settings(config, running, wish, Levers::VCPUS));
     }
     if config.max_vcpus() == 1 {
@@ -98,7 +98,7 @@ fn vcpus(config: &VmConfig, running: &Running<'_>, wish: Wish) -> Capability {
 fn balloon(config: &VmConfig, running: &Running<'_>, wish: Wish) -> Capability {
     if !config.has_balloon() {
         return after_power_cycle(
-            "it has no balloon device (balloon: 0)",
+            "the VM has no balloon device (balloon: 0)",
             settings(config, running, wish, Levers::BALLOON),
         );
     }
@@ -169,7 +169,7 @@ fn dimm(
         )
     };
     if !config.hotplug.contains(&Hotplug::Memory) {
-        return after("it was started without memory hotplug");
+        return after("the VM was started without memory hotplug");
     }
 
     // The running QEMU must agree with the configuration.

@@ -62,7 +62,7 @@ pub fn container_capabilities(
 pub fn keeps_memory(vm: VmId, options: &ContainerOptions, host_swap: Mib) -> Option<String> {
     (options.swap > host_swap).then(|| {
         format!(
-            "it may swap {}, and the node has {host_swap} of swap: `pct set {vm} --swap {}`",
+            "the container may swap {}, and the node has {host_swap} of swap: `pct set {vm} --swap {}`",
             options.swap, host_swap.0
         )
     })

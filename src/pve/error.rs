@@ -31,7 +31,7 @@ pub enum Cause {
     #[error("the VM has no configuration on this node")]
     NotOnThisNode,
     /// The configuration is locked by another operation (`backup`, `migrate`, …).
-    #[error("the VM is locked ({0}); it can be changed when that has ended")]
+    #[error("the VM is locked ({0}); changes are possible after the lock is released")]
     Locked(String),
     /// Another command held the VM's lock file for longer than the ten seconds that Proxmox VE waits.
     #[error("another operation on this VM holds its lock file")]
@@ -61,7 +61,8 @@ pub enum Cause {
     },
     /// The numbers of vCPUs in QEMU and in the configuration differ. Proxmox VE plugs no vCPU until they agree.
     #[error(
-        "QEMU runs another number of vCPUs than the configuration says; set vcpus to what QEMU has, or power-cycle the VM"
+        "QEMU runs another number of vCPUs than the configuration says; set vcpus to the number that QEMU runs, or \
+         power-cycle the VM"
     )]
     VcpuMismatch,
     /// The configuration was changed by another process in the meantime.
@@ -77,10 +78,10 @@ pub enum Cause {
     #[error("the command did not end in time and was killed; its effects are unknown")]
     TimedOut,
     /// The command could not be started.
-    #[error("it could not be started: {0}")]
+    #[error("the command could not be started: {0}")]
     NotStarted(String),
     /// The command succeeded, but its output is not as expected.
-    #[error("its output cannot be understood: {0}")]
+    #[error("the command's output cannot be understood: {0}")]
     BadOutput(String),
     /// Any other error, with the error text of the command.
     #[error("{0}")]

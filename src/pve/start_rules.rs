@@ -156,7 +156,7 @@ fn memory_args(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
     let option = options(args, &["m", "cpu", "machine", "M", "numa", "readconfig"]);
     let option = option.or(args.contains("memory-backend").then_some("object"));
     option
-        .map(|option| format!("args sets -{option}, which can be incompatible with memory hotplug"))
+        .map(|option| format!("args sets -{option}, which may be incompatible with memory hotplug"))
         .and_then(unknown)
 }
 
@@ -246,7 +246,9 @@ fn cpu_model(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
     let model = config.cpu_model.as_deref()?;
     let narrow = MODELS_OF_32_BITS.contains(&model) && plugs(config, Hotplug::Memory);
     narrow
-        .then(|| format!("the CPU model {model} cannot address what memory hotplug reserves"))
+        .then(|| {
+            format!("the CPU model {model} cannot address the range that memory hotplug reserves")
+        })
         .and_then(refused)
 }
 

@@ -44,7 +44,7 @@ pub(super) async fn follow(socket: PathBuf) -> Result<Current, WebError> {
             Ok(Err(why)) => return Err(WebError::NoCertificate(why)),
             Err(e) if tries == TRIES => {
                 let why = format!(
-                    "the agent does not hand it over on {}: {e}",
+                    "the agent does not provide the certificate on {}: {e}",
                     socket.display()
                 );
                 return Err(WebError::NoCertificate(why));

@@ -435,7 +435,7 @@ fn a_vm_that_the_file_selects_is_released_offline_and_managed_again_later() {
     assert_eq!(run.code, Some(3), "{run:?}");
     assert!(run.stdout.contains("remove that entry"), "{run:?}");
     // After the release the VMs may use more memory than the node has.
-    let room = "can now use 8 GiB of memory together, and it has 4 GiB";
+    let room = "can now use 8 GiB of memory together, but the node has 4 GiB";
     let text = run.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(text.contains(room), "{run:?}");
 }

@@ -64,7 +64,7 @@ fn a_soft_limit_that_the_kernel_accepts_too_late_does_not_stay() {
         ("LD_PRELOAD", &library("hanging", node.root())),
         ("LIMIT_HANGS", &flag),
     ]);
-    daemon.says("its soft memory limit cannot be set: no answer within 10 s");
+    daemon.says("the container's soft memory limit cannot be set: no answer within 10 s");
     // No further shrink may set the soft limit.
     node.agent(["pause"]).succeeded();
     let soft_limit = node.path("sys/fs/cgroup/lxc/200/memory.high");

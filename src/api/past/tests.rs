@@ -49,7 +49,7 @@ impl Peers for Others {
         let path = request.path.strip_prefix("/api/v1/guests/qemu/").unwrap();
         let path = path.split('?').next().unwrap();
         let data = match (node.as_str(), path) {
-            ("pve4", _) => return Box::pin(ready(Err("it is offline".to_owned()))),
+            ("pve4", _) => return Box::pin(ready(Err("the node is offline".to_owned()))),
             ("pve2", "101/history") => {
                 let series = reader.series(vm(101), BEGIN, BEGIN + HOUR * 2, Some(MINUTE));
                 json!(series.unwrap())
@@ -121,7 +121,7 @@ async fn the_samples_of_a_moved_vm_come_from_each_node_and_a_missing_node_is_nam
     let ends = [0, 59, 60, 119].map(|index| needs[index].as_f64());
     assert_eq!(ends, [1.0, 1.0, 2.0, 2.0].map(Some), "{whole}");
     assert_eq!(whole["cpu"]["unknown"][0], 0);
-    let missing = json!([{"node": "pve4", "why": "it is offline"}]);
+    let missing = json!([{"node": "pve4", "why": "the node is offline"}]);
     assert_eq!(whole["missing"], missing);
     let part = ask(101, Some("part")).await.unwrap();
     assert!(part["cpu"]["need"][0].is_null() && part["missing"].is_null());

@@ -71,7 +71,7 @@ pub(super) fn memory(
     let now = Moment::default();
     let by_modules = matches!(lever, Some(Lever::Dimm | Lever::Limit));
     let actual = if by_modules {
-        Reading::unknown("it has no balloon")
+        Reading::unknown("the VM has no balloon")
     } else {
         known(start, now)
     };

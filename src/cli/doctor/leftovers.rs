@@ -63,7 +63,7 @@ pub(super) async fn add(
             // The agent reports this fault of a managed VM.
             Err(_) if is_managed => {}
             Err(e) => faults.push(format!(
-                "it is unknown whether an agent changed its sizes: {e}"
+                "an agent may have changed the guest's sizes, but the check failed: {e}"
             )),
         }
 
@@ -164,8 +164,8 @@ impl Copy {
             false => "",
         };
         format!(
-            "VM {vm} can be a copy of VM {from} with sizes that an agent set there; if it is, this command restores its \
-             owner's settings{when}: `{line}`"
+            "VM {vm} may be a copy of VM {from} with sizes that an agent set there; if so, this command restores \
+             the owner's settings{when}: `{line}`"
         )
     }
 }

@@ -125,7 +125,7 @@ pub(in crate::daemon) fn outcome(result: &Result<Answer, Problem>) -> (CommandOu
         Ok(Answer::Waiting(waiting)) => (CommandOutcome::Waiting, waiting.why.clone()),
         Ok(Answer::Managed(managed)) => done(match &managed.command {
             Some(command) => command.clone(),
-            None => "it was managed already".to_owned(),
+            None => "the guest was already managed".to_owned(),
         }),
         Ok(Answer::Prepared(prepared)) => done(match &prepared.command {
             Some(command) => command.clone(),

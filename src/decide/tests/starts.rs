@@ -28,7 +28,9 @@ fn a_vm_that_is_started_with_a_reduced_size_gets_its_own_back_first() {
     }
     let text = story.reason(101, Resource::Cpu).to_string();
     assert!(
-        text.starts_with("its own configuration asks for at least 8 cores (it was just started)"),
+        text.starts_with(
+            "the VM's own configuration asks for at least 8 cores (the VM was just started)"
+        ),
         "{text}"
     );
     let given: Vec<Amount> = story

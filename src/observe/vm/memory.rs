@@ -135,7 +135,7 @@ pub(super) fn touched(
     resident: &Reading<Mib>,
 ) -> Reading<Mib> {
     if config.hugepages.is_some() {
-        return Reading::unknown("its memory is in huge pages");
+        return Reading::unknown("the VM's memory is in huge pages");
     }
     resident
         .clone()

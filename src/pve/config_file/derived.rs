@@ -103,18 +103,18 @@ impl VmConfig {
     /// The reason why a balloon could not return memory to the node, if there is one.
     pub fn pinned_because(&self) -> Option<&'static str> {
         if self.hugepages.is_some() {
-            return Some("its memory is in huge pages, which a balloon cannot give back");
+            return Some("the VM's memory is in huge pages, which a balloon cannot give back");
         }
         if self.passthrough {
-            return Some("a device is passed through to it, which pins its memory");
+            return Some("a device is passed through to the VM, which pins the VM's memory");
         }
         if self.keeps_memory {
             return Some(
-                "its args keep all of its memory on the node (locked, preallocated or in huge pages)",
+                "the VM's args keep all of its memory on the node (locked, preallocated or in huge pages)",
             );
         }
         self.confidential.then_some(
-            "its memory is encrypted (amd-sev, intel-tdx), and the node gets nothing of it back",
+            "the VM's memory is encrypted (amd-sev, intel-tdx), so the node cannot reclaim any memory",
         )
     }
 

@@ -27,8 +27,8 @@ fn one_command_releases_the_vms_of_all_nodes_and_waits_for_an_agent_that_does_no
     let run = run.succeeded();
     for text in [
         "VM 101 is no longer managed",
-        "VM 102: the agent of node pve2 makes the release",
-        "VM 103: the agent of node pve3 makes the release",
+        "VM 102: the agent of node pve2 will release the guest",
+        "VM 103: the agent of node pve3 will release the guest",
     ] {
         assert!(run.stdout.contains(text), "{text}: {run:?}");
     }

@@ -14,7 +14,7 @@ fn a_vm_that_opts_out_between_the_decision_and_the_command_is_not_changed() {
     eventually("the change has begun", || !node.fired().is_empty());
     node.set_conf(101, "tags", None);
 
-    daemon.says("skipped: its tags were changed after the decision");
+    daemon.says("skipped: the guest's tags were changed after the decision");
     assert_eq!(node.vm(101).vcpus, 1);
     assert!(!node.path("etc/pve/vm-autoscale/vms/101.json").exists());
 }

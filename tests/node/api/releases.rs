@@ -46,14 +46,14 @@ fn a_locked_vm_waits_visibly_and_is_released_when_the_lock_goes_also_after_a_res
     );
     daemon.eventually("the decision says why", |state| {
         state["vms"][0]["cpu"]["why"]
-            == "the VM is being released: its configuration is locked (backup)"
+            == "the VM is being released: the guest's configuration is locked (backup)"
     });
     let story = node.agent(["explain", "101"]).succeeded().stdout;
     assert!(
-        story.contains("the VM is being released: its configuration is locked"),
+        story.contains("the VM is being released: the guest's configuration is locked"),
         "{story}"
     );
-    daemon.says("release by root@pam: waiting: its configuration is locked");
+    daemon.says("release by root@pam: waiting: the guest's configuration is locked");
     last_command(&node, "/outcome", "waiting");
     let hint = node.agent(["hint", "101", "--cpu", "2"]);
     assert_eq!(hint.code, Some(1), "{hint:?}");
