@@ -67,7 +67,7 @@ impl Shared {
     }
 }
 
-/// What each user has used of the agent. The API tokens of a user count as that user.
+/// Each user's usage of the agent. The API tokens of a user count as that user.
 #[derive(Debug, Default)]
 pub(super) struct Allowances {
     commands: Mutex<BTreeMap<(String, VmId), Counted>>,

@@ -90,7 +90,7 @@ fn scope(cluster: bool) -> PauseScope {
     }
 }
 
-/// What is paused, and the command that ends the pause.
+/// The name of the paused scope, and the command that ends the pause.
 fn names(pause: &Pause) -> (&'static str, &'static str) {
     match pause.cluster {
         true => ("the whole cluster", "vm-autoscale resume --cluster"),

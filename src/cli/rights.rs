@@ -2,7 +2,7 @@
 
 use nix::unistd::geteuid;
 
-/// What to do about `message`, if it tells that a file could not be read and the user is not root.
+/// The remedy for `message`, if it tells that a file could not be read and the user is not root.
 pub(super) fn remedy(message: &str) -> Option<&'static str> {
     remedy_for(message, geteuid().is_root())
 }

@@ -173,7 +173,7 @@ pub fn memory_step(config: &VmConfig, baseline: &OwnerSettings) -> Option<Step> 
     (memory != config.memory).then(|| Step::Set(vec![("memory".to_owned(), memory.0.to_string())]))
 }
 
-/// What to do about memory that `vm` keeps after its release.
+/// The remedy for memory that `vm` keeps after its release.
 pub fn again(vm: VmId) -> String {
     format!("run `vm-autoscale release {vm}` again when the guest needs less")
 }

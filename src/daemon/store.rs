@@ -323,7 +323,7 @@ mod tests {
         assert!(matches!(written.recv().await, Some(Order::Changes(lines)) if lines.len() == 1));
     }
 
-    /// What an agent knows of a hundred busy VMs after three weeks.
+    /// An agent's learned state for a hundred busy VMs after three weeks.
     fn known() -> Learned {
         let mut learned = Learned::default();
         let mut snapshot = node((101..201).map(fixture::vm));

@@ -137,7 +137,7 @@ pub struct VmState {
     /// The tags of the VM, in lower case. The file does not contain them.
     #[serde(skip)]
     pub tags: Vec<String>,
-    /// What tells the VM from an earlier one with its number. The file does not contain it.
+    /// The UUID that distinguishes the VM from an earlier one with its number. The file does not contain it.
     #[serde(skip)]
     pub uuid: Option<String>,
     /// The node of the VM.
