@@ -120,7 +120,7 @@ impl Stage {
             .run(&format!("inside {ct} sh -c '{reads}' >/dev/null 2>&1 &"));
     }
 
-    /// What the agent said, for a test that failed.
+    /// The end of the agent's log, for a test that failed.
     fn log(&mut self) -> String {
         self.serial.run("tail -n 30 /tmp/agent")
     }
@@ -225,7 +225,7 @@ fn a_container_that_waits_for_memory_grows_within_a_second(stage: &mut Stage) {
     assert!(quickest.is_some_and(|ms| ms <= goal), "{}", stage.log());
 }
 
-/// What is idle is taken in steps. A tmpfs is need, although Proxmox VE counts it as cache.
+/// Idle memory is taken in steps. A tmpfs is need, although Proxmox VE counts it as cache.
 fn a_full_tmpfs_stays_with_its_container(stage: &mut Stage) {
     stage.eventually("memory was taken", |s| s.limit(201) < 1300);
     for _ in 0..10 {

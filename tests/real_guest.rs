@@ -74,12 +74,12 @@ fn resource_state(daemon: &Daemon, resource: &str) -> Value {
     state["vms"][0][resource].clone()
 }
 
-/// What the guest needs, as the agent knows it, in MiB.
+/// The guest's need, as the agent knows it, in MiB.
 fn need(daemon: &Daemon) -> Option<f64> {
     resource_state(daemon, "memory")["need"].as_f64()
 }
 
-/// What QEMU leaves the guest, in MiB.
+/// The memory that QEMU leaves to the guest, in MiB.
 fn actual(node: &Node) -> u64 {
     let balloon = node.monitor(101).get("query-balloon", json!({}));
     balloon["actual"]

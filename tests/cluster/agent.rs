@@ -168,7 +168,7 @@ impl Agent {
         true
     }
 
-    /// What the real observer would read.
+    /// The readings that the real observer would take.
     fn observe(&self, world: &RefCell<World>, files: &Handle<'_>) -> Option<Readings> {
         let quorate = files.quorate().ok()?;
         let list = files.read(".vmlist").ok()??;

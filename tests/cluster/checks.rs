@@ -1,4 +1,4 @@
-//! What must hold at every step, and at the end.
+//! The invariants that must hold at every step, and at the end.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

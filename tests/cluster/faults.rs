@@ -1,4 +1,4 @@
-//! What may happen to a cluster while its agents work.
+//! The faults that may hit a cluster while its agents work.
 
 use proptest::prelude::*;
 

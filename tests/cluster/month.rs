@@ -11,7 +11,7 @@ const BETWEEN: u64 = 4 * 3_600;
 /// The interval between the agents' decisions while nothing happens.
 const TICK_MS: u64 = 3_600_000;
 
-/// What happens at one of the times of a day.
+/// The events at one of the times of a day.
 fn events(simulation: &Simulation, vms: u32, day: usize, time: usize) -> Vec<Fault> {
     let mut world = simulation.world.borrow_mut();
     let mut any = || world.dice.below(vms.into()) as u8;

@@ -74,7 +74,7 @@ pub(crate) struct Changed {
     pub(crate) to: u32,
 }
 
-/// What ends an agent's process at a random instant.
+/// The fault that ends an agent's process at a random instant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Fate {
     /// The agent dies after this many more operations on shared files.
@@ -100,7 +100,7 @@ pub(crate) struct World {
     pub(crate) paused_since_ms: Option<u64>,
     /// Since when a node is cut off.
     pub(crate) cut_off_ms: [Option<u64>; 3],
-    /// What HA does with a VM, and since when.
+    /// The HA state of each VM, and the time at which that state began.
     pub(crate) ha_states: BTreeMap<u32, (&'static str, u64)>,
     pub(crate) destroyed: u64,
     /// Writes to the agents' files that succeeded and were lost when their node was cut off.
@@ -226,7 +226,7 @@ impl World {
         })
     }
 
-    /// What the wall clock of `node` shows.
+    /// The time on the wall clock of `node`.
     pub(crate) fn clock_ms(&self, node: usize) -> i64 {
         1_800_000_000_000 + self.now_ms as i64 + self.skew_ms[node]
     }
@@ -402,7 +402,7 @@ impl World {
         )
     }
 
-    /// What `qm set VMID --vcpus N` does on `node`, called by its agent (qemu-server: the configuration is locked, read,
+    /// Simulates `qm set VMID --vcpus N` on `node`, called by its agent (qemu-server: the configuration is locked, read,
     /// checked and written with the new value first; then QEMU is asked; pve-facts 2).
     pub(crate) fn qm_set_vcpus(&mut self, node: usize, vm: u32, vcpus: u32) -> Result<(), String> {
         self.blame_hasty_calls(node, vm);

@@ -1,4 +1,4 @@
-//! What it is worth to be ready for peaks that come day after day: the whole agent, with its gates, cool-downs and
+//! The benefit of preparing for daily peaks: the whole agent, with its gates, cool-downs and
 //! levers, on weeks of generated demand, with and without `predict`.
 
 #![allow(
@@ -84,7 +84,7 @@ fn bill(resource: Resource, demand: &Demand, predict: bool) -> Bill {
     Bill::new(resource, demand, &replay.size_history(demand))
 }
 
-/// What a bill comes to: what is missing is as dear as 20 times (of memory 100 times) what is held, a change costs 72 seconds
+/// The total cost of a bill: unmet need costs 20 times (memory: 100 times) as much as allocation; a change costs 72 seconds
 /// of a core or 180 of a GiB.
 fn cost(resource: Resource, bill: &Bill) -> f64 {
     let (unmet, change) = match resource {

@@ -1,4 +1,4 @@
-//! What the written pages name exists, and what exists is named there.
+//! Every item that the written pages name exists, and the pages name every item that exists.
 
 #![allow(
     clippy::unwrap_used,
@@ -34,7 +34,7 @@ fn pages() -> Vec<(String, String)> {
     paths.into_iter().map(page).collect()
 }
 
-/// What stands as code on a page: the lines of its fenced blocks and the spans between backticks.
+/// The code on a page: the lines of its fenced blocks and the spans between backticks.
 fn code(text: &str) -> Vec<&str> {
     let mut code = Vec::new();
     for (i, block) in text.split("```").enumerate() {

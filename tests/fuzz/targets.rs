@@ -139,7 +139,7 @@ fn read_shared(data: &[u8]) {
     let _ = black_box(Member::new(node).round(&files, round));
 }
 
-/// What `pvesh` prints.
+/// Parses the output of `pvesh`.
 fn read_pvesh(data: &[u8]) {
     let _ = black_box(serde_json::from_slice::<Vec<GuestResources>>(data));
     if let Ok(points) = serde_json::from_slice::<Vec<RrdPoint>>(data) {
@@ -149,7 +149,7 @@ fn read_pvesh(data: &[u8]) {
     }
 }
 
-/// What pvedaemon answers. The first byte selects the question.
+/// Parses an answer of pvedaemon. The first byte selects the question.
 fn ask_pvedaemon(data: &[u8]) {
     let (question, body) = data.split_first().unwrap_or((&0, data));
     let root = Root::new();

@@ -164,7 +164,7 @@ fn files(terminal: &Terminal) {
     );
 }
 
-/// What bash does with the candidates for `backtest --trace` in a folder with these files: the candidates, and the options
+/// The result of bash's completion for `backtest --trace` in a folder with these files: the candidates, and the options
 /// of the completion.
 fn in_bash(files: &[&str]) -> String {
     let folder = tempfile::tempdir().unwrap();

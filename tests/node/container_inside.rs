@@ -1,4 +1,4 @@
-//! What a user of a container sees of the agent's changes.
+//! The agent's changes as seen from inside a container.
 
 use crate::containers::memory;
 use crate::support;

@@ -1,4 +1,4 @@
-//! What the agent changes of each kind of container.
+//! The settings that the agent changes for each kind of container.
 //!
 //! The table in docs/containers.md is made of the kinds below: `UPDATE=1 cargo test --test node container_kinds`.
 

@@ -1,4 +1,4 @@
-//! What opting in changes in the first hour, and what `release` restores, for each kind of VM.
+//! The settings that opting in changes in the first hour, and those that `release` restores, for each kind of VM.
 //!
 //! The table in docs/guests.md is made of the kinds below: `UPDATE=1 cargo test --test node first_hour`.
 
@@ -22,11 +22,11 @@ struct Kind {
     changes: &'static [&'static str],
     /// Why it changes no others.
     why: &'static str,
-    /// What `release` restores.
+    /// The settings that `release` restores.
     restored: &'static str,
 }
 
-/// What `release` restores at once, or with the next power cycle.
+/// The settings that `release` restores at once, or with the next power cycle.
 const ALL_OF_IT: &str = "the whole configuration";
 
 const fn kind(

@@ -192,7 +192,7 @@ fn without_the_program_the_shared_file_has_the_former_values_for_qm() {
     assert!(!doctor.contains("an agent set"), "{doctor}");
 }
 
-/// What `qm clone --description` makes of VM 101 (tests/data/recordings/copies/clone-with-description.conf).
+/// The clone that `qm clone --description` makes of VM 101 (tests/data/recordings/copies/clone-with-description.conf).
 fn clone_without_notes(node: &Node, tags: &str) -> String {
     let source = node.conf(101);
     let kept = source

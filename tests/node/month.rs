@@ -53,7 +53,7 @@ struct Step {
     busy: u32,
 }
 
-/// What the agent holds at the end of a day.
+/// The resources that the agent holds at the end of a day.
 #[derive(Debug, Clone, Copy)]
 struct Footprint {
     anonymous_kib: u64,

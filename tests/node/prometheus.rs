@@ -57,7 +57,7 @@ pub(crate) fn example(name: &str) -> String {
     .unwrap()
 }
 
-/// What a server answers to a GET; null while it does not answer JSON.
+/// A server's answer to a GET; null while it does not answer JSON.
 fn get(port: u16, path: &str, parameters: &[(&str, &str)]) -> Value {
     let url = format!("http://127.0.0.1:{port}{path}");
     let url = reqwest::Url::parse_with_params(&url, parameters).unwrap();

@@ -173,7 +173,7 @@ fn agrees(change: &Change, before: &VmTruth, now: &VmTruth) -> bool {
     }
 }
 
-/// What happened in the run.
+/// The record of the run.
 #[derive(Default)]
 struct Record {
     /// Each truth that the node wrote, in order.

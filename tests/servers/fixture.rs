@@ -1,4 +1,4 @@
-//! What notifications are made of in tests: a channel, an event. The process that is killed (`pve-sim tell`) uses it too.
+//! The parts of notifications in tests: a channel, an event. The process that is killed (`pve-sim tell`) uses it too.
 
 #![allow(clippy::unwrap_used, reason = "a test ends where it fails")]
 

@@ -142,7 +142,7 @@ impl Certificate {
         );
     }
 
-    /// What a client must trust to accept it.
+    /// The CA certificate that a client must trust to accept the server.
     pub(crate) fn trusted(&self) -> PathBuf {
         self.dir.path().join("ca.pem")
     }

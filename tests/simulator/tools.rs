@@ -1,4 +1,4 @@
-//! What the simulated `qm` and `pvesh` do beyond the recordings: PVE's rules as read from its source
+//! The behaviour of the simulated `qm` and `pvesh` beyond the recordings: PVE's rules as read from its source
 //! (`qemu-server: QemuServer.pm, API2/Qemu.pm, CGroup.pm`), and faults on request.
 
 #![allow(

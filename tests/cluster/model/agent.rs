@@ -68,7 +68,7 @@ impl Mind {
     }
 }
 
-/// What an agent saw when its tick began.
+/// An agent's view of the cluster when its tick began.
 #[derive(Debug, Clone, PartialEq, Hash)]
 pub(crate) struct Sight {
     tree: Tree,

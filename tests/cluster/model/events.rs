@@ -1,4 +1,4 @@
-//! What may happen in the model, and how often.
+//! The events of the model, and their frequencies.
 
 /// How often each thing may happen. Without bounds there would be no end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

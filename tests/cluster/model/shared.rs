@@ -79,7 +79,7 @@ impl Shared {
         &self.states[self.states.len() - 1]
     }
 
-    /// What `node` sees now.
+    /// The files that `node` sees now.
     pub(crate) fn view(&self, node: usize) -> &Tree {
         &self.states[self.seen[node].min(self.states.len() - 1)]
     }
@@ -163,7 +163,7 @@ fn last_change(text: &str) -> Option<u32> {
     Some(facts.changes.get(&Resource::Cpu)?.to.value() as u32)
 }
 
-/// What an operation on shared files answered.
+/// The result of an operation on shared files.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Answer {
     Text(Option<Arc<str>>),

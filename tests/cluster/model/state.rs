@@ -36,7 +36,7 @@ pub(crate) struct State {
     now: u8,
     shared: Shared,
     agents: [Phase; AGENTS],
-    /// What each agent remembers on its node's disk, as of its last tick or change.
+    /// The state that each agent keeps on its node's disk, as of its last tick or change.
     disks: [std::sync::Arc<Mind>; AGENTS],
     /// Where the VM's QEMU runs, and with how many vCPUs.
     qemu: Option<(usize, u32)>,

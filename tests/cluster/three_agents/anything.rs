@@ -21,7 +21,7 @@ const BETWEEN_CHANGES_MS: u64 = 2_000;
 /// kernel caches the state of the quorum.
 const ON_ITS_WAY_MS: u64 = 2_000;
 
-/// What is wrong with one node for a while.
+/// A temporary fault of one node.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Fault {
     /// The node does not reach the other nodes.
@@ -34,7 +34,7 @@ enum Fault {
     NoAgent,
 }
 
-/// What happens to a cluster.
+/// The events that happen to a cluster.
 #[derive(Debug)]
 struct Fate<'a> {
     stage: &'a Stage,

@@ -4,7 +4,7 @@ use super::stage::{Stage, busy, container_config};
 use crate::support::container::Ct;
 use crate::support::eventually;
 
-/// What HA's manager says of the container.
+/// Sets the state that the HA manager reports for the container.
 fn ha_state(stage: &Stage, state: &str) {
     let status =
         format!(r#"{{"service_status": {{"ct:200": {{"node": "pve1", "state": "{state}"}}}}}}"#);

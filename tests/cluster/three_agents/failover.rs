@@ -4,7 +4,7 @@ use super::served::now_ms;
 use super::stage::{Stage, busy};
 use crate::support::eventually;
 
-/// What HA's manager says of VM 103.
+/// Sets the state that the HA manager reports for VM 103.
 fn ha_state(stage: &Stage, state: &str) {
     let status =
         format!(r#"{{"service_status": {{"vm:103": {{"node": "pve1", "state": "{state}"}}}}}}"#);

@@ -1,4 +1,4 @@
-//! What a request to a node's pmxcfs finds and does (pmxcfs.c: fuse_ops; pve-facts 7.2 to 7.5).
+//! The results and effects of requests to a node's pmxcfs (pmxcfs.c: fuse_ops; pve-facts 7.2 to 7.5).
 
 use std::ffi::OsStr;
 use std::sync::{Arc, MutexGuard};
@@ -300,7 +300,7 @@ impl OneNode {
     }
 }
 
-/// What a `setattr` asks for.
+/// The changes that a `setattr` requests.
 #[derive(Debug)]
 pub(crate) struct Wanted {
     pub(crate) mode: Option<u32>,

@@ -145,7 +145,7 @@ impl Served {
         self.lock().is_able(node)
     }
 
-    /// What was changed so far, in order.
+    /// The changes accepted so far, in order.
     pub(crate) fn accepted(&self) -> Vec<Accepted> {
         self.lock().accepted.clone()
     }

@@ -162,13 +162,13 @@ impl Stage {
         self.machines[node].agent.borrow().as_ref()?.state()
     }
 
-    /// What the agent of `node` wrote so far.
+    /// The log of the agent of `node` so far.
     pub(crate) fn log(&self, node: usize) -> String {
         let agent = self.machines[node].agent.borrow();
         agent.as_ref().map(Daemon::log).unwrap_or_default()
     }
 
-    /// What `status --cluster` shows on `node`, but for the time.
+    /// The output of `status --cluster` on `node`, without the time.
     pub(crate) fn overview(&self, node: usize) -> Value {
         let arguments = ["status", "--cluster", "--output-format", "json"];
         let mut shown = self.node(node).agent(arguments).json();
@@ -207,7 +207,7 @@ impl Stage {
         all.concat().iter().all(calm) && (1..NODES.len()).all(|node| self.overview(node) == first)
     }
 
-    /// What the agents share of `vm`.
+    /// The agents' shared data about `vm`.
     pub(crate) fn facts(&self, vm: u32) -> Option<Value> {
         let text = self.served.agreed(&format!("vm-autoscale/vms/{vm}.json"))?;
         Some(serde_json::from_str(&text).unwrap())
@@ -225,7 +225,7 @@ impl Stage {
         self.load(node, vm);
     }
 
-    /// What `vm` will want where it is started next, in cores.
+    /// Sets the CPU demand of `vm` at its next start, in cores.
     pub(crate) fn set_wish(&self, vm: u32, cores: f64) {
         self.loads.borrow_mut().insert(vm, cores.into());
     }

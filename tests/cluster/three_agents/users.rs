@@ -10,7 +10,7 @@ fn with_uuid(vm: Vm, uuid: &str) -> Vm {
     vm.set("smbios1", format!("uuid={uuid}"))
 }
 
-/// What the agent of `node` knows of `vm`.
+/// The state of `vm` as the agent of `node` knows it.
 fn known(stage: &Stage, node: usize, vm: u32) -> Value {
     let state = stage.state(node).unwrap_or_default();
     let mut vms = state["vms"].as_array().into_iter().flatten();

@@ -1,4 +1,4 @@
-//! What the default policy must come to on a selection of real workloads, with the levers' true delays.
+//! The scores that the default policy must reach on a selection of real workloads, with the levers' true delays.
 //!
 //! `cargo bench --bench policy_scores` prints the same figures for all policies and the rules of others.
 

@@ -38,7 +38,7 @@ fn id(n: u32) -> VmId {
     VmId::try_from(n).unwrap()
 }
 
-/// What `check-config` prints for `file`, without colours and folders, and its result.
+/// The output of `check-config` for `file`, without colours and folders, and its result.
 fn check(file: &Path, vm: Option<u32>, format: OutputFormat) -> (String, CheckResult) {
     let args = CheckConfig {
         vm: vm.map(id),
@@ -455,7 +455,7 @@ fn the_shipped_file_equals_the_built_in_settings() {
     assert_eq!(loaded.settings, built_in(&loaded.settings));
 }
 
-/// What is built in, on the node where `settings` were read.
+/// The built-in settings on the node where `settings` were read.
 fn built_in(settings: &Settings) -> Settings {
     Settings {
         zone: settings.zone.clone(),

@@ -5,7 +5,7 @@ use vm_autoscale::notify;
 
 use super::*;
 
-/// What `check-config --vm` prints for the VM at a time of a machine whose clock is UTC or anything else: the file's
+/// The output of `check-config --vm` for the VM at a given time. The machine's time zone does not matter: the file's
 /// times are its own.
 fn shown(vm: u32, profile: Option<&str>, at: &str, format: OutputFormat) -> String {
     let args = CheckConfig {

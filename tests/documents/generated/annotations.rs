@@ -5,7 +5,7 @@ use std::fs;
 
 use super::keys;
 
-/// What is said about each key: the comment above the key in the examples, or a sentence about the place of a secret.
+/// The description of each key: the comment above the key in the examples, or a sentence about the place of a secret.
 pub(crate) fn of_the_examples() -> BTreeMap<String, Vec<String>> {
     let text: String = ["examples/config.yaml", "examples/notify.yaml"]
         .map(|file| fs::read_to_string(file).unwrap())

@@ -43,7 +43,7 @@ pub(crate) fn page() -> String {
     fill(&template, &[("KEYS", text), ("SHIPPED", shipped())])
 }
 
-/// What is in force when the file is empty, by key.
+/// The values that apply when the file is empty, by key.
 pub(crate) fn built_in() -> BTreeMap<String, String> {
     let empty = config::read::<notify::Settings>(b"", Path::new("empty")).unwrap();
     let any = "100".parse().unwrap();

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-/// What the package is built for; crates for other systems are not in it.
+/// The target that the package is built for; crates for other systems are not in it.
 const TARGET: &str = "x86_64-unknown-linux-gnu";
 
 /// The licences of which one is enough, the one chosen first. Where a crate leaves the choice, this is the order.
@@ -157,7 +157,7 @@ fn word(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-/// What cargo knows of the dependencies, with the features that the package is built with.
+/// Cargo's metadata about the dependencies, with the features that the package is built with.
 fn metadata() -> Value {
     let mut command = Command::new(env!("CARGO"));
     command.args([
@@ -226,7 +226,7 @@ fn notices(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// What the crate is used under: of `A OR B` the one that comes first in [`CHOSEN`], of `A AND B` both.
+/// The licences that the crate is used under: of `A OR B` the one that comes first in [`CHOSEN`], of `A AND B` both.
 fn chosen(name: &str, expression: &str) -> Vec<String> {
     let expression = expression.replace('/', " OR ").replace(['(', ')'], "");
     let mut all: Vec<String> = Vec::new();

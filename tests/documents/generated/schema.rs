@@ -67,7 +67,7 @@ fn is_secret(path: &str) -> bool {
     keys.eq(["credential", "file"])
 }
 
-/// What stands directly below `path`: name, key, and what is known of it unless the name is free to choose.
+/// The entries directly below `path`: name, key, and the key's specification unless the name is free to choose.
 fn children(path: &str) -> Vec<(String, String, Option<KeySpec>)> {
     let prefix = if path.is_empty() {
         String::new()

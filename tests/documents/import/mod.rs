@@ -72,7 +72,7 @@ fn vm(settings: &Settings, id: u32) -> &VmSettings {
     }
 }
 
-/// What is kept beside the file: the new file, if there is one, and the report.
+/// The texts that are kept beside the file: the new file, if there is one, and the report.
 fn texts(file: &Path) -> Vec<(PathBuf, String)> {
     let text = |ext: &str, text: String| (file.with_extension(ext), text);
     match made(file) {

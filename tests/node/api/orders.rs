@@ -8,7 +8,7 @@ use super::http::{answer, ask, ask_as, connect, head};
 use super::{QUICK, RECOMMEND, decided, last_command};
 use crate::support::{Daemon, Node, Vm, eventually};
 
-/// What is recommended for the CPU of VM 101, as `expect` has it.
+/// The recommendation for the CPU of VM 101, as `expect` has it.
 fn recommended(daemon: &Daemon) -> Value {
     let mut cpu = Value::Null;
     eventually("a change is recommended", || {

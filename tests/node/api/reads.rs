@@ -1,4 +1,4 @@
-//! What the API shows: the same as the commands, as openapi.json describes it.
+//! The read requests of the API: they return the same data as the commands, as openapi.json describes.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};

@@ -92,7 +92,7 @@ fn a_maximum_that_the_vm_cannot_have_while_it_runs_is_said() {
     }
 }
 
-/// What VM 101 would have had under these limits: one core and 2 GiB are used all the time.
+/// The allocation that VM 101 would have had under these limits: one core and 2 GiB are used all the time.
 fn limited(limits: &str) -> Value {
     let node = node();
     node.write_config(&format!("profiles: {{default: {{{limits}}}}}\n"));

@@ -3,7 +3,7 @@
 use super::files::{Damage, Damaged};
 use super::*;
 
-/// What goes wrong, in the words of `tests/pve_sim/faults.rs`, in the order of the page's columns.
+/// The effects of the faults, in the words of `tests/pve_sim/faults.rs`, in the order of the page's columns.
 const EFFECTS: [&str; 9] = [
     "do: fail, text: 'unable to open file - Input/output error', code: 5",
     "do: nothing",

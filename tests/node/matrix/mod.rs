@@ -222,7 +222,7 @@ fn load(stage: &Stage, cores: f64, vm_mib: f64, container_mib: f64) {
     }
 }
 
-/// What a guest may use now, in cores and MiB; nothing if it does not run.
+/// The current allocation of a guest, in cores and MiB; nothing if it does not run.
 fn sizes(stage: &Stage, id: u32) -> (f64, f64) {
     match id {
         CONTAINER => {
@@ -239,7 +239,7 @@ fn sizes(stage: &Stage, id: u32) -> (f64, f64) {
     }
 }
 
-/// What the guests have got so far.
+/// The resources that the guests have received so far.
 fn served(stage: &Stage) -> Served {
     let [struck, other] = [stage.struck, OTHER].map(|id| sizes(stage, id));
     let small = SMALL_MIB as f64;
@@ -249,7 +249,7 @@ fn served(stage: &Stage) -> Served {
     }
 }
 
-/// What the VMs get while something is broken: `expected` if that comes, or else what there is in the end.
+/// The resources that the VMs get during a fault: `expected` if that state is reached, or else the final state.
 fn outcome(stage: &Stage, expected: Option<&String>) -> Served {
     let all = Served {
         cpu: Whom::All,
@@ -269,7 +269,7 @@ fn outcome(stage: &Stage, expected: Option<&String>) -> Served {
     }
 }
 
-/// What holds at every moment, whatever is broken.
+/// Checks the invariants that hold at every moment, during any fault.
 fn check_promises(stage: &Stage, daemon: &mut Daemon, cell: &str) {
     assert!(
         daemon.is_alive(),

@@ -28,7 +28,7 @@ type Repair<'a> = Box<dyn FnOnce() + 'a>;
 /// Begins a fault; gets the process id of the agent.
 type Strike = for<'a> fn(&'a System, &Daemon) -> Repair<'a>;
 
-/// What goes wrong, in the words of the page.
+/// The faults, in the words of the page.
 const FAULTS: [(&str, Strike); 21] = [
     ("the disk with `/var/lib` is full", |system, _| {
         system.disks[0].fill()

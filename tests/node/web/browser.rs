@@ -16,7 +16,7 @@ pub(super) struct Browser {
     driver: Child,
     port: u16,
     session: String,
-    /// What the browser writes.
+    /// The folder for the files that the browser writes.
     _home: Scratch,
 }
 
@@ -79,14 +79,14 @@ impl Browser {
         browser
     }
 
-    /// What the driver answers.
+    /// The driver's answer.
     #[track_caller]
     fn call(&self, method: &str, path: &str, body: &Value) -> Value {
         self.answer(method, path, body)
             .unwrap_or_else(|error| panic!("{method} {path}: {error}"))
     }
 
-    /// What the driver answers, or its error.
+    /// The driver's answer, or its error.
     fn answer(&self, method: &str, path: &str, body: &Value) -> Result<Value, Value> {
         let body = if method == "GET" {
             String::new()
@@ -145,7 +145,7 @@ impl Browser {
         self.go(url);
     }
 
-    /// What a script returns.
+    /// Runs a script and returns its result.
     #[track_caller]
     pub(super) fn run(&self, script: &str) -> Value {
         self.call(

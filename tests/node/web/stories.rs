@@ -1,4 +1,4 @@
-//! What people do on the page, in a real Chromium.
+//! User actions on the page, in a real Chromium.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;

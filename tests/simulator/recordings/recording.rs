@@ -24,7 +24,7 @@ pub(crate) struct Recording {
     pub(crate) config_before: Option<String>,
     /// After it.
     pub(crate) config_after: Option<String>,
-    /// What QEMU said before the command; none where it was not asked or did not answer.
+    /// QEMU's state before the command; none where QEMU was not asked or did not answer.
     pub(crate) qemu_before: Option<Value>,
     /// After it.
     pub(crate) qemu_after: Option<Value>,

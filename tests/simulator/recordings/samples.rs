@@ -33,7 +33,7 @@ enum State {
     NoQuorum,
 }
 
-/// What must be equal.
+/// The values that must be equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Equal {
     /// Every value but the digest and the abridged `args`.

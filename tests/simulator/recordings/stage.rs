@@ -26,7 +26,7 @@ const HASH_SEED: u64 = 1;
 /// How often the node moves on, in milliseconds: often enough for a guest's reaction within a scaled wait.
 const UPDATE_MS: u64 = 30;
 
-/// What was particular about a recording, beyond what its text says.
+/// The circumstances of a recording that its text does not state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Circumstances {
     /// The guest was paused.
@@ -43,7 +43,7 @@ pub(crate) struct Circumstances {
     pub(crate) running: bool,
     /// A VM of another node existed.
     pub(crate) other_node: bool,
-    /// What pvestatd reported is what the command shows.
+    /// The command shows the values that pvestatd reported.
     pub(crate) pvestatd: bool,
 }
 
@@ -284,7 +284,7 @@ pub(crate) fn wait_for_pvestatd(node: &Node) {
     });
 }
 
-/// What QEMU says, in the form in which it was recorded.
+/// QEMU's state, in the form in which it was recorded.
 pub(crate) fn qemu_state(node: &Node, vmid: u32) -> Value {
     let mut monitor = node.monitor(vmid);
     let balloon = monitor.ask("query-balloon", json!({})).unwrap();
