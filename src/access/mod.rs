@@ -77,7 +77,7 @@ impl Right {
     }
 
     /// A permission that Proxmox VE reserves for root@pam, because it allows running programs as root.
-    pub fn of_root() -> Self {
+    pub fn root_only() -> Self {
         Self {
             only_root: true,
             ..Self::on_cluster(&["Sys.Modify"])

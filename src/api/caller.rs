@@ -182,7 +182,7 @@ fn right_to(command: &Command, node: &NodeName) -> Right {
         },
         Command::Reload => Right::on_node(node, &["Sys.Modify"]),
         // The settings can name programs that run as root.
-        Command::Configure { .. } => Right::of_root(),
+        Command::Configure { .. } => Right::root_only(),
         Command::Apply { vmid, resource, .. }
         | Command::Withdraw { vmid, resource, .. }
         | Command::Unlimit { vmid, resource } => Right::on_vm(*vmid, to_size(*resource)),

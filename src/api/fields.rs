@@ -23,7 +23,7 @@ pub(super) struct Range {
 impl Range {
     /// Reads `from`, `to` and `step` (in seconds) from a query. The default is the last day before `now`.
     pub(super) fn read(query: Option<&str>, now: Moment) -> Result<Self, Problem> {
-        let mut fields = Fields::of_query(query, &["from", "to", "step"])?;
+        let mut fields = Fields::from_query(query, &["from", "to", "step"])?;
         let to = fields.take("to")?.unwrap_or(now).min(now);
         let day = Duration::from_secs(86_400);
         let from = fields.take("from")?.unwrap_or(to - day);
@@ -43,7 +43,7 @@ pub const MOST_EVENTS: u64 = 2000;
 
 /// Reads `from`, `to` and `last` from a query for events: of `vm`, or of all VMs.
 pub(super) fn events(query: Option<&str>, vm: Option<VmId>) -> Result<Search, Problem> {
-    let mut fields = Fields::of_query(query, &["from", "to", "last"])?;
+    let mut fields = Fields::from_query(query, &["from", "to", "last"])?;
     let last = fields.number("last")?.unwrap_or(EVENTS).min(MOST_EVENTS);
     Ok(Search {
         vm,
@@ -62,14 +62,14 @@ pub(super) fn parse_vm(id: &str) -> Result<VmId, Problem> {
 
 /// The VM in the field `vmid` of a query, if there is one.
 pub(super) fn vm_of(query: Option<&str>) -> Result<Option<VmId>, Problem> {
-    let vmid = Fields::of_query(query, &["vmid"])?.take::<String>("vmid")?;
+    let vmid = Fields::from_query(query, &["vmid"])?.take::<String>("vmid")?;
     vmid.map(|id| parse_vm(&id)).transpose()
 }
 
 /// The days in a query for a ledger: `month`, such as `2026-12`, or `from` and `to`, such as `2026-12-01`. `None` means
 /// the present month.
 pub(super) fn period(query: Option<&str>) -> Result<Option<Period>, Problem> {
-    let mut fields = Fields::of_query(query, &["month", "from", "to"])?;
+    let mut fields = Fields::from_query(query, &["month", "from", "to"])?;
     let month = fields.take::<String>("month")?;
     let (first, last) = (fields.take::<Date>("from")?, fields.take::<Date>("to")?);
     let (name, period) = match (month, first, last) {
@@ -97,7 +97,7 @@ pub(super) fn no_fields(body: &[u8]) -> Result<(), Problem> {
 
 /// Checks that a query has no fields.
 pub(super) fn no_query(query: Option<&str>) -> Result<(), Problem> {
-    Fields::of_query(query, &[]).map(|_| ())
+    Fields::from_query(query, &[]).map(|_| ())
 }
 
 /// The filter of a query for VMs. A VM must match every field of the query.
@@ -110,7 +110,7 @@ pub(super) struct VmFilter {
 impl VmFilter {
     /// Reads `tag`, `state` (the reason code of CPU or memory) and `q` (a part of the name or of the number).
     pub(super) fn read(query: Option<&str>) -> Result<Self, Problem> {
-        let mut fields = Fields::of_query(query, &["tag", "state", "q"])?;
+        let mut fields = Fields::from_query(query, &["tag", "state", "q"])?;
         let mut lower = |name| {
             let text = fields.take::<String>(name)?;
             Ok::<_, Problem>(text.map(|text| text.to_lowercase()))
@@ -165,7 +165,7 @@ impl Fields {
     }
 
     /// Parses a query. All its values are text.
-    fn of_query(query: Option<&str>, allowed: &[&str]) -> Result<Self, Problem> {
+    fn from_query(query: Option<&str>, allowed: &[&str]) -> Result<Self, Problem> {
         let url = format!("http://localhost/?{}", query.unwrap_or_default());
         let url = reqwest::Url::parse(&url)
             .map_err(|e| Problem::new(ProblemCode::BadRequest, format!("the query: {e}")))?;

@@ -316,7 +316,7 @@ impl Route {
             | Self::LedgerCsv(Some(vm))
             | Self::Report(Report::DoctorOf(vm)) => Some(Right::on_vm(*vm, &["VM.Audit"])),
             // The check measures VMs and looks for files that the text names.
-            Self::Report(Report::CheckConfig) => Some(Right::of_root()),
+            Self::Report(Report::CheckConfig) => Some(Right::root_only()),
             // The response shows all nodes.
             Self::Report(Report::Cluster) => Some(Right::on_cluster(&["Sys.Audit"])),
             Self::Node

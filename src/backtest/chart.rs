@@ -4,7 +4,7 @@ use super::bill::SizeHistory;
 use super::trace::Demand;
 
 /// The largest need in each of `count` equal parts of the time; `None` for a part without data.
-pub(crate) fn of_demand(demand: &Demand, count: usize) -> Vec<Option<f64>> {
+pub(crate) fn peak_needs(demand: &Demand, count: usize) -> Vec<Option<f64>> {
     let pieces = demand
         .pieces()
         .map(|piece| (piece.start, piece.end, piece.value));
@@ -58,7 +58,7 @@ mod tests {
             .collect();
         let demand = Demand::new(&points, Duration::from_secs(1)).unwrap();
         let expected = [1.0, 1.0, 9.0, 1.0, 1.0].map(Some);
-        assert_eq!(of_demand(&demand, 5), expected[..5].to_vec());
+        assert_eq!(peak_needs(&demand, 5), expected[..5].to_vec());
     }
 
     #[test]
@@ -67,7 +67,7 @@ mod tests {
         let demand = Demand::new(&points, Duration::from_secs(20))
             .unwrap()
             .known_for(Duration::from_secs(20));
-        assert_eq!(of_demand(&demand, 4), [Some(1.0), None, None, Some(2.0)]);
+        assert_eq!(peak_needs(&demand, 4), [Some(1.0), None, None, Some(2.0)]);
     }
 
     #[test]

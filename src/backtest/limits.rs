@@ -32,7 +32,7 @@ struct Steps {
 
 impl Steps {
     /// The steps of the lever that changes `resource`, also if the resource is switched off.
-    fn of_lever(resource: Resource, own: &VmSettings) -> Self {
+    fn lever_steps(resource: Resource, own: &VmSettings) -> Self {
         let every = |grain| Self {
             least: grain,
             grain,
@@ -83,7 +83,7 @@ impl Grid {
             Resource::Cpu => (limits.cpu_min.as_f64(), limits.cpu_max.as_f64()),
             Resource::Memory => (limits.memory_min.as_f64(), limits.memory_max.as_f64()),
         };
-        let steps = Steps::of_lever(resource, own);
+        let steps = Steps::lever_steps(resource, own);
         let max = steps.down(max);
         Self {
             min: steps.up(min).min(max),
@@ -118,8 +118,8 @@ pub(super) fn up_to(max_cores: Cores, max_memory: Option<Mib>, own: &VmSettings)
 /// modules.
 pub(super) fn within_reach(own: &VmSettings) -> VmSettings {
     let mut own = own.clone();
-    let cores = Cores::from_f64(Steps::of_lever(Resource::Cpu, &own).least);
-    let memory = Mib::from_f64(Steps::of_lever(Resource::Memory, &own).least);
+    let cores = Cores::from_f64(Steps::lever_steps(Resource::Cpu, &own).least);
+    let memory = Mib::from_f64(Steps::lever_steps(Resource::Memory, &own).least);
     own.cpu.max = own.cpu.max.map(|max| max.max(cores));
     own.memory.max = own.memory.max.map(|max| max.max(memory));
     for window in &mut own.schedule {

@@ -79,7 +79,7 @@ impl History {
     }
 
     /// The same history, of a guest of this kind.
-    pub(crate) fn of_kind(self, kind: GuestKind) -> Self {
+    pub(crate) fn with_guest_kind(self, kind: GuestKind) -> Self {
         Self { kind, ..self }
     }
 

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 
 use super::output::OutputFormat;
-use super::{CommandResult, Exit, ended, etc_pve, limits_in_use, tell};
+use super::{CommandResult, Exit, ended, etc_pve, limits_in_use, print_stderr};
 use crate::cluster::{self, Mounted, text_digest};
 use crate::config::{self, Effective, Fault, LoadError, Loaded, NoProfile, Scheduled};
 use crate::host::file::read_text;
@@ -134,7 +134,7 @@ pub(super) fn command(args: &CheckConfig, layout: &Layout, format: OutputFormat)
         Ok(()) => {
             // On standard error, so that programs can parse standard output.
             for note in unused::unused(layout, &loaded.settings) {
-                tell(format_args!("note: {note}"));
+                print_stderr(format_args!("note: {note}"));
             }
             [
                 secrets::missing(loaded),
@@ -163,7 +163,7 @@ fn settings_of_cluster(layout: &Layout, answers: &Result<(), String>) -> Option<
         .clone()
         .and_then(|()| cluster::read_settings(&files).map_err(|e| e.to_string()));
     settings.unwrap_or_else(|why| {
-        tell(format_args!(
+        print_stderr(format_args!(
             "checked without the cluster's settings: {why}"
         ));
         None

@@ -122,7 +122,7 @@ const STEPS: [&str; 4] = ["1m", "15m", "1h", "1d"];
 type Words = Vec<(String, Option<String>)>;
 
 /// The VMs and containers of the node of `state`, managed or not; none if /etc/pve hangs.
-fn of_node(layout: &Layout, state: &State) -> Words {
+fn guest_candidates(layout: &Layout, state: &State) -> Words {
     static THREAD: Threads = Threads::new(1, PATIENCE);
     let answers = etc_pve::answers_within(layout, PATIENCE);
     let layout = layout.clone();
@@ -155,7 +155,7 @@ fn with_values(command: clap::Command, layout: Layout, state: State) -> clap::Co
         sub.mut_args(|arg| match value_name(&arg) {
             Some("VMID") if OF_ALL_VMS.contains(&name.as_str()) => {
                 let node = Arc::clone(&node);
-                offer(arg, move || of_node(&node.0, &node.1))
+                offer(arg, move || guest_candidates(&node.0, &node.1))
             }
             Some("VMID") => offer_all(arg, &vms),
             Some("PROFILE") => offer_all(arg, &profiles),
@@ -201,7 +201,7 @@ mod tests {
         for file in [layout.version(), layout.vmlist()] {
             mkfifo(&file, Mode::S_IRWXU).unwrap();
         }
-        assert!(of_node(&layout, &state()).is_empty());
+        assert!(guest_candidates(&layout, &state()).is_empty());
         // Where no VMID of the node is requested, /etc/pve is not read at all.
         let mut command = with_values(crate::cli::command(), layout, state());
         for (line, word) in [

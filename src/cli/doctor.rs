@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::output::OutputFormat;
 use super::status::{holds, read_state, standstill};
-use super::{CommandResult, blocking, read_active_settings, rights, show, tell};
+use super::{CommandResult, blocking, print_stderr, read_active_settings, rights, show};
 use crate::cluster::{self, HaStatus, Mounted};
 use crate::daemon::offline;
 use crate::metrics::skipped_servers;
@@ -140,7 +140,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     }
     let mut checks = report.node.iter();
     if let Some(remedy) = checks.find_map(|check| rights::remedy(&check.message)) {
-        tell(remedy);
+        print_stderr(remedy);
     }
     let findings = report.summary.warn + report.summary.fail;
     Ok(show(format, &report, || text::text(&report, &node)).or_attention(findings > 0))

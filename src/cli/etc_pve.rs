@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use super::status::read_state;
-use super::{blocking, sleep, tell};
+use super::{blocking, print_stderr, sleep};
 use crate::host::{Threads, hanging_read, watch_reads};
 use crate::model::{GuestKind, VmId};
 use crate::paths::Layout;
@@ -51,11 +51,11 @@ pub(super) fn check_and_watch(layout: &Layout) -> Result<(), String> {
                 break layout.pve();
             }
         };
-        tell(no_answer(&hanging, AT_WORK));
+        print_stderr(no_answer(&hanging, AT_WORK));
         std::process::exit(1);
     };
     if let Err(e) = std::thread::Builder::new().spawn(watch) {
-        tell(format_args!(
+        print_stderr(format_args!(
             "WARN this command has no time limit for /etc/pve: {e}"
         ));
     }

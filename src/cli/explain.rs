@@ -4,7 +4,7 @@ use std::io;
 
 use super::output::OutputFormat;
 use super::status::{is_at_limit, notices, read_state, standstill, warn_if_standstill};
-use super::{CommandResult, Failure, agent, etc_pve, manage, show, tell, words};
+use super::{CommandResult, Failure, agent, etc_pve, manage, print_stderr, show, words};
 use crate::model::{Actor, Amount, Event, EventKind, Moment, Outlook, Reading, VmId, sanitize};
 use crate::paths::Layout;
 use crate::present::span;
@@ -30,13 +30,13 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         let Some(warning) = standstill(&state, now) else {
             return Err(why.into());
         };
-        tell(warning);
+        print_stderr(warning);
         return Err(Failure::attention(why));
     };
     warn_if_standstill(&state, format);
     let changes = changes_of(layout, vm);
     if let Err(e) = &changes {
-        tell(format_args!("the history cannot be read: {e}"));
+        print_stderr(format_args!("the history cannot be read: {e}"));
     }
     let changes = changes.as_deref().ok();
     let explanation = history::Story::new(vm, changes);
@@ -66,7 +66,7 @@ pub(super) fn changes_of(layout: &Layout, vm: &VmState) -> io::Result<Vec<Event>
         return Ok(changes);
     }
     let is_change = |kind: &EventKind| matches!(kind, EventKind::Changed(_));
-    history::of_vm(&layout.data_dir(), vm.vmid, is_change, history::CHANGES)
+    history::vm_events(&layout.data_dir(), vm.vmid, is_change, history::CHANGES)
 }
 
 /// The explanation as text.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::output::OutputFormat;
-use super::{CommandResult, agent, etc_pve, samples, show, tell};
+use super::{CommandResult, agent, etc_pve, print_stderr, samples, show};
 use crate::api::MOST_EVENTS;
 use crate::model::{Event, Moment, VmId};
 use crate::paths::Layout;
@@ -54,7 +54,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     if !events.is_empty() {
         // On standard error, so that programs can parse standard output.
         let more = args.last.max(1).saturating_mul(10);
-        tell(format_args!(
+        print_stderr(format_args!(
             "earlier events are not shown; to see more: --last {more}"
         ));
     }
@@ -83,7 +83,7 @@ fn from_files(args: &Args, from: Option<Moment>, layout: &Layout) -> Result<Vec<
     let (mut events, damaged) = history::read(&directory).map_err(unreadable)?;
     if damaged > 0 {
         let lines = counted(damaged, "damaged line");
-        tell(format_args!("the history has {lines}, not shown here"));
+        print_stderr(format_args!("the history has {lines}, not shown here"));
     }
     events.retain(|event| {
         args.vm

@@ -71,7 +71,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         return Ok(print(&ledger_csv(&ledger.lines, currency)));
     }
     let mut events = match args.vm {
-        Some(vm) => history::of_vm(&layout.data_dir(), vm, is_hint, usize::MAX)?,
+        Some(vm) => history::vm_events(&layout.data_dir(), vm, is_hint, usize::MAX)?,
         None => Vec::new(),
     };
     let day = |at| settings.zone.date(at);

@@ -113,7 +113,7 @@ impl From<CommandResult> for Exit {
         result.unwrap_or_else(|failure| {
             let remedy = rights::remedy(&failure.message);
             let remedy = remedy.map_or(String::new(), |remedy| format!("; {remedy}"));
-            tell(failure.message + &remedy);
+            print_stderr(failure.message + &remedy);
             failure.exit
         })
     }
@@ -271,7 +271,7 @@ pub fn command() -> clap::Command {
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let cli = match Cli::try_parse_from(args) {
         Ok(cli) => cli,
-        Err(error) => return usage::tell(&error),
+        Err(error) => return usage::print_clap_error(&error),
     };
     // Some programs are started in the directory /, where a relative path would name another file.
     let layout = match std::path::absolute(&cli.root) {
@@ -341,7 +341,7 @@ fn read_active_settings(layout: &Layout) -> Result<Settings, LoadError> {
 
 /// Prints why a command failed. Returns the exit code.
 fn fail(why: impl std::fmt::Display) -> Exit {
-    tell(why);
+    print_stderr(why);
     Exit::Failed
 }
 
@@ -387,7 +387,7 @@ fn ended(printed: io::Result<()>) -> Exit {
 }
 
 /// Prints a message on standard error. A message that cannot be printed is lost.
-fn tell(message: impl std::fmt::Display) {
+fn print_stderr(message: impl std::fmt::Display) {
     let text = table::for_terminal(&format!("vm-autoscale: {message}\n"));
     let _ = write!(anstream::stderr(), "{text}");
 }

@@ -7,7 +7,9 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use super::output::OutputFormat;
-use super::{CommandResult, Exit, Failure, agent, blocking, etc_pve, logging, say, show, tell};
+use super::{
+    CommandResult, Exit, Failure, agent, blocking, etc_pve, logging, print_stderr, say, show,
+};
 use crate::api::{Released, Reply};
 use crate::cluster::{self, Mounted, ReleaseOrder};
 use crate::daemon::offline;
@@ -61,8 +63,8 @@ fn release_all(args: &Args, layout: &Layout, format: OutputFormat) -> CommandRes
         let layout = layout.clone();
         match etc_pve::with_deadline(move || overfull(&layout, &node)) {
             Ok(None) => {}
-            Ok(Some(warning)) => tell(warning),
-            Err(why) => tell(format_args!(
+            Ok(Some(warning)) => print_stderr(warning),
+            Err(why) => print_stderr(format_args!(
                 "WARN it is unknown whether the running VMs fit into the memory of this node: {why}"
             )),
         }

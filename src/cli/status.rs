@@ -9,8 +9,8 @@ use super::output::OutputFormat;
 use super::table::{Cell, Table, terminal_width};
 use super::words::{self, Tone};
 use super::{
-    CommandResult, Exit, Failure, agent, ended, samples, sleep, status_agent, status_cluster, tell,
-    write,
+    CommandResult, Exit, Failure, agent, ended, print_stderr, samples, sleep, status_agent,
+    status_cluster, write,
 };
 use crate::cluster::pause;
 use crate::model::{Done, GuestKind, Mib, Moment, Reason, VmId};
@@ -134,7 +134,7 @@ pub(super) fn warn_if_standstill(state: &State, format: OutputFormat) {
     if format != OutputFormat::Text
         && let Some(why) = standstill(state, Moment::now())
     {
-        tell(why);
+        print_stderr(why);
     }
 }
 

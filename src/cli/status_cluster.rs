@@ -5,7 +5,7 @@ use anstyle::{AnsiColor, Style};
 use super::output::OutputFormat;
 use super::status::{read_state, standstill};
 use super::table::{Cell, Table, terminal_width};
-use super::{CommandResult, show, tell};
+use super::{CommandResult, print_stderr, show};
 use crate::cluster::{Mounted, Overview};
 use crate::model::{Moment, sanitize};
 use crate::paths::Layout;
@@ -23,7 +23,7 @@ pub(super) fn run(layout: &Layout, format: OutputFormat) -> CommandResult {
         Err(failure) => Some(failure.message),
     };
     if let (Some(why), true) = (&warning, format != OutputFormat::Text) {
-        tell(why);
+        print_stderr(why);
     }
     let text = || {
         let first = warning.iter().map(|why| format!("{why}\n\n"));

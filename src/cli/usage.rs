@@ -8,7 +8,7 @@ use clap::error::ErrorKind;
 use super::{command, table};
 
 /// Prints `error`, wrapped for the terminal. Without a command, the help lists the commands.
-pub(super) fn tell(error: &clap::Error) -> ExitCode {
+pub(super) fn print_clap_error(error: &clap::Error) -> ExitCode {
     // If the message cannot be printed, the error is ignored, because there is no other output for it.
     let _ = if error.use_stderr() {
         let text = match error.kind() {

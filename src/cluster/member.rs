@@ -161,7 +161,7 @@ impl Member {
         let mut report = round.report;
         report.running = false;
         self.reporter
-            .tell(files, &self.node, report, clock.at, clock.now)
+            .write_if_due(files, &self.node, report, clock.at, clock.now)
     }
 
     /// Queues the learned state of `vm` after an edit by hand, so that the hold also applies after a migration.
@@ -384,7 +384,7 @@ impl Member {
         view: &mut View,
     ) -> Result<(), FilesError> {
         self.reporter
-            .tell(files, &self.node, report, clock.at, clock.now)?;
+            .write_if_due(files, &self.node, report, clock.at, clock.now)?;
         let cleaned = self.janitor.clean_up(files, &self.node, clock)?;
         view.cleared = cleaned.removed;
         view.day = cleaned.day.transpose()?;

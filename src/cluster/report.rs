@@ -158,7 +158,7 @@ pub(super) struct Reporter {
 
 impl Reporter {
     /// Writes `report` if it is due. `at` is the time since the process started.
-    pub(super) fn tell(
+    pub(super) fn write_if_due(
         &mut self,
         files: &impl SharedFiles,
         node: &NodeName,

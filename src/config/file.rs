@@ -157,7 +157,7 @@ const EVERY_SECTION: &str = "profiles: {default: {policy: {}, schedule: {a: {}}}
 
 /// All keys of the file with their expected values: `profiles.NAME.cpu.max` → `a number of cores …`.
 pub fn known_keys<N: NotifySection>() -> BTreeMap<String, KeySpec> {
-    let report = Report::of_keys();
+    let report = Report::key_collector();
     let text = format!("{EVERY_SECTION}{}", N::every_section());
     if let Some(node) = parse::tree(&text, ConfigLayer::Node, &report) {
         read::<N>(Section::root(&node, &report));

@@ -69,7 +69,7 @@ impl Report {
     }
 
     /// A report that collects the keys that are read.
-    pub(super) fn of_keys() -> Self {
+    pub(super) fn key_collector() -> Self {
         let report = Self::new(BTreeMap::new);
         report.findings.borrow_mut().keys = Some(BTreeMap::new());
         report

@@ -178,9 +178,9 @@ impl Agent {
         let presence = readings.presence();
         let managed = presence.values().filter(|vm| vm.owner == self.node).count();
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        self.tell(None, EventKind::Started { version, managed });
+        self.record_event(None, EventKind::Started { version, managed });
         if let Some(why) = self.config.rejected.clone() {
-            self.tell(None, EventKind::ConfigRejected { why });
+            self.record_event(None, EventKind::ConfigRejected { why });
         }
         let next = match managed {
             0 => "no VM is managed; opt one in: `vm-autoscale manage VMID`",
@@ -350,7 +350,7 @@ impl Agent {
             self.cluster.stop(report).await;
         }
         let why = why.to_owned();
-        self.tell(None, EventKind::Stopped { why });
+        self.record_event(None, EventKind::Stopped { why });
         self.close().await;
         // If a shrink of a container was interrupted, the container must get its previous soft limit back.
         if !self.options.dry_run {
@@ -370,9 +370,9 @@ impl Agent {
     }
 
     /// Records an event about a VM, or about the agent.
-    pub(super) fn tell(&mut self, vm: Option<VmId>, kind: EventKind) {
+    pub(super) fn record_event(&mut self, vm: Option<VmId>, kind: EventKind) {
         let vm = vm.map(|id| self.observer.vm_ref(id));
-        self.outlets.tell(&Event {
+        self.outlets.dispatch_event(&Event {
             at: Moment::now(),
             node: self.node.clone(),
             vm,

@@ -149,7 +149,7 @@ impl Agent {
         match report {
             Report::TakenOver { vm, baseline } => {
                 let what = baseline.to_string();
-                self.tell(Some(vm), EventKind::TakenOver { what });
+                self.record_event(Some(vm), EventKind::TakenOver { what });
             }
             Report::Done(done) => {
                 self.done(Done::clone(&done));
@@ -170,7 +170,7 @@ impl Agent {
                 .count(Boundary::Qm, &format!("{} {vm}: {why}", lever.guest()));
         }
         if done.outcome.moved() {
-            let learned = self.learned.of_vm(vm).and_then(VmLearned::packed);
+            let learned = self.learned.vm_state(vm).and_then(VmLearned::packed);
             if let Some(samples) = &mut self.samples {
                 // The new value was read shortly before the report arrived.
                 let read_at = match &done.now {
@@ -194,9 +194,9 @@ impl Agent {
         self.shown.change(|state| state.note(&done));
         self.last.insert((vm, lever.resource()), done.clone());
         let why = done.outcome.to_string();
-        self.tell(Some(vm), EventKind::Changed(Box::new(done)));
+        self.record_event(Some(vm), EventKind::Changed(Box::new(done)));
         if let Some(until) = rest {
-            self.tell(Some(vm), EventKind::BreakerOpened { lever, until, why });
+            self.record_event(Some(vm), EventKind::BreakerOpened { lever, until, why });
         }
     }
 

@@ -313,7 +313,7 @@ pub fn learn_from_cluster(learned: &mut Learned, view: &View, node: &NodeName, n
     for arrival in &view.arrivals {
         let comes_back = arrival.from == *node;
         // The agent's own learned state of its VMs is newer than the copy that it stored for the other nodes.
-        if !(comes_back && learned.of_vm(arrival.vm).is_some()) {
+        if !(comes_back && learned.vm_state(arrival.vm).is_some()) {
             let state = arrival.learned.clone();
             learned.take_over(arrival.vm, state, arrival.written, now);
         }

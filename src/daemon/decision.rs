@@ -125,7 +125,7 @@ impl Agent {
                 "{}, as VM {}, from which it was cloned",
                 copied.own, copied.from
             );
-            self.tell(Some(vm), EventKind::TakenOver { what });
+            self.record_event(Some(vm), EventKind::TakenOver { what });
         }
         for vm in view.replaced {
             self.last.retain(|(of, _), _| *of != vm);
@@ -140,7 +140,7 @@ impl Agent {
             );
         }
         if let Some(day) = view.day {
-            self.tell(None, EventKind::Daily(day));
+            self.record_event(None, EventKind::Daily(day));
         }
         let why = |why| format!("/etc/pve/vm-autoscale cannot be kept up to date: {why}");
         let why = view.problem.map(why);

@@ -102,7 +102,7 @@ impl Outlets {
     }
 
     /// Passes an event to all recipients. Does not wait.
-    pub(super) fn tell(&mut self, event: &Event) {
+    pub(super) fn dispatch_event(&mut self, event: &Event) {
         journal::write(event);
         self.order(Order::Tell(event.clone()));
     }

@@ -136,10 +136,10 @@ impl Agent {
                 to: change.to,
                 hold: *hold,
             };
-            self.tell(Some(change.vm), kind);
+            self.record_event(Some(change.vm), kind);
             // Neither a crash nor a migration may end the hold.
             self.store.note_change(change.vm);
-            if let Some(learned) = self.learned.of_vm(change.vm).and_then(VmLearned::packed) {
+            if let Some(learned) = self.learned.vm_state(change.vm).and_then(VmLearned::packed) {
                 self.cluster.note_edit(change.vm, learned);
             }
         }
@@ -152,7 +152,7 @@ impl Agent {
             self.watch.note(Problem::PveApi, why);
         }
         for event in self.watch.events(snapshot, plan, &self.config.settings) {
-            self.outlets.tell(&event);
+            self.outlets.dispatch_event(&event);
         }
         if self.options.dry_run {
             for change in &plan.changes {

@@ -154,7 +154,7 @@ impl Agent {
             return;
         };
         if let Some(what) = finished.settings {
-            self.tell(Some(vm), EventKind::Released { what });
+            self.record_event(Some(vm), EventKind::Released { what });
         }
         if let Some(cancel) = release.cancel {
             let why = format!("VM {vm} is released already");

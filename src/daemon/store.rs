@@ -74,7 +74,7 @@ impl Line {
         Self {
             at: learned.decided(),
             vm,
-            learned: learned.of_vm(vm).map(VmLearned::without_policies),
+            learned: learned.vm_state(vm).map(VmLearned::without_policies),
         }
     }
 }

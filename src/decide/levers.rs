@@ -144,7 +144,7 @@ pub(super) fn usable(
         (GuestKind::Qemu, Resource::Cpu) => cpu(vm, settings, now, oldest),
         (GuestKind::Qemu, Resource::Memory) => memory(vm, settings, now, oldest),
         (GuestKind::Lxc, resource) => {
-            let lever = of_container(resource, vm, settings)?;
+            let lever = container_lever(resource, vm, settings)?;
             let usable = usable_lever(vm, lever, now, oldest)?;
             Ok(Levers::only(match lever {
                 Lever::Cores => within_quota(usable, vm),
@@ -155,7 +155,11 @@ pub(super) fn usable(
 }
 
 /// The lever of a container for `resource`.
-fn of_container(resource: Resource, vm: &VmView, settings: &VmSettings) -> Result<Lever, Reason> {
+fn container_lever(
+    resource: Resource,
+    vm: &VmView,
+    settings: &VmSettings,
+) -> Result<Lever, Reason> {
     match resource {
         Resource::Cpu => match settings.cpu.method {
             CpuMethod::Off => Err(fixed("cpu.method is off")),

@@ -217,7 +217,7 @@ fn vcpus_that_leave_one_by_one_and_come_back_are_one_regret() {
         story.tick();
         story.snapshot = later(story.snapshot.clone(), TICK);
     }
-    let learned = story.learned.of_vm(101.try_into().unwrap());
+    let learned = story.learned.vm_state(101.try_into().unwrap());
     let learned = serde_json::to_value(learned).unwrap();
     let regrets = &learned["cpu"]["policy"]["window"]["cpu"]["window"]["regrets"];
     assert_eq!(regrets.as_array().map(Vec::len), Some(1), "{learned}");

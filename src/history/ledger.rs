@@ -294,7 +294,7 @@ impl Row {
     fn sums(&self, prices: &LedgerSettings, zone: &Zone) -> Sums {
         let [(cpu_ms, core_us), (mem_ms, mib_ms)] = self.charges;
         let day = zone.date(Moment::from_millis(self.t));
-        let of_plan = prices.of_plan(&self.plan);
+        let of_plan = prices.plan_prices(&self.plan);
         let price = of_plan
             .zip(day)
             .and_then(|(prices, day)| prices.range(..=day).next_back());

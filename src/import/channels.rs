@@ -95,7 +95,7 @@ impl Channel<'_> {
 
 /// Converts the channels in the section `DEFAULT` of proxmox-lxc-autoscale. It uses a channel if its address and its
 /// secret are set.
-pub(super) fn of_containers(
+pub(super) fn convert_lxc_channels(
     section: &mut Section<'_>,
     options: &Options,
     converter: &mut Converter,

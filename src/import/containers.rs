@@ -190,7 +190,7 @@ fn for_all(
     let reserved = section.value::<Number>("reserve_memory_mb");
     converter.value(reserved.as_ref(), "host.reserve_memory", size, None);
     let ignored = section.list::<VmId>("ignore_lxc");
-    channels::of_containers(&mut section, options, converter);
+    channels::convert_lxc_channels(&mut section, options, converter);
     without_equivalent(&mut section, &OF_ALL, converter);
     let api = section.section("proxmox_api");
     if !api.is_empty() {

@@ -145,7 +145,7 @@ pub struct LedgerSettings {
 
 impl LedgerSettings {
     /// The prices of `plan` by their first day. A plan without prices has those of the plan `default`.
-    pub fn of_plan(&self, plan: &str) -> Option<&BTreeMap<Date, Prices>> {
+    pub fn plan_prices(&self, plan: &str) -> Option<&BTreeMap<Date, Prices>> {
         self.prices.get(plan).or_else(|| self.prices.get("default"))
     }
 }

@@ -32,7 +32,7 @@ impl Zone {
     ///
     /// # Errors
     /// The zone is unknown, or not in the time zone database of the system.
-    pub fn of_the_node() -> Result<Self, String> {
+    pub fn system_zone() -> Result<Self, String> {
         TimeZone::try_system().map(Self).map_err(|e| e.to_string())
     }
 

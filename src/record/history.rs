@@ -187,7 +187,7 @@ impl<'a> Story<'a> {
 ///
 /// # Errors
 /// As [`read`].
-pub fn of_vm(
+pub fn vm_events(
     directory: &Path,
     vm: VmId,
     take: impl Fn(&EventKind) -> bool,

@@ -154,7 +154,7 @@ impl Agent {
             let vm = done.change.vm;
             self.notes.push(Note {
                 done: done.clone(),
-                learned: self.learned.of_vm(vm).and_then(VmLearned::packed),
+                learned: self.learned.vm_state(vm).and_then(VmLearned::packed),
             });
             self.verified.insert(
                 vm,

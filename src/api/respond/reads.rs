@@ -80,7 +80,7 @@ impl Shared {
         let guest = self.guest_state(vm)?;
         let is_change = |kind: &EventKind| matches!(kind, EventKind::Changed(_));
         let read =
-            move |directory: &Path| history::of_vm(directory, vm, is_change, history::CHANGES);
+            move |directory: &Path| history::vm_events(directory, vm, is_change, history::CHANGES);
         let changes = async {
             let from = self.events_from(only).await.ok()?;
             let mut changes = self.read(read).await.ok()?;
@@ -128,7 +128,7 @@ impl Shared {
         // The text of an invalid configuration can contain passwords. Only users with permission to replace it get it.
         if report == Report::Config
             && let Some(text) = made.pointer_mut("/cluster/text")
-            && (caller.may(&self.sources.access, &Right::of_root()).await).is_err()
+            && (caller.may(&self.sources.access, &Right::root_only()).await).is_err()
         {
             *text = Value::Null;
         }

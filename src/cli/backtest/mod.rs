@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use super::output::OutputFormat;
 use super::table::terminal_width;
-use super::{CommandResult, show, tell};
+use super::{CommandResult, print_stderr, show};
 use crate::backtest::report::Report;
 use crate::backtest::run;
 use crate::cluster::{self, SharedSettings};
@@ -130,7 +130,7 @@ fn settings(args: &Args, layout: &Layout) -> Result<Settings, LoadError> {
         && layout.pve().is_dir()
     {
         let why = hold.reason;
-        tell(format_args!("run without the cluster's settings: {why}"));
+        print_stderr(format_args!("run without the cluster's settings: {why}"));
     }
     Ok(active.loaded.settings)
 }

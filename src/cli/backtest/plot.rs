@@ -21,7 +21,7 @@ pub(super) fn plot(
     scale: f64,
     labelled: impl Fn(f64) -> String,
 ) -> Value {
-    let needed = chart::of_demand(demand, POINTS);
+    let needed = chart::peak_needs(demand, POINTS);
     let given = chart::size_points(allocations, demand.end(), POINTS);
     let peaks = needed.iter().chain(&given).flatten();
     let top = round_up(peaks.copied().fold(0.0, f64::max) * scale);

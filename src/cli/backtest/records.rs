@@ -296,7 +296,7 @@ fn history(
         // The VM is not managed yet: its largest allocation so far is the maximum.
         None => History::new(trace, &with_methods(default(settings), args)),
     };
-    Some(history.of_kind(vm.kind))
+    Some(history.with_guest_kind(vm.kind))
 }
 
 /// Whether a record has the memory of the QEMU process instead of the guest's. Proxmox VE 9 records that value for a

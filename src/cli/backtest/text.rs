@@ -76,7 +76,7 @@ fn charts(
     width: usize,
 ) -> String {
     let count = width.saturating_sub(NAMES + 2).clamp(10, WIDEST);
-    let wanted = bars(&chart::of_demand(demand, count), most);
+    let wanted = bars(&chart::peak_needs(demand, count), most);
     let had = bars(&chart::size_points(allocations, demand.end(), count), most);
     let (dim, cyan) = (Style::new().dimmed(), AnsiColor::Cyan.on_default());
     format!(

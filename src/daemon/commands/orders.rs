@@ -137,7 +137,7 @@ impl Agent {
             },
             Err(why) => EventKind::ConfigRejected { why },
         };
-        self.tell(None, event);
+        self.record_event(None, event);
         if let Some(request) = request {
             let result = entered.map(|()| Answer::Reloaded(Reloaded { origin }));
             let result = result.map_err(|why| Problem::new(ProblemCode::Failed, why));

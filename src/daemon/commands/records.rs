@@ -101,7 +101,7 @@ impl Agent {
         for text in texts {
             *text = sanitize(text, REASON_MAX);
         }
-        self.tell(record.order.vm(), EventKind::Command(Box::new(record)));
+        self.record_event(record.order.vm(), EventKind::Command(Box::new(record)));
     }
 }
 

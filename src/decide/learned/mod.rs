@@ -291,7 +291,7 @@ impl Learned {
     }
 
     /// The stored state of `vm`.
-    pub fn of_vm(&self, vm: VmId) -> Option<&VmLearned> {
+    pub fn vm_state(&self, vm: VmId) -> Option<&VmLearned> {
         self.vms.get(&vm)
     }
 

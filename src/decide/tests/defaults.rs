@@ -238,7 +238,7 @@ fn a_vm_that_opts_in_again_after_days_is_watched_first_again() {
 fn a_migration_days_after_the_last_change_does_not_restart_the_watch() {
     let mut story = nearly_watched();
     let (vm, written) = (101.try_into().unwrap(), story.snapshot.at);
-    let stored = story.learned.of_vm(vm).unwrap().packed();
+    let stored = story.learned.vm_state(vm).unwrap().packed();
     story.snapshot = later(story.snapshot, HOUR * 48);
     story
         .learned

@@ -119,7 +119,7 @@ fn the_least_important_give_way_first() {
         twin.id,
         story
             .learned
-            .of_vm(102.try_into().unwrap())
+            .vm_state(102.try_into().unwrap())
             .and_then(VmLearned::packed),
         story.snapshot.at,
         story.snapshot.at,

@@ -129,7 +129,7 @@ fn the_next_node_knows_the_peak() {
     let mut story = story();
     days(&mut story, LEARNED);
     let id = 101.try_into().unwrap();
-    let packed = story.learned.of_vm(id).unwrap().packed();
+    let packed = story.learned.vm_state(id).unwrap().packed();
     let now = story.snapshot.at;
     story.learned = Learned::default();
     story.learned.take_over(id, packed, now, now);

@@ -47,7 +47,7 @@ pub(super) fn live(story: &mut Story, seed: u32, ticks: std::ops::Range<u32>) ->
 /// The learned state on the next node, which gets only the packed state.
 fn moved(story: &Story) -> Learned {
     let id = 101.try_into().unwrap();
-    let packed = story.learned.of_vm(id).unwrap().packed();
+    let packed = story.learned.vm_state(id).unwrap().packed();
     let mut learned = Learned::default();
     let now = story.snapshot.at;
     learned.take_over(id, packed, now, now);
@@ -66,7 +66,7 @@ fn the_next_owner_decides_as_the_last_one_would_have() {
                 101.try_into().unwrap(),
                 stays
                     .learned
-                    .of_vm(101.try_into().unwrap())
+                    .vm_state(101.try_into().unwrap())
                     .and_then(VmLearned::packed),
                 stays.snapshot.at,
                 stays.snapshot.at,
@@ -89,7 +89,7 @@ fn the_policy_state_of_another_version_is_dropped_and_the_other_learned_state_is
     let mut story = story(PolicyKind::Adaptive);
     live(&mut story, 1, 0..300);
     let id = 101.try_into().unwrap();
-    let own = story.learned.of_vm(id).unwrap().clone();
+    let own = story.learned.vm_state(id).unwrap().clone();
     let mut packed = serde_json::Value::from(own.packed().unwrap());
     packed["learned_version"] = 2.into();
     packed["cpu"]["policy"] = serde_json::json!({"adaptive": {"cpu": {"books": []}}});
@@ -128,7 +128,7 @@ fn the_learned_state_of_a_large_vm_whose_need_falls_all_day_can_be_transferred()
     }
     let packed = story
         .learned
-        .of_vm(101.try_into().unwrap())
+        .vm_state(101.try_into().unwrap())
         .unwrap()
         .packed();
     let packed = serde_json::Value::from(packed.unwrap());
@@ -166,7 +166,7 @@ proptest! {
             story.snapshot = later(story.snapshot.clone(), TICK * 20);
             story.step();
         }
-        let own = story.learned.of_vm(101.try_into().unwrap()).unwrap();
+        let own = story.learned.vm_state(101.try_into().unwrap()).unwrap();
         let packed = serde_json::Value::from(own.packed().unwrap());
         let bytes = packed.to_string().len();
         prop_assert!(bytes <= LEARNED_MAX, "{} bytes", bytes);

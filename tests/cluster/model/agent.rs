@@ -366,7 +366,7 @@ fn learn(mind: &Mind, (from, to): (u32, u32), moved: bool, at: u8) -> Phase {
     let (mut learned, mut notes) = (mind.learned.clone(), mind.notes.clone());
     learned.note(&done);
     if moved {
-        let learned = learned.of_vm(vm()).and_then(VmLearned::packed);
+        let learned = learned.vm_state(vm()).and_then(VmLearned::packed);
         notes.push(Note { done, learned });
     }
     Phase::Idle {
