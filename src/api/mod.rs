@@ -33,5 +33,5 @@ pub use openapi::description;
 pub use past::Joined;
 pub use peers::{Missing, PeerRequest, Peers, Pending};
 pub use routes::routes;
-pub use server::{Reported, Request, Server, Sources, StateFeed};
+pub use server::{ReportFuture, Request, Server, Sources, StateFeed};
 pub use server::{WEB_USER, listen};

@@ -27,7 +27,7 @@ use super::fields::{self, Range};
 use super::order::Order;
 use super::peers::Missing;
 use super::repeats::request_key;
-use super::routes::{self, Named, Route};
+use super::routes::{self, GuestInPath, Route};
 use super::server::{Request, Sources, StateFeed};
 use super::tenants::Allowances;
 use super::{openapi, stream};
@@ -158,7 +158,7 @@ impl Shared {
     async fn respond(
         self: &Arc<Self>,
         route: Route,
-        named: Named,
+        named: GuestInPath,
         caller: Caller,
         head: Parts,
         sent: Incoming,
@@ -244,7 +244,7 @@ impl Shared {
     async fn follow_order(
         &self,
         order: Order,
-        named: Named,
+        named: GuestInPath,
         caller: &Caller,
         headers: &HeaderMap,
         sent: &[u8],
@@ -266,7 +266,7 @@ impl Shared {
     }
 
     /// Checks that the path has the right kind for a managed guest. The caller must have permission to see the guest.
-    fn check_kind(&self, named: Named) -> Result<(), Problem> {
+    fn check_kind(&self, named: GuestInPath) -> Result<(), Problem> {
         let Some((kind, id)) = named else {
             return Ok(());
         };

@@ -101,7 +101,7 @@ impl Report {
 
 /// The target of a row in [`ROUTES`].
 #[derive(Clone)]
-enum To {
+enum RouteTarget {
     Ask(Route),
     AskOfVm(fn(VmId) -> Route),
     Do(Order),
@@ -115,9 +115,9 @@ const DELETE: &str = "DELETE";
 
 /// All routes: method, path below /api/v1, and target. `{kind}` stands for `qemu` or `lxc`, `{vmid}` for the number of
 /// a guest of that kind, and `{hook}` for a name in the section `hooks` of the configuration.
-const ROUTES: &[(&str, &str, To)] = {
+const ROUTES: &[(&str, &str, RouteTarget)] = {
     use PauseScope::{Cluster, Node};
-    use To::{Ask, AskOfVm, Do, DoWithVm};
+    use RouteTarget::{Ask, AskOfVm, Do, DoWithVm};
     &[
         (GET, "health", Ask(Route::Health)),
         (GET, "openapi.json", Ask(Route::Description)),
@@ -210,13 +210,13 @@ pub fn routes() -> impl Iterator<Item = (&'static str, &'static str)> {
 const PATH_SHOWN: usize = 100;
 
 /// The guest in a path: its kind and its number.
-pub(super) type Named = Option<(GuestKind, VmId)>;
+pub(super) type GuestInPath = Option<(GuestKind, VmId)>;
 
 /// Finds the route for `method` and `path`. Also returns the guest in the path.
 ///
 /// # Errors
 /// The path does not exist, or does not support the method.
-pub(super) fn find(method: &Method, path: &str) -> Result<(Route, Named), Problem> {
+pub(super) fn find(method: &Method, path: &str) -> Result<(Route, GuestInPath), Problem> {
     // The default path of Prometheus.
     let below = match path {
         "/metrics" => "metrics",
@@ -229,13 +229,13 @@ pub(super) fn find(method: &Method, path: &str) -> Result<(Route, Named), Proble
         };
         if method == of_route {
             return Ok(match to {
-                To::Ask(route) => (*route, None),
-                To::Do(order) => (Route::Order(*order), None),
-                To::AskOfVm(route) => {
+                RouteTarget::Ask(route) => (*route, None),
+                RouteTarget::Do(order) => (Route::Order(*order), None),
+                RouteTarget::AskOfVm(route) => {
                     let vm = parse_vm(id)?;
                     (route(vm), Some((kind, vm)))
                 }
-                To::DoWithVm(order) => {
+                RouteTarget::DoWithVm(order) => {
                     let vm = parse_vm(id)?;
                     (Route::Order(order(vm)), Some((kind, vm)))
                 }

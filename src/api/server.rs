@@ -93,12 +93,12 @@ pub struct Sources {
     pub peers: Arc<dyn Peers>,
     /// Runs a read-only command of the program, with its arguments and its standard input, and returns the JSON that
     /// the command prints.
-    pub report: Box<dyn Fn(Vec<String>, String) -> Reported + Send + Sync>,
+    pub report: Box<dyn Fn(Vec<String>, String) -> ReportFuture + Send + Sync>,
 }
 
 /// JSON, or the reason why there is none: [`ProblemCode::Failed`](super::ProblemCode) if the command itself reported
 /// it.
-pub type Reported = Pin<Box<dyn Future<Output = Result<Value, Problem>> + Send>>;
+pub type ReportFuture = Pin<Box<dyn Future<Output = Result<Value, Problem>> + Send>>;
 
 impl Server {
     /// Listens on the socket `path` and replaces one that an earlier process left. The caller must hold the lock of the

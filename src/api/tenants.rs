@@ -70,14 +70,14 @@ impl Shared {
 /// Each user's usage of the agent. The API tokens of a user count as that user.
 #[derive(Debug, Default)]
 pub(super) struct Allowances {
-    commands: Mutex<BTreeMap<(String, VmId), Counted>>,
+    commands: Mutex<BTreeMap<(String, VmId), CommandCount>>,
     /// Each open stream holds one more reference to the name of its user.
     streams: Mutex<Vec<Arc<str>>>,
 }
 
 /// The number of commands since the start of a period.
 #[derive(Debug)]
-struct Counted {
+struct CommandCount {
     since: Instant,
     commands: u32,
 }
@@ -94,7 +94,7 @@ impl Allowances {
         // Each change of the map is one step, so a panic leaves it valid.
         let mut all = self.commands.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|_, counted| counted.since.elapsed() < PERIOD);
-        let counted = all.entry((user.to_owned(), vm)).or_insert(Counted {
+        let counted = all.entry((user.to_owned(), vm)).or_insert(CommandCount {
             since: Instant::now(),
             commands: 0,
         });

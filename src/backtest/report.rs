@@ -10,7 +10,7 @@ use super::trace::Demand;
 
 /// The compared ways of sizing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum SizingMethod {
     /// This agent.
     Agent,
     /// proxmox-vm-autoscale 1.7.2 with its defaults: [`super::predecessor`].
@@ -21,7 +21,7 @@ pub(crate) enum Way {
     FixedAtMax,
 }
 
-impl Way {
+impl SizingMethod {
     /// All ways, in the order of tables.
     pub(crate) const ALL: [Self; 4] = [
         Self::Agent,
@@ -55,18 +55,18 @@ impl Way {
 pub(crate) struct Comparison {
     /// The resource.
     pub(crate) resource: Resource,
-    /// The sums, in the order of [`Way::ALL`].
+    /// The sums, in the order of [`SizingMethod::ALL`].
     pub(crate) bills: [Bill; 4],
 }
 
 impl Comparison {
     /// The sums of one way.
-    pub(crate) fn bill(&self, way: Way) -> &Bill {
+    pub(crate) fn bill(&self, way: SizingMethod) -> &Bill {
         match way {
-            Way::Agent => &self.bills[0],
-            Way::Predecessor => &self.bills[1],
-            Way::FixedAtPeak => &self.bills[2],
-            Way::FixedAtMax => &self.bills[3],
+            SizingMethod::Agent => &self.bills[0],
+            SizingMethod::Predecessor => &self.bills[1],
+            SizingMethod::FixedAtPeak => &self.bills[2],
+            SizingMethod::FixedAtMax => &self.bills[3],
         }
     }
 
@@ -92,7 +92,7 @@ impl Serialize for Comparison {
             &format!("demand_{}_hours", self.unit()),
             &rounded(self.bills[0].demand),
         )?;
-        for way in Way::ALL {
+        for way in SizingMethod::ALL {
             let bill = self.bill(way);
             map.serialize_entry(
                 way.key(),

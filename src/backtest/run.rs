@@ -9,7 +9,7 @@ use super::bill::{Bill, Grid, SizeHistory};
 use super::limits;
 use super::predecessor;
 use super::replay::Replay;
-use super::report::{Comparison, Summary, VmReport, Way};
+use super::report::{Comparison, SizingMethod, Summary, VmReport};
 use super::trace::{Demand, Trace};
 
 /// The history of a VM, with its settings.
@@ -90,7 +90,7 @@ impl History {
         let memory = trace.memory.as_ref();
         let memory =
             memory.map(|demand| self.compare(Resource::Memory, demand, settings, &mut failed));
-        let hours = cpu_compared.bill(Way::Agent).hours;
+        let hours = cpu_compared.bill(SizingMethod::Agent).hours;
         let (memory, memory_compared) = memory.unzip();
         VmReport {
             trace: trace.name.clone(),

@@ -9,7 +9,7 @@ use super::output::OutputFormat;
 use super::table::for_terminal;
 use super::{CommandResult, Exit};
 use crate::config::{self, LoadError};
-use crate::host::{How, write_whole};
+use crate::host::{WriteOptions, write_whole};
 use crate::import::{Import, Line, LineResult, Options, counts, import};
 use crate::model::{GuestKind, NodeName, VmId};
 use crate::paths::Layout;
@@ -115,7 +115,7 @@ fn write_files(args: &Args, import: &Import) -> anyhow::Result<()> {
         anyhow::bail!("{} exists; --force replaces it", path.display());
     }
     for (path, content, mode) in files {
-        let how = How {
+        let how = WriteOptions {
             mode,
             to_disk: true,
             replace: args.force,

@@ -13,7 +13,7 @@ use super::{
 use crate::api::{Released, Reply};
 use crate::cluster::{self, Mounted, ReleaseOrder};
 use crate::daemon::offline;
-use crate::host::Memory;
+use crate::host::NodeMemory;
 use crate::model::{Actor, GuestKind, Mib, Moment, NodeName, VmId};
 use crate::paths::Layout;
 use crate::pve::{QemuProcess, VmConfig, VmList, pmxcfs};
@@ -85,7 +85,7 @@ fn release_all(args: &Args, layout: &Layout, format: OutputFormat) -> CommandRes
 /// The warning that the running VMs of the node can use more memory together than it has. Before their release, the
 /// agent kept them below.
 fn overfull(layout: &Layout, node: &NodeName) -> Option<String> {
-    let total = Memory::read(&layout.proc()).ok()?.total;
+    let total = NodeMemory::read(&layout.proc()).ok()?.total;
     let list = VmList::read(layout).ok()?;
     let given = |vm: VmId| {
         QemuProcess::find(layout, vm).ok()??;

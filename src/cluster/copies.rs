@@ -14,7 +14,7 @@ use super::baseline::Baseline;
 use super::clearance::{Denied, free_text};
 use super::facts::{FactsError, VmFacts};
 use super::files::{FilesError, SharedFiles, VMS, config_path};
-use super::member::Own;
+use super::member::OwnedVm;
 use super::round::View;
 
 /// A VM that an agent has changed.
@@ -148,7 +148,7 @@ impl VmFacts {
     }
 }
 
-impl Own {
+impl OwnedVm {
     /// Finds the settings of the owner if the VM is a copy: in its notes, or else from its source. Without notes, they are
     /// stored if the origin is certain. This is tried once, when the agent first sees the VM: later, the source has other sizes.
     pub(super) fn recognise_copy(

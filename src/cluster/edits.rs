@@ -11,7 +11,7 @@ use super::clearance::{Denied, free_text};
 use super::facts::VmFacts;
 use super::files::SharedFiles;
 use super::janitor::Clock;
-use super::member::Own;
+use super::member::OwnedVm;
 use super::round::View;
 
 /// The time after which a value counts as final. Proxmox VE writes each vCPU and each memory module of a change to the
@@ -83,7 +83,7 @@ impl Edits {
     }
 }
 
-impl Own {
+impl OwnedVm {
     /// The owner's settings, if the VM has values that an agent set: those of a copy also before its first change.
     pub(super) fn owners_settings(&self) -> Option<OwnerSettings> {
         let copy = || {
@@ -160,7 +160,7 @@ impl Own {
     }
 }
 
-impl Own {
+impl OwnedVm {
     /// Reports an edit that was not final when the agent took the VM over. It is already part of the baseline.
     fn report_earlier_edit(&mut self, vm: VmId, view: &mut View) {
         let (Some(facts), Some(seen)) = (&self.facts, &self.edits.seen) else {

@@ -12,12 +12,12 @@ use super::files::{FilesError, SharedFiles};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HaStatus {
     managed: BTreeSet<VmId>,
-    states: Result<BTreeMap<VmId, String>, Unclear>,
+    states: Result<BTreeMap<VmId, String>, HaStatusError>,
 }
 
 /// The reason why the status of the HA manager is not readable.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Unclear(String);
+struct HaStatusError(String);
 
 /// The used part of `ha/manager_status` (pve-ha-manager: Manager.pm: flush_master_status; pve-facts 8.1).
 #[derive(Deserialize)]
@@ -50,14 +50,14 @@ impl HaStatus {
         let states = match files.read("ha/manager_status") {
             Ok(Some(text)) => states(&text),
             Ok(None) => Ok(BTreeMap::new()),
-            Err(why) => Err(Unclear(why.to_string())),
+            Err(why) => Err(HaStatusError(why.to_string())),
         };
         Ok(Self { managed, states })
     }
 
     /// A sentence for an admin if the states are unknown.
     pub fn problem(&self) -> Option<String> {
-        let Unclear(why) = self.states.as_ref().err()?;
+        let HaStatusError(why) = self.states.as_ref().err()?;
         Some(format!(
             "/etc/pve/ha/manager_status cannot be read, so no guest that high availability manages is changed: {why}"
         ))
@@ -78,7 +78,7 @@ impl HaStatus {
             return None;
         }
         match &self.states {
-            Err(Unclear(_)) => Some("unknown".to_owned()),
+            Err(HaStatusError(_)) => Some("unknown".to_owned()),
             Ok(states) => states.get(&vm).filter(|state| *state != "started").cloned(),
         }
     }
@@ -113,8 +113,9 @@ fn managed(text: &str) -> BTreeSet<VmId> {
     managed
 }
 
-fn states(text: &str) -> Result<BTreeMap<VmId, String>, Unclear> {
-    let status: ManagerStatus = serde_json::from_str(text).map_err(|e| Unclear(e.to_string()))?;
+fn states(text: &str) -> Result<BTreeMap<VmId, String>, HaStatusError> {
+    let status: ManagerStatus =
+        serde_json::from_str(text).map_err(|e| HaStatusError(e.to_string()))?;
     // An unreadable state counts as unknown and does not affect other guests.
     let state_of = |(id, service): (String, serde_json::Value)| {
         let state = service.get("state").and_then(serde_json::Value::as_str);

@@ -30,7 +30,7 @@ const GAP: Duration = Duration::from_secs(30);
 pub struct Member {
     node: NodeName,
     /// The VMs of this agent, with their shared data as last read or written.
-    own: BTreeMap<VmId, Own>,
+    own: BTreeMap<VmId, OwnedVm>,
     /// Changes that are not stored in the shared data yet.
     unstored: BTreeMap<VmId, UnstoredChange>,
     pause: Option<Pause>,
@@ -40,7 +40,7 @@ pub struct Member {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Own {
+pub(super) struct OwnedVm {
     pub(super) facts: Option<VmFacts>,
     /// The time at which they were read; `None` after a gap between rounds.
     read: Option<Duration>,
@@ -137,7 +137,7 @@ impl Member {
             }
         }
 
-        let owners = |(vm, own): (&VmId, &Own)| Some((*vm, own.owners_settings()?));
+        let owners = |(vm, own): (&VmId, &OwnedVm)| Some((*vm, own.owners_settings()?));
         view.owners = self.own.iter().filter_map(owners).collect();
         if round.quorate {
             view.problem = self
@@ -302,7 +302,7 @@ impl Member {
         }
         self.own.insert(
             vm,
-            Own {
+            OwnedVm {
                 facts,
                 read: Some(clock.at),
                 edits,

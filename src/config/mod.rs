@@ -30,7 +30,7 @@ pub(crate) use keys::{CORES, MEMORY};
 pub use load::{Loaded, NotifySection, contents, load, read, read_over};
 pub use provenance::{Effective, EffectiveVm, NoProfile, Origin, Provenance, Scheduled};
 pub use resolve::DEFAULT_PROFILE;
-pub use section::{Given, Section, Spanned, SpannedList};
+pub use section::{Section, Spanned, SpannedList, ValueOrSection};
 pub(crate) use units::choices;
 pub use units::{Choice, Scalar, Tag};
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::form::ValueForm;
 use super::keys::{Assignment, Key};
-use super::section::{Given, Section, Spanned};
+use super::section::{Section, Spanned, ValueOrSection};
 use super::units::Scalar;
 use crate::model::{Argv, PolicyKind, VmSettings};
 
@@ -64,12 +64,12 @@ pub(super) fn key() -> Key<VmSettings> {
     );
     key.read = Box::new(|section, key| {
         let (kind, command, at) = match section.value_or_section::<Name>(key)? {
-            Given::Value(written) => (
+            ValueOrSection::Value(written) => (
                 written.value.0,
                 Argv::default(),
                 (written.place, written.path),
             ),
-            Given::Section(child) => {
+            ValueOrSection::Section(child) => {
                 let at = (child.place(), child.path().to_owned());
                 (PolicyKind::Command, program(child)?, at)
             }

@@ -17,7 +17,7 @@ mod spanned;
 
 use std::ops::RangeInclusive;
 
-pub use spanned::{Given, Spanned, SpannedList};
+pub use spanned::{Spanned, SpannedList, ValueOrSection};
 
 use super::fault::{ConfigLayer, Place};
 use super::form::{Form, KeySpec};
@@ -202,7 +202,10 @@ impl<'a> Section<'a> {
     }
 
     /// The value or the section of `key`.
-    pub fn value_or_section<T: Scalar>(&mut self, key: &'static str) -> Option<Given<'a, T>> {
+    pub fn value_or_section<T: Scalar>(
+        &mut self,
+        key: &'static str,
+    ) -> Option<ValueOrSection<'a, T>> {
         let node = self.ask(key, T::expected, || Form::Value(T::form()))?;
         self.given(node, key, key)
     }
@@ -213,7 +216,7 @@ impl<'a> Section<'a> {
         key: &'static str,
         placeholder: &str,
         most: usize,
-    ) -> Vec<(K, Given<'a, T>)> {
+    ) -> Vec<(K, ValueOrSection<'a, T>)> {
         let whole = self.section(key);
         whole
             .names::<K>(most)
@@ -230,12 +233,16 @@ impl<'a> Section<'a> {
         node: &'a Node,
         key: &str,
         placeholder: &str,
-    ) -> Option<Given<'a, T>> {
+    ) -> Option<ValueOrSection<'a, T>> {
         match &node.value {
-            Value::Map(_) => Some(Given::Section(self.child(key, placeholder, Some(node)))),
+            Value::Map(_) => Some(ValueOrSection::Section(self.child(
+                key,
+                placeholder,
+                Some(node),
+            ))),
             _ => self
                 .scalar(node, self.at(key), &T::expected())
-                .map(Given::Value),
+                .map(ValueOrSection::Value),
         }
     }
 

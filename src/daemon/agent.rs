@@ -18,7 +18,7 @@ use super::outlets::Outlets;
 use super::past_peaks::PastPeaks;
 use super::peers::WebPeers;
 use super::programs::Programs;
-use super::publish::Shown;
+use super::publish::StatePublisher;
 use super::releases::Releases;
 use super::reports::reports;
 use super::runtimes::within;
@@ -83,7 +83,7 @@ pub(super) struct Agent {
     exporter: Exporter,
     pub(super) past_peaks: PastPeaks,
     pub(super) programs: Programs,
-    pub(super) shown: Shown,
+    pub(super) shown: StatePublisher,
     pub(super) commands: Commands,
     pub(super) ticks: TickMeter,
     pub(super) failures: FailureLog,
@@ -140,7 +140,7 @@ impl Agent {
             exporter: Exporter::new(layout.clone()),
             past_peaks: PastPeaks::new(&layout),
             programs: Programs::default(),
-            shown: Shown::new(keeps.then(|| layout.state_file()), &failures),
+            shown: StatePublisher::new(keeps.then(|| layout.state_file()), &failures),
             commands: Commands::new(releases, still_running),
             ticks: TickMeter::default(),
             failures,

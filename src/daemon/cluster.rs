@@ -63,7 +63,7 @@ struct Worker {
 }
 
 /// The findings of a round, and the pause of this node.
-type Found = (Result<View, FilesError>, Option<Pause>);
+type RoundResult = (Result<View, FilesError>, Option<Pause>);
 
 /// The last round that ended without an error.
 #[derive(Debug)]
@@ -93,7 +93,7 @@ impl LastRound {
 /// The interface between the daemon and the room `cluster`.
 #[derive(Debug)]
 pub(super) struct ClusterWorker {
-    worker: BlockingWorker<Worker, Found>,
+    worker: BlockingWorker<Worker, RoundResult>,
     /// The pause of this node at the end of the last round.
     pause: Option<Pause>,
     /// Whether the last round failed and no earlier findings are valid.
@@ -268,7 +268,7 @@ impl ClusterWorker {
 }
 
 impl Worker {
-    fn round(&mut self, mut round: Round, edits: BTreeMap<VmId, LearnedState>) -> Found {
+    fn round(&mut self, mut round: Round, edits: BTreeMap<VmId, LearnedState>) -> RoundResult {
         for (vm, learned) in edits {
             self.member.note_edit(vm, learned);
         }

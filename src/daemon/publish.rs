@@ -26,7 +26,7 @@ const WRITE_WITHIN: Duration = Duration::from_secs(1);
 const WRITE_EVERY: Duration = Duration::from_millis(4500);
 
 /// The published state. The API gets it at once; a thread that may block writes the file.
-pub(super) struct Shown {
+pub(super) struct StatePublisher {
     state: Option<Arc<State>>,
     feed: StateFeed,
     /// The states for the writer of the file.
@@ -39,7 +39,7 @@ pub(super) struct Shown {
     writing: Option<JoinHandle<()>>,
 }
 
-impl Shown {
+impl StatePublisher {
     /// Starts without a state. The state is written to `file`, if there is one.
     pub(super) fn new(file: Option<PathBuf>, failures: &FailureLog) -> Self {
         let file_feed = StateFeed::default();
@@ -254,7 +254,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_state_that_changes_each_second_is_written_every_five_seconds() {
-        let mut shown = Shown::new(None, &FailureLog::default());
+        let mut shown = StatePublisher::new(None, &FailureLog::default());
         let mut file = shown.file_feed.subscribe();
         let mut writes = 0;
         for _ in 0..60 {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::api::{Problem, ProblemCode, Reported};
+use crate::api::{Problem, ProblemCode, ReportFuture};
 use crate::paths::Layout;
 use crate::pve::command::{self, Ended, Finished};
 
@@ -19,7 +19,7 @@ const SELF: &str = "/proc/self/exe";
 /// Returns a function that runs read-only commands on the node under `layout`.
 pub(super) fn reports(
     layout: &Layout,
-) -> Box<dyn Fn(Vec<String>, String) -> Reported + Send + Sync> {
+) -> Box<dyn Fn(Vec<String>, String) -> ReportFuture + Send + Sync> {
     let root = layout.root().to_string_lossy();
     let options = ["--root", &root, "--output-format", "json"].map(str::to_owned);
     let options = Arc::new(options);

@@ -7,7 +7,7 @@ use crate::model::Mib;
 
 /// The node's memory at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Memory {
+pub struct NodeMemory {
     /// The memory that the kernel manages.
     pub total: Mib,
     /// The memory that programs can allocate without swapping (MemAvailable). The ZFS cache is not included.
@@ -17,7 +17,7 @@ pub struct Memory {
     pub arc_reclaimable: Mib,
 }
 
-impl Memory {
+impl NodeMemory {
     /// Reads `meminfo` and the ZFS statistics under `proc`.
     ///
     /// # Errors
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn a_node_without_zfs_has_nothing_more_than_the_kernel_says() {
-        let memory = Memory::parse(MEMINFO, Mib::ZERO).unwrap();
+        let memory = NodeMemory::parse(MEMINFO, Mib::ZERO).unwrap();
         assert_eq!((memory.total, memory.available), (Mib(24105), Mib(22447)));
         assert_eq!(memory.arc_reclaimable, Mib::ZERO);
         assert_eq!(memory.free(), Mib(22447));
@@ -122,15 +122,15 @@ mod tests {
     #[test]
     fn the_reclaimable_arc_is_its_size_above_the_minimum_and_never_negative() {
         assert_eq!(reclaimable(&arcstats(6 << 30, 1 << 30)), Some(Mib::gib(5)));
-        let memory = Memory::parse(MEMINFO, Mib::gib(5)).unwrap();
+        let memory = NodeMemory::parse(MEMINFO, Mib::gib(5)).unwrap();
         assert_eq!(memory.free(), Mib(22447) + Mib::gib(5));
         assert_eq!(reclaimable(&arcstats(1 << 20, 1 << 30)), Some(Mib::ZERO));
         let dir = tempfile::tempdir().unwrap();
         let zfs = dir.path().join("spl/kstat/zfs");
-        assert_eq!(Memory::arc_reclaimable(dir.path()).unwrap(), Mib::ZERO);
+        assert_eq!(NodeMemory::arc_reclaimable(dir.path()).unwrap(), Mib::ZERO);
         std::fs::create_dir_all(&zfs).unwrap();
         std::fs::write(zfs.join("arcstats"), "size 4 much\n").unwrap();
-        let error = Memory::arc_reclaimable(dir.path()).unwrap_err();
+        let error = NodeMemory::arc_reclaimable(dir.path()).unwrap_err();
         assert!(error.to_string().contains("arcstats"), "{error}");
     }
 
@@ -143,7 +143,7 @@ mod tests {
         ] {
             let dir = tempfile::tempdir().unwrap();
             std::fs::write(dir.path().join("meminfo"), bad).unwrap();
-            let error = Memory::read(dir.path()).unwrap_err().to_string();
+            let error = NodeMemory::read(dir.path()).unwrap_err().to_string();
             assert!(error.contains("/meminfo: expected Mem"), "{error}");
         }
     }
@@ -155,20 +155,20 @@ mod tests {
         std::fs::create_dir_all(&zfs).unwrap();
         std::fs::write(dir.path().join("meminfo"), MEMINFO).unwrap();
         std::fs::write(zfs.join("arcstats"), arcstats(3 << 30, 1 << 30)).unwrap();
-        let memory = Memory::read(dir.path()).unwrap();
+        let memory = NodeMemory::read(dir.path()).unwrap();
         assert_eq!(memory.arc_reclaimable, Mib::gib(2));
     }
 
     #[test]
     fn this_machine_can_be_read() {
-        let memory = Memory::read(Path::new("/proc")).unwrap();
+        let memory = NodeMemory::read(Path::new("/proc")).unwrap();
         assert!(memory.total > memory.available && memory.available > Mib::ZERO);
     }
 
     proptest! {
         #[test]
         fn no_content_makes_it_panic(text in "(MemTotal|MemAvailable|size|c_min)?[ -~\u{e9}\n]{0,40}") {
-            let _ = (Memory::parse(&text, Mib::ZERO), reclaimable(&text));
+            let _ = (NodeMemory::parse(&text, Mib::ZERO), reclaimable(&text));
         }
     }
 }

@@ -13,7 +13,7 @@ use super::file::{ReadError, read_own};
 
 /// The options of [`write_whole`].
 #[derive(Debug, Clone, Copy)]
-pub struct How {
+pub struct WriteOptions {
     /// The file's permissions. They apply before the first byte is written.
     pub mode: u32,
     /// Whether the file must survive a power failure, and not only the end of the process.
@@ -26,7 +26,7 @@ pub struct How {
 ///
 /// # Errors
 /// When the write failed. `path` is then unchanged, and the temporary file is removed if possible.
-pub fn write_whole(path: &Path, bytes: &[u8], how: How) -> io::Result<()> {
+pub fn write_whole(path: &Path, bytes: &[u8], how: WriteOptions) -> io::Result<()> {
     let temporary = beside(path, ".new");
     // An interrupted process may have left a temporary file with other permissions.
     let _ = fs::remove_file(&temporary);
@@ -58,7 +58,7 @@ pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     if let Some(directory) = path.parent() {
         fs::create_dir_all(directory)?;
     }
-    let how = How {
+    let how = WriteOptions {
         mode: 0o640,
         to_disk: true,
         replace: true,

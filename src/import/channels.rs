@@ -1,7 +1,7 @@
 //! Converts the notification channels of the old tools.
 
 use super::convert::{Converter, listed};
-use super::draft::{From, Value, from, quoted};
+use super::draft::{OldKey, Value, from, quoted};
 use super::old::{Flag, Number, Words};
 use super::report::LineResult;
 use super::{Options, SecretFile};
@@ -32,7 +32,7 @@ impl Channel<'_> {
         format!("notify.channels.{}.{key}", self.name)
     }
 
-    fn add(&mut self, key: &str, text: impl Into<String>, from: From, why: Option<&str>) {
+    fn add(&mut self, key: &str, text: impl Into<String>, from: OldKey, why: Option<&str>) {
         let value = Value::new(self.key(key), text, from).new_meaning(why);
         self.converter.draft.add(value.hidden());
     }

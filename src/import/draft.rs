@@ -40,10 +40,10 @@ const ABOVE: [(&str, &[&str]); 4] = [
 ];
 
 /// The line and the key in the old file. A default has no line.
-pub(super) type From = (Option<usize>, String);
+pub(super) type OldKey = (Option<usize>, String);
 
 /// The place and key of `written`.
-pub(super) fn from<T>(written: &Spanned<T>) -> From {
+pub(super) fn from<T>(written: &Spanned<T>) -> OldKey {
     (Some(written.place.line), written.path.clone())
 }
 
@@ -54,7 +54,7 @@ pub(super) struct Value {
     key: String,
     /// The value as YAML text.
     text: String,
-    from: From,
+    from: OldKey,
     result: LineResult,
     /// An explanation.
     why: Option<String>,
@@ -66,7 +66,7 @@ pub(super) struct Value {
 
 impl Value {
     /// A value with the same meaning in both files.
-    pub(super) fn new(key: impl Into<String>, text: impl Into<String>, from: From) -> Self {
+    pub(super) fn new(key: impl Into<String>, text: impl Into<String>, from: OldKey) -> Self {
         Self {
             key: key.into(),
             text: text.into(),

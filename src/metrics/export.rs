@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
 use super::{Counts, open_metrics, plain, servers};
-use crate::host::{How, write_whole};
+use crate::host::{WriteOptions, write_whole};
 use crate::model::MetricsSettings;
 use crate::paths::Layout;
 use crate::record::{HourlyWarnings, State};
@@ -107,7 +107,7 @@ impl Exporter {
 
 /// Replaces the file. node_exporter reads it as another user.
 fn write(path: &Path, text: &str) -> io::Result<()> {
-    let how = How {
+    let how = WriteOptions {
         mode: 0o644,
         to_disk: false,
         replace: true,

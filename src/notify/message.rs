@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::queue::{Batch, Item};
 use super::settings::Templates;
-use super::template::{Makes, TemplateError, render};
+use super::template::{TemplateError, TemplateFormat, render};
 use super::wording::{advice, headline, line, sentence, time};
 use crate::model::{
     Event, EventKind, GuestKind, Moment, NodeName, Resource, Severity, Topic, VmId, VmName, VmRef,
@@ -147,15 +147,15 @@ impl Message {
         self.subject = subject;
         self.text = self.built_in_text(zone);
         if let Some(template) = &templates.subject {
-            let subject = render(template, Makes::Text, self.values())?;
+            let subject = render(template, TemplateFormat::Text, self.values())?;
             self.subject = line(&subject, SUBJECT);
         }
         if let Some(template) = &templates.text {
-            self.text = render(template, Makes::Text, self.values())?;
+            self.text = render(template, TemplateFormat::Text, self.values())?;
         }
         self.html = match &templates.text {
-            Some(_) => render(PLAIN_HTML, Makes::Html, self.values())?,
-            None => render(MAIL_HTML, Makes::Html, self.page(zone))?,
+            Some(_) => render(PLAIN_HTML, TemplateFormat::Html, self.values())?,
+            None => render(MAIL_HTML, TemplateFormat::Html, self.page(zone))?,
         };
         Ok(self)
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use super::channel::Answer;
-use super::queue::{News, Next, Queue, Rules};
+use super::queue::{HealthChange, Next, Queue, Rules};
 use super::spool::Spool;
 use crate::model::Event;
 
@@ -52,7 +52,7 @@ impl Outbox {
     }
 
     /// Processes the answer to the last message.
-    pub(super) fn settle(&mut self, answer: &Answer, now: Instant) -> Option<News> {
+    pub(super) fn settle(&mut self, answer: &Answer, now: Instant) -> Option<HealthChange> {
         let news = self.queue.settle(answer, now);
         if !self.queue.is_sending() {
             self.save();

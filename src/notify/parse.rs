@@ -17,7 +17,7 @@ use super::secret::{Secret, SecretSource};
 use super::settings::{ChannelSettings, Route, Settings, Templates};
 use super::smtp::SmtpTls;
 use super::webhook::Method;
-use crate::config::{ConfigLayer, Given, NotifySection, Scalar, Section, Tag, choices};
+use crate::config::{ConfigLayer, NotifySection, Scalar, Section, Tag, ValueOrSection, choices};
 
 /// The maximum number of channels.
 const CHANNELS: usize = 32;
@@ -141,14 +141,14 @@ pub(super) fn secrets(
         .collect()
 }
 
-fn source(section: &Section<'_>, given: Given<'_, String>) -> Option<SecretSource> {
+fn source(section: &Section<'_>, given: ValueOrSection<'_, String>) -> Option<SecretSource> {
     let mut section = match given {
-        Given::Value(text) if text.place.layer == ConfigLayer::Cluster => {
+        ValueOrSection::Value(text) if text.place.layer == ConfigLayer::Cluster => {
             section.fault_at(text.place, &text.path, NOT_HERE);
             return None;
         }
-        Given::Value(text) => return Some(SecretSource::Inline(Secret::new(text.value))),
-        Given::Section(section) => section,
+        ValueOrSection::Value(text) => return Some(SecretSource::Inline(Secret::new(text.value))),
+        ValueOrSection::Section(section) => section,
     };
 
     // The cluster's file may refer only to files below `SHARED_SECRETS`.

@@ -97,7 +97,7 @@ pub(super) enum Next {
 
 /// A change in a channel's health.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum News {
+pub(super) enum HealthChange {
     /// The channel fails, with the reason. Reported once.
     Failing(String),
     /// The channel works again after this time.
@@ -352,7 +352,7 @@ impl Queue {
     }
 
     /// Processes the answer to the last batch. Returns a change in the channel's health.
-    pub(super) fn settle(&mut self, answer: &Answer, now: Instant) -> Option<News> {
+    pub(super) fn settle(&mut self, answer: &Answer, now: Instant) -> Option<HealthChange> {
         let batch = self.outgoing.as_mut()?;
         match answer {
             Answer::Delivered => {
@@ -373,7 +373,7 @@ impl Queue {
                 }
                 self.outgoing = None;
                 self.health.next_message(now);
-                Some(News::GaveUp(events, why.to_owned()))
+                Some(HealthChange::GaveUp(events, why.to_owned()))
             }
         }
     }

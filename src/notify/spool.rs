@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::queue::{Item, Saved};
-use crate::host::{self, How};
+use crate::host::{self, WriteOptions};
 
 /// A smaller file is not replaced.
 const LARGE: u64 = 1 << 20;
@@ -93,7 +93,7 @@ impl Spool {
             return;
         }
         let line = encode(&Line::<_, ()>::Saved(saved));
-        let how = How {
+        let how = WriteOptions {
             // Only root may read the events of the node.
             mode: 0o600,
             to_disk: false,

@@ -9,7 +9,7 @@ const LONGEST: usize = 256 * 1024;
 
 /// The format of the result, which decides how values are escaped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Makes {
+pub(super) enum TemplateFormat {
     /// Plain text: values are not escaped.
     Text,
     /// HTML: values cannot add markup.
@@ -18,7 +18,7 @@ pub(super) enum Makes {
     Json,
 }
 
-impl Makes {
+impl TemplateFormat {
     /// The format of a body with this content type.
     pub(super) fn from_content_type(content_type: &str) -> Self {
         let essence = content_type.split(';').next().unwrap_or_default().trim();
@@ -53,7 +53,11 @@ impl From<TemplateError> for Answer {
 ///
 /// # Errors
 /// The template is invalid or uses an unknown value, or the result is too long or not valid JSON.
-pub(super) fn render(source: &str, makes: Makes, values: Value) -> Result<String, TemplateError> {
+pub(super) fn render(
+    source: &str,
+    makes: TemplateFormat,
+    values: Value,
+) -> Result<String, TemplateError> {
     let mut environment = Environment::new();
     environment.set_auto_escape_callback(|name| match name.rsplit('.').next() {
         Some("html") => AutoEscape::Html,
@@ -70,7 +74,7 @@ pub(super) fn render(source: &str, makes: Makes, values: Value) -> Result<String
             "produces more than 256 KiB of text".to_owned(),
         ));
     }
-    if makes == Makes::Json
+    if makes == TemplateFormat::Json
         && let Err(error) = serde_json::from_str::<serde::de::IgnoredAny>(&text)
     {
         let hint = "values are inserted as JSON, so put no quotes around {{ … }}";
@@ -102,10 +106,15 @@ mod tests {
     #[test]
     fn values_are_escaped_for_json_and_html() {
         let hostile = context! { name => "\"},{\"x\": <b>&\n{{ 7*7 }}" };
-        let json = render(r#"{"text": {{ name }}}"#, Makes::Json, hostile.clone()).unwrap();
+        let json = render(
+            r#"{"text": {{ name }}}"#,
+            TemplateFormat::Json,
+            hostile.clone(),
+        )
+        .unwrap();
         let parsed: serde_json::Value = serde_json::from_str(&json).unwrap();
         assert_eq!(parsed["text"], "\"},{\"x\": <b>&\n{{ 7*7 }}");
-        let html = render("<p>{{ name }}</p>", Makes::Html, hostile).unwrap();
+        let html = render("<p>{{ name }}</p>", TemplateFormat::Html, hostile).unwrap();
         assert!(
             !html.contains("<b>") && html.contains("&lt;b&gt;"),
             "{html}"
@@ -120,13 +129,15 @@ mod tests {
                 .to_string()
         };
         assert_eq!(
-            why("{{ titel }}", Makes::Text),
+            why("{{ titel }}", TemplateFormat::Text),
             "uses an unknown value in line 1"
         );
-        assert!(why("{% if title %}", Makes::Text).starts_with("has a syntax error"));
-        assert!(why(r#"{"a": "{{ title }}"}"#, Makes::Json).contains("put no quotes around"));
+        assert!(why("{% if title %}", TemplateFormat::Text).starts_with("has a syntax error"));
+        assert!(
+            why(r#"{"a": "{{ title }}"}"#, TemplateFormat::Json).contains("put no quotes around")
+        );
         let endless =
             "{% for a in range(99999) %}{% for b in range(99999) %}{{ a }}{% endfor %}{% endfor %}";
-        assert!(!why(endless, Makes::Text).is_empty());
+        assert!(!why(endless, TemplateFormat::Text).is_empty());
     }
 }

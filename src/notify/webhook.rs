@@ -17,7 +17,7 @@ use super::parse::{secret, secrets};
 use super::preset::Preset;
 use super::secret::{SecretSource, Secrets};
 use super::settings::Templates;
-use super::template::{Makes, TemplateError, render};
+use super::template::{TemplateError, TemplateFormat, render};
 use crate::config::Section;
 
 /// From the size of a text message to the size of a long mail.
@@ -206,7 +206,7 @@ pub(super) fn body(
     let values = minijinja::context! { fields => fields, ..message.values() };
     render(
         template,
-        Makes::from_content_type(&settings.content_type),
+        TemplateFormat::from_content_type(&settings.content_type),
         values,
     )
 }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until};
 use super::channel::{Answer, Attempt};
 use super::message::Message;
 use super::notifier::{Post, Shared};
-use super::queue::{Batch, News, Next};
+use super::queue::{Batch, HealthChange, Next};
 use super::settings::ChannelSettings;
 use crate::model::{EventKind, Problem};
 use crate::present::{counted, span};
@@ -117,21 +117,21 @@ impl Worker {
     }
 
     /// Reports the health of the channel `name` in the journal and through the other channels.
-    fn announce(name: &str, shared: &Shared, news: News) {
+    fn announce(name: &str, shared: &Shared, news: HealthChange) {
         let what = Problem::Channel(name.to_owned()).to_string();
         match news {
-            News::Failing(why) => {
+            HealthChange::Failing(why) => {
                 tracing::warn!("notification channel {name}: {why}; the agent tries again");
                 let why = format!("notification channel {name}: {why}");
                 shared.report(name, EventKind::Degraded { what, why });
             }
-            News::Works(after) => {
+            HealthChange::Works(after) => {
                 let span = span(after);
                 tracing::info!("notification channel {name} works again after {span}");
                 let why = None;
                 shared.report(name, EventKind::Recovered { what, after, why });
             }
-            News::GaveUp(events, why) => {
+            HealthChange::GaveUp(events, why) => {
                 let events = counted(events, "event");
                 tracing::warn!("notification channel {name}: {events} lost: {why}");
             }

@@ -8,13 +8,13 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use crate::host::file::{LIST_MAX, read_text_up_to};
-use crate::host::{CpuTimes, Memory};
+use crate::host::{CpuTimes, NodeMemory};
 use crate::model::{
     Capabilities, Capability, ContainerView, Cores, CpuUsage, HostView, MemoryNeed, Mib, Moment,
     NodeName, Power, Reading, Source, VmId, VmView,
 };
 use crate::paths::Layout;
-use crate::pve::container::{ContainerMemory, Life, USED_CACHE, is_cgroup_v1};
+use crate::pve::container::{ContainerMemory, ContainerRunState, USED_CACHE, is_cgroup_v1};
 use crate::pve::levers::lever_states;
 use crate::pve::{
     Advice, ContainerCgroup, PressureAlarm, VmConfig, container_capabilities, keeps_memory, pmxcfs,
@@ -45,7 +45,7 @@ pub(super) struct HostSize {
 
 impl HostSize {
     pub(super) fn read(layout: &Layout, host: &HostView, alarm: Arc<Notify>) -> Self {
-        let swap = Memory::swap(&layout.proc());
+        let swap = NodeMemory::swap(&layout.proc());
         Self {
             alarm,
             cpus: host.cpus.floor(),
@@ -73,7 +73,7 @@ pub(super) struct WatchedContainer {
     /// The memory at the last reading, and its time.
     memory: Option<(Duration, ContainerMemory)>,
     /// The signs of shortage between the last two readings.
-    signs: Signs,
+    signs: ContainerShortageSigns,
     /// The total time in which any process waited for a CPU at the last reading, and the time of the reading.
     stalled: Option<(Duration, Duration)>,
     squeezed: Option<Moment>,
@@ -87,7 +87,7 @@ pub(super) struct WatchedContainer {
 
 /// The signs of shortage between two readings of the memory counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Signs {
+struct ContainerShortageSigns {
     /// Whether processes waited for memory, or read back file pages that the kernel had just dropped.
     short: bool,
     /// Whether the kernel reclaimed memory at a limit. This is normal for a container that reads many files.
@@ -96,7 +96,7 @@ struct Signs {
     out_of_memory: bool,
 }
 
-impl Signs {
+impl ContainerShortageSigns {
     fn between(before: &ContainerMemory, now: &ContainerMemory, span: Duration) -> Self {
         if !now.was_full(before) {
             return Self::default();
@@ -151,7 +151,7 @@ impl WatchedContainer {
     }
 
     /// Compares the memory with the last reading.
-    fn compare(&mut self, memory: ContainerMemory, point: TimePoint) -> Signs {
+    fn compare(&mut self, memory: ContainerMemory, point: TimePoint) -> ContainerShortageSigns {
         let at = point.at;
         let Some((then, before)) = self.memory else {
             self.memory = Some((at, memory));
@@ -160,10 +160,10 @@ impl WatchedContainer {
         let span = at.saturating_sub(then);
         // Counters that decrease belong to a container that was restarted.
         if memory.stalled < before.stalled || memory.refaults < before.refaults {
-            (self.memory, self.signs) = (Some((at, memory)), Signs::default());
+            (self.memory, self.signs) = (Some((at, memory)), ContainerShortageSigns::default());
         } else if span >= SHORTEST {
             self.memory = Some((at, memory));
-            self.signs = Signs::between(&before, &memory, span);
+            self.signs = ContainerShortageSigns::between(&before, &memory, span);
         }
         if self.signs.short || self.signs.at_limit {
             self.squeezed = Some(point.now);
@@ -284,12 +284,12 @@ pub fn container_power(layout: &Layout, vm: VmId, group: &ContainerCgroup) -> Po
         return Power::Unknown(why.to_owned());
     }
     match group.life() {
-        Ok(Life::Runs) => Power::Running,
-        Ok(Life::Frozen) => Power::Suspended("frozen".to_owned()),
-        Ok(Life::Stopped) if is_started(layout, vm) => Power::Unknown(format!(
+        Ok(ContainerRunState::Runs) => Power::Running,
+        Ok(ContainerRunState::Frozen) => Power::Suspended("frozen".to_owned()),
+        Ok(ContainerRunState::Stopped) if is_started(layout, vm) => Power::Unknown(format!(
             "the container runs outside of the control group lxc/{vm}, as after an upgrade from PVE 6: restart the container"
         )),
-        Ok(Life::Stopped) => Power::Stopped,
+        Ok(ContainerRunState::Stopped) => Power::Stopped,
         Err(e) => Power::Unknown(e.to_string()),
     }
 }
@@ -315,7 +315,7 @@ pub(super) fn inspect(
     }
     let group = ContainerCgroup::new(layout, vm);
     let power = container_power(layout, vm, &group);
-    let total = Memory::read(&layout.proc()).map_or(Mib::ZERO, |memory| memory.total);
+    let total = NodeMemory::read(&layout.proc()).map_or(Mib::ZERO, |memory| memory.total);
     let cpus = CpuTimes::read(&layout.proc()).map_or(1, |times| times.cpus().floor());
     let mut can = Capabilities::none(NO_SUCH_LEVER);
     can.container = container_capabilities(&config, group.cpus().ok(), (cpus, total));
@@ -328,7 +328,7 @@ pub(super) fn inspect(
         can.container.values_mut().for_each(none);
         disagreements = vec![why.clone()];
     }
-    if let (Some(options), Ok(swap)) = (&config.container, Memory::swap(&layout.proc())) {
+    if let (Some(options), Ok(swap)) = (&config.container, NodeMemory::swap(&layout.proc())) {
         let why = keeps_memory(vm, options, swap);
         disagreements.extend(why.map(|why| format!("nothing is taken of its memory: {why}")));
     }

@@ -21,9 +21,9 @@ const DIRECT_RECLAIMS: u64 = 8192;
 #[derive(Debug, Clone, Default)]
 pub(super) struct StatsTracker {
     last: Option<(Moment, GuestStats)>,
-    signs: Signs,
+    signs: VmShortageSigns,
     /// The memory that QEMU gives the guest, and the time since when.
-    given: Option<(Given, Moment)>,
+    given: Option<(GivenMemory, Moment)>,
     /// The memory that the guest's kernel reserves and does not count, in MiB: the memory from QEMU without offline
     /// modules, minus the total of the kernel at the same time. Negative if the balloon driver takes pages that the
     /// kernel still counts.
@@ -33,11 +33,11 @@ pub(super) struct StatsTracker {
 }
 
 /// The memory that QEMU gives the guest: without the balloon, and with its modules, if known.
-pub(super) type Given = (Mib, Option<MemorySize>);
+pub(super) type GivenMemory = (Mib, Option<MemorySize>);
 
 /// The signs of shortage between two statistics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Signs {
+pub(super) struct VmShortageSigns {
     /// Whether programs waited for memory, or pages were read back from disk.
     pub(super) pressure: bool,
     /// Whether the kernel killed a program.
@@ -53,7 +53,7 @@ impl StatsTracker {
     /// the difference would then hide the need.
     fn need(
         &mut self,
-        given: Given,
+        given: GivenMemory,
         at: Moment,
         now: Moment,
         stats: &GuestStats,
@@ -106,7 +106,7 @@ impl StatsTracker {
     /// The signs of shortage between the previous statistics and these.
     ///
     /// If the statistics have not changed, the result stays the same.
-    pub(super) fn signs(&mut self, at: Moment, stats: &GuestStats) -> Signs {
+    pub(super) fn signs(&mut self, at: Moment, stats: &GuestStats) -> VmShortageSigns {
         if self.last.as_ref().is_some_and(|(then, _)| *then == at) {
             return self.signs;
         }
@@ -119,7 +119,7 @@ impl StatsTracker {
             _ => 0,
         };
         let faults = rise(stats.major_faults, before.major_faults) as f64;
-        self.signs = Signs {
+        self.signs = VmShortageSigns {
             out_of_memory: rise(stats.oom_kills, before.oom_kills) > 0,
             pressure: rise(stats.alloc_stalls, before.alloc_stalls) > 0
                 || rise(stats.direct_reclaims, before.direct_reclaims) > DIRECT_RECLAIMS
@@ -145,7 +145,7 @@ fn missing_modules(uncounted: i64, memory: MemorySize) -> Mib {
 ///
 /// The need is the guest's memory minus the available memory. Page cache counts as available, shared memory does not.
 pub(super) fn need(
-    given: Given,
+    given: GivenMemory,
     stats: &GuestStats,
     now: Moment,
     tracker: &mut StatsTracker,

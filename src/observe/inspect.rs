@@ -14,8 +14,8 @@ use crate::paths::Layout;
 use crate::pve::process::QemuProcess;
 use crate::pve::qmp::{self, Answers, GuestStats};
 use crate::pve::{
-    Advice, Levers, Running, StartNode, VmConfig, Where, Wish, advise, capabilities, ladder, nodes,
-    pmxcfs,
+    Advice, Levers, Running, StartNode, StartNodes, TargetSize, VmConfig, advise, capabilities,
+    ladder, nodes, pmxcfs,
 };
 
 use super::container;
@@ -96,7 +96,7 @@ pub async fn inspect(
         host_bits,
     });
     let limits = Limits::widest(own, &config.owner_settings());
-    let wish = Wish {
+    let wish = TargetSize {
         cpu: limits.cpu_max,
         memory: limits.memory_max,
         // The settings that the capabilities name must start on each node, too.
@@ -160,7 +160,7 @@ fn places(
     cpus: Option<u32>,
     address_bits: Option<u32>,
     fails_over: bool,
-) -> Result<Where, String> {
+) -> Result<StartNodes, String> {
     let others = match fails_over {
         true => nodes::cpus_of_others(layout).map_err(|e| e.to_string())?,
         false => BTreeMap::new(),
@@ -169,7 +169,7 @@ fn places(
     let other = |(name, cpus): (NodeName, Option<u32>)| {
         (name.to_string(), StartNode { cpus, address_bits })
     };
-    Ok(Where {
+    Ok(StartNodes {
         here: StartNode { cpus, address_bits },
         others: others.into_iter().map(other).collect(),
     })
@@ -184,7 +184,7 @@ struct Files {
     /// The number of vCPU threads of QEMU, if it reports them.
     vcpus: Option<u32>,
     host_bits: Option<u32>,
-    places: Where,
+    places: StartNodes,
 }
 
 /// Reads files about `vm` in a thread that may block, with a time limit.

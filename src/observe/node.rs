@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::host::{CpuTimes, Memory, in_fast_cpus};
+use crate::host::{CpuTimes, NodeMemory, in_fast_cpus};
 use crate::model::{Cores, HostView, Mib, Moment, Reading, Source, Unselected};
 use crate::paths::Layout;
 
@@ -51,7 +51,7 @@ impl Node {
             }
             Err(why) => Reading::Unknown(why),
         };
-        let (memory_total, memory_available) = match Memory::read(&layout.proc()) {
+        let (memory_total, memory_available) = match NodeMemory::read(&layout.proc()) {
             Ok(memory) => (
                 memory.total,
                 Reading::known(memory.free(), now, Source::Proc),

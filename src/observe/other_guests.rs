@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::model::{Cores, GuestKind, Mib, Unselected, VmId};
 use crate::paths::Layout;
 use crate::pve::cgroup::Cgroup;
-use crate::pve::container::Life;
+use crate::pve::container::ContainerRunState;
 use crate::pve::process::QemuProcess;
 use crate::pve::{ContainerCgroup, VmConfig};
 
@@ -88,7 +88,7 @@ fn resources_of(layout: &Layout, vm: VmId, listed: &Listed) -> Unselected {
 /// The memory that a container may allocate before the agent can react; all of its `memory` if this cannot be read.
 pub(super) fn growth_room(group: &ContainerCgroup, memory: Mib) -> Mib {
     group.growth_room().unwrap_or_else(|_| match group.life() {
-        Ok(Life::Stopped) => Mib::ZERO,
+        Ok(ContainerRunState::Stopped) => Mib::ZERO,
         _ => memory,
     })
 }

@@ -1,7 +1,7 @@
 //! Lists the items of this node that are not readable, and how the agent counts them. `doctor` prints the list; the
 //! daemon continues with the rest.
 
-use crate::host::Memory;
+use crate::host::NodeMemory;
 use crate::model::{NodeName, VmId};
 use crate::paths::Layout;
 use crate::pve::{Members, VmConfig, VmList, ladder, pmxcfs};
@@ -42,7 +42,7 @@ pub fn unreadable_items(
             "the address bits of the node's CPUs are unknown, so 36 bits are assumed, which limits memory modules to 32 GiB: {e}"
         ));
     }
-    if let Err(e) = Memory::arc_reclaimable(&layout.proc()) {
+    if let Err(e) = NodeMemory::arc_reclaimable(&layout.proc()) {
         all.push(format!("the ZFS cache counts as used memory: {e}"));
     }
     all

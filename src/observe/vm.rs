@@ -14,7 +14,7 @@ use crate::model::{
 use crate::pve::levers::lever_states;
 use crate::pve::process::VcpuThread;
 use crate::pve::qmp::{Answers, Questions};
-use crate::pve::{GuestResources, Running, VmConfig, Wish, capabilities};
+use crate::pve::{GuestResources, Running, TargetSize, VmConfig, capabilities};
 
 use super::clock::TimePoint;
 use super::guest::{self, StatsTracker};
@@ -280,7 +280,7 @@ impl Watched {
             now: point.own,
             host_bits: node.host_bits,
         };
-        let wish = Wish {
+        let wish = TargetSize {
             cpu: most.0,
             memory: most.1,
             host_cpus: node.host_cpus,

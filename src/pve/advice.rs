@@ -6,7 +6,7 @@
 
 use serde::Serialize;
 
-use super::capability::Wish;
+use super::capability::TargetSize;
 use super::config_file::{Hotplug, VmConfig};
 use super::ladder::Ladder;
 use super::start_rules::{Obstacle, StartNode, obstacles};
@@ -14,16 +14,16 @@ use crate::model::{Setting, Start};
 
 /// The nodes on which a VM may start.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Where {
+pub struct StartNodes {
     /// This node.
     pub here: StartNode,
     /// The other nodes on which high availability may start the VM, by name; empty if it starts on this node only.
     pub others: Vec<(String, StartNode)>,
 }
 
-impl Where {
+impl StartNodes {
     /// This node only, with the number of CPUs from `wish` and the address bits `bits`.
-    pub(super) fn here(wish: Wish, bits: Option<u32>) -> Self {
+    pub(super) fn here(wish: TargetSize, bits: Option<u32>) -> Self {
         let here = StartNode {
             cpus: Some(wish.host_cpus),
             address_bits: bits,
@@ -150,7 +150,7 @@ impl Levers {
 }
 
 /// Advises the options with which `levers` can reach `wish`. `config` is the configuration at the VM's next start.
-pub fn advise(config: &VmConfig, places: &Where, wish: Wish, levers: Levers) -> Advice {
+pub fn advise(config: &VmConfig, places: &StartNodes, wish: TargetSize, levers: Levers) -> Advice {
     let mut advice = Advice::default();
     if config.template {
         return advice;
@@ -220,7 +220,12 @@ fn line(option: &str, value: impl std::fmt::Display, why: &str) -> Advised {
 }
 
 /// Tries a step, and advises it if the VM then starts on all nodes.
-fn attempt(advice: &mut Advice, config: &mut VmConfig, places: &Where, (name, step): (&str, Step)) {
+fn attempt(
+    advice: &mut Advice,
+    config: &mut VmConfig,
+    places: &StartNodes,
+    (name, step): (&str, Step),
+) {
     let step = match step {
         Ok(step) if step.is_empty() => return,
         Ok(step) => step,
@@ -240,7 +245,7 @@ fn attempt(advice: &mut Advice, config: &mut VmConfig, places: &Where, (name, st
 }
 
 /// Corrects options that prevent a start: memory hotplug without NUMA, or a memory size that is not on the ladder.
-fn repair(advice: &mut Advice, config: &mut VmConfig, places: &Where) {
+fn repair(advice: &mut Advice, config: &mut VmConfig, places: &StartNodes) {
     let mut step = Vec::new();
     let plugs = config.hotplug.contains(&Hotplug::Memory);
     if !config.numa && plugs {
@@ -271,7 +276,7 @@ fn repair(advice: &mut Advice, config: &mut VmConfig, places: &Where) {
 }
 
 /// Raises the number of vCPUs up to the wish, but not above the CPUs of the smallest node or of the VM's affinity.
-fn vcpu_step(config: &VmConfig, places: &Where, wish: Wish) -> Step {
+fn vcpu_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> Step {
     let mut step = Vec::new();
     if config.is_windows() {
         return Ok(step);
@@ -315,7 +320,7 @@ fn vcpu_step(config: &VmConfig, places: &Where, wish: Wish) -> Step {
 }
 
 /// Switches on memory modules if the wish exceeds the VM's memory.
-fn module_step(config: &VmConfig, places: &Where, wish: Wish) -> Step {
+fn module_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> Step {
     if config.hotplug.contains(&Hotplug::Memory) || wish.memory <= config.memory {
         return Ok(Vec::new());
     }

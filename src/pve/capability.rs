@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::advice::{Levers, Where, advise};
+use super::advice::{Levers, StartNodes, advise};
 use super::config_file::{Hotplug, VmConfig};
 use super::ladder::Ladder;
 use super::qmp::Answers;
@@ -35,7 +35,7 @@ pub struct Running<'a> {
 
 /// The largest size that the VM should be able to reach. The advised options depend on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Wish {
+pub struct TargetSize {
     /// CPU.
     pub cpu: Cores,
     /// Memory.
@@ -45,7 +45,11 @@ pub struct Wish {
 }
 
 /// The capabilities of a VM's levers. `wish` is the largest size that the administrator allows.
-pub fn capabilities(config: &VmConfig, running: Option<Running<'_>>, wish: Wish) -> Capabilities {
+pub fn capabilities(
+    config: &VmConfig,
+    running: Option<Running<'_>>,
+    wish: TargetSize,
+) -> Capabilities {
     let Some(running) = running else {
         return Capabilities::none("the VM does not run");
     };
@@ -66,7 +70,7 @@ pub fn capabilities(config: &VmConfig, running: Option<Running<'_>>, wish: Wish)
     }
 }
 
-fn vcpus(config: &VmConfig, running: &Running<'_>, wish: Wish) -> Capability {
+fn vcpus(config: &VmConfig, running: &Running<'_>, wish: TargetSize) -> Capability {
     if !config.is_x86() {
         return Capability::no("PVE plugs vCPUs on x86_64 only");
     }
@@ -95,7 +99,7 @@ fn vcpus(config: &VmConfig, running: &Running<'_>, wish: Wish) -> Capability {
     }
 }
 
-fn balloon(config: &VmConfig, running: &Running<'_>, wish: Wish) -> Capability {
+fn balloon(config: &VmConfig, running: &Running<'_>, wish: TargetSize) -> Capability {
     if !config.has_balloon() {
         return after_power_cycle(
             "the VM has no balloon device (balloon: 0)",
@@ -149,7 +153,7 @@ fn dimm(
     config: &VmConfig,
     running: &Running<'_>,
     ladder: &Ladder,
-    wish: Wish,
+    wish: TargetSize,
 ) -> (Capability, Arc<[Mib]>) {
     let no = |why: &str| (Capability::no(why), Arc::default());
     if config.virtiofs {
@@ -198,8 +202,13 @@ fn dimm(
 }
 
 /// The options to set for one lever, if the VM is started on this node.
-fn settings(config: &VmConfig, running: &Running<'_>, wish: Wish, lever: Levers) -> Vec<Setting> {
-    let places = Where::here(wish, running.host_bits);
+fn settings(
+    config: &VmConfig,
+    running: &Running<'_>,
+    wish: TargetSize,
+    lever: Levers,
+) -> Vec<Setting> {
+    let places = StartNodes::here(wish, running.host_bits);
     advise(config, &places, wish, lever).settings()
 }
 

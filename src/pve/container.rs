@@ -35,7 +35,7 @@ pub struct ContainerCgroup {
 
 /// The run state of a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Life {
+pub enum ContainerRunState {
     /// The container has running processes.
     Runs,
     /// All processes of the container are frozen (by `pct suspend`, or briefly by a backup).
@@ -115,16 +115,16 @@ impl ContainerCgroup {
     ///
     /// # Errors
     /// When the file cannot be read or parsed.
-    pub fn life(&self) -> Result<Life, ReadError> {
+    pub fn life(&self) -> Result<ContainerRunState, ReadError> {
         let path = self.path.join("cgroup.events");
         let text = match read_text(&path) {
-            Err(error) if error.is_missing() => return Ok(Life::Stopped),
+            Err(error) if error.is_missing() => return Ok(ContainerRunState::Stopped),
             text => text?,
         };
         match (value_of(&text, "populated"), value_of(&text, "frozen")) {
-            (Some(0), _) => Ok(Life::Stopped),
-            (Some(_), Some(1..)) => Ok(Life::Frozen),
-            (Some(_), _) => Ok(Life::Runs),
+            (Some(0), _) => Ok(ContainerRunState::Stopped),
+            (Some(_), Some(1..)) => Ok(ContainerRunState::Frozen),
+            (Some(_), _) => Ok(ContainerRunState::Runs),
             (None, _) => Err(lacks(&path, "populated")),
         }
     }
@@ -337,11 +337,11 @@ mod tests {
     #[test]
     fn a_group_that_is_gone_is_a_container_that_stopped() {
         let (_dir, gone) = container(&[]);
-        assert_eq!(gone.life().unwrap(), Life::Stopped);
+        assert_eq!(gone.life().unwrap(), ContainerRunState::Stopped);
         for (text, life) in [
-            ("populated 1\nfrozen 0\n", Life::Runs),
-            ("populated 1\nfrozen 1\n", Life::Frozen),
-            ("populated 0\nfrozen 0\n", Life::Stopped),
+            ("populated 1\nfrozen 0\n", ContainerRunState::Runs),
+            ("populated 1\nfrozen 1\n", ContainerRunState::Frozen),
+            ("populated 0\nfrozen 0\n", ContainerRunState::Stopped),
         ] {
             let (_dir, group) = container(&[("cgroup.events", text)]);
             assert_eq!(group.life().unwrap(), life);

@@ -32,8 +32,8 @@ mod trusted;
 pub mod vmlist;
 
 pub use crate::host::ReadError;
-pub use advice::{Advice, Levers, Where, advise};
-pub use capability::{Running, Wish, capabilities};
+pub use advice::{Advice, Levers, StartNodes, advise};
+pub use capability::{Running, TargetSize, capabilities};
 pub use certificate::{certificates_of, page_certificate};
 pub use cgroup::Cgroup;
 pub use config_file::{AddressBits, ContainerOptions, Hotplug, Hugepages, VmConfig};

@@ -25,7 +25,7 @@ const CALM: Duration = Duration::from_secs(3600);
 const SKIP_VALID: Duration = Duration::from_secs(30);
 
 /// The problems that were found in one tick, each with its VM.
-type Found = BTreeMap<Problem, (Option<VmRef>, EventKind)>;
+type TickProblems = BTreeMap<Problem, (Option<VmRef>, EventKind)>;
 
 /// A problem that has not ended.
 #[derive(Debug, Clone)]
@@ -171,7 +171,7 @@ impl Watch {
     /// Removes the problems that have ended, and returns the events for those that were reported.
     fn ended(
         &mut self,
-        found: &Found,
+        found: &TickProblems,
         snapshot: &Snapshot,
         plan: &Plan,
     ) -> Vec<(Option<VmRef>, EventKind)> {
@@ -208,10 +208,10 @@ impl Watch {
     }
 
     /// The problems of this tick.
-    fn find(&mut self, snapshot: &Snapshot, plan: &Plan, settings: &Settings) -> Found {
+    fn find(&mut self, snapshot: &Snapshot, plan: &Plan, settings: &Settings) -> TickProblems {
         let now = snapshot.at;
         let vm_ref = |id: VmId| snapshot.vms.get(&id).map(vm_ref);
-        let mut found = Found::new();
+        let mut found = TickProblems::new();
         let mut degraded = |problem: Problem, vm: Option<VmRef>, why: String| {
             let what = problem.to_string();
             found.insert(problem, (vm, EventKind::Degraded { what, why }));

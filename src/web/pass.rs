@@ -57,7 +57,7 @@ const ASKED: [&str; 13] = [
 const ANSWERED: [&str; 3] = ["content-type", "set-cookie", "retry-after"];
 
 /// The body of a response to a browser.
-pub(super) type Sent = BoxBody<Bytes, hyper::Error>;
+pub(super) type ResponseBody = BoxBody<Bytes, hyper::Error>;
 
 /// The reason why a request got no response from the agent.
 #[derive(Debug, thiserror::Error)]
@@ -104,7 +104,7 @@ pub(super) async fn pass_on(
     request: Request<Incoming>,
     from: IpAddr,
     places: &Arc<Semaphore>,
-) -> Result<Response<Sent>, PassError> {
+) -> Result<Response<ResponseBody>, PassError> {
     let packs = takes_packed(request.headers());
     let asked = ask(request, from).await?;
     let place = Arc::clone(places).try_acquire_owned()?;

@@ -25,7 +25,7 @@ use tokio_openssl::SslStream;
 
 use super::certificate::{self, Current};
 use super::page::Page;
-use super::pass::{Sent, pass_on};
+use super::pass::{ResponseBody, pass_on};
 use super::visitors::{CHANGE, Visitors};
 
 /// The time limit for the TLS handshake.
@@ -194,7 +194,11 @@ async fn converse(
     Ok(http.serve_connection(TokioIo::new(stream), service).await?)
 }
 
-async fn answer(shared: &Shared, peer: IpAddr, request: Request<Incoming>) -> Response<Sent> {
+async fn answer(
+    shared: &Shared,
+    peer: IpAddr,
+    request: Request<Incoming>,
+) -> Response<ResponseBody> {
     // The rate limit applies to all paths.
     let from = sender(&shared.options.proxies, peer, &request);
     let cost = if request.method().is_safe() {
@@ -281,14 +285,14 @@ fn login<T>(shared: &Shared, request: &Request<T>) -> String {
         .unwrap_or_else(|| "/".to_owned())
 }
 
-fn to_tls<T>(request: &Request<T>) -> Response<Sent> {
+fn to_tls<T>(request: &Request<T>) -> Response<ResponseBody> {
     match host(request) {
         Some((host, _)) => redirect(&format!("https://{host}/")),
         None => problem(StatusCode::BAD_REQUEST, "bad-request", "use https"),
     }
 }
 
-fn redirect(to: &str) -> Response<Sent> {
+fn redirect(to: &str) -> Response<ResponseBody> {
     let mut response = Response::new(full(Bytes::new()));
     *response.status_mut() = StatusCode::FOUND;
     if let Ok(to) = HeaderValue::from_str(to) {
@@ -298,7 +302,7 @@ fn redirect(to: &str) -> Response<Sent> {
 }
 
 /// An error in the format of the agent's API.
-fn problem(status: StatusCode, code: &str, message: &str) -> Response<Sent> {
+fn problem(status: StatusCode, code: &str, message: &str) -> Response<ResponseBody> {
     let mut response = Response::new(full(
         json!({ "message": message, "code": code }).to_string(),
     ));
@@ -308,7 +312,7 @@ fn problem(status: StatusCode, code: &str, message: &str) -> Response<Sent> {
     response
 }
 
-pub(super) fn full(body: impl Into<Bytes>) -> Sent {
+pub(super) fn full(body: impl Into<Bytes>) -> ResponseBody {
     Full::new(body.into())
         .map_err(|never| match never {})
         .boxed()

@@ -17,7 +17,7 @@ use vm_autoscale::cluster::{
     read_user_settings,
 };
 use vm_autoscale::decide::{Learned, VmLearned};
-use vm_autoscale::host::{CpuTimes, Memory};
+use vm_autoscale::host::{CpuTimes, NodeMemory};
 use vm_autoscale::model::{
     Event, EventKind, LearnedState, Moment, NodeName, OwnerSettings, Resource, VmId, VmPresence,
 };
@@ -197,7 +197,7 @@ fn read_kernel(data: &[u8]) {
         root.put(&root.layout.scope(vm).join(name), data);
     }
     let _ = black_box(CpuTimes::read(&root.layout.proc()));
-    let _ = black_box(Memory::read(&root.layout.proc()));
+    let _ = black_box(NodeMemory::read(&root.layout.proc()));
     let group = Cgroup::new(&root.layout, vm);
     let _ = black_box((
         group.cpu_stat(),

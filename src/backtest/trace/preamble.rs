@@ -20,12 +20,12 @@ impl Preamble {
             .strip_prefix('#')
             .ok_or_else(|| bad(format!("got {line:?}")))?;
         let missing = |key: &str| bad(format!("{key} is missing"));
-        let most = |most: f64, hint| Most {
+        let most = |most: f64, hint| UpperBound {
             value: most,
             why: ", as no VM has more",
             hint,
         };
-        let step = Most {
+        let step = UpperBound {
             value: LATEST_S,
             why: "",
             hint: "",
@@ -51,14 +51,14 @@ fn bad(why: String) -> TraceError {
 }
 
 /// The maximum of a number, with texts for the message.
-struct Most {
+struct UpperBound {
     value: f64,
     why: &'static str,
     hint: &'static str,
 }
 
 /// The number after `key=` in `words`.
-fn number(words: &str, key: &str, most: Most) -> Result<Option<f64>, TraceError> {
+fn number(words: &str, key: &str, most: UpperBound) -> Result<Option<f64>, TraceError> {
     let text = words
         .split_whitespace()
         .find_map(|word| word.strip_prefix(key)?.strip_prefix('='));
@@ -68,7 +68,7 @@ fn number(words: &str, key: &str, most: Most) -> Result<Option<f64>, TraceError>
     match text.parse::<f64>() {
         Ok(number) if number > 0.0 && number <= most.value => Ok(Some(number)),
         Ok(number) if number > most.value => {
-            let Most { value, why, hint } = most;
+            let UpperBound { value, why, hint } = most;
             Err(bad(format!(
                 "{key} must be {value} or less{why}, got {text:?}{hint}"
             )))

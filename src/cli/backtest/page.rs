@@ -4,7 +4,7 @@ use minijinja::{Environment, Error, Value, context};
 
 use super::plot::plot;
 use super::text::{length, percent, round, share_of_peak};
-use crate::backtest::report::{Comparison, Report, Summary, VmReport, Way};
+use crate::backtest::report::{Comparison, Report, SizingMethod, Summary, VmReport};
 use crate::model::{Resource, sanitize};
 use crate::present::counted;
 
@@ -64,28 +64,28 @@ fn resource(comparison: &Comparison) -> Value {
         Resource::Cpu => ("CPU", "CPU, core-hours"),
         Resource::Memory => ("memory", "Memory, GiB-hours"),
     };
-    let row = |way: Way| {
+    let row = |way: SizingMethod| {
         let bill = comparison.bill(way);
         let amounts = [bill.allocated, bill.slack, bill.unmet].map(round);
         let short = percent(bill.short, bill.hours);
         let cells = [&amounts[..], &[short, bill.changes.to_string()]].concat();
         context! { way => long_name(way), cells }
     };
-    let agent = comparison.bill(Way::Agent);
+    let agent = comparison.bill(SizingMethod::Agent);
     context! {
         name,
         unit,
         of_peak => format!("{:.0} %", share_of_peak(comparison)),
         short => percent(agent.short, agent.hours),
-        rows => Way::ALL.map(row).to_vec(),
+        rows => SizingMethod::ALL.map(row).to_vec(),
     }
 }
 
-fn long_name(way: Way) -> &'static str {
+fn long_name(way: SizingMethod) -> &'static str {
     match way {
-        Way::Agent => "vm-autoscale",
-        Way::Predecessor => "the rule of proxmox-vm-autoscale 1.7.2",
-        Way::FixedAtPeak => "fixed at the peak",
-        Way::FixedAtMax => "fixed at the maximum",
+        SizingMethod::Agent => "vm-autoscale",
+        SizingMethod::Predecessor => "the rule of proxmox-vm-autoscale 1.7.2",
+        SizingMethod::FixedAtPeak => "fixed at the peak",
+        SizingMethod::FixedAtMax => "fixed at the maximum",
     }
 }

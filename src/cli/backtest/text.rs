@@ -4,7 +4,7 @@ use anstyle::{AnsiColor, Style};
 
 use crate::backtest::bill::{Bill, SizeHistory};
 use crate::backtest::chart;
-use crate::backtest::report::{Comparison, Report, Summary, VmReport, Way};
+use crate::backtest::report::{Comparison, Report, SizingMethod, Summary, VmReport};
 use crate::backtest::trace::Demand;
 use crate::model::{Resource, sanitize};
 use crate::present::counted;
@@ -112,8 +112,8 @@ fn table(comparison: &Comparison) -> String {
         "  {dim}{what:<NAMES$}{:>11}{:>11}{:>11}{:>12}{:>10}{dim:#}\n",
         "ALLOCATED", "SLACK", "UNMET", "TIME SHORT", "CHANGES"
     );
-    for way in Way::ALL {
-        let style = if way == Way::Agent {
+    for way in SizingMethod::ALL {
+        let style = if way == SizingMethod::Agent {
             bold
         } else {
             Style::new()
@@ -145,7 +145,7 @@ fn verdict(total: &Summary) -> String {
         };
         let saved = 100.0 - share_of_peak(comparison);
         let word = if saved < 0.0 { "more" } else { "less" };
-        let agent = comparison.bill(Way::Agent);
+        let agent = comparison.bill(SizingMethod::Agent);
         let short = percent(agent.short, agent.hours);
         let saved = saved.abs().round();
         format!(
@@ -157,8 +157,8 @@ fn verdict(total: &Summary) -> String {
 
 /// The agent's allocation in percent of a size fixed at the peak.
 pub(super) fn share_of_peak(comparison: &Comparison) -> f64 {
-    let peak = comparison.bill(Way::FixedAtPeak).allocated;
-    100.0 * comparison.bill(Way::Agent).allocated / peak.max(f64::EPSILON)
+    let peak = comparison.bill(SizingMethod::FixedAtPeak).allocated;
+    100.0 * comparison.bill(SizingMethod::Agent).allocated / peak.max(f64::EPSILON)
 }
 
 /// Three significant digits at most.

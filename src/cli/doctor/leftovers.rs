@@ -10,7 +10,7 @@ use crate::cluster::{Copied, Mounted, Sources, VmFacts, larger_by_notes};
 use crate::host::Threads;
 use crate::model::{GuestKind, Moment, NodeName, OwnerSettings, Settings, VmId};
 use crate::paths::Layout;
-use crate::pve::container::Life;
+use crate::pve::container::ContainerRunState;
 use crate::pve::{ContainerCgroup, QemuProcess, VmConfig, VmList, pmxcfs};
 
 /// Adds the findings about the VMs of this node that are not `managed`, and returns notes about all VMs that can be copies or
@@ -104,7 +104,10 @@ async fn runs(layout: &Layout, vm: VmId, kind: GuestKind) -> bool {
     let layout = layout.clone();
     let is_stopped = move || match kind {
         GuestKind::Qemu => matches!(QemuProcess::find(&layout, vm), Ok(None)),
-        GuestKind::Lxc => matches!(ContainerCgroup::new(&layout, vm).life(), Ok(Life::Stopped)),
+        GuestKind::Lxc => matches!(
+            ContainerCgroup::new(&layout, vm).life(),
+            Ok(ContainerRunState::Stopped)
+        ),
     };
     THREADS.run(is_stopped).await != Ok(true)
 }

@@ -18,7 +18,7 @@ pub struct Spanned<T> {
 pub type SpannedList<T> = Spanned<Vec<Spanned<T>>>;
 
 /// The content of a key that accepts a value or a section.
-pub enum Given<'a, T> {
+pub enum ValueOrSection<'a, T> {
     /// A value.
     Value(Spanned<T>),
     /// A section.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::News;
+use super::HealthChange;
 use crate::notify::outage::Outage;
 
 /// The pause after the first failure. It doubles with each further failure.
@@ -51,11 +51,11 @@ impl Health {
     }
 
     /// Records a delivery. Returns news if the failure was reported.
-    pub(super) fn succeeded(&mut self, now: Instant) -> Option<News> {
+    pub(super) fn succeeded(&mut self, now: Instant) -> Option<HealthChange> {
         self.failures = 0;
         self.not_before = now;
         self.failing_since = None;
-        self.outage.worked(now).map(News::Works)
+        self.outage.worked(now).map(HealthChange::Works)
     }
 
     /// Records a failure with its reason `why`; `after` is the wait that the server requests. Returns news at once, or
@@ -66,7 +66,7 @@ impl Health {
         after: Option<Duration>,
         now: Instant,
         temporary: bool,
-    ) -> Option<News> {
+    ) -> Option<HealthChange> {
         self.failures = self.failures.saturating_add(1);
         let since = *self.failing_since.get_or_insert(now);
         let doubled = FIRST_PAUSE.saturating_mul(1 << (self.failures - 1).min(10));
@@ -76,6 +76,6 @@ impl Health {
         let pause = doubled.min(LONGEST_PAUSE).mul_f64(jitter);
         self.not_before = now + pause.max(requested.min(LONGEST_PAUSE));
         let lasts = !temporary || self.failures >= PATIENCE;
-        (lasts && self.outage.failed(since, now)).then(|| News::Failing(why.to_owned()))
+        (lasts && self.outage.failed(since, now)).then(|| HealthChange::Failing(why.to_owned()))
     }
 }

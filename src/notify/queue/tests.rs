@@ -56,7 +56,7 @@ impl Story {
         }
     }
 
-    fn answer(&mut self, answer: &Answer) -> Option<News> {
+    fn answer(&mut self, answer: &Answer) -> Option<HealthChange> {
         self.queue.settle(answer, self.now)
     }
 
@@ -288,9 +288,12 @@ fn a_failing_channel_is_reported_once_and_its_recovery_once() {
         news.extend(story.answer(&Answer::retry("cannot be reached", false)));
         story.later(Duration::from_secs(3600)).sent();
     }
-    assert_eq!(news, [News::Failing("cannot be reached".to_owned())]);
+    assert_eq!(
+        news,
+        [HealthChange::Failing("cannot be reached".to_owned())]
+    );
     let news = story.answer(&Answer::Delivered);
-    assert_eq!(news, Some(News::Works(story.now - start)));
+    assert_eq!(news, Some(HealthChange::Works(story.now - start)));
 }
 
 #[test]
@@ -299,7 +302,7 @@ fn a_wrong_token_is_reported_at_once_and_nothing_is_lost() {
     story.push(refused(101, "no"));
     story.later(3 * SECOND).sent();
     let news = story.answer(&Answer::refused("answered 401"));
-    assert_eq!(news, Some(News::Failing("answered 401".to_owned())));
+    assert_eq!(news, Some(HealthChange::Failing("answered 401".to_owned())));
     for _ in 0..100 {
         story.later(Duration::from_secs(3600)).sent();
         assert_eq!(story.answer(&Answer::refused("answered 401")), None);
@@ -316,13 +319,16 @@ fn a_rejected_message_does_not_block_the_next() {
     story.push(refused(101, "no"));
     for _ in 0..REJECTIONS - 1 {
         story.later(Duration::from_secs(3600)).sent();
-        let gave_up = matches!(story.answer(&too_large), Some(News::GaveUp(..)));
+        let gave_up = matches!(story.answer(&too_large), Some(HealthChange::GaveUp(..)));
         assert!(!gave_up);
     }
     story.push(refused(102, "no"));
     story.later(Duration::from_secs(3600)).sent();
     let news = story.answer(&too_large);
-    assert_eq!(news, Some(News::GaveUp(1, "answered 413".to_owned())));
+    assert_eq!(
+        news,
+        Some(HealthChange::GaveUp(1, "answered 413".to_owned()))
+    );
     assert_eq!(ids(&story.later(MINUTE).sent()), [2]);
 }
 
@@ -362,7 +368,7 @@ fn every_event_is_accounted_for_exactly_once() {
                 return;
             };
             let news = story.answer(answer);
-            if *answer == Answer::Delivered || matches!(news, Some(News::GaveUp(..))) {
+            if *answer == Answer::Delivered || matches!(news, Some(HealthChange::GaveUp(..))) {
                 done.extend(ids(&batch));
             }
         };

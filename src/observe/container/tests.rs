@@ -13,7 +13,7 @@ fn memory(change: impl FnOnce(&mut ContainerMemory)) -> ContainerMemory {
     memory
 }
 
-fn signs(change: impl FnOnce(&mut ContainerMemory)) -> Signs {
+fn signs(change: impl FnOnce(&mut ContainerMemory)) -> ContainerShortageSigns {
     let mut watched = WatchedContainer::default();
     let mut point = OwnClock::start().now();
     watched.compare(memory(|_| {}), point);
@@ -25,8 +25,11 @@ fn signs(change: impl FnOnce(&mut ContainerMemory)) -> Signs {
 
 #[test]
 fn cache_that_is_read_again_is_shortage_and_a_hit_limit_alone_is_none() {
-    assert_eq!(signs(|_| {}), Signs::default());
-    assert_eq!(signs(|m| m.refaults += 500), Signs::default());
+    assert_eq!(signs(|_| {}), ContainerShortageSigns::default());
+    assert_eq!(
+        signs(|m| m.refaults += 500),
+        ContainerShortageSigns::default()
+    );
     assert!(signs(|m| m.refaults += 5000).short);
     assert!(signs(|m| m.stalled = Duration::from_millis(100)).short);
     let killed = signs(|m| m.out_of_memory = 1);
@@ -43,10 +46,10 @@ fn programs_at_limits_of_their_own_leave_the_container_calm() {
         before.limit = 1 << 30;
         let mut now = before;
         change(&mut now);
-        Signs::between(&before, &now, Duration::from_secs(1))
+        ContainerShortageSigns::between(&before, &now, Duration::from_secs(1))
     };
     let docker = roomy(|m| (m.refaults, m.stalled) = (90_000, Duration::from_secs(1)));
-    assert_eq!(docker, Signs::default());
+    assert_eq!(docker, ContainerShortageSigns::default());
     let own = roomy(|m| m.out_of_memory = 1);
     assert!(own.short && own.out_of_memory);
     // The program that filled the container has ended meanwhile.
@@ -74,5 +77,5 @@ fn a_start_is_seen_by_the_cpu_time() {
 #[test]
 fn a_container_that_was_started_anew_is_not_short() {
     let anew = signs(|m| *m = ContainerMemory::default());
-    assert_eq!(anew, Signs::default());
+    assert_eq!(anew, ContainerShortageSigns::default());
 }

@@ -11,15 +11,15 @@ const ALL: Levers = Levers {
     balloon: true,
 };
 
-fn wish(cpus: u32) -> Wish {
-    Wish {
+fn wish(cpus: u32) -> TargetSize {
+    TargetSize {
         cpu: Cores::whole(16),
         memory: Mib::gib(64),
         host_cpus: cpus,
     }
 }
 
-fn places(cpus: u32, others: &[(&str, Option<u32>)]) -> Where {
+fn places(cpus: u32, others: &[(&str, Option<u32>)]) -> StartNodes {
     let node = |cpus| StartNode {
         cpus,
         address_bits: Some(46),
@@ -27,13 +27,13 @@ fn places(cpus: u32, others: &[(&str, Option<u32>)]) -> Where {
     let others = others
         .iter()
         .map(|(name, cpus)| ((*name).to_owned(), node(*cpus)));
-    Where {
+    StartNodes {
         here: node(Some(cpus)),
         others: others.collect(),
     }
 }
 
-fn advice(config: &str, places: &Where) -> Advice {
+fn advice(config: &str, places: &StartNodes) -> Advice {
     advise(&VmConfig::parse(config), places, wish(6), ALL)
 }
 

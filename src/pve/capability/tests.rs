@@ -4,7 +4,7 @@ use super::*;
 use crate::pve::qmp::{Balloon, GuestStats, MemorySize, Status};
 
 const NOW: Moment = Moment::from_millis(1_800_000_000_000);
-const WISH: Wish = Wish {
+const WISH: TargetSize = TargetSize {
     cpu: Cores::whole(8),
     memory: Mib::gib(16),
     host_cpus: 16,

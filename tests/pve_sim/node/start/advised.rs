@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use vm_autoscale::model::{Cores, Mib};
-use vm_autoscale::pve::{Levers, StartNode, VmConfig, Where, Wish, advise};
+use vm_autoscale::pve::{Levers, StartNode, StartNodes, TargetSize, VmConfig, advise};
 
 use super::*;
 
@@ -106,11 +106,11 @@ fn followed(text: &str) -> Option<(Config, usize)> {
         cpus: Some(CPUS),
         address_bits: Some(48),
     };
-    let places = Where {
+    let places = StartNodes {
         here: node,
         others: Vec::new(),
     };
-    let wish = Wish {
+    let wish = TargetSize {
         cpu: Cores::whole(16),
         memory: Mib::gib(48),
         host_cpus: CPUS,
