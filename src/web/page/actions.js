@@ -27,10 +27,10 @@ function failed({message, code, data}) {
 }
 
 /**
- * A button that sends a command. If `confirm` (a sentence) is set, it asks for confirmation first. `told` converts the
- * response to a sentence; `after` gets the outcome: `{kind, text}`.
+ * A button that sends a command. If `confirm` (a sentence) is set, it asks for confirmation first. `answerText`
+ * converts the response to a sentence; `after` gets the outcome: `{kind, text}`.
  */
-export function Order({label, path, method = 'POST', body, confirm, told, after, kind = ''}) {
+export function Order({label, path, method = 'POST', body, confirm, answerText, after, kind = ''}) {
   const [isAsking, setAsking] = useState(false);
   const [isBusy, setBusy] = useState(false);
   const give = async () => {
@@ -39,7 +39,7 @@ export function Order({label, path, method = 'POST', body, confirm, told, after,
     const done = (answer) => {
       if (answer?.waits) return {kind: 'warn', text: `The agent goes on with it: ${answer.waits}`};
       const isDone = !Array.isArray(answer) || answer.every(({outcome}) => outcome == 'applied');
-      return {kind: isDone ? 'good' : 'warn', text: told(answer)};
+      return {kind: isDone ? 'good' : 'warn', text: answerText(answer)};
     };
     const outcome = await ask(path, method, body).then(done).catch(failed);
     setBusy(false);
@@ -84,7 +84,7 @@ export function Apply({one, vm, may, after}) {
     path=${`${place(vm)}/apply`}
     body=${{resource: of, expect: [{from, to}]}}
     confirm=${isLess && `${sentence(named(vm))} (${one.name}) gets less: ${tagged(from)} → ${tagged(to)}.`}
-    told=${(all) => `${sentence(named(vm))}: ${changes(all)}`}
+    answerText=${(all) => `${sentence(named(vm))}: ${changes(all)}`}
     after=${after}
   />`;
 }
@@ -111,7 +111,7 @@ export function Hints({vm, may, after}) {
           <div>At least <strong>${tagged(hint.at_least)}</strong> until <${Time} at=${hint.until} />
             <p class="soft">${hint.by}${hint.reason && `: ${hint.reason}`}</p></div>
           ${isOffered.includes(Object.keys(hint.at_least)[0]) &&
-          html`<${Order} label="Withdraw" method="DELETE" path=${`${place(vm)}/hints`} told=${() => 'Withdrawn'} after=${after}
+          html`<${Order} label="Withdraw" method="DELETE" path=${`${place(vm)}/hints`} answerText=${() => 'Withdrawn'} after=${after}
             body=${{resource: Object.keys(hint.at_least)[0], name: hint.name ?? '', by: hint.by}} />`}
         </li>`,
       )}
@@ -129,7 +129,7 @@ export function Hints({vm, may, after}) {
           ${Object.entries(LASTS).map(([seconds, label]) => html`<option value=${seconds}>${label}</option>`)}
         </select></label>
       <label class="wide">Reason <input maxlength="200" placeholder="nightly build" value=${given.reason} onInput=${set('reason')} /></label>
-      <${Order} label="Give hint" path=${`${place(vm)}/hints`} body=${body} told=${() => 'The hint is valid'} after=${after} />
+      <${Order} label="Give hint" path=${`${place(vm)}/hints`} body=${body} answerText=${() => 'The hint is valid'} after=${after} />
     </div>`}
   </section>`;
 }
@@ -153,7 +153,7 @@ export function Pause({session, state, after}) {
     kind="main"
     path=${`${path}/pause`}
     body=${{reason}}
-    told=${() => 'Paused'}
+    answerText=${() => 'Paused'}
     after=${close}
   />`;
   return html`<button type="button" class="small" onClick=${() => setOpen(true)}>Pause…</button>
@@ -178,6 +178,6 @@ export function Paused({session, pause, after}) {
       <strong>Paused${pause.cluster ? ' in the whole cluster' : ''}</strong> by ${pause.by}${pause.reason && `: ${pause.reason}`}.
       ${' '}The agent changes no VM.
     </p>
-    ${may && html`<${Order} label="Resume" path=${`${scope}/resume`} told=${() => 'Resumed'} after=${after} />`}
+    ${may && html`<${Order} label="Resume" path=${`${scope}/resume`} answerText=${() => 'Resumed'} after=${after} />`}
   <//>`;
 }

@@ -7,7 +7,7 @@ import {amount, bare, clock, look, range, sentence, size} from './show.js';
 /** The largest distance between the pointer and the events that it shows, and between events with one mark, in pixels. */
 const NEAR = 10;
 /** The largest number of events beside the pointer. */
-const MOST_TOLD = 6;
+const MAX_TOOLTIP_EVENTS = 6;
 /** The kinds of events, the most important first: its mark hides those near it. */
 const RANKS = ['bad', 'warn', 'grew', 'shrank', 'good', 'person', 'info'];
 /** The steps of the axis for memory, in MiB: round numbers of GiB. */
@@ -73,7 +73,7 @@ export function Chart({label, times, series, limits, events, onZoom}) {
     <div class="plot" ref=${box} role="img" aria-label=${`${label}: ${spread}`}></div>
     ${event &&
     html`<input type="range" class="hidden" min="0" max=${last} value=${Math.min(chosen, last)} aria-label=${`Events of ${label}`}
-      aria-valuetext=${told(event)} onFocus=${point} onInput=${point} onBlur=${() => drawn.current.setCursor({left: -10, top: -10})} />`}
+      aria-valuetext=${eventText(event)} onFocus=${point} onInput=${point} onBlur=${() => drawn.current.setCursor({left: -10, top: -10})} />`}
     ${tip && html`<div class="tip ${tip.side}" style=${{left: `${tip.left}px`}} aria-hidden="true">${tip.lines.map((line) => html`<p>${line}</p>`)}</div>`}
     <figcaption>
       <span class="key need">Need</span><span class="key peak">Peak</span><span class="key has">Allocation</span>
@@ -87,7 +87,7 @@ export function Chart({label, times, series, limits, events, onZoom}) {
 }
 
 /** The time and the text of an event. */
-const told = (event) => `${clock(event.at)} ${sentence(bare(event.text))}`;
+const eventText = (event) => `${clock(event.at)} ${sentence(bare(event.text))}`;
 
 /** The limits at each time. If the agent did not record them, these are the present ones. */
 function limitsOf(times, series, limits) {
@@ -113,7 +113,7 @@ function Table({label, times, series, events}) {
     <th scope="row">${clock(time * 1000)}</th>
     ${[series.need, series.peak, series.has].map((column) => html`<td>${size(series.unit, column[i])}</td>`)}
     ${series.max && html`<td>${range(series.unit, series.min[i], series.max[i])}</td>`}
-    <td>${changes.get(i)?.map((event) => html`<p>${told(event)}</p>`)}</td>
+    <td>${changes.get(i)?.map((event) => html`<p>${eventText(event)}</p>`)}</td>
   </tr>`;
   return html`<div ref=${anchor} class="scroll" tabindex="0" role="region" aria-label=${`${label} as a table`}>
     ${isOpen &&
@@ -172,7 +172,7 @@ function draw(box, {times, series, bounds: {min, max}, events, onZoom, setTip}) 
             plot.setSelect({left: 0, width: 0, top: 0, height: 0}, false);
           },
         ],
-        setCursor: [(plot) => setTip(tell(plot, marks, {times, step, series}))],
+        setCursor: [(plot) => setTip(tooltipAt(plot, marks, {times, step, series}))],
       },
     },
     [[...times, end], ...[max, min, series.has, series.peak, series.need].map(toEnd)],
@@ -218,7 +218,7 @@ function signs(plot, byRank) {
 }
 
 /** The text beside the pointer: the values, and the events near it. */
-function tell(plot, marks, {times, step, series}) {
+function tooltipAt(plot, marks, {times, step, series}) {
   const {left} = plot.cursor;
   if (!(left >= 0)) return;
   const index = Math.min(Math.max(0, Math.floor((plot.posToVal(left, 'x') - times[0]) / step)), times.length - 1);
@@ -230,8 +230,8 @@ function tell(plot, marks, {times, step, series}) {
       ? 'Unknown, or the VM did not run'
       : `Needed ${of(series.need)} (at most ${of(series.peak)}) of ${amount(series.unit, series.has[index])}`;
   const limits = series.max?.[index] != null && `Limits: ${range(series.unit, series.min[index], series.max[index])}`;
-  const events = near.slice(0, MOST_TOLD).sort((a, b) => a.at - b.at).map(({event, sign}) => `${sign} ${told(event)}`);
-  const more = near.length > MOST_TOLD && `and ${near.length - MOST_TOLD} more events: look closer`;
+  const events = near.slice(0, MAX_TOOLTIP_EVENTS).sort((a, b) => a.at - b.at).map(({event, sign}) => `${sign} ${eventText(event)}`);
+  const more = near.length > MAX_TOOLTIP_EVENTS && `and ${near.length - MAX_TOOLTIP_EVENTS} more events: look closer`;
   const isRight = left > plot.over.clientWidth / 2;
   return {
     left: plot.over.offsetLeft + left,

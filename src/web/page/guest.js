@@ -8,7 +8,7 @@ import {OfGuest} from './ledger.js';
 import {Limits} from './limits.js';
 import {Older} from './pages.js';
 import {Recommendation} from './overview.js';
-import {Events, Failure, Reading, Time, Told, amount, clock, named, place, range, sentence, size, tagged} from './show.js';
+import {Events, Failure, Reading, Time, TextWithCommands, amount, clock, named, place, range, sentence, size, tagged} from './show.js';
 
 /** The time spans that the user can select, in seconds. */
 const SPANS = {hour: 3600, '6 hours': 21600, day: 86400, week: 604800, month: 2678400, year: 31622400};
@@ -55,7 +55,7 @@ export function Guest({vmid, query, live, session}) {
             kind="danger"
             path=${`${place(vm)}/release`}
             confirm=${`${sentence(named(vm))} (${vm.name}) gets its own settings back, and the agent stops managing it.`}
-            told=${({commands}) => `Released${commands.length ? `: ${commands.join('; ')}` : ''}`}
+            answerText=${({commands}) => `Released${commands.length ? `: ${commands.join('; ')}` : ''}`}
             after=${live.refresh}
           />
         </section>`}
@@ -80,9 +80,9 @@ function Timeline({vm, query, news, minute}) {
   }, [vm.vmid, span, zoom, query.toString(), zoom || minute]);
   const latest = useData(path);
   const shown = useKept(latest.data, `${vm.vmid}${query}`);
-  const told = useData(marks, news);
+  const eventData = useData(marks, news);
   // The timeline is shown even if its events cannot be read.
-  const events = useKept(told.data ?? (told.problem && NONE), `${vm.vmid}${query}`);
+  const events = useKept(eventData.data ?? (eventData.problem && NONE), `${vm.vmid}${query}`);
   const trends = useData(`${place(vm)}/trends`).data;
   const times = useMemo(() => shown?.throttled.map((_, i) => Date.parse(shown.from) / 1000 + i * shown.step), [shown]);
   const go = (more) => (location.hash = `#/vm/${vm.vmid}?${new URLSearchParams(more)}`);
@@ -165,7 +165,7 @@ function Explained({of, trend}) {
   const fixed = trend?.fixed_size;
   return html`<ul class="explained">
     <li><strong>${sentence(of.why)}.</strong></li>
-    ${acts_when && html`<li>Acts when: <${Told} text=${acts_when} />.</li>`}
+    ${acts_when && html`<li>Acts when: <${TextWithCommands} text=${acts_when} />.</li>`}
     ${peaks.map((peak) => html`<li>Usually needs ${tagged(peak.needs)} from ${peak.at}, ${peak.days}.</li>`)}
     ${fixed?.days >= 1 &&
     html`<li>Without the agent: ${fixed.at_least ? 'at least ' : ''}${amount(of.unit, fixed.for_99_percent)} would have been
@@ -178,12 +178,12 @@ function Explained({of, trend}) {
 function Doctor({vm}) {
   const {data, problem} = useData(`${place(vm)}/doctor`);
   const found = data?.vms.find((one) => one.vmid == vm.vmid);
-  const told = found && [...found.faults, ...found.attention, ...(found.hints ?? [])];
+  const findings = found && [...found.faults, ...found.attention, ...(found.hints ?? [])];
   return html`<section class="card">
     <h2>Settings and advice</h2>
     <${Failure} problem=${problem} />
     ${!data && !problem && html`<p class="soft" role="status">Examining the VM…</p>`}
-    ${told?.map((text) => html`<p key=${text}><${Told} text=${sentence(text)} /></p>`)}
-    ${told?.length == 0 && html`<p class="soft">Nothing limits the agent here.</p>`}
+    ${findings?.map((text) => html`<p key=${text}><${TextWithCommands} text=${sentence(text)} /></p>`)}
+    ${findings?.length == 0 && html`<p class="soft">Nothing limits the agent here.</p>`}
   </section>`;
 }

@@ -28,7 +28,7 @@ function Limit({vm, resource, canSet, after}) {
   const value = (word) => given[word] ?? (limit?.[word] == null ? '' : limit[word] / factor);
   const asked = words.filter((word) => value(word) !== '').map((word) => [word, resource == 'cpu' ? +value(word) : Math.round(value(word) * factor)]);
   const path = `${place(vm)}/limits`;
-  const told = Object.keys(WORDS).filter((word) => limit?.[word] != null).map((word) => `${WORDS[word]} ${amount(unit, limit[word])}`);
+  const limitTexts = Object.keys(WORDS).filter((word) => limit?.[word] != null).map((word) => `${WORDS[word]} ${amount(unit, limit[word])}`);
   // The fields show the valid limits again, which others can change as well.
   const done = (outcome) => {
     if (outcome.kind != 'bad') setGiven({});
@@ -36,9 +36,9 @@ function Limit({vm, resource, canSet, after}) {
   };
   return html`${limit &&
     html`<div class="recommendation">
-      <div><strong>${sentence(told.join(', '))}</strong>${limit.until && html` until <${Time} at=${limit.until} />`}
+      <div><strong>${sentence(limitTexts.join(', '))}</strong>${limit.until && html` until <${Time} at=${limit.until} />`}
         <p class="soft">${limit.by}</p></div>
-      ${canSet && html`<${Order} label="Remove" method="DELETE" path=${path} body=${{resource}} told=${() => 'Removed'} after=${after} />`}
+      ${canSet && html`<${Order} label="Remove" method="DELETE" path=${path} body=${{resource}} answerText=${() => 'Removed'} after=${after} />`}
     </div>`}
     ${words.length > 0 &&
     html`<div class="fields">
@@ -50,6 +50,6 @@ function Limit({vm, resource, canSet, after}) {
       })}
       <${Order} label=${`Limit ${resource == 'cpu' ? 'CPU' : 'memory'}`} method="PUT" path=${path}
         body=${{[resource]: Object.fromEntries(asked), until: limit?.until}}
-        told=${() => 'The limits are valid'} after=${done} />
+        answerText=${() => 'The limits are valid'} after=${done} />
     </div>`}`;
 }

@@ -206,7 +206,7 @@ export function useLive(session) {
     if (!user || !isVisible) return;
     let stream, retry, due;
     let fetched = 0;
-    let heard = Date.now();
+    let lastMessageAt = Date.now();
     let [asked, shown] = [0, 0];
     let isOpen = true;
     const put = (more) => isOpen && setLive((old) => ({...old, ...more}));
@@ -239,7 +239,7 @@ export function useLive(session) {
       stream = new EventSource('/api/v1/events/stream');
       stream.addEventListener('tick', (event) => {
         const {at} = JSON.parse(event.data);
-        heard = Date.now();
+        lastMessageAt = Date.now();
         if (isOpen) setLive((old) => ({...old, at, interval: old.at ? Date.parse(at) - Date.parse(old.at) : undefined}));
         if (Date.now() - fetched > REFRESH) fetchState();
       });
@@ -254,8 +254,8 @@ export function useLive(session) {
     listen();
     // After the computer has slept, the stream can be dead without an error.
     const watch = setInterval(() => {
-      if (!(Date.now() - heard > patience.current)) return;
-      heard = Date.now();
+      if (!(Date.now() - lastMessageAt > patience.current)) return;
+      lastMessageAt = Date.now();
       stream.close();
       clearTimeout(retry);
       listen();

@@ -155,10 +155,10 @@ export function Vms({vms, own}) {
 /** The reasons for which a VM does not have what it needs, and the settings that wait for a power cycle. */
 function Waiting({vm}) {
   const all = vm.cpu.why == vm.memory.why ? [['', vm.cpu]] : [['CPU: ', vm.cpu], ['Memory: ', vm.memory]];
-  const told = all.filter(([, of]) => !CALM.includes(of.reason.code));
-  return html`${told.map(([label, of]) => html`<p key=${label} class=${standsOut(of) ? '' : 'soft'}>${label}${label ? of.why : sentence(of.why)}</p>`)}
+  const notable = all.filter(([, of]) => !CALM.includes(of.reason.code));
+  return html`${notable.map(([label, of]) => html`<p key=${label} class=${standsOut(of) ? '' : 'soft'}>${label}${label ? of.why : sentence(of.why)}</p>`)}
     ${vm.pending.length > 0 && html`<p>Waits for a power cycle: ${vm.pending.join(', ')}</p>`}
-    ${!told.length && !vm.pending.length && html`<p class="soft">Has what it needs</p>`}`;
+    ${!notable.length && !vm.pending.length && html`<p class="soft">Has what it needs</p>`}`;
 }
 
 function Row({vm, own}) {

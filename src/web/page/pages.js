@@ -3,7 +3,7 @@
 import {html, useState} from './preact.js';
 import {useData} from './live.js';
 import {Given, Vms} from './overview.js';
-import {Events, Failure, Name, Notice, Time, Told, sentence, tagged} from './show.js';
+import {Events, Failure, Name, Notice, Time, TextWithCommands, sentence, tagged} from './show.js';
 
 const Waits = ({for: what}) => html`<p class="soft" role="status">${what}…</p>`;
 
@@ -89,7 +89,7 @@ export function Doctor() {
   const {data, problem, when} = useData('doctor', round);
   if (!data) return problem ? html`<${Failure} problem=${problem} />` : html`<${Waits} for="Examining the node and its VMs, which takes some seconds" />`;
   const {node, notes, attention, vms, summary} = data;
-  const line = (kind, text) => html`<${Notice} kind=${kind} key=${text}><${Told} text=${sentence(text)} /><//>`;
+  const line = (kind, text) => html`<${Notice} kind=${kind} key=${text}><${TextWithCommands} text=${sentence(text)} /><//>`;
   // The checks of the node also name the problems of VMs: `VM 101: …`.
   const hasProblem = ({vmid}) => node.some(({ok, message}) => !ok && message.match(/^(?:VM|CT) (\d+): /)?.[1] == vmid);
   const isAmiss = (vm) => vm.faults.length || vm.attention.length;

@@ -110,7 +110,7 @@ export const Failure = ({problem}) => problem && html`<${Notice} kind="bad">${se
  * A text in which command lines can be copied: those in backticks, and `qm set …`, `pct set …`, `pvesh set …` at its
  * end.
  */
-export function Told({text}) {
+export function TextWithCommands({text}) {
   const parts = text.split(/`([^`]+)`|((?:qm|pct|pvesh) set .+)$/);
   return parts.map((part, index) => part && (index % 3 ? html`<${Command} line=${part} />` : part));
 }
