@@ -347,33 +347,6 @@ impl Executor {
         edits.extend(self.pct.take_edits());
         edits
     }
-
-    /// Reverts a value that waits for a power cycle, because the change was meant to take effect now.
-    async fn revert(
-        &self,
-        actuator: &impl Actuator,
-        change: &Change,
-        option: &str,
-        outcome: &mut Outcome,
-    ) {
-        let (vm, program) = (change.vm, change.lever.guest().program());
-        let reverted = match self.slots.next_slot().await {
-            Ok(slot) => slot.during(actuator.revert(vm, option)).await,
-            Err(why) => format!(
-                "the pending value was not reverted ({why}); run: {program} set {vm} --revert {option}"
-            ),
-        };
-        let note = format!("; {reverted}");
-        match outcome {
-            Outcome::Pending(why)
-            | Outcome::Partial(why)
-            | Outcome::Refused(why)
-            | Outcome::Unknown(why) => {
-                *why += &note;
-            }
-            Outcome::Applied | Outcome::Undone(_) | Outcome::Skipped(_) => {}
-        }
-    }
 }
 
 /// Reads the value until it reaches the target or the time is over.

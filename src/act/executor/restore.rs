@@ -14,7 +14,7 @@ use crate::act::lxc::Group;
 use crate::act::setter::SetError;
 use crate::cluster::restore::{Step, again};
 use crate::cluster::{VmFacts, end_release, larger_by_notes, remove_user_settings, text_of};
-use crate::model::{GuestKind, Mib, Moment, SizeOption, VmId};
+use crate::model::{Change, GuestKind, Mib, Moment, Outcome, SizeOption, VmId};
 use crate::pve::pmxcfs;
 
 /// The time limit for reading settings back.
@@ -38,6 +38,33 @@ impl Executor {
             setter.order(vm, options).await
         };
         slot.during(work).await
+    }
+
+    /// Reverts a value that waits for a power cycle, because the change was meant to take effect now.
+    pub(super) async fn revert(
+        &self,
+        actuator: &impl Actuator,
+        change: &Change,
+        option: &str,
+        outcome: &mut Outcome,
+    ) {
+        let (vm, program) = (change.vm, change.lever.guest().program());
+        let reverted = match self.slots.next_slot().await {
+            Ok(slot) => slot.during(actuator.revert(vm, option)).await,
+            Err(why) => format!(
+                "the pending value was not reverted ({why}); run: {program} set {vm} --revert {option}"
+            ),
+        };
+        let note = format!("; {reverted}");
+        match outcome {
+            Outcome::Pending(why)
+            | Outcome::Partial(why)
+            | Outcome::Refused(why)
+            | Outcome::Unknown(why) => {
+                *why += &note;
+            }
+            Outcome::Applied | Outcome::Undone(_) | Outcome::Skipped(_) => {}
+        }
     }
 
     /// Reverts values that wait for a power cycle after a change. Returns a sentence about each result.
