@@ -122,17 +122,7 @@ impl Shared {
         if let Some(problem) = silent {
             return Err(problem);
         }
-
-        // The collection is `Some` only if no alert was accepted.
-        let refused = all.iter().map(|taken| taken.problem.as_deref());
-        match refused.collect::<Option<Vec<&str>>>() {
-            // If this node found no problem, another node has refused all alerts.
-            Some(whys) => Err(first.unwrap_or_else(|| {
-                let why = whys.first().copied().unwrap_or_default();
-                Problem::new(ProblemCode::BadRequest, why.to_owned())
-            })),
-            None => data(&all),
-        }
+        answer_to_sender(&all, first)
     }
 
     /// Passes `alerts` on to the agent of `node`, and returns the result for each.
@@ -167,6 +157,20 @@ impl Shared {
             Ok(problem) => Ok(of_all(&problem.message)),
             Err(_) => Err(unavailable(&format!("the answer was {status}"))),
         }
+    }
+}
+
+/// The response with the results of `all` alerts. If all were refused, the error is this node's `first` problem.
+fn answer_to_sender(all: &[Taken], first: Option<Problem>) -> Result<Answered, Problem> {
+    // The collection is `Some` only if no alert was accepted.
+    let refused = all.iter().map(|taken| taken.problem.as_deref());
+    match refused.collect::<Option<Vec<&str>>>() {
+        // If this node found no problem, another node has refused all alerts.
+        Some(whys) => Err(first.unwrap_or_else(|| {
+            let why = whys.first().copied().unwrap_or_default();
+            Problem::new(ProblemCode::BadRequest, why.to_owned())
+        })),
+        None => data(&all),
     }
 }
 

@@ -59,42 +59,14 @@ impl Order {
             },
             Self::Release(vmid) => Command::Release { vmid },
             Self::CancelRelease(vmid) => Command::CancelRelease { vmid },
-            Self::Hint(vmid) => {
-                let cpu = fields.take("cpu")?.map(Amount::Cpu);
-                let memory = fields.take("memory")?.map(Amount::Memory);
-                let at_least: Vec<Amount> = cpu.into_iter().chain(memory).collect();
-                if at_least.is_empty() {
-                    let why =
-                        "a hint needs the cores (cpu) or the MiB (memory) that the VM will need";
-                    return Err(Problem::field("cpu", why.to_owned()));
-                }
-                Command::Hint {
-                    vmid,
-                    at_least,
-                    lasts: Duration::from_secs(fields.required("for")?),
-                    reason: fields.take("reason")?.unwrap_or_default(),
-                    name: fields.take("name")?.unwrap_or_default(),
-                }
-            }
+            Self::Hint(vmid) => hint(vmid, &mut fields)?,
             Self::Withdraw(vmid) => Command::Withdraw {
                 vmid,
                 resource: fields.take("resource")?,
                 name: fields.take("name")?,
                 by: fields.take("by")?,
             },
-            Self::Limit(vmid) => {
-                let (cpu, memory) = (fields.take("cpu")?, fields.take("memory")?);
-                if cpu.is_none() && memory.is_none() {
-                    let why = "the request needs limits for cpu (cores) or memory (MiB)";
-                    return Err(Problem::field("cpu", why.to_owned()));
-                }
-                Command::Limit {
-                    vmid,
-                    cpu,
-                    memory,
-                    until: fields.take("until")?,
-                }
-            }
+            Self::Limit(vmid) => limit(vmid, &mut fields)?,
             Self::Unlimit(vmid) => Command::Unlimit {
                 vmid,
                 resource: fields.take("resource")?,
@@ -117,6 +89,39 @@ impl Order {
             Self::Resume(_) | Self::Reload | Self::Release(_) | Self::CancelRelease(_) => &[],
         }
     }
+}
+
+/// Reads a hint for `vmid` from `fields`.
+fn hint(vmid: VmId, fields: &mut Fields) -> Result<Command, Problem> {
+    let cpu = fields.take("cpu")?.map(Amount::Cpu);
+    let memory = fields.take("memory")?.map(Amount::Memory);
+    let at_least: Vec<Amount> = cpu.into_iter().chain(memory).collect();
+    if at_least.is_empty() {
+        let why = "a hint needs the cores (cpu) or the MiB (memory) that the VM will need";
+        return Err(Problem::field("cpu", why.to_owned()));
+    }
+    Ok(Command::Hint {
+        vmid,
+        at_least,
+        lasts: Duration::from_secs(fields.required("for")?),
+        reason: fields.take("reason")?.unwrap_or_default(),
+        name: fields.take("name")?.unwrap_or_default(),
+    })
+}
+
+/// Reads the limits for `vmid` from `fields`.
+fn limit(vmid: VmId, fields: &mut Fields) -> Result<Command, Problem> {
+    let (cpu, memory) = (fields.take("cpu")?, fields.take("memory")?);
+    if cpu.is_none() && memory.is_none() {
+        let why = "the request needs limits for cpu (cores) or memory (MiB)";
+        return Err(Problem::field("cpu", why.to_owned()));
+    }
+    Ok(Command::Limit {
+        vmid,
+        cpu,
+        memory,
+        until: fields.take("until")?,
+    })
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
 
 use self::reads::LastBody;
-use super::answer::{Answer, Hinted, LimitsSet, Problem, ProblemCode, Waiting};
+use super::answer::{Answer, Problem, ProblemCode, Waiting};
 use super::caller::Caller;
 use super::client::DEADLINE;
 use super::fields::{self, Range};
@@ -34,8 +34,7 @@ use super::{openapi, stream};
 use crate::access::Denied;
 use crate::metrics::Counts;
 use crate::model::{Actor, Command, GuestKind, Moment, RequestKey, VmId};
-use crate::record::history;
-use crate::record::{Recommendation, State, VmState};
+use crate::record::{State, VmState};
 
 /// The largest size of a body, in bytes.
 const BODY_MAX: usize = 64 << 10;
@@ -171,31 +170,16 @@ impl Shared {
         };
         match route {
             Route::Health => self.health(),
-            Route::Description => openapi::description()
-                .map(|text| Answered::Text("application/json", text))
-                .map_err(|e| Problem::new(ProblemCode::Failed, e.to_string())),
+            Route::Description => description(),
             Route::Metrics => self.metrics(headers).await,
             Route::Session => data(&caller.session(access, node, fields::vm_of(query)?).await?),
-            Route::Renewal => {
-                fields::no_fields(&body(sent).await?)?;
-                let (user, ticket) = caller.renew(access).await?;
-                Ok(Answered::Ticket(json!({ "user": user }), ticket))
-            }
+            Route::Renewal => self.renewal(&caller, sent).await,
             Route::Node => self.node_state(&caller).await,
             Route::Guests => self.guests(&caller, headers, query).await,
             Route::ClusterGuests => self.cluster_guests(&caller, headers, query).await,
-            Route::Recommendations => {
-                let vms = self.visible(&caller).await?;
-                let all = vms.iter().flat_map(VmState::recommendations);
-                data(&all.collect::<Vec<Recommendation>>())
-            }
+            Route::Recommendations => self.recommendations(&caller).await,
             Route::Guest(vm) => self.guest(vm, only).await,
-            Route::AllEvents => {
-                let events = self
-                    .all_events(&caller, fields::events(query, None)?)
-                    .await?;
-                data(&history::with_texts(&events))
-            }
+            Route::AllEvents => self.events_with_texts(&caller, query).await,
             Route::Stream => {
                 caller.visible(access).await?;
                 stream::begin(self, headers, caller).map(Answered::Stream)
@@ -208,18 +192,8 @@ impl Shared {
             Route::Trends(vm) => self.trends(&caller, &head, vm).await,
             Route::Ledger(vm) => data(&self.ledger(&caller, &head, vm, only).await?),
             Route::LedgerCsv(vm) => self.ledger_csv(&caller, &head, vm, only).await,
-            Route::Hints(vm) => {
-                let hints = self.own_guest(vm)?.hints;
-                data(&Hinted { vmid: vm, hints })
-            }
-            Route::Limits(vm) => {
-                let VmState { limits, allow, .. } = self.own_guest(vm)?;
-                data(&LimitsSet {
-                    vmid: vm,
-                    limits,
-                    allow,
-                })
-            }
+            Route::Hints(vm) => self.hints(vm),
+            Route::Limits(vm) => self.limits(vm),
             Route::Alerts => {
                 self.follow_alerts(&caller, headers, &body(sent).await?)
                     .await
@@ -238,6 +212,13 @@ impl Shared {
                     .await
             }
         }
+    }
+
+    /// Renews the ticket of `caller`.
+    async fn renewal(&self, caller: &Caller, sent: Incoming) -> Result<Answered, Problem> {
+        fields::no_fields(&body(sent).await?)?;
+        let (user, ticket) = caller.renew(&self.sources.access).await?;
+        Ok(Answered::Ticket(json!({ "user": user }), ticket))
     }
 
     /// Reads the command in the body `sent`, checks its deadline and the permission of `caller`, and has it executed.
@@ -360,6 +341,13 @@ fn check_deadline(headers: &HeaderMap, now: Moment) -> Result<(), Problem> {
         )),
         _ => Ok(()),
     }
+}
+
+/// The description of the API in the OpenAPI format.
+fn description() -> Result<Answered, Problem> {
+    openapi::description()
+        .map(|text| Answered::Text("application/json", text))
+        .map_err(|e| Problem::new(ProblemCode::Failed, e.to_string()))
 }
 
 pub(super) fn unavailable(message: &str) -> Problem {

@@ -84,39 +84,9 @@ async fn run(
             send(&mut out, format!("{id}event: lost\ndata: {{}}\n\n")).await?;
         }
 
-        // The permissions are checked for each part; `Access` remembers an answer for 10 s. Without an answer the
-        // stream ends, and the client reconnects.
-        let visible = caller.visible(&shared.sources.access).await.ok()?;
         let is_all = added.lines.is_empty();
-        let sees_node = !is_all && shared.audits_node(caller).await.ok()?;
         at = added.end;
-
-        // Send the events that the caller may see.
-        for (place, line) in added.lines {
-            let event = serde_json::from_str::<Value>(&line).unwrap_or_default();
-            let is_seen = match &event["vm"] {
-                Value::Null => sees_node,
-                of => {
-                    (visible.as_ref()).is_none_or(|seen| seen.iter().any(|vm| of["id"] == vm.get()))
-                }
-            };
-
-            // An old event can be about an earlier guest with the same VMID.
-            let is_seen = match Moment::deserialize(&event["at"]) {
-                Ok(at) if is_seen && !sees_node && at < began => {
-                    is_of_present_guest(shared, &event, at).await?
-                }
-                _ => is_seen,
-            };
-            // An incomplete line is not an event.
-            if let Some(kind) = event["event"].as_str().filter(|_| is_seen) {
-                send(
-                    &mut out,
-                    format!("id: {place}\nevent: {kind}\ndata: {line}\n\n"),
-                )
-                .await?;
-            }
-        }
+        send_visible(shared, caller, began, added.lines, &mut out).await?;
 
         // Read on until the history has no more lines. Then wait for a new state, or send a keep-alive.
         if !is_all {
@@ -136,6 +106,41 @@ async fn run(
             }
         }
     }
+}
+
+/// Sends the events in `lines` that `caller` may see. `began` is the start of the stream. `None` ends the stream.
+async fn send_visible(
+    shared: &Shared,
+    caller: &Caller,
+    began: Moment,
+    lines: Vec<(Place, String)>,
+    out: &mut Sender<Bytes>,
+) -> Option<()> {
+    // The permissions are checked for each part; `Access` remembers an answer for 10 s. Without an answer the
+    // stream ends, and the client reconnects.
+    let visible = caller.visible(&shared.sources.access).await.ok()?;
+    let sees_node = !lines.is_empty() && shared.audits_node(caller).await.ok()?;
+
+    for (place, line) in lines {
+        let event = serde_json::from_str::<Value>(&line).unwrap_or_default();
+        let is_seen = match &event["vm"] {
+            Value::Null => sees_node,
+            of => (visible.as_ref()).is_none_or(|seen| seen.iter().any(|vm| of["id"] == vm.get())),
+        };
+
+        // An old event can be about an earlier guest with the same VMID.
+        let is_seen = match Moment::deserialize(&event["at"]) {
+            Ok(at) if is_seen && !sees_node && at < began => {
+                is_of_present_guest(shared, &event, at).await?
+            }
+            _ => is_seen,
+        };
+        // An incomplete line is not an event.
+        if let Some(kind) = event["event"].as_str().filter(|_| is_seen) {
+            send(out, format!("id: {place}\nevent: {kind}\ndata: {line}\n\n")).await?;
+        }
+    }
+    Some(())
 }
 
 /// Whether `event` from the history is about the guest that has its number now. `None` if this is unknown.

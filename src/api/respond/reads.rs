@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::{Answered, Shared, TURN_WITHIN, body, data, encode, unavailable};
 use crate::access::Right;
-use crate::api::answer::{Problem, ProblemCode};
+use crate::api::answer::{Hinted, LimitsSet, Problem, ProblemCode};
 use crate::api::caller::Caller;
 use crate::api::fields::{self, VmFilter};
 use crate::api::routes::Report;
@@ -23,7 +23,7 @@ use crate::history::{Guest, HistoryError, Reader};
 use crate::metrics;
 use crate::model::{Event, EventKind, Moment, VmId};
 use crate::record::history::{self, Search, Story};
-use crate::record::{State, VmState};
+use crate::record::{Recommendation, State, VmState};
 
 /// The time for which a scrape waits for the disk.
 const COUNTS_WITHIN: Duration = Duration::from_secs(2);
@@ -110,6 +110,41 @@ impl Shared {
         let vms: Vec<&VmState> = vms.collect();
         let ids = vms.iter().map(|vm| vm.vmid).collect();
         self.last_list.answer(&state, ids, |_| encode(&vms))
+    }
+
+    /// The recommendations for the guests that `caller` may see.
+    pub(super) async fn recommendations(&self, caller: &Caller) -> Result<Answered, Problem> {
+        let vms = self.visible(caller).await?;
+        let all = vms.iter().flat_map(VmState::recommendations);
+        data(&all.collect::<Vec<Recommendation>>())
+    }
+
+    /// The hints of a guest of this node.
+    pub(super) fn hints(&self, vm: VmId) -> Result<Answered, Problem> {
+        let hints = self.own_guest(vm)?.hints;
+        data(&Hinted { vmid: vm, hints })
+    }
+
+    /// The limits that users set for a guest of this node, and their allowed range.
+    pub(super) fn limits(&self, vm: VmId) -> Result<Answered, Problem> {
+        let VmState { limits, allow, .. } = self.own_guest(vm)?;
+        data(&LimitsSet {
+            vmid: vm,
+            limits,
+            allow,
+        })
+    }
+
+    /// The events that `query` selects and `caller` may see, each with its text.
+    pub(super) async fn events_with_texts(
+        &self,
+        caller: &Caller,
+        query: Option<&str>,
+    ) -> Result<Answered, Problem> {
+        let events = self
+            .all_events(caller, fields::events(query, None)?)
+            .await?;
+        data(&history::with_texts(&events))
     }
 
     /// The output of a command of the program, without the parts that the caller has no permission to see. `sent` is the
