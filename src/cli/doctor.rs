@@ -105,13 +105,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         checks.extend(unread.into_iter().map(failed));
         let mut notes = Vec::new();
         if args.vm.is_none() {
-            let pvesh = Pvesh::new(layout, CommandLimits::default());
-            checks.extend(health::checks(layout, &pvesh).await);
-            let unreadable = unreadable_items(layout, &node, |vm| vms.contains(&vm));
-            checks.extend(unreadable.into_iter().map(failed));
-            let ha = HaStatus::read(&Mounted::new(layout.clone()));
-            let ha = ha.map_or_else(|e| Some(e.to_string()), |ha| ha.problem());
-            checks.extend(ha.map(failed));
+            checks.extend(check_node(layout, &node, &vms).await);
             check_settings(layout, &settings, &datacenter, &mut checks, &mut notes);
         }
         let mut findings = Vec::new();
@@ -144,6 +138,18 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     }
     let findings = report.summary.warn + report.summary.fail;
     Ok(show(format, &report, || text::text(&report, &node)).or_attention(findings > 0))
+}
+
+/// Checks the services of the node, the files of `vms`, and the status of HA.
+async fn check_node(layout: &Layout, node: &NodeName, vms: &[VmId]) -> Vec<Check> {
+    let pvesh = Pvesh::new(layout, CommandLimits::default());
+    let mut checks = health::checks(layout, &pvesh).await;
+    let unreadable = unreadable_items(layout, node, |vm| vms.contains(&vm));
+    checks.extend(unreadable.into_iter().map(failed));
+    let ha = HaStatus::read(&Mounted::new(layout.clone()));
+    let ha = ha.map_or_else(|e| Some(e.to_string()), |ha| ha.problem());
+    checks.extend(ha.map(failed));
+    checks
 }
 
 /// Compares the settings with those of the datacenter: its metric servers and its registered tags.

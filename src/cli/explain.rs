@@ -79,30 +79,7 @@ pub(super) fn text(state: &State, vm: &VmState, changes: &[Event], now: Moment) 
     ));
     let own = state.problems.iter().filter(|p| p.vm == Some(vm.vmid));
     lines.extend(own.map(|problem| format!("Problem: {}", problem.why)));
-    for window in &vm.windows {
-        let ends = span(window.until.since(now));
-        let name = &window.name;
-        lines.push(format!("The window {name} is open for another {ends}"));
-    }
-    for hint in &vm.hints {
-        let ends = span(hint.until.since(now));
-        let reason = match hint.reason.as_str() {
-            "" => String::new(),
-            reason => format!(" ({reason})"),
-        };
-        lines.push(format!(
-            "Hint by {}: at least {} for another {ends}{reason}",
-            hint.by, hint.at_least
-        ));
-    }
-    let limits = |by: &Actor, limits: String| format!("Limits by {by}: {limits}");
-    let (cpu, memory) = (&vm.limits.cpu, &vm.limits.memory);
-    lines.extend(cpu.as_ref().map(|cpu| limits(&cpu.by, cpu.to_string())));
-    lines.extend(
-        memory
-            .as_ref()
-            .map(|memory| limits(&memory.by, memory.to_string())),
-    );
+    lines.extend(override_lines(vm, now));
     for resource in [&vm.cpu, &vm.memory] {
         lines.push(String::new());
         lines.extend(resource_lines(vm.vmid, resource, now));
@@ -134,6 +111,36 @@ pub(super) fn text(state: &State, vm: &VmState, changes: &[Event], now: Moment) 
         .iter()
         .map(|line| sanitize(&vm.kind.reword(line), 1000) + "\n")
         .collect()
+}
+
+/// One line for each open window, hint and limit that overrides the settings of `vm`.
+fn override_lines(vm: &VmState, now: Moment) -> Vec<String> {
+    let mut lines = Vec::new();
+    for window in &vm.windows {
+        let ends = span(window.until.since(now));
+        let name = &window.name;
+        lines.push(format!("The window {name} is open for another {ends}"));
+    }
+    for hint in &vm.hints {
+        let ends = span(hint.until.since(now));
+        let reason = match hint.reason.as_str() {
+            "" => String::new(),
+            reason => format!(" ({reason})"),
+        };
+        lines.push(format!(
+            "Hint by {}: at least {} for another {ends}{reason}",
+            hint.by, hint.at_least
+        ));
+    }
+    let limits = |by: &Actor, limits: String| format!("Limits by {by}: {limits}");
+    let (cpu, memory) = (&vm.limits.cpu, &vm.limits.memory);
+    lines.extend(cpu.as_ref().map(|cpu| limits(&cpu.by, cpu.to_string())));
+    lines.extend(
+        memory
+            .as_ref()
+            .map(|memory| limits(&memory.by, memory.to_string())),
+    );
+    lines
 }
 
 fn resource_lines(vm: VmId, state: &ResourceState, now: Moment) -> Vec<String> {

@@ -23,6 +23,7 @@ mod notify_test;
 pub mod output;
 mod pause;
 mod prepare;
+mod printing;
 mod release;
 mod rights;
 mod run;
@@ -40,13 +41,11 @@ mod words;
 mod fixture;
 
 use std::ffi::OsString;
-use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use serde::Serialize;
 
 use crate::cluster;
 use crate::config::LoadError;
@@ -55,6 +54,7 @@ use crate::notify;
 use crate::paths::Layout;
 
 use output::OutputFormat;
+use printing::{ended, fail, print, print_stderr, say, show, write};
 
 /// The exit code of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -337,59 +337,6 @@ fn blocking<T>(work: impl Future<Output = T>) -> Result<T, String> {
 fn read_active_settings(layout: &Layout) -> Result<Settings, LoadError> {
     let loaded = cluster::read_active_settings::<notify::Settings>(layout)?;
     Ok(loaded.settings)
-}
-
-/// Prints why a command failed. Returns the exit code.
-fn fail(why: impl std::fmt::Display) -> Exit {
-    print_stderr(why);
-    Exit::Failed
-}
-
-/// Prints `data` in `format`; the format text prints what `text` returns.
-fn show(format: OutputFormat, data: &impl Serialize, text: impl FnOnce() -> String) -> Exit {
-    ended(write(format, data, text))
-}
-
-/// Writes `data` to standard output in `format`; the format text writes what `text` returns.
-///
-/// # Errors
-/// Standard output cannot be written to; `BrokenPipe` if the reader has closed it.
-fn write(
-    format: OutputFormat,
-    data: &impl Serialize,
-    text: impl FnOnce() -> String,
-) -> io::Result<()> {
-    let mut out = anstream::stdout().lock();
-    format.print(&mut out, data, |out| {
-        out.write_all(table::for_terminal(&text()).as_bytes())
-    })?;
-    out.flush()
-}
-
-/// Prints sentences, wrapped for the terminal.
-fn say(text: &str) -> Exit {
-    print(&table::for_terminal(text))
-}
-
-/// Prints `text` as it is, for programs.
-fn print(text: &str) -> Exit {
-    let mut out = anstream::stdout().lock();
-    ended(out.write_all(text.as_bytes()).and_then(|()| out.flush()))
-}
-
-/// The exit code after printing. A closed pipe is no failure: `status | head`.
-fn ended(printed: io::Result<()>) -> Exit {
-    match printed {
-        Ok(()) => Exit::Done,
-        Err(e) if e.kind() == io::ErrorKind::BrokenPipe => Exit::Done,
-        Err(e) => fail(format_args!("cannot print: {e}")),
-    }
-}
-
-/// Prints a message on standard error. A message that cannot be printed is lost.
-fn print_stderr(message: impl std::fmt::Display) {
-    let text = table::for_terminal(&format!("vm-autoscale: {message}\n"));
-    let _ = write!(anstream::stderr(), "{text}");
 }
 
 #[allow(

@@ -18,18 +18,34 @@ pub(super) fn run(layout: &Layout, format: OutputFormat) -> CommandResult {
 }
 
 fn text(state: &State, now: Moment) -> String {
+    let figures = &state.agent.figures;
+    let mut text = standstill(state, now).map_or(String::new(), |why| why + "\n");
+    let rows = work_rows(state, now).into_iter();
+    for (name, value) in rows.chain(reading_rows(figures)) {
+        text += &format!("{name:15} {value}\n");
+    }
+    if figures.failures.is_empty() {
+        return text + "\nNo failures since the agent started.\n";
+    }
+    text += "\nFailures since the agent started:\n";
+    for (boundary, failures) in &figures.failures {
+        let (count, ago) = (failures.count, span(now.since(failures.last)));
+        let count = counted(count, "time");
+        text += &format!(
+            "  {boundary:23}  {count}, last {ago} ago: {}\n",
+            failures.why
+        );
+    }
+    text
+}
+
+/// The rows about the process of the agent, its ticks and its slots.
+fn work_rows(state: &State, now: Moment) -> [(&'static str, String); 4] {
     let (agent, figures) = (&state.agent, &state.agent.figures);
-    let Figures {
-        ticks,
-        slots,
-        oldest_reading,
-        silent,
-        ..
-    } = figures;
+    let Figures { ticks, slots, .. } = figures;
     let runs = now.since(agent.since);
     let share = 100.0 * figures.cpu.as_secs_f64() / runs.as_secs_f64().max(1.0);
-    let age = |age: Option<Duration>| age.map_or("none".to_owned(), |age| seconds(age) + " old");
-    let lines = [
+    [
         (
             "agent",
             format!(
@@ -63,6 +79,18 @@ fn text(state: &State, now: Moment) -> String {
                 slots.taken, slots.all, slots.waiting
             ),
         ),
+    ]
+}
+
+/// The rows about the age of the readings, and about the sources that do not answer.
+fn reading_rows(figures: &Figures) -> [(&'static str, String); 2] {
+    let Figures {
+        oldest_reading,
+        silent,
+        ..
+    } = figures;
+    let age = |age: Option<Duration>| age.map_or("none".to_owned(), |age| seconds(age) + " old");
+    [
         (
             "oldest reading",
             format!(
@@ -80,24 +108,7 @@ fn text(state: &State, now: Moment) -> String {
                 if silent.etc_pve { ", /etc/pve" } else { "" }
             ),
         ),
-    ];
-    let mut text = standstill(state, now).map_or(String::new(), |why| why + "\n");
-    for (name, value) in lines {
-        text += &format!("{name:15} {value}\n");
-    }
-    if figures.failures.is_empty() {
-        return text + "\nNo failures since the agent started.\n";
-    }
-    text += "\nFailures since the agent started:\n";
-    for (boundary, failures) in &figures.failures {
-        let (count, ago) = (failures.count, span(now.since(failures.last)));
-        let count = counted(count, "time");
-        text += &format!(
-            "  {boundary:23}  {count}, last {ago} ago: {}\n",
-            failures.why
-        );
-    }
-    text
+    ]
 }
 
 fn milliseconds(time: Duration) -> String {

@@ -39,33 +39,14 @@ pub(super) async fn add(
             notes.push(format!("{} {vm}: {why}", config.kind()));
         }
 
-        let (mut faults, mut attention) = (Vec::new(), Vec::new());
-        match VmFacts::find(&files, node, vm, &text) {
-            // The owner's settings are known.
-            Ok(Some(mut facts)) => {
-                facts.accept(&text, Moment::now());
-                let own = &facts.baseline.own;
-                match is_managed {
-                    true => {
-                        notes.extend(copy(&sources, vm, &config, own).map(|copy| copy.note(runs)))
-                    }
-                    // The next power cycle applies pending values, so the comparison includes them.
-                    false => {
-                        attention.extend(abandoned(vm, runs, &VmConfig::at_next_start(&text), own))
-                    }
-                }
-            }
-            // The owner's settings are unknown, but the VM can be a clone with sizes that an agent set.
-            Ok(None) => match copy(&sources, vm, &config, &config.owner_settings()) {
-                Some(copy) if copy.is_certain && !is_managed => attention.push(copy.warning(runs)),
-                copy => notes.extend(copy.map(|copy| copy.note(runs))),
-            },
-            // The agent reports this fault of a managed VM.
-            Err(_) if is_managed => {}
-            Err(e) => faults.push(format!(
-                "an agent may have changed the guest's sizes, but the check failed: {e}"
-            )),
-        }
+        let guest = Guest {
+            vm,
+            text: &text,
+            config: &config,
+            is_managed,
+            runs,
+        };
+        let found = guest.compare_with_owner(&files, node, &sources, &mut notes);
 
         // With shared data, the notes only repeat them.
         if let Ok(None) = VmFacts::read(&files, vm) {
@@ -78,24 +59,85 @@ pub(super) async fn add(
                 )
             }));
         }
-
-        // A VM that is not in the report yet is added only if it has a finding.
-        if let Some(found) = findings.iter_mut().find(|found| found.vmid == vm) {
-            found.faults.extend(faults);
-            found.attention.extend(attention);
-        } else if !faults.is_empty() || !attention.is_empty() {
-            findings.push(VmFindings {
-                vmid: vm,
-                kind: config.kind(),
-                name: config.name.clone(),
-                found: None,
-                faults,
-                attention,
-                has_problem: false,
-            });
-        }
+        merge(findings, found);
     }
     notes
+}
+
+/// A guest of this node.
+#[derive(Clone, Copy)]
+struct Guest<'a> {
+    vm: VmId,
+    /// The text of the configuration file.
+    text: &'a str,
+    config: &'a VmConfig,
+    is_managed: bool,
+    runs: bool,
+}
+
+impl Guest<'_> {
+    /// Compares the sizes of the guest with the owner's settings. Returns the findings, and adds hints to `notes`.
+    fn compare_with_owner(
+        self,
+        files: &Mounted,
+        node: &NodeName,
+        sources: &Sources,
+        notes: &mut Vec<String>,
+    ) -> VmFindings {
+        let Self {
+            vm,
+            text,
+            config,
+            is_managed,
+            runs,
+        } = self;
+        let (mut faults, mut attention) = (Vec::new(), Vec::new());
+        match VmFacts::find(files, node, vm, text) {
+            // The owner's settings are known.
+            Ok(Some(mut facts)) => {
+                facts.accept(text, Moment::now());
+                let own = &facts.baseline.own;
+                match is_managed {
+                    true => {
+                        notes.extend(copy(sources, vm, config, own).map(|copy| copy.note(runs)))
+                    }
+                    // The next power cycle applies pending values, so the comparison includes them.
+                    false => {
+                        attention.extend(abandoned(vm, runs, &VmConfig::at_next_start(text), own))
+                    }
+                }
+            }
+            // The owner's settings are unknown, but the VM can be a clone with sizes that an agent set.
+            Ok(None) => match copy(sources, vm, config, &config.owner_settings()) {
+                Some(copy) if copy.is_certain && !is_managed => attention.push(copy.warning(runs)),
+                copy => notes.extend(copy.map(|copy| copy.note(runs))),
+            },
+            // The agent reports this fault of a managed VM.
+            Err(_) if is_managed => {}
+            Err(e) => faults.push(format!(
+                "an agent may have changed the guest's sizes, but the check failed: {e}"
+            )),
+        }
+        VmFindings {
+            vmid: vm,
+            kind: config.kind(),
+            name: config.name.clone(),
+            found: None,
+            faults,
+            attention,
+            has_problem: false,
+        }
+    }
+}
+
+/// Adds `new` to `findings`. A VM that is not in the report yet is added only if it has a finding.
+fn merge(findings: &mut Vec<VmFindings>, new: VmFindings) {
+    if let Some(found) = findings.iter_mut().find(|found| found.vmid == new.vmid) {
+        found.faults.extend(new.faults);
+        found.attention.extend(new.attention);
+    } else if !new.faults.is_empty() || !new.attention.is_empty() {
+        findings.push(new);
+    }
 }
 
 /// Whether `vm` runs. A VM of which this is unknown counts as running.
