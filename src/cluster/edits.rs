@@ -116,14 +116,7 @@ impl OwnedVm {
         // Read the configuration before the shared data: an intent is written before the configuration changes.
         let (config, text) = free_text(files, node, vm)?;
         let is = config.owner_settings();
-        self.facts = VmFacts::read(files, vm)?.filter(|facts| facts.owner == *node);
-        if self
-            .facts
-            .as_ref()
-            .is_some_and(|facts| !facts.can_be_of(&config))
-        {
-            return Err(Denied::Earlier);
-        }
+        self.read_facts(files, (node, vm), &config)?;
         let was_restored = self
             .facts
             .as_mut()
@@ -156,6 +149,24 @@ impl OwnedVm {
         let edits = edits.into_iter();
         let edits = edits.filter_map(|edit| edit.by_hand(vm, settled));
         view.by_hand.extend(edits);
+        Ok(())
+    }
+
+    /// Reads the shared data again. Data of an earlier VM, which do not fit `config`, are an error.
+    fn read_facts(
+        &mut self,
+        files: &impl SharedFiles,
+        (node, vm): (&NodeName, VmId),
+        config: &VmConfig,
+    ) -> Result<(), Denied> {
+        self.facts = VmFacts::read(files, vm)?.filter(|facts| facts.owner == *node);
+        if self
+            .facts
+            .as_ref()
+            .is_some_and(|facts| !facts.can_be_of(config))
+        {
+            return Err(Denied::Earlier);
+        }
         Ok(())
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! A round runs once per tick. A round without events only reads.
 
+mod adopt;
+
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +18,7 @@ use super::files::{FilesError, SharedFiles};
 use super::ha::HaStatus;
 use super::janitor::{Clock, Janitor};
 use super::report::{AgentReport, Reporter};
-use super::round::{Arrival, Note, Round, View};
+use super::round::{Note, Round, View};
 use super::{orders, pause};
 
 /// The time between two readings of the shared data of an own VM. A delayed write of the previous owner can overwrite
@@ -108,34 +110,16 @@ impl Member {
         }
 
         // Forget the VMs that have left. Store changes before the claims, because an unstored change holds its VM.
-        let node = self.node.clone();
-        self.own
-            .retain(|vm, _| round.vms.get(vm).is_some_and(|seen| seen.owner == node));
+        self.own.retain(|vm, _| {
+            round
+                .vms
+                .get(vm)
+                .is_some_and(|seen| seen.owner == self.node)
+        });
         if round.quorate {
             self.store_changes(files, clock, &round.vms);
         }
-
-        // Claim each free VM of this node, then check whether it is a copy or was edited by hand.
-        let sources = OnceCell::new();
-        for (vm, seen) in round
-            .vms
-            .iter()
-            .filter(|(_, seen)| seen.owner == node && seen.free)
-        {
-            if let Some(hold) = self.claim(files, *vm, seen, clock, round.quorate, &mut view) {
-                view.holds.insert(*vm, hold);
-            } else if let (true, Some(own), Some(is)) =
-                (round.quorate, self.own.get_mut(vm), &seen.settings)
-                && let Err(why) = own
-                    .recognise_copy(files, (&node, *vm), is, &sources, clock.now, &mut view)
-                    .and_then(|()| own.compare(files, (&node, *vm), is, clock, &mut view))
-            {
-                let why = why.to_string();
-                view.holds.insert(*vm, Hold::HandOver { why });
-                // The next round reads everything again.
-                self.own.remove(vm);
-            }
-        }
+        self.claim_all(files, &round.vms, clock, round.quorate, &mut view);
 
         let owners = |(vm, own): (&VmId, &OwnedVm)| Some((*vm, own.owners_settings()?));
         view.owners = self.own.iter().filter_map(owners).collect();
@@ -196,6 +180,37 @@ impl Member {
         Ok(found.or(before))
     }
 
+    /// Claims each free VM of this node, then checks whether the VM is a copy or was edited by hand.
+    fn claim_all(
+        &mut self,
+        files: &impl SharedFiles,
+        vms: &BTreeMap<VmId, VmPresence>,
+        clock: Clock,
+        quorate: bool,
+        view: &mut View,
+    ) {
+        let node = self.node.clone();
+        let sources = OnceCell::new();
+        for (vm, seen) in vms
+            .iter()
+            .filter(|(_, seen)| seen.owner == node && seen.free)
+        {
+            if let Some(hold) = self.claim(files, *vm, seen, clock, quorate, view) {
+                view.holds.insert(*vm, hold);
+            } else if let (true, Some(own), Some(is)) =
+                (quorate, self.own.get_mut(vm), &seen.settings)
+                && let Err(why) = own
+                    .recognise_copy(files, (&node, *vm), is, &sources, clock.now, view)
+                    .and_then(|()| own.compare(files, (&node, *vm), is, clock, view))
+            {
+                let why = why.to_string();
+                view.holds.insert(*vm, Hold::HandOver { why });
+                // The next round reads everything again.
+                self.own.remove(vm);
+            }
+        }
+    }
+
     /// Claims a VM that runs here. Returns the reason if it must not be changed now.
     fn claim(
         &mut self,
@@ -236,79 +251,6 @@ impl Member {
     /// The time at which the shared data of `vm` were read, if they are known.
     fn read_at(&self, vm: VmId) -> Option<Duration> {
         self.own.get(&vm)?.read
-    }
-
-    /// Reads the shared data of a VM on this node, and takes the VM over if another agent owns it.
-    fn adopt(
-        &mut self,
-        files: &impl SharedFiles,
-        vm: VmId,
-        clock: Clock,
-        view: &mut View,
-    ) -> Result<Option<Arrival>, Denied> {
-        let was_own = self.read_at(vm).is_some();
-        let known = self.own.remove(&vm);
-        let is_new = known.is_none();
-        let (known, edits) = known.map(|own| (own.facts, own.edits)).unwrap_or_default();
-        let mut read = VmFacts::read(files, vm)?;
-        let mut was_rolled_back = false;
-
-        // Without a `uuid`, a VM cannot be distinguished from an earlier one with the same number: the data are kept.
-        if let Some(facts) = read.as_mut().filter(|facts| facts.has_uuid()) {
-            let config = free_config(files, &self.node, vm)?;
-            if facts.can_be_of(&config) {
-                was_rolled_back = facts.recognise_rollback(&config);
-            } else {
-                VmFacts::remove(files, vm)?;
-                self.unstored.remove(&vm);
-                view.replaced.push(vm);
-                read = None;
-            }
-        }
-
-        let (facts, arrival) = match read {
-            None => (None, None),
-            // This node is the owner. Restore the changes that a delayed write of the previous owner has overwritten.
-            Some(mut facts) if facts.owner == self.node => {
-                let regained = known.is_some_and(|known| facts.merge_lost_changes(&known));
-                if regained || was_rolled_back {
-                    facts.write(files, vm)?;
-                }
-                let arrival = (!was_own).then(|| Arrival::from_facts(vm, &facts));
-                (Some(facts), arrival)
-            }
-            // Another node is the owner: take the VM over.
-            Some(mut facts) => {
-                let arrival = Arrival::from_facts(vm, &facts);
-                if let Some(known) = known {
-                    facts.merge_lost_changes(&known);
-                }
-                let facts = facts.taken_over(self.node.clone(), clock.now);
-                // The list of VMs can be slightly outdated, so the configuration is checked.
-                free_config(files, &self.node, vm)?;
-                facts.write(files, vm)?;
-                (Some(facts), Some(arrival))
-            }
-        };
-
-        // If this agent did not track the VM before, an open intent marks an interrupted change. After a crash, the
-        // agent's own disk can also lack its last changes.
-        if let (true, Some(facts)) = (is_new, &facts) {
-            let open = facts.baseline.open();
-            let open = open.map(|(option, intent)| (vm, option.lever().resource(), intent.at));
-            let made = facts.changes.iter().filter(|(_, it)| it.node == self.node);
-            let made = made.map(|(resource, change)| (vm, *resource, change.at));
-            view.cool_downs.extend(open.chain(made));
-        }
-        self.own.insert(
-            vm,
-            OwnedVm {
-                facts,
-                read: Some(clock.at),
-                edits,
-            },
-        );
-        Ok(arrival)
     }
 
     /// Stores the remaining changes. If another node took the VM over, its agent is responsible.
