@@ -153,14 +153,28 @@ pub(super) fn report(conflicts: &[Conflict], owner: &str, may_fit: bool, report:
 
 /// Reports settings that are valid but probably not intended.
 pub(super) fn warnings(resolved: &Resolved, owner: &str, report: &Report) {
+    // Warn at the first key that `owner` sets itself. Inherited values cause no warning here.
+    let rules = warning_rules(resolved);
+    for (_, keys, message, hint) in rules.into_iter().filter(|(wrong, ..)| *wrong) {
+        let mut written = keys.iter().filter_map(|key| resolved.effective(key));
+        if let Some((path, place)) = written.find_map(|value| written_by(value, owner)) {
+            report.warn(place, path, message, Some(hint));
+        }
+    }
+}
+
+/// A condition, the keys involved, a message and a hint.
+type WarningRule = (bool, &'static [&'static str], &'static str, &'static str);
+
+/// The rules for warnings, with their conditions evaluated for `resolved`.
+fn warning_rules(resolved: &Resolved) -> [WarningRule; 7] {
     let settings = &resolved.settings;
     let (cpu, memory) = (&settings.cpu, &settings.memory);
     let narrow = |rule: &ResourceSettings| rule.low < rule.high && rule.high - rule.low < DEAD_BAND;
     let part = |cores: Option<Cores>| cores.is_some_and(|c| !c.as_milli().is_multiple_of(1000));
     let wait = &settings.cooldown;
 
-    // Each rule has a condition, the keys involved, a message and a hint.
-    let rules: [(bool, &[&str], &str, &str); 7] = [
+    [
         (
             narrow(&cpu.rule),
             &["cpu.low", "cpu.high"],
@@ -203,15 +217,7 @@ pub(super) fn warnings(resolved: &Resolved, owner: &str, report: &Report) {
             "without a wait before shrinking, the size changes with each burst",
             "write some minutes, such as 5m",
         ),
-    ];
-
-    // Warn at the first key that `owner` sets itself. Inherited values cause no warning here.
-    for (_, keys, message, hint) in rules.into_iter().filter(|(wrong, ..)| *wrong) {
-        let mut written = keys.iter().filter_map(|key| resolved.effective(key));
-        if let Some((path, place)) = written.find_map(|value| written_by(value, owner)) {
-            report.warn(place, path, message, Some(hint));
-        }
-    }
+    ]
 }
 
 /// Reports keys that the active policy does not read. If the section is not `alone`, other profiles or VMs use its keys
