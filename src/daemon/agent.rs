@@ -109,12 +109,7 @@ impl Agent {
         let failures = FailureLog::default();
         let log = failures.clone();
         let read = move |layout: &Layout| {
-            let last = record::history::last_changes(&layout.data_dir()).unwrap_or_else(|e| {
-                tracing::warn!(
-                    "the history cannot be read: {e}; `status` shows no earlier changes"
-                );
-                BTreeMap::new()
-            });
+            let last = last_changes(layout);
             let releases = Releases::open(layout.releases_dir());
             (Store::open(layout, keeps, &log), last, releases)
         };
@@ -379,4 +374,12 @@ impl Agent {
             kind,
         });
     }
+}
+
+/// The last changes of each guest in the history. An unreadable history gives a warning and no changes.
+fn last_changes(layout: &Layout) -> BTreeMap<(VmId, Resource), Done> {
+    record::history::last_changes(&layout.data_dir()).unwrap_or_else(|e| {
+        tracing::warn!("the history cannot be read: {e}; `status` shows no earlier changes");
+        BTreeMap::new()
+    })
 }

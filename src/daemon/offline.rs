@@ -126,27 +126,40 @@ pub async fn release(layout: &Layout, vm: VmId) -> Result<Released, DaemonError>
     };
 
     let finished = release::attempt(&executor, layout, &node, &settings, vm).await;
+    let finished = finished.map(|mut finished| {
+        finished.released.attention.extend(again);
+        finished.released.attention.extend(faulty);
+        finished
+    });
+    record_release(layout, &node, about, finished)
+}
+
+/// Records the result of a release in the history, and returns the answer of the command.
+fn record_release(
+    layout: &Layout,
+    node: &NodeName,
+    about: VmRef,
+    finished: Result<release::Finished, String>,
+) -> Result<Released, DaemonError> {
+    let vm = about.id;
     let order = Command::Release { vmid: vm };
     match finished {
-        Ok(mut finished) => {
-            finished.released.attention.extend(again);
-            finished.released.attention.extend(faulty);
-
+        Ok(finished) => {
             // Remove a stored order, so that the daemon does not repeat the release at its next start.
             let file = layout.releases_dir().join(format!("{vm}.json"));
             releases::forget(&file)
                 .map_err(|e| DaemonError::Node(format!("{}: {e}", file.display())))?;
             if let Some(what) = finished.settings {
                 let released = EventKind::Released { what };
-                add(layout, &node, Some(about.clone()), released);
+                add(layout, node, Some(about.clone()), released);
             }
             let answer = Ok(Answer::Released(finished.released.clone()));
-            record(layout, &node, Some(about), order, &answer);
+            record(layout, node, Some(about), order, &answer);
             Ok(finished.released)
         }
         Err(why) => {
             let problem = Problem::new(ProblemCode::Failed, why.clone());
-            record(layout, &node, Some(about), order, &Err(problem));
+            record(layout, node, Some(about), order, &Err(problem));
             Err(DaemonError::Node(why))
         }
     }

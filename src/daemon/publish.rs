@@ -129,28 +129,8 @@ async fn keep_file(
 impl Agent {
     /// Publishes the readings and the decisions, and reports new events.
     pub(super) fn publish(&mut self, snapshot: &Snapshot, plan: &Plan) {
-        for HeldByHand { change, hold } in &plan.by_hand {
-            let kind = EventKind::ByHand {
-                option: change.option,
-                from: change.from,
-                to: change.to,
-                hold: *hold,
-            };
-            self.record_event(Some(change.vm), kind);
-            // Neither a crash nor a migration may end the hold.
-            self.store.note_change(change.vm);
-            if let Some(learned) = self.learned.vm_state(change.vm).and_then(VmLearned::packed) {
-                self.cluster.note_edit(change.vm, learned);
-            }
-        }
-        if let Some(silence) = &mut self.pve_silence {
-            let why = silence.borrow_and_update();
-            if let Some(failure) = why.as_ref().filter(|_| why.has_changed()) {
-                self.failures.count(Boundary::Pvedaemon, failure);
-            }
-            let why = (why.as_ref()).map(|why| format!("only root can use the agent's API: {why}"));
-            self.watch.note(Problem::PveApi, why);
-        }
+        self.report_edits(plan);
+        self.note_pve_silence();
         for event in self.watch.events(snapshot, plan, &self.config.settings) {
             self.outlets.dispatch_event(&event);
         }
@@ -166,6 +146,54 @@ impl Agent {
             }
             return;
         }
+        self.record_samples(snapshot, plan);
+        let state = self.state_after(snapshot, plan);
+        self.shown.replace(state);
+        if snapshot.cluster.quorate.value().is_some() {
+            let observer = &self.observer;
+            self.last.retain(|(vm, _), _| observer.exists(*vm));
+            self.commands.forget_repairs(|vm| observer.exists(vm));
+            self.executor.forget_checks(|vm| observer.exists(vm));
+            self.programs.forget(|vm| observer.exists(vm));
+            self.past_peaks.forget(|vm| observer.exists(vm));
+            self.store
+                .write_due(&mut self.learned, |vm| observer.exists(vm));
+        }
+        self.outlets.healthy();
+    }
+
+    /// Reports the edits by hand in `plan`, and stores their holds.
+    fn report_edits(&mut self, plan: &Plan) {
+        for HeldByHand { change, hold } in &plan.by_hand {
+            let kind = EventKind::ByHand {
+                option: change.option,
+                from: change.from,
+                to: change.to,
+                hold: *hold,
+            };
+            self.record_event(Some(change.vm), kind);
+            // Neither a crash nor a migration may end the hold.
+            self.store.note_change(change.vm);
+            if let Some(learned) = self.learned.vm_state(change.vm).and_then(VmLearned::packed) {
+                self.cluster.note_edit(change.vm, learned);
+            }
+        }
+    }
+
+    /// Notes whether the API of Proxmox VE answers, and counts a new failure.
+    fn note_pve_silence(&mut self) {
+        if let Some(silence) = &mut self.pve_silence {
+            let why = silence.borrow_and_update();
+            if let Some(failure) = why.as_ref().filter(|_| why.has_changed()) {
+                self.failures.count(Boundary::Pvedaemon, failure);
+            }
+            let why = (why.as_ref()).map(|why| format!("only root can use the agent's API: {why}"));
+            self.watch.note(Problem::PveApi, why);
+        }
+    }
+
+    /// Adds the tick to the samples and to the ledger, and notes whether the history works.
+    fn record_samples(&mut self, snapshot: &Snapshot, plan: &Plan) {
         let settings = &self.config.settings;
         if let Some(samples) = &mut self.samples {
             let longest = settings.check_interval * 2 + Duration::from_secs(5);
@@ -180,19 +208,6 @@ impl Agent {
                 None => {}
             }
         }
-        let state = self.state_after(snapshot, plan);
-        self.shown.replace(state);
-        if snapshot.cluster.quorate.value().is_some() {
-            let observer = &self.observer;
-            self.last.retain(|(vm, _), _| observer.exists(*vm));
-            self.commands.forget_repairs(|vm| observer.exists(vm));
-            self.executor.forget_checks(|vm| observer.exists(vm));
-            self.programs.forget(|vm| observer.exists(vm));
-            self.past_peaks.forget(|vm| observer.exists(vm));
-            self.store
-                .write_due(&mut self.learned, |vm| observer.exists(vm));
-        }
-        self.outlets.healthy();
     }
 
     /// Reports progress to systemd. Each message contains the whole status, because a message can be lost.

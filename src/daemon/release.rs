@@ -177,18 +177,24 @@ async fn machine(
             )
         };
         released.attention.extend(pending.iter().map(waits));
-        if let Some(step) = memory_step(&found.config, own)
-            .filter(|_| found.running && own.memory < found.config.memory)
-        {
-            let (has, had, command) = (found.config.memory, own.memory, step.command(KIND, vm));
-            released.attention.push(format!(
-                "memory stays at {has} (it was {had}): a release unplugs no modules of a running VM; after a \
-                 shutdown: {command}"
-            ));
+        if found.running {
+            released
+                .attention
+                .extend(kept_modules(vm, &found.config, own));
         }
     }
 
     finish(executor, settings, released, facts.is_some()).await
+}
+
+/// The warning about a running VM that has more memory than in the settings `own` of its owner.
+fn kept_modules(vm: VmId, config: &VmConfig, own: &OwnerSettings) -> Option<String> {
+    let step = memory_step(config, own).filter(|_| own.memory < config.memory)?;
+    let (has, had, command) = (config.memory, own.memory, step.command(GuestKind::Qemu, vm));
+    Some(format!(
+        "memory stays at {has} (it was {had}): a release unplugs no modules of a running VM; after a \
+         shutdown: {command}"
+    ))
 }
 
 /// Plugs the modules that the agent has unplugged. The release goes on without them if that fails.
