@@ -163,14 +163,7 @@ impl Reader {
             }
         }
 
-        let lines: Vec<Line> = (lines.sums.into_values())
-            .filter_map(|(line, sums)| sums.close(line))
-            .collect();
-        let mut total = Total {
-            cost: Some(Money(0)),
-            ..Total::default()
-        };
-        lines.iter().for_each(|line| total.add(&line.total));
+        let (lines, total) = lines.close();
         Ok(Ledger {
             node,
             month: period.month(),
@@ -260,6 +253,19 @@ impl Lines<'_> {
                 self.add(row, at, sums);
             }
         }
+    }
+
+    /// Rounds the lines, drops those without time, and adds up their total.
+    fn close(self) -> (Vec<Line>, Total) {
+        let lines: Vec<Line> = (self.sums.into_values())
+            .filter_map(|(line, sums)| sums.close(line))
+            .collect();
+        let mut total = Total {
+            cost: Some(Money(0)),
+            ..Total::default()
+        };
+        lines.iter().for_each(|line| total.add(&line.total));
+        (lines, total)
     }
 }
 

@@ -60,6 +60,18 @@ pub(super) struct Charge {
     pub(super) sum: i64,
 }
 
+/// The time between two readings without a gap.
+struct Interval<'a> {
+    before: ClockTimes,
+    now: ClockTimes,
+    /// Whether the node's clock has jumped.
+    is_set: bool,
+    /// The midnight between the readings, in milliseconds since 1970.
+    midnight: Option<i64>,
+    /// The times of the changes between the readings, by the monotonic clock.
+    changed: &'a BTreeMap<(VmId, Resource), i64>,
+}
+
 /// Adds up the segments of all VMs.
 #[derive(Debug, Default)]
 pub(super) struct Meter {
@@ -107,10 +119,17 @@ impl Meter {
         let is_set = (now.wall - before.wall - passed).abs() > SET;
         let midnight = next_midnight(before.wall, zone);
         let midnight = midnight.filter(|midnight| !is_set && *midnight <= now.wall);
+        let interval = Interval {
+            before,
+            now,
+            is_set,
+            midnight,
+            changed: &changed,
+        };
 
         for new in seen {
             let vm = new.guest.vmid;
-            let Some((old, mut segment)) = running.remove(&vm) else {
+            let Some((old, segment)) = running.remove(&vm) else {
                 self.running.extend([begin(new, now)]);
                 self.appeared = true;
                 continue;
@@ -122,42 +141,59 @@ impl Meter {
                 self.running.extend([begin(new, now)]);
                 continue;
             }
-
-            let step = Step {
-                old: old.allocations,
-                new: new.allocations,
-                changed: Resource::ALL.map(|of| changed.get(&(vm, of)).copied()),
-                from: before.steady,
-                to: now.steady,
-            };
-
-            // Split the step at midnight, so that each segment belongs to one day.
-            let mut from = step.from;
-            if let Some(midnight) = midnight {
-                let at = (now.steady - (now.wall - midnight)).clamp(step.from, step.to);
-                step.add_to(&mut segment, from, at);
-                let begin = ClockTimes {
-                    steady: at,
-                    wall: midnight,
-                };
-                let next = Segment::new(&old, begin);
-                self.ended.push(closed(mem::replace(&mut segment, next)));
-                from = at;
-            }
-            step.add_to(&mut segment, from, step.to);
-
-            // A jump of the clock or another profile starts a new segment.
-            if is_set || old.plan != new.plan {
-                let next = Segment::new(&new, now);
-                self.ended.push(closed(mem::replace(&mut segment, next)));
-            }
-            segment.guest.clone_from(&new.guest);
-            self.running.insert(vm, (new, segment));
+            self.advance(&interval, (old, segment), new);
         }
 
         // The other VMs were stopped, moved to another node, or are no longer managed.
         self.ended
             .extend(running.into_values().map(|(_, segment)| closed(segment)));
+    }
+
+    /// Adds `interval` to the segment of a VM that ran at both readings, as `old` and as `new`.
+    fn advance(
+        &mut self,
+        interval: &Interval<'_>,
+        (old, mut segment): (RunningVm, Segment),
+        new: RunningVm,
+    ) {
+        let Interval {
+            before,
+            now,
+            is_set,
+            midnight,
+            changed,
+        } = *interval;
+        let vm = new.guest.vmid;
+        let step = Step {
+            old: old.allocations,
+            new: new.allocations,
+            changed: Resource::ALL.map(|of| changed.get(&(vm, of)).copied()),
+            from: before.steady,
+            to: now.steady,
+        };
+
+        // Split the step at midnight, so that each segment belongs to one day.
+        let mut from = step.from;
+        if let Some(midnight) = midnight {
+            let at = (now.steady - (now.wall - midnight)).clamp(step.from, step.to);
+            step.add_to(&mut segment, from, at);
+            let begin = ClockTimes {
+                steady: at,
+                wall: midnight,
+            };
+            let next = Segment::new(&old, begin);
+            self.ended.push(closed(mem::replace(&mut segment, next)));
+            from = at;
+        }
+        step.add_to(&mut segment, from, step.to);
+
+        // A jump of the clock or another profile starts a new segment.
+        if is_set || old.plan != new.plan {
+            let next = Segment::new(&new, now);
+            self.ended.push(closed(mem::replace(&mut segment, next)));
+        }
+        segment.guest.clone_from(&new.guest);
+        self.running.insert(vm, (new, segment));
     }
 
     /// Whether a segment has begun or ended since the last [`Self::take`].
