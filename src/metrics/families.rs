@@ -13,7 +13,8 @@ use strum::{VariantArray, VariantNames};
 
 use super::Changes;
 use crate::model::{
-    Amount, Boundary, Figures, GuestKind, Moment, Outcome, Reading, Resource, TICK_LIMITS, VmId,
+    Amount, Boundary, Figures, GuestKind, Moment, Outcome, Reading, Resource, TICK_LIMITS,
+    TickTimes, VmId,
 };
 use crate::record::{ResourceState, State, VmState};
 
@@ -32,6 +33,7 @@ impl Collector for Families {
         let (state, out) = (&*self.state, &mut encoder);
         agent(state, out)?;
         figures(state, out)?;
+        problems(state, out)?;
         node(state, out)?;
         let help = "Changes since the agent started";
         let mut family = out.encode_descriptor("changes", help, None, MetricType::Counter)?;
@@ -132,17 +134,7 @@ fn figures(state: &State, out: &mut DescriptorEncoder<'_>) -> Result<(), Error> 
     let family = out.encode_descriptor("cpu_seconds", help, None, MetricType::Counter)?;
     ConstCounter::new(figures.cpu.as_secs_f64()).encode(family)?;
 
-    let help = "How long decisions took since the agent started";
-    let mut family =
-        out.encode_descriptor("tick_duration_seconds", help, None, MetricType::Histogram)?;
-    let limits = TICK_LIMITS.iter().map(Duration::as_secs_f64);
-    let buckets = limits.chain([f64::INFINITY]).zip(ticks.within);
-    family.encode_histogram::<Labels>(
-        ticks.total.as_secs_f64(),
-        ticks.count,
-        &buckets.collect::<Vec<_>>(),
-        None,
-    )?;
+    tick_durations(ticks, out)?;
 
     let slots = [
         ("all", slots.all),
@@ -158,8 +150,26 @@ fn figures(state: &State, out: &mut DescriptorEncoder<'_>) -> Result<(), Error> 
         "resident_memory_bytes",
         help,
         [(Labels::new(), resident)],
-    )?;
+    )
+}
 
+/// The histogram of the durations of decisions.
+fn tick_durations(ticks: &TickTimes, out: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
+    let help = "How long decisions took since the agent started";
+    let mut family =
+        out.encode_descriptor("tick_duration_seconds", help, None, MetricType::Histogram)?;
+    let limits = TICK_LIMITS.iter().map(Duration::as_secs_f64);
+    let buckets = limits.chain([f64::INFINITY]).zip(ticks.within);
+    family.encode_histogram::<Labels>(
+        ticks.total.as_secs_f64(),
+        ticks.count,
+        &buckets.collect::<Vec<_>>(),
+        None,
+    )
+}
+
+/// One sample for each problem that has not ended.
+fn problems(state: &State, out: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
     let kinds: BTreeMap<VmId, GuestKind> = state.vms.iter().map(|vm| (vm.vmid, vm.kind)).collect();
     let problems = state.problems.iter().map(|problem| {
         let mut labels = vec![("what", problem.what.clone())];
@@ -224,37 +234,7 @@ fn guests(state: &State, out: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
         let states: Vec<((&str, String), ResourceState)> =
             here().map(|vm| (id(vm), of(vm))).collect();
         let key = resource.key();
-        let mut family = |what: &str, help: &str, value: fn(&ResourceState) -> Option<Amount>| {
-            let values = states
-                .iter()
-                .map(|(id, state)| (vec![id.clone()], value(state).map(base)));
-            gauge(out, &format!("{key}_{what}_{unit}"), help, values)
-        };
-        family("need", "Need of the VM", |state| state.need.get())?;
-        family(
-            "allocation",
-            "Allocation of the VM, as read back",
-            |state| state.allocation.get(),
-        )?;
-        family(
-            "wanted",
-            "Size that the policy asks for, before limits",
-            |state| state.wanted,
-        )?;
-        let bounds = states.iter().flat_map(|(id, state)| {
-            [("min", state.min), ("max", state.max)].map(|(bound, value)| {
-                (
-                    vec![id.clone(), ("bound", bound.to_owned())],
-                    value.map(base),
-                )
-            })
-        });
-        gauge(
-            out,
-            &format!("{key}_limit_{unit}"),
-            "Minimum and maximum allocation of the VM",
-            bounds,
-        )?;
+        amounts(&states, (key, unit), out)?;
         let ages = states
             .iter()
             .map(|(id, resource)| (vec![id.clone()], age(&resource.need, state.at)));
@@ -276,6 +256,45 @@ fn guests(state: &State, out: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
         )?;
     }
     Ok(())
+}
+
+/// The need, the allocation, the wanted size and the limits of the resource `key`, in `unit`.
+fn amounts(
+    states: &[((&'static str, String), ResourceState)],
+    (key, unit): (&str, &str),
+    out: &mut DescriptorEncoder<'_>,
+) -> Result<(), Error> {
+    let mut family = |what: &str, help: &str, value: fn(&ResourceState) -> Option<Amount>| {
+        let values = states
+            .iter()
+            .map(|(id, state)| (vec![id.clone()], value(state).map(base)));
+        gauge(out, &format!("{key}_{what}_{unit}"), help, values)
+    };
+    family("need", "Need of the VM", |state| state.need.get())?;
+    family(
+        "allocation",
+        "Allocation of the VM, as read back",
+        |state| state.allocation.get(),
+    )?;
+    family(
+        "wanted",
+        "Size that the policy asks for, before limits",
+        |state| state.wanted,
+    )?;
+    let bounds = states.iter().flat_map(|(id, state)| {
+        [("min", state.min), ("max", state.max)].map(|(bound, value)| {
+            (
+                vec![id.clone(), ("bound", bound.to_owned())],
+                value.map(base),
+            )
+        })
+    });
+    gauge(
+        out,
+        &format!("{key}_limit_{unit}"),
+        "Minimum and maximum allocation of the VM",
+        bounds,
+    )
 }
 
 /// The label `id` of the guest, as in prometheus-pve-exporter.
