@@ -195,7 +195,33 @@ impl WatchedContainer {
             // Without the alarm, the reading of each second detects the same shortage.
             self.alarm = PressureAlarm::set(&group, Arc::clone(&host.alarm)).ok();
         }
-        let read_error = self.sample_cpu(&group, point);
+        self.fill_cpu(&mut view, &group, point, host);
+        self.fill_memory(&mut view, &group, point);
+        view.container = Some(ContainerView {
+            squeezed: self.squeezed,
+            keeps_memory: match (&config.container, &host.swap) {
+                (Some(options), Ok(swap)) => keeps_memory(vm, options, *swap),
+                (_, Err(why)) => Some(why.clone()),
+                (None, _) => None,
+            },
+            growth_room: growth_room(&group, config.memory),
+        });
+        let size = (host.cpus, host.memory);
+        view.can.container = container_capabilities(config, view.cpu.vcpus.get(), size);
+        point.stamp(&mut view);
+        view.levers = lever_states(&view, point.now);
+        view
+    }
+
+    /// Adds the uptime, the CPUs, the quota and the CPU usage to `view`.
+    fn fill_cpu(
+        &mut self,
+        view: &mut VmView,
+        group: &ContainerCgroup,
+        point: TimePoint,
+        host: &HostSize,
+    ) {
+        let read_error = self.sample_cpu(group, point);
         if let Some(started) = self.started {
             view.uptime = Reading::known(point.own.since(started), point.own, Source::Cgroup);
         }
@@ -205,7 +231,11 @@ impl WatchedContainer {
         if let Some(limit) = view.cpu.limit.get() {
             self.meter.under_limit(limit);
         }
-        view.cpu.usage = self.cpu_usage(point, &group, read_error);
+        view.cpu.usage = self.cpu_usage(point, group, read_error);
+    }
+
+    /// Adds the memory limit, the occupied memory and the need to `view`.
+    fn fill_memory(&mut self, view: &mut VmView, group: &ContainerCgroup, point: TimePoint) {
         view.memory.ceiling = match group.memory_limit() {
             Ok(Some(limit)) => Reading::known(limit, point.own, Source::Cgroup),
             Ok(None) => Reading::unknown("the container runs without a memory limit"),
@@ -224,20 +254,6 @@ impl WatchedContainer {
                 out_of_memory: signs.out_of_memory,
             }
         });
-        view.container = Some(ContainerView {
-            squeezed: self.squeezed,
-            keeps_memory: match (&config.container, &host.swap) {
-                (Some(options), Ok(swap)) => keeps_memory(vm, options, *swap),
-                (_, Err(why)) => Some(why.clone()),
-                (None, _) => None,
-            },
-            growth_room: growth_room(&group, config.memory),
-        });
-        let size = (host.cpus, host.memory);
-        view.can.container = container_capabilities(config, view.cpu.vcpus.get(), size);
-        point.stamp(&mut view);
-        view.levers = lever_states(&view, point.now);
-        view
     }
 
     /// The CPU usage since the last result, and the time in which processes waited for a CPU or for the quota.

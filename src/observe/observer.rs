@@ -11,8 +11,9 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use crate::model::{
-    Boundary, Candidate, Cores, FailoverFit, Limits, MemoryNeed, Mib, NodeName, OtherNode, Power,
-    Reading, RunningChange, Selection, Settings, Silent, Source, Unselected, VmId, VmRef, VmView,
+    Boundary, Candidate, Cores, FailoverFit, HostView, Limits, MemoryNeed, Mib, NodeName,
+    OtherNode, Power, Reading, RunningChange, Selection, Settings, Silent, Source, Unselected,
+    VmId, VmRef, VmView,
 };
 use crate::paths::Layout;
 use crate::pve::{CommandLimits, Datacenter, GuestResources, Pvesh, VmConfig, ladder};
@@ -215,32 +216,15 @@ impl Observer {
         running_changes: &BTreeMap<VmId, Vec<RunningChange>>,
     ) -> Readings {
         // 1. /etc/pve: the guests and their configurations.
-        let needed = Needed {
-            other_nodes: settings.host.failover_fit != FailoverFit::Off,
-            membership: settings.select.uses_membership(),
-        };
-        let (quorate, others) = self.read_files(needed).await;
+        let (quorate, others) = self.read_files(needed(settings)).await;
         let selected_guests = self.selected_guests(settings);
-        let own: BTreeMap<VmId, Arc<VmConfig>> = selected_guests
-            .iter()
-            .filter(|(_, listed)| listed.owner == self.node)
-            .filter_map(|(vm, listed)| Some((*vm, Arc::clone(listed.config.as_ref().ok()?))))
-            .collect();
-        let vms = own.iter().filter(|(_, config)| config.container.is_none());
-        let vms: Vec<VmId> = vms.map(|(vm, _)| *vm).collect();
-        self.watched.retain(|vm, _| vms.binary_search(vm).is_ok());
-        self.changed.retain(|vm| vms.binary_search(vm).is_ok());
+        let own = self.own_configs(&selected_guests);
         // 2. The kernel, and the QEMU monitors that are due.
-        let numbers = self.read_numbers(vms, Depth::Usual).await;
-        self.ask_all(&numbers).await;
-        self.take_fallback().await;
+        let numbers = self.read_vms(&own).await;
         let unselected = self.unselected(&own).await;
         // 3. The views of the node and its guests.
         let point = self.clock.now();
-        let unselected = Reading::known(unselected, point.now, Source::ConfigFile);
-        let host = self
-            .host
-            .read_host(&self.layout, point.at, point.now, unselected);
+        let host = self.view_of_host(point, unselected);
         let sys = self.layout.sys();
         let node = NodeFacts {
             sys: &sys,
@@ -285,6 +269,34 @@ impl Observer {
         }
     }
 
+    /// The readable configurations of those `guests` that are on this node.
+    fn own_configs(&self, guests: &BTreeMap<VmId, Listed>) -> BTreeMap<VmId, Arc<VmConfig>> {
+        guests
+            .iter()
+            .filter(|(_, listed)| listed.owner == self.node)
+            .filter_map(|(vm, listed)| Some((*vm, Arc::clone(listed.config.as_ref().ok()?))))
+            .collect()
+    }
+
+    /// Reads the processes and the monitors of the VMs in `own`, and forgets all other VMs.
+    async fn read_vms(&mut self, own: &BTreeMap<VmId, Arc<VmConfig>>) -> BTreeMap<VmId, Numbers> {
+        let vms = own.iter().filter(|(_, config)| config.container.is_none());
+        let vms: Vec<VmId> = vms.map(|(vm, _)| *vm).collect();
+        self.watched.retain(|vm, _| vms.binary_search(vm).is_ok());
+        self.changed.retain(|vm| vms.binary_search(vm).is_ok());
+        let numbers = self.read_numbers(vms, Depth::Usual).await;
+        self.ask_all(&numbers).await;
+        self.take_fallback().await;
+        numbers
+    }
+
+    /// The view of the node. `unselected` are the resources of the guests that `decide` does not see.
+    fn view_of_host(&mut self, point: TimePoint, unselected: Unselected) -> HostView {
+        let unselected = Reading::known(unselected, point.now, Source::ConfigFile);
+        self.host
+            .read_host(&self.layout, point.at, point.now, unselected)
+    }
+
     /// The view of a VM of this node from its `numbers`. An error is the reason why its files are not readable.
     fn view_of_vm(
         &mut self,
@@ -327,6 +339,14 @@ impl Observer {
             .filter(|(vm, listed)| selected(**vm, listed))
             .map(|(vm, l)| (*vm, l.clone()))
             .collect()
+    }
+}
+
+/// The optional parts of /etc/pve that `settings` need.
+fn needed(settings: &Settings) -> Needed {
+    Needed {
+        other_nodes: settings.host.failover_fit != FailoverFit::Off,
+        membership: settings.select.uses_membership(),
     }
 }
 
