@@ -262,9 +262,16 @@ impl VmConfig {
         // QemuServer.pm: config_to_command: `smp` is the old name, and `sockets` has precedence.
         config.sockets = sockets.or(smp).unwrap_or(1);
         config.pending = pending.into_iter().collect();
+        config.take_args();
+        if text.trim().is_empty() {
+            config.problem("the file is empty".to_owned(), true);
+        }
+        config
+    }
 
-        // Raw QEMU arguments can also pass a device through, or keep the VM's memory allocated.
-        let args = config.args.as_deref().unwrap_or_default();
+    /// Notes whether raw QEMU arguments pass a device through, or keep the VM's memory allocated.
+    fn take_args(&mut self) {
+        let args = self.args.as_deref().unwrap_or_default();
         let args = args.split_whitespace();
         let args: Vec<&str> = args.map(|word| word.trim_matches(['\'', '"'])).collect();
         let passed_through = args.iter().any(|word| launch::is_passthrough(word));
@@ -273,13 +280,8 @@ impl VmConfig {
             let option = word.strip_prefix('-');
             option.is_some_and(|name| launch::keeps_memory(name.trim_start_matches('-'), value))
         });
-        config.passthrough |= passed_through;
-        config.keeps_memory = keeps_memory;
-
-        if text.trim().is_empty() {
-            config.problem("the file is empty".to_owned(), true);
-        }
-        config
+        self.passthrough |= passed_through;
+        self.keeps_memory = keeps_memory;
     }
 
     fn problem(&mut self, problem: String, of_size: bool) {
