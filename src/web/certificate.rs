@@ -10,7 +10,7 @@ use openssl::ssl::{AlpnError, SslAcceptor, SslMethod, select_next_proto};
 use openssl::x509::X509;
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -36,11 +36,22 @@ pub(super) type Current = watch::Receiver<SslAcceptor>;
 /// # Errors
 /// The agent has no usable certificate, or does not answer within a minute.
 pub(super) async fn follow(socket: PathBuf) -> Result<Current, WebError> {
-    // Retry while the agent does not answer. A refusal is final.
+    let pem = ask_at_start(&socket).await?;
+    let first = acceptor(&pem).map_err(|e| WebError::NoCertificate(unusable(&pem, &e)))?;
+
+    let (current, follower) = watch::channel(first);
+    let reload =
+        signal(SignalKind::hangup()).map_err(|e| WebError::NoCertificate(e.to_string()))?;
+    tokio::spawn(keep_current(socket, pem, reload, current));
+    Ok(follower)
+}
+
+/// Requests the first certificate. Retries while the agent does not answer; a refusal is final.
+async fn ask_at_start(socket: &Path) -> Result<String, WebError> {
     let mut tries = 0;
-    let mut pem = loop {
-        match ask(&socket).await {
-            Ok(Ok(pem)) => break pem,
+    loop {
+        match ask(socket).await {
+            Ok(Ok(pem)) => return Ok(pem),
             Ok(Err(why)) => return Err(WebError::NoCertificate(why)),
             Err(e) if tries == TRIES => {
                 let why = format!(
@@ -52,50 +63,51 @@ pub(super) async fn follow(socket: PathBuf) -> Result<Current, WebError> {
             Err(_) => tries += 1,
         }
         sleep(TRY_EVERY).await;
-    };
-    let first = acceptor(&pem).map_err(|e| WebError::NoCertificate(unusable(&pem, &e)))?;
+    }
+}
 
-    let (current, follower) = watch::channel(first);
-    let mut reload =
-        signal(SignalKind::hangup()).map_err(|e| WebError::NoCertificate(e.to_string()))?;
-    tokio::spawn(async move {
-        let mut is_missing = false;
-        loop {
-            tokio::select! {
-                () = sleep(LOOK_EVERY) => {}
-                _ = reload.recv() => {}
-            }
-            let new = match ask(&socket).await {
-                Ok(Ok(new)) => new,
-                Ok(Err(why)) => {
-                    if !is_missing {
-                        tracing::warn!("{why}; the previous certificate stays in use");
-                    }
-                    is_missing = true;
-                    continue;
+/// Requests the certificate at each interval and at each `reload`, and sends a successor of `pem` to `current`.
+async fn keep_current(
+    socket: PathBuf,
+    mut pem: String,
+    mut reload: Signal,
+    current: watch::Sender<SslAcceptor>,
+) {
+    let mut is_missing = false;
+    loop {
+        tokio::select! {
+            () = sleep(LOOK_EVERY) => {}
+            _ = reload.recv() => {}
+        }
+        let new = match ask(&socket).await {
+            Ok(Ok(new)) => new,
+            Ok(Err(why)) => {
+                if !is_missing {
+                    tracing::warn!("{why}; the previous certificate stays in use");
                 }
-                // The agent does not run. The page itself shows this.
-                Err(_) => continue,
-            };
-            is_missing = false;
-            if new == pem {
+                is_missing = true;
                 continue;
             }
-            match acceptor(&new) {
-                Ok(acceptor) => {
-                    tracing::info!("the new certificate of {} is in use", file(&new));
-                    if current.send(acceptor).is_err() {
-                        return;
-                    }
-                }
-                Err(e) => tracing::warn!("{}; the former one stays in use", unusable(&new, &e)),
-            }
-
-            // Remember an unusable certificate too, so that it causes only one warning.
-            pem = new;
+            // The agent does not run. The page itself shows this.
+            Err(_) => continue,
+        };
+        is_missing = false;
+        if new == pem {
+            continue;
         }
-    });
-    Ok(follower)
+        match acceptor(&new) {
+            Ok(acceptor) => {
+                tracing::info!("the new certificate of {} is in use", file(&new));
+                if current.send(acceptor).is_err() {
+                    return;
+                }
+            }
+            Err(e) => tracing::warn!("{}; the former one stays in use", unusable(&new, &e)),
+        }
+
+        // Remember an unusable certificate too, so that it causes only one warning.
+        pem = new;
+    }
 }
 
 /// Requests the certificate, the chain and the key as one text, after a line with the name of the file. The inner error
