@@ -151,6 +151,7 @@ impl ContainerCgroup {
             let add = |sum: u64, key: &&str| Ok(sum.saturating_add(stat(key)?));
             keys.iter().try_fold(0, add)
         };
+        let droppable_slab = stat("slab_reclaimable")?;
         // The kernel counts `high`, `max` and `oom` in the group whose limit was reached, and `oom_kill` in the group of
         // the killed process, which is never this one. `memory.events` adds the events of all nested groups, so it does
         // not show whose limit killed a process (admin-guide/cgroup-v2.rst; mm/memcontrol.c: mem_cgroup_oom).
@@ -166,7 +167,7 @@ impl ContainerCgroup {
         Ok(ContainerMemory {
             current: self.number("memory.current")?,
             droppable: sum(&["inactive_file", "active_file", "slab_reclaimable"])?,
-            kept: sum(&["anon", "shmem", "kernel"])?.saturating_sub(stat("slab_reclaimable")?),
+            kept: sum(&["anon", "shmem", "kernel"])?.saturating_sub(droppable_slab),
             swapped,
             refaults: sum(&["workingset_refault_file", "workingset_refault_anon"])?,
             high: event("high")?,
