@@ -62,7 +62,7 @@ pub(crate) fn lines(config: &str) -> BTreeSet<String> {
         };
         let tags = tags
             .split(';')
-            .filter(|tag| !tag.eq_ignore_ascii_case("autoscale"));
+            .filter(|tag| !tag.eq_ignore_ascii_case("autoscale") && *tag != "autoscale-usual");
         let tags: Vec<&str> = tags.collect();
         (!tags.is_empty()).then(|| format!("tags: {}", tags.join(";")))
     };

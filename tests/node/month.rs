@@ -17,7 +17,7 @@ use crate::kills::{RESTLESS, lines};
 use crate::support::command::Command;
 use crate::support::kept_open::is_kept_open;
 use crate::support::scenario::{OtherSpec, Scenario};
-use crate::support::{Daemon, Node, Scratch, Vm, eventually, library, seed};
+use crate::support::{Daemon, Node, Run, Scratch, Vm, eventually, library, seed};
 
 const STEP_S: i64 = 6 * 3600;
 const CORES: u32 = 8;
@@ -221,8 +221,20 @@ impl Month {
     }
 
     fn release_all(self) {
-        let run = self.node.agent(["release", "--all"]);
-        assert!(matches!(run.code, Some(0 | 3)), "{run:?}");
+        // `release --all` takes one VM after the other, which lasts minutes on a busy machine.
+        let release = |id: &&u32| self.node.agent_process(["release", &id.to_string()]);
+        let ids = Vec::from_iter(self.owned.keys());
+        std::thread::scope(|scope| {
+            for part in ids.chunks(ids.len().div_ceil(3)) {
+                let releases: Vec<_> = part.iter().map(release).collect();
+                scope.spawn(move || {
+                    for release in releases {
+                        let run = Run::execute(release, "vm-autoscale");
+                        assert!(matches!(run.code, Some(0 | 3)), "{run:?}");
+                    }
+                });
+            }
+        });
         for (id, owned) in &self.owned {
             eventually(&format!("VM {id} has {owned:?}"), || {
                 lines(&self.node.conf(*id)) == *owned

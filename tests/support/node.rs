@@ -341,7 +341,8 @@ impl Node {
         Daemon::start(self.agent_process(arguments), self.root())
     }
 
-    pub(super) fn agent_process<A: AsRef<str>>(
+    /// The command line of `vm-autoscale` on this node.
+    pub(crate) fn agent_process<A: AsRef<str>>(
         &self,
         arguments: impl IntoIterator<Item = A>,
     ) -> Process {
