@@ -55,6 +55,8 @@ const DAMAGES: [Damage; 13] = [
 ];
 
 const OWN_CONFIG: &str = "etc/vm-autoscale/config.yaml";
+const SECRET: &str = "etc/pve/priv/vm-autoscale/heartbeat";
+const LOCK: &str = "run/vm-autoscale/lock";
 
 /// The files, under the root. `PID` and `TID` are those of VM 101 and of its first vCPU.
 const FILES: &[&str] = &[
@@ -64,6 +66,8 @@ const FILES: &[&str] = &[
     "proc/cpuinfo",
     "proc/pressure/cpu",
     "proc/pressure/memory",
+    "proc/spl/kstat/zfs/arcstats",
+    "proc/uptime",
     // The cluster, from pmxcfs.
     "etc/pve/.vmlist",
     "etc/pve/.members",
@@ -73,6 +77,7 @@ const FILES: &[&str] = &[
     "etc/pve/user.cfg",
     "etc/pve/status.cfg",
     "etc/pve/priv/lock",
+    SECRET,
     "etc/pve/ha/resources.cfg",
     "etc/pve/ha/manager_status",
     // VM 101, and VM 103, which never opted in.
@@ -81,6 +86,7 @@ const FILES: &[&str] = &[
     "run/qemu-server/101.pid",
     "run/qemu-server/101.qmp",
     "proc/PID/cmdline",
+    "proc/PID/ksm_merging_pages",
     "proc/PID/stat",
     "proc/PID/task/TID/stat",
     "proc/PID/task/TID/comm",
@@ -96,10 +102,13 @@ const FILES: &[&str] = &[
     "etc/pve/nodes/pve1/lxc/200.conf",
     "sys/fs/cgroup/lxc/200/cgroup.events",
     "sys/fs/cgroup/lxc/200/cpu.stat",
+    "sys/fs/cgroup/lxc/200/cpuset.cpus.effective",
     "sys/fs/cgroup/lxc/200/memory.current",
     "sys/fs/cgroup/lxc/200/memory.events.local",
     "sys/fs/cgroup/lxc/200/memory.high",
+    "sys/fs/cgroup/lxc/200/memory.pressure",
     "sys/fs/cgroup/lxc/200/memory.stat",
+    "sys/fs/cgroup/lxc/200/memory.swap.current",
     // What the agents share.
     "etc/pve/vm-autoscale/vms/101.json",
     "etc/pve/vm-autoscale/users/101.json",
@@ -111,6 +120,7 @@ const FILES: &[&str] = &[
     // The agent's own.
     OWN_CONFIG,
     "run/vm-autoscale/api.sock",
+    LOCK,
     "run/vm-autoscale/qm",
     "run/vm-autoscale/state.json",
     "run/vm-autoscale/web.sock",
@@ -123,6 +133,7 @@ const FILES: &[&str] = &[
     "var/lib/vm-autoscale/cluster-config.json",
     "var/lib/vm-autoscale/pause.json",
     "var/lib/vm-autoscale/releases",
+    "var/lib/vm-autoscale/releases/101.json",
     "var/lib/vm-autoscale/spool/notify.jsonl",
 ];
 
@@ -271,6 +282,11 @@ fn stage_with(file: &str) -> Stage {
         Some("notify.jsonl") => {
             "notify: {channels: {notify: {type: webhook, url: 'http://127.0.0.1:9/'}}}\n"
         }
+        Some("heartbeat") => {
+            node.write(file, "http://127.0.0.1:9/\n");
+            let url = format!("{{file: {}}}", node.path(file).display());
+            &format!("notify: {{heartbeat: {{url: {url}, every: 10s}}}}\n")
+        }
         Some("status.cfg") => {
             node.write(file, "influxdb: db\n\tserver 127.0.0.1\n\tport 9\n");
             "metrics: {pve_servers: true}\n"
@@ -322,7 +338,8 @@ fn work_through(file: &str, expected: &[String], damages: &[Damage], restart: bo
         }
         rise(&node);
         let outcome = outcome(&node, expected);
-        if !(restart && file == OWN_CONFIG) {
+        // The agent does not start without its settings or its lock.
+        if !(restart && [OWN_CONFIG, LOCK].contains(&file)) {
             check_promises(&node, &mut daemon, &name);
         }
         damaged.repair();
