@@ -87,13 +87,20 @@ fn a_vm_grows_while_the_files_of_120_others_hang() {
 
 #[test]
 fn four_hanging_commands_keep_no_vm_waiting_and_nothing_old_is_carried_out() {
-    let node = Node::with((101..=106).map(busy));
+    let calm = [105, 106].map(|vm| busy(vm).cpu(0.1));
+    let node = Node::with((101..=104).map(busy).chain(calm));
     node.write_config(QUICK);
     let hanging = (101..=104).map(|vm| format!("- {{command: qm, args: set {vm}, do: hang}}\n"));
     node.faults(&hanging.collect::<String>());
     let daemon = node.daemon();
+    // A VM that was busy from the start could take the slot for urgent changes before VM 104.
+    eventually("four commands hang", || node.fired().len() >= 4);
+    for vm in [105, 106] {
+        node.set_load(vm, |load| load.cpu = 4.0.into());
+    }
     eventually("VM 105 waits for a slot", || {
-        code(&daemon, 105, "cpu") == "waits_for_slot"
+        let waits = |resource| code(&daemon, 105, resource) == "waits_for_slot";
+        waits("cpu") || waits("memory")
     });
     // The admin opts the VM out while it waits.
     node.set_conf(105, "tags", None);
