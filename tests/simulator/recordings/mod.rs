@@ -58,7 +58,7 @@ const LEFT_OUT: &[(&str, &str)] = &[
     ),
     (
         "copies/",
-        "clones and restored VMs: tests/node/hand.rs starts them",
+        "clones and restored VMs: tests/node/hand/copies.rs starts them",
     ),
     ("pmxcfs-", "/etc/pve: the node process, not the commands"),
     ("qmp-", "QEMU: the node process, not the commands"),

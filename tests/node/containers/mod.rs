@@ -1,5 +1,7 @@
 //! Stories of containers on a simulated node. The table of containers in docs/containers.md names these tests.
 
+mod memory_limit;
+
 use std::collections::BTreeSet;
 
 use serde_json::Value;
@@ -7,7 +9,6 @@ use serde_json::Value;
 use crate::hand::decides;
 use crate::support;
 use support::container::Ct;
-use support::scenario::Curve;
 use support::{Daemon, GIVES_BACK, Node, QUICK, Vm, eventually};
 
 pub(crate) fn guest_state(daemon: &Daemon, ct: u32) -> Value {
@@ -112,141 +113,6 @@ fn no_quota_is_introduced_unless_it_is_asked_for() {
         node.ct(200).cpu_limit.unwrap() >= 1.0,
         "the built-in minimum"
     );
-    daemon.stop();
-}
-
-#[test]
-fn memory_grows_before_the_container_is_out_of_it_and_only_beyond_its_size_on_request() {
-    let node = Node::with_containers([Ct::new(200).uses(0.2, 1000.0)]);
-    node.write_config(&memory("{max: 8GiB}"));
-    let daemon = node.daemon();
-    eventually("the agent watches", || {
-        !code(&daemon, 200, "memory").is_empty()
-    });
-    node.load_ct(200, |load| {
-        load.memory_mib = Curve::Ramp(support::scenario::Ramp {
-            from: 1000.0,
-            to: 2600.0,
-            over_s: 60.0,
-            after_s: 0.0,
-        });
-    });
-    eventually("the processes have all that they want", || {
-        node.ct(200).kept_mib > 2600.0
-    });
-    assert_eq!(node.ct(200).oom_kills, 0, "{}", daemon.log());
-    eventually("the configuration says what the kernel has", || {
-        let limit = node.ct(200).memory_mib;
-        node.ct_conf(200).contains(&format!("memory: {limit}\n"))
-    });
-    daemon.stop();
-}
-
-#[test]
-fn memory_is_taken_in_small_steps_and_never_below_the_need_with_its_margin() {
-    let node = Node::with_containers([Ct::new(200).set("memory", 4096).uses(0.2, 600.0)]);
-    node.write_config(&memory("{min: 512MiB}"));
-    let daemon = node.daemon();
-    eventually("two steps were taken", || node.ct(200).memory_mib < 3700.0);
-    let sizes = node.commands().into_iter().filter_map(|argv| {
-        let at = argv.iter().position(|word| word == "--memory")?;
-        argv.get(at + 1)?.parse::<f64>().ok()
-    });
-    let mut has = 4096.0;
-    for size in sizes {
-        assert!(size >= has * 0.89, "from {has} to {size}");
-        has = size;
-    }
-    assert_eq!(node.ct(200).oom_kills, 0);
-    daemon.stop();
-}
-
-#[test]
-fn a_cache_that_is_in_use_is_not_taken_and_the_container_rests() {
-    // 1900 MiB of files that are read again and again, and 100 MiB of processes.
-    let ct = Ct::new(200).load(|load| {
-        (load.memory_mib, load.files_mib) = (Curve::Constant(100.0), 1900.0);
-    });
-    let node = Node::with_containers([ct]);
-    node.write_config(&memory("{min: 512MiB}"));
-    let daemon = node.daemon();
-    eventually("the shrink was undone", || {
-        guest_state(&daemon, 200)["memory"]["outcome"] == "undone"
-    });
-    eventually("nothing more is tried", || {
-        code(&daemon, 200, "memory") == "memory_in_use"
-    });
-    let ct = node.ct(200);
-    assert_eq!(
-        (ct.memory_mib, ct.soft_mib),
-        (2048.0, Some(2032.0)),
-        "all of it is back"
-    );
-    assert_eq!(ct.oom_kills, 0);
-    daemon.stop();
-}
-
-#[test]
-fn a_full_tmpfs_is_need() {
-    let ct = Ct::new(200).load(|load| {
-        load.memory_mib = Curve::Constant(100.0);
-        load.shmem_mib = Curve::Constant(1200.0);
-    });
-    let node = Node::with_containers([ct]);
-    node.write_config(QUICK);
-    let daemon = node.daemon();
-    eventually("it is part of the need", || {
-        guest_state(&daemon, 200)["memory"]["need"] == 1304.0
-    });
-    daemon.stop();
-}
-
-#[test]
-fn an_older_pve_without_a_soft_limit_gets_none() {
-    let ct = Ct::new(200).set("memory", 4096).uses(0.2, 600.0);
-    let node = Node::with_containers([ct.without_soft_limit()]);
-    node.write_config(&memory("{min: 512MiB}"));
-    let daemon = node.daemon();
-    eventually("a step was taken", || node.ct(200).memory_mib < 4000.0);
-    eventually("there is no soft limit again", || {
-        node.ct(200).soft_mib.is_none()
-    });
-    daemon.stop();
-}
-
-/// A node whose agent was killed while it tried a lower soft limit.
-fn killed_in_a_shrink() -> Node {
-    let node = Node::with_containers([Ct::new(200).set("memory", 4096).uses(0.2, 600.0)]);
-    node.write_config(&memory("{min: 512MiB}"));
-    let daemon = node.daemon();
-    eventually("the soft limit is lowered", || {
-        let ct = node.ct(200);
-        ct.memory_mib == 4096.0 && ct.soft_mib.is_some_and(|soft| soft < 4000.0)
-    });
-    daemon.crash();
-    node
-}
-
-#[test]
-fn a_release_without_the_agent_leaves_no_limit_behind() {
-    let node = killed_in_a_shrink();
-    eventually("it is released", || {
-        node.agent(["release", "200", "--offline"]).code == Some(0)
-    });
-    eventually("it has its soft limit", || {
-        node.ct(200).soft_mib == Some(4064.0)
-    });
-}
-
-#[test]
-fn an_agent_killed_in_the_middle_of_a_shrink_leaves_no_limit_behind() {
-    let node = killed_in_a_shrink();
-    node.write_config("select: {tags: [none]}\n");
-    let daemon = node.daemon();
-    eventually("the next one has put it back", || {
-        let ct = node.ct(200);
-        ct.soft_mib == Some(ct.memory_mib * 1016.0 / 1024.0)
-    });
     daemon.stop();
 }
 
@@ -376,33 +242,5 @@ fn a_limit_that_was_raised_by_hand_is_not_lowered_for_an_hour() {
     });
     decides(&daemon, 5);
     assert_eq!(node.ct(200).memory_mib, 3000.0);
-    daemon.stop();
-}
-
-#[test]
-fn the_memory_of_containers_that_are_not_managed_counts_as_used() {
-    let node = Node::shaped(
-        |scenario| {
-            scenario.node.memory_mib = 16 * 1024;
-            let other = Ct::new(201).without("tags").set("memory", 13312);
-            other.uses(0.2, 12300.0).on(scenario);
-            Ct::new(200).uses(0.2, 1900.0).on(scenario);
-        },
-        [],
-    );
-    node.write_config(&memory("{max: 8GiB}"));
-    let daemon = node.daemon();
-    node.load_ct(200, |load| {
-        load.memory_mib = Curve::Ramp(support::scenario::Ramp {
-            from: 1900.0,
-            to: 3500.0,
-            over_s: 16.0,
-            after_s: 0.0,
-        });
-    });
-    eventually("the node is the reason", || {
-        code(&daemon, 200, "memory") == "host_full"
-    });
-    assert_eq!(node.ct(201).oom_kills, 0);
     daemon.stop();
 }

@@ -1,0 +1,102 @@
+//! Stories of `doctor`: its findings, their counts and its exit code.
+
+use super::*;
+use crate::support::MORE_OF_BOTH;
+
+#[test]
+fn doctor_finds_a_prepared_vm_well_and_says_what_each_lever_does() {
+    let node = Node::with([Vm::new(101).name("web").cores(8).memory(4096).balloon(2048)]);
+    node.write_config("profiles:\n  default:\n    memory: {max: 8GiB}\n");
+    let silent = node.agent(["doctor"]);
+    assert_eq!(silent.code, Some(3), "{silent:?}");
+    assert!(silent.stdout.contains("FAIL") && silent.stdout.contains("the agent does not run"));
+    let daemon = node.daemon();
+    daemon.eventually("it has decided", |state| state["vms"][0]["vmid"] == 101);
+    let run = node.agent(["doctor"]);
+    assert_eq!(run.code, Some(0), "{run:?}");
+    for text in [
+        "PASS the agent decided",
+        "Proxmox VE 9",
+        "VM 101 (web)",
+        "can change now, 1 core to 8 cores",
+        "dimm",
+        "note Proxmox VE also changes the balloon",
+    ] {
+        assert!(run.stdout.contains(text), "{text}: {}", run.stdout);
+    }
+    let json = node
+        .agent(["doctor", "101", "--output-format", "json"])
+        .json();
+    assert_eq!(json["vms"][0]["vcpus"]["can"], "now");
+}
+
+#[test]
+fn doctor_names_the_exact_line_that_unlocks_more_and_exits_3() {
+    let node = Node::with([Vm::new(101).without_hotplug().cores(2).memory(2100)]);
+    node.write_config(&format!("{QUICK}{MORE_OF_BOTH}"));
+    let run = node.agent(["doctor", "101"]);
+    assert_eq!(run.code, Some(3), "{run:?}");
+    let line = "qm set 101 --hotplug network,disk,cpu,memory,usb --cores 8 --vcpus 2 --numa 1 --memory 2560";
+    assert!(run.stdout.contains(line), "{}", run.stdout);
+}
+
+#[test]
+fn doctor_sees_a_file_that_anyone_may_read_and_a_metric_server_without_metrics() {
+    let node = Node::with([Vm::new(101).tags("")]);
+    node.write_config(&format!("{QUICK}metrics: {{pve_servers: true}}\n"));
+    let server = "graphite: old\n\tserver 10.0.0.8\n\tport 2003\n";
+    node.write("etc/pve/status.cfg", server);
+    let file = node.path("etc/vm-autoscale/config.yaml");
+    std::fs::set_permissions(&file, std::os::unix::fs::PermissionsExt::from_mode(0o644)).unwrap();
+    let run = node.agent(["doctor"]);
+    assert_eq!(run.code, Some(3));
+    assert!(run.stdout.contains("chmod 0640"), "{}", run.stdout);
+    let note = "the metric server old gets no metrics";
+    assert!(run.stdout.contains(note), "{}", run.stdout);
+}
+
+#[test]
+fn doctor_reports_a_faulty_configuration_and_checks_the_rest() {
+    let node = Node::with([Vm::new(101).name("web")]);
+    node.write_config("hosst: {}\n");
+    let run = node.agent(["doctor"]);
+    assert_eq!(run.code, Some(3), "{run:?}");
+    let parts = [
+        "hosst",
+        "the agent does not run",
+        "Proxmox VE 9",
+        "VM 101 (web)",
+    ];
+    for text in parts {
+        assert!(run.stdout.contains(text), "{text}: {}", run.stdout);
+    }
+}
+
+#[test]
+fn doctor_ends_with_the_counts_of_its_findings() {
+    let node = Node::with([
+        Vm::new(101).without_hotplug().cores(2).memory(2100),
+        Vm::new(102).cores(8).memory(4096),
+    ]);
+    node.write_config("profiles:\n  default:\n    memory: {max: 4GiB}\n");
+    let run = node.agent(["doctor"]);
+    let found = |word: &str| {
+        let lines = run.stdout.lines();
+        lines
+            .filter(|line| line.starts_with(&format!("  {word} ")))
+            .count()
+    };
+    let counts = (found("PASS"), found("WARN"), found("FAIL"));
+    assert!(counts.0 >= 6 && counts.1 >= 1, "{}", run.stdout);
+    let (pass, warn, fail) = counts;
+    let last = format!("PASS {pass}, WARN {warn}, FAIL {fail}");
+    assert_eq!(
+        run.stdout.lines().last(),
+        Some(last.as_str()),
+        "{}",
+        run.stdout
+    );
+    let json = node.agent(["doctor", "--output-format", "json"]).json();
+    let summary = serde_json::json!({"pass": pass, "warn": warn, "fail": fail});
+    assert_eq!(json["summary"], summary);
+}
