@@ -34,7 +34,7 @@ mod clock;
 pub(crate) mod command;
 #[path = "../pve_sim/node/kept_open.rs"]
 pub(crate) mod kept_open;
-#[path = "../pve_sim/node/scenario.rs"]
+#[path = "../pve_sim/node/scenario/mod.rs"]
 pub(crate) mod scenario;
 #[path = "../pve_sim/node/truth.rs"]
 pub(crate) mod truth;

@@ -1,4 +1,6 @@
-//! The state of the node, and one step of the simulation: advances VMs and their guests, and updates the files.
+//! The state of the node: starts and stops its guests, and updates the files.
+
+mod step;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,14 +11,12 @@ use std::time::Instant;
 use anyhow::{Context, Result, bail};
 use tokio::task::AbortHandle;
 
-use super::ballooning::{self, Participant};
 use super::clock::unix_millis;
 use super::container::Container;
-use super::cpu::{Claim, share_out};
 use super::files;
 use super::host::{Host, VERSION, arcstats, cpuinfo};
 use super::layout::Layout;
-use super::machine::{Config, MIB};
+use super::machine::Config;
 use super::pmxcfs::{self, Registry};
 use super::real::RealVm;
 use super::scenario::{MonitorState, Scenario};
@@ -256,94 +256,6 @@ impl Node {
         self.sockets.insert(id, handle);
     }
 
-    /// Advances the model to the present. Returns the running VMs, whose files are then outdated.
-    pub(crate) fn advance(&mut self) -> Result<Vec<u32>> {
-        let now = self.now();
-        let dt = now - self.at;
-        self.at = now;
-        self.step_began_ms = unix_millis();
-        self.obey_control()?;
-        self.move_vms(now, dt);
-        self.end_those_that_quit();
-        let pvestatd_runs = !self.scenario.node.shares_etc_pve;
-        if pvestatd_runs && now - self.ballooned_at >= self.scenario.ballooning.every_s {
-            self.ballooned_at = now;
-            self.balloon();
-            for (id, container) in &self.containers {
-                // A test can damage the configuration.
-                if let Ok(config) = self.container_config(*id) {
-                    container.rebalance(&self.layout, &config, self.scenario.node.cpus)?;
-                }
-            }
-            self.write_rrd()?;
-        }
-        Ok(self.vms.keys().copied().collect())
-    }
-
-    fn move_vms(&mut self, now: f64, dt: f64) {
-        let unix_s = (unix_millis() / 1000).saturating_add_signed(self.clock_ahead_s);
-        for vm in self.vms.values_mut() {
-            vm.quota = files::quota(&self.layout, vm.id).unwrap_or(vm.quota);
-        }
-        let swap = self.scenario.node.swap_mib as f64;
-        for container in self.containers.values_mut() {
-            container.read_limits(&self.layout, swap);
-        }
-        let of_vms = self.vms.values().map(|vm| vm.claim(now));
-        let of_containers = self.containers.values().map(|ct| ct.claim(now));
-        let claims: Vec<Claim> = of_vms.chain(of_containers).collect();
-        let node = &self.scenario.node;
-        let shares = share_out(f64::from(node.cpus) - node.base_cpu, &claims);
-        for (vm, (claim, used)) in self.vms.values_mut().zip(claims.iter().zip(&shares)) {
-            vm.advance(now, dt, *claim, *used);
-            vm.guest.report(&mut vm.machine, now, unix_s);
-        }
-        let rest = claims.iter().zip(&shares).skip(self.vms.len());
-        for (container, (claim, used)) in self.containers.values_mut().zip(rest) {
-            container.advance(now, dt, *claim, *used);
-        }
-        let used: f64 = shares.iter().sum();
-        let used = used + self.real.values().map(|vm| vm.cpu_used).sum::<f64>();
-        let wanted: f64 = claims
-            .iter()
-            .map(|claim| claim.runnable.min(claim.limit.unwrap_or(f64::INFINITY)))
-            .sum();
-        let modelled: u64 = self.vms.values().map(|vm| vm.resident() / 1024).sum();
-        let real: u64 = self.real.values().map(|vm| vm.resident / 1024).sum();
-        let containers: u64 = self.containers.values().map(Container::resident_kib).sum();
-        self.host.vm_kib = modelled + real + containers;
-        self.host.advance(node, used, wanted, dt);
-    }
-
-    fn end_those_that_quit(&mut self) {
-        let quitting = self.vms.values().filter(|vm| vm.quitting);
-        for id in quitting.map(|vm| vm.id).collect::<Vec<_>>() {
-            self.stop(id);
-        }
-    }
-
-    /// Runs one round of pvestatd's auto-ballooning.
-    fn balloon(&mut self) {
-        let spec = &self.scenario.node;
-        let total = (spec.memory_mib * MIB) as i64;
-        let used = total - (self.host.memory_free_kib(spec) * 1024) as i64;
-        let goal = total * self.scenario.ballooning.target_percent as i64 / 100 - used;
-        let participants: Vec<Participant> = self
-            .vms
-            .values()
-            .filter_map(|vm| participant(vm, &self.config(vm.id).ok()?))
-            .collect();
-        for (id, size) in ballooning::targets(goal, &participants) {
-            let Some(vm) = self.vms.get_mut(&id) else {
-                continue;
-            };
-            let ram = vm.machine.ram();
-            if let Some(balloon) = &mut vm.machine.balloon {
-                balloon.wanted = ram.saturating_sub(size as u64);
-            }
-        }
-    }
-
     /// Writes the files of the VM `id`, if it runs.
     pub(crate) fn write_vm(&self, id: u32) -> Result<()> {
         let refresh = |vm| files::refresh(&self.layout, vm, -UP_ALREADY);
@@ -426,24 +338,4 @@ impl Node {
         self.make_up(".members", &text)?;
         pmxcfs::set_writable(&self.layout.path("etc/pve"), self.quorate && self.writable)
     }
-}
-
-/// The VM with its limits, if pvestatd moves its balloon.
-fn participant(vm: &Vm, config: &Config) -> Option<Participant> {
-    let number = |key: &str| config.get(key).and_then(|text| text.parse::<i64>().ok());
-    let balloon = vm.machine.balloon.as_ref()?;
-    let min = number("balloon").filter(|mib| *mib != 0)?;
-    let shares = number("shares").unwrap_or(1000);
-    let migrating = config.get("lock").is_some_and(|lock| lock == "migrate");
-    if shares == 0 || migrating || vm.monitor != MonitorState::Answers {
-        return None;
-    }
-    Some(Participant {
-        vm: vm.id,
-        balloon: vm.machine.actual() as i64,
-        min: min * MIB as i64,
-        max: vm.machine.ram() as i64,
-        shares,
-        free: balloon.statistics.map(|stats| stats.free as i64),
-    })
 }
