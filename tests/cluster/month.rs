@@ -1,7 +1,7 @@
 //! A month of many VMs on three nodes. Every four hours a VM migrates, one is backed up, one is edited and others change their
 //! load; each day a node restarts, a VM is deleted and a new one is created.
 
-use crate::faults::Fault;
+use crate::schedule::Fault;
 use crate::simulation::Simulation;
 
 const DAYS: usize = 30;

@@ -9,7 +9,8 @@ use vm_autoscale::model::{Cooldown, CpuMethod, MemoryMethod, Moment, Settings};
 
 use crate::agent::Agent;
 use crate::checks::{COOL_DOWN, COOL_UP, Ledger};
-use crate::faults::{ForAgents, Step, schedule};
+use crate::faults::ForAgents;
+use crate::schedule::{Step, schedule};
 use crate::world::{Fate, NODES, World};
 
 /// The interval between the decisions of an agent.
