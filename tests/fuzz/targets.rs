@@ -3,31 +3,26 @@
 
 #[path = "api.rs"]
 mod api;
+#[path = "node_readers.rs"]
+mod node_readers;
 
 use std::hint::black_box;
-use std::io::{Read, Write};
-use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use vm_autoscale::access::{Access, Credential, PveDaemon, Right};
 use vm_autoscale::backtest::trace::Trace;
 use vm_autoscale::cluster::{
     AgentReport, FilesError, HaStatus, Member, Round, SharedFiles, VmFacts, pause,
     read_user_settings,
 };
 use vm_autoscale::decide::{Learned, VmLearned};
-use vm_autoscale::host::{CpuTimes, NodeMemory};
 use vm_autoscale::model::{
     Event, EventKind, LearnedState, Moment, NodeName, OwnerSettings, Resource, VmId, VmPresence,
 };
 use vm_autoscale::paths::Layout;
-use vm_autoscale::pve::{
-    Cgroup, ContainerCgroup, Datacenter, GuestResources, Launch, Members, RrdPoint, VmConfig,
-    VmList, dialog, ladder, nodes, qmp, read_notes,
-};
+use vm_autoscale::pve::{VmConfig, dialog};
 use vm_autoscale::record::{State, history};
-use vm_autoscale::{config, import, metrics, notify};
+use vm_autoscale::{config, import, notify};
 
 /// A reader under test, by the name of its folder in `tests/data/fuzz`.
 type Target = (&'static str, fn(&[u8]));
@@ -37,13 +32,13 @@ pub(crate) const TARGETS: &[Target] = &[
     ("api", api::ask),
     ("config", read_config),
     ("import", import_config),
-    ("vm-config", read_vm_config),
-    ("pve-lists", read_lists),
+    ("vm-config", node_readers::read_vm_config),
+    ("pve-lists", node_readers::read_lists),
     ("shared-files", read_shared),
-    ("pvesh", read_pvesh),
-    ("pvedaemon", ask_pvedaemon),
-    ("kernel", read_kernel),
-    ("qmp", talk_qmp),
+    ("pvesh", node_readers::read_pvesh),
+    ("pvedaemon", node_readers::ask_pvedaemon),
+    ("kernel", node_readers::read_kernel),
+    ("qmp", node_readers::talk_qmp),
     ("state", read_state),
     ("history", read_history),
     ("spool", read_spool),
@@ -76,32 +71,6 @@ fn import_config(data: &[u8]) {
         let made = config::read::<notify::Settings>(done.text.as_bytes(), Path::new("new.yaml"));
         assert!(made.is_ok(), "{}\n{}", made.unwrap_err(), done.text);
     }
-}
-
-/// A VM's configuration, and QEMU's command line.
-fn read_vm_config(data: &[u8]) {
-    let text = String::from_utf8_lossy(data);
-    black_box((VmConfig::parse(&text), read_notes(&text)));
-    black_box(Launch::parse(data));
-}
-
-/// The lists that pmxcfs makes, `.vmlist` and `.members`, `.rrd`, and the files with pools, tags and metric servers.
-fn read_lists(data: &[u8]) {
-    let root = Root::new();
-    root.put(&root.layout.vmlist(), data);
-    root.put(&root.layout.members(), data);
-    let _ = black_box(VmList::read(&root.layout).map(|list| list.vms().count()));
-    let _ = black_box(Members::read(&root.layout));
-    root.put(&root.layout.user_config(), data);
-    root.put(&root.layout.datacenter_config(), data);
-    let _ = black_box(Datacenter::read(&root.layout));
-    black_box(metrics::skipped_servers(&String::from_utf8_lossy(data)));
-    // `.rrd` is read only if the cluster has another node.
-    let members =
-        br#"{"nodename": "pve1", "version": 1, "nodelist": {"pve2": {"id": 2, "online": 1}}}"#;
-    root.put(&root.layout.members(), members);
-    root.put(&root.layout.rrd(), data);
-    let _ = black_box(nodes::others(&root.layout));
 }
 
 /// Files of other agents in `/etc/pve`: facts, reports, pause, orders, settings of users; and the state of HA.
@@ -137,127 +106,6 @@ fn read_shared(data: &[u8]) {
         report: AgentReport::new("0.1.0", now, String::new(), None),
     };
     let _ = black_box(Member::new(node).round(&files, round));
-}
-
-/// Parses the output of `pvesh`.
-fn read_pvesh(data: &[u8]) {
-    let _ = black_box(serde_json::from_slice::<Vec<GuestResources>>(data));
-    if let Ok(points) = serde_json::from_slice::<Vec<RrdPoint>>(data) {
-        for point in points {
-            black_box((point.cores(), point.mebibytes()));
-        }
-    }
-}
-
-/// Parses an answer of pvedaemon. The first byte selects the question.
-fn ask_pvedaemon(data: &[u8]) {
-    let (question, body) = data.split_first().unwrap_or((&0, data));
-    let root = Root::new();
-    let socket = root.layout.root().join("pvedaemon");
-    let listener = UnixListener::bind(&socket).expect("a socket in a new directory");
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .expect("a runtime");
-    let access = Access::new(PveDaemon::new(Some(socket)));
-    let ticket = Credential::Ticket("PVE:alice@pve:6B0E1F5E::c2ln".to_owned());
-    std::thread::scope(|scope| {
-        scope.spawn(|| {
-            let (mut stream, _) = listener.accept().expect("the agent connects");
-            let _ = stream.read(&mut [0; 4096]);
-            let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", body.len());
-            let _ = stream.write_all(&[head.as_bytes(), body].concat());
-        });
-        runtime.block_on(async {
-            let vm = VmId::try_from(101).expect("101 is a VMID");
-            let right = Right::on_vm(vm, &["VM.Audit"]);
-            match question % 3 {
-                0 => drop(black_box(access.may(&ticket, "::1", &right, true).await)),
-                1 => drop(black_box(access.visible(&ticket, "::1").await)),
-                _ => drop(black_box(access.renew(&ticket, "::1").await)),
-            }
-        });
-    });
-}
-
-/// Files of `/proc` and of control groups.
-fn read_kernel(data: &[u8]) {
-    let root = Root::new();
-    let vm = VmId::try_from(101).expect("101 is a VMID");
-    for name in ["stat", "meminfo", "cpuinfo", "pressure/cpu"] {
-        root.put(&root.layout.proc().join(name), data);
-    }
-    for name in [
-        "cpu.stat",
-        "cpu.max",
-        "memory.stat",
-        "memory.current",
-        "memory.swap.current",
-    ] {
-        root.put(&root.layout.scope(vm).join(name), data);
-    }
-    let _ = black_box(CpuTimes::read(&root.layout.proc()));
-    let _ = black_box(NodeMemory::read(&root.layout.proc()));
-    let group = Cgroup::new(&root.layout, vm);
-    let _ = black_box((
-        group.cpu_stat(),
-        group.cpu_limit(),
-        group.memory(),
-        group.swapped(),
-    ));
-    let _ = black_box(ladder::host_address_bits(&root.layout));
-    read_container(&root, data);
-}
-
-/// The control group of a container.
-fn read_container(root: &Root, data: &[u8]) {
-    let vm = VmId::try_from(200).expect("200 is a VMID");
-    let folder = root.layout.container_group(vm);
-    // One input must be valid for files of both kinds, so its first line is the single value.
-    let value = data.split(|byte| *byte == b'\n').next().unwrap_or(data);
-    let table = data.get(value.len() + 1..).unwrap_or(data);
-    for name in [
-        "cpuset.cpus.effective",
-        "memory.current",
-        "memory.high",
-        "memory.max",
-        "memory.swap.current",
-    ] {
-        root.put(&folder.join(name), value);
-    }
-    for name in ["cgroup.events", "memory.events.local", "memory.stat"] {
-        root.put(&folder.join(name), table);
-    }
-    let group = ContainerCgroup::new(&root.layout, vm);
-    let _ = black_box((
-        group.life(),
-        group.cpus(),
-        group.growth_room(),
-        group.memory_limit(),
-    ));
-    let _ = black_box(
-        group
-            .memory()
-            .map(|memory| (memory.need(), memory.occupied())),
-    );
-}
-
-/// A monitor that answers every request with these bytes.
-fn talk_qmp(data: &[u8]) {
-    let root = Root::new();
-    let socket = root.layout.root().join("qmp");
-    let listener = UnixListener::bind(&socket).expect("a socket in a new directory");
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .expect("a runtime");
-    std::thread::scope(|scope| {
-        scope.spawn(|| {
-            let (mut monitor, _) = listener.accept().expect("the agent connects");
-            let _ = monitor.write_all(data);
-        });
-        let _ = black_box(runtime.block_on(qmp::ask(&socket, Duration::from_millis(200))));
-    });
 }
 
 /// The state file, which commands read.
