@@ -1,22 +1,9 @@
-//! Stories with a real QEMU and a real Linux, in software emulation: what the agent does shows in the guest's own /proc.
-//!
-//! Ignored unless asked for (`cargo test --test real_guest -- --ignored`): they need QEMU, busybox, cpio and a kernel, and
-//! fail without. For the kernel, unpack Debian's linux-image-cloud-amd64 into `target/guest`. They want a machine of their own.
+//! Stories of VMs: the changes of the agent show in the guest's own /proc.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "what fails here fails the test"
-)]
-
-mod support;
-
+use crate::{PATIENCE, support};
 use serde_json::{Value, json};
 use support::guest::{Serial, turn};
 use support::{Daemon, Node, Vm, eventually_within, pause};
-
-/// Software emulation is slow, and the machine may be busy.
-const PATIENCE: std::time::Duration = std::time::Duration::from_secs(240);
 
 /// A guest that is asked all the time is never idle: each question starts programs there.
 const ASK_AGAIN: std::time::Duration = std::time::Duration::from_secs(1);

@@ -1,16 +1,7 @@
 //! Stories of containers on a real kernel: the agent runs inside a Linux guest, on control groups of that kernel.
 //!
-//! `pct` is the simulated one, which writes the same files in the same order; all else is real: what a limit does, how
-//! programs get short of memory, what the kernel counts. Ignored unless asked for, as `real_guest`, and for the same
-//! reasons.
-
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "what fails here fails the test"
-)]
-
-mod support;
+//! `pct` is the simulated one, which writes the same files in the same order. All else is real: the effect of a limit, the
+//! shortage of programs, and the counters of the kernel.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,11 +10,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use crate::{PATIENCE, support};
 use support::guest::{Serial, Turn, turn};
 use support::{Node, Vm, eventually_within, pause};
-
-/// Software emulation is slow, and the machine may be busy.
-const PATIENCE: Duration = Duration::from_secs(240);
 
 /// Containers that wait for memory, one after the other. The guest has no room for more of them.
 const WAITING: std::ops::Range<u32> = 204..207;
