@@ -97,6 +97,33 @@ fn every_arrow_of_the_table_is_used() {
     assert!(unused.is_empty(), "{}", unused.join("\n"));
 }
 
+/// `model` offers the clock and the node's time zone to other rooms, so the table alone does not keep the decision pure.
+#[test]
+fn the_decision_reads_no_clock_no_file_and_no_random_number() {
+    let impure = [
+        "::now(",
+        ".elapsed(",
+        "Zone::system",
+        "Zone::named",
+        "std::fs",
+        "std::io",
+        "std::env",
+        "std::net",
+        "std::process",
+        "std::thread",
+        "fastrand",
+        "HashMap",
+        "HashSet",
+        "tokio",
+        "tracing",
+    ];
+    for file in files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/decide")) {
+        let code = without_tests(&fs::read_to_string(&file).unwrap());
+        let found = impure.iter().find(|word| code.contains(**word));
+        assert_eq!(found, None, "{}", file.display());
+    }
+}
+
 #[test]
 fn an_arrow_in_test_code_does_not_count() {
     let text = "use crate::model::Mib;\n#[cfg(test)]\nmod tests {\n    use crate::decide::plan;\n}\nfn f() {}\n";
