@@ -37,7 +37,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const STALLED: Duration = Duration::from_millis(100);
 /// The memory that a shrink must leave beside the memory that the kernel cannot reclaim. The value is an estimate
 /// for the start of a small program. Without this room, the kernel killed a process in one run of
-/// `tests/real_containers.rs`, in which some shrinks left only 1 MiB.
+/// `tests/real/containers.rs`, in which some shrinks left only 1 MiB.
 const LEAST_ROOM: Mib = Mib(8);
 
 /// The time in which pvestatd moves a container to its CPUs: twice its interval of 10 s.
@@ -157,7 +157,9 @@ impl Lxc {
         if group.has_limit(from).await
             && let Err(e) = group.lower(limits(to), limits(from)).await
         {
-            tracing::debug!("CT {vm}: {e}; `pct set` has set the limits alone");
+            // A write that ends late is reverted by its thread, so the configuration must not keep the new size.
+            let why = format!("the container's memory limit cannot be set: {e}");
+            return CommandResult::Failed(self.give_back(vm, group, from, why).await);
         }
         let why = match watch(group, &before, to).await {
             Ok(()) => return CommandResult::Returned,

@@ -63,6 +63,7 @@ fn a_soft_limit_that_the_kernel_accepts_too_late_does_not_stay() {
     let daemon = node.daemon_where([
         ("LD_PRELOAD", &library("hanging", node.root())),
         ("LIMIT_HANGS", &flag),
+        ("LIMIT_FILE", &"/memory.high".into()),
     ]);
     daemon.says("the container's soft memory limit cannot be set: no answer within 10 s");
     // No further shrink may set the soft limit.
@@ -76,6 +77,32 @@ fn a_soft_limit_that_the_kernel_accepts_too_late_does_not_stay() {
     });
     let ct = node.ct(200);
     assert_eq!((ct.soft_mib, ct.memory_mib), (Some(4064.0), 4096.0));
+    daemon.stop();
+}
+
+#[test]
+fn a_hard_limit_that_the_kernel_accepts_too_late_is_not_reported_as_applied() {
+    let node = Node::with_containers([Ct::new(200).set("memory", 4096).uses(0.2, 600.0)]);
+    node.write_config(&memory("{min: 512MiB}"));
+    // `pct` leaves the kernel's limit alone, as it does if the configuration already has the size.
+    node.faults("- {command: pct, args: set 200 --memory, do: nothing}\n");
+    let flag = node.path("limit-hangs");
+    fs::write(&flag, "").unwrap();
+    let daemon = node.daemon_where([
+        ("LD_PRELOAD", &library("hanging", node.root())),
+        ("LIMIT_HANGS", &flag),
+        ("LIMIT_FILE", &"/memory.max".into()),
+    ]);
+    daemon.says("the container's memory limit cannot be set: no answer within 10 s");
+    node.agent(["pause"]).succeeded();
+    let limit = node.path("sys/fs/cgroup/lxc/200/memory.max");
+    let written = || limit.metadata().and_then(|it| it.modified()).ok();
+    let (before, whole) = (written(), fs::read(&limit).unwrap());
+    fs::remove_file(flag).unwrap();
+    eventually("the late write is made and reverted", || {
+        written() > before && fs::read(&limit).unwrap() == whole
+    });
+    assert_eq!(node.ct(200).memory_mib, 4096.0);
     daemon.stop();
 }
 
