@@ -6,6 +6,8 @@
 //! core-hours or GiB-hours.
 
 mod lab;
+#[path = "lab/speed.rs"]
+mod speed;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -127,7 +129,7 @@ fn run(options: &Options) -> Result<(), String> {
             }
         }
     }
-    Ok(())
+    speed::show(&options.contestants)
 }
 
 fn cpu_name(method: CpuMethod) -> &'static str {

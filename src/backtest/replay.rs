@@ -28,8 +28,8 @@ use super::trace::Demand;
 /// The longest time span for one tick. Policies that use the time of day have longer periods.
 const LONGEST_SPAN: Duration = Duration::from_secs(300);
 
-/// The time after a change of usage or allocation in which every tick runs, because policies use means over seconds.
-const FIRST: Duration = Duration::from_secs(3);
+/// The time after a change of CPU usage in which every tick of `threshold` runs, because it uses the mean of this time.
+const THRESHOLD_MEAN: Duration = Duration::from_secs(3);
 /// The number of ticks before a decision that always run.
 const CLOSE: i64 = 16;
 /// The difference between two planned times that comes from rounding.
@@ -193,7 +193,12 @@ impl Run<'_> {
             Resource::Memory => self.meter.constant_until(next) - 1,
         };
         if self.constant.0 != constant {
-            self.constant = (constant, next + milliseconds(FIRST));
+            // The first tick with another usage or allocation always runs.
+            let first = match (self.replay.own.policy, self.replay.resource) {
+                (PolicyKind::Threshold, Resource::Cpu) => milliseconds(THRESHOLD_MEAN),
+                _ => self.tick,
+            };
+            self.constant = (constant, next + first);
         }
         if next < self.constant.1 {
             return next;

@@ -1,0 +1,45 @@
+//! Measures the time of `vm-autoscale backtest` for 100 VMs with a month each.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Instant;
+
+use crate::lab::contest::Contestant;
+
+/// Traces, and the number of their copies that make 100 months.
+const INPUTS: [(&str, usize); 2] = [
+    // A month of CPU in steps of five minutes.
+    ("vms-300s/bitbrains-636.csv", 100),
+    // Two weeks of CPU and memory in steps of a minute.
+    ("servers-60s/server-1-6.csv", 214),
+];
+
+/// Prints the time for each policy of the agent among `contestants`.
+pub(crate) fn show(contestants: &[Contestant]) -> Result<(), String> {
+    println!("== Backtest of 100 VMs with a month each\n");
+    let ours = |contestant: &&Contestant| matches!(contestant, Contestant::Ours(_));
+    for (name, copies) in INPUTS {
+        let trace = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/traces");
+        let traces = vec![trace.join(name); copies];
+        for policy in contestants.iter().filter(ours).map(|it| it.name()) {
+            let seconds = backtest(policy, &traces).map_err(|e| format!("backtest: {e}"))?;
+            println!("{policy:14}{name:30}{seconds:6.1} s");
+        }
+    }
+    Ok(())
+}
+
+/// The seconds that the command takes.
+fn backtest(policy: &str, traces: &[PathBuf]) -> std::io::Result<f64> {
+    let config = tempfile::NamedTempFile::new()?;
+    let text = format!("profiles: {{default: {{policy: {policy}}}}}\n");
+    std::fs::write(&config, text)?;
+    let mut command = Command::new(env!("CARGO_BIN_EXE_vm-autoscale"));
+    command.args(["backtest", "--config"]).arg(config.path());
+    command.arg("--trace").args(traces).stdout(Stdio::null());
+    let began = Instant::now();
+    match command.status()? {
+        status if status.success() => Ok(began.elapsed().as_secs_f64()),
+        status => Err(std::io::Error::other(status.to_string())),
+    }
+}
