@@ -170,11 +170,6 @@ pub enum Reason {
         /// The number of vCPUs that the guest uses.
         running: u32,
     },
-    /// The VM started too recently to plug memory modules.
-    Booting {
-        /// The earliest time for modules.
-        until: Moment,
-    },
 
     // Blocked.
     /// An earlier change of the guest is not finished.

@@ -49,7 +49,6 @@ impl Reason {
                 "the guest writes to the memory that it reports as needed; `memory.min` sets a minimum size for the VM"
             }
             Self::GuestIgnores { .. } => "the guest brings its vCPUs online",
-            Self::Booting { .. } => "the guest has been up for a while",
             Self::HighAvailability { .. } => "the HA state is `started` (`ha-manager status`)",
             Self::HandOver { .. } => {
                 "the VM's file under /etc/pve/vm-autoscale/vms names this node"

@@ -152,12 +152,6 @@ impl Reason {
                 "the VM has {plugged} vCPUs but the guest runs on {running}: the guest does not bring hot-plugged vCPUs \
                  online (a udev rule may be missing in the guest)"
             ),
-            Self::Booting { until: end } => {
-                format!(
-                    "the VM was started recently: memory modules wait {}",
-                    until(*end)
-                )
-            }
             Self::InProgress => "an earlier change is still in progress".to_owned(),
             Self::WaitsForSlot => {
                 "the agent is changing other VMs and decides again when one of these changes has finished".to_owned()
@@ -267,7 +261,6 @@ impl Reason {
             Self::FirstLowReading => (Tone::Calm, "low once"),
             Self::OneThread { .. } => (Tone::Waits, "one thread"),
             Self::GuestIgnores { .. } => (Tone::Stuck, "guest ignores"),
-            Self::Booting { .. } => (Tone::Waits, "just started"),
             Self::HighAvailability { state } => return (Tone::Waits, format!("HA: {state}")),
             Self::HandOver { .. } => (Tone::Waits, "hand-over"),
             Self::Releasing { .. } => (Tone::Waits, "releasing"),

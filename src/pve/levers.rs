@@ -3,7 +3,6 @@
 //! The functions have no side effects: they convert the readings of the VM to one [`LeverState`] for each lever.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::container_levers;
 use crate::model::{
@@ -27,9 +26,6 @@ const PAGE_STRUCTURES: f64 = 0.016;
 /// unplugs the highest module first, which takes 3 s, updates the configuration after each module, and stops at the
 /// first module that the guest does not release (`Memory.pm: qemu_memory_hotplug`).
 const MODULES_AT_A_TIME: usize = 16;
-/// The time after the start of a VM in which no module is plugged: the guest still initializes its memory, and its
-/// services still allocate theirs.
-const BOOT: Duration = Duration::from_secs(120);
 
 /// The state of each lever of `vm`, at `now`.
 pub fn lever_states(vm: &VmView, now: Moment) -> Vec<LeverState> {
@@ -47,7 +43,7 @@ pub fn lever_state(vm: &VmView, lever: Lever, now: Moment) -> LeverState {
         Lever::Vcpus => vcpus(vm),
         Lever::Cpulimit => cpulimit(vm),
         Lever::Balloon => balloon(vm),
-        Lever::Dimm => modules(vm, now),
+        Lever::Dimm => modules(vm),
         Lever::Quota => container_levers::quota(vm),
         Lever::Limit => container_levers::limit(vm, now),
         Lever::Cores => container_levers::cores(vm),
@@ -132,7 +128,7 @@ fn balloon(vm: &VmView) -> LeverState {
     }
 }
 
-fn modules(vm: &VmView, now: Moment) -> LeverState {
+fn modules(vm: &VmView) -> LeverState {
     // The stops are sizes that the guest can use, so the memory in the balloon is subtracted.
     let usable = usable(vm);
     let has = usable.get().unwrap_or_default();
@@ -163,7 +159,7 @@ fn modules(vm: &VmView, now: Moment) -> LeverState {
         stops,
         grow_at_most,
         shrink_at_most: Some(Resource::Memory.amount(most_back)),
-        no_grow: booting(vm, now).or_else(|| offline(vm)),
+        no_grow: offline(vm),
         no_shrink: no_unplug(vm),
     }
 }
@@ -171,19 +167,6 @@ fn modules(vm: &VmView, now: Moment) -> LeverState {
 fn no(why: &str) -> Reason {
     Reason::NoLever {
         why: why.to_owned(),
-    }
-}
-
-/// The reason why no module is plugged while the guest boots.
-fn booting(vm: &VmView, now: Moment) -> Option<Reason> {
-    match vm.uptime.get() {
-        Some(uptime) if uptime >= BOOT => None,
-        Some(uptime) => Some(Reason::Booting {
-            until: now + (BOOT - uptime),
-        }),
-        None => Some(Reason::Unmeasured {
-            why: "the uptime of the VM cannot be read".to_owned(),
-        }),
     }
 }
 

@@ -74,16 +74,13 @@ fn a_growth_is_limited_so_that_its_page_structures_fit_the_available_guest_memor
 }
 
 #[test]
-fn no_module_in_the_first_two_minutes() {
+fn a_guest_gets_modules_as_soon_as_it_reports_its_need() {
     let mut vm = hungry(3700);
-    vm.uptime = Reading::known(Duration::from_secs(90), NOW, Source::Proc);
-    let reason = Story::with_vms([vm]).reason(101, Resource::Memory);
-    assert_eq!(
-        reason,
-        Reason::Booting {
-            until: NOW + Duration::from_secs(30)
-        }
-    );
+    vm.uptime = Reading::known(Duration::from_secs(10), NOW, Source::Proc);
+    let plan = Story::with_vms([vm.clone()]).tick();
+    assert_eq!(plan.changes[0].lever, Lever::Dimm);
+    vm.memory.need = Reading::unknown("the guest's balloon driver does not answer");
+    assert_eq!(Story::with_vms([vm]).tick().changes, []);
 }
 
 #[test]
