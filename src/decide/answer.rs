@@ -113,6 +113,7 @@ impl Evaluation<'_> {
             waiting: usage.waiting,
             more_can_wait: usage.more_can_wait,
             throttled: usage.throttled,
+            spike: usage.spike.map(Size::from),
             min: range.bottom,
             max: range.top,
             grain: lever.finest_step(),

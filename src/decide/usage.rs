@@ -23,6 +23,8 @@ pub(super) struct Usage {
     pub(super) more_can_wait: bool,
     /// See [`super::policy::Observation::throttled`].
     pub(super) throttled: Option<Percent>,
+    /// See [`super::policy::Observation::spike`].
+    pub(super) spike: Option<Mib>,
     /// The least memory for the guest, whatever the policy wants. Zero for CPU.
     pub(super) least: Mib,
     /// The memory that the guest reports to need, if the node cannot confirm it.
@@ -47,6 +49,7 @@ pub(super) fn measure(
                 waiting: usage.waiting,
                 more_can_wait: usage.more_can_wait,
                 throttled: usage.throttled,
+                spike: None,
                 least: Mib::ZERO,
                 claim: None,
             })
@@ -75,6 +78,8 @@ pub(super) fn measure(
                 waiting: None,
                 more_can_wait: false,
                 throttled: None,
+                // A guest that counts its killed programs needs no guess.
+                spike: vm.memory.spike.filter(|_| vm.memory.killed.is_none()),
                 least: believed + gates::least_free(vm.kind(), believed),
                 claim: (believed < claim).then_some(claim),
             })

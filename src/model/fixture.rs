@@ -83,6 +83,7 @@ pub(crate) fn vm(id: u32) -> VmView {
             // Large enough to confirm any memory need that the guest reports.
             touched: Reading::known(Mib::gib(1024), NOW, Source::Cgroup),
             peak: None,
+            spike: None,
             huge_pages_free: Mib::ZERO,
             bound_free: None,
             pinned: false,

@@ -310,6 +310,8 @@ pub struct MemoryView {
     pub touched: Reading<Mib>,
     /// The most memory that the VM has used on the node in the last minutes.
     pub peak: Option<Mib>,
+    /// A record of the VM's memory on the node that the guest has set in the last seconds and has freed again.
+    pub spike: Option<Mib>,
     /// The free huge pages of the node for memory modules of this guest; zero if it uses no huge pages.
     pub huge_pages_free: Mib,
     /// The free memory of the NUMA nodes to which the guest is bound; `None` if it is not bound.

@@ -2,6 +2,7 @@
 
 mod cpu;
 mod memory;
+mod spike;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -28,6 +29,7 @@ pub(super) struct Watched {
     meter: CpuMeter,
     tracker: StatsTracker,
     peak: memory::Peak,
+    spikes: spike::Spikes,
     /// The vCPU threads at the last reading, sorted by number, and its time.
     threads: Option<(Duration, Vec<VcpuThread>)>,
     /// The total waiting time of threads at the last reading, and its time.
@@ -254,6 +256,7 @@ impl Watched {
         let touched = view.memory.touched.get();
         let largest = touched.map(|touched| self.peak.largest_reading(point.at, touched));
         view.memory.peak = self.recent_peak(point.at, process, config).max(largest);
+        view.memory.spike = self.spike(point.at, &process.slow, config, &view.memory);
         view.memory.huge_pages_free = memory::huge_pages_free(node.sys, config);
         view.memory.bound_free = memory::bound_free(point, node.sys, config);
         view.can = self.can(point, node, config, view.cpu.vcpus.get(), most);
@@ -344,6 +347,7 @@ impl VmView {
                 resident: Reading::unknown(unknown),
                 touched: Reading::unknown(unknown),
                 peak: None,
+                spike: None,
                 huge_pages_free: Mib::ZERO,
                 bound_free: None,
                 pinned: config.is_pinned(),

@@ -293,6 +293,7 @@ pub(crate) fn view(
             resident: Reading::unknown(unknown),
             touched: Reading::unknown(unknown),
             peak: None,
+            spike: None,
             huge_pages_free: Mib::ZERO,
             bound_free: None,
             pinned: false,

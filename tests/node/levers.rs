@@ -67,6 +67,37 @@ fn memory_beyond_the_balloon_comes_in_modules() {
     assert!(released.contains(line), "{released}");
 }
 
+#[test]
+fn a_guest_that_fills_up_just_after_its_start_gets_modules() {
+    let vm = Vm::new(101).memory(2048).balloon(2048).up_for(5.0);
+    let node = Node::with([vm.uses_memory(rise(900.0, 3500.0, 60.0))]);
+    node.write_config(&format!("{QUICK}{MORE_MEMORY}"));
+    let daemon = node.daemon();
+    eventually("modules were plugged", || node.vm(101).memory_mib >= 4096);
+    assert_eq!(node.vm(101).oom_kills, 0);
+    daemon.stop();
+}
+
+/// The guest does not count its kills, and no statistics show the peak: the program is killed in the step in which it
+/// asks for the memory.
+#[test]
+fn a_guest_whose_program_is_killed_between_two_readings_grows() {
+    let vm = Vm::new(101).memory(4096).balloon(4096).uses_memory(900.0);
+    let node = Node::with([vm.guest(|guest| guest.recovers_from_oom_s = 3600.0)]);
+    node.write_config(&format!("{QUICK}{MORE_MEMORY}"));
+    let daemon = node.daemon();
+    eventually("the agent knows the need", || {
+        resource_state(&daemon, 101, "memory")["need"].is_number()
+    });
+    node.set_load(101, |load| load.memory_mib = Curve::Constant(4500.0));
+    daemon.says("as when the guest's kernel kills a program");
+    eventually("the guest has room for the program", || {
+        node.vm(101).memory_mib >= 6144
+    });
+    assert_eq!(node.vm(101).oom_kills, 1);
+    daemon.stop();
+}
+
 /// PVE 8 has QEMU 9 and earlier, PVE 9 has QEMU 10. The guest's kernel decides which signs of shortage it reports.
 #[test]
 fn guests_of_pve_8_and_pve_9_grow_alike() {

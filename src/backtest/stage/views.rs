@@ -88,6 +88,7 @@ pub(super) fn memory(
         // Large enough to confirm every need in the history.
         touched: known(Mib::gib(u64::from(ENDLESS)), now),
         peak: None,
+        spike: None,
         huge_pages_free: Mib::ZERO,
         bound_free: None,
         pinned: false,

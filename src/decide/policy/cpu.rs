@@ -1,8 +1,8 @@
 //! The rule of `adaptive` for CPU.
 //!
-//! A VM that uses all its cores for a second grows to its last higher need, or to four times its size if there is none.
-//! The VM shrinks to the peak of the last 30 minutes plus headroom when the CPU above that adds up to one core-hour. If
-//! the VM grows again within this window, the window is an hour longer for a day.
+//! A VM that uses all its cores for a second grows to its last higher need, or to four times its size if there is none
+//! or the VM has just grown. The VM shrinks to the peak of the last 30 minutes plus headroom when the CPU above that
+//! adds up to one core-hour. If the VM grows again within this window, the window is an hour longer for a day.
 
 use std::time::Duration;
 
@@ -19,6 +19,8 @@ const FULL_FOR: Duration = Duration::from_secs(1);
 /// The factor of a growth if the need is unknown. With a factor of two, a growth from 2 to 8 cores would take two
 /// changes.
 const UNKNOWN_NEED_FACTOR: f64 = 4.0;
+/// A VM that is full within this time after a growth needs more than its earlier needs suggested.
+const SAME_RISE: Duration = Duration::from_secs(10);
 /// The need must exceed the allocation by this factor to determine the size: a CPU limit is accurate to about a tenth
 /// of a core.
 const CLEARLY_MORE: f64 = 1.1;
@@ -103,11 +105,12 @@ impl CpuRule {
     }
 
     /// The size for a VM that uses its whole allocation: from the waiting time of its vCPUs, or from its last higher
-    /// need.
+    /// need. Only the first growth of a rise uses that need; otherwise the VM would climb an earlier decline step by step.
     fn when_full(&self, observation: &Observation<'_>, waited: Option<Size>) -> Size {
         let clearly = observation.allocation * CLEARLY_MORE;
+        let is_first = !self.window.grew_within(observation.now, SAME_RISE);
         waited
-            .or_else(|| self.window.last_above(clearly))
+            .or_else(|| self.window.last_above(clearly).filter(|_| is_first))
             .map_or(observation.allocation * UNKNOWN_NEED_FACTOR, |need| {
                 with_headroom(observation, need)
             })

@@ -31,11 +31,10 @@ const KILLED: f64 = 0.15;
 const SAME_RISE: Duration = Duration::from_secs(60);
 /// The largest number of doublings of the reserve in one rise.
 const MAX_DOUBLINGS: u32 = 4;
-/// The window of the peak. On the traces of `benches/policy_scores.rs`, a window of two hours caused a shortage and a
-/// window of three hours caused none.
+/// The window of the peak. With two hours, shrinks cause twice as many shortages; docs/research.md has the figures.
 const WINDOW: Duration = Duration::from_secs(3 * 3600);
-/// The cost of ten changes, in MiB-seconds. One change costs as much as one GiB held for three minutes.
-const WASTE_LIMIT: f64 = 10.0 * 180.0 * 1024.0;
+/// The unused memory that is worth a change, in MiB-seconds: half a GiB-hour.
+const WASTE_LIMIT: f64 = 1800.0 * 1024.0;
 /// The smallest shrink: the smallest memory module.
 const LEAST: Mib = Mib(512);
 
@@ -75,7 +74,7 @@ impl MemoryRule {
                 .map_or(Size::ZERO, |sample| sample.value),
             observation.max,
         );
-        let killed = self.program_killed(need, allocation);
+        let killed = self.program_killed(need, allocation, observation.spike);
         // The real need is unknown in these cases: it was more than the allocation.
         let is_full = observation.short || killed || need >= allocation * FULL;
         let known = if is_full { need.max(allocation) } else { need };
@@ -113,10 +112,11 @@ impl MemoryRule {
     }
 
     /// Whether usage dropped in the way that follows when the guest's kernel kills a program because of a memory
-    /// shortage.
-    fn program_killed(&mut self, value: Size, allocation: Size) -> bool {
+    /// shortage. A `spike` counts as the usage before.
+    fn program_killed(&mut self, value: Size, allocation: Size, spike: Option<Size>) -> bool {
         let before = self.before.replace((value, allocation));
         before.is_some_and(|(need, held)| {
+            let need = need.max(spike.unwrap_or_default().min(held));
             held == allocation && need >= held * NEARLY_FULL && value <= need - held * KILLED
         })
     }

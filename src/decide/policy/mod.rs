@@ -63,6 +63,8 @@ pub struct Observation<'a> {
     pub more_can_wait: bool,
     /// The share of quota periods in which the VM was throttled. `None` without a quota, and for memory.
     pub throttled: Option<Percent>,
+    /// Memory that the guest has just used and freed again, too briefly for a sample. `None` for CPU.
+    pub spike: Option<Size>,
     /// The lower limit for the wanted size.
     pub min: Size,
     /// The upper limit for the wanted size.

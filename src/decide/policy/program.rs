@@ -113,6 +113,7 @@ mod tests {
             waiting: None,
             more_can_wait: false,
             throttled: None,
+            spike: None,
             min: Size(1.0),
             max: Size(16.0),
             grain: Size(1.0),

@@ -1,7 +1,8 @@
-//! Properties that hold for every policy and any input, and the behaviour of the policy `adaptive`.
+//! Properties that hold for every policy and any input.
 
 use proptest::prelude::*;
 
+mod adaptive;
 mod reasons;
 
 use super::*;
@@ -79,6 +80,7 @@ impl Vm {
             waiting: self.waiting.map(Cores::from_f64),
             more_can_wait: self.more_can_wait,
             throttled: None,
+            spike: None,
             min: Size(min),
             max: Size(max),
             grain: Size(grain),
@@ -217,187 +219,4 @@ fn calm_vm(resource: Resource, load: f64) -> Vm {
     vm.allocation = vm.limits.0;
     sizes(&mut vm, 3 * 3600, |_| load);
     vm
-}
-
-#[test]
-fn full_use_gives_four_times_as_much_whatever_came_before() {
-    for busy_before in [false, true] {
-        let mut vm = calm_vm(Resource::Cpu, 0.3);
-        if busy_before {
-            sizes(&mut vm, 20, |_| 0.8);
-        }
-        assert_eq!(vm.allocation, 1.0);
-        let rise = sizes(&mut vm, 20, |_| 7.5);
-        assert_eq!(rise, [(0, 1.0), (1, 4.0), (2, 8.0)]);
-    }
-}
-
-#[test]
-fn the_throttling_of_the_second_before_a_growth_does_not_lead_to_the_next_one() {
-    let mut vm = calm_vm(Resource::Cpu, 0.3);
-    vm.look = Duration::from_secs(1);
-    vm.allocation = vm.tell(1.0, true).amount.0;
-    assert_eq!(vm.allocation, 4.0);
-    assert_eq!(
-        vm.tell(1.0, true).amount.0,
-        4.0,
-        "the old limit throttled it"
-    );
-    assert_eq!(
-        vm.tell(2.0, true).amount.0,
-        8.0,
-        "the new limit throttles it"
-    );
-}
-
-#[test]
-fn a_saturated_vm_grows_to_its_recent_peak_at_once() {
-    let mut vm = calm_vm(Resource::Cpu, 0.3);
-    sizes(&mut vm, 60, |_| 5.5);
-    let down = sizes(&mut vm, 3 * 3600, |_| 0.3);
-    assert_eq!(down.last().map(|(_, size)| *size), Some(1.0), "{down:?}");
-    assert_eq!(sizes(&mut vm, 60, |_| 5.5), [(0, 1.0), (1, 7.0)]);
-}
-
-#[test]
-fn the_wait_time_of_the_threads_sets_the_size() {
-    let mut vm = calm_vm(Resource::Cpu, 0.3);
-    vm.limits.2 = 0.1;
-    vm.waiting = Some(2.0);
-    let rise = sizes(&mut vm, 3, |_| 1.0);
-    let tenths: Vec<_> = rise
-        .iter()
-        .map(|(at, size)| (*at, (size * 10.0).round()))
-        .collect();
-    assert_eq!(
-        tenths,
-        [(0, 10.0), (1, 38.0)],
-        "(1 + 2) cores and a quarter"
-    );
-}
-
-#[test]
-fn a_preempted_vcpu_is_full_use_though_it_never_reaches_99_percent() {
-    let mut vm = calm_vm(Resource::Cpu, 0.3);
-    vm.waiting = Some(0.05);
-    assert_eq!(sizes(&mut vm, 10, |_| 0.85).len(), 1, "it has room");
-    vm.waiting = Some(0.06);
-    assert_eq!(sizes(&mut vm, 3, |_| 0.95), [(0, 1.0), (1, 4.0)]);
-}
-
-#[test]
-fn a_tenth_of_a_core_above_a_quota_does_not_set_the_size() {
-    let mut vm = Vm::new(PolicyKind::Adaptive, Resource::Cpu);
-    (vm.limits.2, vm.allocation) = (0.1, 1.3);
-    // The measured usage can exceed the CPU limit slightly.
-    vm.tell(1.36, false);
-    sizes(&mut vm, 60, |_| 1.0);
-    vm.allocation = 1.3;
-    assert_eq!(sizes(&mut vm, 3, |_| 1.3), [(0, 1.3), (1, 5.2)]);
-}
-
-/// The number of minutes until a VM that needed `peak` for a minute has less than `peak`.
-fn kept(vm: &mut Vm, peak: f64, calm: f64) -> u64 {
-    sizes(vm, 60, |_| peak);
-    let down = sizes(vm, 6 * 3600, |_| calm);
-    let below = down.iter().find(|(_, size)| *size < peak);
-    below.map_or(u64::MAX, |(second, _)| second / 60)
-}
-
-#[test]
-fn only_a_regretted_shrink_lengthens_the_window_and_only_for_a_day() {
-    let mut vm = calm_vm(Resource::Cpu, 0.3);
-    // The window, and 20 minutes in which three unused cores add up to a core-hour.
-    assert_eq!([0; 2].map(|_| kept(&mut vm, 3.0, 0.3)), [50, 50]);
-
-    // The next peak comes ten minutes after a shrink.
-    sizes(&mut vm, 3660, |second| if second <= 60 { 3.0 } else { 0.3 });
-    assert_eq!(kept(&mut vm, 3.0, 0.3), 110);
-
-    sizes(&mut vm, 18 * 3600, |_| 0.3);
-    assert_eq!(kept(&mut vm, 3.0, 0.3), 50);
-}
-
-#[test]
-fn the_outlook_counts_a_peak_that_leaves_the_window_before_the_shrink() {
-    let mut vm = calm_vm(Resource::Cpu, 0.3);
-    sizes(&mut vm, 60, |_| 5.5);
-    let next = vm.tell(0.3, false).outlook.unwrap().shrink.unwrap();
-    let wait = next.not_before.since(vm.now).as_secs();
-    let (second, size) = sizes(&mut vm, 3600, |_| 0.3)[1];
-    assert!(second.abs_diff(wait) <= 2, "{wait} s foretold, {second} s");
-    assert_eq!(next.to.value(), size);
-}
-
-#[test]
-fn a_lone_peak_of_memory_is_kept_for_hours() {
-    let mut vm = calm_vm(Resource::Memory, 2000.0);
-    let minutes = kept(&mut vm, 9000.0, 2000.0);
-    // The window of three hours, and the time in which 8 GiB of excess cost 1,800 GiB-seconds.
-    assert!((180..190).contains(&minutes), "{minutes}");
-}
-
-#[test]
-fn a_rise_of_memory_takes_few_changes() {
-    let mut vm = calm_vm(Resource::Memory, 2000.0);
-    let rise = sizes(&mut vm, 60, |second| 2000.0 + 100.0 * second.min(40) as f64);
-    assert!(vm.allocation >= 6000.0);
-    assert!(rise.len() <= 6, "{rise:?}");
-}
-
-#[test]
-fn a_guest_whose_use_drops_from_nearly_all_it_has_gets_half_as_much_again() {
-    let mut vm = calm_vm(Resource::Memory, 2000.0);
-    let held = vm.allocation;
-    // The balloon does not grow before the usage drops.
-    vm.tell(0.95 * held, false);
-    let want = vm.tell(0.5 * held, false);
-    assert!(
-        matches!(want.reason, Reason::ProgramKilled { .. }),
-        "{want:?}"
-    );
-    assert_eq!(want.amount.0, 1.5 * held);
-}
-
-#[test]
-fn a_guest_in_distress_grows_and_keeps_at_least_its_former_size_for_hours() {
-    let mut vm = calm_vm(Resource::Memory, 3000.0);
-    let before = vm.allocation;
-    vm.allocation = vm.tell(3000.0, true).amount.0;
-    assert!(vm.allocation > 1.4 * before);
-    let down = sizes(&mut vm, 2 * 3600, |_| 3000.0);
-    assert!(vm.allocation >= before, "{down:?}");
-}
-
-#[test]
-fn nothing_is_taken_from_a_vm_that_was_not_observed_for_a_window() {
-    for (resource, window) in [(Resource::Cpu, 1800), (Resource::Memory, 10_800)] {
-        let mut vm = Vm::new(PolicyKind::Adaptive, resource);
-        let load = 0.1 * vm.limits.1;
-        let first = sizes(&mut vm, 4 * 3600, |_| load)[1].0;
-        assert!(first >= window, "{resource}: first seen {first} s ago");
-        vm.allocation = vm.limits.1;
-        vm.now = vm.now + Duration::from_secs(301);
-        let again = sizes(&mut vm, 4 * 3600, |_| load)[1].0;
-        assert!(again >= window, "{resource}: a gap {again} s ago");
-    }
-}
-
-#[test]
-fn the_outlook_names_the_peak_that_is_kept_and_the_time_comes() {
-    let mut vm = calm_vm(Resource::Cpu, 0.3);
-    sizes(&mut vm, 60, |_| 3.0);
-    sizes(&mut vm, 300, |_| 0.3);
-    let outlook = vm.tell(0.3, false).outlook.unwrap();
-    assert_eq!(outlook.grows_at.unwrap().value(), 0.99 * vm.allocation);
-    let next = outlook.shrink.unwrap();
-    assert_eq!((next.to.value(), next.peak.unwrap().value()), (1.0, 3.0));
-    let bounds = [outlook.lower, outlook.upper].map(|size| size.unwrap().value());
-    assert_eq!(bounds, [4.0, 4.0], "both have the peak of five minutes ago");
-    let wait = next.not_before.since(vm.now).as_secs();
-    let down = sizes(&mut vm, 2 * 3600, |_| 0.3);
-    assert!(down[1].0.abs_diff(wait) <= 2, "{wait} s foretold, {down:?}");
-    let outlook = vm.tell(0.3, false).outlook.unwrap();
-    let bounds = [outlook.lower, outlook.upper].map(|size| size.unwrap().value());
-    assert_eq!(bounds, [1.0, 4.0], "the last ten minutes, and the day");
 }

@@ -154,6 +154,11 @@ impl PeakWindow {
         self.peaks.get(last).map(|(_, peak)| *peak)
     }
 
+    /// Whether the allocation grew within `span` before `now`.
+    pub(super) fn grew_within(&self, now: Moment, span: Duration) -> bool {
+        (self.grown).is_some_and(|grown| grown <= now && now.since(grown) <= span)
+    }
+
     /// Whether the VM has been observed without a gap for `span`.
     pub(super) fn observed_for(&self, now: Moment, span: Duration) -> bool {
         self.observed_since

@@ -28,6 +28,25 @@ fn a_saturated_vm_gets_eight_cores_in_two_changes() {
     assert!(node.conf(101).contains("vcpus: 8"));
 }
 
+/// The VM wants its whole vCPU, but gets less than 99 % of it. The rest is waiting time in `schedstat`.
+#[test]
+fn a_vm_whose_vcpu_waits_for_a_busy_node_counts_as_full() {
+    let vm = |id| Vm::new(id).cores(2).vcpus(1).cpu(2.0);
+    let neighbours = [vm(102).tags(""), vm(103).tags("")];
+    let node = Node::shaped(
+        |scenario| scenario.node.cpus = 2,
+        neighbours.into_iter().chain([vm(101)]),
+    );
+    node.write_config(QUICK);
+    let daemon = node.daemon();
+    eventually("the agent wants more vCPUs for the VM", || {
+        let cpu = resource_state(&daemon, 101, "cpu");
+        let wanted = cpu["wanted"].as_f64().unwrap_or_default();
+        cpu["need"].as_f64().is_some_and(|used| used < 0.9) && wanted > 1.0
+    });
+    daemon.stop();
+}
+
 #[test]
 fn a_window_of_the_schedule_holds_while_it_is_open() {
     let node = Node::with([Vm::new(101).cores(8).vcpus(1).cpu(0.3)]);

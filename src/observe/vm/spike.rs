@@ -1,0 +1,127 @@
+//! Finds memory that a guest used only between two readings.
+//!
+//! A program can fill the guest and be killed within a second. The guest's statistics miss that, but the node's kernel
+//! records it in `memory.peak`, and the guest then returns the pages (free page reporting, from machine version
+//! 6.2 on). The kernel's peak never falls, so a spike below an earlier peak stays unseen.
+
+use std::time::Duration;
+
+use super::Watched;
+use crate::model::{MemoryView, Mib};
+use crate::observe::reader::SlowValues;
+use crate::pve::VmConfig;
+
+/// The time in which the guest must free a new peak: a few readings of the control group, which are 5 s apart.
+const FREED_WITHIN: Duration = Duration::from_secs(20);
+/// The guest has freed a peak if it occupies at most this share of it.
+const FREED: f64 = 0.85;
+
+/// The memory of a VM on the node at one reading.
+#[derive(Debug, Clone, Copy)]
+struct Occupation {
+    /// The kernel's peak, with the file cache of the node.
+    peak: Mib,
+    /// The present file cache of the node for this VM.
+    cache: Mib,
+    /// The present memory without that cache.
+    occupied: Mib,
+    /// The memory that QEMU gives the guest.
+    given: Mib,
+}
+
+/// The last reading, and the last new peak.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Spikes {
+    last: Option<Occupation>,
+    /// The peak without file cache, and the time of its first reading.
+    new_peak: Option<(Mib, Duration)>,
+}
+
+impl Spikes {
+    /// Adds a reading. Returns a new peak that the guest has freed.
+    fn add(&mut self, at: Duration, now: Occupation) -> Option<Mib> {
+        let before = self.last.replace(now)?;
+        if before.given != now.given {
+            // A balloon frees memory too, and a peak of another size says nothing about this one.
+            self.new_peak = None;
+        } else if now.peak > before.peak {
+            self.new_peak = Some((now.peak.saturating_sub(now.cache.max(before.cache)), at));
+        }
+        let (peak, since) = self.new_peak?;
+        let is_freed = now.occupied.as_f64() <= peak.as_f64() * FREED;
+        (is_freed && at < since + FREED_WITHIN).then_some(peak)
+    }
+}
+
+impl Watched {
+    /// The spike of the VM's memory, as [`MemoryView::spike`] has it.
+    pub(super) fn spike(
+        &mut self,
+        at: Duration,
+        slow: &SlowValues,
+        config: &VmConfig,
+        view: &MemoryView,
+    ) -> Option<Mib> {
+        let memory = slow.memory.as_ref().ok()?;
+        let resident = memory.occupied(config);
+        let occupation = Occupation {
+            peak: slow.memory_peak?,
+            cache: Mib::from_bytes(memory.current).saturating_sub(resident),
+            // Memory that the node has swapped out or merged is not free.
+            occupied: view.touched.get()?,
+            given: view.balloon.actual.get()?,
+        };
+        self.spikes.add(at, occupation)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The spikes for readings of peak, cache, occupied and given memory, five seconds apart.
+    fn spikes(readings: &[[u64; 4]]) -> Vec<Option<u64>> {
+        let mut spikes = Spikes::default();
+        let add = |(second, reading): (u64, &[u64; 4])| {
+            let [peak, cache, occupied, given] = reading.map(Mib);
+            let now = Occupation {
+                peak,
+                cache,
+                occupied,
+                given,
+            };
+            let spike = spikes.add(Duration::from_secs(second), now);
+            spike.map(|spike| spike.0)
+        };
+        (0..).step_by(5).zip(readings).map(add).collect()
+    }
+
+    #[test]
+    fn a_new_peak_is_a_spike_for_some_seconds_after_the_guest_has_freed_it() {
+        let (calm, full, freed) = (
+            [900, 0, 900, 4096],
+            [4000, 0, 4000, 4096],
+            [4000, 0, 900, 4096],
+        );
+        let spike = Some(4000);
+        assert_eq!(
+            spikes(&[calm, full, freed, freed, freed, freed]),
+            [None, None, spike, spike, spike, None]
+        );
+        assert_eq!(spikes(&[calm, freed]), [None, spike]);
+    }
+
+    #[test]
+    fn old_peaks_the_file_cache_of_the_node_and_the_balloon_are_no_spike() {
+        let old = [[4000, 0, 900, 4096]; 2];
+        let cache = [[3900, 3000, 900, 4096], [4000, 0, 900, 4096]];
+        let balloon = [
+            [900, 0, 900, 4096],
+            [4000, 0, 4000, 4096],
+            [4000, 0, 3000, 3072],
+        ];
+        for readings in [&old[..], &cache, &balloon] {
+            assert_eq!(spikes(readings).last(), Some(&None), "{readings:?}");
+        }
+    }
+}
