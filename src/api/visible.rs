@@ -13,6 +13,11 @@ use crate::history::Money;
 use crate::model::VmId;
 use crate::record::State;
 
+/// The lists of a report that have the findings of `doctor` and `check-config`, as free text.
+const FINDINGS: [&str; 4] = ["attention", "node", "notes", "warnings"];
+/// The units that mark a number in a finding as a quantity.
+const UNITS: [&str; 6] = ["ms", "s", "min", "h", "MiB", "GiB"];
+
 impl Shared {
     /// Removes the VMs that the caller has no permission to see from a report.
     pub(super) async fn limit(&self, caller: &Caller, report: &mut Value) -> Result<(), Problem> {
@@ -56,12 +61,13 @@ pub(super) fn limit_state(state: &mut State, seen: &BTreeSet<VmId>) {
         .retain(|problem| problem.vm.is_none_or(|vm| seen.contains(&vm)));
 }
 
-/// The VMs in a report.
+/// The VMs in a report, including those that its findings can name.
 fn vms_in(report: &Value) -> BTreeSet<VmId> {
-    let lists = ["vms", "lines"].map(|list| report[list].as_array());
-    let vms = lists.into_iter().flatten().flatten();
-    vms.filter_map(|of| u32::try_from(of["vmid"].as_u64()?).ok()?.try_into().ok())
-        .collect()
+    let entries = |list: &str| report[list].as_array().into_iter().flatten();
+    let vms = ["vms", "lines"].into_iter().flat_map(entries);
+    let vms = vms.filter_map(|of| u32::try_from(of["vmid"].as_u64()?).ok()?.try_into().ok());
+    let findings = FINDINGS.into_iter().flat_map(entries);
+    vms.chain(findings.flat_map(possible_vms)).collect()
 }
 
 /// Removes all VMs except `seen` from a report. The total of a ledger becomes the sum of the remaining lines.
@@ -70,14 +76,9 @@ fn limit_report(report: &mut Value, seen: &BTreeSet<VmId>) {
     if let Some(Value::Array(vms)) = report.get_mut("vms") {
         vms.retain(is_seen);
     }
-    // These lists have the sentences of `doctor` and `check-config`.
-    for list in ["attention", "node", "notes", "warnings"] {
-        if let Some(Value::Array(sentences)) = report.get_mut(list) {
-            sentences.retain(|one| {
-                let text = one.as_str().or_else(|| one["message"].as_str());
-                text.and_then(vm_of)
-                    .is_none_or(|vm| seen.iter().any(|seen| seen.get() == vm))
-            });
+    for list in FINDINGS {
+        if let Some(Value::Array(findings)) = report.get_mut(list) {
+            findings.retain(|finding| possible_vms(finding).is_subset(seen));
         }
     }
     if let Some(Value::Array(lines)) = report.get_mut("lines") {
@@ -86,15 +87,27 @@ fn limit_report(report: &mut Value, seen: &BTreeSet<VmId>) {
     }
 }
 
-/// The VM at the beginning of a sentence, if there is one: `CT 205 is being released …`, `VM 101: …`.
-fn vm_of(sentence: &str) -> Option<u32> {
-    let about = sentence
-        .strip_prefix("VM ")
-        .or_else(|| sentence.strip_prefix("CT "))?;
-    let end = about
-        .find(|c: char| !c.is_ascii_digit())
-        .unwrap_or(about.len());
-    about[..end].parse().ok()
+/// The numbers in the texts of a finding that can be VMIDs. Findings quote paths, keys and errors of other programs, so
+/// each number counts, whatever words surround it, unless it has a unit. A doubt hides the finding.
+fn possible_vms(finding: &Value) -> BTreeSet<VmId> {
+    match finding {
+        Value::String(text) => {
+            let words: Vec<&str> = text.split(' ').collect();
+            let is_unit =
+                |word: &&str| UNITS.contains(&word.trim_end_matches([')', ',', ';', ':']));
+            let mut vms = BTreeSet::new();
+            for (at, word) in words.iter().enumerate() {
+                if !words.get(at + 1).is_some_and(is_unit) {
+                    let numbers = word.split(|c: char| !c.is_ascii_digit());
+                    vms.extend(numbers.filter_map(|number| number.parse::<VmId>().ok()));
+                }
+            }
+            vms
+        }
+        Value::Array(items) => items.iter().flat_map(possible_vms).collect(),
+        Value::Object(fields) => fields.values().flat_map(possible_vms).collect(),
+        Value::Null | Value::Bool(_) | Value::Number(_) => BTreeSet::new(),
+    }
 }
 
 fn total(lines: &[Value]) -> Value {
@@ -136,6 +149,35 @@ mod tests {
             json!(["Paused by a", "VM 101 is being released by a"])
         );
         assert_eq!(report["node"].as_array().unwrap().len(), 1);
+    }
+
+    #[test]
+    fn a_finding_about_a_hidden_vm_is_removed_in_any_wording() {
+        let [own, hidden] = [101, 102].map(|vm| VmId::try_from(vm).unwrap());
+        for finding in [
+            json!("the container 102 is locked"),
+            json!("VM 101 may be a copy of VM 102"),
+            json!("`vm-autoscale release 102` waits for 120 s"),
+            json!({"ok": false, "message": "/etc/pve/lxc/102.conf cannot be read"}),
+            json!({"ok": false, "message": "the HA state of vm:102 is unknown"}),
+            json!({"path": "vms.102.cpu.max", "message": "is too small"}),
+        ] {
+            for list in FINDINGS {
+                let mut report = json!({list: [finding]});
+                // The agent asks for the permission on this number, so an admin keeps the finding.
+                assert!(vms_in(&report).contains(&hidden), "{finding}");
+                limit_report(&mut report, &BTreeSet::from([own, hidden]));
+                assert_eq!(report[list], json!([finding]));
+                limit_report(&mut report, &BTreeSet::from([own]));
+                assert_eq!(report[list], json!([]), "{finding}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_quantity_and_a_line_number_are_not_vms() {
+        let finding = json!({"line": 102, "message": "36 bits, 512 MiB free (for 340 ms)"});
+        assert_eq!(possible_vms(&finding), BTreeSet::new());
     }
 
     #[test]
