@@ -13,6 +13,7 @@ use crate::model::{
     Boundary, ClusterFindings, EventKind, Plan, Problem, SizeOption, Snapshot, VmId,
 };
 use crate::observe::Readings;
+use crate::present::detail;
 
 /// The time after the start at which the need of all guests is known. Before that, the report to the other nodes has no
 /// load.
@@ -121,10 +122,7 @@ impl Agent {
             );
         }
         for (vm, copied) in view.copies {
-            let what = format!(
-                "{}, as VM {}, from which it was cloned",
-                copied.own, copied.from
-            );
+            let what = detail::cloned(&copied.own, copied.from);
             self.record_event(Some(vm), EventKind::TakenOver { what });
         }
         for vm in view.replaced {

@@ -12,11 +12,11 @@ use serde_json::json;
 use super::queue::{Batch, Item};
 use super::settings::Templates;
 use super::template::{TemplateError, TemplateFormat, render};
-use super::wording::{advice, headline, line, sentence, time};
+use super::wording::{headline, line, sentence, time};
 use crate::model::{
     Event, EventKind, GuestKind, Moment, NodeName, Resource, Severity, Topic, VmId, VmName, VmRef,
 };
-use crate::present::counted;
+use crate::present::{advice, counted};
 
 /// The number of events that a digest lists in its text. It counts the others.
 const LISTED: usize = 40;

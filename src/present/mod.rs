@@ -1,12 +1,15 @@
 //! The texts of reasons, changes, outcomes and events. No other room has sentences for them.
 
+mod advice;
 mod change;
+pub mod detail;
 mod event;
 mod next_change;
 mod problem;
 mod reason;
 mod text;
 
+pub use advice::advice;
 pub use event::solved;
 pub use next_change::outlook;
 pub use problem::{

@@ -7,7 +7,7 @@ use crate::model::{
     Event, EventKind, Hold, Moment, Plan, Problem, ProgramAnswer, Reason, Resource, Selection,
     Settings, Snapshot, Verdict, VmId, VmRef, VmView,
 };
-use crate::present;
+use crate::present::{self, detail};
 
 use super::state::LastingProblem;
 
@@ -285,15 +285,13 @@ enum Absence {
 fn absence(problem: &Problem, vm: Option<&VmRef>, snapshot: &Snapshot, plan: &Plan) -> Absence {
     let Some(vm) = vm else { return Absence::Solved };
     if !snapshot.vms.contains_key(&vm.id) {
-        return Absence::VmLeft("the VM is not managed any more");
+        return Absence::VmLeft(detail::VM_NOT_MANAGED);
     }
     let resource = problem.resource().unwrap_or(Resource::Cpu);
     let verdict = plan.verdict(vm.id, resource);
     match verdict.map(|verdict| &verdict.reason) {
-        Some(Reason::NotRunning | Reason::Template) => {
-            Absence::VmLeft("the VM is not running any more")
-        }
-        Some(Reason::OtherNode { .. }) => Absence::VmLeft("the VM is on another node now"),
+        Some(Reason::NotRunning | Reason::Template) => Absence::VmLeft(detail::VM_NOT_RUNNING),
+        Some(Reason::OtherNode { .. }) => Absence::VmLeft(detail::VM_ON_OTHER_NODE),
         Some(
             Reason::Paused { .. }
             | Reason::NoQuorum

@@ -6,6 +6,7 @@ use crate::model::{
     Actor, Command, CommandOutcome, CommandRecord, EventKind, Outcome, REASON_MAX, Resource,
     sanitize,
 };
+use crate::present::detail;
 
 /// The largest length of the recorded detail of a command, in characters.
 pub(in crate::daemon) const DETAIL_MAX: usize = 500;
@@ -110,31 +111,27 @@ pub(in crate::daemon) fn outcome(result: &Result<Answer, Problem>) -> (CommandOu
     let done = |detail: String| (CommandOutcome::Done, detail);
     match result {
         Ok(Answer::Applied(changes)) => {
-            let each = changes
-                .iter()
-                .map(|done| format!("{} {}", done.change, done.outcome.word()));
-            let detail = each.collect::<Vec<_>>().join(", ");
             let all = changes.iter().all(|done| done.outcome == Outcome::Applied);
             let outcome = if all {
                 CommandOutcome::Done
             } else {
                 CommandOutcome::Failed
             };
-            (outcome, detail)
+            (outcome, detail::applied(changes))
         }
         Ok(Answer::Waiting(waiting)) => (CommandOutcome::Waiting, waiting.why.clone()),
         Ok(Answer::Managed(managed)) => done(match &managed.command {
             Some(command) => command.clone(),
-            None => "the guest was already managed".to_owned(),
+            None => detail::ALREADY_MANAGED.to_owned(),
         }),
         Ok(Answer::Prepared(prepared)) => done(match &prepared.command {
             Some(command) => command.clone(),
-            None => "there was nothing to set".to_owned(),
+            None => detail::NOTHING_TO_SET.to_owned(),
         }),
         Ok(Answer::Released(released)) => done(released.commands.join("; ")),
         Ok(Answer::Hinted(hinted)) => done(hinted.to_string()),
         Ok(Answer::Limited(limited)) => done(limited.limits.to_string()),
-        Ok(Answer::Resumed(resumed)) if !resumed.was_paused => done("was not paused".to_owned()),
+        Ok(Answer::Resumed(resumed)) if !resumed.was_paused => done(detail::NOT_PAUSED.to_owned()),
         Ok(_) => done(String::new()),
         Err(problem) => match problem.code {
             ProblemCode::Failed | ProblemCode::Unavailable => {

@@ -1,0 +1,30 @@
+//! The texts that an event stores as its detail.
+
+use crate::model::{Done, OwnerSettings, VmId};
+
+/// The result of a `manage` that changed nothing.
+pub const ALREADY_MANAGED: &str = "the guest was already managed";
+/// The result of a `prepare` that changed nothing.
+pub const NOTHING_TO_SET: &str = "there was nothing to set";
+/// The result of a `resume` that changed nothing.
+pub const NOT_PAUSED: &str = "was not paused";
+
+/// The end of a problem whose VM was released or deleted.
+pub const VM_NOT_MANAGED: &str = "the VM is not managed any more";
+/// The end of a problem whose VM has stopped.
+pub const VM_NOT_RUNNING: &str = "the VM is not running any more";
+/// The end of a problem whose VM has moved.
+pub const VM_ON_OTHER_NODE: &str = "the VM is on another node now";
+
+/// The result of an `apply`: `vCPUs 1 → 4 applied, balloon 4 GiB → 6 GiB refused`.
+pub fn applied(changes: &[Done]) -> String {
+    let each = changes
+        .iter()
+        .map(|done| format!("{} {}", done.change, done.outcome.word()));
+    each.collect::<Vec<_>>().join(", ")
+}
+
+/// The owner's settings `own` of a clone, which the agent took from the VM `from`.
+pub fn cloned(own: &OwnerSettings, from: VmId) -> String {
+    format!("{own}, as VM {from}, from which it was cloned")
+}
