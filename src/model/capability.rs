@@ -70,27 +70,6 @@ impl Capability {
     }
 }
 
-impl fmt::Display for Capability {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Now {
-                least,
-                most,
-                shrinks,
-            } => {
-                write!(f, "can change now, {least} to {most}")?;
-                if *shrinks {
-                    Ok(())
-                } else {
-                    f.write_str(", upwards only")
-                }
-            }
-            Self::AfterPowerCycle { why, .. } => write!(f, "after a power cycle: {why}"),
-            Self::No { why } => write!(f, "no: {why}"),
-        }
-    }
-}
-
 /// An option of a VM and the value that it should have.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setting {

@@ -1,9 +1,11 @@
 //! The texts of reasons, changes, outcomes and events. No other room has sentences for them.
 
 mod advice;
+mod capability;
 mod change;
 pub mod detail;
 mod event;
+mod guest_kind;
 mod next_change;
 mod problem;
 mod reason;
