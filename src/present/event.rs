@@ -25,6 +25,7 @@ impl fmt::Display for Event {
 impl fmt::Display for EventKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            // Changes and their obstacles.
             Self::Changed(done) => done.fmt(f),
             Self::WantsMore {
                 resource,
@@ -53,6 +54,8 @@ impl fmt::Display for EventKind {
                     "{lever} failed repeatedly; such a change is not tried again until {until}; last failure: {why}"
                 )
             }
+
+            // The owner's settings.
             Self::TakenOver { what } => {
                 write!(
                     f,
@@ -82,6 +85,8 @@ impl fmt::Display for EventKind {
                 Ok(())
             }
             Self::Released { what } => write!(f, "no longer managed; settings now: {what}"),
+
+            // Commands and the configuration.
             Self::Command(record) => record.fmt(f),
             Self::ConfigLoaded { what } => write!(f, "configuration loaded: {what}"),
             Self::ConfigRejected { why } => {
@@ -90,11 +95,15 @@ impl fmt::Display for EventKind {
                     "the new configuration is rejected and the previous one stays active: {why}"
                 )
             }
+
+            // Problems.
             Self::Degraded { why, .. } => f.write_str(why),
             Self::Recovered { what, after, why } => {
                 let end = why.clone().unwrap_or_else(|| solved(what));
                 write!(f, "recovered after {}: {end}", span(*after))
             }
+
+            // The agent itself.
             Self::Daily(day) => day.fmt(f),
             Self::Started { version, managed } => {
                 write!(

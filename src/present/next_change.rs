@@ -15,6 +15,7 @@ impl Reason {
         now: Moment,
     ) -> String {
         let text = match self {
+            // Changes, and an allocation that fits.
             just_changed!() | Self::Fits => {
                 return rule.unwrap_or_else(|| {
                     "the policy asks for a size at least one step above or below the allocation"
@@ -34,6 +35,8 @@ impl Reason {
             Self::InPlaceOfProgram { adaptive, .. } => {
                 return adaptive.acts_when(vm, resource, rule, now);
             }
+
+            // Nothing to change.
             Self::AtMax { .. } => {
                 return format!(
                     "the maximum is raised; `vm-autoscale check-config --vm {vm}` shows where it is set"
@@ -49,13 +52,8 @@ impl Reason {
                 "the guest writes to the memory that it reports as needed; `memory.min` sets a minimum size for the VM"
             }
             Self::GuestIgnores { .. } => "the guest brings its vCPUs online",
-            Self::HighAvailability { .. } => "the HA state is `started` (`ha-manager status`)",
-            Self::HandOver { .. } => {
-                "the VM's file under /etc/pve/vm-autoscale/vms names this node"
-            }
-            Self::Releasing { .. } => {
-                return format!("the release is cancelled: `vm-autoscale release {vm} --cancel`");
-            }
+
+            // Blocked.
             Self::InProgress => "the current change has ended",
             Self::WaitsForSlot => "`qm` has made the change of another VM",
             Self::Watching { until } => {
@@ -120,6 +118,8 @@ impl Reason {
             Self::NotAutomatic { .. } => {
                 return format!("you run `vm-autoscale apply {vm}`, or its profile has mode: auto");
             }
+
+            // The guest must not be changed.
             Self::OtherNode { node } => {
                 return format!("never on this node; run this command on {node}");
             }
@@ -128,6 +128,13 @@ impl Reason {
             Self::Template => "never: a template does not run",
             Self::Locked { .. } => "the task that locked the VM has ended",
             Self::BadSettings { .. } => "the VM's tags and settings are corrected",
+            Self::HighAvailability { .. } => "the HA state is `started` (`ha-manager status`)",
+            Self::HandOver { .. } => {
+                "the VM's file under /etc/pve/vm-autoscale/vms names this node"
+            }
+            Self::Releasing { .. } => {
+                return format!("the release is cancelled: `vm-autoscale release {vm} --cancel`");
+            }
             Self::NoQuorum => "the cluster is quorate again (`pvecm status`)",
             Self::Paused { .. } => "the pause ends (`vm-autoscale resume`)",
         };

@@ -58,6 +58,7 @@ impl Reason {
             None => format!("until {until}"),
         };
         match self {
+            // Changes.
             Self::NeedsMore {
                 need: Amount::Memory(need),
             } => format!("needs {need} plus a reserve of free memory"),
@@ -130,6 +131,8 @@ impl Reason {
                 });
                 format!("the allocation is outside the limits {min} to {max}{window}")
             }
+
+            // Nothing to change.
             Self::Fits => "the allocation fits the need".to_owned(),
             Self::AtMax { max, wants } => {
                 format!("at maximum, wants about {wants}; the maximum is {max}")
@@ -152,6 +155,8 @@ impl Reason {
                 "the VM has {plugged} vCPUs but the guest runs on {running}: the guest does not bring hot-plugged vCPUs \
                  online (a udev rule may be missing in the guest)"
             ),
+
+            // Blocked.
             Self::InProgress => "an earlier change is still in progress".to_owned(),
             Self::WaitsForSlot => {
                 "the agent is changing other VMs and decides again when one of these changes has finished".to_owned()
@@ -224,6 +229,8 @@ impl Reason {
             Self::NotAutomatic { mode, to, why } => {
                 format!("mode {mode}: {to} recommended; {}", why.sentence(now))
             }
+
+            // The guest must not be changed.
             Self::OtherNode { node } => format!("the VM is on node {node}"),
             Self::NotRunning => "the VM is not running".to_owned(),
             Self::NotExecuting { state } => format!("the guest does not execute: QEMU is {state}"),
@@ -242,6 +249,7 @@ impl Reason {
     /// A few words for a column, with times counted from `now`.
     pub fn short(&self, now: Moment) -> (Tone, String) {
         let (tone, text) = match self {
+            // Changes.
             just_changed!() => (Tone::Acts, "just changed"),
             Self::PeakAhead { .. } => (Tone::Acts, "peak ahead"),
             Self::AskedByProgram { .. } => (Tone::Calm, "by program"),
@@ -249,6 +257,8 @@ impl Reason {
                 return (Tone::Acts, format!("hint {}", remaining(*until, now)));
             }
             Self::InPlaceOfProgram { .. } => (Tone::Stuck, "program fails"),
+
+            // Nothing to change.
             Self::Fits => (Tone::Calm, "fits"),
             Self::AtMax { wants, .. } => {
                 return (Tone::Stuck, format!("at maximum, wants about {wants}"));
@@ -261,9 +271,8 @@ impl Reason {
             Self::FirstLowReading => (Tone::Calm, "low once"),
             Self::OneThread { .. } => (Tone::Waits, "one thread"),
             Self::GuestIgnores { .. } => (Tone::Stuck, "guest ignores"),
-            Self::HighAvailability { state } => return (Tone::Waits, format!("HA: {state}")),
-            Self::HandOver { .. } => (Tone::Waits, "hand-over"),
-            Self::Releasing { .. } => (Tone::Waits, "releasing"),
+
+            // Blocked.
             Self::InProgress => (Tone::Acts, "changing"),
             Self::WaitsForSlot => (Tone::Waits, "next in line"),
             Self::Watching { until } => {
@@ -294,6 +303,8 @@ impl Reason {
             Self::MemoryInUse { .. } => (Tone::Calm, "memory in use"),
             Self::Unlimited => (Tone::Calm, "no limit"),
             Self::NotAutomatic { .. } => (Tone::Waits, "waits for apply"),
+
+            // The guest must not be changed.
             Self::OtherNode { node } => return (Tone::Calm, format!("on {node}")),
             Self::NotRunning => (Tone::Calm, "not running"),
             Self::NotExecuting { state } => return (Tone::Calm, format!("QEMU {state}")),
@@ -301,6 +312,9 @@ impl Reason {
             Self::Locked { lock } => return (Tone::Waits, format!("locked: {lock}")),
             Self::Unreadable { .. } => (Tone::Stuck, "unreadable"),
             Self::BadSettings { .. } => (Tone::Stuck, "bad settings"),
+            Self::HighAvailability { state } => return (Tone::Waits, format!("HA: {state}")),
+            Self::HandOver { .. } => (Tone::Waits, "hand-over"),
+            Self::Releasing { .. } => (Tone::Waits, "releasing"),
             Self::NoQuorum => (Tone::Stuck, "no quorum"),
             Self::Paused { .. } => (Tone::Waits, "paused"),
         };
