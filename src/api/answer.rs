@@ -7,7 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::Denied;
 use crate::history::HistoryError;
-use crate::model::{Allow, Done, GuestKind, Hint, Moment, Pause, Setting, Start, UserLimits, VmId};
+use crate::model::{
+    Allow, Done, GuestKind, Hint, Moment, NodeName, Pause, Setting, Start, UserLimits, VmId,
+};
 
 /// The result of a command. The API sends it with status 200, and [`Answer::Waiting`] with 202.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -32,6 +34,8 @@ pub enum Answer {
         /// The VM.
         vmid: VmId,
     },
+    /// The order to release a VM is stored for the agent of its node.
+    ReleaseOrdered(ReleaseOrdered),
     /// Hints were added or withdrawn.
     Hinted(Hinted),
     /// The limits of users were set or removed.
@@ -151,6 +155,15 @@ pub struct Released {
     pub commands: Vec<String>,
     /// The settings that are not restored, or that wait for a power cycle, one sentence each.
     pub attention: Vec<String>,
+}
+
+/// A stored order to release a VM.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleaseOrdered {
+    /// The VM.
+    pub vmid: VmId,
+    /// The node that has the VM now.
+    pub node: NodeName,
 }
 
 /// A command that has not ended. The agent continues it.

@@ -183,6 +183,8 @@ fn right_to(command: &Command, node: &NodeName) -> Right {
         Command::Reload => Right::on_node(node, &["Sys.Modify"]),
         // The settings can name programs that run as root.
         Command::Configure { .. } => Right::root_only(),
+        // The agent of the VM's node carries the order out without a check of its own.
+        Command::OrderRelease { .. } => Right::root_only(),
         Command::Apply { vmid, resource, .. }
         | Command::Withdraw { vmid, resource, .. }
         | Command::Unlimit { vmid, resource } => Right::on_vm(*vmid, to_size(*resource)),

@@ -23,8 +23,8 @@ mod tenants;
 mod visible;
 
 pub use answer::{
-    Answer, Hinted, LimitsSet, Managed, Paused, Prepared, Problem, ProblemCode, Released, Reloaded,
-    Resumed, Waiting,
+    Answer, Hinted, LimitsSet, Managed, Paused, Prepared, Problem, ProblemCode, ReleaseOrdered,
+    Released, Reloaded, Resumed, Waiting,
 };
 pub use caller::Session;
 pub use client::{Client, ClientError, Reply};

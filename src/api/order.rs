@@ -18,6 +18,7 @@ pub(super) enum Order {
     Prepare(VmId),
     Release(VmId),
     CancelRelease(VmId),
+    ReleaseInCluster,
     Hint(VmId),
     Withdraw(VmId),
     Limit(VmId),
@@ -59,6 +60,9 @@ impl Order {
             },
             Self::Release(vmid) => Command::Release { vmid },
             Self::CancelRelease(vmid) => Command::CancelRelease { vmid },
+            Self::ReleaseInCluster => Command::OrderRelease {
+                vmid: fields.required("vmid")?,
+            },
             Self::Hint(vmid) => hint(vmid, &mut fields)?,
             Self::Withdraw(vmid) => Command::Withdraw {
                 vmid,
@@ -82,6 +86,7 @@ impl Order {
             Self::Apply(_) => &["resource", "expect"],
             Self::Manage(_) => &["profile"],
             Self::Prepare(_) => &["dry_run"],
+            Self::ReleaseInCluster => &["vmid"],
             Self::Hint(_) => &["cpu", "memory", "for", "reason", "name"],
             Self::Withdraw(_) => &["resource", "name", "by"],
             Self::Limit(_) => &["cpu", "memory", "until"],

@@ -132,6 +132,7 @@ const ROUTES: &[(&str, &str, RouteTarget)] = {
         (GET, "cluster/guests", Ask(Route::ClusterGuests)),
         (POST, "cluster/pause", Do(Order::Pause(Cluster))),
         (POST, "cluster/resume", Do(Order::Resume(Cluster))),
+        (POST, "cluster/releases", Do(Order::ReleaseInCluster)),
         (GET, "config", Ask(Route::Report(Report::Config))),
         (PUT, "config", Do(Order::Configure)),
         (

@@ -10,11 +10,10 @@ use super::output::OutputFormat;
 use super::{
     CommandResult, Exit, Failure, agent, blocking, etc_pve, logging, print_stderr, say, show,
 };
-use crate::api::{Released, Reply};
-use crate::cluster::{self, Mounted, ReleaseOrder};
+use crate::api::{ReleaseOrdered, Released, Reply};
 use crate::daemon::offline;
 use crate::host::NodeMemory;
-use crate::model::{Actor, GuestKind, Mib, Moment, NodeName, VmId};
+use crate::model::{GuestKind, Mib, NodeName, VmId};
 use crate::paths::Layout;
 use crate::pve::{QemuProcess, VmConfig, VmList, pmxcfs};
 
@@ -30,7 +29,7 @@ pub(super) struct Args {
     #[arg(long, conflicts_with = "cancel")]
     pub(super) all: bool,
     /// With --all: the VMs of every node of the cluster
-    #[arg(long, requires = "all", conflicts_with = "offline")]
+    #[arg(long, requires = "all")]
     cluster: bool,
     /// Cancel a release that is not finished
     #[arg(long, conflicts_with = "offline")]
@@ -41,6 +40,7 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
+    let _log = args.offline.then(|| logging::to_journal(layout));
     match args.vm {
         Some(vm) if args.cancel => cancel(vm, layout),
         Some(vm) => release(vm, args.offline, layout, format),
@@ -56,7 +56,7 @@ fn release_all(args: &Args, layout: &Layout, format: OutputFormat) -> CommandRes
         if owner == node {
             exits.push(Exit::from(release(vm, args.offline, layout, format)));
         } else if args.cluster {
-            exits.push(Exit::from(order(vm, &owner, layout)));
+            exits.push(Exit::from(order(vm, args.offline, layout)));
         }
     }
     if !exits.is_empty() {
@@ -103,16 +103,15 @@ fn overfull(layout: &Layout, node: &NodeName) -> Option<String> {
 }
 
 /// Orders the release of a VM from the agent of the VM's node.
-fn order(vm: VmId, owner: &NodeName, layout: &Layout) -> CommandResult {
-    let order = ReleaseOrder {
-        by: Actor::Root,
-        since: Moment::now(),
-    };
+fn order(vm: VmId, offline: bool, layout: &Layout) -> CommandResult {
     let kind = etc_pve::kind(layout, vm);
-    let files = Mounted::new(layout.clone());
-    let write = move || cluster::order_release(&files, vm, &order).map_err(|e| e.to_string());
-    (etc_pve::with_deadline(write).flatten())
-        .map_err(|why| format!("{kind} {vm} on node {owner}: {why}"))?;
+    let ordered: ReleaseOrdered = if offline {
+        blocking(offline::order_release(layout, vm, kind))??
+    } else {
+        let fields = json!({ "vmid": vm });
+        agent::order(layout, Method::POST, "cluster/releases", fields)?
+    };
+    let owner = &ordered.node;
     // The order is given nevertheless, because the other node can have other settings.
     if let Some(why) = offline::refusal(layout, owner, vm) {
         return Err(Failure::attention(format!(
@@ -127,7 +126,6 @@ fn order(vm: VmId, owner: &NodeName, layout: &Layout) -> CommandResult {
 
 fn release(vm: VmId, offline: bool, layout: &Layout, format: OutputFormat) -> CommandResult {
     let released: Released = if offline {
-        let _log = logging::to_journal(layout);
         let released = blocking(offline::release(layout, vm))?;
         released.map_err(|why| etc_pve::kind(layout, vm).reword_about(vm, &why.to_string()))?
     } else {

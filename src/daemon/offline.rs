@@ -2,14 +2,16 @@
 //! writes.
 
 use super::commands::outcome;
-use super::{DaemonError, instance, pausing, prepare, release, releases};
+use super::{DaemonError, instance, pausing, prepare, release, release_orders, releases};
 use crate::act::Executor;
-use crate::api::{Answer, Paused, Prepared, Problem, ProblemCode, Released, Resumed};
+use crate::api::{
+    Answer, Paused, Prepared, Problem, ProblemCode, ReleaseOrdered, Released, Resumed,
+};
 use crate::cluster::{self, Mounted, SharedSettings, Sources, VmFacts};
 use crate::config::LoadError;
 use crate::model::{
-    Actor, Command, CommandRecord, Event, EventKind, Moment, NodeName, PauseScope, Selection,
-    Settings, VmId, VmRef,
+    Actor, Command, CommandRecord, Event, EventKind, GuestKind, Moment, NodeName, PauseScope,
+    Selection, Settings, VmId, VmName, VmRef,
 };
 use crate::notify;
 use crate::paths::Layout;
@@ -163,6 +165,30 @@ fn record_release(
             Err(DaemonError::Node(why))
         }
     }
+}
+
+/// Orders the agent of another node to release its guest `vm` of this `kind`.
+///
+/// # Errors
+/// A daemon runs, or the order cannot be written.
+pub async fn order_release(
+    layout: &Layout,
+    vm: VmId,
+    kind: GuestKind,
+) -> Result<ReleaseOrdered, DaemonError> {
+    let _lock = instance::lock(layout)?;
+    let node = node(layout)?;
+    let ordered = release_orders::give(layout.clone(), vm, Actor::Root).await;
+    let about = VmRef {
+        id: vm,
+        name: VmName::default(),
+        tags: Vec::new(),
+        kind,
+    };
+    let order = Command::OrderRelease { vmid: vm };
+    let answer = ordered.clone().map(Answer::ReleaseOrdered);
+    record(layout, &node, Some(about), order, &answer);
+    ordered.map_err(|problem| DaemonError::Node(kind.reword_about(vm, &problem.message)))
 }
 
 /// The VMs of the cluster that are managed, or that have sizes from an agent, each with the node that has it. Copies

@@ -9,9 +9,10 @@ use tokio::time::Instant;
 
 use super::agent::Agent;
 use super::commands::{DETAIL_MAX, Ended};
+use super::pausing::WITHIN;
 use super::release::{self, Finished};
 use super::releases::{self, Ordered, Release};
-use crate::api::{Answer, Problem, ProblemCode, Request, Waiting};
+use crate::api::{Answer, Problem, ProblemCode, ReleaseOrdered, Request, Waiting};
 use crate::cluster::{self, Mounted, ReleaseOrder};
 use crate::host::Threads;
 use crate::model::{
@@ -279,6 +280,34 @@ async fn keep(file: PathBuf, ordered: Ordered) -> Result<(), String> {
             .map_err(|e| format!("{} cannot be written: {e}", file.display()))
     };
     DISK.run(write).await.map_err(|e| e.to_string())?
+}
+
+/// Stores the order to release `vm` for the agent of the VM's node.
+pub(super) async fn give(layout: Layout, vm: VmId, by: Actor) -> Result<ReleaseOrdered, Problem> {
+    static THREAD: Threads = Threads::new(1, WITHIN);
+    let failed = move |why: String| {
+        let why = format!("the order to release VM {vm} is not confirmed: {why}");
+        Problem::new(ProblemCode::Failed, why)
+    };
+    let order = ReleaseOrder {
+        by,
+        since: Moment::now(),
+    };
+    let write = move || {
+        let list = VmList::read(&layout).map_err(|e| failed(e.to_string()))?;
+        // An order without a guest would release the next guest with this VMID.
+        let Some(guest) = list.get(vm) else {
+            let why = format!("there is no VM or container {vm} in this cluster");
+            return Err(Problem::new(ProblemCode::NotFound, why));
+        };
+        let files = Mounted::new(layout);
+        cluster::order_release(&files, vm, &order).map_err(|e| failed(e.to_string()))?;
+        Ok(ReleaseOrdered {
+            vmid: vm,
+            node: guest.node.clone(),
+        })
+    };
+    THREAD.run(write).await.map_err(|e| failed(e.to_string()))?
 }
 
 /// Passes a release on to the agent of the node to which the VM has moved.

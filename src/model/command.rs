@@ -135,6 +135,11 @@ pub enum Command {
         /// The VM.
         vmid: VmId,
     },
+    /// Order the agent of a VM's node to release the VM. The order waits for an agent that does not run.
+    OrderRelease {
+        /// The VM, on any node.
+        vmid: VmId,
+    },
     /// Give a VM at least a certain size for a limited time.
     Hint {
         /// The VM.
@@ -193,6 +198,7 @@ impl Command {
             | Self::Prepare { vmid, .. }
             | Self::Release { vmid }
             | Self::CancelRelease { vmid }
+            | Self::OrderRelease { vmid }
             | Self::Hint { vmid, .. }
             | Self::Withdraw { vmid, .. }
             | Self::Limit { vmid, .. }
@@ -218,6 +224,7 @@ impl Command {
             Self::Prepare { .. } => "prepare",
             Self::Release { .. } => "release",
             Self::CancelRelease { .. } => "cancel release",
+            Self::OrderRelease { .. } => "order release",
             Self::Hint { .. } => "hint",
             Self::Withdraw { .. } => "withdraw hint",
             Self::Limit { .. } => "set limits",

@@ -9,7 +9,7 @@ use crate::daemon::configuration::Reread;
 use crate::daemon::configure::configure;
 use crate::daemon::manage::manage;
 use crate::daemon::prepare::prepare;
-use crate::daemon::{apply, pausing};
+use crate::daemon::{apply, pausing, release_orders};
 use crate::host::Threads;
 use crate::model::{Change, Command, Done, EventKind, VmId};
 use crate::record::without_numbers;
@@ -97,6 +97,10 @@ impl Agent {
             Command::Prepare { vmid, dry_run } => self.prepare(vmid, dry_run, request),
             Command::Release { vmid } => self.release(vmid, request),
             Command::CancelRelease { vmid } => self.cancel_release(vmid, request),
+            Command::OrderRelease { vmid } => self.commands.spawn(async move {
+                let result = release_orders::give(layout, vmid, request.by.clone()).await;
+                Ended::Command(request, result.map(Answer::ReleaseOrdered))
+            }),
             Command::Hint { vmid, .. }
             | Command::Withdraw { vmid, .. }
             | Command::Limit { vmid, .. }

@@ -129,6 +129,7 @@ pub(in crate::daemon) fn outcome(result: &Result<Answer, Problem>) -> (CommandOu
             None => detail::NOTHING_TO_SET.to_owned(),
         }),
         Ok(Answer::Released(released)) => done(released.commands.join("; ")),
+        Ok(Answer::ReleaseOrdered(order)) => done(format!("for the agent of node {}", order.node)),
         Ok(Answer::Hinted(hinted)) => done(hinted.to_string()),
         Ok(Answer::Limited(limited)) => done(limited.limits.to_string()),
         Ok(Answer::Resumed(resumed)) if !resumed.was_paused => done(detail::NOT_PAUSED.to_owned()),

@@ -13,6 +13,12 @@ fn is_released(stage: &Stage, node: usize, vm: u32) -> bool {
     conf.contains("vcpus: 1\n") && !conf.contains("autoscale") && stage.facts(vm).is_none()
 }
 
+/// The number of orders to release a VM that were given on `node`.
+fn orders_in_history(stage: &Stage, node: usize) -> usize {
+    let history = stage.node(node).agent(["history"]).succeeded().stdout;
+    history.matches("order release by root@pam").count()
+}
+
 #[test]
 #[ignore = "needs /dev/fuse and the right to mount"]
 fn one_command_releases_the_vms_of_all_nodes_and_waits_for_an_agent_that_does_not_run() {
@@ -33,6 +39,9 @@ fn one_command_releases_the_vms_of_all_nodes_and_waits_for_an_agent_that_does_no
         assert!(run.stdout.contains(text), "{text}: {run:?}");
     }
     assert!(is_released(&stage, 0, 101));
+    eventually("the ordering node has both orders in its history", || {
+        orders_in_history(&stage, 0) == 2
+    });
     eventually("the other agent releases its VM", || {
         is_released(&stage, 1, 102)
     });
@@ -47,4 +56,27 @@ fn one_command_releases_the_vms_of_all_nodes_and_waits_for_an_agent_that_does_no
         eventually("no order is left", || stage.served.agreed(&order).is_none());
     }
     eventually("all see the same", || stage.is_in_order());
+}
+
+#[test]
+#[ignore = "needs /dev/fuse and the right to mount"]
+fn a_node_without_an_agent_gives_the_orders_only_offline() {
+    let stage = Stage::with(VMS.map(|id| vec![busy(id, 3.0)]));
+    stage.start_all();
+    for (node, vm) in VMS.into_iter().enumerate() {
+        eventually("each agent grows its VM", || stage.vcpus(node, vm) >= 3);
+        eventually("and leaves it alone then", || stage.rests(node, vm));
+    }
+    stage.stop_agent(0);
+    let refused = stage.node(0).agent(["release", "--all", "--cluster"]);
+    assert_eq!(refused.code, Some(1), "{refused:?}");
+    assert!(refused.stderr.contains("add --offline"), "{refused:?}");
+    assert!(!refused.stdout.contains("will release"), "{refused:?}");
+
+    let offline = ["release", "--all", "--cluster", "--offline"];
+    stage.node(0).agent(offline).succeeded();
+    assert_eq!(orders_in_history(&stage, 0), 2);
+    for (node, vm) in VMS.into_iter().enumerate() {
+        eventually("each VM is released", || is_released(&stage, node, vm));
+    }
 }

@@ -37,6 +37,7 @@ const OWN_PART: [&str; 6] = [
 fn valid_body(method: &str, path: &str) -> &'static str {
     match (method, path.rsplit('/').next().unwrap()) {
         ("PUT", "config") | ("POST", "check") => r#"{"text": ""}"#,
+        ("POST", "releases") => r#"{"vmid": 101}"#,
         ("POST", "hints") => r#"{"cpu": 2, "for": 60}"#,
         ("PUT", "limits") => r#"{"cpu": {"max": 2}}"#,
         ("POST", "alertmanager") => {

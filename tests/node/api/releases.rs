@@ -1,5 +1,6 @@
 //! A release that cannot finish: it is visible everywhere, the agent retries it, and a user can cancel it.
 
+use super::http::ask;
 use super::{QUICK, last_command};
 use crate::support::command::Command;
 use crate::support::scenario::MonitorState;
@@ -280,4 +281,19 @@ fn an_order_from_another_node_ends_only_with_the_release_on_the_node_of_the_vm()
     node.write(&order(101), "{}");
     node.agent(["release", "101", "--offline"]).succeeded();
     assert!(!node.path(&order(101)).exists());
+}
+
+#[test]
+fn an_order_is_stored_only_for_a_guest_that_exists_and_is_recorded() {
+    let (node, daemon) = grown();
+    let refused = ask(&node, "POST", "cluster/releases", r#"{"vmid": 999}"#);
+    assert_eq!(refused.status, 404, "{refused:?}");
+    assert!(!node.path("etc/pve/vm-autoscale/releases/999.json").exists());
+
+    let ordered = ask(&node, "POST", "cluster/releases", r#"{"vmid": 101}"#);
+    assert_eq!(ordered.status, 200, "{ordered:?}");
+    daemon.says("order release by root@pam");
+    eventually("the agent carries the order out", || {
+        node.vm(101).vcpus == 1
+    });
 }
