@@ -116,7 +116,7 @@ fn write_files(args: &Args, import: &Import) -> anyhow::Result<()> {
     }
     for (path, content, mode) in files {
         let how = WriteOptions {
-            mode,
+            mode: Some(mode),
             to_disk: true,
             replace: args.force,
         };

@@ -1,6 +1,5 @@
 //! Writes files so that an interrupted write leaves no partial file, and renames damaged files.
 
-use std::ffi::OsString;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
@@ -14,8 +13,8 @@ use super::file::{ReadError, read_own};
 /// The options of [`write_whole`].
 #[derive(Debug, Clone, Copy)]
 pub struct WriteOptions {
-    /// The file's permissions. They apply before the first byte is written.
-    pub mode: u32,
+    /// The file's permissions. They apply before the first byte is written. `None` leaves them to the file system.
+    pub mode: Option<u32>,
     /// Whether the file must survive a power failure, and not only the end of the process.
     pub to_disk: bool,
     /// Whether the new file may replace an existing one.
@@ -27,30 +26,53 @@ pub struct WriteOptions {
 /// # Errors
 /// When the write failed. `path` is then unchanged, and the temporary file is removed if possible.
 pub fn write_whole(path: &Path, bytes: &[u8], how: WriteOptions) -> io::Result<()> {
-    let temporary = beside(path, ".new");
-    // An interrupted process may have left a temporary file with other permissions.
-    let _ = fs::remove_file(&temporary);
-    let written = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(how.mode)
-        .open(&temporary)
-        .and_then(|mut file| {
-            file.set_permissions(fs::Permissions::from_mode(how.mode))?;
-            file.write_all(bytes)?;
-            if how.to_disk {
-                file.sync_data()?;
-            }
-            match how.replace {
-                true => fs::rename(&temporary, path),
-                // Unlike a rename, a hard link never replaces a file that was created in the meantime.
-                false => fs::hard_link(&temporary, path),
-            }
-        });
+    write_through(&path.with_added_extension("new"), path, bytes, how)
+}
+
+/// As [`write_whole`], through the file `temporary`, which no other writer may use.
+///
+/// # Errors
+/// As [`write_whole`].
+pub fn write_through(
+    temporary: &Path,
+    path: &Path,
+    bytes: &[u8],
+    how: WriteOptions,
+) -> io::Result<()> {
+    let written = write_new(temporary, bytes, how).and_then(|()| match how.replace {
+        true => fs::rename(temporary, path),
+        // Unlike a rename, a hard link never replaces a file that was created in the meantime.
+        false => fs::hard_link(temporary, path),
+    });
     if written.is_err() || !how.replace {
-        let _ = fs::remove_file(&temporary);
+        // The error of the write is reported, not an error of the removal.
+        let _ = fs::remove_file(temporary);
     }
     written
+}
+
+fn write_new(path: &Path, bytes: &[u8], how: WriteOptions) -> io::Result<()> {
+    let mut options = OpenOptions::new();
+    options.write(true).create_new(true);
+    if let Some(mode) = how.mode {
+        options.mode(mode);
+    }
+    let mut file = match options.open(path) {
+        // An interrupted process has left the file, possibly with other permissions.
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            fs::remove_file(path)?;
+            options.open(path)?
+        }
+        result => result?,
+    };
+    if let Some(mode) = how.mode {
+        file.set_permissions(fs::Permissions::from_mode(mode))?;
+    }
+    file.write_all(bytes)?;
+    if how.to_disk {
+        file.sync_data()?;
+    }
+    Ok(())
 }
 
 /// Replaces the file at `path` with `bytes`, mode 0640. Creates missing parent directories.
@@ -59,7 +81,7 @@ pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
         fs::create_dir_all(directory)?;
     }
     let how = WriteOptions {
-        mode: 0o640,
+        mode: Some(0o640),
         to_disk: true,
         replace: true,
     };
@@ -104,20 +126,24 @@ pub fn load<T: DeserializeOwned>(
 
 /// Renames a damaged file to `<name>.damaged`, so that the administrator can examine it. Returns the new path.
 pub fn set_aside(path: &Path) -> io::Result<PathBuf> {
-    let aside = beside(path, ".damaged");
+    let aside = path.with_added_extension("damaged");
     fs::rename(path, &aside)?;
     Ok(aside)
-}
-
-fn beside(path: &Path, suffix: &str) -> PathBuf {
-    let mut name: OsString = path.as_os_str().to_owned();
-    name.push(suffix);
-    PathBuf::from(name)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_temporary_file_of_a_killed_process_is_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, temporary) = (dir.path().join("a.json"), dir.path().join("a.json.new"));
+        fs::write(&temporary, "torn").unwrap();
+        replace_file(&path, b"whole").unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"whole");
+        assert!(!temporary.exists());
+    }
 
     #[test]
     fn a_damaged_file_is_set_aside_and_named() {

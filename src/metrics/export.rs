@@ -108,7 +108,7 @@ impl Exporter {
 /// Replaces the file. node_exporter reads it as another user.
 fn write(path: &Path, text: &str) -> io::Result<()> {
     let how = WriteOptions {
-        mode: 0o644,
+        mode: Some(0o644),
         to_disk: false,
         replace: true,
     };

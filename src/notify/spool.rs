@@ -95,7 +95,7 @@ impl Spool {
         let line = encode(&Line::<_, ()>::Saved(saved));
         let how = WriteOptions {
             // Only root may read the events of the node.
-            mode: 0o600,
+            mode: Some(0o600),
             to_disk: false,
             replace: true,
         };

@@ -3,8 +3,8 @@
 //!
 //! The module keeps no file open and uses no locks.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,8 +13,8 @@ use std::time::Duration;
 use nix::sys::statfs::{FUSE_SUPER_MAGIC, statfs};
 
 use super::vmlist::Members;
-use crate::host::ReadError;
 use crate::host::file::{FILE_MAX, read_bytes, read_text};
+use crate::host::{ReadError, WriteOptions, write_through};
 use crate::model::{NodeName, VmId};
 use crate::paths::Layout;
 
@@ -242,18 +242,18 @@ pub fn replace(layout: &Layout, path: &Path, bytes: &[u8]) -> Result<(), PmxcfsE
         });
     }
     check_mounted(layout)?;
-    let temporary = temporary_name(path);
-    let written = fs::create_dir_all(directory)
-        .and_then(|()| write_new(&temporary, bytes))
-        .and_then(|()| fs::rename(&temporary, path));
-    written.map_err(|error| {
-        // The error of the write is reported, not an error of the removal.
-        let _ = fs::remove_file(&temporary);
-        PmxcfsError::Write {
+    // pmxcfs sets the permissions by the path and refuses `chmod`. It stores each write itself.
+    let how = WriteOptions {
+        mode: None,
+        to_disk: false,
+        replace: true,
+    };
+    fs::create_dir_all(directory)
+        .and_then(|()| write_through(&temporary_name(path), path, bytes, how))
+        .map_err(|error| PmxcfsError::Write {
             path: path.to_owned(),
             error,
-        }
-    })
+        })
 }
 
 /// A name that no other writer uses: the form of Proxmox VE (File.pm: file_set_contents), and a number for parallel
@@ -264,19 +264,6 @@ fn temporary_name(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".tmp.{}.{number}", std::process::id()));
     name.into()
-}
-
-fn write_new(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let create = || OpenOptions::new().write(true).create_new(true).open(path);
-    let mut file = match create() {
-        // A process with the same process ID was killed during its write. No other process uses this name.
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            fs::remove_file(path)?;
-            create()?
-        }
-        result => result?,
-    };
-    file.write_all(bytes)
 }
 
 #[cfg(test)]

@@ -126,15 +126,6 @@ fn a_refused_replacement_names_the_file_and_clears_up() {
 }
 
 #[test]
-fn a_temporary_file_of_a_killed_process_does_not_block_a_write() {
-    let (_dir, layout) = node();
-    let path = layout.pve().join("x.tmp.1.1");
-    fs::write(&path, "torn").unwrap();
-    write_new(&path, b"whole").unwrap();
-    assert_eq!(fs::read(&path).unwrap(), b"whole");
-}
-
-#[test]
 fn nothing_is_written_outside_or_while_unmounted_or_above_the_limit() {
     let (dir, layout) = node();
     for outside in [
