@@ -5,6 +5,7 @@ use std::io::{self, Read};
 use std::path::PathBuf;
 
 use super::Lxc;
+use crate::host::{WriteOptions, write_whole};
 use crate::model::VmId;
 use crate::pve::ContainerCgroup;
 
@@ -20,7 +21,7 @@ impl Lxc {
             let Some(vm) = name.to_str().and_then(|name| name.parse().ok()) else {
                 continue;
             };
-            // The note is empty if the container had a soft limit, or if the agent was killed while it wrote the note.
+            // The note is empty if the container had a soft limit.
             let mut note = String::new();
             let file = File::open(entry.path());
             let _ = file.and_then(|file| file.take(64).read_to_string(&mut note));
@@ -38,7 +39,13 @@ impl Lxc {
     pub(super) fn note_lowered(&self, vm: VmId, had_soft_limit: bool) -> io::Result<()> {
         fs::create_dir_all(self.layout.lowered_dir())?;
         let note = if had_soft_limit { "" } else { NO_LIMIT };
-        fs::write(self.lowered(vm), note)
+        // A power failure also ends the container and its limits, so the note need not reach the disk.
+        let how = WriteOptions {
+            mode: Some(0o640),
+            to_disk: false,
+            replace: true,
+        };
+        write_whole(&self.lowered(vm), note.as_bytes(), how)
     }
 
     pub(super) fn forget_lowered(&self, vm: VmId) {
