@@ -21,31 +21,18 @@ pub(super) fn owner(own: &VmSettings) -> OwnerSettings {
     }
 }
 
-/// Differences below this number of steps are rounding errors.
-const NEAR: f64 = 1e-6;
-
-/// The smallest size and the step of a lever, in cores or mebibytes.
-struct Steps {
-    least: f64,
-    grain: f64,
-}
-
-impl Steps {
-    /// The steps of the lever that changes `resource`, also if the resource is switched off.
-    fn lever_steps(resource: Resource, own: &VmSettings) -> Self {
-        let every = |grain| Self {
-            least: grain,
+impl Grid {
+    /// The sizes up to `max` of the lever that changes `resource`, also if the resource is switched off.
+    fn of_lever(resource: Resource, own: &VmSettings, max: f64) -> Self {
+        let every = |grain: f64| Self {
+            min: grain,
+            max: max.max(grain),
             grain,
-        };
-        let coarse = Grid::coarse(resource, 0.0);
-        let coarse = Self {
-            least: coarse.min,
-            grain: coarse.grain,
         };
         match (resource, own.cpu.method, own.memory.method) {
             (Resource::Cpu, CpuMethod::Cpulimit, _) => every(CPULIMIT_GRAIN.as_f64()),
             (Resource::Cpu, CpuMethod::Auto | CpuMethod::Vcpus | CpuMethod::Off, _)
-            | (Resource::Memory, _, MemoryMethod::Dimm) => coarse,
+            | (Resource::Memory, _, MemoryMethod::Dimm) => Self::coarse(resource, max),
             (
                 Resource::Memory,
                 _,
@@ -54,20 +41,6 @@ impl Steps {
         }
     }
 
-    /// The largest size up to `amount`.
-    fn down(&self, amount: f64) -> f64 {
-        let steps = (amount - self.least) / self.grain;
-        self.least + (steps + NEAR).floor().max(0.0) * self.grain
-    }
-
-    /// The smallest size from `amount` on.
-    fn up(&self, amount: f64) -> f64 {
-        let steps = (amount - self.least) / self.grain;
-        self.least + (steps - NEAR).ceil().max(0.0) * self.grain
-    }
-}
-
-impl Grid {
     /// The sizes of `resource` within the limits of `own` and of its windows.
     pub fn within_limits(resource: Resource, own: &VmSettings) -> Self {
         Self::between(resource, own, &Limits::widest(own, &owner(own)))
@@ -83,12 +56,11 @@ impl Grid {
             Resource::Cpu => (limits.cpu_min.as_f64(), limits.cpu_max.as_f64()),
             Resource::Memory => (limits.memory_min.as_f64(), limits.memory_max.as_f64()),
         };
-        let steps = Steps::lever_steps(resource, own);
-        let max = steps.down(max);
+        let lever = Self::of_lever(resource, own, max);
         Self {
-            min: steps.up(min).min(max),
-            max,
-            grain: steps.grain,
+            min: lever.fit(min),
+            max: lever.top(),
+            grain: lever.grain,
         }
     }
 }
@@ -118,8 +90,8 @@ pub(super) fn up_to(max_cores: Cores, max_memory: Option<Mib>, own: &VmSettings)
 /// modules.
 pub(super) fn within_reach(own: &VmSettings) -> VmSettings {
     let mut own = own.clone();
-    let cores = Cores::from_f64(Steps::lever_steps(Resource::Cpu, &own).least);
-    let memory = Mib::from_f64(Steps::lever_steps(Resource::Memory, &own).least);
+    let cores = Cores::from_f64(Grid::of_lever(Resource::Cpu, &own, 0.0).min);
+    let memory = Mib::from_f64(Grid::of_lever(Resource::Memory, &own, 0.0).min);
     own.cpu.max = own.cpu.max.map(|max| max.max(cores));
     own.memory.max = own.memory.max.map(|max| max.max(memory));
     for window in &mut own.schedule {
