@@ -209,7 +209,6 @@ mod tests {
             available: Some(Mib(1000)),
             disk_caches: Some(Mib(900)),
             swap_in: Some(0),
-            swap_out: Some(0),
             major_faults: Some(10),
             oom_kills: Some(0),
             alloc_stalls: Some(0),

@@ -55,8 +55,6 @@ pub struct Finished {
     pub stdout: String,
     /// The stderr of the command, at most 64 KiB.
     pub stderr: String,
-    /// Whether the output exceeded a size limit.
-    pub truncated: bool,
     /// The time from start to end.
     pub elapsed: Duration,
 }
@@ -134,7 +132,6 @@ async fn start(
             .chain(args.iter().cloned())
             .collect(),
         ended,
-        truncated: stdout.overflow || stderr.overflow,
         stdout: stdout.text(),
         stderr: stderr.text(),
         elapsed: started.elapsed(),
@@ -238,7 +235,6 @@ async fn kill_group(child: &mut Child) {
 struct Capture {
     bytes: Vec<u8>,
     max: usize,
-    overflow: bool,
 }
 
 impl Capture {
@@ -246,7 +242,6 @@ impl Capture {
         Self {
             bytes: Vec::new(),
             max,
-            overflow: false,
         }
     }
 
@@ -256,7 +251,6 @@ impl Capture {
         // A read error counts as the end of the output.
         while let Ok(n @ 1..) = pipe.read(&mut chunk).await {
             let room = self.max - self.bytes.len();
-            self.overflow |= n > room;
             self.bytes.extend_from_slice(&chunk[..n.min(room)]);
         }
     }
@@ -336,7 +330,6 @@ mod tests {
             (done.stdout.len(), done.stderr.len()),
             (STDOUT_MAX, STDERR_MAX)
         );
-        assert!(done.truncated);
     }
 
     /// The running processes of the group `leader`, without zombies.

@@ -13,7 +13,7 @@ mod value;
 use std::collections::BTreeSet;
 
 pub use container::ContainerOptions;
-pub(super) use value::{cpu_count, tags};
+pub(super) use value::cpu_count;
 
 use super::launch;
 use crate::model::{Cores, Mib, Setting, VmName, sanitize};

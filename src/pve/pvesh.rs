@@ -9,8 +9,7 @@ use serde::{Deserialize, Deserializer};
 use super::command;
 use super::error::{Cause, CommandError, check, failed};
 use super::qm::CommandLimits;
-use super::vmlist::known_kind;
-use crate::model::{GuestKind, NodeName, VmId, VmName, sanitize};
+use crate::model::{VmId, sanitize};
 use crate::paths::Layout;
 
 /// The command `pvesh`.
@@ -26,17 +25,9 @@ pub struct Pvesh {
 pub struct GuestResources {
     /// The VMID.
     pub vmid: VmId,
-    /// The node that owns its configuration.
-    pub node: NodeName,
-    /// VM or container; `None` for an unknown kind.
-    #[serde(rename = "type", deserialize_with = "known_kind")]
-    pub kind: Option<GuestKind>,
     /// The status in Proxmox VE: `running`, `stopped`, any QMP state, or `unknown` if the node does not report.
     #[serde(deserialize_with = "word")]
     pub status: String,
-    /// The name; empty if the node does not report.
-    #[serde(default)]
-    pub name: VmName,
     /// The used CPU as a fraction of `maxcpu`; it can exceed 1. `None` if the value is missing. Proxmox VE also reports
     /// 0 in the first sample after a start, a migration or a restart of pvestatd: see [`GuestResources::cpu_used`].
     #[serde(default, deserialize_with = "fraction")]
@@ -48,24 +39,6 @@ pub struct GuestResources {
     /// cache counts as used; else it is the memory of the QEMU process on the node.
     #[serde(default, deserialize_with = "whole")]
     pub mem: Option<u64>,
-    /// The configured memory in bytes.
-    #[serde(default, deserialize_with = "whole")]
-    pub maxmem: Option<u64>,
-    /// The uptime of the guest's process in seconds.
-    #[serde(default, deserialize_with = "whole")]
-    pub uptime: Option<u64>,
-    /// The configuration lock, if there is one.
-    #[serde(default, deserialize_with = "optional_word")]
-    pub lock: Option<String>,
-    /// The tags in lower case. An invalid list counts as empty, so that the guest stays in the result.
-    #[serde(default, deserialize_with = "tags")]
-    pub tags: Vec<String>,
-    /// Whether the guest is a template.
-    #[serde(default, deserialize_with = "flag")]
-    pub template: bool,
-    /// The guest's state in the HA manager, if HA manages the guest.
-    #[serde(default, deserialize_with = "optional_word")]
-    pub hastate: Option<String>,
 }
 
 impl GuestResources {
@@ -186,26 +159,8 @@ fn whole<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
     Ok(fraction(from)?.map(|number| number as u64))
 }
 
-fn flag<'de, D: Deserializer<'de>>(from: D) -> Result<bool, D::Error> {
-    Ok(match Option::<Loose>::deserialize(from)? {
-        Some(Loose::Text(text)) => !matches!(text.as_str(), "" | "0"),
-        Some(loose) => loose.number().is_some_and(|n| n != 0.0),
-        None => false,
-    })
-}
-
 fn word<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
     Ok(sanitize(&String::deserialize(from)?, 40))
-}
-
-fn optional_word<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
-    let word = Option::<String>::deserialize(from)?;
-    Ok(word.map(|word| sanitize(&word, 40)))
-}
-
-fn tags<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
-    let text = Option::<String>::deserialize(from)?.unwrap_or_default();
-    Ok(super::config_file::tags(&text).unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -236,17 +191,11 @@ mod tests {
     fn a_recorded_busy_vm_has_its_usage_in_cores_and_bytes() {
         let guests = recording!("samples-running-after-burn/cluster-resources-vm.json");
         let web = &guests[0];
-        assert_eq!((web.vmid.get(), web.node.as_str()), (101, "vm"));
-        assert_eq!(
-            (web.kind, web.status.as_str()),
-            (Some(GuestKind::Qemu), "running")
-        );
-        assert_eq!(web.name.as_str(), "web");
+        assert_eq!((web.vmid.get(), web.status.as_str()), (101, "running"));
         assert_eq!(web.cpu_used(), Some(0.07334672980657));
         let db = &guests[1];
         assert_eq!(db.cpu_used(), Some(0.0495586012206554 * 2.0));
         assert_eq!(db.memory_used(), Some(944_660_480));
-        assert_eq!(db.maxmem, Some(1 << 30));
     }
 
     #[test]
@@ -260,28 +209,11 @@ mod tests {
     }
 
     #[test]
-    fn tags_templates_locks_and_ha_states_are_read() {
-        let guests = recording!("52-resources-with-ha.json");
-        assert_eq!(guests[2].tags, ["autoscale", "lab"]);
-        assert_eq!(guests[2].hastate.as_deref(), Some("stopped"));
-        assert!(guests[3].template && !guests[0].template);
-        let guests = recording!("30-resources-locked.json");
-        assert_eq!(guests[0].lock.as_deref(), Some("backup"));
-    }
-
-    #[test]
     fn a_vm_of_a_node_that_does_not_report_has_no_numbers() {
         let guests = recording!("50-resources-with-other-node.json");
         let there = guests.last().unwrap();
-        assert_eq!(
-            (there.node.as_str(), there.status.as_str()),
-            ("pve2", "unknown")
-        );
-        assert_eq!(
-            (there.cpu_used(), there.memory_used(), there.maxmem),
-            (None, None, None)
-        );
-        assert_eq!(there.name.as_str(), "");
+        assert_eq!(there.status, "unknown");
+        assert_eq!((there.cpu_used(), there.memory_used()), (None, None));
     }
 
     #[test]
@@ -296,32 +228,18 @@ mod tests {
         );
         assert_eq!(read(r#""maxcpu":1.5"#).unwrap()[0].maxcpu, Some(1.5));
         assert_eq!(read(r#""mem":null"#).unwrap()[0].mem, None);
-        assert!(!read(r#""template":"""#).unwrap()[0].template);
-        assert!(read(r#""template":"1""#).unwrap()[0].template);
-        for bad in [
-            r#""cpu":"NaN""#,
-            r#""mem":-1"#,
-            r#""mem":[]"#,
-            r#""tags":1"#,
-        ] {
+        for bad in [r#""cpu":"NaN""#, r#""mem":-1"#, r#""mem":[]"#] {
             assert!(read(bad).is_err(), "{bad}");
         }
-        assert!(
-            read(r#""tags":"a<b;autoscale""#).unwrap()[0]
-                .tags
-                .is_empty()
-        );
         assert!(parse("update VM 101: -vcpus 1\n[]").is_err());
         assert!(parse("[] trailing").is_err());
     }
 
     #[test]
-    fn hostile_names_are_cleaned() {
-        let text = r#"[{"vmid":101,"node":"a","type":"qemu","status":"run\u001bning","name":"a\nb","lock":"x\u0000"}]"#;
+    fn a_hostile_status_is_cleaned() {
+        let text = r#"[{"vmid":101,"node":"a","type":"qemu","status":"run\u001bning"}]"#;
         let guest = &parse(text).unwrap()[0];
         assert_eq!(guest.status, "run?ning");
-        assert_eq!(guest.name.as_str(), "a?b");
-        assert_eq!(guest.lock.as_deref(), Some("x?"));
     }
 
     #[tokio::test]

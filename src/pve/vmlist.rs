@@ -51,9 +51,7 @@ pub struct Guest {
 }
 
 /// Parses the kind of a guest; `None` for an unknown kind.
-pub(super) fn known_kind<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<Option<GuestKind>, D::Error> {
+fn known_kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<GuestKind>, D::Error> {
     Ok(match String::deserialize(deserializer)?.as_str() {
         "qemu" => Some(GuestKind::Qemu),
         "lxc" => Some(GuestKind::Lxc),

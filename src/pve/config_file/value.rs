@@ -215,7 +215,7 @@ pub(super) fn list_as_written(text: &str) -> Vec<String> {
 }
 
 /// Parses `tags`: sorted, in lower case, without duplicates.
-pub(in crate::pve) fn tags(text: &str) -> Result<Vec<String>, &'static str> {
+pub(super) fn tags(text: &str) -> Result<Vec<String>, &'static str> {
     match list(text).all(is_tag) {
         true => Ok(well_formed_tags(text)),
         false => Err("expected a list of tags"),

@@ -22,7 +22,6 @@ fn recorded(name: &str) -> Finished {
         ended: Ended::Exited(part("exit code: ", "\n").parse().unwrap()),
         stdout: part("--- stdout\n", "--- stderr\n"),
         stderr: part("--- stderr\n", "--- config before"),
-        truncated: false,
         elapsed: Duration::from_millis(1100),
     }
 }
