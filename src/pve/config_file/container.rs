@@ -140,11 +140,7 @@ fn is_key(key: &str) -> bool {
 
 /// Parses `cpulimit`: 0 to 8192 cores with decimals; 0 means no limit.
 fn cpulimit(text: &str) -> Result<Option<Cores>, &'static str> {
-    let decimal = text.bytes().all(|b| b.is_ascii_digit() || b == b'.');
-    let cores = text.parse::<f64>().ok();
-    let cores = cores.filter(|n| decimal && (0.0..=8192.0).contains(n));
-    let cores = cores.ok_or("expected a number of cores from 0 to 8192")?;
-    Ok((cores > 0.0).then(|| Cores::from_f64(cores)))
+    value::limit_up_to(text, 8192.0, "expected a number of cores from 0 to 8192")
 }
 
 /// The hardware address of a network card. Proxmox VE creates a new one for each container that is created or cloned,

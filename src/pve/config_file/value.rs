@@ -50,14 +50,24 @@ pub(super) fn shares(text: &str) -> Result<u32, &'static str> {
 
 /// Parses `cpulimit`: 0 to 128 cores with decimals; 0 means no limit.
 pub(super) fn cpulimit(text: &str) -> Result<Option<Cores>, &'static str> {
-    let decimal = text.bytes().all(|b| b.is_ascii_digit() || b == b'.')
-        && text.starts_with(|c: char| c.is_ascii_digit())
-        && text.ends_with(|c: char| c.is_ascii_digit());
-    let cores = decimal
-        .then(|| text.parse::<f64>().ok())
-        .flatten()
-        .filter(|n| (0.0..=128.0).contains(n))
-        .ok_or("expected a number of cores from 0 to 128")?;
+    let digit = |c: char| c.is_ascii_digit();
+    let expected = "expected a number of cores from 0 to 128";
+    match text.starts_with(digit) && text.ends_with(digit) {
+        true => limit_up_to(text, 128.0, expected),
+        false => Err(expected),
+    }
+}
+
+/// Parses 0 to `most` cores with decimals; 0 means no limit. The error is `expected`.
+pub(super) fn limit_up_to(
+    text: &str,
+    most: f64,
+    expected: &'static str,
+) -> Result<Option<Cores>, &'static str> {
+    let decimal = text.bytes().all(|b| b.is_ascii_digit() || b == b'.');
+    let cores = text.parse::<f64>().ok();
+    let cores = cores.filter(|n| decimal && (0.0..=most).contains(n));
+    let cores = cores.ok_or(expected)?;
     Ok((cores > 0.0).then(|| Cores::from_f64(cores)))
 }
 
