@@ -50,9 +50,7 @@ impl Sources {
     /// The shared data cannot be read.
     pub fn read(files: &impl SharedFiles) -> Result<Self, FilesError> {
         let mut sources = Vec::new();
-        for name in files.list(VMS)? {
-            let vm = name.strip_suffix(".json").and_then(|vm| vm.parse().ok());
-            let Some(vm) = vm else { continue };
+        for vm in files.guests(VMS)? {
             let Ok(Some(facts)) = VmFacts::read(files, vm) else {
                 continue;
             };

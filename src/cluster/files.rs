@@ -51,6 +51,16 @@ pub trait SharedFiles {
     /// The directory could not be read.
     fn list(&self, directory: &str) -> Result<Vec<String>, FilesError>;
 
+    /// The guests that have a file `<vmid>.json` in a directory.
+    ///
+    /// # Errors
+    /// The directory could not be read.
+    fn guests(&self, directory: &str) -> Result<Vec<VmId>, FilesError> {
+        let names = self.list(directory)?;
+        let ids = names.iter().filter_map(|name| name.strip_suffix(".json"));
+        Ok(ids.filter_map(|id| id.parse().ok()).collect())
+    }
+
     /// Replaces a file and creates missing directories.
     ///
     /// # Errors

@@ -19,7 +19,7 @@ use super::files::{
 use super::lock::Lock;
 use super::orders;
 use super::report::AgentReport;
-use super::user_settings::{guests, remove_user_settings};
+use super::user_settings::remove_user_settings;
 
 /// The time between two comparisons of shared data and VMs. A VM counts as deleted if two comparisons in a row did not
 /// find it, because a configuration can be missing for a moment while it is replaced (pve-facts 7.4).
@@ -123,13 +123,12 @@ impl Janitor {
 impl Leftover {
     fn find(files: &impl SharedFiles) -> Result<Self, FilesError> {
         let vms: VmList = read_list(files, ".vmlist")?;
-        let with_facts = files.list(VMS)?.into_iter();
-        let ids = with_facts.filter_map(|name| name.strip_suffix(".json")?.parse().ok());
+        let ids = files.guests(VMS)?.into_iter();
         let mut leftover = Self {
             // A VM with an unreadable entry still exists.
             vms: ids.filter(|vm| !vms.has(*vm)).collect(),
-            users: (guests(files)?.into_iter())
-                .chain(orders::guests(files)?)
+            users: (files.guests(USERS)?.into_iter())
+                .chain(files.guests(&orders::directory())?)
                 .filter(|vm| !vms.has(*vm))
                 .collect(),
             litter: BTreeSet::new(),

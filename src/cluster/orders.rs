@@ -18,7 +18,8 @@ pub struct ReleaseOrder {
     pub since: Moment,
 }
 
-fn directory() -> String {
+/// The directory of the orders.
+pub(super) fn directory() -> String {
     format!("{SHARED}/releases")
 }
 
@@ -51,21 +52,13 @@ pub fn end_release(files: &impl SharedFiles, vm: VmId) -> Result<bool, FilesErro
     }
 }
 
-/// The guests with an order.
-pub(super) fn guests(files: &impl SharedFiles) -> Result<Vec<VmId>, FilesError> {
-    let names = files.list(&directory())?.into_iter();
-    Ok(names
-        .filter_map(|name| name.strip_suffix(".json")?.parse().ok())
-        .collect())
-}
-
 /// The orders for VMs on `node`.
 pub(super) fn for_node(
     files: &impl SharedFiles,
     node: &NodeName,
 ) -> Result<Vec<(VmId, ReleaseOrder)>, FilesError> {
     let mut orders = Vec::new();
-    for vm in guests(files)? {
+    for vm in files.guests(&directory())? {
         // The order waits while the configuration is unreadable. The observer reports that.
         let exists = |path: &String| matches!(files.read(path), Ok(Some(_)));
         if ![config_path(node, vm), container_path(node, vm)]

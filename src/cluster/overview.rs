@@ -68,10 +68,8 @@ impl Overview {
     ) -> Result<Self, FilesError> {
         let reports = AgentReport::read_all(files)?.into_iter().collect();
         let mut vms = Vec::new();
-        for name in files.list(VMS)? {
-            if let Some(Ok(vm)) = name.strip_suffix(".json").map(str::parse::<VmId>) {
-                vms.extend(vm_overview(files, list, vm));
-            }
+        for vm in files.guests(VMS)? {
+            vms.extend(vm_overview(files, list, vm));
         }
         Ok(Self {
             at: now,

@@ -15,13 +15,6 @@ fn path(vm: VmId) -> String {
     format!("{USERS}/{vm}.json")
 }
 
-/// The guests that have a file.
-pub(super) fn guests(files: &impl SharedFiles) -> Result<Vec<VmId>, FilesError> {
-    let names = files.list(USERS)?;
-    let ids = names.iter().filter_map(|name| name.strip_suffix(".json"));
-    Ok(ids.filter_map(|id| id.parse().ok()).collect())
-}
-
 fn read(files: &impl SharedFiles, vm: VmId) -> Result<UserSettings, FilesError> {
     let path = path(vm);
     let Some(text) = files.read(&path)? else {
@@ -42,7 +35,7 @@ pub fn read_user_settings(
     files: &impl SharedFiles,
     is_here: impl Fn(VmId) -> bool,
 ) -> Result<BTreeMap<VmId, Result<UserSettings, FilesError>>, FilesError> {
-    let guests = guests(files)?.into_iter().filter(|vm| is_here(*vm));
+    let guests = files.guests(USERS)?.into_iter().filter(|vm| is_here(*vm));
     Ok(guests.map(|vm| (vm, read(files, vm))).collect())
 }
 
