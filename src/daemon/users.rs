@@ -2,10 +2,11 @@
 //! restart and follow a guest to another node.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use crate::api::{Problem, ProblemCode};
 use crate::cluster::{Denied, FilesError, Mounted, change_user_settings, read_user_settings};
+use crate::host::lock;
 use crate::model::{Moment, NodeName, UserSettings, VmId};
 use crate::observe::Readings;
 use crate::paths::Layout;
@@ -98,11 +99,6 @@ impl Users {
         lock(&self.known).insert(vm, Ok(changed));
         Ok(())
     }
-}
-
-/// Each change of the map is one call, so a panic leaves no partial state.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl From<Denied> for Problem {

@@ -102,19 +102,25 @@ pub fn read_own(path: &Path) -> Result<Vec<u8>, ReadError> {
     read_bounded(path, OWN_MAX)
 }
 
+/// Reads the first `most` bytes of the file at `path`.
+///
+/// # Errors
+/// When the file cannot be opened or read.
+pub fn read_start(path: &Path, most: u64) -> io::Result<Vec<u8>> {
+    // This capacity holds most files at once: the kernel generates no more of a file than the buffer can hold.
+    let mut bytes = Vec::with_capacity(4096);
+    File::open(path)?.take(most).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
 /// Reads the whole file at `path`, if it has at most `most` bytes.
 fn read_bounded(path: &Path, most: u64) -> Result<Vec<u8>, ReadError> {
     let io_error = |error| ReadError::Io {
         path: path.to_owned(),
         error,
     };
-    // This capacity holds most files at once: the kernel generates no more of a file than the buffer can hold.
-    let mut bytes = Vec::with_capacity(4096);
     let _read = OpenRead::begin(path);
-    let file = File::open(path).map_err(io_error)?;
-    file.take(most + 1)
-        .read_to_end(&mut bytes)
-        .map_err(io_error)?;
+    let bytes = read_start(path, most + 1).map_err(io_error)?;
     if bytes.len() as u64 > most {
         return Err(ReadError::TooLarge {
             path: path.to_owned(),

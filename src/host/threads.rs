@@ -4,12 +4,17 @@
 //! threads of the others.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, spawn_blocking};
 use tokio::time::{Instant, timeout};
+
+/// Locks `mutex`, also after a panic of another thread. The caller's data must be valid after each single change.
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// The reason why work has no result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -77,7 +82,7 @@ impl Threads {
         let (subject, at) = (hasher.finish(), Instant::now());
         let running = || {
             // A panic of another thread leaves the list valid.
-            let mut started = self.started.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut started = lock(&self.started);
             started.retain(|work| !work.thread.is_finished());
             started
         };

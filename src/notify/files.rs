@@ -1,8 +1,6 @@
 //! Accesses the files that the channels need: secrets, certificates and programs. These files can be in /etc/pve, where an
 //! access can hang.
 
-use std::fs::File;
-use std::io::{self, Read};
 use std::path::Path;
 use std::time::Duration;
 
@@ -24,15 +22,10 @@ pub(super) async fn access<T: Send + 'static>(
     answer.map_err(|why| Answer::retry(format!("cannot read {}: {why}", file.display()), false))
 }
 
-/// The first `most` bytes of `file`.
-pub(super) fn read_start(file: &Path, most: u64) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    File::open(file)?.take(most).read_to_end(&mut bytes)?;
-    Ok(bytes)
-}
-
 #[cfg(all(test, feature = "tls"))]
 mod tests {
+    use std::fs::File;
+
     use nix::sys::stat::Mode;
     use nix::unistd::mkfifo;
     use tokio::time::timeout;

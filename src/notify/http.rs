@@ -220,7 +220,8 @@ async fn trust(_: ClientBuilder, _: &Path) -> Result<ClientBuilder, Answer> {
 /// The certificates in `file` in PEM; at least one.
 #[cfg(feature = "tls")]
 pub(super) async fn certificates(file: &Path) -> Result<Vec<Vec<u8>>, Answer> {
-    use super::files::{access, read_start};
+    use super::files::access;
+    use crate::host::file::read_start;
     const END: &str = "-----END CERTIFICATE-----";
     /// The maximum number of bytes that are read: many times all authorities of Debian.
     const CERTIFICATES: u64 = 4 << 20;

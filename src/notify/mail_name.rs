@@ -4,7 +4,8 @@
 use std::net::IpAddr;
 
 use super::channel::NodeContext;
-use super::files::{access, read_start};
+use super::files::access;
+use crate::host::file::read_start;
 
 /// The maximum number of bytes that are read from `/etc/hosts`.
 const LONGEST: u64 = 64 * 1024;

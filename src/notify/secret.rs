@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use serde::{Serialize, Serializer};
 
 use super::channel::{Answer, NodeContext};
-use super::files::{access, read_start};
+use super::files::access;
+use crate::host::file::read_start;
 
 /// The text that is printed instead of a secret.
 const REDACTED: &str = "<redacted>";
