@@ -24,7 +24,7 @@ use crate::model::{Event, Moment, VmId};
 use crate::paths::Layout;
 use crate::record::{State, VmState};
 
-use list::{List, Order};
+use list::{List, SortKey};
 use trail::Trail;
 
 /// The interval at which the state is read.
@@ -180,10 +180,10 @@ impl Top {
             KeyCode::Char('q') => return Next::Quit,
             KeyCode::Char('?' | 'h') => self.help = !self.help,
             KeyCode::Char('/') => self.list.type_filter(),
-            KeyCode::Char('N') => self.list.order = Order::Number,
-            KeyCode::Char('P') => self.list.order = Order::Cpu,
-            KeyCode::Char('M') => self.list.order = Order::Memory,
-            KeyCode::Char('T') => self.list.order = Order::Changed,
+            KeyCode::Char('N') => self.list.order = SortKey::Number,
+            KeyCode::Char('P') => self.list.order = SortKey::Cpu,
+            KeyCode::Char('M') => self.list.order = SortKey::Memory,
+            KeyCode::Char('T') => self.list.order = SortKey::Changed,
             KeyCode::Down | KeyCode::Char('j') => self.select(|at, last| (at + 1).min(last)),
             KeyCode::Up | KeyCode::Char('k') => self.select(|at, _| at.saturating_sub(1)),
             KeyCode::Home => self.select(|_, _| 0),

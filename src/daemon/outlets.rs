@@ -26,9 +26,9 @@ const WRITE_WITHIN: Duration = Duration::from_secs(3);
 /// The largest number of queued events while the disk does not respond. Further events are written to the journal only.
 const WAITING: usize = 4096;
 
-/// An order for the writer.
-enum Order {
-    Tell(Event),
+/// A task for the writer.
+enum WriterTask {
+    Record(Event),
     Reload(notify::Settings),
 }
 
@@ -43,7 +43,7 @@ struct Writer {
 /// All recipients of events.
 pub(super) struct Outlets {
     /// `None` in a dry run, which writes nothing, and after [`Self::close`].
-    orders: Option<mpsc::Sender<Order>>,
+    tasks: Option<mpsc::Sender<WriterTask>>,
     writing: Option<JoinHandle<()>>,
     notifier: Option<Arc<Notifier>>,
     /// The number of events that were dropped because the queue was full, since the last message about this.
@@ -56,7 +56,7 @@ impl Outlets {
     /// Creates the outlets with the journal, and with the history unless this is a dry run.
     pub(super) fn new(layout: &Layout, dry_run: bool, failures: &FailureLog) -> Self {
         let mut outlets = Self {
-            orders: None,
+            tasks: None,
             writing: None,
             notifier: None,
             lost: 0,
@@ -96,20 +96,20 @@ impl Outlets {
             notifier,
             failures: self.failures.clone(),
         };
-        let (orders, queue) = mpsc::channel(WAITING);
-        self.orders = Some(orders);
+        let (tasks, queue) = mpsc::channel(WAITING);
+        self.tasks = Some(tasks);
         self.writing = Some(tokio::spawn(write(queue, writer)));
     }
 
     /// Passes an event to all recipients. Does not wait.
     pub(super) fn dispatch_event(&mut self, event: &Event) {
         journal::write(event);
-        self.order(Order::Tell(event.clone()));
+        self.enqueue(WriterTask::Record(event.clone()));
     }
 
-    fn order(&mut self, order: Order) {
-        let Some(orders) = &self.orders else { return };
-        match orders.try_send(order) {
+    fn enqueue(&mut self, task: WriterTask) {
+        let Some(tasks) = &self.tasks else { return };
+        match tasks.try_send(task) {
             Ok(()) if self.lost > 0 && self.warnings.is_new("the disk responds again") => {
                 let lost = std::mem::take(&mut self.lost);
                 tracing::warn!(
@@ -138,13 +138,13 @@ impl Outlets {
     /// Replaces the notification channels.
     pub(super) fn reload(&mut self, settings: &notify::Settings) {
         if self.notifier.is_some() {
-            self.order(Order::Reload(settings.clone()));
+            self.enqueue(WriterTask::Reload(settings.clone()));
         }
     }
 
     /// Writes and sends the queued events, with a time limit.
     pub(super) async fn close(&mut self) {
-        self.orders = None;
+        self.tasks = None;
         if let Some(writing) = self.writing.take()
             && timeout(WRITE_WITHIN, writing).await.is_err()
         {
@@ -156,16 +156,16 @@ impl Outlets {
     }
 }
 
-/// Executes the queued orders in batches, until the queue is closed.
-async fn write(mut queue: mpsc::Receiver<Order>, mut writer: Writer) {
+/// Executes the queued tasks in batches, until the queue is closed.
+async fn write(mut queue: mpsc::Receiver<WriterTask>, mut writer: Writer) {
     loop {
-        let mut orders = Vec::new();
-        if queue.recv_many(&mut orders, WAITING).await == 0 {
+        let mut tasks = Vec::new();
+        if queue.recv_many(&mut tasks, WAITING).await == 0 {
             return;
         }
         let work = spawn_blocking(move || {
-            for order in orders {
-                writer.carry_out(order);
+            for task in tasks {
+                writer.carry_out(task);
             }
             writer
         });
@@ -177,9 +177,9 @@ async fn write(mut queue: mpsc::Receiver<Order>, mut writer: Writer) {
 }
 
 impl Writer {
-    fn carry_out(&mut self, order: Order) {
-        match order {
-            Order::Tell(event) => {
+    fn carry_out(&mut self, task: WriterTask) {
+        match task {
+            WriterTask::Record(event) => {
                 if let Err(why) = self.history.add(&event) {
                     self.failures.count(Boundary::Disk, &why.to_string());
                 }
@@ -187,7 +187,7 @@ impl Writer {
                     notifier.notify(&event);
                 }
             }
-            Order::Reload(settings) => {
+            WriterTask::Reload(settings) => {
                 if let Some(notifier) = &self.notifier {
                     notifier.reload(&settings);
                 }

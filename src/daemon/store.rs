@@ -38,9 +38,9 @@ const WRITE_WITHIN: Duration = Duration::from_secs(3);
 /// Writes the learned values to disk.
 #[derive(Debug)]
 pub(super) struct Store {
-    /// The queue for one order, besides the one in progress. No further orders are queued while the disk does not
+    /// The queue for one task, besides the one in progress. No further tasks are queued while the disk does not
     /// respond.
-    orders: Option<mpsc::Sender<Order>>,
+    tasks: Option<mpsc::Sender<SaveTask>>,
     writing: JoinHandle<()>,
     /// VMs whose last change is not yet on disk.
     changed: BTreeSet<VmId>,
@@ -55,7 +55,7 @@ pub(super) struct Store {
 }
 
 #[derive(Debug)]
-enum Order {
+enum SaveTask {
     All(Box<Learned>),
     Changes(Vec<Line>),
 }
@@ -95,9 +95,9 @@ impl Store {
             changes: layout.data_dir().join("memory.log"),
         };
         let learned = files.read_all();
-        let (orders, queue) = mpsc::channel(1);
+        let (tasks, queue) = mpsc::channel(1);
         let store = Self {
-            orders: keeps.then_some(orders),
+            tasks: keeps.then_some(tasks),
             writing: tokio::spawn(write(queue, files, failures.clone())),
             changed: BTreeSet::new(),
             all_written: Instant::now(),
@@ -123,8 +123,8 @@ impl Store {
     /// Writes the values that are due. `exists` returns whether a VM exists in the cluster. The values of a VM that was
     /// missing for 15 minutes are deleted.
     pub(super) fn write_due(&mut self, learned: &mut Learned, exists: impl Fn(VmId) -> bool) {
-        let Some(orders) = &self.orders else { return };
-        let Ok(place) = orders.try_reserve() else {
+        let Some(tasks) = &self.tasks else { return };
+        let Ok(place) = tasks.try_reserve() else {
             return;
         };
         if self.rest_written.elapsed() >= REST_EVERY {
@@ -138,27 +138,27 @@ impl Store {
         if self.all_written.elapsed() >= ALL_EVERY || clock_was_set_back {
             (self.all_written, self.all_decided) = (Instant::now(), learned.decided());
             self.changed.clear();
-            return place.send(Order::All(Box::new(learned.clone())));
+            return place.send(SaveTask::All(Box::new(learned.clone())));
         }
         let rested = (self.changes_written).is_none_or(|at| at.elapsed() >= CHANGES_EVERY);
         if !self.changed.is_empty() && rested {
             self.changes_written = Some(Instant::now());
             let changed = std::mem::take(&mut self.changed).into_iter();
             let lines = changed.map(|vm| Line::for_vm(learned, vm));
-            place.send(Order::Changes(lines.collect()));
+            place.send(SaveTask::Changes(lines.collect()));
         }
     }
 
     /// Writes all values, with a time limit, and stops the writer.
     pub(super) async fn close(&mut self, learned: &Learned) {
-        let Some(orders) = self.orders.take() else {
+        let Some(tasks) = self.tasks.take() else {
             return;
         };
         let written = timeout(WRITE_WITHIN, async {
-            let all = Order::All(Box::new(learned.clone()));
+            let all = SaveTask::All(Box::new(learned.clone()));
             // The writer ends only after this sender is dropped.
-            let _ = orders.send(all).await;
-            drop(orders);
+            let _ = tasks.send(all).await;
+            drop(tasks);
             let _ = (&mut self.writing).await;
         });
         if written.await.is_err() {
@@ -169,13 +169,13 @@ impl Store {
     }
 }
 
-async fn write(mut queue: mpsc::Receiver<Order>, files: Files, failures: FailureLog) {
+async fn write(mut queue: mpsc::Receiver<SaveTask>, files: Files, failures: FailureLog) {
     let mut warnings = HourlyWarnings::default();
-    while let Some(order) = queue.recv().await {
+    while let Some(task) = queue.recv().await {
         let on = files.clone();
-        let written = spawn_blocking(move || match order {
-            Order::All(learned) => on.replace_all(&learned),
-            Order::Changes(lines) => on.add(&lines),
+        let written = spawn_blocking(move || match task {
+            SaveTask::All(learned) => on.replace_all(&learned),
+            SaveTask::Changes(lines) => on.add(&lines),
         });
         let written = written.await.unwrap_or_else(|e| Err(io::Error::other(e)));
         if let Err(e) = &written {
@@ -312,15 +312,15 @@ mod tests {
     async fn a_thousand_changes_in_ten_seconds_are_written_in_two_steps() {
         let root = tempfile::tempdir().unwrap();
         let (mut store, mut learned) = open(&Layout::new(root.path()), false);
-        let (orders, mut written) = mpsc::channel(1000);
-        store.orders = Some(orders);
+        let (tasks, mut written) = mpsc::channel(1000);
+        store.tasks = Some(tasks);
         for _ in 0..1000 {
             store.note_change(vm(101));
             store.write_due(&mut learned, |_| true);
             tokio::time::advance(Duration::from_millis(10)).await;
         }
         assert_eq!(written.len(), 2);
-        assert!(matches!(written.recv().await, Some(Order::Changes(lines)) if lines.len() == 1));
+        assert!(matches!(written.recv().await, Some(SaveTask::Changes(lines)) if lines.len() == 1));
     }
 
     /// An agent's learned state for a hundred busy VMs after three weeks.

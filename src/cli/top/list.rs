@@ -6,9 +6,9 @@ use ratatui::crossterm::event::KeyCode;
 
 use crate::record::{ResourceState, VmState};
 
-/// The order of the VMs.
+/// The key by which the VMs are sorted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Order {
+pub(super) enum SortKey {
     /// By number.
     #[default]
     Number,
@@ -20,7 +20,7 @@ pub(super) enum Order {
     Changed,
 }
 
-impl Order {
+impl SortKey {
     /// The name in the last line of the screen.
     pub(super) fn word(self) -> &'static str {
         match self {
@@ -36,7 +36,7 @@ impl Order {
 #[derive(Debug, Default)]
 pub(super) struct List {
     /// The order.
-    pub(super) order: Order,
+    pub(super) order: SortKey,
     /// Only VMs whose number and name contain this.
     filter: String,
     typing: bool,
@@ -57,10 +57,10 @@ impl List {
             Reverse(state.need.get().map(|need| (need.value() * 1000.0) as u64))
         };
         match self.order {
-            Order::Number => {}
-            Order::Cpu => vms.sort_by_key(|vm| need(&vm.cpu)),
-            Order::Memory => vms.sort_by_key(|vm| need(&vm.memory)),
-            Order::Changed => vms.sort_by_key(|vm| {
+            SortKey::Number => {}
+            SortKey::Cpu => vms.sort_by_key(|vm| need(&vm.cpu)),
+            SortKey::Memory => vms.sort_by_key(|vm| need(&vm.memory)),
+            SortKey::Changed => vms.sort_by_key(|vm| {
                 let last = [&vm.cpu.last, &vm.memory.last].into_iter().flatten();
                 Reverse(last.map(|done| done.at).max())
             }),
