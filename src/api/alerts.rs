@@ -82,7 +82,7 @@ impl Shared {
         // Apply the alerts for this node, and group the others by node.
         let Sources { node, access, .. } = &*self.sources;
         let (mut all, mut first) = (Vec::new(), None);
-        let mut elsewhere: BTreeMap<NodeName, Vec<Alert>> = BTreeMap::new();
+        let mut by_other_node: BTreeMap<NodeName, Vec<Alert>> = BTreeMap::new();
         for alert in read(body)? {
             let followed = async {
                 let command = alert.command()?;
@@ -90,7 +90,7 @@ impl Shared {
                 let vm = command.vm();
                 match vm.and_then(|vm| self.other_node(caller, headers, vm)) {
                     Some(there) => {
-                        elsewhere.entry(there).or_default().push(alert.clone());
+                        by_other_node.entry(there).or_default().push(alert.clone());
                         Ok(())
                     }
                     None => self.order(command, actor, None).await.map(|_| ()),
@@ -110,7 +110,7 @@ impl Shared {
 
         // The result from another node replaces the provisional entry of each forwarded alert.
         let mut silent = None;
-        for (there, alerts) in elsewhere {
+        for (there, alerts) in by_other_node {
             match self.pass_alerts(there, headers, alerts).await {
                 Ok(there) => {
                     all.retain(|taken| !there.iter().any(|t| t.fingerprint == taken.fingerprint));

@@ -66,7 +66,7 @@ impl Shared {
             let why = format!("the secret of the hook cannot be read: {e}");
             Problem::new(ProblemCode::Failed, why)
         })?;
-        if !signature.is_of(&secret, body) {
+        if !signature.is_signed_with(&secret, body) {
             return Err(not_signed());
         }
 
@@ -119,7 +119,7 @@ impl Signature {
     }
 
     /// Whether the request with `body` was signed with `secret`. The comparison takes constant time.
-    fn is_of(&self, secret: &[u8], body: &[u8]) -> bool {
+    fn is_signed_with(&self, secret: &[u8], body: &[u8]) -> bool {
         let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(secret) else {
             return false;
         };
@@ -199,9 +199,9 @@ mod tests {
         let digits = "757107ea0eb2509fc211221cce984b8a37570b6d7586c22c46f4379c8b043e17";
         let sent = read(&[("x-hub-signature-256", format!("sha256={digits}"))]).unwrap();
         let secret = b"It's a Secret to Everybody";
-        assert!(sent.is_of(secret, b"Hello, World!"));
-        assert!(!sent.is_of(secret, b"Hello, World?"));
-        assert!(!sent.is_of(b"another", b"Hello, World!"));
+        assert!(sent.is_signed_with(secret, b"Hello, World!"));
+        assert!(!sent.is_signed_with(secret, b"Hello, World?"));
+        assert!(!sent.is_signed_with(b"another", b"Hello, World!"));
         for wrong in ["", "sha256=", "sha256=757107", &"é".repeat(32)] {
             let header = [("x-hub-signature-256", wrong.to_owned())];
             assert!(read(&header).is_err(), "{wrong:?}");
@@ -224,9 +224,13 @@ mod tests {
         assert!(
             request(NOW - 299, signed(NOW - 299))
                 .unwrap()
-                .is_of(b"key", b"{}")
+                .is_signed_with(b"key", b"{}")
         );
-        assert!(!request(NOW, signed(NOW - 1)).unwrap().is_of(b"key", b"{}"));
+        assert!(
+            !request(NOW, signed(NOW - 1))
+                .unwrap()
+                .is_signed_with(b"key", b"{}")
+        );
         for late in [NOW - 301, NOW + 301, i64::MAX, i64::MIN] {
             assert!(request(late, signed(late)).is_err(), "{late}");
         }
@@ -237,6 +241,9 @@ mod tests {
         // The same signature is also valid for the form without a timestamp.
         let copy = read(&[("x-hub-signature-256", signed(NOW))]).unwrap();
         let body = format!("{NOW}.{{}}");
-        assert!(!copy.is_of(b"key", body.as_bytes()), "repeated for ever");
+        assert!(
+            !copy.is_signed_with(b"key", body.as_bytes()),
+            "repeated for ever"
+        );
     }
 }

@@ -268,8 +268,15 @@ impl Shared {
     /// The managed VMs that the caller has permission to see.
     pub(super) async fn visible(&self, caller: &Caller) -> Result<Vec<VmState>, Problem> {
         let visible = caller.visible(&self.sources.access).await?;
-        let is_seen = |vm: &&VmState| visible.as_ref().is_none_or(|seen| seen.contains(&vm.vmid));
-        Ok(self.state()?.vms.iter().filter(is_seen).cloned().collect())
+        let is_visible =
+            |vm: &&VmState| visible.as_ref().is_none_or(|seen| seen.contains(&vm.vmid));
+        Ok(self
+            .state()?
+            .vms
+            .iter()
+            .filter(is_visible)
+            .cloned()
+            .collect())
     }
 
     /// The state of a managed VM.

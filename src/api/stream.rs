@@ -123,20 +123,20 @@ async fn send_visible(
 
     for (place, line) in lines {
         let event = serde_json::from_str::<Value>(&line).unwrap_or_default();
-        let is_seen = match &event["vm"] {
+        let is_visible = match &event["vm"] {
             Value::Null => sees_node,
             of => (visible.as_ref()).is_none_or(|seen| seen.iter().any(|vm| of["id"] == vm.get())),
         };
 
         // An old event can be about an earlier guest with the same VMID.
-        let is_seen = match Moment::deserialize(&event["at"]) {
-            Ok(at) if is_seen && !sees_node && at < began => {
+        let is_visible = match Moment::deserialize(&event["at"]) {
+            Ok(at) if is_visible && !sees_node && at < began => {
                 is_of_present_guest(shared, &event, at).await?
             }
-            _ => is_seen,
+            _ => is_visible,
         };
         // An incomplete line is not an event.
-        if let Some(kind) = event["event"].as_str().filter(|_| is_seen) {
+        if let Some(kind) = event["event"].as_str().filter(|_| is_visible) {
             send(out, format!("id: {place}\nevent: {kind}\ndata: {line}\n\n")).await?;
         }
     }

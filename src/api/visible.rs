@@ -72,9 +72,9 @@ fn vms_in(report: &Value) -> BTreeSet<VmId> {
 
 /// Removes all VMs except `seen` from a report. The total of a ledger becomes the sum of the remaining lines.
 fn limit_report(report: &mut Value, seen: &BTreeSet<VmId>) {
-    let is_seen = |of: &Value| seen.iter().any(|vm| of["vmid"] == vm.get());
+    let is_visible = |of: &Value| seen.iter().any(|vm| of["vmid"] == vm.get());
     if let Some(Value::Array(vms)) = report.get_mut("vms") {
-        vms.retain(is_seen);
+        vms.retain(is_visible);
     }
     for list in FINDINGS {
         if let Some(Value::Array(findings)) = report.get_mut(list) {
@@ -82,7 +82,7 @@ fn limit_report(report: &mut Value, seen: &BTreeSet<VmId>) {
         }
     }
     if let Some(Value::Array(lines)) = report.get_mut("lines") {
-        lines.retain(is_seen);
+        lines.retain(is_visible);
         report["total"] = total(lines);
     }
 }

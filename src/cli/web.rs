@@ -31,7 +31,7 @@ pub(super) fn run(args: Args, layout: &Layout) -> CommandResult {
     let ready = |address| {
         tracing::info!("the page is on https://{address}");
         // Without systemd, no program waits for this message.
-        crate::host::tell_systemd("READY=1");
+        crate::host::notify_systemd("READY=1");
     };
     match super::blocking(crate::web::serve(options, ready))?? {}
 }

@@ -87,7 +87,7 @@ pub fn authorize(
     let (config, text) = free_text(files, node, vm)?;
     let notes = read_notes(&text).unwrap_or_default();
     let taken_over = match facts {
-        Some(facts) if !facts.can_be_of(&config) => return Err(Denied::Earlier),
+        Some(facts) if !facts.matches_config(&config) => return Err(Denied::Earlier),
         Some(facts) if facts.owner == *node => None,
         Some(facts) => return Err(Denied::NotOwner(facts.owner)),
         None => {
@@ -151,7 +151,7 @@ pub fn adopt_ordered_values(
 ) -> Result<(), Denied> {
     let config = free_config(files, node, vm)?;
     let facts = VmFacts::read(files, vm)?;
-    let Some(mut facts) = facts.filter(|facts| facts.can_be_of(&config)) else {
+    let Some(mut facts) = facts.filter(|facts| facts.matches_config(&config)) else {
         return Ok(());
     };
     facts.baseline.order(&config.owner_settings(), options);

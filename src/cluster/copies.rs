@@ -58,7 +58,7 @@ impl Sources {
                 continue;
             };
             let config = VmConfig::parse(&text);
-            let Some(created) = config.created.filter(|_| facts.can_be_of(&config)) else {
+            let Some(created) = config.created.filter(|_| facts.matches_config(&config)) else {
                 continue;
             };
             let snapshots = VmConfig::at_snapshots(&text);

@@ -163,7 +163,7 @@ impl OwnedVm {
         if self
             .facts
             .as_ref()
-            .is_some_and(|facts| !facts.can_be_of(config))
+            .is_some_and(|facts| !facts.matches_config(config))
         {
             return Err(Denied::Earlier);
         }

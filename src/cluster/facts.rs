@@ -152,7 +152,7 @@ impl VmFacts {
         text: &str,
     ) -> Result<Option<Self>, FactsError> {
         let config = VmConfig::parse(text);
-        let facts = Self::read(files, vm)?.filter(|facts| facts.can_be_of(&config));
+        let facts = Self::read(files, vm)?.filter(|facts| facts.matches_config(&config));
         Ok(facts.or_else(|| {
             let notes = read_notes(text)?;
             let facts = Self::new(node.clone(), &config, &notes, Moment::now());
@@ -188,14 +188,14 @@ impl VmFacts {
     /// number.
     ///
     /// An admin can change the `uuid` of a VM, but the `vmgenid` then stays the same. A new VM has new values of both.
-    pub fn can_be_of(&self, config: &VmConfig) -> bool {
+    pub fn matches_config(&self, config: &VmConfig) -> bool {
         let is_same =
             |known: &Option<String>, now: &Option<String>| known.is_some() && known == now;
         self.uuid.is_none()
             || config.uuid.is_none()
             || is_same(&self.uuid, &config.uuid)
             || is_same(&self.generation, &config.generation)
-            || self.left_size(config)
+            || self.has_size_set_by_agent(config)
     }
 
     /// Whether the VM was restored from a backup or rolled back to a snapshot since the last comparison. If so, the
@@ -247,8 +247,8 @@ impl VmFacts {
 
     /// Whether `config` is a container that still has a size which the agent set. A container is identified by its
     /// first network card, which an admin can replace.
-    fn left_size(&self, config: &VmConfig) -> bool {
-        let left = |resource| self.changes.get(&resource).map(|change| change.to);
+    fn has_size_set_by_agent(&self, config: &VmConfig) -> bool {
+        let last_set = |resource| self.changes.get(&resource).map(|change| change.to);
         let cpulimit = config.cpulimit.map(Amount::Cpu);
         let cores = (
             SizeOption::Cores,
@@ -256,8 +256,8 @@ impl VmFacts {
         );
         config.container.is_some()
             && (self.baseline.agent_values().any(|set| set == cores)
-                || left(Resource::Memory) == Some(Amount::Memory(config.memory))
-                || (cpulimit.is_some() && left(Resource::Cpu) == cpulimit))
+                || last_set(Resource::Memory) == Some(Amount::Memory(config.memory))
+                || (cpulimit.is_some() && last_set(Resource::Cpu) == cpulimit))
     }
 
     /// Writes the data of `vm`. Only the owner may call this.

@@ -50,7 +50,8 @@ pub struct GuestSpent {
     /// The UUID of the guest, which distinguishes it from a later one with the same number; `None` if it has none.
     pub uuid: Option<String>,
     /// Whether the guest is on another node now. Its use on this node does not increase any more.
-    pub has_left: bool,
+    #[serde(rename = "has_left")]
+    pub is_on_other_node: bool,
     /// The use in the current day and month.
     #[serde(flatten)]
     pub spent: Spent,
@@ -110,13 +111,13 @@ impl AgentReport {
             spent: last.spent.clone(),
             ..self.clone()
         };
-        let is_told = |guest: &GuestSpent| {
-            let same = |known: &&GuestSpent| known.has_left && known.vmid == guest.vmid;
+        let is_reported = |guest: &GuestSpent| {
+            let same = |known: &&GuestSpent| known.is_on_other_node && known.vmid == guest.vmid;
             let known = last.spent.iter().find(same);
             known.is_some_and(|known| known.spent.month == guest.spent.month)
         };
-        let mut left = self.spent.iter().filter(|guest| guest.has_left);
-        same != *last || !left.all(is_told)
+        let mut moved = self.spent.iter().filter(|guest| guest.is_on_other_node);
+        same != *last || !moved.all(is_reported)
     }
 
     /// Whether the report is younger than two report intervals. A time in the future counts as recent.
@@ -188,7 +189,7 @@ mod tests {
 
     #[test]
     fn the_use_of_a_guest_is_reported_at_once_only_when_the_guest_leaves() {
-        let with = |has_left, core_ms| {
+        let with = |is_on_other_node, core_ms| {
             let since = UsedSince {
                 until: Moment::from_millis(1000),
                 used: Used { core_ms, mib_s: 0 },
@@ -197,7 +198,7 @@ mod tests {
             report.spent.push(GuestSpent {
                 vmid: VmId::try_from(101).unwrap(),
                 uuid: None,
-                has_left,
+                is_on_other_node,
                 spent: Spent {
                     day: since,
                     month: since,

@@ -51,7 +51,7 @@ pub fn change_user_settings<E: From<Denied>>(
 ) -> Result<UserSettings, E> {
     let uuid = VmConfig::parse(&text_of(files, node, vm)?).uuid;
     let before = read(files, vm).map_err(Denied::from)?;
-    let mut settings = match before.can_be_of(uuid.as_deref()) {
+    let mut settings = match before.matches_uuid(uuid.as_deref()) {
         true => before.clone(),
         false => UserSettings::default(),
     };

@@ -22,7 +22,7 @@ use super::publish::StatePublisher;
 use super::releases::Releases;
 use super::reports::reports;
 use super::runtimes::within;
-use super::spent::SpentElsewhere;
+use super::spent::SpentOnOtherNodes;
 use super::startup::{from_disk, name_of_node};
 use super::store::Store;
 use super::users::Users;
@@ -88,7 +88,7 @@ pub(super) struct Agent {
     pub(super) ticks: TickMeter,
     pub(super) failures: FailureLog,
     pub(super) users: Users,
-    pub(super) spent_elsewhere: SpentElsewhere,
+    pub(super) spent_on_other_nodes: SpentOnOtherNodes,
     /// The resource use of the VMs with a budget on this node, for the report to the other nodes.
     pub(super) spent_here: Vec<GuestSpent>,
     /// `None` for a single decision or a dry run, which accept no commands.
@@ -121,14 +121,19 @@ impl Agent {
             qm.clean_up();
         }
         let users = Users::new(&layout, &node);
-        let spent_elsewhere = SpentElsewhere::new(&layout, &node);
+        let spent_on_other_nodes = SpentOnOtherNodes::new(&layout, &node);
         Ok(Self {
             observer: Observer::new(layout.clone(), node.clone()),
             executor: Executor::new(layout.clone(), node.clone(), qm),
             changes: Changes::default(),
             last,
             watch: Watch::default(),
-            cluster: ClusterWorker::new(&layout, &node, users.clone(), spent_elsewhere.clone()),
+            cluster: ClusterWorker::new(
+                &layout,
+                &node,
+                users.clone(),
+                spent_on_other_nodes.clone(),
+            ),
             outlets: Outlets::new(&layout, options.dry_run, &failures),
             samples: None,
             pve_silence: None,
@@ -140,7 +145,7 @@ impl Agent {
             ticks: TickMeter::default(),
             failures,
             users,
-            spent_elsewhere,
+            spent_on_other_nodes,
             spent_here: Vec::new(),
             server: None,
             certificates: None,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use super::spent::SpentElsewhere;
+use super::spent::SpentOnOtherNodes;
 use super::users::Users;
 use crate::cluster::{
     AgentReport, FilesError, Load, LoadSum, Member, Mounted, Note, Round, View, pause,
@@ -59,7 +59,7 @@ struct Worker {
     /// The file with the pause of this node.
     pause_file: PathBuf,
     users: Users,
-    spent: SpentElsewhere,
+    spent: SpentOnOtherNodes,
 }
 
 /// The findings of a round, and the pause of this node.
@@ -115,7 +115,7 @@ impl ClusterWorker {
         layout: &Layout,
         node: &NodeName,
         users: Users,
-        spent: SpentElsewhere,
+        spent: SpentOnOtherNodes,
     ) -> Self {
         let worker = Worker {
             member: Member::new(node.clone()),

@@ -50,7 +50,7 @@ impl Agent {
             learn_from_cluster(&mut self.learned, &view, &self.node, readings.at);
             self.revert_pending(&view);
             self.take_orders(&view.release_orders);
-            self.tell_of_cluster(view);
+            self.record_cluster_findings(view);
             findings = found;
             findings.by_hand.extend(self.executor.take_edits());
         } else {
@@ -79,7 +79,7 @@ impl Agent {
         if let Some(samples) = &self.samples {
             readings.added.spent = samples.spent(&readings.vms);
             self.spent_here = spent::report(readings, &self.config.settings);
-            self.spent_elsewhere.fill_in(readings);
+            self.spent_on_other_nodes.fill_in(readings);
         }
     }
 
@@ -111,7 +111,7 @@ impl Agent {
 
     /// Logs and records the findings of a round: VMs that arrived, were copied, were replaced or were deleted, the
     /// daily summary, and problems with the shared files.
-    fn tell_of_cluster(&mut self, view: View) {
+    fn record_cluster_findings(&mut self, view: View) {
         for arrival in view.arrivals.iter().filter(|a| a.from != self.node) {
             tracing::info!(
                 VMID = arrival.vm.get(),

@@ -45,12 +45,12 @@ pub(super) fn lock(layout: &Layout) -> Result<Flock<File>, DaemonError> {
             let mut pid = String::new();
             let number = Read::by_ref(&mut held).take(20).read_to_string(&mut pid);
             let known = number.is_ok() && !pid.trim().is_empty();
-            let who = if known {
+            let holder = if known {
                 format!("process {}", pid.trim())
             } else {
                 "unknown process".to_owned()
             };
-            Err(DaemonError::AnotherInstance(who))
+            Err(DaemonError::AnotherInstance(holder))
         }
         Err((_, errno)) => Err(fail(&errno)),
     }

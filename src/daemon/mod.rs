@@ -41,7 +41,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until, timeout};
 
 use crate::config;
-use crate::host::tell_systemd;
+use crate::host::notify_systemd;
 use crate::paths::Layout;
 use crate::record::State;
 
@@ -116,7 +116,7 @@ async fn work(
     let mut signals = Signals::new()?;
     agent.start().await?;
     let why = serve(&mut agent, &mut signals).await;
-    tell_systemd("STOPPING=1");
+    notify_systemd("STOPPING=1");
     agent.stop(why).await;
     Ok(None)
 }
@@ -171,7 +171,7 @@ async fn serve(agent: &mut Agent, signals: &mut Signals) -> &'static str {
                 agent.shown.write_due();
                 // The watchdog gets its message after the work, and not from a separate timer, so it detects a loop
                 // that hangs.
-                agent.tell_progress();
+                agent.report_progress();
                 if at.elapsed() >= SAMPLE_EVERY {
                     take_waiting_input(agent).await;
                 }

@@ -145,7 +145,7 @@ impl Worker {
             questions: sender,
             asked: 0,
             answers,
-            thread: thread::Builder::new().spawn(move || conversation.go_on(&questions))?,
+            thread: thread::Builder::new().spawn(move || conversation.run(&questions))?,
         })
     }
 
@@ -174,7 +174,7 @@ struct Conversation {
 }
 
 impl Conversation {
-    fn go_on(mut self, rounds: &Receiver<Vec<ProgramQuestion>>) {
+    fn run(mut self, rounds: &Receiver<Vec<ProgramQuestion>>) {
         while let Ok(questions) = rounds.recv() {
             if self.round(&questions).is_none() {
                 return;

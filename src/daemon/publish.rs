@@ -14,7 +14,7 @@ use super::figures::{self, FailureLog};
 use crate::api::StateFeed;
 use crate::decide::VmLearned;
 use crate::history::Recorder;
-use crate::host::tell_systemd;
+use crate::host::notify_systemd;
 use crate::model::{Boundary, EventKind, Figures, HeldByHand, Plan, Problem, Silent, Snapshot};
 use crate::present::counted;
 use crate::record::{AgentState, HourlyWarnings, State};
@@ -211,13 +211,13 @@ impl Agent {
     }
 
     /// Reports progress to systemd. Each message contains the whole status, because a message can be lost.
-    pub(super) fn tell_progress(&self) {
+    pub(super) fn report_progress(&self) {
         // The agent is ready with its first decision: `status` has nothing to show before.
         let Some(state) = self.shown.state() else {
             return;
         };
         let watching = counted(state.vms.len(), "VM");
-        tell_systemd(&format!("READY=1\nWATCHDOG=1\nSTATUS=watching {watching}"));
+        notify_systemd(&format!("READY=1\nWATCHDOG=1\nSTATUS=watching {watching}"));
     }
 
     /// The state of the agent after a decision.

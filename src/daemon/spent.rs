@@ -16,7 +16,7 @@ const READ_EVERY: Duration = Duration::from_secs(60);
 
 /// The reports of the other nodes, as last read.
 #[derive(Debug, Clone)]
-pub(super) struct SpentElsewhere {
+pub(super) struct SpentOnOtherNodes {
     files: Mounted,
     node: NodeName,
     known: Arc<Mutex<LastReading>>,
@@ -28,7 +28,7 @@ struct LastReading {
     guests: Vec<GuestSpent>,
 }
 
-impl SpentElsewhere {
+impl SpentOnOtherNodes {
     pub(super) fn new(layout: &Layout, node: &NodeName) -> Self {
         Self {
             files: Mounted::new(layout.clone()),
@@ -62,7 +62,7 @@ impl SpentElsewhere {
         let now = readings.at;
         for guest in &self.known().guests {
             let vm = readings.vms.get(&guest.vmid);
-            if vm.is_some_and(|vm| vm.owner == readings.node && is_of(guest, vm)) {
+            if vm.is_some_and(|vm| vm.owner == readings.node && is_same_guest(guest, vm)) {
                 let sum = readings.added.spent.entry(guest.vmid);
                 sum.and_modify(|own| own.add(&guest.spent, now))
                     .or_insert(guest.spent);
@@ -77,7 +77,7 @@ impl SpentElsewhere {
 }
 
 /// Whether the report is about `vm`, and not about another VM with the same number.
-fn is_of(guest: &GuestSpent, vm: &VmView) -> bool {
+fn is_same_guest(guest: &GuestSpent, vm: &VmView) -> bool {
     let uuids = guest.uuid.as_ref().zip(vm.uuid.as_ref());
     uuids.is_none_or(|(reported, own)| reported == own)
 }
@@ -92,7 +92,7 @@ pub(super) fn report(readings: &Readings, settings: &Settings) -> Vec<GuestSpent
         (own.budget != Budgets::default()).then(|| GuestSpent {
             vmid: vm.id,
             uuid: vm.uuid.clone(),
-            has_left: vm.owner != readings.node,
+            is_on_other_node: vm.owner != readings.node,
             spent,
         })
     };
@@ -124,14 +124,14 @@ mod tests {
         }
         readings.vms.get_mut(&id(104)).unwrap().owner = "pve2".parse().unwrap();
         readings.added.spent.insert(id(101), spent(10));
-        let elsewhere = SpentElsewhere::new(&Layout::new("/nowhere"), &readings.node);
+        let other_nodes = SpentOnOtherNodes::new(&Layout::new("/nowhere"), &readings.node);
         let reported = |vm, uuid: &str| GuestSpent {
             vmid: id(vm),
             uuid: Some(uuid.to_owned()),
-            has_left: true,
+            is_on_other_node: true,
             spent: spent(5),
         };
-        elsewhere.known().guests = vec![
+        other_nodes.known().guests = vec![
             reported(101, "a"),
             reported(101, "a"),
             reported(102, "a"),
@@ -139,7 +139,7 @@ mod tests {
             reported(104, "a"),
             reported(105, "a"),
         ];
-        elsewhere.fill_in(&mut readings);
+        other_nodes.fill_in(&mut readings);
         let sums = readings.added.spent.iter();
         let sums: Vec<_> = sums
             .map(|(vm, spent)| (vm.get(), spent.day.used.core_ms))
@@ -159,9 +159,9 @@ mod tests {
             per_month: None,
         };
         let reported = report(&readings, &settings);
-        assert_eq!((reported.len(), reported[0].has_left), (1, false));
+        assert_eq!((reported.len(), reported[0].is_on_other_node), (1, false));
         readings.vms.get_mut(&id(101)).unwrap().owner = "pve2".parse().unwrap();
-        assert!(report(&readings, &settings)[0].has_left);
+        assert!(report(&readings, &settings)[0].is_on_other_node);
     }
 
     fn id(vm: u32) -> crate::model::VmId {

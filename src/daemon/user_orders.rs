@@ -120,8 +120,8 @@ impl Agent {
         }
         let (layout, node) = (self.layout.clone(), self.node.clone());
         self.commands.spawn(async move {
-            let elsewhere = TURN.run(move || on_other_node(&layout, &node, vm)).await;
-            let problem = elsewhere.ok().flatten().unwrap_or(problem);
+            let other_node = TURN.run(move || on_other_node(&layout, &node, vm)).await;
+            let problem = other_node.ok().flatten().unwrap_or(problem);
             Ended::Command(request, Err(problem))
         });
     }

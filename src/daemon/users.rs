@@ -61,7 +61,7 @@ impl Users {
                     continue;
                 }
             };
-            if !settings.can_be_of(vm.uuid.as_deref()) {
+            if !settings.matches_uuid(vm.uuid.as_deref()) {
                 continue;
             }
             let valid = settings.at(readings.at);

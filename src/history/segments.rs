@@ -72,7 +72,7 @@ impl Store {
             here.insert(id);
         }
         if page.first {
-            end_those_that_left(&tx, &here, now)?;
+            end_gaps_of_absent_vms(&tx, &here, now)?;
         }
         let spent = spent(&tx, page)?;
         tx.commit()?;
@@ -92,7 +92,7 @@ fn ledger_guest_id(tx: &Transaction<'_>, guest: &Guest, now: i64) -> rusqlite::R
 
 /// Ends the gap of each VM that left this node while the agent did not run. `here` has the VMs that are still on the
 /// node.
-fn end_those_that_left(
+fn end_gaps_of_absent_vms(
     tx: &Transaction<'_>,
     here: &BTreeSet<i64>,
     now: i64,

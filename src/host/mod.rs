@@ -23,5 +23,5 @@ pub use pressure::time_stalled;
 pub use replace::{
     Loaded, WriteOptions, load, replace_file, save, set_aside, write_through, write_whole,
 };
-pub use systemd::tell_systemd;
+pub use systemd::notify_systemd;
 pub use threads::{NoAnswer, Threads, lock};

@@ -10,7 +10,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 /// Sends `state`, such as `READY=1`, if systemd started this process.
 ///
 /// The function never waits: if systemd hangs, its socket is full after some minutes, and the message is lost.
-pub fn tell_systemd(state: &str) {
+pub fn notify_systemd(state: &str) {
     if let Some(socket) = env::var_os("NOTIFY_SOCKET") {
         let _ = send(&socket, state);
     }

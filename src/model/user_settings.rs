@@ -165,7 +165,7 @@ impl UserSettings {
 
     /// Whether the settings can be those of the guest with the UUID `uuid`. Without a UUID, guests with the same number
     /// cannot be distinguished.
-    pub fn can_be_of(&self, uuid: Option<&str>) -> bool {
+    pub fn matches_uuid(&self, uuid: Option<&str>) -> bool {
         let both = self.uuid.as_deref().zip(uuid);
         both.is_none_or(|(own, other)| own == other)
     }
@@ -289,7 +289,7 @@ mod tests {
             uuid: Some("a".to_owned()),
             ..UserSettings::default()
         };
-        assert!(settings.can_be_of(None) && settings.can_be_of(Some("a")));
-        assert!(!settings.can_be_of(Some("b")));
+        assert!(settings.matches_uuid(None) && settings.matches_uuid(Some("a")));
+        assert!(!settings.matches_uuid(Some("b")));
     }
 }

@@ -35,15 +35,15 @@ impl<W: Send + 'static, R: Send + 'static> BlockingWorker<W, R> {
         limit: Duration,
         work: impl FnOnce(&mut W) -> R + Send + 'static,
     ) -> Option<R> {
-        let mut patience = Duration::ZERO;
+        let mut wait = Duration::ZERO;
         if let Some(mut worker) = self.idle.take() {
-            patience = limit;
+            wait = limit;
             self.busy = Some(tokio::task::spawn_blocking(move || {
                 let result = work(&mut worker);
                 (worker, result)
             }));
         }
-        let (worker, result) = tokio::time::timeout(patience, self.busy.as_mut()?)
+        let (worker, result) = tokio::time::timeout(wait, self.busy.as_mut()?)
             .await
             .ok()?
             .ok()?;
@@ -61,24 +61,24 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_read_that_hangs_is_left_alone_until_it_ends() {
         let (release, gate) = mpsc::channel::<u32>();
-        let mut patient = BlockingWorker::new(gate);
+        let mut worker = BlockingWorker::new(gate);
         let work = |gate: &mut mpsc::Receiver<u32>| gate.recv().unwrap();
-        assert_eq!(patient.read(Duration::from_millis(1), work).await, None);
+        assert_eq!(worker.read(Duration::from_millis(1), work).await, None);
         let long = Duration::from_secs(3600);
         assert_eq!(
-            patient.read(long, work).await,
+            worker.read(long, work).await,
             None,
             "it starts no second one, and nobody waits for it again"
         );
         release.send(7).unwrap();
         let late = loop {
-            match patient.read(long, work).await {
+            match worker.read(long, work).await {
                 Some(late) => break late,
                 None => tokio::task::yield_now().await,
             }
         };
         assert_eq!(late, 7);
         release.send(8).unwrap();
-        assert_eq!(patient.read(long, work).await, Some(8));
+        assert_eq!(worker.read(long, work).await, Some(8));
     }
 }

@@ -153,13 +153,14 @@ impl Reader {
         };
 
         let slow = recent.unwrap_or_else(|| SlowValues::read(cgroup, &listing.process, at));
-        let tell = !threads.is_empty() && threads.iter().all(|thread| thread.waited.is_some());
+        let has_thread_waits =
+            !threads.is_empty() && threads.iter().all(|thread| thread.waited.is_some());
         let stalled = || cgroup.waited_for_cpu().ok();
         let numbers = ProcessNumbers {
             pid: listing.process.pid(),
             uptime: (listing.uptime.clone()).map(|then| then + at.saturating_sub(listing.at)),
             threads,
-            stalled: if tell { None } else { stalled() },
+            stalled: if has_thread_waits { None } else { stalled() },
             slow: slow.clone(),
         };
         (self.listing, self.slow) = (Some(listing), Some(slow));

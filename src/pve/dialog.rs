@@ -159,9 +159,9 @@ fn next_line(from: &mut impl BufRead) -> Option<Vec<u8>> {
     matches!(read, Ok(1..)).then_some(line)
 }
 
-/// Passes the lines of `stderr` to `tell`, at most [`LINES_A_MINUTE`], and drops the others: a full pipe would block
+/// Passes the lines of `stderr` to `log`, at most [`LINES_A_MINUTE`], and drops the others: a full pipe would block
 /// the program.
-fn pass_on(stderr: impl Read, mut tell: impl FnMut(&str)) {
+fn pass_on(stderr: impl Read, mut log: impl FnMut(&str)) {
     let mut stderr = BufReader::new(stderr);
     let (mut began, mut lines) = (Instant::now(), 0);
     while let Some(line) = next_line(&mut stderr) {
@@ -170,9 +170,9 @@ fn pass_on(stderr: impl Read, mut tell: impl FnMut(&str)) {
         }
         lines += 1;
         if lines <= LINES_A_MINUTE {
-            tell(&sanitize(String::from_utf8_lossy(&line).trim_end(), 500));
+            log(&sanitize(String::from_utf8_lossy(&line).trim_end(), 500));
         } else if lines == LINES_A_MINUTE + 1 {
-            tell("writes more; the rest of this minute is left out");
+            log("writes more; the rest of this minute is left out");
         }
     }
 }

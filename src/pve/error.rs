@@ -214,11 +214,11 @@ fn own_words<'a>(lines: impl Iterator<Item = &'a str>) -> String {
         "pvesh ",
         "trying to acquire lock...",
     ];
-    let telling: Vec<&str> = lines
+    let relevant: Vec<&str> = lines
         .map(str::trim)
         .filter(|line| !line.is_empty() && !NOISE.iter().any(|noise| line.starts_with(noise)))
         .collect();
-    sanitize(&telling.join("; "), WORDS_MAX)
+    sanitize(&relevant.join("; "), WORDS_MAX)
 }
 
 /// The text between the first `start` and the next `end`, on one line.

@@ -10,7 +10,7 @@ use crate::paths::Layout;
 #[derive(Debug, thiserror::Error)]
 pub enum NodeNameError {
     /// `etc/pve/local` is not a readable link, because /etc/pve is not mounted.
-    #[error("cannot tell this node's name from the link {}: {error}; is the service pve-cluster running?", path.display())]
+    #[error("cannot determine this node's name from the link {}: {error}; is the service pve-cluster running?", path.display())]
     NoLink {
         /// The link.
         path: PathBuf,
@@ -18,7 +18,7 @@ pub enum NodeNameError {
         error: io::Error,
     },
     /// The link does not have the form `nodes/NAME`.
-    #[error("cannot tell this node's name: the link {} points to {target:?}, not to nodes/NAME", path.display())]
+    #[error("cannot determine this node's name: the link {} points to {target:?}, not to nodes/NAME", path.display())]
     BadTarget {
         /// The link.
         path: PathBuf,

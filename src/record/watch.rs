@@ -189,9 +189,9 @@ impl Watch {
             let why = match absence(what, problem.vm.as_ref(), snapshot, plan) {
                 Absence::Hidden if problem.reported => return true,
                 // This problem concerns the node. After the VM has left, the node has room again.
-                Absence::VmLeft(_) if matches!(what, Problem::HostFull(_)) => None,
+                Absence::NotJudged(_) if matches!(what, Problem::HostFull(_)) => None,
                 Absence::Hidden | Absence::Solved => None,
-                Absence::VmLeft(why) => Some(why.to_owned()),
+                Absence::NotJudged(why) => Some(why.to_owned()),
             };
             if problem.reported {
                 ended.insert(what.clone(), now);
@@ -277,7 +277,7 @@ enum Absence {
     /// The problem is solved.
     Solved,
     /// The VM is not judged any more, for this reason.
-    VmLeft(&'static str),
+    NotJudged(&'static str),
     /// The VM cannot be judged for now, so the problem may still exist.
     Hidden,
 }
@@ -285,13 +285,13 @@ enum Absence {
 fn absence(problem: &Problem, vm: Option<&VmRef>, snapshot: &Snapshot, plan: &Plan) -> Absence {
     let Some(vm) = vm else { return Absence::Solved };
     if !snapshot.vms.contains_key(&vm.id) {
-        return Absence::VmLeft(detail::VM_NOT_MANAGED);
+        return Absence::NotJudged(detail::VM_NOT_MANAGED);
     }
     let resource = problem.resource().unwrap_or(Resource::Cpu);
     let verdict = plan.verdict(vm.id, resource);
     match verdict.map(|verdict| &verdict.reason) {
-        Some(Reason::NotRunning | Reason::Template) => Absence::VmLeft(detail::VM_NOT_RUNNING),
-        Some(Reason::OtherNode { .. }) => Absence::VmLeft(detail::VM_ON_OTHER_NODE),
+        Some(Reason::NotRunning | Reason::Template) => Absence::NotJudged(detail::VM_NOT_RUNNING),
+        Some(Reason::OtherNode { .. }) => Absence::NotJudged(detail::VM_ON_OTHER_NODE),
         Some(
             Reason::Paused { .. }
             | Reason::NoQuorum

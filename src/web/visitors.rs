@@ -29,7 +29,7 @@ struct Visitor {
 }
 
 impl Visitor {
-    fn left_at(&self, now: Instant) -> f64 {
+    fn remaining_at(&self, now: Instant) -> f64 {
         let more = now.saturating_duration_since(self.at).as_secs_f64() * A_SECOND;
         (self.left + more).min(BURST)
     }
@@ -49,7 +49,7 @@ impl Visitors {
         let now = Instant::now();
         let mut all = self.all();
         if all.len() >= REMEMBERED {
-            all.retain(|_, one| one.connections > 0 || one.left_at(now) < BURST);
+            all.retain(|_, one| one.connections > 0 || one.remaining_at(now) < BURST);
         }
         if all.values().map(|one| one.connections).sum::<usize>() >= CONNECTIONS {
             return None;
@@ -70,7 +70,7 @@ impl Visitors {
         let now = Instant::now();
         let mut all = self.all();
         let one = entry(&mut all, group(from), now);
-        one.left = one.left_at(now);
+        one.left = one.remaining_at(now);
         one.at = now;
         let may = one.left >= cost;
         if may {

@@ -80,7 +80,7 @@ fn read_shared(data: &[u8]) {
     if let Ok(Some(facts)) = VmFacts::read(&files, vm) {
         let config = VmConfig::parse("cores: 4\nmemory: 4096\n");
         black_box((
-            facts.can_be_of(&config),
+            facts.matches_config(&config),
             facts.learned().map(VmLearned::unpacked),
         ));
     }

@@ -95,9 +95,9 @@ fn a_vm_that_is_starved_at_its_maximum_is_reported_under_both_policies() {
             let history = node.agent(["history"]).stdout;
             let doctor = node.agent(["doctor"]).stdout;
             ["VM 101", "VM 102"].iter().all(|vm| {
-                let is_told =
+                let is_reported =
                     |line: &str| line.contains(vm) && line.contains("the limit is 2 cores");
-                history.lines().any(is_told) && doctor.lines().any(is_told)
+                history.lines().any(is_reported) && doctor.lines().any(is_reported)
             })
         },
     );

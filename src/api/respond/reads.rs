@@ -100,13 +100,13 @@ impl Shared {
         let filter = VmFilter::read(query)?;
         let seen = caller.visible(&self.sources.access).await?;
         let state = self.state()?;
-        let is_seen = |vm: &VmState| seen.as_ref().is_none_or(|seen| seen.contains(&vm.vmid));
+        let is_visible = |vm: &VmState| seen.as_ref().is_none_or(|seen| seen.contains(&vm.vmid));
         // Another agent requests only the VMs of this node.
         let is_asked = |vm: &VmState| !peers::is_part(headers) || vm.node == self.sources.node;
         let vms = state
             .vms
             .iter()
-            .filter(|vm| is_seen(vm) && is_asked(vm) && filter.fits(vm));
+            .filter(|vm| is_visible(vm) && is_asked(vm) && filter.fits(vm));
         let vms: Vec<&VmState> = vms.collect();
         let ids = vms.iter().map(|vm| vm.vmid).collect();
         self.last_list.answer(&state, ids, |_| encode(&vms))

@@ -60,9 +60,9 @@ fn a_container_with_the_agents_cores_and_a_new_network_card_is_the_same_containe
     };
     let config = |card, cores| VmConfig::parse(&of(card, cores));
     let mut facts = changed(|cores| of(1, cores), "cores", "8", &["2"]);
-    assert!(!facts.can_be_of(&config(2, "4")));
-    assert!(facts.can_be_of(&config(2, "2")));
+    assert!(!facts.matches_config(&config(2, "4")));
+    assert!(facts.matches_config(&config(2, "2")));
     // The new card is stored, so that a later edit of the cores changes nothing.
     assert!(facts.recognise_rollback(&config(2, "2")));
-    assert!(facts.can_be_of(&config(2, "4")));
+    assert!(facts.matches_config(&config(2, "4")));
 }

@@ -81,7 +81,7 @@ impl Member {
         // Without a `uuid`, a VM cannot be distinguished from an earlier one with the same number: the data are kept.
         if let Some(facts) = read.as_mut().filter(|facts| facts.has_uuid()) {
             let config = free_config(files, &self.node, vm)?;
-            if facts.can_be_of(&config) {
+            if facts.matches_config(&config) {
                 was_rolled_back = facts.recognise_rollback(&config);
             } else {
                 VmFacts::remove(files, vm)?;

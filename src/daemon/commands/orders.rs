@@ -32,7 +32,7 @@ impl Agent {
                     Ended::Attempt(vm, result) => self.attempt_ended(vm, result),
                     Ended::Pointless(vm, why) => self.release_given_up(vm, why),
                     Ended::Repair(vm, result) => {
-                        self.tell_of_repair(vm, &result);
+                        self.log_repair(vm, &result);
                         self.commands.preparing.remove(&vm);
                         self.observer.changed(vm);
                     }
@@ -52,7 +52,7 @@ impl Agent {
     }
 
     /// Logs the `result` of a repair. A repair that fails is repeated every minute, and logged once an hour.
-    fn tell_of_repair(&mut self, vm: VmId, result: &str) {
+    fn log_repair(&mut self, vm: VmId, result: &str) {
         let results = &mut self.commands.repair_results;
         if results.is_new(&format!("{vm} {}", without_numbers(result))) {
             let kind = self.observer.vm_ref(vm).kind;

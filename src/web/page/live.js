@@ -152,10 +152,10 @@ export function useSession() {
     const {cookie} = Object.assign(last, {cookie: document.cookie, again: Infinity});
     const isLate = () => cookie != last.cookie;
     ask('session').then(
-      ({may, ...who}) => {
+      ({may, ...user}) => {
         if (isLate()) return;
         last.again = Date.now() + SESSION;
-        setSession({...who, may: new Set(may)});
+        setSession({...user, may: new Set(may)});
         setProblem();
       },
       (problem) => {

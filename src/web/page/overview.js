@@ -109,8 +109,8 @@ const ORDERS = {
   why: (vm) => -needsAttention(vm),
 };
 
-const standsOut = ({reason}) => !CALM.includes(reason.code) && !WANTED.includes(reason.code);
-const needsAttention = (vm) => standsOut(vm.cpu) || standsOut(vm.memory) || vm.pending.length > 0;
+const isNotable = ({reason}) => !CALM.includes(reason.code) && !WANTED.includes(reason.code);
+const needsAttention = (vm) => isNotable(vm.cpu) || isNotable(vm.memory) || vm.pending.length > 0;
 
 /**
  * The VMs: need, allocation, maximum, and reason. The address contains the search text and the order. If the VMs are
@@ -156,7 +156,7 @@ export function Vms({vms, own}) {
 function Waiting({vm}) {
   const all = vm.cpu.why == vm.memory.why ? [['', vm.cpu]] : [['CPU: ', vm.cpu], ['Memory: ', vm.memory]];
   const notable = all.filter(([, of]) => !CALM.includes(of.reason.code));
-  return html`${notable.map(([label, of]) => html`<p key=${label} class=${standsOut(of) ? '' : 'soft'}>${label}${label ? of.why : sentence(of.why)}</p>`)}
+  return html`${notable.map(([label, of]) => html`<p key=${label} class=${isNotable(of) ? '' : 'soft'}>${label}${label ? of.why : sentence(of.why)}</p>`)}
     ${vm.pending.length > 0 && html`<p>Waits for a power cycle: ${vm.pending.join(', ')}</p>`}
     ${!notable.length && !vm.pending.length && html`<p class="soft">Has what it needs</p>`}`;
 }

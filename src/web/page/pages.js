@@ -42,7 +42,7 @@ function Guests({when, own}) {
   const {data, problem} = useData('cluster/guests', when);
   if (!data) return problem ? html`<${Failure} problem=${problem} />` : html`<${Waits} for="Asking for the sizes of all VMs" />`;
   return html`<${Failure} problem=${problem} />
-    ${data.missing.map(({node, why}) => html`<${Notice} kind="warn" key=${node}>${node} does not tell the sizes of its VMs: ${why}.<//>`)}
+    ${data.missing.map(({node, why}) => html`<${Notice} kind="warn" key=${node}>${node} does not report the sizes of its VMs: ${why}.<//>`)}
     ${data.vms.length > 0 &&
     html`<section class="card">
       ${['cpu', 'memory'].map((resource) => html`<p key=${resource}><${Given} vms=${data.vms} resource=${resource} /></p>`)}
