@@ -52,7 +52,7 @@ fn event(n: u32, important: bool) -> Event {
     }
 }
 
-fn telling(c: &mut Criterion) {
+fn notifying(c: &mut Criterion) {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -64,7 +64,7 @@ fn telling(c: &mut Criterion) {
         root: "/".into(),
         credentials: None,
     };
-    let mut group = c.benchmark_group("tell");
+    let mut group = c.benchmark_group("notify");
     group.throughput(Throughput::Elements(u64::from(BURST)));
     group.sample_size(10);
     for (name, important) in [
@@ -92,5 +92,5 @@ fn telling(c: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, telling);
+criterion_group!(benches, notifying);
 criterion_main!(benches);

@@ -78,15 +78,15 @@ mod tests {
 
     #[test]
     fn a_mistyped_profile_is_reported_and_other_tags_are_not() {
-        let told = |tag: &str| unknown_profile(&Settings::default(), &[tag.to_owned()]);
+        let reported = |tag: &str| unknown_profile(&Settings::default(), &[tag.to_owned()]);
         assert_eq!(
-            told("autoscale-databse").as_deref(),
+            reported("autoscale-databse").as_deref(),
             Some(
                 "the tag autoscale-databse names no profile and does not opt in; profiles: default"
             )
         );
         for other in ["web", "autoscale", "autoscale-default", "autoscaler"] {
-            assert_eq!(told(other), None, "{other}");
+            assert_eq!(reported(other), None, "{other}");
         }
     }
 }

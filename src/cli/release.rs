@@ -185,9 +185,9 @@ mod tests {
     #[test]
     fn a_release_without_a_vmid_suggests_all() {
         let words = ["vm-autoscale", "release"];
-        let told = crate::cli::command()
+        let reported = crate::cli::command()
             .try_get_matches_from(words)
             .unwrap_err();
-        assert!(told.to_string().contains("<VMID|--all>"), "{told}");
+        assert!(reported.to_string().contains("<VMID|--all>"), "{reported}");
     }
 }

@@ -194,8 +194,8 @@ mod tests {
         let torn = status("{\"service_status\": {\"vm:1");
         assert_eq!(torn.blocking_state(vm(101)).as_deref(), Some("unknown"));
         assert_eq!(torn.blocking_state(vm(102)), None);
-        let told = torn.problem().unwrap();
-        assert!(told.contains("ha/manager_status"), "{told}");
+        let reported = torn.problem().unwrap();
+        assert!(reported.contains("ha/manager_status"), "{reported}");
         assert_eq!(status("{}").problem(), None);
     }
 }

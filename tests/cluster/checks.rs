@@ -13,7 +13,7 @@ use crate::world::{CORES, Changed, NODES, World, config};
 pub(crate) const COOL_UP: Duration = Duration::from_secs(10);
 pub(crate) const COOL_DOWN: Duration = Duration::from_secs(60);
 /// The time until an order has reached every agent: a tick, the slowest delivery, and the duration of one change.
-const HEARD_WITHIN_MS: u64 = 5_000 + 2_000 + 3_000;
+const DELIVERED_WITHIN_MS: u64 = 5_000 + 2_000 + 3_000;
 /// The maximum age of the last check before a change when `qm` is called: one second for a stale attribute, two for
 /// delivery, and the time in between.
 const LAST_LOOK_MS: u64 = 5_000;
@@ -57,7 +57,7 @@ impl World {
         }
         if self
             .paused_since_ms
-            .is_some_and(|since| now > since + HEARD_WITHIN_MS)
+            .is_some_and(|since| now > since + DELIVERED_WITHIN_MS)
         {
             self.violation(format!(
                 "{name} changed VM {vm} although the cluster was paused"
@@ -65,7 +65,7 @@ impl World {
         }
         if let Some((state, since)) = self.ha_states.get(&vm).copied()
             && state != "started"
-            && now > since + HEARD_WITHIN_MS
+            && now > since + DELIVERED_WITHIN_MS
         {
             self.violation(format!(
                 "{name} changed VM {vm} although its HA state was {state}"

@@ -4,7 +4,7 @@ use crate::cluster_fs::Change;
 use crate::world::{Move, NODES, World, config, vcpus_of};
 
 impl World {
-    pub(crate) fn go_on_moving(&mut self) {
+    pub(crate) fn continue_migrations(&mut self) {
         let due: Vec<(u32, Move)> = self
             .guests
             .iter()

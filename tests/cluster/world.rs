@@ -247,7 +247,7 @@ impl World {
         }
         self.fence();
         self.thaw();
-        self.go_on_moving();
+        self.continue_migrations();
     }
 
     /// Something may happen between any two operations of an agent.

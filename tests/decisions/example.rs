@@ -13,7 +13,7 @@ use vm_autoscale::backtest::trace::Demand;
 use vm_autoscale::model::{Cores, CpuMethod, GuestKind, Moment, Resource, Settings, VmSettings};
 
 /// The decisions in the table: the second of the day, and the new number of cores.
-fn told() -> Vec<(i64, f64)> {
+fn documented() -> Vec<(i64, f64)> {
     let page = include_str!("../../docs/policies.md");
     let row = |line: &str| {
         let mut cells = line.split('|').map(str::trim).skip(1);
@@ -52,5 +52,5 @@ fn the_example_on_the_page_of_the_policies_matches_the_decisions_of_the_agent() 
     let decided: Vec<(i64, f64)> = decided
         .map(|(live, cores)| (live / 1000 - until_live, *cores))
         .collect();
-    assert_eq!(told(), decided);
+    assert_eq!(documented(), decided);
 }

@@ -120,10 +120,12 @@ fn a_frozen_container_is_left_alone_and_called_by_its_name() {
         code(&daemon, 200, "memory") == "not_executing"
     });
     for command in [vec!["status"], vec!["explain", "200"]] {
-        let told = node.agent(command).stdout;
+        let reported = node.agent(command).stdout;
         assert!(
-            told.contains("frozen") && !told.contains("QEMU") && !told.contains("the VM"),
-            "{told}"
+            reported.contains("frozen")
+                && !reported.contains("QEMU")
+                && !reported.contains("the VM"),
+            "{reported}"
         );
     }
     daemon.stop();

@@ -126,9 +126,9 @@ fn no_command_takes_needed_memory_from_a_vm_after_its_release() {
         node.vm(101).balloon_mib > 3900
     });
     let release = node.agent(["release", "101"]);
-    let told = "balloon is not restored to 2 GiB";
+    let reported = "balloon is not restored to 2 GiB";
     assert!(
-        release.code == Some(3) && release.stdout.contains(told),
+        release.code == Some(3) && release.stdout.contains(reported),
         "{release:?}"
     );
     let again = "`vm-autoscale release 101`";

@@ -34,8 +34,8 @@ mod prometheus;
 mod random;
 mod sessions;
 mod shared;
-mod standing;
 #[path = "../support/mod.rs"]
 mod support;
+mod true_state;
 #[cfg(feature = "tls")]
 mod web;

@@ -37,9 +37,9 @@ __attribute__((constructor)) static void begin(int argc, char **argv) {
 
 static enum way next(const char *call, const char *path) {
   if (!strikes || strncmp(path, root, strlen(root)) || atomic_fetch_add(&calls, 1) + 1 != strikes) return PASSES;
-  char told[8192];
-  snprintf(told, sizeof told, "%svar/lib/pve-sim/struck", root);
-  int file = REAL(open)(told, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0644);
+  char struck_file[8192];
+  snprintf(struck_file, sizeof struck_file, "%svar/lib/pve-sim/struck", root);
+  int file = REAL(open)(struck_file, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0644);
   dprintf(file, "%s %s\n", call, path + strlen(root));
   close(file);
   return way;

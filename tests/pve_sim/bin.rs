@@ -8,11 +8,11 @@
 mod certificate;
 mod commands;
 mod demo;
+mod event_sender;
 mod faults;
 mod node;
 mod recorder;
 mod shrinks;
-mod teller;
 mod tools;
 mod vmconf;
 
@@ -56,7 +56,7 @@ enum Command {
     /// Opens a shell on a simulated node with the agent. The command `load` changes the loads.
     Play,
     /// Sends one event after the other to a webhook until a test kills the process.
-    Tell {
+    SendEvents {
         /// The directory in which the agent keeps unsent events.
         #[arg(long)]
         spool: PathBuf,
@@ -164,12 +164,12 @@ fn as_node() -> ExitCode {
         } => node::run(&root, scenario.as_deref(), with_parent),
         Command::Demo { plain } => demo::run(plain),
         Command::Play => demo::play(),
-        Command::Tell {
+        Command::SendEvents {
             spool,
             url,
             first,
             events,
-        } => teller::run(&spool, &url, first..first + events),
+        } => event_sender::run(&spool, &url, first..first + events),
         Command::Shrinks {
             root,
             containers,

@@ -35,7 +35,7 @@ async fn killed_at_any_instant_it_loses_nothing_that_won_command() {
         let log = dir.path().join(format!("{life}.log"));
         let first = 10_000 * (life + 1);
         let mut child = Command::new(env!("CARGO_BIN_EXE_pve-sim"))
-            .args(["tell", "--url", &url, "--spool"])
+            .args(["send-events", "--url", &url, "--spool"])
             .arg(dir.path())
             .args(["--first", &first.to_string()])
             .args(["--events", &EVENTS.to_string()])
@@ -43,7 +43,10 @@ async fn killed_at_any_instant_it_loses_nothing_that_won_command() {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        eventually("it tells", || !told_in(&log).is_empty()).await;
+        eventually("the process queues an event", || {
+            !queued_in(&log).is_empty()
+        })
+        .await;
         if life % 2 == 0 {
             // Wait for the first request, however long it takes, so that these processes die while they send.
             eventually("it sends", || server.record().len() > sent).await;
@@ -51,7 +54,7 @@ async fn killed_at_any_instant_it_loses_nothing_that_won_command() {
         tokio::time::sleep(Duration::from_micros(dice.u64(0..80_000))).await;
         child.kill().unwrap();
         child.wait().unwrap();
-        ids.extend(told_in(&log));
+        ids.extend(queued_in(&log));
     }
     send_through(&unlimited(&url), dir.path(), &[]).await;
 
@@ -70,7 +73,7 @@ async fn killed_at_any_instant_it_loses_nothing_that_won_command() {
         }
     }
     let lost: Vec<&u64> = ids.iter().filter(|id| !seen.contains_key(id)).collect();
-    assert!(lost.is_empty(), "told and never sent: {lost:?}");
+    assert!(lost.is_empty(), "queued and never sent: {lost:?}");
     assert!(
         ids.len() as u32 > LIVES,
         "{} events in {LIVES} lives",
@@ -84,12 +87,12 @@ async fn killed_at_any_instant_it_loses_nothing_that_won_command() {
 }
 
 /// The events that a process has confirmed as passed to the notifier.
-fn told_in(log: &Path) -> Vec<u64> {
+fn queued_in(log: &Path) -> Vec<u64> {
     let text = std::fs::read_to_string(log).unwrap_or_default();
     let whole = text
         .split_inclusive('\n')
         .filter_map(|line| line.strip_suffix('\n'));
     whole
-        .filter_map(|line| line.strip_prefix("told ")?.parse().ok())
+        .filter_map(|line| line.strip_prefix("queued ")?.parse().ok())
         .collect()
 }

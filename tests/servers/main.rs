@@ -8,10 +8,10 @@
 mod fixture;
 mod gotify;
 mod kill;
+mod notifier;
 mod programs;
 mod servers;
 mod smtp;
-mod telling;
 #[cfg(feature = "tls")]
 mod trust;
 mod webhook;

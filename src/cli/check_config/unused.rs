@@ -65,14 +65,14 @@ mod tests {
             settings.vms.insert(vm, entry);
         }
         settings.select.vms = vec![VmPattern::Ids(missing, missing)];
-        let told = unused(&layout, &settings).join("\n");
-        assert!(!told.contains("101"), "{told}");
+        let reported = unused(&layout, &settings).join("\n");
+        assert!(!reported.contains("101"), "{reported}");
         for words in [
             "VM 555, but",
             "VM 999, but",
             "VM 103 has settings, but it is not managed",
         ] {
-            assert!(told.contains(words), "{words}: {told}");
+            assert!(reported.contains(words), "{words}: {reported}");
         }
     }
 }

@@ -115,8 +115,8 @@ fn a_vm_above_its_maximum_comes_down_only_as_its_need_allows() {
     let least = down.iter().filter(|c| c.lever == Lever::Vcpus);
     let least = least.map(|c| c.to.value()).fold(8.0, f64::min);
     assert!(least >= 6.0, "it uses 6 of 8 cores: {down:?}");
-    let told = story.reason(101, Resource::Cpu);
-    assert!(matches!(told, Reason::AtMax { .. }), "{told:?}");
+    let reported = story.reason(101, Resource::Cpu);
+    assert!(matches!(reported, Reason::AtMax { .. }), "{reported:?}");
     story.vm(101).cpu.usage = cpu_usage(1.0);
     let down = live(&mut story, 2400);
     let last = down.iter().rfind(|c| c.lever == Lever::Vcpus).unwrap();

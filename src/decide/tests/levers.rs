@@ -226,7 +226,7 @@ fn held_at_four(uses: f64) -> Story {
 }
 
 /// Whether the agent does not change the vCPUs for an hour after an admin changed `vcpus` from `from` to 4.
-fn is_left(story: &mut Story, from: SizeValue) -> bool {
+fn keeps_manual_change(story: &mut Story, from: SizeValue) -> bool {
     story.by_hand(SizeOption::Vcpus, from, Some(4));
     let held = story.step().by_hand;
     assert_eq!(held.len(), 1, "each edit is told once");
@@ -241,15 +241,15 @@ fn is_left(story: &mut Story, from: SizeValue) -> bool {
 #[test]
 fn the_agent_does_not_reverse_a_manual_change_but_may_continue_its_direction() {
     assert!(
-        is_left(&mut held_at_four(0.5), Some(2)),
+        keeps_manual_change(&mut held_at_four(0.5), Some(2)),
         "raised: nothing is taken"
     );
     assert!(
-        !is_left(&mut held_at_four(0.5), Some(6)),
+        !keeps_manual_change(&mut held_at_four(0.5), Some(6)),
         "cut: more is still taken"
     );
     assert!(
-        is_left(&mut held_at_four(3.6), None),
+        keeps_manual_change(&mut held_at_four(3.6), None),
         "cut from all: nothing is given"
     );
 }
@@ -277,7 +277,7 @@ fn a_manual_value_is_also_held_above_the_maximum() {
     let mut story = held_at_four(0.5);
     let own = story.settings.profiles.get_mut("default").unwrap();
     own.cpu.max = Some(Cores::whole(2));
-    assert!(is_left(&mut story, Some(2)));
+    assert!(keeps_manual_change(&mut story, Some(2)));
     let after = (0..60).flat_map(|_| story.step().changes).next();
     assert!(
         after.is_some_and(|change| !change.grows()),
@@ -332,10 +332,10 @@ fn after_a_module_that_stays_offline_no_more_is_plugged() {
             .reason(101, Resource::Memory)
             .to_string()
     };
-    let told = why(Some(Mib(512)));
-    assert!(told.contains("not brought 512 MiB"), "{told}");
-    let told = why(None);
-    assert!(told.contains("has not reported"), "{told}");
+    let reported = why(Some(Mib(512)));
+    assert!(reported.contains("not brought 512 MiB"), "{reported}");
+    let reported = why(None);
+    assert!(reported.contains("has not reported"), "{reported}");
 }
 
 #[test]

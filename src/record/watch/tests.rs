@@ -106,7 +106,7 @@ fn a_change_that_is_never_made_is_reported_once_and_so_is_its_end() {
 #[test]
 fn each_program_that_a_guest_killed_is_reported_once_also_after_a_silence() {
     let mut life = Life::new();
-    let told: Vec<String> = [Some(5), Some(5), Some(6), None, Some(8), Some(0), Some(1)]
+    let reported: Vec<String> = [Some(5), Some(5), Some(6), None, Some(8), Some(0), Some(1)]
         .into_iter()
         .flat_map(|killed| {
             life.live(60, |life| {
@@ -120,7 +120,10 @@ fn each_program_that_a_guest_killed_is_reported_once_also_after_a_silence() {
             "VM 101 (web): the VM's kernel killed {programs} because the VM had too little memory"
         )
     };
-    assert_eq!(told, ["1 program", "2 programs", "1 program"].map(event));
+    assert_eq!(
+        reported,
+        ["1 program", "2 programs", "1 program"].map(event)
+    );
 }
 
 #[test]
@@ -296,12 +299,12 @@ fn a_policy_program_that_fails_is_a_problem_whatever_the_decision_says() {
 
 #[test]
 fn a_guest_that_reports_a_kill_each_second_causes_one_event_a_minute() {
-    let told = Life::new().live(120, |life| {
+    let reported = Life::new().live(120, |life| {
         let vm = life.snapshot.vms.values_mut().next().unwrap();
         *vm.memory.killed.get_or_insert(0) += 1;
     });
-    assert_eq!(told.len(), 2, "{told:?}");
-    assert!(told[1].contains("60 programs"), "{told:?}");
+    assert_eq!(reported.len(), 2, "{reported:?}");
+    assert!(reported[1].contains("60 programs"), "{reported:?}");
 }
 
 #[test]

@@ -50,7 +50,7 @@ struct Fate<'a> {
 }
 
 impl Fate<'_> {
-    fn tell(&self, what: std::fmt::Arguments<'_>) {
+    fn log(&self, what: std::fmt::Arguments<'_>) {
         eprintln!("{:6.2} s: {what}", self.began.elapsed().as_secs_f64());
     }
 
@@ -74,7 +74,7 @@ impl Fate<'_> {
         // The loads are far apart, so a new load usually causes a change.
         let cores = [0.25, 2.5, 7.0, 15.0][self.dice.usize(0..4)];
         let node = self.stage.served.owner(vm).unwrap();
-        self.tell(format_args!("VM {vm} wants {cores} cores"));
+        self.log(format_args!("VM {vm} wants {cores} cores"));
         self.stage.set_load(node, vm, cores);
     }
 
@@ -83,7 +83,7 @@ impl Fate<'_> {
         let from = self.stage.served.owner(vm).unwrap();
         let able = |node| self.stage.served.is_able(node);
         if from != to && able(from) && able(to) {
-            self.tell(format_args!(
+            self.log(format_args!(
                 "VM {vm} moves from {} to {}",
                 NODES[from], NODES[to]
             ));
@@ -102,7 +102,7 @@ impl Fate<'_> {
         ];
         let fault = faults[self.dice.usize(0..faults.len())];
         let until = Instant::now() + Duration::from_millis(self.dice.u64(500..8_000));
-        self.tell(format_args!("{}: {fault:?}", NODES[node]));
+        self.log(format_args!("{}: {fault:?}", NODES[node]));
         self.faults += 1;
         let served = &self.stage.served;
         match fault {
@@ -120,7 +120,7 @@ impl Fate<'_> {
     }
 
     fn mend(&mut self, fault: Fault, node: usize) {
-        self.tell(format_args!("{}: no longer {fault:?}", NODES[node]));
+        self.log(format_args!("{}: no longer {fault:?}", NODES[node]));
         let served = &self.stage.served;
         match fault {
             Fault::CutOff | Fault::CutOffAbruptly => served.rewire(|fs| fs.set_partition(node, 0)),

@@ -42,17 +42,17 @@ fn the_agent_of_a_node_that_is_cut_off_changes_nothing_and_goes_on_when_it_is_ba
     let shared = stage.served.accepted();
     let mut of_pve3 = shared.iter().filter(|one| one.node == 2);
     assert!(of_pve3.next_back().unwrap().at_ms <= cut_off, "{shared:?}");
-    assert_eq!(told_of_quorum(&stage.log(2), no_quorum), 1);
+    assert_eq!(quorum_reports(&stage.log(2), no_quorum), 1);
     assert!((0..2).all(|node| !stage.log(node).contains(no_quorum)));
 
     stage.served.rewire(|fs| fs.set_partition(2, 0));
     eventually("it goes on", || stage.vcpus(2, 103) > had);
     eventually("all see the same", || stage.is_in_order());
-    assert_eq!(told_of_quorum(&stage.log(2), no_quorum), 1);
+    assert_eq!(quorum_reports(&stage.log(2), no_quorum), 1);
 }
 
 /// How many lines of `log` report the problem itself, not a command that failed because of it.
-fn told_of_quorum(log: &str, no_quorum: &str) -> usize {
+fn quorum_reports(log: &str, no_quorum: &str) -> usize {
     let lines = log.lines().filter(|line| line.contains(no_quorum));
     lines.filter(|line| !line.contains("pause")).count()
 }

@@ -206,14 +206,14 @@ impl State {
     /// The text of a file that pmxcfs generates.
     pub(crate) fn made_up(&self, node: usize, path: &str) -> Option<String> {
         match path {
-            ".rrd" => Some(self.told_by_pvestatd(node)),
+            ".rrd" => Some(self.pvestatd_status(node)),
             ".clusterlog" => Some("{\n\"data\": []\n}\n".to_owned()),
             _ => self.fs.made_up(node, path),
         }
     }
 
     /// The status of the nodes that `node` reaches: each has room for any VM.
-    fn told_by_pvestatd(&self, node: usize) -> String {
+    fn pvestatd_status(&self, node: usize) -> String {
         let reached = (0..NODES.len()).filter(|other| self.fs.are_connected(node, *other));
         let line = |other| {
             format!(

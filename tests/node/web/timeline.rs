@@ -87,9 +87,9 @@ fn a_kill_a_shortage_and_a_problem_have_marks_whose_words_the_keyboard_reaches()
         ("☠", "kills a program"),
     ] {
         eventually(words, || {
-            let told = browser.run("return document.querySelector('.tip')?.innerText ?? ''");
-            let told = told.as_str().unwrap();
-            told.contains(words) && told.contains(sign)
+            let reported = browser.run("return document.querySelector('.tip')?.innerText ?? ''");
+            let reported = reported.as_str().unwrap();
+            reported.contains(words) && reported.contains(sign)
         });
         let spoken = browser.run(&format!("return {marks}.getAttribute('aria-valuetext')"));
         assert!(spoken.as_str().unwrap().contains(words), "{spoken}");

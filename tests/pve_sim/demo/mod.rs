@@ -29,7 +29,7 @@ const SECONDS_OF_DAY: f64 = 86_400.0;
 /// The time between two pictures.
 const REDRAW: Duration = Duration::from_millis(100);
 
-const GO_ON: &str = "\
+const NEXT_STEPS: &str = "\
 Go on
   cargo run --release --bin pve-sim -- play   a simulated node to try things on
   vm-autoscale backtest --vm 101              the same bill for a VM of your own
@@ -68,7 +68,7 @@ async fn show(mut screen: Screen) -> Result<()> {
     anstream::println!();
     rise::show(&mut stage, &mut screen).await?;
     drop(stage);
-    anstream::print!("\n{}\n{GO_ON}", day_picture::bill(&day));
+    anstream::print!("\n{}\n{NEXT_STEPS}", day_picture::bill(&day));
     ensure!(
         day_picture::is_better_than_fixed(&day),
         "the agent's bill is not better than that of fixed sizes"

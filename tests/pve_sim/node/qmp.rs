@@ -52,7 +52,7 @@ async fn converse(node: &Shared, id: u32, stream: UnixStream) -> std::io::Result
             request = requests.next() => request?,
             () = sleep(LOOK_AGAIN) => {
                 if negotiated {
-                    tell_events(node, id, &mut write).await?;
+                    send_events(node, id, &mut write).await?;
                 }
                 continue;
             }
@@ -115,7 +115,7 @@ async fn until_it_answers(node: &Shared, id: u32) {
     }
 }
 
-async fn tell_events(
+async fn send_events(
     node: &Shared,
     id: u32,
     write: &mut (impl AsyncWriteExt + Unpin),

@@ -104,7 +104,7 @@ fn start(session: &Session, vmid: u32, mut config: VmConfig, skiplock: bool) -> 
     {
         return Err(Failure::died("start failed: QEMU exited with code 1"));
     }
-    tell_node(session, vmid, "start")?;
+    notify_node(session, vmid, "start")?;
     let socket = session.path(format!("run/qemu-server/{vmid}.qmp"));
     wait_until(session, || {
         store::running_pid(session, vmid).is_some() && socket.exists()
@@ -119,7 +119,7 @@ fn stop(session: &Session, vmid: u32, config: &VmConfig, skiplock: bool) -> Done
     if !skiplock {
         check_config_lock(config)?;
     }
-    tell_node(session, vmid, "stop")?;
+    notify_node(session, vmid, "stop")?;
     wait_until(session, || store::running_pid(session, vmid).is_none())
         .map_err(|()| Failure::died("VM quit/powerdown failed - got timeout"))?;
     // After the end of QEMU, Proxmox VE cleans up and applies the pending changes.
@@ -144,7 +144,7 @@ fn resume(session: &Session, vmid: u32, config: &VmConfig, skiplock: bool) -> Do
     monitor.command("cont", json!({})).map(|_| ())
 }
 
-fn tell_node(session: &Session, vmid: u32, word: &str) -> Done<()> {
+fn notify_node(session: &Session, vmid: u32, word: &str) -> Done<()> {
     let directory = session.path("var/lib/pve-sim/control");
     let name = format!("qm-{word}-{vmid}-{}", std::process::id());
     let temporary = directory.join(format!("{name}.tmp"));

@@ -13,7 +13,7 @@ use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
 use vm_autoscale::notify::Notifier;
 
-/// Sends one event for each of these VMs, prints `told VMID` after each, and then waits until it is killed.
+/// Sends one event for each of these VMs, prints `queued VMID` after each, and then waits until it is killed.
 pub(crate) fn run(spool: &Path, url: &str, vms: Range<u32>) -> Result<()> {
     set_pdeathsig(Signal::SIGKILL)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -24,7 +24,7 @@ pub(crate) fn run(spool: &Path, url: &str, vms: Range<u32>) -> Result<()> {
         let notifier = Notifier::start(&unlimited(url), spool, around());
         for id in vms {
             notifier.notify(&refused(id, "web", "no"));
-            println!("told {id}");
+            println!("queued {id}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         std::future::pending().await
