@@ -193,21 +193,15 @@ impl Stage {
     pub(super) fn apply(&mut self, change: Change, now: Moment) -> Done {
         if let Some(vm) = self.snapshot.vms.get_mut(&self.id) {
             vm.running_changes.clear();
-            match (change.lever, change.to) {
-                (Lever::Vcpus | Lever::Cores, Amount::Cpu(cores)) => {
-                    vm.cpu.vcpus = known(cores.ceil(), now)
-                }
-                (Lever::Cpulimit | Lever::Quota, Amount::Cpu(cores)) => {
+            match change.to {
+                Amount::Cpu(cores) if change.lever.limits_cpu_time() => {
                     vm.cpu.limit = known(Some(cores), now)
                 }
-                (Lever::Balloon, Amount::Memory(size)) => {
+                Amount::Cpu(cores) => vm.cpu.vcpus = known(cores.ceil(), now),
+                Amount::Memory(size) if change.lever.moves_balloon() => {
                     vm.memory.balloon.actual = known(size, now)
                 }
-                (Lever::Dimm | Lever::Limit, Amount::Memory(size)) => {
-                    vm.memory.ceiling = known(size, now)
-                }
-                // A lever moves its own resource only.
-                (_, Amount::Memory(_) | Amount::Cpu(_)) => {}
+                Amount::Memory(size) => vm.memory.ceiling = known(size, now),
             }
         }
         Done {
@@ -238,7 +232,9 @@ impl Stage {
             renew(&mut vm.memory.resident, now);
             match self.resource {
                 Resource::Cpu => {
-                    let throttled = matches!(self.lever, Some(Lever::Cpulimit | Lever::Quota))
+                    let throttled = self
+                        .lever
+                        .is_some_and(Lever::limits_cpu_time)
                         .then(|| Percent::from_fraction(meter.full_share()));
                     vm.cpu.usage = cpu_usage(meter.samples(), throttled, now);
                 }

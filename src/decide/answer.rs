@@ -1,7 +1,7 @@
 //! The size that a VM should have: the answer of its policy, and what applies to every policy.
 
 use crate::model::{
-    Hint, Lever, Limits, Moment, Outlook, PolicyKind, ProgramQuestion, Reason, Size, VmView,
+    Hint, Limits, Moment, Outlook, PolicyKind, ProgramQuestion, Reason, Size, VmView,
 };
 
 use super::engine::Evaluation;
@@ -77,7 +77,7 @@ impl Evaluation<'_> {
         }
 
         // The first growth ends auto-ballooning. From then on the minimum applies, which would cause a second growth.
-        let ends_ballooning = lever.lever == Lever::Balloon && is_moved_by_proxmox(vm);
+        let ends_ballooning = lever.lever.moves_balloon() && is_moved_by_proxmox(vm);
         if ends_ballooning && answer.wanted > lever.allocation {
             let limits = Limits::new(self.own(), &vm.owner_settings);
             answer.wanted = answer.wanted.max(range.top.min(limits.memory_min.into()));

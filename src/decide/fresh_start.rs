@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::model::{Cores, Lever, Mib, Moment, OwnerSettings, Reason, Size, VmView};
+use crate::model::{Moment, Reason, Size, VmView};
 
 use super::answer::PolicyAnswer;
 use super::engine::Evaluation;
@@ -27,7 +27,7 @@ impl Evaluation<'_> {
         };
         let started = self.now - uptime;
         let was_changed_before = last_change.is_some_and(|at| at < started);
-        let own = size(&vm.owner_settings, lever.lever).min(top);
+        let own = lever.lever.size_at_start(&vm.owner_settings).min(top);
         if uptime >= STARTS || !was_changed_before || own <= lever.allocation.max(answer.wanted) {
             return;
         }
@@ -38,22 +38,5 @@ impl Evaluation<'_> {
             by: "the VM's own configuration".to_owned(),
             why: "the VM was just started".to_owned(),
         };
-    }
-}
-
-/// The size with which the owner's configuration starts a guest.
-fn size(own: &OwnerSettings, lever: Lever) -> Size {
-    let vcpus = Cores::whole(own.vcpus.unwrap_or(own.max_vcpus));
-    match lever {
-        Lever::Vcpus => vcpus.into(),
-        Lever::Cpulimit => own.cpulimit.map_or(vcpus, |limit| limit.min(vcpus)).into(),
-        Lever::Balloon | Lever::Dimm => {
-            let balloon = own.balloon.filter(|balloon| *balloon > Mib::ZERO);
-            balloon.unwrap_or(own.memory).min(own.memory).into()
-        }
-        Lever::Limit => own.memory.into(),
-        Lever::Cores => (own.cores).map_or(Size::INFINITE, |cores| Cores::whole(cores).into()),
-        // Programs in a container do not see its quota.
-        Lever::Quota => Size::ZERO,
     }
 }

@@ -303,7 +303,7 @@ fn promised(vm: &VmView) -> Size {
         return container.growth_room.into();
     }
     let memory = &vm.memory;
-    let modules = remaining_changes(vm, |lever| lever == Lever::Dimm);
+    let modules = remaining_changes(vm, Lever::plugs_modules);
     let modules: Size = modules.map(|distance| distance.max(Size::ZERO)).sum();
     if memory.pinned || vm.unreadable.is_some() {
         return modules;
@@ -316,7 +316,7 @@ fn promised(vm: &VmView) -> Size {
     let balloons = vm
         .running_changes
         .iter()
-        .filter(|c| c.lever == Lever::Balloon);
+        .filter(|c| c.lever.moves_balloon());
     let to = balloons.map(|change| Size::from(change.to));
     let may_use = to.fold(will_have, Size::max);
     let occupies = Size::from(memory.resident.get().unwrap_or_default());

@@ -1,8 +1,6 @@
 //! The allowed range of an allocation: the limits of the admin and of QEMU, in whole steps of the lever.
 
-use crate::model::{
-    CurrentSettings, Lever, Limits, Mib, Reason, Resource, Size, VmSettings, VmView,
-};
+use crate::model::{CurrentSettings, Limits, Mib, Reason, Resource, Size, VmSettings, VmView};
 
 use super::levers::UsableLever;
 
@@ -22,17 +20,16 @@ pub(super) fn as_configured(
     vm: &VmView,
     lever: &UsableLever,
 ) -> Limits {
-    match (lever.lever, vm.owner_settings.cpulimit) {
+    if lever.lever.limits_cpu_time()
+        && let Some(quota) = vm.owner_settings.cpulimit
+    {
         // The agent only raises the CPU limit.
-        (Lever::Cpulimit | Lever::Quota, Some(quota)) => {
-            let least = own.cpu.min.map_or(quota, |_| limits.cpu_min.max(quota));
-            limits.cpu_min = least.min(limits.cpu_max);
-        }
-        (Lever::Balloon, _) if own.memory.min.is_none() && is_moved_by_proxmox(vm) => {
-            let has = Mib::from_f64(lever.stops.down(lever.allocation).0);
-            limits.memory_min = limits.memory_min.min(has);
-        }
-        _ => {}
+        let least = own.cpu.min.map_or(quota, |_| limits.cpu_min.max(quota));
+        limits.cpu_min = least.min(limits.cpu_max);
+    }
+    if lever.lever.moves_balloon() && own.memory.min.is_none() && is_moved_by_proxmox(vm) {
+        let has = Mib::from_f64(lever.stops.down(lever.allocation).0);
+        limits.memory_min = limits.memory_min.min(has);
     }
     limits
 }

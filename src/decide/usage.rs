@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::model::{
-    Amount, Cores, CpuUsage, Lever, Mib, Moment, Percent, Reading, Reason, Resource, Size, VmView,
+    Amount, Cores, CpuUsage, Mib, Moment, Percent, Reading, Reason, Resource, Size, VmView,
 };
 
 use super::gates;
@@ -191,11 +191,7 @@ const BUSY: f64 = 0.9;
 
 /// The reason for a VM in which one thread uses a whole vCPU while others are idle: more vCPUs do not help it.
 pub(super) fn one_busy_thread(vm: &VmView, lever: &UsableLever) -> Option<Reason> {
-    let usage = vm
-        .cpu
-        .usage
-        .value()
-        .filter(|_| lever.lever == Lever::Vcpus)?;
+    let usage = vm.cpu.usage.value().filter(|_| lever.lever.plugs_vcpus())?;
     let busiest = usage
         .busiest_vcpu
         .filter(|busiest| busiest.fraction() >= BUSY)?;

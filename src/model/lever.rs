@@ -1,8 +1,10 @@
 //! The levers: the ways to change the size of a running guest.
+//!
+//! No match here has a `_` arm, so the compiler asks for each property of a new lever.
 
 use serde::{Deserialize, Serialize};
 
-use super::{Cores, GuestKind, Resource};
+use super::{Cores, GuestKind, Mib, OwnerSettings, Resource, Size};
 
 /// The part of a VM's CPU limit for QEMU's own threads, which the limit also covers. Without it, a guest that uses its
 /// whole share slows its own disks and network down.
@@ -44,6 +46,67 @@ impl Lever {
         match self {
             Self::Vcpus | Self::Cpulimit | Self::Balloon | Self::Dimm => GuestKind::Qemu,
             Self::Quota | Self::Limit | Self::Cores => GuestKind::Lxc,
+        }
+    }
+
+    /// Whether the lever plugs and unplugs vCPUs, which do not help a single busy thread.
+    pub fn plugs_vcpus(self) -> bool {
+        match self {
+            Self::Vcpus => true,
+            Self::Cpulimit
+            | Self::Balloon
+            | Self::Dimm
+            | Self::Quota
+            | Self::Limit
+            | Self::Cores => false,
+        }
+    }
+
+    /// Whether the lever limits the CPU time of the guest and leaves the number of its CPUs unchanged.
+    pub fn limits_cpu_time(self) -> bool {
+        match self {
+            Self::Cpulimit | Self::Quota => true,
+            Self::Vcpus | Self::Balloon | Self::Dimm | Self::Limit | Self::Cores => false,
+        }
+    }
+
+    /// Whether the lever moves the balloon, which the auto-ballooning of Proxmox VE also moves.
+    pub fn moves_balloon(self) -> bool {
+        match self {
+            Self::Balloon => true,
+            Self::Vcpus | Self::Cpulimit | Self::Dimm | Self::Quota | Self::Limit | Self::Cores => {
+                false
+            }
+        }
+    }
+
+    /// Whether the lever plugs and unplugs memory modules.
+    pub fn plugs_modules(self) -> bool {
+        match self {
+            Self::Dimm => true,
+            Self::Vcpus
+            | Self::Cpulimit
+            | Self::Balloon
+            | Self::Quota
+            | Self::Limit
+            | Self::Cores => false,
+        }
+    }
+
+    /// The size that the programs of a guest find if it starts with the owner's configuration `own`.
+    pub fn size_at_start(self, own: &OwnerSettings) -> Size {
+        let vcpus = Cores::whole(own.vcpus.unwrap_or(own.max_vcpus));
+        match self {
+            Self::Vcpus => vcpus.into(),
+            Self::Cpulimit => own.cpulimit.map_or(vcpus, |limit| limit.min(vcpus)).into(),
+            Self::Balloon | Self::Dimm => {
+                let balloon = own.balloon.filter(|balloon| *balloon > Mib::ZERO);
+                balloon.unwrap_or(own.memory).min(own.memory).into()
+            }
+            Self::Limit => own.memory.into(),
+            Self::Cores => (own.cores).map_or(Size::INFINITE, |cores| Cores::whole(cores).into()),
+            // Programs in a container do not see its quota.
+            Self::Quota => Size::ZERO,
         }
     }
 }

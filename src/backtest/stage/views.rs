@@ -45,7 +45,7 @@ pub(super) fn cpu(resource: Resource, lever: Option<Lever>, grid: Grid, start: f
         Resource::Cpu => (Cores::from_f64(grid.top()), Cores::from_f64(start)),
         Resource::Memory => (Cores::whole(1), Cores::whole(1)),
     };
-    let by_quota = matches!(lever, Some(Lever::Cpulimit | Lever::Quota));
+    let by_quota = lever.is_some_and(Lever::limits_cpu_time);
     let vcpus = if by_quota { top } else { start };
     let now = Moment::default();
     CpuView {
@@ -69,7 +69,8 @@ pub(super) fn memory(
         Resource::Memory => (Mib::from_f64(grid.top()), Mib::from_f64(start)),
     };
     let now = Moment::default();
-    let by_modules = matches!(lever, Some(Lever::Dimm | Lever::Limit));
+    let by_modules =
+        lever.is_some_and(|lever| lever.resource() == Resource::Memory && !lever.moves_balloon());
     let actual = if by_modules {
         Reading::unknown("the VM has no balloon")
     } else {
