@@ -346,7 +346,8 @@ pub(super) fn inspect(
     }
     if let (Some(options), Ok(swap)) = (&config.container, NodeMemory::swap(&layout.proc())) {
         let why = keeps_memory(vm, options, swap);
-        disagreements.extend(why.map(|why| format!("nothing is taken of its memory: {why}")));
+        disagreements
+            .extend(why.map(|why| format!("the agent takes no memory from the container: {why}")));
     }
     can.disagreements = disagreements;
     Ok(Some(Inspection {

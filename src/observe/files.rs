@@ -163,7 +163,7 @@ impl Files {
                     owner: owner.clone(),
                     kind: config.kind(),
                     config: Err(format!(
-                        "its entry in /etc/pve/.vmlist cannot be read: {why}"
+                        "the guest's entry in /etc/pve/.vmlist cannot be read: {why}"
                     )),
                     last: Some(Arc::clone(config)),
                 };
@@ -198,7 +198,7 @@ impl Files {
             }
             // The guest moved or was deleted after the list was read. The next list will contain that.
             Ok(None) => Err(format!(
-                "its configuration is not under node {owner} any more"
+                "the guest's configuration is not under node {owner} any more"
             )),
             Err(e) => Err(e.to_string()),
         }

@@ -139,7 +139,7 @@ fn own_cache(stats: &GuestStats) -> Option<String> {
         total >= Mib::gib(2) && used.0 * 10 >= total.0 * 6 && cached.0 * 50 <= total.0;
     has_own_cache.then(|| {
         format!(
-            "its guest uses {used} of {total} and has almost no page cache. If it runs ZFS or a database, their \
+            "the guest uses {used} of {total} and has almost no page cache. If it runs ZFS or a database, their \
              cache counts as need; limit it in the guest (zfs_arc_max, the buffer size of the database)"
         )
     })

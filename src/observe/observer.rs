@@ -237,7 +237,11 @@ impl Observer {
             let mut view = match own.get(vm) {
                 Some(config) if config.container.is_some() => match containers.remove(vm) {
                     Some(ContainerReading::View(view)) => *view,
-                    _ => unknown_power(*vm, listed, "its control group does not answer".to_owned()),
+                    _ => unknown_power(
+                        *vm,
+                        listed,
+                        "the guest's control group does not answer".to_owned(),
+                    ),
                 },
                 Some(config) => {
                     let subject = Subject {
@@ -305,7 +309,8 @@ impl Observer {
         subject: Subject<'_>,
         numbers: Option<&Numbers>,
     ) -> Result<VmView, String> {
-        let numbers = numbers.ok_or("its files under /proc and /sys/fs/cgroup do not answer")?;
+        let numbers =
+            numbers.ok_or("the VM's files under /proc and /sys/fs/cgroup do not answer")?;
         let process = numbers.process.as_ref().map_err(String::clone)?;
         let watched = self.watched.entry(subject.vm).or_default();
         Ok(watched.view(point, node, subject, &numbers.cpu, process.as_ref()))

@@ -204,7 +204,7 @@ impl Watched {
             (stamp, is_past.then(|| point.own - point.now.since(stamp)))
         }));
         stamp_time.ok_or_else(|| {
-            "its guest's statistics are from the future: the node's clock was set back".to_owned()
+            "the guest's statistics are from the future: the node's clock was set back".to_owned()
         })
     }
 
