@@ -199,8 +199,10 @@ impl Executor {
             ran,
             was_written,
         } = made;
+        // Read back: first the value of the lever, then whether the guest uses it.
         let seen = settle(actuator, change).await;
         let guest = await_guest(actuator, change, &seen, &before).await;
+        // Proxmox VE can store the option as pending, and an admin can overwrite it meanwhile.
         let option = actuator.option(change.lever);
         let after = self.config(change.vm).await.ok();
         let pending = after.as_ref().is_some_and(|after| {
@@ -211,6 +213,7 @@ impl Executor {
         if was_written && !is_written && !took_effect {
             return (Outcome::Skipped(EDITED.to_owned()), seen);
         }
+        // A value that stays pending would take effect at the next start, so it is reverted.
         let mut outcome = judge(change, &ran, &seen, &guest, pending);
         if pending {
             self.revert(actuator, change, option, &mut outcome).await;

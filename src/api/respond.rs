@@ -305,6 +305,7 @@ impl Shared {
         by: Actor,
         key: Option<RequestKey>,
     ) -> Result<Answered, Problem> {
+        // The limit on commands and the bounded queue protect the daemon's loop from a flood.
         self.allowances.count_command(&by, command.vm())?;
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (reply, outcome) = oneshot::channel();
@@ -318,6 +319,7 @@ impl Shared {
         self.commands.try_send(request).map_err(|_| {
             unavailable("the agent is stopping or not responding, and accepts no commands")
         })?;
+        // A command that takes longer continues in the daemon; the caller gets its id.
         match timeout(OUTCOME_WITHIN, outcome).await {
             Ok(Ok(Ok(Answer::Waiting(waiting)))) => accepted(&waiting),
             Ok(Ok(Ok(answer))) => data(&answer),

@@ -31,6 +31,7 @@ pub(crate) fn trace(
     max_memory: Option<Mib>,
 ) -> Option<Trace> {
     let step = step(points);
+    // Both series get the same times, so a point needs every value that the trace uses.
     let known = points.iter().filter_map(|point| {
         let memory = if max_memory.is_some() {
             point.memory?
@@ -42,6 +43,7 @@ pub(crate) fn trace(
     let (cpu, memory): (Vec<_>, Vec<_>) = known
         .map(|(at, cpu, memory)| ((at, cpu), (at, memory)))
         .unzip();
+    // A value is valid for one step only, so a gap in the record does not count as demand.
     let memory = match max_memory {
         Some(_) => Some(Demand::new(&memory, step)?.known_for(step)),
         None => None,

@@ -251,6 +251,7 @@ fn usable(
     format: OutputFormat,
     out: &mut dyn Write,
 ) -> Result<CheckResult, CheckError> {
+    // The schedule makes the settings of a VM depend on the time.
     let zone = &loaded.settings.zone;
     let asked = args.at.and_then(|time| zone.moment(time));
     let at = asked.unwrap_or_else(Moment::now);
@@ -262,6 +263,7 @@ fn usable(
             (vm.settings, vm.windows)
         }
     };
+    // One report is the source of both the text and the JSON output.
     let result = match loaded.warnings.is_empty() {
         true => CheckResult::Valid,
         false => CheckResult::Warnings,

@@ -314,6 +314,7 @@ async fn examine(
 ) -> VmFindings {
     let fallback = crate::model::VmSettings::default();
     let mut faults = Vec::new();
+    // A VM with unusable settings is still examined, with the built-in ones.
     let text = pmxcfs::read_vm_config(layout, node, vm).ok().flatten();
     let config = text.map(|text| VmConfig::parse(&text)).unwrap_or_default();
     let own = settings.after_opt_in(&datacenter.candidate(vm, &config));
@@ -321,6 +322,7 @@ async fn examine(
         faults.push(why);
         &fallback
     });
+    // A failed inspection is a finding about this VM and does not end the command.
     let fails_over = cluster::may_fail_over(&Mounted::new(layout.clone()), vm);
     let (found, attention) = match inspect(layout, node, vm, own, fails_over).await {
         Ok(found) => {

@@ -19,6 +19,7 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
     let (state, now, id) = (read_state(layout)?, Moment::now(), args.vm);
+    // The state of an agent that has stopped deciding can lack a managed VM, so that case gets a warning.
     let Some(vm) = state.vm(id) else {
         let kind = etc_pve::kind(layout, id);
         let mut why = format!(
@@ -34,6 +35,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         return Err(Failure::attention(why));
     };
     warn_if_standstill(&state, format);
+    // The explanation is useful without the history too.
     let changes = changes_of(layout, vm);
     if let Err(e) = &changes {
         print_stderr(format_args!("the history cannot be read: {e}"));
@@ -43,6 +45,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     let shown = show(format, &explanation, || {
         text(&state, vm, changes.unwrap_or_default(), now)
     });
+    // Scripts learn from the exit code whether an admin should look at the VM.
     let needs_attention = standstill(&state, now).is_some()
         || is_at_limit(vm)
         || state.problems.iter().any(|p| p.vm == Some(id));

@@ -48,6 +48,7 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
     let settings = read_active_settings(layout)?;
     let now = Moment::now();
+    // The default period is the current month in the configured time zone.
     let today = settings
         .zone
         .date(now)
@@ -59,6 +60,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     };
     let reader = Reader::open(&layout.data_dir().join(LEDGER_FILE))?;
     let ledger = reader.ledger(node_name(layout)?, &settings, period, args.vm, now)?;
+    // A deleted VM can still have lines. Without lines, an unknown number is probably a typing error.
     let unknown = |vm| etc_pve::no_such_vm(layout, vm);
     if ledger.lines.is_empty()
         && !args.any_vmid
@@ -70,6 +72,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         let currency = ledger.currency.as_deref();
         return Ok(print(&ledger_csv(&ledger.lines, currency)));
     }
+    // The hints of the period show who asked for a larger size.
     let mut events = match args.vm {
         Some(vm) => history::vm_events(&layout.data_dir(), vm, is_hint, usize::MAX)?,
         None => Vec::new(),

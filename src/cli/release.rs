@@ -52,6 +52,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
 fn release_all(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
     let node = crate::pve::node_name(layout)?;
     let mut exits = Vec::new();
+    // The owner of a VM releases it, so a VM of another node needs an order.
     for (vm, owner) in offline::managed_or_changed(layout)? {
         if owner == node {
             exits.push(Exit::from(release(vm, args.offline, layout, format)));
@@ -59,6 +60,7 @@ fn release_all(args: &Args, layout: &Layout, format: OutputFormat) -> CommandRes
             exits.push(Exit::from(order(vm, args.offline, layout)));
         }
     }
+    // The restored sizes together can exceed the memory of the node.
     if !exits.is_empty() {
         let layout = layout.clone();
         match etc_pve::with_deadline(move || overfull(&layout, &node)) {
@@ -69,6 +71,7 @@ fn release_all(args: &Args, layout: &Layout, format: OutputFormat) -> CommandRes
             )),
         }
     }
+    // Without any exit code, there was no VM to release.
     let worst = [Exit::Failed, Exit::Attention, Exit::Done];
     if let Some(exit) = worst.into_iter().find(|exit| exits.contains(exit)) {
         return Ok(exit);

@@ -25,6 +25,7 @@ pub(super) fn day(files: &impl SharedFiles, vms: &VmList, now: Moment) -> Result
         let agent = node.agent.as_ref();
         node.online && agent.is_some_and(|agent| agent.running && agent.is_recent(now))
     };
+    // Collect the findings of all nodes and VMs, each with the name of its subject.
     let mut attention = Vec::new();
     for NodeOverview {
         node,
@@ -44,6 +45,7 @@ pub(super) fn day(files: &impl SharedFiles, vms: &VmList, now: Moment) -> Result
         let kind = kind.unwrap_or_default();
         attention.extend(of_vm.iter().map(|what| format!("{kind} {vmid}: {what}")));
     }
+    // The summary counts all findings, but lists only the first ones.
     let faults = attention.len();
     attention.truncate(FAULTS);
     let changes = seen.vms.iter().map(|vm| changes(files, vm.vmid, now));

@@ -225,6 +225,7 @@ impl Member {
         if let Some(state) = view.ha.blocking_state(vm) {
             return Some(Hold::Ha { state });
         }
+        // The shared data are verified at intervals, and only with quorum.
         let is_fresh = |read: Duration| clock.at.saturating_sub(read) < VERIFY_EVERY;
         if quorate && !self.read_at(vm).is_some_and(is_fresh) {
             match self.adopt(files, vm, clock, view) {
@@ -237,6 +238,7 @@ impl Member {
                 }
             }
         }
+        // A change needs shared data that were read and that contain the previous change.
         let Some(own) = self.own.get_mut(&vm).filter(|own| own.read.is_some()) else {
             return Some(Hold::HandOver {
                 why: "the guest's shared data were not read yet".to_owned(),

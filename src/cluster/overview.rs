@@ -84,6 +84,7 @@ impl Overview {
 fn vm_overview(files: &impl SharedFiles, list: &VmList, vm: VmId) -> Option<VmOverview> {
     let node = list.get(vm).map(|guest| guest.node.clone());
     let mut attention = Vec::new();
+    // Unreadable data are a finding; the VM stays in the overview.
     let facts = match VmFacts::read(files, vm) {
         Ok(facts) => Some(facts?),
         Err(why) => {
@@ -91,6 +92,7 @@ fn vm_overview(files: &impl SharedFiles, list: &VmList, vm: VmId) -> Option<VmOv
             None
         }
     };
+    // The node in the list of Proxmox VE should be the owner in the shared data.
     let owner = facts.as_ref().map(|facts| facts.owner.clone());
     match (&node, &owner) {
         (None, _) if list.has(vm) => {

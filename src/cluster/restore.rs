@@ -207,6 +207,7 @@ pub fn container_steps(
 ) -> (Vec<Step>, Vec<String>) {
     let (mut steps, mut warnings) = (Vec::new(), Vec::new());
     let set = |option: &str, value: String| Step::Set(vec![(option.to_owned(), value)]);
+    // A memory limit below the need would make the kernel kill programs.
     let has = limit.unwrap_or(config.memory);
     if config.memory != baseline.memory || has != baseline.memory {
         match floor.filter(|floor| baseline.memory < has.min(*floor)) {
@@ -218,6 +219,7 @@ pub fn container_steps(
             None => steps.push(set("memory", baseline.memory.0.to_string())),
         }
     }
+    // The CPU options are restored whatever the need is. An option that the owner had not set is deleted.
     for option in [SizeOption::Cpulimit, SizeOption::Cores] {
         let was = baseline.get(option);
         if config.owner_settings().get(option) != was {

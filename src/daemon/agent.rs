@@ -106,6 +106,7 @@ impl Agent {
         let keeps = !options.dry_run;
         let config = Configuration::open(&layout, keeps).await?;
         let node = name_of_node(&layout).await?;
+        // Load what an earlier process stored, so that cool-downs and releases survive a restart.
         let failures = FailureLog::default();
         let log = failures.clone();
         let read = move |layout: &Layout| {
@@ -115,25 +116,21 @@ impl Agent {
         };
         let ((store, learned), last, releases) =
             from_disk(&layout.data_dir(), &layout, read).await?;
+        // A `qm` of an earlier process can still run; its VM is held until it ends.
         let qm = Qm::new(&layout, CommandLimits::default());
         let still_running = qm.still_running();
         if keeps {
             qm.clean_up();
         }
         let users = Users::new(&layout, &node);
-        let spent_on_other_nodes = SpentOnOtherNodes::new(&layout, &node);
+        let spent = SpentOnOtherNodes::new(&layout, &node);
         Ok(Self {
             observer: Observer::new(layout.clone(), node.clone()),
             executor: Executor::new(layout.clone(), node.clone(), qm),
             changes: Changes::default(),
             last,
             watch: Watch::default(),
-            cluster: ClusterWorker::new(
-                &layout,
-                &node,
-                users.clone(),
-                spent_on_other_nodes.clone(),
-            ),
+            cluster: ClusterWorker::new(&layout, &node, users.clone(), spent.clone()),
             outlets: Outlets::new(&layout, options.dry_run, &failures),
             samples: None,
             pve_silence: None,
@@ -145,7 +142,7 @@ impl Agent {
             ticks: TickMeter::default(),
             failures,
             users,
-            spent_on_other_nodes,
+            spent_on_other_nodes: spent,
             spent_here: Vec::new(),
             server: None,
             certificates: None,

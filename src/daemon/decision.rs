@@ -126,6 +126,7 @@ impl Agent {
             self.record_event(Some(vm), EventKind::TakenOver { what });
         }
         for vm in view.replaced {
+            // The last changes belong to the earlier VM.
             self.last.retain(|(of, _), _| *of != vm);
             let kind = self.observer.vm_ref(vm).kind;
             let text = "this is not the VM that had this number before; the shared data of the earlier VM were removed";
@@ -140,6 +141,7 @@ impl Agent {
         if let Some(day) = view.day {
             self.record_event(None, EventKind::Daily(day));
         }
+        // `None` is passed on too, because it ends the problem.
         let why = |why| format!("/etc/pve/vm-autoscale cannot be kept up to date: {why}");
         let why = view.problem.map(why);
         if let Some(why) = &why {

@@ -37,6 +37,7 @@ pub(super) async fn begin(
         &reason,
         scope == PauseScope::Cluster,
     );
+    // The write can hang, so it runs on a thread that may block.
     let write = move || {
         let files = Mounted::new(layout.clone());
         match scope {
@@ -48,6 +49,7 @@ pub(super) async fn begin(
                 pause::pause_node(&path, &order).map_err(|e| format!("{}: {e}", path.display()))?;
             }
         }
+        // Only a pause that can be read back is confirmed.
         active_pause(&layout, scope)?.ok_or_else(|| "another command ended the pause".to_owned())
     };
     let paused = blocking(turn(scope), write).await;

@@ -134,6 +134,7 @@ impl Agent {
         for event in self.watch.events(snapshot, plan, &self.config.settings) {
             self.outlets.dispatch_event(&event);
         }
+        // A dry run only logs the changes; it writes no samples and no state.
         if self.options.dry_run {
             for change in &plan.changes {
                 tracing::info!(
@@ -149,6 +150,7 @@ impl Agent {
         self.record_samples(snapshot, plan);
         let state = self.state_after(snapshot, plan);
         self.shown.replace(state);
+        // Forget deleted VMs, but only if /etc/pve has answered: otherwise the list of guests can be outdated.
         if snapshot.cluster.quorate.value().is_some() {
             let observer = &self.observer;
             self.last.retain(|(vm, _), _| observer.exists(*vm));
@@ -159,6 +161,7 @@ impl Agent {
             self.store
                 .write_due(&mut self.learned, |vm| observer.exists(vm));
         }
+        // The heartbeat stops without this report.
         self.outlets.healthy();
     }
 

@@ -176,6 +176,7 @@ fn follow(
             };
             let new: Vec<Hint> = at_least.into_iter().map(hint).collect();
 
+            // Replaced hints are removed first, so that they do not count against the maximum.
             hints.retain(|old| !new.iter().any(|new| new.replaces(old)));
             hints.extend(new);
             if hints.len() > HINTS {
@@ -194,11 +195,13 @@ fn follow(
         Command::Limit {
             cpu, memory, until, ..
         } => {
+            // A resource that the command does not name keeps its limit.
             limits.cpu = cpu.map(|cpu| limit(cpu, until, by)).or(limits.cpu.take());
             let memory = memory.map(|memory| limit(memory, until, by));
             limits.memory = memory.or(limits.memory.take());
         }
         Command::Unlimit { resource, .. } => {
+            // A command without a resource removes both limits.
             limits.cpu.take_if(|_| resource != Some(Resource::Memory));
             limits.memory.take_if(|_| resource != Some(Resource::Cpu));
         }

@@ -43,6 +43,7 @@ pub(super) fn most<'a>(
             return Err(Reason::Unmeasured { why });
         }
     };
+    // After a failover the VM needs both resources on the same node.
     let rest = match resource {
         Resource::Cpu => Resource::Memory,
         Resource::Memory => Resource::Cpu,

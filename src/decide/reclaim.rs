@@ -42,6 +42,7 @@ fn give_way(calm: &mut [&mut Proposal], request: &Request, shortage: &mut Shorta
     if wanted < request.grain {
         return;
     }
+    // No VM shrinks unless the result is enough for at least one step of the request.
     let hysteresis = if request.urgent {
         Size::ZERO
     } else {
@@ -51,6 +52,7 @@ fn give_way(calm: &mut [&mut Proposal], request: &Request, shortage: &mut Shorta
     if shortage.available + all < request.grain + hysteresis {
         return;
     }
+    // VMs with the lowest priority give first; among those, the VM that can spare the most.
     calm.sort_by(|one, other| {
         let most_first = other
             .reclaimable_amount()
@@ -65,6 +67,7 @@ fn give_way(calm: &mut [&mut Proposal], request: &Request, shortage: &mut Shorta
         }
         shortage.available += take(proposal, left);
     }
+    // The next request must not count on the same room.
     shortage.available -= wanted.min(shortage.available.max(Size::ZERO));
     shortage.most -= wanted;
 }

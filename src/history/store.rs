@@ -199,6 +199,7 @@ fn add_minute(
     let mut put =
         tx.prepare("REPLACE INTO minute VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11)")?;
     for (guest, new) in &batch.rows {
+        // The cache saves a query for each guest and minute.
         let id = match guests.get(&guest.vmid) {
             Some((known, id)) if known == guest => *id,
             _ => {
@@ -207,6 +208,7 @@ fn add_minute(
                 id
             }
         };
+        // `REPLACE` would lose the seconds that this minute has already.
         let before = find.query_row([batch.t, id], row).optional()?;
         let Row {
             cpu,

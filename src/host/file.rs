@@ -181,6 +181,7 @@ pub fn read_lines(
     };
     let _read = OpenRead::begin(path);
     let file = File::open(path).map_err(io_error)?;
+    // One byte more than the limit distinguishes a file that is too large from one that just fits.
     let mut lines = BufReader::new(file.take(LIST_MAX + 1));
     let (mut line, mut read) = (Vec::new(), 0);
     loop {

@@ -210,6 +210,7 @@ fn gotify(mut section: Section<'_>, options: &Options, converter: &mut Converter
 }
 
 fn mail(mut section: Section<'_>, options: &Options, converter: &mut Converter) {
+    // Read all keys first, so that `finish` does not report those of a disabled channel as unknown.
     let to = section.list::<Words>("email_recipient");
     let server = section.value::<Words>("smtp_server");
     let port = section.value::<Number>("smtp_port");
@@ -230,11 +231,13 @@ fn mail(mut section: Section<'_>, options: &Options, converter: &mut Converter) 
         channel.text("server", Some(&server));
         channel.add("tls", "starttls", from(&server), None);
         channel.port(port.as_ref(), "default of alerts.smtp_port");
+        // A login is converted only if it has a password.
         let password = password.filter(|password| !password.value.0.is_empty());
         if password.is_some() {
             channel.text("username", user.as_ref());
             channel.secret("password", password.as_ref());
         }
+        // The predecessor has no key for the sender: it uses the user name.
         let recipient = to.as_ref().and_then(|to| to.value.first());
         let sender = user.filter(|user| user.value.0.contains('@'));
         match (&sender, recipient) {

@@ -71,9 +71,11 @@ impl Heartbeat {
             let Some(shared) = shared.upgrade() else {
                 return;
             };
+            // The missing call is what shows the receiver that the ticks have stopped.
             if !shared.healthy.swap(false, Ordering::Relaxed) {
                 continue;
             }
+            // A successful call ends the outage.
             let Some(why) = self.call(&shared.context).await.why().map(str::to_owned) else {
                 if let Some(after) = outage.worked(now) {
                     let (what, why) = (what.clone(), None);
@@ -82,6 +84,7 @@ impl Heartbeat {
                 (failures, failing_since) = (0, None);
                 continue;
             };
+            // A single failed call is not reported.
             failures = failures.saturating_add(1);
             let since = *failing_since.get_or_insert(now);
             if failures >= REPORTED_AFTER && outage.failed(since, now) {

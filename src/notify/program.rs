@@ -26,6 +26,7 @@ pub(super) async fn feed(
         said if said.is_empty() => String::new(),
         said => format!(": {said}"),
     };
+    // The way in which the program ended decides whether the message is sent again.
     Err(match finished.ended {
         Ended::Exited(0) => return Ok(()),
         Ended::Exited(TEMPORARY) => Answer::retry(

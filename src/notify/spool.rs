@@ -43,6 +43,7 @@ impl Spool {
     pub(super) fn open(dir: &Path, channel: &str) -> (Self, Saved) {
         let path = dir.join(format!("{channel}.jsonl"));
         let mut size = 0;
+        // A missing file is normal: no event was waiting.
         let (saved, damaged) = match host::file::read_own(&path) {
             Ok(bytes) => {
                 size = bytes.len() as u64;
@@ -55,6 +56,7 @@ impl Spool {
                 (Saved::default(), true)
             }
         };
+        // The damaged file is kept for the admin; the next write would replace it.
         if damaged {
             match host::set_aside(&path) {
                 Ok(aside) => tracing::warn!(

@@ -58,6 +58,7 @@ pub(super) fn render(
     makes: TemplateFormat,
     values: Value,
 ) -> Result<String, TemplateError> {
+    // The template comes from the admin: a misspelt name is an error, and the fuel ends a long loop.
     let mut environment = Environment::new();
     environment.set_auto_escape_callback(|name| match name.rsplit('.').next() {
         Some("html") => AutoEscape::Html,
@@ -69,6 +70,7 @@ pub(super) fn render(
     let text = environment
         .render_named_str(makes.name(), source, values)
         .map_err(|error| TemplateError(explain(&error)))?;
+    // Check the result here, where the error can name the template as its cause.
     if text.len() > LONGEST {
         return Err(TemplateError(
             "produces more than 256 KiB of text".to_owned(),

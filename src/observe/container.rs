@@ -329,12 +329,14 @@ pub(super) fn inspect(
             "the configuration of CT {vm} is not readable: {problem}"
         ));
     }
+    // The ranges of the levers depend on the container's control group and on the size of the node.
     let group = ContainerCgroup::new(layout, vm);
     let power = container_power(layout, vm, &group);
     let total = NodeMemory::read(&layout.proc()).map_or(Mib::ZERO, |memory| memory.total);
     let cpus = CpuTimes::read(&layout.proc()).map_or(1, |times| times.cpus().floor());
     let mut can = Capabilities::none(NO_SUCH_LEVER);
     can.container = container_capabilities(&config, group.cpus().ok(), (cpus, total));
+    // Collect the obstacles for the admin. An unknown power state blocks all levers and replaces their obstacles.
     let obstacles = can.container.iter();
     let obstacles =
         obstacles.filter_map(|(lever, can)| Some(format!("{lever}: {}", can.obstacle()?)));

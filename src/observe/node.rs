@@ -39,11 +39,13 @@ impl Node {
         now: Moment,
         unselected: Reading<Unselected>,
     ) -> HostView {
+        // CPU and memory are read independently, so a failure of one leaves the other known.
         let times = CpuTimes::read(&layout.proc()).map_err(|e| e.to_string());
         let cpus = match &times {
             Ok(times) => self.capacity(layout, times.cpus()),
             Err(_) => Cores::ZERO,
         };
+        // The kernel's counters give a share of the node; the decision needs cores.
         let cpu_used = match times.and_then(|times| self.used(at, times)) {
             Ok(share) => {
                 let used = Cores::from_f64(share * cpus.as_f64());

@@ -14,6 +14,7 @@ pub fn unreadable_items(
     examined: impl Fn(VmId) -> bool,
 ) -> Vec<String> {
     let mut all = Vec::new();
+    // Guests: entries of the list, and configurations on this node.
     match VmList::read(layout) {
         Ok(list) => {
             let left_out = |(key, why): (&String, &String)| {
@@ -26,6 +27,7 @@ pub fn unreadable_items(
         }
         Err(e) => all.push(e.to_string()),
     }
+    // Other nodes of the cluster.
     match Members::read(layout) {
         Ok(members) => {
             let left_out = |(key, why): (&String, &String)| {
@@ -37,6 +39,7 @@ pub fn unreadable_items(
         }
         Err(e) => all.push(e.to_string()),
     }
+    // Values of this node for which the agent uses a cautious substitute.
     if let Err(e) = ladder::host_address_bits(layout) {
         all.push(format!(
             "the address bits of the node's CPUs are unknown, so 36 bits are assumed, which limits memory modules to 32 GiB: {e}"

@@ -233,6 +233,7 @@ impl Watched {
             *self = Self::default();
             return view;
         };
+        // The measurements of an earlier QEMU process do not apply to a new one.
         if self.pid.replace(process.pid) != Some(process.pid) {
             *self = Self {
                 pid: self.pid,

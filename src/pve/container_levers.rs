@@ -33,6 +33,7 @@ pub fn container_capabilities(
         most,
         shrinks: true,
     };
+    // A raw `lxc.cgroup2` line competes with the option of Proxmox VE, so it blocks the lever.
     let unless_raw = |names: &[&str], can: Capability| {
         let raw = config.container.as_ref().and_then(|c| c.raw_line(names));
         raw.map_or(can, |line| {
@@ -41,6 +42,7 @@ pub fn container_capabilities(
             ))
         })
     };
+    // A quota above the CPUs of the container would have no effect.
     let quota = moves(
         Amount::Cpu(Cores::milli(100)),
         Amount::vcpus(cpus.unwrap_or(host_cpus)),

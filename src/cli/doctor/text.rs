@@ -6,6 +6,7 @@ use crate::model::NodeName;
 /// The findings about the node, then those about each VM, and their sum.
 pub(super) fn text(report: &Report, node: &NodeName) -> String {
     let mut text = String::new();
+    // The node comes first; it has a heading only if it has checks.
     if !report.node.is_empty() {
         text += &format!("Node {node}\n");
     }
@@ -23,6 +24,7 @@ pub(super) fn text(report: &Report, node: &NodeName) -> String {
         text += "\nWhat Proxmox VE can change live. The agent stays within the limits of each VM: vm-autoscale explain VMID\n";
     }
 
+    // Each VM gets one block: its levers, then its findings.
     for vm in &report.vms {
         text += &format!("\n{} {}", vm.kind, vm.vmid);
         text += &match vm.name.as_str() {
@@ -48,6 +50,7 @@ pub(super) fn text(report: &Report, node: &NodeName) -> String {
         }
     }
 
+    // A report without VMs says how to get one.
     if report.vms.is_empty() {
         text += "\nNo VM of this node is managed. Opt one in: vm-autoscale manage VMID\n";
     }

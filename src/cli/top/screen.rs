@@ -33,6 +33,7 @@ const HELP: &str = "Keys
 
 /// Draws everything. Returns the part of the explanation that is on the screen.
 pub(super) fn draw(top: &Top, now: Moment, area: Rect, buffer: &mut Buffer) -> Page {
+    // The heights of the notices and of the explanation decide how much space the list gets.
     let notices = notices(top, now);
     let explanation = explanation(top, now, area.width);
     let lines = explanation
@@ -52,6 +53,7 @@ pub(super) fn draw(top: &Top, now: Moment, area: Rect, buffer: &mut Buffer) -> P
     for (notice, line) in notices.iter().zip(warnings.rows()) {
         put(notice, Style::new().fg(Color::Yellow), line, buffer);
     }
+    // The help takes the place of the list.
     if top.help {
         Paragraph::new(HELP).render(list, buffer);
     } else {

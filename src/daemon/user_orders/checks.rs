@@ -53,6 +53,7 @@ pub(super) fn check_hint(
     lasts: Duration,
     state: Option<&State>,
 ) -> Result<(), Problem> {
+    // These checks need no state, so they also work before the first tick.
     if at_least.value() <= 0.0 {
         let why = "a hint needs a size above 0";
         return refused(ProblemCode::BadRequest, why.to_owned());
@@ -61,6 +62,7 @@ pub(super) fn check_hint(
         let why = format!("a hint lasts up to {} h", LONGEST_HINT.as_secs() / 3600);
         return refused(ProblemCode::BadRequest, why);
     }
+    // A hint that the VM cannot follow is refused, so that the user learns it at once.
     let known = managed(vm, state)?;
     let kind = known.kind;
     let resource = match at_least.resource() {
@@ -109,6 +111,7 @@ fn check<T: Copy + Ord + Into<Amount>>(
 ) -> Result<(), Problem> {
     let key = resource.key();
     let (min, max) = (asked.min, asked.max);
+    // The request must be consistent in itself.
     match min.zip(max) {
         Some((min, max)) if min > max => {
             let (min, max): (Amount, Amount) = (min.into(), max.into());
@@ -121,6 +124,7 @@ fn check<T: Copy + Ord + Into<Amount>>(
         }
         _ => {}
     }
+    // Each requested limit must lie in the range that the administrator allows.
     for (word, size, range) in [("min", min, allowed.min), ("max", max, allowed.max)] {
         let Some(size) = size else { continue };
         let Some(Span { least, most }) = range else {

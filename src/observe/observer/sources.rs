@@ -154,6 +154,7 @@ impl Observer {
         needed: Needed,
     ) -> (Reading<bool>, Reading<Vec<OtherNode>>) {
         let read = move |files: &mut Files| files.read_listing(needed);
+        // The wait is short if an earlier answer can take the place of this one.
         let last = self.valid_answer();
         let limit = last.as_ref().map_or(FIRST_LIMIT, |_| FILES_LIMIT);
         let Some(listing) = self.files.read(limit, read).await else {
@@ -164,6 +165,7 @@ impl Observer {
             self.failures.push((Boundary::EtcPve, why.clone()));
             return (Reading::Unknown(why.clone()), Reading::Unknown(why));
         };
+        // Without a readable list, the previous guests stay listed and the quorum counts as unknown.
         let (quorate, others) = match listing.vms {
             Err(why) => (Err(why), listing.others),
             Ok(vms) => {

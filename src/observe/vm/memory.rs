@@ -68,6 +68,7 @@ impl Watched {
         config: &VmConfig,
         memory: &mut MemoryView,
     ) {
+        // The control group shows the occupied memory even if QEMU's monitor does not answer.
         memory.resident = match &slow.memory {
             Ok(memory) => Reading::known(
                 memory.occupied(config),
@@ -85,6 +86,7 @@ impl Watched {
                 return;
             }
         };
+        // Each answer of the monitor can fail alone.
         let known = |answer: Result<Mib, String>| match answer {
             Ok(size) => Reading::known(size, at, Source::Qemu),
             Err(why) => Reading::Unknown(why),
@@ -99,6 +101,7 @@ impl Watched {
         memory.ceiling = known(answers.memory.map(MemorySize::total));
         memory.killed = stats.as_ref().ok().and_then(|stats| stats.oom_kills);
         memory.balloon.actual = known(balloon.clone().map(|b| b.actual));
+        // The guest's own statistics are the best source of the need; `reported_memory` is the fallback.
         memory.need = match (balloon, stats) {
             (Ok(balloon), Ok(stats)) => {
                 let given = (balloon.actual, modules);

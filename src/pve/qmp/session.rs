@@ -71,6 +71,7 @@ impl Session {
         name: &'static str,
         arguments: Option<&'static str>,
     ) -> Result<Box<RawValue>, Refusal> {
+        // QEMU repeats the id in its answer, which shows that the answer belongs to this command.
         self.next_id += 1;
         let id = format!(r#""vm-autoscale-{}""#, self.next_id);
         let mut request = format!(r#"{{"execute":"{name}","id":{id}"#);
@@ -80,6 +81,7 @@ impl Session {
         request.push_str("}\n");
         let sent = self.stream.get_mut().write_all(request.as_bytes()).await;
         sent.map_err(|error| Refusal::Broken(error.to_string()))?;
+        // The caller's time limit ends this loop if QEMU sends only events.
         loop {
             let line = self.line().await.map_err(Refusal::Broken)?;
             if line.event.is_some() {
