@@ -237,11 +237,7 @@ impl Observer {
             let mut view = match own.get(vm) {
                 Some(config) if config.container.is_some() => match containers.remove(vm) {
                     Some(ContainerReading::View(view)) => *view,
-                    _ => unknown_power(
-                        *vm,
-                        listed,
-                        "the guest's control group does not answer".to_owned(),
-                    ),
+                    _ => unknown_power(*vm, listed, "the control group does not answer".into()),
                 },
                 Some(config) => {
                     let subject = Subject {

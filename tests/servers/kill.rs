@@ -43,10 +43,7 @@ async fn killed_at_any_instant_it_loses_nothing_that_won_command() {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        eventually("the process queues an event", || {
-            !queued_in(&log).is_empty()
-        })
-        .await;
+        eventually("an event is queued", || !queued_in(&log).is_empty()).await;
         if life % 2 == 0 {
             // Wait for the first request, however long it takes, so that these processes die while they send.
             eventually("it sends", || server.record().len() > sent).await;
