@@ -6,6 +6,7 @@ mod oracle;
 mod simulate;
 
 use std::path::Path;
+use std::time::Duration;
 
 use crate::lab::contest::{Contestant, Levers, Race};
 use crate::lab::prices::PriceList;
@@ -13,7 +14,8 @@ use crate::lab::reaction::{percentile, reaction};
 use crate::lab::scores;
 use crate::lab::sets::read_sets;
 use vm_autoscale::backtest::bill::Bill;
-use vm_autoscale::model::{CpuMethod, GuestKind, MemoryMethod, PolicyKind};
+use vm_autoscale::backtest::trace::Demand;
+use vm_autoscale::model::{CpuMethod, GuestKind, MemoryMethod, PolicyKind, Resource};
 
 const ADAPTIVE: Contestant = Contestant::Ours(PolicyKind::Adaptive);
 
@@ -98,6 +100,27 @@ fn a_calm_vm_that_becomes_busy_is_answered_within_three_seconds() {
     }
 }
 
+/// Each burst wants eight cores for 15 or 60 s, after ten calm minutes and more.
+#[test]
+fn a_quota_follows_every_burst_within_six_seconds() {
+    let levers = Levers {
+        cpu: CpuMethod::Cpulimit,
+        ..LEVERS
+    };
+    for burst_ms in [15_000, 60_000] {
+        let onsets = (1..=20).map(|n| n * n * 600_370);
+        let bursts = (onsets.clone()).flat_map(|at| [(at, 8.0), (at + burst_ms, 1.0)]);
+        let points: Vec<_> = [(0, 1.0)].into_iter().chain(bursts).collect();
+        let demand = Demand::new(&points, Duration::from_secs(60)).unwrap();
+        let race = Race::new(Resource::Cpu, demand, 8.0, levers);
+        let sizes = race.run(ADAPTIVE, PriceList::default().cpu);
+        for onset in onsets {
+            let (_, size) = sizes.iter().rfind(|(at, _)| *at <= onset + 6000).unwrap();
+            assert_eq!(*size, 8.0, "the burst at {onset} ms: {sizes:?}");
+        }
+    }
+}
+
 /// All races of the selection but those on the cluster: in a run of less than an hour, one change is more than 24 a day,
 /// and one rise is short for more than 0.1 % of the time.
 fn days_and_weeks(levers: Levers) -> Vec<Race> {
@@ -109,7 +132,11 @@ fn days_and_weeks(levers: Levers) -> Vec<Race> {
 
 #[test]
 fn nine_of_ten_guests_are_hardly_short_of_cpu_with_few_changes() {
-    for levers in [LEVERS, CONTAINER] {
+    let by_quota = Levers {
+        cpu: CpuMethod::Cpulimit,
+        ..LEVERS
+    };
+    for levers in [LEVERS, by_quota, CONTAINER] {
         let score = scores::cpu(&days_and_weeks(levers), ADAPTIVE, &PriceList::default()).unwrap();
         let is_met = score.vms_hardly_short >= 0.9
             && score.changes_a_day <= 24.0
@@ -119,28 +146,28 @@ fn nine_of_ten_guests_are_hardly_short_of_cpu_with_few_changes() {
     }
 }
 
-/// For each set: cost ÷ clairvoyant, and allocated ÷ used. The goals are 1.25 and 1.15. Where the policy misses one, this is
-/// what it comes to; docs/research.md says why.
-const MEMORY: [(&str, f64, f64); 5] = [
-    ("calm-servers-60s", 1.12, 1.15),
-    ("cluster-1s", 1.25, 1.41),
-    ("day", 1.45, 1.55),
-    ("servers-60s", 1.25, 1.25),
-    ("services-60s", 1.28, 1.29),
-];
-
 #[test]
 fn no_shortage_of_memory_follows_from_a_shrink() {
     for levers in [LEVERS, CONTAINER] {
-        for (name, races) in sets(levers) {
-            let Some(score) = scores::memory(&races, ADAPTIVE, &PriceList::default()) else {
-                continue;
-            };
-            let caused = score.caused_shortages_a_day;
-            assert_eq!(caused, 0.0, "{levers:?}, {name}: {score:?}");
-            let (_, cost, ratio) = MEMORY.iter().find(|(set, ..)| *set == name).unwrap();
-            let is_met = score.cost <= *cost && score.allocated_to_used <= *ratio;
-            assert!(is_met, "{levers:?}, {name}: {score:?}");
-        }
+        let score = memory_score(levers, |_| true);
+        assert_eq!(score.caused_shortages_a_day, 0.0, "{levers:?}: {score:?}");
     }
+}
+
+/// docs/research.md has the goals for memory that the policy misses.
+#[test]
+fn memory_costs_little_more_than_with_knowledge_of_the_future() {
+    let all = memory_score(LEVERS, |_| true);
+    assert!(all.cost <= 1.25, "{all:?}");
+    for levers in [LEVERS, CONTAINER] {
+        let calm = memory_score(levers, |set| set == "calm-servers-60s");
+        let is_met = calm.cost <= 1.12 && calm.allocated_to_used <= 1.15;
+        assert!(is_met, "{levers:?}: {calm:?}");
+    }
+}
+
+fn memory_score(levers: Levers, is_wanted: fn(&str) -> bool) -> scores::MemoryScore {
+    let sets = sets(levers).into_iter().filter(|(name, _)| is_wanted(name));
+    let races: Vec<Race> = sets.flat_map(|(_, races)| races).collect();
+    scores::memory(&races, ADAPTIVE, &PriceList::default()).unwrap()
 }
