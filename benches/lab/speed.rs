@@ -1,6 +1,6 @@
 //! Measures the time of `vm-autoscale backtest` for 100 VMs with a month each.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
@@ -19,24 +19,30 @@ pub(crate) fn show(contestants: &[Contestant]) -> Result<(), String> {
     println!("== Backtest of 100 VMs with a month each\n");
     let ours = |contestant: &&Contestant| matches!(contestant, Contestant::Ours(_));
     for (name, copies) in INPUTS {
-        let trace = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/traces");
-        let traces = vec![trace.join(name); copies];
+        let traces = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/traces");
         for policy in contestants.iter().filter(ours).map(|it| it.name()) {
-            let seconds = backtest(policy, &traces).map_err(|e| format!("backtest: {e}"))?;
+            let seconds = backtest(policy, &traces.join(name), copies);
+            let seconds = seconds.map_err(|e| format!("backtest of {name}: {e}"))?;
             println!("{policy:14}{name:30}{seconds:6.1} s");
         }
     }
     Ok(())
 }
 
-/// The seconds that the command takes.
-fn backtest(policy: &str, traces: &[PathBuf]) -> std::io::Result<f64> {
-    let config = tempfile::NamedTempFile::new()?;
+/// The seconds that the command takes for `copies` of `trace`.
+fn backtest(policy: &str, trace: &Path, copies: usize) -> std::io::Result<f64> {
+    let folder = tempfile::tempdir()?;
+    let config = folder.path().join("config.yaml");
     let text = format!("profiles: {{default: {{policy: {policy}}}}}\n");
     std::fs::write(&config, text)?;
     let mut command = Command::new(env!("CARGO_BIN_EXE_vm-autoscale"));
-    command.args(["backtest", "--config"]).arg(config.path());
-    command.arg("--trace").args(traces).stdout(Stdio::null());
+    command.args(["backtest", "--config"]).arg(config);
+    command.arg("--trace").stdout(Stdio::null());
+    for number in 0..copies {
+        let copy = folder.path().join(format!("copy{number}.csv"));
+        std::fs::copy(trace, &copy)?;
+        command.arg(copy);
+    }
     let began = Instant::now();
     match command.status()? {
         status if status.success() => Ok(began.elapsed().as_secs_f64()),
