@@ -7,7 +7,7 @@ use super::status::{is_at_limit, notices, read_state, standstill, warn_if_stands
 use super::{CommandResult, Failure, agent, etc_pve, manage, print_stderr, show, words};
 use crate::model::{Actor, Amount, Event, EventKind, Moment, Outlook, Reading, VmId, sanitize};
 use crate::paths::Layout;
-use crate::present::span;
+use crate::present::{adaptive_rule, span};
 use crate::record::{ResourceState, State, VmState, history};
 
 #[derive(Debug, clap::Args)]
@@ -178,6 +178,10 @@ fn resource_lines(vm: VmId, state: &ResourceState, now: Moment) -> Vec<String> {
     }
     lines.push(format!("  decision   {decision}"));
     lines.push(format!("  acts when  {}", words::acts_when(vm, state, now)));
+    if let Some(window) = state.outlook.as_ref().and_then(|outlook| outlook.window) {
+        let rule = adaptive_rule(state.resource, window);
+        lines.push(format!("  rule       {rule}"));
+    }
     lines
 }
 

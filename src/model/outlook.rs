@@ -18,6 +18,11 @@ pub struct Outlook {
     /// The usage below which the guest shrinks. `None` at its minimum, and if the policy has no such threshold.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shrinks_below: Option<Amount>,
+    /// The time for which the policy `adaptive` keeps a peak, with the extensions for regretted shrinks. `None` for other
+    /// policies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::model::seconds::optional")]
+    pub window: Option<Duration>,
     /// The next shrink if the usage does not change; `None` if the size fits the usage.
     pub shrink: Option<NextShrink>,
     /// The size for the highest need of the last 10 minutes, with headroom. The guest can need more if it used its whole

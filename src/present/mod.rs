@@ -9,6 +9,7 @@ mod guest_kind;
 mod next_change;
 mod problem;
 mod reason;
+mod rule;
 mod text;
 
 pub use advice::advice;
@@ -18,4 +19,5 @@ pub use problem::{
     blocked_change, failed_program, possible_pause, quorum_problem, unchanged, verdict_problem,
 };
 pub use reason::Tone;
+pub use rule::adaptive_rule;
 pub use text::{counted, span};

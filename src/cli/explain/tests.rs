@@ -64,6 +64,7 @@ fn a_recommendation_reports_whether_its_size_is_only_a_first_step() {
             grows_at: None,
             grows_after: Duration::ZERO,
             shrinks_below: None,
+            window: None,
             shrink: None,
             lower: cores(3.0),
             upper,
@@ -120,6 +121,7 @@ fn the_next_growth_and_the_next_shrink_are_explained() {
         grows_at: Some(cores(7.92)),
         grows_after: Duration::from_secs(2),
         shrinks_below: None,
+        window: Some(Duration::from_secs(90 * 60)),
         shrink: Some(NextShrink {
             to: cores(4.0),
             not_before: NOW + Duration::from_secs(38 * 60),
@@ -137,4 +139,6 @@ fn the_next_growth_and_the_next_shrink_are_explained() {
         ),
         "{text}"
     );
+    let rule = text.lines().find(|line| line.starts_with("  rule "));
+    assert!(rule.unwrap().contains("last 90 min"), "{text}");
 }

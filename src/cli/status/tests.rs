@@ -84,6 +84,7 @@ fn a_calm_vm_in_its_first_hour_says_until_when_nothing_is_taken_from_it() {
         grows_at: Some(cores(1.9)),
         grows_after: Duration::ZERO,
         shrinks_below: None,
+        window: None,
         shrink: Some(NextShrink {
             to: cores(1.0),
             not_before: NOW + Duration::from_secs(3600),

@@ -3,6 +3,8 @@
 //! A VM that uses all its cores for a second grows to its last higher need, or to four times its size if there is none
 //! or the VM has just grown. The VM shrinks to the peak of the last 30 minutes plus headroom when the CPU above that
 //! adds up to one core-hour. If the VM grows again within this window, the window is an hour longer for a day.
+//!
+//! `present/rule.rs` and docs/policies.md state the constants of this rule.
 
 use std::time::Duration;
 

@@ -8,6 +8,8 @@
 //! A shortage of memory stalls or kills programs. So a guest that is short grows by half, and this size counts as a
 //! peak. The same applies if its usage suddenly drops from nearly all of its memory: the kernel has probably killed a
 //! program.
+//!
+//! `present/rule.rs` and docs/policies.md state the constants of this rule.
 
 use std::time::Duration;
 

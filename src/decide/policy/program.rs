@@ -57,6 +57,7 @@ pub(in crate::decide) fn answered(
                 outlook: adaptive.outlook.map(|outlook| Outlook {
                     grows_at: None,
                     grows_after: Duration::ZERO,
+                    window: None,
                     shrink: None,
                     ..outlook
                 }),
@@ -128,6 +129,7 @@ mod tests {
                 grows_at: None,
                 grows_after: Duration::ZERO,
                 shrinks_below: None,
+                window: None,
                 shrink: None,
                 lower: Some(Amount::vcpus(2)),
                 upper: None,

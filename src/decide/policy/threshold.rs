@@ -122,6 +122,7 @@ impl Threshold {
             grows_at: at(settings.high, 1.0 + tolerance),
             grows_after: settings.steady.up.max(measured),
             shrinks_below: at(settings.low, 1.0 - tolerance),
+            window: None,
             shrink: None,
             lower,
             upper,

@@ -205,6 +205,7 @@ impl PeakWindow {
                 grows_at: Some(resource.amount(now.grows.0)),
                 grows_after: now.grows.1,
                 shrinks_below: None,
+                window: Some(self.length(rule)),
                 shrink: self.next_shrink(observation, rule),
                 lower,
                 upper,

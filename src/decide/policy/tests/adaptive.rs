@@ -106,6 +106,8 @@ fn only_a_regretted_shrink_lengthens_the_window_and_only_for_a_day() {
     // The next peak comes ten minutes after a shrink.
     sizes(&mut vm, 3660, |second| if second <= 60 { 3.0 } else { 0.3 });
     assert_eq!(kept(&mut vm, 3.0, 0.3), 110);
+    let window = vm.tell(0.3, false).outlook.unwrap().window;
+    assert_eq!(window, Some(Duration::from_secs(90 * 60)));
 
     sizes(&mut vm, 18 * 3600, |_| 0.3);
     assert_eq!(kept(&mut vm, 3.0, 0.3), 50);
