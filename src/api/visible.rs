@@ -2,6 +2,7 @@
 //! include its VMs.
 
 use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 
 use serde_json::{Value, json};
 
@@ -15,6 +16,10 @@ use crate::record::State;
 
 /// The lists of a report that have the findings of `doctor` and `check-config`, as free text.
 const FINDINGS: [&str; 4] = ["attention", "node", "notes", "warnings"];
+/// The lists with such findings in the entry of a VM.
+const VM_FINDINGS: [&str; 2] = ["attention", "faults"];
+/// The options of `qm` and `pct` that mark the next number in a finding as a quantity.
+const OPTIONS: [&str; 3] = ["--memory", "--balloon", "--shares"];
 /// The units that mark a number in a finding as a quantity.
 const UNITS: [&str; 6] = ["ms", "s", "min", "h", "MiB", "GiB"];
 
@@ -67,7 +72,9 @@ fn vms_in(report: &Value) -> BTreeSet<VmId> {
     let vms = ["vms", "lines"].into_iter().flat_map(entries);
     let vms = vms.filter_map(|of| u32::try_from(of["vmid"].as_u64()?).ok()?.try_into().ok());
     let findings = FINDINGS.into_iter().flat_map(entries);
-    vms.chain(findings.flat_map(possible_vms)).collect()
+    let of_vms = entries("vms").flat_map(|vm| VM_FINDINGS.map(|list| &vm[list]));
+    let named = findings.chain(of_vms).flat_map(possible_vms);
+    vms.chain(named).collect()
 }
 
 /// Removes all VMs except `seen` from a report. The total of a ledger becomes the sum of the remaining lines.
@@ -75,20 +82,28 @@ fn limit_report(report: &mut Value, seen: &BTreeSet<VmId>) {
     let is_visible = |of: &Value| seen.iter().any(|vm| of["vmid"] == vm.get());
     if let Some(Value::Array(vms)) = report.get_mut("vms") {
         vms.retain(is_visible);
-    }
-    for list in FINDINGS {
-        if let Some(Value::Array(findings)) = report.get_mut(list) {
-            findings.retain(|finding| possible_vms(finding).is_subset(seen));
+        for vm in vms {
+            limit_findings(vm, &VM_FINDINGS, seen);
         }
     }
+    limit_findings(report, &FINDINGS, seen);
     if let Some(Value::Array(lines)) = report.get_mut("lines") {
         lines.retain(is_visible);
         report["total"] = total(lines);
     }
 }
 
+/// Removes the findings that can name other VMs than `seen` from these `lists` of `entry`.
+fn limit_findings(entry: &mut Value, lists: &[&str], seen: &BTreeSet<VmId>) {
+    for list in lists {
+        if let Some(Value::Array(findings)) = entry.get_mut(list) {
+            findings.retain(|finding| possible_vms(finding).is_subset(seen));
+        }
+    }
+}
+
 /// The numbers in the texts of a finding that can be VMIDs. Findings quote paths, keys and errors of other programs, so
-/// each number counts, whatever words surround it, unless it has a unit. A doubt hides the finding.
+/// each number counts, whatever words surround it, unless it is a quantity or an address. A doubt hides the finding.
 fn possible_vms(finding: &Value) -> BTreeSet<VmId> {
     match finding {
         Value::String(text) => {
@@ -97,7 +112,11 @@ fn possible_vms(finding: &Value) -> BTreeSet<VmId> {
                 |word: &&str| UNITS.contains(&word.trim_end_matches([')', ',', ';', ':']));
             let mut vms = BTreeSet::new();
             for (at, word) in words.iter().enumerate() {
-                if !words.get(at + 1).is_some_and(is_unit) {
+                let is_quantity = words.get(at + 1).is_some_and(is_unit)
+                    || words[..at]
+                        .last()
+                        .is_some_and(|word| OPTIONS.contains(word));
+                if !is_quantity && !is_address(word) {
                     let numbers = word.split(|c: char| !c.is_ascii_digit());
                     vms.extend(numbers.filter_map(|number| number.parse::<VmId>().ok()));
                 }
@@ -108,6 +127,12 @@ fn possible_vms(finding: &Value) -> BTreeSet<VmId> {
         Value::Object(fields) => fields.values().flat_map(possible_vms).collect(),
         Value::Null | Value::Bool(_) | Value::Number(_) => BTreeSet::new(),
     }
+}
+
+/// Whether `word` is an IP address, with or without a port.
+fn is_address(word: &str) -> bool {
+    let word = word.trim_matches(['(', ')', ',', ';', ':']);
+    word.parse::<IpAddr>().is_ok() || word.parse::<SocketAddr>().is_ok()
 }
 
 fn total(lines: &[Value]) -> Value {
@@ -175,8 +200,18 @@ mod tests {
     }
 
     #[test]
-    fn a_quantity_and_a_line_number_are_not_vms() {
-        let finding = json!({"line": 102, "message": "36 bits, 512 MiB free (for 340 ms)"});
+    fn the_owner_of_a_copy_gets_its_commands_but_not_the_number_of_a_hidden_source() {
+        let own = "has the sizes of an agent: `qm set 101 --memory 2048 --shares 1000`";
+        let mut report = json!({"vms": [{"vmid": 101, "attention": ["is a copy of VM 103", own]}]});
+        assert!(vms_in(&report).contains(&103.try_into().unwrap()));
+        limit_report(&mut report, &BTreeSet::from([101.try_into().unwrap()]));
+        assert_eq!(report["vms"][0]["attention"], json!([own]));
+    }
+
+    #[test]
+    fn a_quantity_an_address_and_a_line_number_are_not_vms() {
+        let message = "36 bits, 512 MiB free (for 340 ms) at 192.168.1.200:8006, 10.0.0.101";
+        let finding = json!({"line": 102, "message": message});
         assert_eq!(possible_vms(&finding), BTreeSet::new());
     }
 
