@@ -78,7 +78,7 @@ pub(super) fn measure(
                 waiting: None,
                 more_can_wait: false,
                 throttled: None,
-                // A guest that counts its killed programs needs no guess.
+                // A guest that counts its killed programs reports such a peak itself.
                 spike: vm.memory.spike.filter(|_| vm.memory.killed.is_none()),
                 least: believed + gates::least_free(vm.kind(), believed),
                 claim: (believed < claim).then_some(claim),

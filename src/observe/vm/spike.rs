@@ -13,28 +13,32 @@ use crate::pve::VmConfig;
 
 /// The time in which the guest must free a new peak: a few readings of the control group, which are 5 s apart.
 const FREED_WITHIN: Duration = Duration::from_secs(20);
+/// The time for which a spike is reported, so that a growth can wait for a change in progress or for a lock.
+const REPORTED_FOR: Duration = Duration::from_secs(60);
 /// The guest has freed a peak if it occupies at most this share of it.
 const FREED: f64 = 0.85;
 
 /// The memory of a VM on the node at one reading.
 #[derive(Debug, Clone, Copy)]
 struct Occupation {
-    /// The kernel's peak, with the file cache of the node.
+    /// The kernel's peak, with all file cache.
     peak: Mib,
-    /// The present file cache of the node for this VM.
+    /// The present file cache: that of the node for this VM, and that of the guest.
     cache: Mib,
-    /// The present memory without that cache.
+    /// The present memory without the cache of the node.
     occupied: Mib,
     /// The memory that QEMU gives the guest.
     given: Mib,
 }
 
-/// The last reading, and the last new peak.
+/// The last reading, and the last peaks.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Spikes {
     last: Option<Occupation>,
     /// The peak without file cache, and the time of its first reading.
     new_peak: Option<(Mib, Duration)>,
+    /// The last spike, and the time at which it was found.
+    found: Option<(Mib, Duration)>,
 }
 
 impl Spikes {
@@ -43,13 +47,20 @@ impl Spikes {
         let before = self.last.replace(now)?;
         if before.given != now.given {
             // A balloon frees memory too, and a peak of another size says nothing about this one.
-            self.new_peak = None;
+            (self.new_peak, self.found) = (None, None);
         } else if now.peak > before.peak {
-            self.new_peak = Some((now.peak.saturating_sub(now.cache.max(before.cache)), at));
+            self.new_peak = Some((now.peak.saturating_sub(before.cache), at));
         }
-        let (peak, since) = self.new_peak?;
-        let is_freed = now.occupied.as_f64() <= peak.as_f64() * FREED;
-        (is_freed && at < since + FREED_WITHIN).then_some(peak)
+        if let Some((peak, since)) = &mut self.new_peak {
+            // The guest reports its cache seconds after the node has seen the peak.
+            *peak = now.peak.saturating_sub(now.cache).min(*peak);
+            let is_freed = now.occupied.as_f64() <= peak.as_f64() * FREED;
+            if is_freed && at < *since + FREED_WITHIN {
+                self.found = self.new_peak.take().map(|(peak, _)| (peak, at));
+            }
+        }
+        let (spike, since) = self.found?;
+        (at < since + REPORTED_FOR).then_some(spike)
     }
 }
 
@@ -64,9 +75,11 @@ impl Watched {
     ) -> Option<Mib> {
         let memory = slow.memory.as_ref().ok()?;
         let resident = memory.occupied(config);
+        let (_, answers) = self.answers().ok()?;
+        let guest_cache = answers.guest_stats.as_ref().ok()?.as_ref()?.disk_caches?;
         let occupation = Occupation {
             peak: slow.memory_peak?,
-            cache: Mib::from_bytes(memory.current).saturating_sub(resident),
+            cache: Mib::from_bytes(memory.current).saturating_sub(resident) + guest_cache,
             // Memory that the node has swapped out or merged is not free.
             occupied: view.touched.get()?,
             given: view.balloon.actual.get()?,
@@ -97,22 +110,22 @@ mod tests {
     }
 
     #[test]
-    fn a_new_peak_is_a_spike_for_some_seconds_after_the_guest_has_freed_it() {
+    fn a_new_peak_is_a_spike_for_a_minute_after_the_guest_has_freed_it() {
         let (calm, full, freed) = (
             [900, 0, 900, 4096],
             [4000, 0, 4000, 4096],
             [4000, 0, 900, 4096],
         );
         let spike = Some(4000);
-        assert_eq!(
-            spikes(&[calm, full, freed, freed, freed, freed]),
-            [None, None, spike, spike, spike, None]
-        );
+        let found = spikes(&[[calm, full].as_slice(), &[freed; 13]].concat());
+        assert_eq!(found, [&[None; 2][..], &[spike; 12], &[None]].concat());
+        let slowly = spikes(&[calm, full, full, full, full, freed]);
+        assert_eq!(slowly, [None; 6], "a program that ran for 20 s has ended");
         assert_eq!(spikes(&[calm, freed]), [None, spike]);
     }
 
     #[test]
-    fn old_peaks_the_file_cache_of_the_node_and_the_balloon_are_no_spike() {
+    fn old_peaks_file_cache_and_the_balloon_are_no_spike() {
         let old = [[4000, 0, 900, 4096]; 2];
         let cache = [[3900, 3000, 900, 4096], [4000, 0, 900, 4096]];
         let balloon = [
@@ -120,7 +133,13 @@ mod tests {
             [4000, 0, 4000, 4096],
             [4000, 0, 3000, 3072],
         ];
-        for readings in [&old[..], &cache, &balloon] {
+        let deleted_file = [
+            [900, 0, 900, 4096],
+            [4000, 0, 4000, 4096],
+            [4000, 3100, 4000, 4096],
+            [4000, 0, 900, 4096],
+        ];
+        for readings in [&old[..], &cache, &balloon, &deleted_file] {
             assert_eq!(spikes(readings).last(), Some(&None), "{readings:?}");
         }
     }
