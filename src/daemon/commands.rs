@@ -67,7 +67,7 @@ pub(super) struct Commands {
     /// The time of the last repair of each VM.
     repairs: BTreeMap<VmId, Instant>,
     repair_results: HourlyWarnings,
-    /// `prepare` commands that wait for the end of a change of the same VM.
+    /// `manage` and `prepare` commands that wait for the end of a change of the same VM.
     waiting: Vec<Request>,
     /// The number of running tasks.
     running: usize,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Daemon, Node, QUICK, Vm, eventually, pause};
+use crate::support::{Daemon, Node, QUICK, Vm, eventually, history_says, pause};
 
 /// The VMs that the daemon manages now.
 fn managed(daemon: &Daemon) -> Vec<u64> {
@@ -37,16 +37,31 @@ fn manage_opts_in_and_leaves_the_other_tags_alone() {
     eventually("the daemon manages it, and no other", || {
         managed(&daemon) == [101]
     });
-    let text = node.agent(["history", "101"]).succeeded().stdout;
-    assert!(
-        text.contains("manage by root@pam: qm set 101 --tags 'prod;web;autoscale'"),
-        "{text}"
+    history_says(
+        &node,
+        101,
+        "manage by root@pam: qm set 101 --tags 'prod;web;autoscale'",
     );
     let unknown = node.agent(["manage", "102", "--profile", "databse"]);
     assert_eq!((unknown.code, tags(&node, 102)), (Some(1), String::new()));
     assert!(unknown.stderr.contains("default"), "{unknown:?}");
     node.agent(["release", "101"]).succeeded();
     assert_eq!(tags(&node, 101), "prod;web");
+}
+
+#[test]
+fn manage_waits_for_a_change_in_progress() {
+    let node = Node::with([Vm::new(101).cores(4).vcpus(1).cpu(4.0)]);
+    node.write_config(&format!("{QUICK}  database: {{priority: 200}}\n"));
+    node.faults("- {command: qm, args: set 101 --vcpus, do: delay, seconds: 5}\n");
+    let daemon = node.daemon();
+    daemon.eventually("the VM is being changed", |state| {
+        state["vms"][0]["cpu"]["reason"]["code"] == "in_progress"
+    });
+    node.agent(["manage", "101", "--profile", "database"])
+        .succeeded();
+    assert_eq!(tags(&node, 101), "autoscale-database");
+    assert_eq!(node.vm(101).vcpus, 4);
 }
 
 #[test]

@@ -111,6 +111,15 @@ pub(crate) fn pause(span: Duration) {
     std::thread::sleep(span);
 }
 
+/// Waits until the history of the guest `vm` contains `text`. The daemon writes an event after it has answered a command.
+#[track_caller]
+pub(crate) fn history_says(node: &Node, vm: u32, text: &str) {
+    eventually(&format!("the history says: {text}"), || {
+        let history = node.agent(["history", &vm.to_string()]).succeeded();
+        history.stdout.contains(text)
+    });
+}
+
 /// Whether the time of `tests/campaign` is over. A test of many steps then begins no further one. `VM_AUTOSCALE_UNTIL` has the
 /// time, in seconds since 1970; without it there is no limit.
 pub(crate) fn time_is_over() -> bool {

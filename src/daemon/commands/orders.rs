@@ -164,6 +164,7 @@ impl Agent {
         }
     }
 
+    /// The changes of an `apply`. The command does not wait for a change in progress, which outdates the recommendation.
     fn recommended(&self, vm: VmId, command: &Command) -> Result<Vec<Change>, Problem> {
         self.is_free(vm)?;
         let Some(state) = self.shown.state() else {
@@ -196,10 +197,9 @@ impl Agent {
         } else {
             return Ok(());
         };
-        Err(Problem::new(
-            ProblemCode::Conflict,
-            format!("VM {vm} {why}"),
-        ))
+        let kind = self.observer.vm_ref(vm).kind;
+        let message = format!("{kind} {vm} {why}");
+        Err(Problem::new(ProblemCode::Conflict, message))
     }
 
     /// Adds the result of a change to the `apply` that the change belongs to, if any.
@@ -218,6 +218,9 @@ impl Agent {
     }
 
     fn manage(&mut self, vm: VmId, profile: Option<String>, request: Request) {
+        if self.is_changing(vm) {
+            return self.commands.waiting.push(request);
+        }
         if let Err(problem) = self.is_free(vm) {
             return self.command_ended(request, Err(problem));
         }
