@@ -1,21 +1,21 @@
 //! The sums of an allocation over time, compared with the need.
 
 use crate::decide::memory_margin;
-use crate::model::{Mib, Resource};
+use crate::model::{Mib, Resource, Size, Stops};
 
 use super::trace::Demand;
 
 /// Allocations over time: the start of each, in milliseconds since the start of the history, and its size.
 pub type SizeHistory = Vec<(i64, f64)>;
 
-/// The possible sizes of an allocation.
+/// The stops of a lever between two limits.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Grid {
     /// The smallest size, in cores or mebibytes.
     pub min: f64,
     /// The largest size.
     pub max: f64,
-    /// The difference between two sizes.
+    /// The difference between two sizes. Each size is a multiple of it.
     pub grain: f64,
 }
 
@@ -35,12 +35,12 @@ impl Grid {
 
     /// The smallest size that is at least `amount`, or else the largest size.
     pub fn fit(&self, amount: f64) -> f64 {
-        if amount.is_nan() {
-            return self.min;
-        }
-        // Ignore rounding errors above a size.
-        let steps = ((amount - self.min) / self.grain - 1e-9).ceil().max(0.0);
-        (self.min + steps * self.grain).min(self.top())
+        let stop = self.stops().up(Size(amount)).0;
+        stop.max(self.min).min(self.top())
+    }
+
+    fn stops(&self) -> Stops {
+        Stops::Every(Size(self.grain))
     }
 
     /// The size at the start of `demand`. The history does not have the allocation before, so the VM starts with its
@@ -55,7 +55,7 @@ impl Grid {
 
     /// The largest size.
     pub fn top(&self) -> f64 {
-        self.min + ((self.max - self.min) / self.grain + 1e-9).floor() * self.grain
+        self.stops().down(Size(self.max)).0
     }
 
     /// All sizes, rising.
