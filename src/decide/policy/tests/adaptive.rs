@@ -2,6 +2,13 @@
 
 use super::*;
 
+/// Checks that `explain` states a constant of the rule with these `words`.
+#[track_caller]
+fn explain_states(resource: Resource, words: &str) {
+    let rule = crate::present::adaptive_rule(resource, Duration::ZERO);
+    assert!(rule.contains(words), "{rule}");
+}
+
 #[test]
 fn full_use_gives_four_times_as_much_whatever_came_before() {
     for busy_before in [false, true] {
@@ -13,6 +20,7 @@ fn full_use_gives_four_times_as_much_whatever_came_before() {
         let rise = sizes(&mut vm, 20, |_| 7.5);
         assert_eq!(rise, [(0, 1.0), (1, 4.0), (2, 8.0)]);
     }
+    explain_states(Resource::Cpu, "four times its size");
 }
 
 #[test]
@@ -102,6 +110,7 @@ fn only_a_regretted_shrink_lengthens_the_window_and_only_for_a_day() {
     let mut vm = calm_vm(Resource::Cpu, 0.3);
     // The window, and 20 minutes in which three unused cores add up to a core-hour.
     assert_eq!([0; 2].map(|_| kept(&mut vm, 3.0, 0.3)), [50, 50]);
+    explain_states(Resource::Cpu, "adds up to one core-hour");
 
     // The next peak comes ten minutes after a shrink.
     sizes(&mut vm, 3660, |second| if second <= 60 { 3.0 } else { 0.3 });
@@ -111,6 +120,7 @@ fn only_a_regretted_shrink_lengthens_the_window_and_only_for_a_day() {
 
     sizes(&mut vm, 18 * 3600, |_| 0.3);
     assert_eq!(kept(&mut vm, 3.0, 0.3), 50);
+    explain_states(Resource::Cpu, "an hour longer for a day");
 }
 
 #[test]
@@ -129,7 +139,8 @@ fn a_lone_peak_of_memory_is_kept_for_hours() {
     let mut vm = calm_vm(Resource::Memory, 2000.0);
     let minutes = kept(&mut vm, 9000.0, 2000.0);
     // The window of three hours, and the time in which 8 GiB of excess add up to half a GiB-hour.
-    assert!((180..190).contains(&minutes), "{minutes}");
+    assert_eq!(minutes, 183);
+    explain_states(Resource::Memory, "adds up to half a GiB-hour");
 }
 
 #[test]
