@@ -73,6 +73,11 @@ impl MemoryUse {
             self.without_cache()
         })
     }
+
+    /// The file cache of the node that is charged to a VM with this configuration.
+    pub fn cache(self, config: &VmConfig) -> Mib {
+        Mib::from_bytes(self.current).saturating_sub(self.occupied(config))
+    }
 }
 
 impl Cgroup {

@@ -57,8 +57,7 @@ impl Watched {
         let uptime = process.uptime.as_ref().map_or(RECENT, |uptime| *uptime);
         let peak = self.peak.recent(at, uptime, process.slow.memory_peak?)?;
         let memory = process.slow.memory.as_ref().ok()?;
-        let cache = Mib::from_bytes(memory.current).saturating_sub(memory.occupied(config));
-        Some(peak.saturating_sub(cache))
+        Some(peak.saturating_sub(memory.cache(config)))
     }
 
     pub(super) fn fill_memory(

@@ -11,7 +11,8 @@ use crate::model::{MemoryView, Mib};
 use crate::observe::reader::SlowValues;
 use crate::pve::VmConfig;
 
-/// The time in which the guest must free a new peak: a few readings of the control group, which are 5 s apart.
+/// The time in which the guest must free a new peak. Linux returns free pages every 2 s (mm/page_reporting.c), and
+/// readings of the control group are 5 s apart. The guest of 1 GiB in `tests/real` reaches [`FREED`] within 3 s.
 const FREED_WITHIN: Duration = Duration::from_secs(20);
 /// The time for which a spike is reported, so that a growth can wait for a change in progress or for a lock.
 const REPORTED_FOR: Duration = Duration::from_secs(60);
@@ -74,12 +75,11 @@ impl Watched {
         view: &MemoryView,
     ) -> Option<Mib> {
         let memory = slow.memory.as_ref().ok()?;
-        let resident = memory.occupied(config);
         let (_, answers) = self.answers().ok()?;
         let guest_cache = answers.guest_stats.as_ref().ok()?.as_ref()?.disk_caches?;
         let occupation = Occupation {
             peak: slow.memory_peak?,
-            cache: Mib::from_bytes(memory.current).saturating_sub(resident) + guest_cache,
+            cache: memory.cache(config) + guest_cache,
             // Memory that the node has swapped out or merged is not free.
             occupied: view.touched.get()?,
             given: view.balloon.actual.get()?,
