@@ -9,6 +9,8 @@ fn main() {
         word.parse().expect("hog MIB MIB_PER_S")
     };
     let (total, rate) = (number(1), number(2));
+    // The shell of the guest is exempt from the OOM killer, and its children inherit that.
+    std::fs::write("/proc/self/oom_score_adj", "0").expect("/proc is mounted");
     let pause = Duration::from_secs_f64(1.0 / rate as f64);
     let mut due = Instant::now();
     let mut taken: Vec<Vec<u8>> = Vec::new();

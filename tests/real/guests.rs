@@ -1,6 +1,7 @@
 //! Stories of VMs: the changes of the agent show in the guest's own /proc.
 
 use crate::{PATIENCE, support};
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use support::guest::{Serial, turn};
 use support::{Daemon, Node, Vm, eventually_within, pause};
@@ -131,6 +132,33 @@ fn the_default_policy_serves_a_real_guest_and_takes_nothing_at_first() {
 
 #[test]
 #[ignore = "needs QEMU, busybox, cpio and a kernel in target/guest"]
+fn a_program_that_is_killed_between_two_readings_is_found_in_the_peak_of_the_node() {
+    let turn = turn();
+    let vm = Vm::new(101).cores(1).vcpus(1).without("hotplug");
+    let vm = vm.memory(3072).balloon(1024).set("shares", 0);
+    let (node, mut guest) = booted(vm.real(&turn));
+    eventually("the guest is small", || actual(&node) == 1024);
+    node.write_config("");
+    let daemon = node.daemon();
+    eventually("the need is known", || need(&daemon).is_some());
+
+    // An emulated guest needs seconds to fill up, so the agent must not read meanwhile.
+    daemon.signal(Signal::SIGSTOP);
+    guest.run("hog 3000 100000 > /dev/null &");
+    eventually("the program is killed", || guest.oom_kills() == 1);
+    let killed = guest.uptime();
+    eventually("the statistics of the full guest are replaced", || {
+        guest.uptime() > killed + 5
+    });
+    daemon.signal(Signal::SIGCONT);
+
+    daemon.says("as when the guest's kernel kills a program");
+    assert_eq!(actual(&node), 1536);
+    daemon.stop();
+}
+
+#[test]
+#[ignore = "needs QEMU, busybox, cpio and a kernel in target/guest"]
 fn vcpus_that_a_real_guest_ignores_are_found_out() {
     let turn = turn();
     let (node, mut guest) = booted(
@@ -231,9 +259,9 @@ fn page_cache_is_no_need_but_a_full_tmpfs_is_and_is_never_squeezed() {
         "the cache is full"
     );
     // Statistics come every 2 s, and the agent looks every second: it has seen the full cache by then.
-    let filled = guest.number("cut -d. -f1 /proc/uptime");
+    let filled = guest.uptime();
     eventually("the agent has seen it", || {
-        guest.number("cut -d. -f1 /proc/uptime") > filled + 8 && need(&daemon).is_some()
+        guest.uptime() > filled + 8 && need(&daemon).is_some()
     });
     assert!(
         actual(&node) <= before + 128,

@@ -194,6 +194,11 @@ impl Serial {
         self.number("grep -c ^processor /proc/cpuinfo")
     }
 
+    /// The seconds since the start of the guest.
+    pub(crate) fn uptime(&mut self) -> u64 {
+        self.number("cut -d. -f1 /proc/uptime")
+    }
+
     /// A value of /proc/meminfo in MiB.
     pub(crate) fn meminfo(&mut self, key: &str) -> u64 {
         self.number(&format!(

@@ -181,6 +181,8 @@ impl RealVm {
         }
         (self.used_s, self.looked_at) = (used_s, up);
         self.resident = number(24).unwrap_or(0) * 4096;
+        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
+        let peak = peak_of(&status).unwrap_or(self.resident);
         let usage = (used_s * 1e6) as u64;
         let pressure = "some avg10=0.00 avg60=0.00 avg300=0.00 total=0\nfull avg10=0.00 avg60=0.00 avg300=0.00 total=0\n";
         for (name, text) in [
@@ -191,6 +193,7 @@ impl RealVm {
                 ),
             ),
             ("memory.current", format!("{}\n", self.resident)),
+            ("memory.peak", format!("{peak}\n")),
             ("memory.stat", format!("anon {}\nfile 0\n", self.resident)),
             ("cpu.pressure", pressure.to_owned()),
             ("memory.pressure", pressure.to_owned()),
@@ -234,6 +237,13 @@ impl RealVm {
 /// A field of proc_pid_stat(5). The first field has the number 1.
 fn field_of(stat: &str, field: usize) -> Option<&str> {
     stat.rsplit_once(") ")?.1.split(' ').nth(field - 3)
+}
+
+/// The highest resident memory in bytes, from proc_pid_status(5). A process that has ended has none.
+fn peak_of(status: &str) -> Option<u64> {
+    let (_, line) = status.split_once("VmHWM:")?;
+    let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
+    Some(kib * 1024)
 }
 
 fn ask(monitor: &mut BufReader<UnixStream>, command: &str, arguments: Value) -> Result<()> {
@@ -365,7 +375,8 @@ fn arguments(
         );
     }
     if config.get("balloon").is_none_or(|size| size != "0") {
-        add("-device", "virtio-balloon-pci,id=balloon0".to_owned());
+        let balloon = "virtio-balloon-pci,id=balloon0,free-page-reporting=on";
+        add("-device", balloon.to_owned());
     }
     words
 }
