@@ -8,7 +8,7 @@ use crate::support;
 use support::command::Command;
 use support::container::Ct;
 use support::scenario::Curve;
-use support::{Node, QUICK, eventually, library};
+use support::{Daemon, Node, QUICK, eventually, history_says, library};
 
 #[test]
 fn a_program_killed_after_a_shrink_gets_its_memory_back_for_a_day() {
@@ -25,8 +25,7 @@ fn a_program_killed_after_a_shrink_gets_its_memory_back_for_a_day() {
     assert!(node.ct(200).oom_kills > 0);
     assert_eq!(node.ct(200).memory_mib, 4096.0);
     assert!(node.ct_conf(200).contains("memory: 4096\n"));
-    let history = node.agent(["history", "200"]).stdout;
-    assert!(history.contains("the kernel killed a process"), "{history}");
+    history_says(&node, 200, "the kernel killed a process");
     // The container needs little again. The ten minutes after a shortage have long passed.
     node.load_ct(200, |load| load.memory_mib = Curve::Constant(600.0));
     eventually("it rests for a day", || {
@@ -54,27 +53,35 @@ fn a_container_that_cannot_be_watched_after_a_shrink_gets_its_memory_back() {
     daemon.stop();
 }
 
-#[test]
-fn a_soft_limit_that_the_kernel_accepts_too_late_does_not_stay() {
-    let node = Node::with_containers([Ct::new(200).set("memory", 4096).uses(0.2, 600.0)]);
+/// Lets the first write of a shrink to the file `limit` hang until the agent gives up with the message `failure`. Returns
+/// when the write has arrived and the agent has reverted it.
+fn write_limit_too_late(node: &Node, limit: &str, failure: &str) -> Daemon {
     node.write_config(&memory("{min: 512MiB}"));
     let flag = node.path("limit-hangs");
     fs::write(&flag, "").unwrap();
     let daemon = node.daemon_where([
         ("LD_PRELOAD", &library("hanging", node.root())),
         ("LIMIT_HANGS", &flag),
-        ("LIMIT_FILE", &"/memory.high".into()),
+        ("LIMIT_FILE", &format!("/{limit}").into()),
     ]);
-    daemon.says("the container's soft memory limit cannot be set: no answer within 10 s");
-    // No further shrink may set the soft limit.
+    daemon.says(&format!("{failure}: no answer within 10 s"));
+    // No further shrink may set the limit.
     node.agent(["pause"]).succeeded();
-    let soft_limit = node.path("sys/fs/cgroup/lxc/200/memory.high");
-    let written = || soft_limit.metadata().and_then(|it| it.modified()).ok();
-    let (before, whole) = (written(), fs::read(&soft_limit).unwrap());
+    let limit = node.path(&format!("sys/fs/cgroup/lxc/200/{limit}"));
+    let written = || limit.metadata().and_then(|it| it.modified()).ok();
+    let (before, whole) = (written(), fs::read(&limit).unwrap());
     fs::remove_file(flag).unwrap();
     eventually("the late write is made and reverted", || {
-        written() > before && fs::read(&soft_limit).unwrap() == whole
+        written() > before && fs::read(&limit).unwrap() == whole
     });
+    daemon
+}
+
+#[test]
+fn a_soft_limit_that_the_kernel_accepts_too_late_does_not_stay() {
+    let node = Node::with_containers([Ct::new(200).set("memory", 4096).uses(0.2, 600.0)]);
+    let failure = "the container's soft memory limit cannot be set";
+    let daemon = write_limit_too_late(&node, "memory.high", failure);
     let ct = node.ct(200);
     assert_eq!((ct.soft_mib, ct.memory_mib), (Some(4064.0), 4096.0));
     daemon.stop();
@@ -83,25 +90,10 @@ fn a_soft_limit_that_the_kernel_accepts_too_late_does_not_stay() {
 #[test]
 fn a_hard_limit_that_the_kernel_accepts_too_late_is_not_reported_as_applied() {
     let node = Node::with_containers([Ct::new(200).set("memory", 4096).uses(0.2, 600.0)]);
-    node.write_config(&memory("{min: 512MiB}"));
     // `pct` leaves the kernel's limit alone, as it does if the configuration already has the size.
     node.faults("- {command: pct, args: set 200 --memory, do: nothing}\n");
-    let flag = node.path("limit-hangs");
-    fs::write(&flag, "").unwrap();
-    let daemon = node.daemon_where([
-        ("LD_PRELOAD", &library("hanging", node.root())),
-        ("LIMIT_HANGS", &flag),
-        ("LIMIT_FILE", &"/memory.max".into()),
-    ]);
-    daemon.says("the container's memory limit cannot be set: no answer within 10 s");
-    node.agent(["pause"]).succeeded();
-    let limit = node.path("sys/fs/cgroup/lxc/200/memory.max");
-    let written = || limit.metadata().and_then(|it| it.modified()).ok();
-    let (before, whole) = (written(), fs::read(&limit).unwrap());
-    fs::remove_file(flag).unwrap();
-    eventually("the late write is made and reverted", || {
-        written() > before && fs::read(&limit).unwrap() == whole
-    });
+    let failure = "the container's memory limit cannot be set";
+    let daemon = write_limit_too_late(&node, "memory.max", failure);
     assert_eq!(node.ct(200).memory_mib, 4096.0);
     daemon.stop();
 }
@@ -152,8 +144,7 @@ fn a_release_takes_no_memory_that_the_container_uses() {
     let ct = node.ct(200);
     assert_eq!((ct.memory_mib, ct.oom_kills), (3584.0, 0));
     assert_eq!(ct.soft_mib, Some(3556.0));
-    let history = node.agent(["history", "200"]).stdout;
-    assert!(history.contains("memory 3.5 GiB"), "{history}");
+    history_says(&node, 200, "memory 3.5 GiB");
     daemon.stop();
 }
 
@@ -171,10 +162,10 @@ fn grow_although_pct_does(fault: &str) {
     node.write_config(&memory("{min: 3GiB, max: 8GiB}"));
     let daemon = node.daemon();
     eventually("the kernel has it", || node.ct(200).memory_mib == 3072.0);
-    assert!(node.ct_conf(200).contains("memory: 2048\n"));
     eventually("the configuration has it too", || {
         node.ct_conf(200).contains("memory: 3072\n")
     });
+    assert_ne!(node.fired(), "", "the first `pct` has failed");
     daemon.stop();
 }
 

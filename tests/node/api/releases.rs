@@ -4,11 +4,11 @@ use super::http::ask;
 use super::{QUICK, last_command};
 use crate::support::command::Command;
 use crate::support::scenario::MonitorState;
-use crate::support::{self, Daemon, Node, Vm, eventually};
+use crate::support::{self, Daemon, Node, Vm, eventually, history_says};
 
 /// A node whose VM 101 the agent has grown from 1 vCPU.
 fn grown() -> (Node, Daemon) {
-    let vm = Vm::new(101).name("web").cores(8).vcpus(1).cpu(3.5);
+    let vm = Vm::new(101).name("web").cores(8).vcpus(1).cpu(2.5);
     // A node alone never loses quorum.
     let node = Node::shaped(|scenario| scenario.node.cluster = Some("test".into()), [vm]);
     node.write_config(QUICK);
@@ -132,11 +132,7 @@ fn a_qm_that_is_killed_half_way_is_tried_again() {
         !node.conf(101).contains("autoscale")
     });
     eventually("its vCPUs are back", || node.vm(101).vcpus == 1);
-    let history = node.agent(["history", "101"]).succeeded().stdout;
-    assert!(
-        history.contains("release by root@pam: waiting: "),
-        "{history}"
-    );
+    history_says(&node, 101, "release by root@pam: waiting: ");
     daemon.stop();
 }
 

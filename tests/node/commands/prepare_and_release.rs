@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::support::MORE_OF_BOTH;
+use crate::support::history_says;
 use crate::support::scenario::Curve;
 
 #[test]
@@ -37,11 +38,7 @@ fn prepare_shows_first_then_sets_and_a_power_cycle_does_the_rest() {
     eventually("it runs again", || node.running_vm(101).is_some());
     let vm = node.vm(101);
     assert_eq!((vm.vcpus, vm.vcpus_max, vm.memory_mib), (2, 8, 2048));
-    let history = node.agent(["history", "101"]).succeeded().stdout;
-    assert!(
-        history.contains("prepare by root@pam: qm set 101 --hotplug"),
-        "{history}"
-    );
+    history_says(&node, 101, "prepare by root@pam: qm set 101 --hotplug");
     // A value that the agent set on an order is not a manual edit, after which the agent would wait.
     node.set_load(101, |load| load.cpu = Curve::Constant(7.0));
     eventually("the VM gets more at once", || node.vm(101).vcpus >= 7);
@@ -119,12 +116,8 @@ fn release_puts_everything_back_and_the_vm_is_left_alone() {
     daemon.eventually("it is not managed", |state| {
         state["vms"].as_array().is_some_and(Vec::is_empty)
     });
-    let text = node.agent(["history", "101"]).succeeded().stdout;
-    assert!(
-        text.contains("no longer managed; settings now: ")
-            && text.contains("release by root@pam: "),
-        "{text}"
-    );
+    history_says(&node, 101, "no longer managed; settings now: ");
+    history_says(&node, 101, "release by root@pam: ");
     daemon.says("release by root@pam: ");
     node.qm(["set", "101", "--tags", "autoscale"]).succeeded();
     eventually("a tag opts in anew", || node.vm(101).vcpus >= 4);

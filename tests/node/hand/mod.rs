@@ -156,7 +156,7 @@ fn each_edit_is_reported_once_and_release_restores_the_edited_value() {
 fn a_change_by_apply_and_a_balloon_that_still_moves_are_not_manual_changes() {
     let slow = Vm::new(102).memory(16384).balloon(2048).uses_memory(6000.0);
     let slow = slow.guest(|guest| guest.balloon_mib_per_s = 100.0);
-    let node = Node::with([Vm::new(101).cores(8).vcpus(1).cpu(3.5), slow]);
+    let node = Node::with([Vm::new(101).cores(8).vcpus(1).cpu(2.5), slow]);
     node.write_config(GIVES);
     let daemon = node.daemon();
     applied(&daemon, 101, "cpu");
