@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::model::{
-    Allow, Capabilities, Change, Cores, Done, Figures, GuestKind, Lever, Mib, Moment, Outcome,
-    Reading, Reason, Resource, Source, UserLimits, VmId, VmName,
+    Allow, Capabilities, Change, Cores, Done, Figures, GuestKind, Lever, Mib, Missing, Mode,
+    Moment, Outcome, Reading, Reason, Resource, Source, UserLimits, VmId, VmName,
 };
 use crate::record::{AgentState, HostState, ResourceState, STATE_VERSION, State, VmState};
 
@@ -113,7 +113,7 @@ pub(super) fn state() -> State {
     let mut waits = vm(104, "mail");
     waits.cpu.recommended = Some(Resource::Cpu.amount(4.0));
     waits.cpu.reason = Reason::NotAutomatic {
-        mode: "recommend".to_owned(),
+        mode: Mode::Recommend,
         to: Resource::Cpu.amount(4.0),
         why: Box::new(Reason::Saturated {
             usage: Resource::Cpu.amount(2.0),
@@ -130,7 +130,7 @@ pub(super) fn state() -> State {
     silent.memory.need = Reading::unknown(why);
     silent.memory.wanted = None;
     silent.memory.reason = Reason::Unmeasured {
-        why: why.to_owned(),
+        why: Missing::Text(why.to_owned()),
     };
     let mut vms = vec![calm, grows, full, waits, refused, silent];
     for vm in &mut vms {

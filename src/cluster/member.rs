@@ -8,7 +8,9 @@ use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::model::{Done, Hold, LearnedState, Moment, NodeName, Pause, Resource, VmId, VmPresence};
+use crate::model::{
+    Done, HandOverGap, Hold, LearnedState, Moment, NodeName, Pause, Resource, VmId, VmPresence,
+};
 use crate::pve::VmConfig;
 
 use super::clearance::{Denied, free_config, text_of};
@@ -203,7 +205,7 @@ impl Member {
                     .recognise_copy(files, (&node, *vm), is, &sources, clock.now, view)
                     .and_then(|()| own.compare(files, (&node, *vm), is, clock, view))
             {
-                let why = why.to_string();
+                let why = HandOverGap::Text(why.to_string());
                 view.holds.insert(*vm, Hold::HandOver { why });
                 // The next round reads everything again.
                 self.own.remove(vm);
@@ -233,7 +235,7 @@ impl Member {
                 Err(why) => {
                     self.own.remove(&vm);
                     return Some(Hold::HandOver {
-                        why: why.to_string(),
+                        why: HandOverGap::Text(why.to_string()),
                     });
                 }
             }
@@ -241,12 +243,12 @@ impl Member {
         // A change needs shared data that were read and that contain the previous change.
         let Some(own) = self.own.get_mut(&vm).filter(|own| own.read.is_some()) else {
             return Some(Hold::HandOver {
-                why: "the guest's shared data were not read yet".to_owned(),
+                why: HandOverGap::NotRead,
             });
         };
         own.edits.recognise(&seen.uuid);
-        self.unstored.contains_key(&vm).then(|| Hold::HandOver {
-            why: "the guest's last change is not stored yet".to_owned(),
+        self.unstored.contains_key(&vm).then_some(Hold::HandOver {
+            why: HandOverGap::NotStored,
         })
     }
 

@@ -11,7 +11,8 @@ use crate::cluster::{
 };
 use crate::decide::Learned;
 use crate::model::{
-    ClusterFindings, Hold, LearnedState, Moment, NodeName, Pause, Resource, VmId, VmPresence,
+    ClusterFindings, HandOverGap, Hold, LearnedState, Moment, NodeName, Pause, Resource, VmId,
+    VmPresence,
 };
 use crate::observe::{BlockingWorker, Readings};
 use crate::paths::Layout;
@@ -83,7 +84,7 @@ impl LastRound {
         findings.by_hand.retain(|edit| !edit.settled);
         let new = vms.iter().filter(|(_, seen)| seen.free);
         for (vm, _) in new.filter(|(vm, _)| !self.covered.contains(vm)) {
-            let why = "the guest's shared data are being read".to_owned();
+            let why = HandOverGap::BeingRead;
             findings.holds.entry(*vm).or_insert(Hold::HandOver { why });
         }
         findings

@@ -15,7 +15,7 @@ use super::release::Finished;
 use super::releases::Releases;
 use crate::act::Executor;
 use crate::api::{Answer, Problem, Request};
-use crate::model::{Done, Hold, VmId};
+use crate::model::{Done, HandOverGap, Hold, VmId};
 use crate::record::{HourlyWarnings, OpenRelease};
 
 pub(super) use records::{DETAIL_MAX, outcome};
@@ -182,10 +182,9 @@ impl Commands {
     pub(super) fn hold(&self, holds: &mut BTreeMap<VmId, Hold>) {
         let releases = self.releases.all().into_iter();
         holds.extend(releases.map(|open| (open.vmid, Hold::Release { why: open.why })));
-        let why = "a change that began before the agent started is still in progress";
         let left = self.still_running.iter();
         holds.extend(left.map(|vm| {
-            let why = why.to_owned();
+            let why = HandOverGap::EarlierChange;
             (*vm, Hold::HandOver { why })
         }));
     }

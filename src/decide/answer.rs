@@ -1,7 +1,7 @@
 //! The size that a VM should have: the answer of its policy, and what applies to every policy.
 
 use crate::model::{
-    Hint, Limits, Moment, Outlook, PolicyKind, ProgramQuestion, Reason, Size, VmView,
+    Hint, Limits, Missing, Moment, Outlook, PolicyKind, ProgramQuestion, Reason, Size, VmView,
 };
 
 use super::engine::Evaluation;
@@ -41,7 +41,7 @@ impl Evaluation<'_> {
         vm: &VmView,
         levers: &Levers,
         learned: &mut Learned,
-    ) -> Result<PolicyAnswer, String> {
+    ) -> Result<PolicyAnswer, Missing> {
         let lever = levers.first();
         let resource = lever.lever.resource();
         let widest = as_configured(self.widest, self.own(), vm, lever);
@@ -155,7 +155,7 @@ impl Evaluation<'_> {
         answer.reason = Reason::Hinted {
             at_least: hint.at_least,
             until: hint.until,
-            by: hint.by.to_string(),
+            by: Some(hint.by.to_string()),
             why: hint.reason.clone(),
         };
         let outlook = answer.outlook.as_mut();

@@ -241,7 +241,7 @@ impl Evaluation<'_> {
                 proposal.verdict.reason = reason;
             }
             Ok((to, why)) => {
-                let (mode, to) = (self.own().mode.to_string(), lever.amount(to));
+                let (mode, to) = (self.own().mode, lever.amount(to));
                 let why = Box::new(why);
                 proposal.verdict.recommended = Some(to);
                 proposal.verdict.reason = Reason::NotAutomatic { mode, to, why };

@@ -1,6 +1,8 @@
 //! Checks the size that a policy wants against limits, holds and cool-downs.
 
-use crate::model::{Amount, Mode, Outlook, Reading, Reason, Resource, Size, Verdict, VmView};
+use crate::model::{
+    Amount, Missing, Mode, Outlook, Reading, Reason, Resource, Size, Verdict, VmView,
+};
 
 use super::answer::PolicyAnswer;
 use super::engine::Evaluation;
@@ -197,10 +199,7 @@ impl Evaluation<'_> {
         // A shrink must leave one change for a growth, so that a cap never keeps a VM small.
         let wanted = if grows { 1 } else { 2 };
         match state.capped(&self.own().changes, wanted, self.now) {
-            Some(Capped { most, per, until }) => {
-                let per = per.to_owned();
-                Err(Reason::EnoughChanges { most, per, until })
-            }
+            Some(Capped { most, per, until }) => Err(Reason::EnoughChanges { most, per, until }),
             None => Ok(()),
         }
     }
@@ -317,7 +316,7 @@ fn limit_to_numa_nodes(vm: &VmView, lever: &UsableLever, to: Size) -> Result<Siz
     let free = match free {
         Reading::Known { value, .. } => *value,
         Reading::Unknown(why) => {
-            let why = format!("the memory nodes to which the VM is bound: {why}");
+            let why = Missing::MemoryNodes(why.clone());
             return Err(Reason::Unmeasured { why });
         }
     };

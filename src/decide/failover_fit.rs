@@ -1,7 +1,7 @@
 //! How far a VM can grow while at least one other node can still run it.
 
 use crate::model::{
-    Cores, FailoverFit, HostLimits, OtherNode, Reading, Reason, Resource, Size, VmView,
+    Cores, FailoverFit, HostLimits, Missing, OtherNode, Reading, Reason, Resource, Size, VmView,
 };
 
 /// The largest size that another node can give a VM.
@@ -39,7 +39,7 @@ pub(super) fn most<'a>(
     let others = match others {
         Reading::Known { value, .. } => value,
         Reading::Unknown(why) => {
-            let why = format!("the free resources of the other nodes: {why}");
+            let why = Missing::OtherNodes(why.clone());
             return Err(Reason::Unmeasured { why });
         }
     };

@@ -35,8 +35,8 @@ impl Evaluation<'_> {
         answer.reason = Reason::Hinted {
             at_least: lever.amount(own),
             until: started + STARTS,
-            by: "the VM's own configuration".to_owned(),
-            why: "the VM was just started".to_owned(),
+            by: None,
+            why: String::new(),
         };
     }
 }

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use crate::model::{
-    GuestKind, Hold, MemoryNeed, Mib, Moment, Power, Reading, Reason, Settings, Snapshot, VmView,
+    GuestKind, Hold, MemoryNeed, Mib, Missing, Moment, Power, Reading, Reason, Settings, Snapshot,
+    VmView,
 };
 
 pub use crate::model::memory_margin;
@@ -67,14 +68,13 @@ pub(super) fn fresh<T: Clone>(
     reading: &Reading<T>,
     now: Moment,
     oldest: Duration,
-) -> Result<T, String> {
+) -> Result<T, Missing> {
     match reading {
         Reading::Known { value, at, .. } if now.since(*at) <= oldest => Ok(value.clone()),
-        Reading::Known { at, .. } => Err(format!(
-            "the last value is {} s old",
-            now.since(*at).as_secs()
-        )),
-        Reading::Unknown(why) => Err(why.clone()),
+        Reading::Known { at, .. } => Err(Missing::Stale {
+            seconds: now.since(*at).as_secs(),
+        }),
+        Reading::Unknown(why) => Err(Missing::Text(why.clone())),
     }
 }
 
@@ -114,7 +114,7 @@ pub(super) fn blocked(vm: &VmView, snapshot: &Snapshot) -> Option<Reason> {
         Reading::Known { value: false, .. } => return Some(Reason::NoQuorum),
         Reading::Unknown(why) => {
             return Some(Reason::Unmeasured {
-                why: format!("quorum: {why}"),
+                why: Missing::Quorum(why.clone()),
             });
         }
     }
@@ -134,7 +134,7 @@ pub(super) fn blocked(vm: &VmView, snapshot: &Snapshot) -> Option<Reason> {
 pub(super) fn memory_floor(need: &MemoryNeed) -> Result<Mib, Reason> {
     if need.includes_cache {
         return Err(Reason::Unmeasured {
-            why: "the guest does not report how much of its memory is page cache".to_owned(),
+            why: Missing::PageCache,
         });
     }
     if need.pressure {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::model::{
-    Amount, Cores, CpuMethod, GuestKind, Lever, LeverState, MemoryMethod, Moment, QEMU_THREADS,
-    Reading, Reason, Resource, Size, Stops, VmSettings, VmView,
+    Amount, Cores, CpuMethod, FixedBy, GuestKind, Lever, LeverObstacle, LeverState, MemoryMethod,
+    Moment, QEMU_THREADS, Reading, Reason, Resource, Size, Stops, VmSettings, VmView,
 };
 
 use super::gates::fresh;
@@ -162,7 +162,7 @@ fn container_lever(
 ) -> Result<Lever, Reason> {
     match resource {
         Resource::Cpu => match settings.cpu.method {
-            CpuMethod::Off => Err(fixed("cpu.method is off")),
+            CpuMethod::Off => Err(fixed(FixedBy::CpuOff)),
             CpuMethod::Vcpus => Ok(Lever::Cores),
             CpuMethod::Cpulimit => Ok(Lever::Quota),
             CpuMethod::Auto if vm.owner_settings.cpulimit.is_some() => Ok(Lever::Quota),
@@ -170,25 +170,19 @@ fn container_lever(
             CpuMethod::Auto => Err(Reason::Unlimited),
         },
         Resource::Memory => match settings.memory.method {
-            MemoryMethod::Off => Err(fixed("memory.method is off")),
+            MemoryMethod::Off => Err(fixed(FixedBy::MemoryOff)),
             MemoryMethod::Auto => Ok(Lever::Limit),
-            MemoryMethod::Balloon | MemoryMethod::Dimm => Err(no(
-                "a container has neither balloon nor memory modules; memory.method: auto moves its limit",
-            )),
+            MemoryMethod::Balloon | MemoryMethod::Dimm => Err(no(LeverObstacle::MethodOfVms)),
         },
     }
 }
 
-fn no(why: &str) -> Reason {
-    Reason::NoLever {
-        why: why.to_owned(),
-    }
+fn no(why: LeverObstacle) -> Reason {
+    Reason::NoLever { why }
 }
 
-fn fixed(why: &str) -> Reason {
-    Reason::Fixed {
-        why: why.to_owned(),
-    }
+fn fixed(why: FixedBy) -> Reason {
+    Reason::Fixed { why }
 }
 
 /// `lever`, if the VM has it and it can move now. An unknown size is reported first, because it can be the cause of
@@ -200,11 +194,11 @@ fn usable_lever(
     oldest: Duration,
 ) -> Result<UsableLever, Reason> {
     let Some(state) = vm.lever(lever) else {
-        return Err(no(&format!("the guest has no {lever}")));
+        return Err(no(LeverObstacle::Absent(lever)));
     };
     let usable = measured(state, now, oldest)?;
     match state.capability.obstacle() {
-        Some(why) => Err(no(why)),
+        Some(why) => Err(no(LeverObstacle::Text(why.to_owned()))),
         None => Ok(usable),
     }
 }
@@ -220,7 +214,7 @@ fn cpu(
     let one_core = Cores::whole(1);
     let most = settings.cpu.max.unwrap_or(one_core);
     match settings.cpu.method {
-        CpuMethod::Off => Err(fixed("cpu.method is off")),
+        CpuMethod::Off => Err(fixed(FixedBy::CpuOff)),
         CpuMethod::Cpulimit => usable(Lever::Cpulimit).map(Levers::only),
         CpuMethod::Auto if vm.owner_settings.cpulimit.is_some() => {
             let quota = usable(Lever::Cpulimit)?;
@@ -239,7 +233,7 @@ fn cpu(
         CpuMethod::Vcpus | CpuMethod::Auto
             if vm.owner_settings.max_vcpus == 1 && most <= one_core =>
         {
-            Err(fixed("the VM has one core"))
+            Err(fixed(FixedBy::OneCore))
         }
         CpuMethod::Vcpus | CpuMethod::Auto => {
             vcpus().map(|vcpus| Levers::only(within_quota(vcpus, vm)))
@@ -253,11 +247,7 @@ fn within_quota(mut lever: UsableLever, vm: &VmView) -> UsableLever {
         let more = Size::from(Cores::whole(quota.ceil())) - lever.allocation;
         lever.grow_at_most = lever.grow_at_most.min(more);
         if more <= Size::ZERO && lever.no_grow.is_none() {
-            let why = format!(
-                "the VM's cpulimit allows no more than {}",
-                Amount::Cpu(quota)
-            );
-            lever.no_grow = Some(no(&why));
+            lever.no_grow = Some(no(LeverObstacle::Cpulimit(Amount::Cpu(quota))));
         }
     }
     lever
@@ -274,13 +264,12 @@ fn memory(
     let modules = || {
         let mut modules = usable(Lever::Dimm)?;
         if !settings.memory.unplug {
-            let why = "memory.unplug is off: modules are plugged, not unplugged";
-            modules.no_shrink = Some(no(why));
+            modules.no_shrink = Some(no(LeverObstacle::UnplugOff));
         }
         Ok(modules)
     };
     match settings.memory.method {
-        MemoryMethod::Off => Err(fixed("memory.method is off")),
+        MemoryMethod::Off => Err(fixed(FixedBy::MemoryOff)),
         MemoryMethod::Balloon => balloon().map(Levers::only),
         MemoryMethod::Dimm => modules().map(Levers::only),
         MemoryMethod::Auto => match (balloon(), modules()) {

@@ -1,8 +1,8 @@
 //! The room that the node has left for growth. Shrinks do not depend on it.
 
 use crate::model::{
-    Cores, HostLimits, HostView, Lever, Mib, Power, Reading, Reason, Resource, Size, Snapshot,
-    Unselected, VmView,
+    Cores, HostLimits, HostView, Lever, Mib, Missing, Power, Reading, Reason, Resource, Size,
+    Snapshot, Unselected, VmView,
 };
 
 use super::learned::position;
@@ -20,8 +20,8 @@ const ROUNDING: f64 = 1e-9;
 /// The room that is left on the node in this tick.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct NodeRoom {
-    cpu: Result<Room, String>,
-    memory: Result<Room, String>,
+    cpu: Result<Room, Missing>,
+    memory: Result<Room, Missing>,
 }
 
 /// The room for one resource.
@@ -121,14 +121,14 @@ impl NodeRoom {
         room.map_or(Mib::ZERO, |room| Mib::from_f64(room.promised.0))
     }
 
-    fn room(&self, resource: Resource) -> &Result<Room, String> {
+    fn room(&self, resource: Resource) -> &Result<Room, Missing> {
         match resource {
             Resource::Cpu => &self.cpu,
             Resource::Memory => &self.memory,
         }
     }
 
-    fn room_mut(&mut self, resource: Resource) -> &mut Result<Room, String> {
+    fn room_mut(&mut self, resource: Resource) -> &mut Result<Room, Missing> {
         match resource {
             Resource::Cpu => &mut self.cpu,
             Resource::Memory => &mut self.memory,
@@ -205,14 +205,14 @@ fn divide(left: &mut Size, requests: &[Request]) -> Vec<Size> {
 }
 
 /// Computes the CPU room from the usage of the node and, if `cpu_overcommit` is set, from the allocated vCPUs.
-fn cpu(snapshot: &Snapshot, limits: &HostLimits) -> Result<Room, String> {
+fn cpu(snapshot: &Snapshot, limits: &HostLimits) -> Result<Room, Missing> {
     let host = &snapshot.host;
     let whole = Size::from(host.cpus);
     let vms = || running(snapshot);
     let pending_growth: Size = vms().map(|vm| pending_growth(vm, Resource::Cpu)).sum();
     let used = match &host.cpu_used {
         Reading::Known { value, .. } => Size::from(*value),
-        Reading::Unknown(why) => return Err(format!("the node's CPU usage: {why}")),
+        Reading::Unknown(why) => return Err(Missing::NodeCpu(why.clone())),
     };
     let usage_room = limits.max_cpu.share_of(whole) - used - pending_growth;
     let (overcommit_room, allocated) = match limits.cpu_overcommit {
@@ -240,11 +240,11 @@ fn cpu(snapshot: &Snapshot, limits: &HostLimits) -> Result<Room, String> {
 }
 
 /// Computes the memory room from the available memory and, if `memory_overcommit` is set, from the promised memory.
-fn memory(snapshot: &Snapshot, limits: &HostLimits) -> Result<Room, String> {
+fn memory(snapshot: &Snapshot, limits: &HostLimits) -> Result<Room, Missing> {
     let host = &snapshot.host;
     let available = match &host.memory_available {
         Reading::Known { value, .. } => Size::from(*value),
-        Reading::Unknown(why) => return Err(format!("the node's memory: {why}")),
+        Reading::Unknown(why) => return Err(Missing::NodeMemory(why.clone())),
     };
     let total = Size::from(host.memory_total);
     let under_reserve = total - Size::from(limits.reserve_memory);
@@ -269,12 +269,10 @@ fn memory(snapshot: &Snapshot, limits: &HostLimits) -> Result<Room, String> {
     })
 }
 
-fn unselected(host: &HostView) -> Result<Unselected, String> {
+fn unselected(host: &HostView) -> Result<Unselected, Missing> {
     match &host.unselected {
         Reading::Known { value, .. } => Ok(*value),
-        Reading::Unknown(why) => Err(format!(
-            "the allocation of the VMs that are not managed: {why}"
-        )),
+        Reading::Unknown(why) => Err(Missing::Unselected(why.clone())),
     }
 }
 

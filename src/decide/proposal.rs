@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use crate::model::{
-    Allow, Amount, Change, Cores, ProgramQuestion, Reading, Reason, Resource, Size, Verdict, VmId,
-    VmView,
+    Allow, Amount, Change, Cores, GrowthLimit, ProgramQuestion, Reading, Reason, Resource, Size,
+    Verdict, VmId, VmView,
 };
 
 use super::levers::UsableLever;
@@ -130,7 +130,7 @@ pub(super) fn share_out(proposals: &mut [Proposal], room: &mut NodeRoom) {
                     proposal.refused = is_cut.then_some(Request { extra, ..request });
                     if is_cut {
                         let wanted = lever.allocation + request.extra;
-                        proposal.verdict.cut_short(wanted, "the room of the node");
+                        proposal.verdict.cut_short(wanted, GrowthLimit::Node);
                     }
                 }
                 (Err(reason), _) => {

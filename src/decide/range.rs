@@ -1,6 +1,8 @@
 //! The allowed range of an allocation: the limits of the admin and of QEMU, in whole steps of the lever.
 
-use crate::model::{CurrentSettings, Limits, Mib, Reason, Resource, Size, VmSettings, VmView};
+use crate::model::{
+    CurrentSettings, GrowthLimit, Limits, Mib, Reason, Resource, Size, VmSettings, VmView,
+};
 
 use super::levers::UsableLever;
 
@@ -84,10 +86,8 @@ impl Range {
         reason: Reason,
     ) -> Reason {
         let by = match self.reason_to_stay(lever, wanted) {
-            Reason::AtMax { max, .. } => format!("the maximum of {max}"),
-            Reason::AtCeiling { ceiling, .. } => {
-                format!("the ceiling of {ceiling} in QEMU")
-            }
+            Reason::AtMax { max, .. } => GrowthLimit::Maximum(max),
+            Reason::AtCeiling { ceiling, .. } => GrowthLimit::Ceiling(ceiling),
             _ => return reason,
         };
         let wanted = lever.amount(wanted);

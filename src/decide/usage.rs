@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::model::{
-    Amount, Cores, CpuUsage, Mib, Moment, Percent, Reading, Reason, Resource, Size, VmView,
+    Amount, Cores, CpuUsage, Mib, Missing, Moment, Percent, Reading, Reason, Resource, Size, VmView,
 };
 
 use super::gates;
@@ -37,7 +37,7 @@ pub(super) fn measure(
     resource: Resource,
     now: Moment,
     oldest: Duration,
-) -> Result<Usage, String> {
+) -> Result<Usage, Missing> {
     match resource {
         Resource::Cpu => {
             let usage = gates::fresh(&vm.cpu.usage, now, oldest)?;
@@ -57,9 +57,7 @@ pub(super) fn measure(
         Resource::Memory => {
             let need = gates::fresh(&vm.memory.need, now, oldest)?;
             if need.includes_cache {
-                return Err(
-                    "the guest does not report how much of its memory is page cache".to_owned(),
-                );
+                return Err(Missing::PageCache);
             }
 
             // The guest's report counts only as far as the node can confirm it.
@@ -94,12 +92,12 @@ const RESERVED_LEAST: Mib = Mib(512);
 /// The largest plausible memory need: the memory that the guest has written to, as the node sees it, plus the kernel's
 /// reserve. A higher report does not enlarge the guest, so that no guest can take memory from others by a false report.
 /// An error says why the node does not see it.
-fn most_believed(vm: &VmView) -> Result<Mib, String> {
+fn most_believed(vm: &VmView) -> Result<Mib, Missing> {
     match &vm.memory.touched {
         Reading::Known { value, .. } => Ok(*value + reserved(vm)),
         // The node's kernel itself measures the need of a container, and a pinned guest occupies all of its memory.
         Reading::Unknown(_) if vm.container.is_some() || vm.memory.pinned => Ok(Mib(u64::MAX)),
-        Reading::Unknown(why) => Err(format!("the memory that the VM occupies: {why}")),
+        Reading::Unknown(why) => Err(Missing::Occupied(why.clone())),
     }
 }
 

@@ -7,7 +7,7 @@ use std::ops::AddAssign;
 use jiff::civil::Date;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{Moment, Reason, Resource};
+use super::{BudgetUnit, Moment, Per, Reason, Resource};
 
 /// The resource use of a VM: allocation × time, as integers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,19 +88,19 @@ impl Budget {
     pub fn used_up(&self, spent: &Spent, resource: Resource, now: Moment) -> Option<Reason> {
         // If both budgets are used up, the reason names the month, because it ends later.
         let periods = [
-            (self.per_month, spent.month, "month"),
-            (self.per_day, spent.day, "day"),
+            (self.per_month, spent.month, Per::Month),
+            (self.per_day, spent.day, Per::Day),
         ];
         periods.into_iter().find_map(|(budget, since, per)| {
             let budget = budget.filter(|_| since.until > now)?;
             let (used, hour, unit) = match resource {
-                Resource::Cpu => (since.used.core_ms, 3_600_000, "core-hour"),
-                Resource::Memory => (since.used.mib_s, 1024 * 3600, "GiB-hour"),
+                Resource::Cpu => (since.used.core_ms, 3_600_000, BudgetUnit::CoreHour),
+                Resource::Memory => (since.used.mib_s, 1024 * 3600, BudgetUnit::GibHour),
             };
-            (used >= i64::from(budget.0) * hour).then(|| Reason::BudgetUsedUp {
+            (used >= i64::from(budget.0) * hour).then_some(Reason::BudgetUsedUp {
                 budget: budget.0,
-                unit: unit.to_owned(),
-                per: per.to_owned(),
+                unit,
+                per,
                 until: since.until,
             })
         })

@@ -6,6 +6,7 @@
 
 mod amount;
 mod capability;
+mod cause;
 mod cluster;
 mod command;
 mod event;
@@ -43,6 +44,9 @@ mod user_settings;
 
 pub use amount::{Amount, Resource, memory_margin};
 pub use capability::{Capabilities, Capability, Setting, Start};
+pub use cause::{
+    BudgetUnit, FixedBy, GrowthLimit, HandOverGap, LeverObstacle, Missing, NoAnswer, Per,
+};
 pub use cluster::{ClusterFindings, VmPresence};
 pub use command::{
     Actor, Command, CommandOutcome, CommandRecord, ExpectedChange, PauseScope, REASON_MAX,

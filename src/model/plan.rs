@@ -9,7 +9,7 @@ use crate::model::{
     Allow, Amount, Lever, Mib, Moment, Reading, Resource, SizeOption, SizeValue, VmId, VmName,
 };
 
-use super::{KnownPeak, Outlook, ProgramQuestion, Reason, Size};
+use super::{GrowthLimit, KnownPeak, Outlook, ProgramQuestion, Reason, Size};
 
 /// The changes and verdicts of one tick. Shrinks come before growths.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -155,12 +155,12 @@ pub struct OpenWindow {
 
 impl Verdict {
     /// Adds to the reason that `by` limits the change to less than `wanted`.
-    pub fn cut_short(&mut self, wanted: Size, by: &str) {
+    pub fn cut_short(&mut self, wanted: Size, by: GrowthLimit) {
         let why = Box::new(std::mem::replace(&mut self.reason, Reason::Fits));
         self.reason = Reason::CutShort {
             why,
             wanted: self.resource.amount(wanted),
-            by: by.to_owned(),
+            by,
         };
     }
 }

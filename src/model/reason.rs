@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Amount, Lever, Mib, Moment, NodeName, Percent, Resource};
+use crate::model::{
+    Amount, BudgetUnit, FixedBy, GrowthLimit, HandOverGap, Lever, LeverObstacle, Mib, Missing,
+    Mode, Moment, NoAnswer, NodeName, Per, Percent, Resource,
+};
 
 /// The reason for a change, or for no change.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -49,7 +52,7 @@ pub enum Reason {
         /// The size that the policy wants.
         wanted: Amount,
         /// The limit.
-        by: String,
+        by: GrowthLimit,
     },
     /// The guest reports a shortage: swap-in, major faults, failed allocations.
     ShortOfMemory {
@@ -75,22 +78,23 @@ pub enum Reason {
         /// The size.
         wants: Amount,
     },
-    /// A hint announces a higher need.
+    /// A hint announces a higher need, or the VM was just started and gets the size that its owner configured.
     Hinted {
         /// The least size.
         at_least: Amount,
         /// The end of the hint.
         until: Moment,
-        /// The user or program that gave the hint.
-        by: String,
+        /// The user or program that gave the hint; `None` after a start.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        by: Option<String>,
         /// The expected event; may be empty.
         #[serde(default)]
         why: String,
     },
     /// The policy program does not answer, so `adaptive` decides.
     InPlaceOfProgram {
-        /// The problem. The text continues a sentence that begins with the program.
-        why: String,
+        /// The problem.
+        why: NoAnswer,
         /// The reason of `adaptive`.
         adaptive: Box<Reason>,
     },
@@ -197,8 +201,8 @@ pub enum Reason {
     EnoughChanges {
         /// The cap.
         most: u32,
-        /// The period of the cap: `hour` or `day`.
-        per: String,
+        /// The period of the cap.
+        per: Per,
         /// The time of the next allowed change.
         until: Moment,
     },
@@ -206,10 +210,10 @@ pub enum Reason {
     BudgetUsedUp {
         /// The budget, in `unit`.
         budget: u32,
-        /// `core-hour` or `GiB-hour`.
-        unit: String,
-        /// The period: `day` or `month`.
-        per: String,
+        /// The unit.
+        unit: BudgetUnit,
+        /// The period of the budget.
+        per: Per,
         /// The start of the next period.
         until: Moment,
     },
@@ -250,18 +254,18 @@ pub enum Reason {
     /// A value that the decision needs is unknown.
     Unmeasured {
         /// The value, and why it is unknown.
-        why: String,
+        why: Missing,
     },
     /// No lever can change this resource of the guest.
     NoLever {
-        /// The reason.
-        why: String,
+        /// The obstacle.
+        why: LeverObstacle,
     },
     /// The settings allow only one size: the resource is switched off, or the VM has one core and its maximum is one
     /// core.
     Fixed {
         /// The setting.
-        why: String,
+        why: FixedBy,
     },
     /// A change in this direction failed, so the agent does not try it again for a while.
     Resting {
@@ -285,7 +289,7 @@ pub enum Reason {
     /// The mode of the guest leaves the change to an admin.
     NotAutomatic {
         /// The mode.
-        mode: String,
+        mode: Mode,
         /// The recommended size.
         to: Amount,
         /// The reason for this size.
@@ -330,7 +334,7 @@ pub enum Reason {
     /// The guest came from another node, and the handover between the agents is not complete.
     HandOver {
         /// The missing part.
-        why: String,
+        why: HandOverGap,
     },
     /// The release of the guest is not finished.
     Releasing {

@@ -145,14 +145,18 @@ const NAMES: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 impl Days {
     /// The whole week.
     pub const ALL: Self = Self(0b111_1111);
+    /// Monday to Friday.
+    pub const WEEKDAYS: Self = Self(0b001_1111);
+    /// Saturday and Sunday.
+    pub const WEEKEND: Self = Self(0b110_0000);
     /// No day.
     pub const NONE: Self = Self(0);
 
     /// The days for a word of the configuration: `mon`, `weekdays`, `weekend`.
     pub fn named(word: &str) -> Option<Self> {
         match word {
-            "weekdays" => Some(Self(0b001_1111)),
-            "weekend" => Some(Self(0b110_0000)),
+            "weekdays" => Some(Self::WEEKDAYS),
+            "weekend" => Some(Self::WEEKEND),
             _ => NAMES
                 .iter()
                 .position(|name| *name == word)

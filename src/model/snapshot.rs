@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    Amount, ByHand, Candidate, Capabilities, Cores, GuestKind, Hint, Lever, LeverState, Membership,
-    Mib, Moment, NodeName, OwnerSettings, Percent, ProgramAnswer, Reading, Resource, Spent,
-    UserLimits, VmId, VmName,
+    Amount, ByHand, Candidate, Capabilities, Cores, GuestKind, HandOverGap, Hint, Lever,
+    LeverState, Membership, Mib, Moment, NodeName, OwnerSettings, Percent, ProgramAnswer, Reading,
+    Resource, Spent, UserLimits, VmId, VmName,
 };
 
 /// The readings of one tick.
@@ -95,7 +95,7 @@ pub enum Hold {
     /// The handover from the agent of another node is not complete.
     HandOver {
         /// The missing part.
-        why: String,
+        why: HandOverGap,
     },
     /// The release of the guest is not finished.
     Release {

@@ -2,6 +2,7 @@
 
 mod advice;
 mod capability;
+mod cause;
 mod change;
 pub mod detail;
 mod event;

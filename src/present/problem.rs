@@ -1,5 +1,7 @@
 //! The sentences of problems, for events and `doctor`.
 
+use std::fmt::Display;
+
 use super::reason::besides;
 use crate::model::{
     Argv, HostLimits, Lever, Reading, Reason, Resource, Verdict, VmId, command_line,
@@ -27,8 +29,13 @@ pub fn possible_pause(file: &str) -> String {
 }
 
 /// A VM that the agent does not change, because of `why`.
-pub fn unchanged(why: &str) -> String {
+pub fn unchanged(why: impl Display) -> String {
     format!("the agent does not change the VM: {why}")
+}
+
+/// A resource that the agent does not change, because of `why`.
+fn unchanged_resource(resource: Resource, why: impl Display) -> String {
+    format!("the agent does not change {resource}: {why}")
 }
 
 /// A decided change that cannot be made, because of `why`.
@@ -72,9 +79,8 @@ pub fn verdict_problem(verdict: &Verdict, host: &HostLimits) -> Option<String> {
         Reason::MemoryNodesFull { free } => {
             format!("the memory nodes to which the VM is bound have {free} free")
         }
-        Reason::Unmeasured { why } | Reason::NoLever { why } => {
-            format!("the agent does not change {}: {why}", verdict.resource)
-        }
+        Reason::Unmeasured { why } => unchanged_resource(verdict.resource, why),
+        Reason::NoLever { why } => unchanged_resource(verdict.resource, why),
         Reason::Unreadable { why } | Reason::BadSettings { why } => unchanged(why),
         _ => return None,
     })

@@ -98,7 +98,11 @@ impl Reason {
                 by,
                 why,
             } => {
-                let why = match why.as_str() {
+                let (by, why) = match by {
+                    Some(by) => (by.as_str(), why.as_str()),
+                    None => ("the VM's own configuration", "the VM was just started"),
+                };
+                let why = match why {
                     "" => String::new(),
                     why => format!(" ({why})"),
                 };
@@ -188,7 +192,7 @@ impl Reason {
                 until: end,
             } => format!(
                 "the budget of {} per {per} is used up: the VM does not grow {}",
-                counted(budget, unit),
+                counted(budget, &unit.to_string()),
                 until(*end)
             ),
             Self::HostFull {
@@ -332,7 +336,7 @@ pub(super) fn besides(promised: &Option<Amount>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::Resource;
+    use crate::model::{GrowthLimit, Resource};
 
     #[test]
     fn a_size_beyond_the_maximum_is_named_once() {
@@ -350,7 +354,7 @@ mod tests {
             let cut = Reason::CutShort {
                 why: Box::new(why),
                 wanted: cores(5.0),
-                by: "the maximum of 3 cores".to_owned(),
+                by: GrowthLimit::Maximum(cores(3.0)),
             };
             assert_eq!(cut.to_string(), expected);
         }

@@ -9,7 +9,8 @@ use std::time::Duration;
 use super::config_file::{ContainerOptions, VmConfig};
 use super::levers::CPULIMIT_GRAIN;
 use crate::model::{
-    Amount, Capability, Cores, Lever, LeverState, Mib, Moment, Reading, Reason, Stops, VmId, VmView,
+    Amount, Capability, Cores, Lever, LeverObstacle, LeverState, Mib, Moment, Reading, Reason,
+    Stops, VmId, VmView,
 };
 
 /// The step of the memory limit. It is small, because containers are small.
@@ -148,7 +149,8 @@ pub(super) fn limit(vm: &VmView, now: Moment) -> LeverState {
 fn no_shrink(vm: &VmView, now: Moment) -> Option<Reason> {
     let container = vm.container.as_ref()?;
     if let Some(why) = &container.keeps_memory {
-        return Some(Reason::NoLever { why: why.clone() });
+        let why = LeverObstacle::Text(why.clone());
+        return Some(Reason::NoLever { why });
     }
     let until = container.squeezed? + CALM;
     (until > now).then_some(Reason::MemoryInUse { until })

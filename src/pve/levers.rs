@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use super::container_levers;
 use crate::model::{
-    Amount, Cores, GuestKind, Lever, LeverState, Mib, Moment, Reading, Reason, Resource, Size,
-    Stops, VmView,
+    Amount, Cores, GuestKind, Lever, LeverObstacle, LeverState, Mib, Missing, Moment, Reading,
+    Reason, Resource, Size, Stops, VmView,
 };
 
 /// The step of the balloon. Smaller changes are not worth a call.
@@ -71,7 +71,7 @@ fn vcpus(vm: &VmView) -> LeverState {
         grow_at_most: None,
         shrink_at_most: None,
         no_grow: (running < plugged).then_some(Reason::GuestIgnores { plugged, running }),
-        no_shrink: (!vm.can.vcpus.shrinks()).then(|| no("the guest does not release vCPUs")),
+        no_shrink: (!vm.can.vcpus.shrinks()).then(|| no(LeverObstacle::KeepsVcpus)),
     }
 }
 
@@ -164,21 +164,17 @@ fn modules(vm: &VmView) -> LeverState {
     }
 }
 
-fn no(why: &str) -> Reason {
-    Reason::NoLever {
-        why: why.to_owned(),
-    }
+fn no(why: LeverObstacle) -> Reason {
+    Reason::NoLever { why }
 }
 
 /// The reason why no further module is plugged if the guest has not brought earlier ones online, or has not reported it.
 fn offline(vm: &VmView) -> Option<Reason> {
     match vm.memory.offline {
         Some(Mib::ZERO) => None,
-        Some(offline) => Some(Reason::NoLever {
-            why: format!("the guest has not brought {offline} of its plugged memory online"),
-        }),
+        Some(offline) => Some(no(LeverObstacle::Offline(offline))),
         None => Some(Reason::Unmeasured {
-            why: "the guest has not reported yet whether it uses its memory modules".to_owned(),
+            why: Missing::OnlineModules,
         }),
     }
 }
@@ -186,13 +182,11 @@ fn offline(vm: &VmView) -> Option<Reason> {
 /// The reason why modules cannot be unplugged, if there is one.
 fn no_unplug(vm: &VmView) -> Option<Reason> {
     if !vm.can.dimm.shrinks() {
-        return Some(no("the guest does not release memory modules"));
+        return Some(no(LeverObstacle::KeepsModules));
     }
     // With `shares: 0`, a smaller `memory` requires a smaller `balloon` in the same call, and Proxmox VE applies both
     // in random order. The balloon could then take the same memory from the guest as the unplugged module.
     let balloon = &vm.memory.balloon;
     let owned = balloon.device && balloon.shares == Some(0) && balloon.configured.is_some();
-    owned.then(|| {
-        no("the agent or an admin owns its balloon (shares: 0), which gives memory back instead")
-    })
+    owned.then(|| no(LeverObstacle::OwnedBalloon))
 }

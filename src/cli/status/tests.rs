@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::cli::fixture::{NOW, state};
-use crate::model::{NextShrink, Outlook, Pause, Resource};
+use crate::model::{Missing, NextShrink, Outlook, Pause, Resource};
 
 fn plain(state: &State, width: usize) -> String {
     anstream::adapter::strip_str(&screen(state, NOW, width, &LastDay::new())).to_string()
@@ -22,7 +22,9 @@ fn one_line_a_vm_with_everything_at_200_columns() {
 fn without_a_terminal_no_reason_is_cut() {
     let mut state = state();
     let why = "no answer ".repeat(40);
-    state.vms[5].cpu.reason = Reason::Unmeasured { why: why.clone() };
+    state.vms[5].cpu.reason = Reason::Unmeasured {
+        why: Missing::Text(why.clone()),
+    };
     assert!(plain(&state, usize::MAX).contains(why.trim_end()));
 }
 

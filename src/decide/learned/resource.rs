@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Caps, MOST_CHANGES, Moment, PolicyKind};
+use crate::model::{Caps, MOST_CHANGES, Moment, Per, PolicyKind};
 
 use crate::decide::policy;
 
@@ -79,7 +79,7 @@ impl ConsecutiveReadings {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(in crate::decide) struct Capped {
     pub(in crate::decide) most: u32,
-    pub(in crate::decide) per: &'static str,
+    pub(in crate::decide) per: Per,
     pub(in crate::decide) until: Moment,
 }
 
@@ -165,7 +165,10 @@ impl ResourceLearned {
         now: Moment,
     ) -> Option<Capped> {
         let minute = now.minute();
-        let caps = [(caps.per_hour, 60, "hour"), (caps.per_day, 24 * 60, "day")];
+        let caps = [
+            (caps.per_hour, 60, Per::Hour),
+            (caps.per_day, 24 * 60, Per::Day),
+        ];
         let full = caps.into_iter().filter_map(|(most, span, per)| {
             let most = most?;
             // Changes with a time in the future come from a wrong clock: they count as made now.

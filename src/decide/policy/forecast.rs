@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{KnownPeak, Moment, Reason, Resource, Size};
+use crate::model::{Days, KnownPeak, Moment, Reason, Resource, Size};
 
 use super::{Observation, Want, size, with_headroom, within};
 
@@ -156,11 +156,11 @@ impl Forecast {
             (before > Size::ZERO && expected > before * RISE).then(|| KnownPeak {
                 at: clock(*quarter),
                 days: if *quarter < QUARTERS {
-                    "mon tue wed thu fri"
+                    Days::WEEKDAYS
                 } else {
-                    "sat sun"
+                    Days::WEEKEND
                 }
-                .to_owned(),
+                .to_string(),
                 needs: resource.amount(expected),
             })
         };

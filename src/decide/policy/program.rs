@@ -6,7 +6,9 @@
 
 use std::time::Duration;
 
-use crate::model::{Outlook, ProgramAnswer, ProgramQuestion, Reason, Size, VmSettings, VmView};
+use crate::model::{
+    NoAnswer, Outlook, ProgramAnswer, ProgramQuestion, Reason, Size, VmSettings, VmView,
+};
 
 use super::{Observation, Want};
 
@@ -65,10 +67,10 @@ pub(in crate::decide) fn answered(
         }
         Some(ProgramAnswer::Wants { asked, .. }) => {
             let seconds = observation.now.since(*asked).as_secs();
-            (format!("has not answered for {seconds} s"), *asked)
+            (NoAnswer::Silent { seconds }, *asked)
         }
-        Some(ProgramAnswer::Failed { why, since }) => (why.clone(), *since),
-        None => ("has not answered yet".to_owned(), observation.now),
+        Some(ProgramAnswer::Failed { why, since }) => (NoAnswer::Text(why.clone()), *since),
+        None => (NoAnswer::NotYet, observation.now),
     };
     // If the clock was set back, the time does not get longer.
     let until = since.min(observation.now) + KEPT;

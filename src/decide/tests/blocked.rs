@@ -1,7 +1,7 @@
 //! Tests of VMs that must not be changed, with the reasons.
 
 use super::*;
-use crate::model::{Caps, PolicyKind, Reason};
+use crate::model::{Caps, Missing, PolicyKind, Reason};
 
 #[test]
 fn every_kind_of_vm_that_is_not_ours_is_left_alone_with_its_reason() {
@@ -55,7 +55,7 @@ fn without_quorum_or_while_paused_nothing_is_changed() {
     assert_eq!(
         story.reason(101, Resource::Cpu),
         Reason::Unmeasured {
-            why: "quorum: not mounted".into()
+            why: Missing::Quorum("not mounted".into())
         }
     );
     story.snapshot.cluster.quorate = Reading::known(true, NOW, Source::Proc);
@@ -98,7 +98,7 @@ fn unknown_is_never_a_reason_to_change() {
         assert_eq!(
             plan.verdicts[0].reason,
             Reason::Unmeasured {
-                why: "cpu.stat is gone".into()
+                why: Missing::Text("cpu.stat is gone".into())
             }
         );
     }
@@ -111,7 +111,7 @@ fn readings_that_stopped_coming_count_as_unknown() {
     let Reason::Unmeasured { why } = story.reason(101, Resource::Cpu) else {
         panic!()
     };
-    assert!(why.contains("60 s old"), "{why}");
+    assert!(why.to_string().contains("60 s old"), "{why}");
 }
 
 #[test]

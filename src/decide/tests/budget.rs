@@ -1,7 +1,7 @@
 //! Tests of VMs whose budget is used up.
 
 use super::*;
-use crate::model::{Budget, Hours, Spent, Used, UsedSince};
+use crate::model::{Budget, Hours, Per, Spent, Used, UsedSince};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -39,8 +39,14 @@ fn a_vm_whose_budget_is_used_up_does_not_grow_before_the_next_day() {
     assert!(story.step().changes.is_empty());
     for resource in Resource::ALL {
         let reason = story.reason(101, resource);
-        let is_budget =
-            matches!(&reason, Reason::BudgetUsedUp { budget: 2, per, .. } if per == "day");
+        let is_budget = matches!(
+            &reason,
+            Reason::BudgetUsedUp {
+                budget: 2,
+                per: Per::Day,
+                ..
+            }
+        );
         assert!(is_budget, "{resource}: {reason}");
     }
     story.snapshot = later(story.snapshot.clone(), HOUR);

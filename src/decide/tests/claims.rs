@@ -1,7 +1,7 @@
 //! Tests of guests whose reports the node can or cannot confirm.
 
 use super::*;
-use crate::model::PolicyKind;
+use crate::model::{Missing, PolicyKind};
 
 /// Whether the memory of VM 101 grows within a hundred ticks.
 fn grows(vm: &VmView, policy: PolicyKind) -> bool {
@@ -44,7 +44,7 @@ fn a_report_that_the_node_cannot_check_changes_nothing() {
     vm.memory.need = memory_need(4000);
     vm.memory.touched = Reading::unknown("memory.stat is gone");
     assert!(!grows(&vm, PolicyKind::Adaptive));
-    let why = "the memory that the VM occupies: memory.stat is gone".to_owned();
+    let why = Missing::Occupied("memory.stat is gone".to_owned());
     let reason = Story::with_vms([vm.clone()]).reason(101, Resource::Memory);
     assert_eq!(reason, Reason::Unmeasured { why });
     // Huge pages are occupied on the node from the start, so the report needs no confirmation.

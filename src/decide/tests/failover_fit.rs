@@ -1,7 +1,7 @@
 //! Tests of VMs that another node must be able to run.
 
 use super::*;
-use crate::model::{FailoverFit, OtherNode, Plan, Reason};
+use crate::model::{FailoverFit, Missing, OtherNode, Plan, Reason};
 
 /// Another node with `cpus` CPUs, this free memory and 8 GiB in use.
 fn other(name: &str, cpus: u32, free: Mib) -> OtherNode {
@@ -105,7 +105,7 @@ fn unknown_room_is_no_room_but_takes_nothing_away() {
     story.snapshot.cluster.others = Reading::unknown("it has not answered");
     let plan = story.tick();
     assert_eq!(plan.changes, []);
-    let why = "the free resources of the other nodes: it has not answered".to_owned();
+    let why = Missing::OtherNodes("it has not answered".to_owned());
     assert_eq!(plan.verdicts[0].reason, Reason::Unmeasured { why });
     story.vm(101).cpu.usage = cpu_usage(0.2);
     story.vm(101).memory.need = memory_need(1000);

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::model::fixture::with_modules;
-use crate::model::{MemoryMethod, Percent, PolicyKind, Reason};
+use crate::model::{LeverObstacle, MemoryMethod, Percent, PolicyKind, Reason};
 
 fn memory(mib: u64) -> Amount {
     Amount::Memory(Mib(mib))
@@ -90,9 +90,12 @@ fn modules_are_unplugged_only_when_switched_on_several_in_a_call() {
     vm.can.balloon = Capability::no("no balloon");
     let mut story = Story::with_vms([vm]);
     (0..2500).for_each(|_| drop(story.step()));
-    assert!(
-        matches!(story.reason(101, Resource::Memory), Reason::NoLever { why } if why.contains("unplug"))
-    );
+    assert!(matches!(
+        story.reason(101, Resource::Memory),
+        Reason::NoLever {
+            why: LeverObstacle::UnplugOff
+        }
+    ));
     story
         .settings
         .profiles

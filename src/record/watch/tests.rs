@@ -2,7 +2,8 @@ use super::*;
 use crate::decide::{self, Learned};
 use crate::model::fixture::{later, memory_need, node, vm, with_levers};
 use crate::model::{
-    Allow, Amount, Cores, CpuMethod, MemoryMethod, Mib, Pause, PolicyKind, Reading, Source, VmName,
+    Allow, Amount, Cores, CpuMethod, HandOverGap, MemoryMethod, Mib, Missing, Pause, PolicyKind,
+    Reading, Source, VmName,
 };
 
 const TICK: Duration = Duration::from_secs(1);
@@ -139,7 +140,7 @@ fn facts_that_are_damaged_a_pause_that_cannot_be_read_and_shared_files_that_refu
             cluster: false,
         });
         let vm = life.snapshot.vms.values_mut().next().unwrap();
-        let why = "101.json cannot be understood".to_owned();
+        let why = HandOverGap::Text("101.json cannot be understood".to_owned());
         vm.hold = Some(Hold::HandOver { why });
     });
     for part in ["pause.json", "no space", "101.json cannot be understood"] {
@@ -311,7 +312,7 @@ fn a_guest_that_reports_a_kill_each_second_causes_one_event_a_minute() {
 fn a_clock_that_is_set_back_does_not_delay_a_report() {
     let mut life = Life::new();
     life.reason = Some(Reason::Unmeasured {
-        why: "gone".to_owned(),
+        why: Missing::Text("gone".to_owned()),
     });
     assert!(life.live(10, |_| ()).is_empty());
     life.snapshot.at = life.snapshot.at - CALM;
@@ -322,7 +323,7 @@ fn a_clock_that_is_set_back_does_not_delay_a_report() {
 fn a_clock_that_is_set_forward_does_not_hasten_a_report() {
     let mut life = Life::new();
     life.reason = Some(Reason::Unmeasured {
-        why: "gone".to_owned(),
+        why: Missing::Text("gone".to_owned()),
     });
     assert!(life.live(10, |_| ()).is_empty());
     life.snapshot.at = life.snapshot.at + CALM;
