@@ -124,6 +124,33 @@ fn the_decision_reads_no_clock_no_file_and_no_random_number() {
     }
 }
 
+/// The decision gives its reasons as data, and `present` has the words.
+#[test]
+fn the_decision_contains_no_sentence() {
+    let mut wrong = Vec::new();
+    for file in files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/decide")) {
+        let found = sentences(&without_tests(&fs::read_to_string(&file).unwrap()));
+        wrong.extend(
+            found
+                .iter()
+                .map(|text| format!("{}: {text}", file.display())),
+        );
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn a_sentence_in_a_comment_or_an_attribute_does_not_count() {
+    let code = r#"
+        #[allow(
+            unused, reason = "a ] b"
+        )]
+        f('"', "word", "c \" d"); // "e f"
+        g(["h://i
+j k"]);"#;
+    assert_eq!(sentences(code), ["c \" d", "h://i\nj k"]);
+}
+
 #[test]
 fn an_arrow_in_test_code_does_not_count() {
     let text = "use crate::model::Mib;\n#[cfg(test)]\nmod tests {\n    use crate::decide::plan;\n}\nfn f() {}\n";
@@ -214,6 +241,34 @@ fn without_tests(text: &str) -> String {
         }
     }
     kept
+}
+
+/// The string literals with a space in `code`, outside of line comments and attributes.
+fn sentences(code: &str) -> Vec<String> {
+    let code = code.replace("'\"'", "").replace("#![", "#[");
+    let mut chars = code.chars().peekable();
+    let mut found = Vec::new();
+    // The open brackets of an attribute.
+    let mut depth = 0;
+    while let Some(c) = chars.next() {
+        match c {
+            '/' if chars.peek() == Some(&'/') => while chars.next_if(|c| *c != '\n').is_some() {},
+            '#' if chars.next_if_eq(&'[').is_some() => depth += 1,
+            '[' if depth > 0 => depth += 1,
+            ']' if depth > 0 => depth -= 1,
+            '"' => {
+                let mut text = String::new();
+                while let Some(c) = chars.next().filter(|c| *c != '"') {
+                    text.extend(if c == '\\' { chars.next() } else { Some(c) });
+                }
+                if depth == 0 && text.contains(' ') {
+                    found.push(text);
+                }
+            }
+            _ => {}
+        }
+    }
+    found
 }
 
 /// The rooms that `code` names after `crate::`, also in braces.
