@@ -11,7 +11,7 @@ for line in sys.stdin:
     uses = seen[question["vm"], question["resource"]]
     uses.append(max(question["used"]))
     want = max(uses) * 4 / 3
-    if question["short"]:
+    if question["short"] or uses[-1] >= question["allocation"] * 0.99:
         want = max(want, question["allocation"] * 2)
     # The answer repeats the id. Without flush it would stay in Python's buffer.
     print(json.dumps({"id": question["id"], "want": want}), flush=True)
