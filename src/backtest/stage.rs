@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use crate::model::{
     Amount, Change, ClusterView, ContainerView, Cores, CpuMethod, Done, GuestKind, HostView, Lever,
-    Membership, MemoryMethod, Mib, Mode, Moment, NodeName, Outcome, OwnerSettings, Percent, Power,
-    ProgramAnswer, Reading, Resource, RunningChange, Select, Settings, Snapshot, Source,
-    Unselected, VmId, VmName, VmSettings, VmView,
+    Membership, MemoryMethod, MemoryView, Mib, Mode, Moment, NodeName, Outcome, OwnerSettings,
+    Percent, Power, ProgramAnswer, Reading, Resource, RunningChange, Select, Settings, Snapshot,
+    Source, Unselected, VmId, VmName, VmSettings, VmView,
 };
 use crate::pve::levers::lever_state;
 
@@ -109,7 +109,11 @@ impl Stage {
             can: can((kind, resource), grid),
             levers: Vec::new(),
             cpu: cpu(resource, lever, grid, start),
-            memory: memory(resource, lever, grid, start),
+            memory: MemoryView {
+                // The node's kernel counts the killed programs of a container.
+                killed: (kind == GuestKind::Lxc).then_some(0),
+                ..memory(resource, lever, grid, start)
+            },
             answers: BTreeMap::new(),
             running_changes: Vec::new(),
             pending: Vec::new(),

@@ -61,9 +61,15 @@ impl UsableLever {
     /// The smallest stop of the lever that gives the guest `size`. The present allocation is not rounded.
     pub(super) fn stop_for(&self, size: Size) -> Size {
         let is_new = (size - self.allocation).0.abs() > 1e-6;
+        self.stops
+            .up(if is_new { size + self.overhead() } else { size })
+    }
+
+    /// The part of the allocation that is not for the guest.
+    pub(super) fn overhead(&self) -> Size {
         match self.lever {
-            Lever::Cpulimit if is_new => self.stops.up(size + Size::from(QEMU_THREADS)),
-            _ => self.stops.up(size),
+            Lever::Cpulimit => QEMU_THREADS.into(),
+            _ => Size::ZERO,
         }
     }
 

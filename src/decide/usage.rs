@@ -76,8 +76,7 @@ pub(super) fn measure(
                 waiting: None,
                 more_can_wait: false,
                 throttled: None,
-                // A guest that counts its killed programs reports such a peak itself.
-                spike: vm.memory.spike.filter(|_| vm.memory.killed.is_none()),
+                spike: vm.memory.spike,
                 least: believed + gates::least_free(vm.kind(), believed),
                 claim: (believed < claim).then_some(claim),
             })

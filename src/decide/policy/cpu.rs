@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Amount, Cores, Reason, Size};
+use crate::model::{Amount, Reason, Size};
 
 use super::window::{Demand, PeakWindow, Rule};
 use super::{FULL, Observation, Want, mean, with_headroom, within};
@@ -31,8 +31,6 @@ const WINDOW: Duration = Duration::from_secs(30 * 60);
 /// The unused CPU that is worth a change, in core-seconds. A change costs about a second of the node's CPU, a replicated
 /// write and, if a vCPU is removed, a halt of the guest.
 const WASTE_LIMIT: f64 = 3600.0;
-/// The smallest step of a CPU lever.
-const LEAST: Cores = Cores::milli(100);
 
 /// The state of the rule for one VM.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -49,7 +47,6 @@ impl CpuRule {
         let rule = Rule {
             window: WINDOW,
             waste_limit: WASTE_LIMIT,
-            least: LEAST.into(),
             after_growth: Duration::ZERO,
         };
         let (most, full) = self.measure(observation);
@@ -75,8 +72,8 @@ impl CpuRule {
         self.full_for >= FULL_FOR.mul_f64(FULL)
     }
 
-    /// Adds the samples. Returns the highest usage, which is a lower bound of the need, and the mean usage since the VM
-    /// began to use its whole allocation.
+    /// Adds the samples. Returns the highest need within the allocation, and the mean usage since the VM began to use its
+    /// whole allocation.
     fn measure(&mut self, observation: &Observation<'_>) -> (Size, Size) {
         // Usage above the allocation comes from clock errors or from QEMU's own threads. It is not a need of the guest.
         let most_possible = observation
@@ -93,9 +90,13 @@ impl CpuRule {
         let mut most = Size::ZERO;
         let mut full_from = 0;
         for (index, sample) in observation.usage.iter().enumerate() {
-            let used = within(sample.value, most_possible);
-            most = most.max(used);
-            if throttled || used + waiting >= observation.allocation * FULL {
+            // Growth and shrinking use the same measure, so that no shrink ends at a size that is full.
+            let mut need = within(sample.value + waiting, most_possible);
+            if throttled {
+                need = need.max(observation.allocation.min(most_possible));
+            }
+            most = most.max(need);
+            if throttled || need >= observation.allocation * FULL {
                 self.full_for = self.full_for.saturating_add(sample.span).min(FULL_FOR * 2);
             } else {
                 self.full_for = Duration::ZERO;
@@ -120,13 +121,17 @@ impl CpuRule {
     }
 }
 
-/// The need that follows from the waiting time of the vCPUs, if it is clearly more than the allocation.
+/// The need that follows from the waiting time of the vCPUs, if it is clearly more than the allocation, or if the vCPUs
+/// wait for a CPU limit.
 fn need_with_waiting(observation: &Observation<'_>) -> Option<Size> {
     let waiting = observation.waiting.filter(|_| !observation.more_can_wait)?;
     // A busy node reads the counters late, so the usage can seem larger than the allocation. This excess does not show
     // how much more the VM needs.
     let used = within(mean(observation.usage), observation.allocation);
-    Some(used + waiting.into()).filter(|need| *need > observation.allocation * CLEARLY_MORE)
+    let (allocation, waiting) = (observation.allocation, Size::from(waiting));
+    let waits_for_limit = observation.short && waiting >= allocation * (1.0 - FULL);
+    let is_measured = waits_for_limit || used + waiting > allocation * CLEARLY_MORE;
+    is_measured.then(|| allocation.max(used + waiting))
 }
 
 /// The reason for the growth of a VM that uses its whole allocation, with the mean usage of that time.

@@ -35,12 +35,12 @@ pub(super) struct Forecast {
     quarters: Arc<BTreeMap<u32, VecDeque<Size>>>,
     /// The present quarter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    present: Option<Present>,
+    present: Option<OpenQuarter>,
 }
 
 /// The quarter that is not over yet, and its peak so far.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-struct Present {
+struct OpenQuarter {
     quarter: u32,
     since: Moment,
     peak: Size,
@@ -71,7 +71,9 @@ impl Forecast {
         } else {
             present
         };
-        let expected = self.expected(expecting);
+        let Some(expected) = self.expected(expecting) else {
+            return want;
+        };
         let amount = within(with_headroom(observation, expected), observation.max);
         // Between the growth and the peak, the rule keeps the size only because the excess has not cost enough yet.
         let is_ready = want.reason == Reason::Fits
@@ -97,7 +99,7 @@ impl Forecast {
                 present.peak = present.peak.max(need);
             }
             present => {
-                let ended = present.replace(Present {
+                let ended = present.replace(OpenQuarter {
                     quarter,
                     since: now,
                     peak: need,
@@ -133,27 +135,20 @@ impl Forecast {
         }
     }
 
-    /// The need of a quarter on which all of the last days agree; zero if there are fewer than [`DAYS`].
-    fn expected(&self, quarter: u32) -> Size {
-        let peaks = self
-            .quarters
-            .get(&quarter)
-            .filter(|peaks| peaks.len() == DAYS);
-        let least = peaks.map(|peaks| peaks.iter().copied().fold(Size::INFINITE, Size::min));
-        least.unwrap_or_default()
+    /// The need of a quarter on which all of the last days agree; `None` if there are fewer than [`DAYS`].
+    fn expected(&self, quarter: u32) -> Option<Size> {
+        let peaks = self.quarters.get(&quarter)?;
+        (peaks.len() == DAYS).then(|| peaks.iter().copied().fold(Size::INFINITE, Size::min))
     }
 
     /// The expected peaks, in the order of the day.
     pub(super) fn peaks(&self, resource: Resource) -> Vec<KnownPeak> {
         let rise = |quarter: &u32| {
-            let expected = self.expected(*quarter);
-            let first = quarter.is_multiple_of(QUARTERS);
-            let before = if first {
-                expected
-            } else {
-                self.expected(quarter - 1)
-            };
-            (before > Size::ZERO && expected > before * RISE).then(|| KnownPeak {
+            let expected = self.expected(*quarter)?;
+            // Midnight follows the last quarter of the same kind of day.
+            let day = quarter - quarter % QUARTERS;
+            let before = self.expected(day + (quarter + QUARTERS - 1) % QUARTERS)?;
+            (expected > before * RISE).then(|| KnownPeak {
                 at: clock(*quarter),
                 days: if *quarter < QUARTERS {
                     Days::WEEKDAYS

@@ -29,6 +29,8 @@ const DISTRESS: f64 = 1.5;
 /// killed a program.
 const NEARLY_FULL: f64 = 0.9;
 const KILLED: f64 = 0.15;
+/// The time for which the growth after a kill waits for a cool-down, a lock or room on the node.
+const KILL_WAITS: Duration = Duration::from_secs(600);
 /// Growths within this time belong to the same rise.
 const SAME_RISE: Duration = Duration::from_secs(60);
 /// The largest number of doublings of the reserve in one rise.
@@ -37,8 +39,6 @@ const MAX_DOUBLINGS: u32 = 4;
 const WINDOW: Duration = Duration::from_secs(3 * 3600);
 /// The unused memory that is worth a change, in MiB-seconds: half a GiB-hour.
 const WASTE_LIMIT: f64 = 1800.0 * 1024.0;
-/// The smallest shrink: the smallest memory module.
-const LEAST: Mib = Mib(512);
 
 /// The state of the rule for one VM.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -46,6 +46,9 @@ pub(super) struct MemoryRule {
     window: PeakWindow,
     /// The need and the allocation at the previous tick.
     before: Option<(Size, Size)>,
+    /// The last kill at the present allocation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    kill: Option<Moment>,
     rise: Option<Rise>,
 }
 
@@ -65,7 +68,6 @@ impl MemoryRule {
         let rule = Rule {
             window: WINDOW,
             waste_limit: WASTE_LIMIT,
-            least: LEAST.into(),
             after_growth: WINDOW,
         };
         let allocation = observation.allocation;
@@ -76,7 +78,7 @@ impl MemoryRule {
                 .map_or(Size::ZERO, |sample| sample.value),
             observation.max,
         );
-        let killed = self.program_killed(need, allocation, observation.spike);
+        let killed = self.program_killed(observation, need);
         // The real need is unknown in these cases: it was more than the allocation.
         let is_full = observation.short || killed || need >= allocation * FULL;
         let known = if is_full { need.max(allocation) } else { need };
@@ -113,14 +115,28 @@ impl MemoryRule {
         self.window.want(observation, &rule, since, now)
     }
 
-    /// Whether usage dropped in the way that follows when the guest's kernel kills a program because of a memory
-    /// shortage. A `spike` counts as the usage before.
-    fn program_killed(&mut self, value: Size, allocation: Size, spike: Option<Size>) -> bool {
-        let before = self.before.replace((value, allocation));
-        before.is_some_and(|(need, held)| {
-            let need = need.max(spike.unwrap_or_default().min(held));
-            held == allocation && need >= held * NEARLY_FULL && value <= need - held * KILLED
-        })
+    /// Whether usage has recently dropped to `need` in the way that follows when the guest's kernel kills a program because
+    /// of a memory shortage. A spike counts as the usage before.
+    fn program_killed(&mut self, observation: &Observation<'_>, need: Size) -> bool {
+        let (now, allocation) = (observation.now, observation.allocation);
+        let before = self.before.replace((need, allocation));
+        let Some((before, _)) = before.filter(|(_, held)| *held == allocation) else {
+            self.kill = None;
+            return false;
+        };
+        // A large guest can have gibibytes free at nine tenths of its memory.
+        let reserve = Size::from(memory_margin(Mib::from_f64(before.0)));
+        let tight = Some(before).filter(|before| allocation - *before <= reserve * 2.0);
+        let peak = tight
+            .unwrap_or_default()
+            .max(observation.spike.unwrap_or_default().min(allocation));
+        let dropped = peak >= allocation * NEARLY_FULL && need <= peak - allocation * KILLED;
+        if dropped && !observation.counts_kills {
+            self.kill = Some(now);
+        }
+        self.kill
+            .take_if(|at| *at > now || now.since(*at) > KILL_WAITS);
+        self.kill.is_some()
     }
 
     /// The reserve beyond the least size. For consecutive growths it is 0, 1, 3, 7 … times the margin.

@@ -22,6 +22,8 @@ use crate::model::{
 
 /// Usage of this share of the allocation counts as full: samples of one second are accurate to about one percent.
 pub(crate) const FULL: f64 = 0.99;
+/// The least factor between a need of CPU and its size. With less, the VM would be full again after each shrink.
+const LEAST_ROOM: f64 = 1.02;
 /// The size that is enough for now follows the peak of this time.
 const ENOUGH_WINDOW: Duration = Duration::from_secs(600);
 
@@ -65,12 +67,16 @@ pub struct Observation<'a> {
     pub throttled: Option<Percent>,
     /// Memory that the guest has just used and freed again, too briefly for a sample. `None` for CPU.
     pub spike: Option<Size>,
+    /// Whether the guest reports its killed programs, as a shortage.
+    pub counts_kills: bool,
     /// The lower limit for the wanted size.
     pub min: Size,
     /// The upper limit for the wanted size.
     pub max: Size,
     /// The smallest step of the lever.
     pub grain: Size,
+    /// The amount that the lever adds to a wanted size. It is a part of the allocation, but no excess.
+    pub overhead: Size,
     /// The settings of this resource.
     pub settings: &'a ResourceSettings,
 }
@@ -122,7 +128,7 @@ impl Policy for Adaptive {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum State {
-    /// The policy `adaptive`. The stored name differs from the name before release 0.9, whose state has another form.
+    /// The policy `adaptive`. The stored name differs from that of the earlier policy, whose state has another form.
     #[serde(rename = "window")]
     Adaptive(Box<Adaptive>),
     /// The policy `threshold`.
@@ -192,7 +198,7 @@ impl Policy for State {
 fn with_headroom(observation: &Observation<'_>, need: Size) -> Size {
     let amount = need * (1.0 + observation.settings.headroom.fraction());
     match observation.resource {
-        Resource::Cpu => amount,
+        Resource::Cpu => amount.max(need * LEAST_ROOM),
         Resource::Memory => amount.max(with_margin(need)),
     }
 }

@@ -117,6 +117,8 @@ mod tests {
             more_can_wait: false,
             throttled: None,
             spike: None,
+            counts_kills: false,
+            overhead: Size::ZERO,
             min: Size(1.0),
             max: Size(16.0),
             grain: Size(1.0),

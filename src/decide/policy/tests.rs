@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 
 mod adaptive;
+mod forecast;
 mod reasons;
 
 use super::*;
@@ -31,6 +32,9 @@ struct Vm {
     limits: (f64, f64, f64),
     waiting: Option<f64>,
     more_can_wait: bool,
+    counts_kills: bool,
+    overhead: f64,
+    settings: ResourceSettings,
 }
 
 impl Vm {
@@ -49,6 +53,9 @@ impl Vm {
             limits,
             waiting: None,
             more_can_wait: false,
+            counts_kills: false,
+            overhead: 0.0,
+            settings: RULE,
         }
     }
 
@@ -81,10 +88,12 @@ impl Vm {
             more_can_wait: self.more_can_wait,
             throttled: None,
             spike: None,
+            counts_kills: self.counts_kills,
+            overhead: Size(self.overhead),
             min: Size(min),
             max: Size(max),
             grain: Size(grain),
-            settings: &RULE,
+            settings: &self.settings,
         })
     }
 
@@ -132,7 +141,7 @@ proptest! {
             let stored = serde_json::to_string(&vm.policy).unwrap();
             prop_assert!(stored.len() < 64 * 1024, "{} bytes", stored.len());
             let policy = serde_json::from_str(&stored).unwrap();
-            let mut restored = Vm { policy, ..vm };
+            let mut restored = Vm { policy, settings: RULE, ..vm };
             for share in shares.iter().rev() {
                 let demand = share * vm.limits.1;
                 prop_assert_eq!(restored.live(demand), vm.live(demand));

@@ -66,6 +66,12 @@ struct Part {
 
 impl Policy for Threshold {
     fn want(&mut self, observation: &Observation<'_>) -> Want {
+        // After a change of CPU, the VM was throttled by its old limit.
+        let is_new = ![Size::ZERO, observation.allocation].contains(&self.recent.1);
+        let observation = &Observation {
+            short: observation.short && !is_new,
+            ..*observation
+        };
         let Some(usage) = self.usage(observation) else {
             return Want {
                 amount: observation.allocation,
@@ -185,6 +191,8 @@ impl Threshold {
         };
         let most = match steady.down {
             Duration::ZERO => right,
+            // After a start or a gap, the window is not filled yet.
+            down if !self.usages.observed_for(now, down) => observation.max,
             down => within(down).fold(right, |most, part| most.max(part.most)),
         };
         (least, most)

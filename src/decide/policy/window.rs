@@ -17,6 +17,8 @@ const PER_REGRET: Duration = Duration::from_secs(3600);
 /// A peak is merged into the one before if the difference is less than this factor. This limits the stored peaks to
 /// about 140 for needs between 1 and 1000.
 const MERGED: f64 = 1.05;
+/// The smallest step of any lever: a tenth of a core.
+const LEAST_STEP: Size = Size(0.1);
 
 /// The constants of the rule for one resource.
 #[derive(Debug, Clone, Copy)]
@@ -25,8 +27,6 @@ pub(super) struct Rule {
     pub(super) window: Duration,
     /// The cost of unused allocation at which the VM shrinks, in core-seconds or MiB-seconds.
     pub(super) waste_limit: f64,
-    /// The smallest excess that leads to a shrink; at least one step of the lever.
-    pub(super) least: Size,
     /// The time after a growth in which the VM does not shrink.
     pub(super) after_growth: Duration,
 }
@@ -222,12 +222,12 @@ impl PeakWindow {
         since: Duration,
         enough: Size,
     ) -> Size {
-        let excess = self.allocation - enough;
-        if excess < least(observation, rule) {
+        let excess = excess(observation, enough);
+        if excess == Size::ZERO {
             self.waste = 0.0;
             return self.allocation;
         }
-        self.waste = (self.waste + excess.0 * since.as_secs_f64()).min(rule.waste_limit);
+        self.waste = (self.waste + excess.0 * since.as_secs_f64()).clamp(0.0, rule.waste_limit);
         let paid =
             self.waste >= rule.waste_limit * 0.9999 && observation.now >= self.may_shrink(rule);
         if paid && self.observed_for(observation.now, rule.window) {
@@ -250,11 +250,11 @@ impl PeakWindow {
     fn next_shrink(&self, observation: &Observation<'_>, rule: &Rule) -> Option<NextShrink> {
         let (now, length) = (observation.now, self.length(rule));
         let is_over = |at: Moment| now.since(at) > length;
-        let excess = |peak| self.allocation - enough(observation, peak);
+        let excess = |peak| excess(observation, enough(observation, peak));
         // The peaks fall: those that need the whole allocation come first.
         let holding = self
             .peaks
-            .partition_point(|(at, peak)| is_over(*at) || excess(*peak) < least(observation, rule));
+            .partition_point(|(at, peak)| is_over(*at) || excess(*peak) == Size::ZERO);
         let last = holding.checked_sub(1).and_then(|last| self.peaks.get(last));
         let holds = last.filter(|(at, _)| !is_over(*at));
         let (mut from, mut waste) = holds.map_or((now, self.waste), |(at, _)| (*at + length, 0.0));
@@ -263,12 +263,13 @@ impl PeakWindow {
 
         // The excess grows whenever a peak leaves the window. The last peak is the present need, which stays.
         for (index, (at, peak)) in self.peaks.iter().enumerate().skip(holding) {
-            let unpaid = (rule.waste_limit - waste).max(0.0) / excess(*peak).0;
-            let not_before = (from + Duration::from_secs_f64(unpaid)).max(earliest);
+            let unpaid = (rule.waste_limit - waste).clamp(0.0, rule.waste_limit) / excess(*peak).0;
+            let not_before = (from + Duration::try_from_secs_f64(unpaid).ok()?).max(earliest);
             let leaves = *at + length;
             if not_before <= leaves || index + 1 == self.peaks.len() {
+                let to = enough(observation, *peak) + observation.overhead;
                 return Some(NextShrink {
-                    to: observation.resource.amount(enough(observation, *peak)),
+                    to: observation.resource.amount(to),
                     not_before,
                     peak: holds.map(|(_, peak)| observation.resource.amount(*peak)),
                     watch_first: false,
@@ -315,7 +316,13 @@ fn enough(observation: &Observation<'_>, peak: Size) -> Size {
     size(observation, with_headroom(observation, peak))
 }
 
-/// The smallest excess that leads to a shrink, with a tolerance for rounding errors.
-fn least(observation: &Observation<'_>, rule: &Rule) -> Size {
-    rule.least.max(observation.grain) * 0.999
+/// The allocation that a shrink to `enough` would free; zero if this is less than a step of the lever.
+fn excess(observation: &Observation<'_>, enough: Size) -> Size {
+    let excess = observation.allocation - observation.overhead - enough;
+    // The factor tolerates rounding errors.
+    if excess >= observation.grain.max(LEAST_STEP) * 0.999 {
+        excess
+    } else {
+        Size::ZERO
+    }
 }

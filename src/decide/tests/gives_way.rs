@@ -14,7 +14,10 @@ fn a_calm_vm_on_a_full_node() -> Story {
         wait(&mut story, minutes);
     }
     let held = story.vm(102).memory.balloon.actual.get().unwrap();
-    assert!(held > Mib::gib(9), "its rest is not over: {held}");
+    assert!(
+        held > Mib::gib(9),
+        "the peak is still in its window: {held}"
+    );
     story
 }
 
@@ -24,11 +27,12 @@ fn joins(story: &mut Story, needy: VmView) {
     story.snapshot = later(story.snapshot.clone(), TICK);
 }
 
-/// Sets the policy of `vm` to `threshold`.
+/// Sets the policy of `vm` to `threshold`, without a window for shrinking memory.
 fn under_the_classic_rule(story: &mut Story, vm: u32) {
     story.vm(vm).tags = vec!["autoscale-classic".into()];
     let mut own = story.settings.profiles["default"].clone();
     own.policy = PolicyKind::Threshold;
+    own.memory.rule.steady.down = Duration::ZERO;
     story.settings.profiles.insert("classic".into(), own);
 }
 

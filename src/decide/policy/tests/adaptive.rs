@@ -87,6 +87,33 @@ fn a_preempted_vcpu_is_full_use_though_it_never_reaches_99_percent() {
 }
 
 #[test]
+fn no_shrink_ends_at_a_size_that_is_full() {
+    for (waiting, demand) in [(None, 2.0), (Some(0.4), 1.6)] {
+        let mut vm = Vm::new(PolicyKind::Adaptive, Resource::Cpu);
+        (vm.settings.headroom, vm.waiting) = (Percent::whole(0), waiting);
+        let day = sizes(&mut vm, 24 * 3600, |_| demand);
+        assert_eq!((day.len(), vm.allocation), (2, 3.0), "{day:?}");
+    }
+}
+
+#[test]
+fn a_vm_that_waits_a_little_for_its_quota_grows_a_little() {
+    let mut vm = calm_vm(Resource::Cpu, 0.3);
+    (vm.limits.2, vm.allocation) = (0.1, 2.0);
+    vm.tell(1.0, false);
+    vm.waiting = Some(0.1);
+    assert_eq!(vm.tell(2.0, true).amount.0, 2.1 * 1.25);
+}
+
+#[test]
+fn the_overhead_of_a_lever_is_no_excess() {
+    let mut vm = Vm::new(PolicyKind::Adaptive, Resource::Cpu);
+    (vm.limits.2, vm.overhead, vm.allocation) = (0.1, 0.2, 2.7);
+    assert_eq!(sizes(&mut vm, 24 * 3600, |_| 2.0), [(0, 2.7)]);
+    assert_eq!(vm.tell(2.0, false).outlook.unwrap().shrink, None);
+}
+
+#[test]
 fn a_tenth_of_a_core_above_a_quota_does_not_set_the_size() {
     let mut vm = Vm::new(PolicyKind::Adaptive, Resource::Cpu);
     (vm.limits.2, vm.allocation) = (0.1, 1.3);
@@ -163,6 +190,32 @@ fn a_guest_whose_use_drops_from_nearly_all_it_has_gets_half_as_much_again() {
         "{want:?}"
     );
     assert_eq!(want.amount.0, 1.5 * held);
+}
+
+#[test]
+fn the_growth_after_a_kill_waits_ten_minutes_for_an_obstacle() {
+    let mut vm = calm_vm(Resource::Memory, 2000.0);
+    let held = vm.allocation;
+    vm.tell(0.95 * held, false);
+    let wants = (0..900).filter(|_| vm.tell(0.5 * held, false).amount.0 > held);
+    assert_eq!(wants.count(), 601, "one tick a second");
+}
+
+#[test]
+fn a_drop_is_no_kill_if_the_guest_counts_its_kills_or_had_much_free_memory() {
+    for (counts_kills, before) in [(true, 15_500.0), (false, 14_700.0)] {
+        let mut vm = Vm::new(PolicyKind::Adaptive, Resource::Memory);
+        (vm.counts_kills, vm.allocation) = (counts_kills, 16_000.0);
+        vm.tell(before, false);
+        assert_eq!(vm.tell(8000.0, false).reason, Reason::Fits, "{before}");
+    }
+}
+
+#[test]
+fn a_small_excess_of_memory_is_returned_when_it_has_cost_enough() {
+    let mut vm = calm_vm(Resource::Memory, 1000.0);
+    let down = sizes(&mut vm, 6 * 3600, |_| 560.0);
+    assert_eq!((down[0].1, vm.allocation), (1536.0, 1088.0));
 }
 
 #[test]

@@ -70,6 +70,8 @@ fn observation<'a>(
         more_can_wait: false,
         throttled: None,
         spike: None,
+        counts_kills: false,
+        overhead: Size::ZERO,
         min: Size(1.0),
         max: Size(16.0),
         grain: Size(1.0),
@@ -163,6 +165,34 @@ fn a_throttled_vm_below_the_threshold_grows_because_it_is_throttled() {
     assert!(want.amount.0 > 1.0);
     let usage = Resource::Cpu.amount(0.3);
     assert_eq!(want.reason, Reason::Throttled { usage, held_back });
+}
+
+#[test]
+fn the_throttling_by_the_old_limit_does_not_lead_to_the_next_growth() {
+    let mut policy = Threshold::default();
+    let mut throttled = |second: i64, usage, allocation| {
+        let at = Moment::from_millis(second * 1000);
+        let (span, value) = (Duration::from_secs(1), Size(usage));
+        let usage = [Sample { at, span, value }];
+        let seen = Observation {
+            short: true,
+            ..observation(&RULE, at, &usage, allocation)
+        };
+        policy.want(&seen).amount.0
+    };
+    assert_eq!(throttled(1, 1.0, 1.0), 5.0);
+    assert_eq!(throttled(2, 1.0, 5.0), 5.0);
+    assert_eq!(throttled(3, 5.0, 5.0), 9.0, "the new limit throttles it");
+}
+
+#[test]
+fn after_a_start_or_a_gap_a_vm_is_observed_for_the_window_before_it_shrinks() {
+    let mut policy = Threshold::default();
+    for start in [0, 3600] {
+        let mut seconds = (5..600).step_by(5);
+        let shrinks = seconds.find(|second| ask(&mut policy, start + second, 0.1, 8.0) < 8.0);
+        assert_eq!(shrinks, Some(305));
+    }
 }
 
 #[test]
