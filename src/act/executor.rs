@@ -15,7 +15,8 @@ use tokio::time::{Instant, sleep};
 use crate::cluster::{self, Baseline, Mounted, pause};
 use crate::host::Threads;
 use crate::model::{
-    Amount, ByHand, Change, Done, GuestKind, Lever, Moment, NodeName, Outcome, Reading, Slots, VmId,
+    Amount, ByHand, Change, Done, GuestKind, Lever, Moment, NodeName, Outcome, OutcomeCause,
+    Reading, Slots, VmId,
 };
 use crate::paths::Layout;
 use crate::pve::{CommandLimits, Qm, VmConfig, pmxcfs};
@@ -23,7 +24,7 @@ use crate::pve::{CommandLimits, Qm, VmConfig, pmxcfs};
 use super::actuator::Actuator;
 use super::blocking::{FILES_LIMIT, blocking};
 use super::guest::{self, GuestReaction, POLL_INTERVAL};
-use super::judge::{CommandResult, EDITED, RETAGGED, judge};
+use super::judge::{CommandResult, judge};
 use super::levers;
 use super::lxc::Lxc;
 use super::qemu::Qemu;
@@ -211,7 +212,7 @@ impl Executor {
         let is_written = after.is_none_or(|after| levers::is_configured(change, &after));
         let took_effect = levers::reached(change, &seen) && guest == GuestReaction::UsesAll;
         if was_written && !is_written && !took_effect {
-            return (Outcome::Skipped(EDITED.to_owned()), seen);
+            return (Outcome::Skipped(OutcomeCause::Edited), seen);
         }
         // A value that stays pending would take effect at the next start, so it is reverted.
         let mut outcome = judge(change, &ran, &seen, &guest, pending);
@@ -232,15 +233,15 @@ impl Executor {
         let decided_with = self.config(change.vm).await.map_err(Outcome::Skipped)?;
         let checked = self.setter(change.lever.guest()).check_lines(change.vm);
         checked.await.map_err(|error| match error {
-            SetError::NotStarted(why) => Outcome::Skipped(why),
+            SetError::NotStarted(why) => Outcome::Skipped(why.into()),
             // Without a back-off, each decision would start the failing command again.
-            SetError::Command(error) => Outcome::Refused(error.to_string()),
+            SetError::Command(error) => Outcome::Refused(OutcomeCause::from_error(error)),
         })?;
 
         // The tags select the VM and its profile. They are checked before `prepare`, which would store a new baseline
         // for a VM that was just released.
         if self.config(change.vm).await.map_err(Outcome::Skipped)?.tags != decision.tags {
-            return Err(Outcome::Skipped(RETAGGED.to_owned()));
+            return Err(Outcome::Skipped(OutcomeCause::Retagged));
         }
         let config = self.prepare(change, reports).await;
         let config = config.map_err(Outcome::Skipped)?;
@@ -249,7 +250,7 @@ impl Executor {
             .owner_settings()
             .has_sizes_of(&decided_with.owner_settings())
         {
-            return Err(Outcome::Skipped(EDITED.to_owned()));
+            return Err(Outcome::Skipped(OutcomeCause::Edited));
         }
         actuator.reconcile(change, &config).await?;
         let before = actuator.before(change).await;
@@ -264,7 +265,7 @@ impl Executor {
             && ran == CommandResult::Returned
             && written.as_ref().is_ok_and(is_ignored)
         {
-            ran = CommandResult::Failed("pct reported success".to_owned());
+            ran = CommandResult::Failed(OutcomeCause::IgnoredByPct);
         }
         Ok(AttemptedChange {
             config,
@@ -280,7 +281,7 @@ impl Executor {
         &self,
         change: &Change,
         reports: &mpsc::UnboundedSender<Report>,
-    ) -> Result<VmConfig, String> {
+    ) -> Result<VmConfig, OutcomeCause> {
         let (files, layout, node, vm) = (
             self.files.clone(),
             self.layout.clone(),
@@ -290,12 +291,12 @@ impl Executor {
         let clearance = blocking(move || {
             let _lock = files.lock_shared_data();
             if let Ok(None) = pause::for_node(&layout.pause_file()) {
-                return cluster::authorize(&files, &node, vm, Moment::now())
-                    .map_err(|e| e.to_string());
+                let clearance = cluster::authorize(&files, &node, vm, Moment::now());
+                return clearance.map(Some).map_err(|e| e.to_string());
             }
-            Err("this node was paused".to_owned())
-        })
-        .await?;
+            Ok(None)
+        });
+        let clearance = clearance.await?.ok_or(OutcomeCause::Paused)?;
         if let Some(baseline) = clearance.taken_over {
             let _ = reports.send(Report::TakenOver {
                 vm,
@@ -322,21 +323,17 @@ impl Executor {
     ///
     /// # Errors
     /// The VM must not be changed, or its configuration cannot be read.
-    pub async fn config(&self, vm: VmId) -> Result<VmConfig, String> {
+    pub async fn config(&self, vm: VmId) -> Result<VmConfig, OutcomeCause> {
         let (layout, node) = (self.layout.clone(), self.node.clone());
         blocking(move || {
             if !pmxcfs::quorate(&layout).map_err(|e| e.to_string())? {
-                return Err("the cluster has no quorum".to_owned());
+                return Ok(Err(OutcomeCause::NoQuorum));
             }
-            match pmxcfs::read_vm_config(&layout, &node, vm) {
-                Ok(Some(text)) => Ok(VmConfig::parse(&text)),
-                Ok(None) => Err(format!(
-                    "the guest's configuration is no longer under node {node}"
-                )),
-                Err(e) => Err(e.to_string()),
-            }
+            let text = pmxcfs::read_vm_config(&layout, &node, vm).map_err(|e| e.to_string())?;
+            let config = text.map(|text| VmConfig::parse(&text));
+            Ok(config.ok_or(OutcomeCause::LeftNode(node)))
         })
-        .await
+        .await?
     }
 
     /// The guests on which a `qm` or `pct` of an earlier process is still running.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::host::Threads;
-use crate::model::{Amount, Change, Lever, Mib, Moment, VmId};
+use crate::model::{Amount, Change, Lever, Mib, Moment, OutcomeCause, VmId};
 use crate::paths::Layout;
 use crate::pve::process::QemuProcess;
 use crate::pve::qmp;
@@ -17,9 +17,9 @@ pub(super) enum GuestReaction {
     /// The guest uses the new resources, or does not have to do anything.
     UsesAll,
     /// The guest does not use all of them; with the part that it uses.
-    UsesPart(String),
+    UsesPart(OutcomeCause),
     /// The guest does not report its usage; with the reason.
-    Unreported(String),
+    Unreported(OutcomeCause),
 }
 
 /// The time limit for bringing resources online. The guest reports statistics every 2 s.
@@ -59,7 +59,7 @@ pub(super) async fn guest_reaction(
         (Lever::Vcpus, _, Amount::Cpu(to)) => {
             let (layout, vm) = (layout.clone(), change.vm);
             let seen = read_process(vm, move || Ok(vcpus(&layout, vm, to.ceil()))).await;
-            seen.unwrap_or_else(GuestReaction::Unreported)
+            seen.unwrap_or_else(|why| GuestReaction::Unreported(why.into()))
         }
         (Lever::Dimm, Amount::Memory(from), Amount::Memory(to)) => {
             let plugged = to.saturating_sub(from);
@@ -81,59 +81,51 @@ pub(super) async fn read_process<T: Send + 'static>(
 
 /// Checks that Proxmox VE finds the process of `vm`. Otherwise `qm set` takes the VM for a stopped one and changes only
 /// its configuration, which then differs from QEMU until a power cycle.
-pub(super) async fn check_process(layout: &Layout, vm: VmId) -> Result<(), String> {
+pub(super) async fn check_process(layout: &Layout, vm: VmId) -> Result<(), OutcomeCause> {
     let layout = layout.clone();
-    let find = move || match QemuProcess::find(&layout, vm) {
-        Ok(Some(_)) => Ok(()),
-        Ok(None) => Err("the VM's process has ended".to_owned()),
-        Err(e) => Err(e.to_string()),
-    };
-    read_process(vm, find).await
+    let find = move || QemuProcess::find(&layout, vm).map_err(|e| e.to_string());
+    match read_process(vm, find).await? {
+        Some(_) => Ok(()),
+        None => Err(OutcomeCause::ProcessEnded),
+    }
 }
 
 /// The thread of a vCPU that the guest does not bring online never runs.
 fn vcpus(layout: &Layout, vm: VmId, plugged: u32) -> GuestReaction {
     let threads = match QemuProcess::find(layout, vm) {
         Ok(Some(process)) => process.vcpu_threads(),
-        Ok(None) => return GuestReaction::Unreported("the VM's process has ended".to_owned()),
+        Ok(None) => return GuestReaction::Unreported(OutcomeCause::ProcessEnded),
         Err(e) => Err(e),
     };
     match threads {
-        Ok(threads) if threads.is_empty() => {
-            GuestReaction::Unreported("QEMU reports no vCPU threads".to_owned())
-        }
+        Ok(threads) if threads.is_empty() => GuestReaction::Unreported(OutcomeCause::NoVcpuThreads),
         Ok(threads) => {
             let running = threads.iter().filter(|t| t.has_run()).count() as u32;
             if running >= plugged {
                 return GuestReaction::UsesAll;
             }
-            GuestReaction::UsesPart(format!(
-                "QEMU has {plugged} vCPUs, the guest uses {running}"
-            ))
+            GuestReaction::UsesPart(OutcomeCause::VcpusOffline { plugged, running })
         }
-        Err(e) => GuestReaction::Unreported(e.to_string()),
+        Err(e) => GuestReaction::Unreported(OutcomeCause::from_error(e)),
     }
 }
 
 /// After a module is online, the memory of the guest is larger by its size, minus the part that the kernel reserves.
-fn module(now: Result<Mib, String>, before: Option<Mib>, plugged: Mib) -> GuestReaction {
+fn module(now: Result<Mib, OutcomeCause>, before: Option<Mib>, plugged: Mib) -> GuestReaction {
     let (now, before) = match (now, before) {
         (Ok(now), Some(before)) => (now, before),
         (Err(why), _) => return GuestReaction::Unreported(why),
-        (_, None) => {
-            return GuestReaction::Unreported(
-                "the guest did not report its memory before the change".to_owned(),
-            );
-        }
+        (_, None) => return GuestReaction::Unreported(OutcomeCause::NoMemoryBefore),
     };
     let used = now.saturating_sub(before);
     // The guest brings blocks of 128 MiB online one by one. At nine tenths all of them are online.
     if used.0 * 10 >= plugged.0 * 9 {
         return GuestReaction::UsesAll;
     }
-    GuestReaction::UsesPart(format!(
-        "QEMU added {plugged}, the guest brought {used} of it online"
-    ))
+    GuestReaction::UsesPart(OutcomeCause::MemoryOffline {
+        plugged,
+        online: used,
+    })
 }
 
 /// One reading of the guest's memory.
@@ -147,7 +139,7 @@ struct MemoryReading {
     updated: Moment,
 }
 
-async fn read_memory(layout: &Layout, vm: VmId) -> Result<MemoryReading, String> {
+async fn read_memory(layout: &Layout, vm: VmId) -> Result<MemoryReading, OutcomeCause> {
     let answers = qmp::ask(&layout.qmp_socket(vm), qmp::BORROW).await;
     let answers = answers.map_err(|e| e.to_string())?;
     let inflated = match (answers.memory?, answers.balloon?) {
@@ -161,13 +153,13 @@ async fn read_memory(layout: &Layout, vm: VmId) -> Result<MemoryReading, String>
             inflated,
             updated,
         }),
-        None => Err("the guest does not report its total memory".to_owned()),
+        None => Err(OutcomeCause::NoTotalMemory),
     }
 }
 
 /// The online memory of the guest, from statistics that are newer than the last move of the balloon. A balloon that
 /// releases memory increases the total in the same way as a module.
-async fn settled_memory(layout: &Layout, vm: VmId) -> Result<Mib, String> {
+async fn settled_memory(layout: &Layout, vm: VmId) -> Result<Mib, OutcomeCause> {
     let deadline = Instant::now() + STATISTICS_SETTLE;
     let mut first = read_memory(layout, vm).await?;
     loop {
@@ -179,7 +171,7 @@ async fn settled_memory(layout: &Layout, vm: VmId) -> Result<Mib, String> {
             return Ok(next.online);
         }
         if Instant::now() >= deadline {
-            return Err("the balloon and the guest's statistics did not settle".to_owned());
+            return Err(OutcomeCause::Unsettled);
         }
     }
 }
@@ -201,7 +193,7 @@ mod tests {
             GuestReaction::UsesPart(_)
         ));
         assert!(matches!(reaction(3000, None), GuestReaction::Unreported(_)));
-        let gone = module(Err("busy".into()), Some(Mib(1)), Mib(1024));
-        assert_eq!(gone, GuestReaction::Unreported("busy".into()));
+        let gone = module(Err(OutcomeCause::Unsettled), Some(Mib(1)), Mib(1024));
+        assert_eq!(gone, GuestReaction::Unreported(OutcomeCause::Unsettled));
     }
 }

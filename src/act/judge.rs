@@ -1,17 +1,12 @@
 //! Derives the outcome of a change from the readings. The value that was read back decides, not the result of the
 //! command.
 
-use crate::model::{Amount, Change, Cores, GuestKind, Lever, Mib, Outcome, Reading};
+use crate::model::{Amount, Change, Cores, GuestKind, Lever, Mib, Outcome, OutcomeCause, Reading};
 
 use crate::pve::Cause;
 
 use super::guest::GuestReaction;
 use super::setter::SetError;
-
-/// The reason for skipping a change that an edit has overtaken.
-pub(super) const EDITED: &str = "another value was set before this change had finished";
-/// The reason why a change is skipped after an opt-out, a release or the choice of another profile.
-pub(super) const RETAGGED: &str = "the guest's tags were changed after the decision";
 
 /// The result of the command that made a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,15 +14,15 @@ pub(super) enum CommandResult {
     /// The command reported success, which proves nothing.
     Returned,
     /// The command reported an error.
-    Failed(String),
+    Failed(OutcomeCause),
     /// Proxmox VE declined the change, because the VM moved or is locked, or there is no quorum.
-    Declined(String),
+    Declined(OutcomeCause),
     /// The command was killed or did not finish. It may have made a part of the change.
-    Interrupted(String),
+    Interrupted(OutcomeCause),
     /// No command ran, because an admin has set another value in the meantime.
     Overtaken,
     /// The guest needed the memory, or the agent could not rule that out. The guest got the memory back.
-    Undone(String),
+    Undone(OutcomeCause),
 }
 
 impl CommandResult {
@@ -35,18 +30,20 @@ impl CommandResult {
     pub(super) fn from_set(result: Result<(), SetError>) -> Self {
         let error = match result {
             Ok(()) => return Self::Returned,
-            Err(SetError::NotStarted(why)) => return Self::Declined(why),
+            Err(SetError::NotStarted(why)) => return Self::Declined(why.into()),
             Err(SetError::Command(error)) => error,
         };
         match error.cause {
-            Cause::TimedOut | Cause::Killed(_) => Self::Interrupted(error.to_string()),
+            Cause::TimedOut | Cause::Killed(_) => {
+                Self::Interrupted(OutcomeCause::from_error(error))
+            }
             // These errors are expected if the situation changed after the last check. The next tick decides again.
             Cause::NotOnThisNode
             | Cause::Locked(_)
             | Cause::LockTimeout
             | Cause::NoQuorum
-            | Cause::ChecksumMismatch => Self::Declined(error.cause.to_string()),
-            _ => Self::Failed(error.to_string()),
+            | Cause::ChecksumMismatch => Self::Declined(error.cause.to_string().into()),
+            _ => Self::Failed(OutcomeCause::from_error(error)),
         }
     }
 }
@@ -69,10 +66,7 @@ pub(super) fn judge(
     let value = match seen {
         Reading::Known { value, .. } => value.value(),
         Reading::Unknown(why) => {
-            return Outcome::Unknown(with_error(
-                ran,
-                format!("the value cannot be read back: {why}"),
-            ));
+            return Outcome::Unknown(with_error(ran, OutcomeCause::NotReadBack(why.clone())));
         }
     };
 
@@ -84,29 +78,26 @@ pub(super) fn judge(
     if moved >= full_distance {
         // For containers, the kernel gets the value before the configuration is written.
         if change.lever.guest() == GuestKind::Lxc && *ran != CommandResult::Returned {
-            let why = "the running container has the new value, but its configuration does not";
-            return Outcome::Partial(with_error(ran, why.to_owned()));
+            return Outcome::Partial(with_error(ran, OutcomeCause::OnlyInKernel));
         }
         return match guest {
             GuestReaction::UsesAll => Outcome::Applied,
             GuestReaction::UsesPart(what) => Outcome::Partial(with_error(ran, what.clone())),
             GuestReaction::Unreported(why) => Outcome::Unknown(with_error(
                 ran,
-                format!("QEMU has the new value; it is unknown whether the guest uses it: {why}"),
+                OutcomeCause::UseUnknown(Box::new(why.clone())),
             )),
         };
     }
 
     let reached = change.lever.resource().amount(value);
     if moved > tolerance {
-        return Outcome::Partial(with_error(
-            ran,
-            format!("reached {reached} instead of {}", change.to),
-        ));
+        let wanted = change.to;
+        return Outcome::Partial(with_error(ran, OutcomeCause::Reached { reached, wanted }));
     }
 
     if pending {
-        return Outcome::Pending("the value waits for the next power cycle".to_owned());
+        return Outcome::Pending(OutcomeCause::WaitsForPowerCycle);
     }
     without_effect(change, ran)
 }
@@ -114,19 +105,14 @@ pub(super) fn judge(
 /// The outcome of a change that did not move the value towards the target.
 fn without_effect(change: &Change, ran: &CommandResult) -> Outcome {
     match ran {
-        CommandResult::Overtaken => Outcome::Skipped(EDITED.to_owned()),
+        CommandResult::Overtaken => Outcome::Skipped(OutcomeCause::Edited),
         CommandResult::Interrupted(why) => {
-            Outcome::Unknown(format!("{why}; the change can still take effect"))
+            Outcome::Unknown(OutcomeCause::Unfinished(Box::new(why.clone())))
         }
         CommandResult::Declined(why) => Outcome::Skipped(why.clone()),
         CommandResult::Failed(why) => Outcome::Refused(why.clone()),
         CommandResult::Undone(why) => Outcome::Undone(why.clone()),
-        CommandResult::Returned => {
-            let program = change.lever.guest().program();
-            Outcome::Refused(format!(
-                "{program} reported success, but the value did not change"
-            ))
-        }
+        CommandResult::Returned => Outcome::Refused(OutcomeCause::NoEffect(change.lever.guest())),
     }
 }
 
@@ -141,14 +127,14 @@ fn tolerance(change: &Change) -> f64 {
 }
 
 /// The observation, followed by the error of the command, if any.
-fn with_error(ran: &CommandResult, seen: String) -> String {
+fn with_error(ran: &CommandResult, seen: OutcomeCause) -> OutcomeCause {
     match ran {
         CommandResult::Returned | CommandResult::Overtaken => seen,
         CommandResult::Failed(why)
         | CommandResult::Declined(why)
         | CommandResult::Interrupted(why)
         | CommandResult::Undone(why) => {
-            format!("{seen} ({why})")
+            OutcomeCause::WithError(Box::new(seen), Box::new(why.clone()))
         }
     }
 }
@@ -184,15 +170,16 @@ mod tests {
         for cores in [1, 2, 3] {
             let guest = &GuestReaction::UsesAll;
             let outcome = judge(&vcpus(4, 2), &edited, &seen(cores), guest, false);
-            assert_eq!(outcome, Outcome::Skipped(EDITED.to_owned()));
+            assert_eq!(outcome, Outcome::Skipped(OutcomeCause::Edited));
         }
     }
 
     #[test]
     fn the_outcome_follows_the_observed_value_and_not_the_result_of_the_command() {
-        let failed = CommandResult::Failed("error hotplugging cpu3".into());
-        let moved = CommandResult::Declined("the VM has no configuration on this node".into());
-        let hung = CommandResult::Interrupted("qm did not end within 120 s".into());
+        let failed = CommandResult::Failed("error hotplugging cpu3".to_owned().into());
+        let moved =
+            CommandResult::Declined("the VM has no configuration on this node".to_owned().into());
+        let hung = CommandResult::Interrupted("qm did not end within 120 s".to_owned().into());
         let blind = Reading::unknown("QEMU is busy");
         let cases = [
             (
@@ -301,13 +288,14 @@ mod tests {
             .to_string()
         };
         assert_eq!(
-            judged(GuestReaction::UsesPart(
-                "QEMU has 4 vCPUs, the guest runs on 1".into()
-            )),
-            "partial: QEMU has 4 vCPUs, the guest runs on 1"
+            judged(GuestReaction::UsesPart(OutcomeCause::VcpusOffline {
+                plugged: 4,
+                running: 1
+            })),
+            "partial: QEMU has 4 vCPUs, the guest uses 1"
         );
         assert!(
-            judged(GuestReaction::Unreported("no threads".into()))
+            judged(GuestReaction::Unreported(OutcomeCause::NoVcpuThreads))
                 .starts_with("unknown: QEMU has the new value")
         );
     }

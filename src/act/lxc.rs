@@ -14,7 +14,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::host::Threads;
-use crate::model::{Amount, Change, Cores, Lever, Mib, Moment, Outcome, Reading, Source, VmId};
+use crate::model::{
+    Amount, Change, Cores, GuestKind, Lever, Mib, Moment, Outcome, OutcomeCause, PendingOption,
+    Reading, Source, VmId,
+};
 use crate::paths::Layout;
 use crate::pve::container::{ContainerMemory, USED_CACHE};
 use crate::pve::{ContainerCgroup, ReadError, SHRINK_SHARE, VmConfig};
@@ -95,7 +98,7 @@ impl Lxc {
         }
         let is_lower =
             matches!(self.group(vm).memory_limit().await, Ok(Some(limit)) if limit < has);
-        let kept = || CommandResult::Failed(format!("the kernel keeps the limit of {has}"));
+        let kept = || CommandResult::Failed(OutcomeCause::LimitKept(has));
         (!is_lower).then(kept)
     }
 
@@ -113,7 +116,7 @@ impl Lxc {
             .await;
         if let Err(e) = noted.map_err(io::Error::other).flatten() {
             let path = self.layout.lowered_dir();
-            return CommandResult::Failed(format!("{} cannot be written: {e}", path.display()));
+            return CommandResult::Failed(OutcomeCause::NoteNotWritten(path, e.to_string()));
         }
         let restore = move |files: &ContainerCgroup| restore_soft_limit(files, had_soft_limit);
         let ran = match try_soft_limit(&group, to, restore).await {
@@ -158,36 +161,43 @@ impl Lxc {
             && let Err(e) = group.lower(limits(to), limits(from)).await
         {
             // A write that ends late is reverted by its thread, so the configuration must not keep the new size.
-            let why = format!("the container's memory limit cannot be set: {e}");
+            let why = OutcomeCause::LimitNotSet(e.to_string());
             return CommandResult::Failed(self.give_back(vm, group, from, why).await);
         }
         let why = match watch(group, &before, to).await {
             Ok(()) => return CommandResult::Returned,
             Err(CommandResult::Undone(why)) => why,
-            Err(CommandResult::Failed(e)) => format!("the agent cannot watch the container: {e}"),
+            Err(CommandResult::Failed(e)) => OutcomeCause::NotWatched(Box::new(e)),
             Err(stopped) => return stopped,
         };
         CommandResult::Undone(self.give_back(vm, group, from, why).await)
     }
 
     /// Restores the previous memory of the container. Returns `why`, with the errors of the restoration.
-    async fn give_back(&self, vm: VmId, group: &Group, from: Mib, why: String) -> String {
+    async fn give_back(
+        &self,
+        vm: VmId,
+        group: &Group,
+        from: Mib,
+        why: OutcomeCause,
+    ) -> OutcomeCause {
         // The kernel's limit is set first, because `pct` needs a second to start.
         let mut result = match raise_limits(group, from).await {
             Ok(()) => why,
-            Err(e) => format!("{why}; the kernel rejected the previous limit: {e}"),
+            Err(e) => why.followed_by(OutcomeCause::PreviousLimitRejected(e.to_string())),
         };
         // Unlike a shrink, this never becomes outdated, so it is retried.
-        let size = from.0;
-        let memory = [("memory", size.to_string())];
+        let memory = [("memory", from.0.to_string())];
         let set = self.pct.restore(vm, &memory).await;
         if let CommandResult::Failed(e)
         | CommandResult::Declined(e)
         | CommandResult::Interrupted(e) = CommandResult::from_set(set)
         {
-            result += &format!(
-                "; the container's configuration was not restored ({e}): pct set {vm} --memory {size}"
-            );
+            result = result.followed_by(OutcomeCause::NotRestored {
+                vm,
+                memory: from,
+                why: Box::new(e),
+            });
         }
         result
     }
@@ -197,9 +207,9 @@ impl Lxc {
 /// error.
 fn unreadable(error: &ReadError) -> CommandResult {
     if error.is_missing() {
-        CommandResult::Declined("the container has stopped".to_owned())
+        CommandResult::Declined(OutcomeCause::ContainerStopped)
     } else {
-        CommandResult::Failed(error.to_string())
+        CommandResult::Failed(OutcomeCause::from_error(error))
     }
 }
 
@@ -213,11 +223,7 @@ async fn try_soft_limit(
     let before = group.memory().await.map_err(|e| unreadable(&e))?;
     let write = move |files: &ContainerCgroup| files.set_soft_limit(to);
     let set = group.lower(write, restore).await;
-    set.map_err(|e| {
-        CommandResult::Failed(format!(
-            "the container's soft memory limit cannot be set: {e}"
-        ))
-    })?;
+    set.map_err(|e| CommandResult::Failed(OutcomeCause::SoftLimitNotSet(e.to_string())))?;
     watch(group, &before, to).await?;
     check_room(&group.memory().await.map_err(|e| unreadable(&e))?, to)
 }
@@ -226,8 +232,7 @@ async fn try_soft_limit(
 fn check_room(memory: &ContainerMemory, limit: Mib) -> Result<(), CommandResult> {
     let occupied = memory.occupied();
     if occupied + LEAST_ROOM > limit {
-        let why = format!("the kernel cannot free enough memory: {occupied} are in use");
-        return Err(CommandResult::Undone(why));
+        return Err(CommandResult::Undone(OutcomeCause::MemoryInUse(occupied)));
     }
     Ok(())
 }
@@ -246,30 +251,29 @@ async fn watch(group: &Group, before: &ContainerMemory, limit: Mib) -> Result<()
     loop {
         let now = group.memory().await.map_err(|e| unreadable(&e))?;
         if let Some(harm) = harm(before, &now) {
-            return Err(CommandResult::Undone(harm.to_owned()));
+            return Err(CommandResult::Undone(harm));
         }
         if Instant::now() >= deadline {
             if now.current <= limit.bytes() {
                 return Ok(());
             }
             let uses = Mib::from_bytes(now.current);
-            let why = format!("the kernel cannot free enough memory: {uses} are in use");
-            return Err(CommandResult::Undone(why));
+            return Err(CommandResult::Undone(OutcomeCause::MemoryInUse(uses)));
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
 /// The harm that a shrink has done to a container between two readings, if any.
-fn harm(before: &ContainerMemory, now: &ContainerMemory) -> Option<&'static str> {
+fn harm(before: &ContainerMemory, now: &ContainerMemory) -> Option<OutcomeCause> {
     if !now.was_full(before) {
         None
     } else if now.out_of_memory > before.out_of_memory {
-        Some("the kernel killed a process of the container because of a lack of memory")
+        Some(OutcomeCause::ProcessKilled)
     } else if now.stalled.saturating_sub(before.stalled) > STALLED {
-        Some("processes of the container waited for memory")
+        Some(OutcomeCause::Stalled)
     } else if now.refaults.saturating_sub(before.refaults) > USED_CACHE {
-        Some("processes of the container read file cache again that the kernel had just dropped")
+        Some(OutcomeCause::CacheReadAgain)
     } else {
         None
     }
@@ -351,13 +355,12 @@ impl Actuator for Lxc {
         levers::option_name(lever)
     }
 
-    async fn revert(&self, guest: VmId, option: &str) -> String {
+    async fn revert(&self, guest: VmId, option: &'static str) -> OutcomeCause {
         match self.pct.revert(guest, option).await {
-            Ok(()) => "reverted the pending value".to_owned(),
+            Ok(()) => OutcomeCause::Reverted,
             Err(e) => {
-                format!(
-                    "cannot revert the pending value ({e}); run: pct set {guest} --revert {option}"
-                )
+                let (kind, vm) = (GuestKind::Lxc, guest);
+                OutcomeCause::RevertFailed(PendingOption { kind, vm, option }, e.to_string())
             }
         }
     }

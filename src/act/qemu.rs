@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::model::{Amount, Change, Lever, Mib, Outcome, Reading, VmId};
+use crate::model::{
+    Amount, Change, GuestKind, Lever, Mib, Outcome, OutcomeCause, PendingOption, Reading, VmId,
+};
 use crate::paths::Layout;
 use crate::pve::VmConfig;
 
@@ -73,7 +75,7 @@ impl Actuator for Qemu {
                 } if has.floor() < config.plugged_vcpus() => {
                     let vcpus = [("vcpus", has.floor().to_string())];
                     let set = self.setter.set(change.vm, &vcpus).await;
-                    set.map_err(|e| Outcome::Refused(e.to_string()))
+                    set.map_err(|e| Outcome::Refused(OutcomeCause::from_error(e)))
                 }
                 _ => Ok(()),
             },
@@ -81,13 +83,13 @@ impl Actuator for Qemu {
                 Reading::Known {
                     value: Amount::Memory(has),
                     ..
-                } if has != config.memory => Err(Outcome::Refused(format!(
-                    "the configuration has {}, QEMU has {has}: Proxmox VE would plug or unplug the wrong modules",
-                    config.memory
-                ))),
+                } if has != config.memory => Err(Outcome::Refused(OutcomeCause::ModulesDiffer {
+                    configured: config.memory,
+                    plugged: has,
+                })),
                 Reading::Known { .. } => Ok(()),
                 // A busy monitor is no failure of the lever: a back-off would leave the guest without memory.
-                Reading::Unknown(why) => Err(Outcome::Skipped(why)),
+                Reading::Unknown(why) => Err(Outcome::Skipped(why.into())),
             },
             _ => Ok(()),
         }
@@ -117,13 +119,12 @@ impl Actuator for Qemu {
         levers::option_name(lever)
     }
 
-    async fn revert(&self, guest: VmId, option: &str) -> String {
+    async fn revert(&self, guest: VmId, option: &'static str) -> OutcomeCause {
         match self.setter.revert(guest, option).await {
-            Ok(()) => "reverted the pending value".to_owned(),
+            Ok(()) => OutcomeCause::Reverted,
             Err(e) => {
-                format!(
-                    "cannot revert the pending value ({e}); run: qm set {guest} --revert {option}"
-                )
+                let (kind, vm) = (GuestKind::Qemu, guest);
+                OutcomeCause::RevertFailed(PendingOption { kind, vm, option }, e.to_string())
             }
         }
     }

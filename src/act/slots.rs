@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use crate::model::Slots;
+use crate::model::{OutcomeCause, Slots};
 
 /// The number of slots for all purposes.
 const ORDINARY: usize = 3;
@@ -59,15 +59,14 @@ impl QmSlots {
     ///
     /// # Errors
     /// No slot was free in time.
-    pub(super) async fn next_slot(&self) -> Result<Slot, String> {
+    pub(super) async fn next_slot(&self) -> Result<Slot, OutcomeCause> {
         let permit = timeout(PATIENCE, Arc::clone(&self.ordinary).acquire_owned()).await;
         match permit {
             Ok(Ok(permit)) => Ok(self.slot(permit)),
             // The semaphore is never closed.
-            Ok(Err(_)) | Err(_) => Err(format!(
-                "the agent was changing other VMs for {} s; try again",
-                PATIENCE.as_secs()
-            )),
+            Ok(Err(_)) | Err(_) => Err(OutcomeCause::NoSlot {
+                seconds: PATIENCE.as_secs(),
+            }),
         }
     }
 
@@ -144,6 +143,6 @@ mod tests {
         tokio::time::sleep(WAITS_AFTER * 10).await;
         assert_eq!(hang(), 0, "and there are never more than eight");
         let refused = slots.next_slot().await.unwrap_err();
-        assert!(refused.contains("15 s"), "{refused}");
+        assert_eq!(refused, OutcomeCause::NoSlot { seconds: 15 });
     }
 }

@@ -121,7 +121,7 @@ pub(super) fn state() -> State {
     };
     let mut refused = vm(105, "legacy");
     refused.cpu.lever = Some(Lever::Cpulimit);
-    refused.cpu.last = Some(done(&refused, Outcome::Refused("no".to_owned()), 40));
+    refused.cpu.last = Some(done(&refused, Outcome::Refused("no".to_owned().into()), 40));
     refused.cpu.reason = Reason::CoolingDown {
         until: NOW + Duration::from_secs(20),
     };

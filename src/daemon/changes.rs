@@ -187,7 +187,8 @@ impl Agent {
         if let Outcome::Skipped(why) = &done.outcome {
             // This is expected while a VM moves, is locked or is paused, and the verdict of the next tick has the
             // reason. It is reported as a problem only if it lasts.
-            self.watch.note_skipped(vm, lever.resource(), why, done.at);
+            let why = why.to_string();
+            self.watch.note_skipped(vm, lever.resource(), &why, done.at);
             tracing::debug!("{} {vm}: {} skipped: {why}", lever.guest(), done.change);
             return;
         }

@@ -20,7 +20,8 @@ pub(super) async fn manage(
     profile: Option<&str>,
 ) -> Result<Managed, Problem> {
     let refused = |why: String| Problem::new(ProblemCode::Conflict, why);
-    let config = executor.config(vm).await.map_err(refused)?;
+    let config = executor.config(vm).await;
+    let config = config.map_err(|why| refused(why.into()))?;
     if let Some(fault) = config.fault(vm) {
         return Err(refused(fault));
     }

@@ -119,7 +119,8 @@ pub async fn release(layout: &Layout, vm: VmId) -> Result<Released, DaemonError>
         Ok(Some(_)) if again.is_some() => {}
         Ok(Some(why)) | Err(why) => return Err(DaemonError::Node(why)),
     }
-    let config = executor.config(vm).await.map_err(DaemonError::Node)?;
+    let config = executor.config(vm).await;
+    let config = config.map_err(|why| DaemonError::Node(why.into()))?;
     let about = VmRef {
         id: vm,
         name: config.name.clone(),

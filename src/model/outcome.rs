@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Amount, Change, Moment, Reading};
+use crate::model::{Amount, Change, Moment, OutcomeCause, Reading};
 
 /// The outcome of a change. It depends on the value that was read back, not on the exit code of `qm set`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,19 +15,19 @@ pub enum Outcome {
     /// The requested value was read back.
     Applied,
     /// The value changed, but did not reach the requested value.
-    Partial(String),
+    Partial(OutcomeCause),
     /// Proxmox VE keeps the value for the next power cycle.
-    Pending(String),
+    Pending(OutcomeCause),
     /// The guest or Proxmox VE refused the change; with the reason.
-    Refused(String),
+    Refused(OutcomeCause),
     /// The guest needed the memory that was taken from it, and got it back; with the sign of the shortage.
-    Undone(String),
+    Undone(OutcomeCause),
     /// The change was not tried, or Proxmox VE declined it at once, because the situation changed after the decision:
     /// migration, lock, pause, no quorum. This does not count as a failure of the lever.
     #[serde(alias = "withheld")]
-    Skipped(String),
+    Skipped(OutcomeCause),
     /// The value could not be read back, or the command did not finish; with the reason.
-    Unknown(String),
+    Unknown(OutcomeCause),
 }
 
 impl Outcome {

@@ -89,7 +89,7 @@ pub(super) fn memory(lever: Lever, from: Mib, to: Mib, outcome: Outcome) -> Even
 
 /// The guest of VM `id` refuses more vCPUs, with `why`.
 pub(super) fn refused(id: u32, why: &str) -> Event {
-    let mut event = vcpus(4, Some(1), Outcome::Refused(why.to_owned()));
+    let mut event = vcpus(4, Some(1), Outcome::Refused(why.to_owned().into()));
     event.vm = Some(vm(id, "web"));
     event
 }

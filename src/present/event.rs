@@ -257,13 +257,17 @@ mod tests {
             Moment::from_millis(0),
             Source::Qemu,
         );
-        let text = event(Outcome::Pending("waits for a power cycle".into()), now).to_string();
+        let text = event(
+            Outcome::Pending("waits for a power cycle".to_owned().into()),
+            now,
+        )
+        .to_string();
         assert!(
             text.ends_with("pending: waits for a power cycle (now 1 core)"),
             "{text}"
         );
         let text = event(
-            Outcome::Unknown("qm did not end within 120 s".into()),
+            Outcome::Unknown("qm did not end within 120 s".to_owned().into()),
             Reading::unknown(""),
         )
         .to_string();

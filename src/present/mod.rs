@@ -8,6 +8,7 @@ pub mod detail;
 mod event;
 mod guest_kind;
 mod next_change;
+mod outcome_cause;
 mod problem;
 mod reason;
 mod rule;

@@ -119,7 +119,7 @@ impl Agent {
             return false;
         }
         let outcome = match cleared {
-            Err(why) => Outcome::Skipped(why.to_string()),
+            Err(why) => Outcome::Skipped(why.to_string().into()),
             Ok(_) => {
                 let Amount::Cpu(to) = change.to else {
                     unreachable!("only CPU is scaled here")
@@ -130,7 +130,7 @@ impl Agent {
                     .qm_set_vcpus(self.node, change.vm.get(), to.ceil())
                 {
                     Ok(()) => Outcome::Applied,
-                    Err(why) => Outcome::Skipped(why),
+                    Err(why) => Outcome::Skipped(why.into()),
                 }
             }
         };

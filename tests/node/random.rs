@@ -22,7 +22,9 @@ use support::scenario::{MonitorState, STATE_DIR};
 use support::truth::{Truth, VmTruth};
 use support::{Node, Vm, eventually_within, pause};
 use vm_autoscale::act::{Executor, Report};
-use vm_autoscale::model::{Amount, Change, Cores, Done, Lever, Mib, Outcome, Reason, VmName};
+use vm_autoscale::model::{
+    Amount, Change, Cores, Done, Lever, Mib, Outcome, OutcomeCause, Reason, VmName,
+};
 use vm_autoscale::paths::Layout;
 use vm_autoscale::pve::{CommandLimits, Qm};
 
@@ -346,7 +348,10 @@ fn a_module_is_not_taken_for_used_because_the_balloon_gave_memory_back() {
     };
     assert_eq!((down, up), (&Outcome::Applied, &Outcome::Applied));
     assert!(
-        matches!(module, Outcome::Partial(why) if why.contains("brought 0 MiB")),
+        matches!(
+            module,
+            Outcome::Partial(OutcomeCause::MemoryOffline { online: Mib(0), .. })
+        ),
         "{module}"
     );
 }

@@ -7,7 +7,9 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use tokio::sync::mpsc;
 use vm_autoscale::act::{Executor, Report};
-use vm_autoscale::model::{Amount, Change, Lever, Mib, Outcome, Reason, VmId, VmName};
+use vm_autoscale::model::{
+    Amount, Change, Lever, Mib, Outcome, OutcomeCause, Reason, VmId, VmName,
+};
 use vm_autoscale::paths::Layout;
 use vm_autoscale::pve::{CommandLimits, ContainerCgroup, Qm};
 
@@ -97,8 +99,12 @@ async fn shrink(
 }
 
 /// Whether a change was skipped for one of the time limits of the executor.
-fn is_late(why: &str) -> bool {
-    why.contains("did not answer within") || why.contains("was decided more than")
+fn is_late(why: &OutcomeCause) -> bool {
+    match why {
+        OutcomeCause::Expired { .. } => true,
+        OutcomeCause::Text(error) => error.contains("did not answer within"),
+        _ => false,
+    }
 }
 
 /// Makes a change as soon as a slot is free. A growth can use the slot for urgent changes.

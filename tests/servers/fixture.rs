@@ -80,7 +80,7 @@ pub(crate) fn refused(id: u32, name: &str, why: &str) -> Event {
     };
     let done = Done {
         change,
-        outcome: Outcome::Refused(why.to_owned()),
+        outcome: Outcome::Refused(why.to_owned().into()),
         now: Reading::known(Amount::Cpu(Cores::whole(1)), at, Source::Qemu),
         at,
         took: Duration::from_millis(1_230),

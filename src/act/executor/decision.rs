@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::model::Change;
+use crate::model::{Change, OutcomeCause};
 
 /// The age at which a shrink is dropped: its need can have grown since the decision.
 pub(super) const SHRINKS_EXPIRE_AFTER: Duration = Duration::from_secs(10);
@@ -25,19 +25,18 @@ pub(super) struct Decision<'a> {
 
 impl Decision<'_> {
     /// Refuses a `change` whose decision is too old, or was made with other settings.
-    pub(super) fn check(self, change: &Change) -> Result<(), String> {
+    pub(super) fn check(self, change: &Change) -> Result<(), OutcomeCause> {
         if self.is_outdated.load(Ordering::Relaxed) {
-            return Err("the settings of the agent were changed after the decision".to_owned());
+            return Err(OutcomeCause::SettingsChanged);
         }
         let expires_after = match change.grows() {
             true => GROWTHS_EXPIRE_AFTER,
             false => SHRINKS_EXPIRE_AFTER,
         };
         match self.at.elapsed() > expires_after {
-            true => Err(format!(
-                "the change was decided more than {} s ago, so the need may be different now; apply the change again",
-                expires_after.as_secs()
-            )),
+            true => Err(OutcomeCause::Expired {
+                seconds: expires_after.as_secs(),
+            }),
             false => Ok(()),
         }
     }

@@ -9,12 +9,14 @@ use super::Executor;
 use crate::act::actuator::Actuator;
 use crate::act::blocking::blocking;
 use crate::act::guest::POLL_INTERVAL;
-use crate::act::judge::{CommandResult, EDITED};
+use crate::act::judge::CommandResult;
 use crate::act::lxc::Group;
 use crate::act::setter::SetError;
 use crate::cluster::restore::{Step, again};
 use crate::cluster::{VmFacts, end_release, larger_by_notes, remove_user_settings, text_of};
-use crate::model::{Change, GuestKind, Mib, Moment, Outcome, SizeOption, VmId};
+use crate::model::{
+    Change, GuestKind, Mib, Moment, Outcome, OutcomeCause, PendingOption, SizeOption, VmId,
+};
 use crate::pve::pmxcfs;
 
 /// The time limit for reading settings back.
@@ -32,7 +34,8 @@ impl Executor {
         options: &[(&str, String)],
     ) -> Result<(), SetError> {
         let slot = self.slots.next_slot().await;
-        let (slot, setter) = (slot.map_err(SetError::NotStarted)?, self.setter(kind));
+        let slot = slot.map_err(|why| SetError::NotStarted(why.into()))?;
+        let setter = self.setter(kind);
         let work = async {
             setter.check_lines(vm).await?;
             setter.order(vm, options).await
@@ -45,23 +48,22 @@ impl Executor {
         &self,
         actuator: &impl Actuator,
         change: &Change,
-        option: &str,
+        option: &'static str,
         outcome: &mut Outcome,
     ) {
-        let (vm, program) = (change.vm, change.lever.guest().program());
+        let (kind, vm) = (change.lever.guest(), change.vm);
         let reverted = match self.slots.next_slot().await {
             Ok(slot) => slot.during(actuator.revert(vm, option)).await,
-            Err(why) => format!(
-                "the pending value was not reverted ({why}); run: {program} set {vm} --revert {option}"
-            ),
+            Err(why) => {
+                OutcomeCause::RevertNotStarted(PendingOption { kind, vm, option }, Box::new(why))
+            }
         };
-        let note = format!("; {reverted}");
         match outcome {
             Outcome::Pending(why)
             | Outcome::Partial(why)
             | Outcome::Refused(why)
             | Outcome::Unknown(why) => {
-                *why += &note;
+                *why = why.clone().followed_by(reverted);
             }
             Outcome::Applied | Outcome::Undone(_) | Outcome::Skipped(_) => {}
         }
@@ -113,10 +115,10 @@ impl Executor {
                     CommandResult::Undone(why) => {
                         refused.push(self.memory_stays(vm, memory, &why).await)
                     }
-                    CommandResult::Overtaken => failed.push(EDITED.to_owned()),
+                    CommandResult::Overtaken => failed.push(OutcomeCause::Edited.into()),
                     CommandResult::Failed(why)
                     | CommandResult::Declined(why)
-                    | CommandResult::Interrupted(why) => failed.push(why),
+                    | CommandResult::Interrupted(why) => failed.push(why.into()),
                 }
                 continue;
             }
@@ -168,7 +170,7 @@ impl Executor {
     }
 
     /// The warning that the container `vm` keeps more memory than the `owner` gave it.
-    async fn memory_stays(&self, vm: VmId, owner: Mib, why: &str) -> String {
+    async fn memory_stays(&self, vm: VmId, owner: Mib, why: &OutcomeCause) -> String {
         let has = match Group::new(&self.layout, vm).memory_limit().await {
             Ok(Some(has)) => format!("at {has}"),
             _ => "as it is".to_owned(),

@@ -57,7 +57,7 @@ async fn a_change_that_waited_for_long_is_not_made_any_more() {
     let Outcome::Skipped(why) = &done.outcome else {
         panic!("{done:?}");
     };
-    assert!(why.contains("10 s ago"), "{why}");
+    assert_eq!(*why, OutcomeCause::Expired { seconds: 10 });
 }
 
 #[tokio::test]

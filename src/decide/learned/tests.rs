@@ -59,7 +59,7 @@ fn one_growth_that_cannot_be_read_back_does_not_delay_the_next() {
             to: Amount::vcpus(2),
             reason: Reason::Fits,
         },
-        outcome: Outcome::Unknown("QEMU's monitor is busy".to_owned()),
+        outcome: Outcome::Unknown("QEMU's monitor is busy".to_owned().into()),
         now: Reading::unknown("QEMU's monitor is busy"),
         at: NOW,
         took: Duration::ZERO,

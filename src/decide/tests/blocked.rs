@@ -148,7 +148,7 @@ fn three_failures_in_a_row_open_the_breaker_and_time_closes_it() {
         story.snapshot = later(story.snapshot.clone(), TICK);
         for change in plan.changes {
             let now = Reading::known(change.from, story.snapshot.at, Source::Qemu);
-            let outcome = Outcome::Refused("the guest did not take it".into());
+            let outcome = Outcome::Refused("the guest did not take it".to_owned().into());
             let done = Done {
                 change,
                 outcome,
@@ -186,7 +186,7 @@ fn shrinks_that_failed_do_not_delay_the_growth_of_a_guest_that_is_short() {
         };
         story.learned.note(&Done {
             change,
-            outcome: Outcome::Partial("the balloon stayed at 4.5 GiB".into()),
+            outcome: Outcome::Partial("the balloon stayed at 4.5 GiB".to_owned().into()),
             now: Reading::unknown("not read"),
             at,
             took: Duration::ZERO,

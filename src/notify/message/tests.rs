@@ -46,15 +46,15 @@ fn each_kind() -> Vec<Event> {
     vec![
         vcpus(4, Some(4), Outcome::Applied),
         memory(Lever::Balloon, Mib(4096), Mib(2560), Outcome::Applied),
-        vcpus(4, Some(2), Outcome::Partial("the guest brought 1 of 3 vCPUs online".to_owned())),
+        vcpus(4, Some(2), Outcome::Partial("the guest brought 1 of 3 vCPUs online".to_owned().into())),
         memory(
             Lever::Dimm,
             Mib(4096),
             Mib(5120),
-            Outcome::Pending("memory hotplug was off when the VM was started".to_owned()),
+            Outcome::Pending("memory hotplug was off when the VM was started".to_owned().into()),
         ),
-        vcpus(4, Some(1), Outcome::Refused("hotplug problem - 400 Parameter verification failed.\nvcpus: error unplugging vcpu".to_owned())),
-        vcpus(4, None, Outcome::Unknown("qm set did not end within 30 s".to_owned())),
+        vcpus(4, Some(1), Outcome::Refused("hotplug problem - 400 Parameter verification failed.\nvcpus: error unplugging vcpu".to_owned().into())),
+        vcpus(4, None, Outcome::Unknown("qm set did not end within 30 s".to_owned().into())),
         wants_more(Resource::Cpu),
         event(
             None,

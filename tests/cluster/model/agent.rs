@@ -353,7 +353,7 @@ fn learn(mind: &Mind, (from, to): (u32, u32), moved: bool, at: u8) -> Phase {
     };
     let outcome = match moved {
         true => Outcome::Applied,
-        false => Outcome::Skipped("refused".to_owned()),
+        false => Outcome::Skipped("refused".to_owned().into()),
     };
     let now = Reading::known(to, time(at), Source::Qemu);
     let done = Done {
