@@ -29,6 +29,15 @@ pub(super) trait Actuator {
     /// Makes `change`. The result is only the result of the command; the caller must read the value back.
     async fn set(&self, change: &Change, config: &VmConfig) -> CommandResult;
 
+    /// Corrects the result `ran` of [`Self::set`] by the configurations `before` and `after` the command.
+    fn confirm(
+        &self,
+        change: &Change,
+        ran: CommandResult,
+        before: &VmConfig,
+        after: &VmConfig,
+    ) -> CommandResult;
+
     /// The time that a value may take to settle after the command returned.
     fn settle_time(&self, lever: Lever) -> Duration;
 

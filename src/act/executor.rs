@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep};
 use crate::cluster::{self, Baseline, Mounted, pause};
 use crate::host::Threads;
 use crate::model::{
-    Amount, ByHand, Change, Done, GuestKind, Lever, Moment, NodeName, Outcome, OutcomeCause,
-    Reading, Slots, VmId,
+    Amount, ByHand, Change, Done, GuestKind, Moment, NodeName, Outcome, OutcomeCause, Reading,
+    Slots, VmId,
 };
 use crate::paths::Layout;
 use crate::pve::{CommandLimits, Qm, VmConfig, pmxcfs};
@@ -258,14 +258,8 @@ impl Executor {
         decision.check(change).map_err(Outcome::Skipped)?;
         let mut ran = actuator.set(change, &config).await;
         let written = self.config(change.vm).await;
-        // The agent raises the limit of a container in the kernel itself, so the limit does not prove that `pct` worked.
-        let is_ignored =
-            |now: &VmConfig| now.memory == config.memory && !levers::is_configured(change, now);
-        if change.lever == Lever::Limit
-            && ran == CommandResult::Returned
-            && written.as_ref().is_ok_and(is_ignored)
-        {
-            ran = CommandResult::Failed(OutcomeCause::IgnoredByPct);
+        if let Ok(written) = &written {
+            ran = actuator.confirm(change, ran, &config, written);
         }
         Ok(AttemptedChange {
             config,

@@ -338,6 +338,21 @@ impl Actuator for Lxc {
         }
     }
 
+    /// The agent raises the limit of a container in the kernel itself, so the limit does not prove that `pct` worked.
+    fn confirm(
+        &self,
+        change: &Change,
+        ran: CommandResult,
+        before: &VmConfig,
+        after: &VmConfig,
+    ) -> CommandResult {
+        let is_ignored = after.memory == before.memory && !levers::is_configured(change, after);
+        if change.lever == Lever::Limit && ran == CommandResult::Returned && is_ignored {
+            return CommandResult::Failed(OutcomeCause::IgnoredByPct);
+        }
+        ran
+    }
+
     /// The kernel has each new limit when `pct` returns. Only the CPUs change later, when pvestatd moves the container
     /// to them (pvestatd.pm: rebalance_lxc_containers).
     fn settle_time(&self, lever: Lever) -> Duration {

@@ -107,6 +107,17 @@ impl Actuator for Qemu {
         CommandResult::from_set(self.setter.set(change.vm, &options).await)
     }
 
+    /// Nothing to correct: only `qm` changes a VM, so the value that is read back shows whether it worked.
+    fn confirm(
+        &self,
+        _change: &Change,
+        ran: CommandResult,
+        _before: &VmConfig,
+        _after: &VmConfig,
+    ) -> CommandResult {
+        ran
+    }
+
     fn settle_time(&self, lever: Lever) -> Duration {
         levers::settle_time(lever)
     }
