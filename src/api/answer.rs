@@ -1,7 +1,6 @@
 //! The responses of the API: the data of each command, and problems.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -51,20 +50,6 @@ pub struct Hinted {
     pub vmid: VmId,
     /// All valid hints.
     pub hints: Vec<Hint>,
-}
-
-impl fmt::Display for Hinted {
-    /// `at least 6 cores until 2026-12-18T19:00:00Z`
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let each = self
-            .hints
-            .iter()
-            .map(|hint| format!("at least {} until {}", hint.at_least, hint.until));
-        match self.hints.is_empty() {
-            true => f.write_str("the VM has no hint"),
-            false => f.write_str(&each.collect::<Vec<_>>().join(", ")),
-        }
-    }
 }
 
 /// The limits that users set for a VM, and the ranges in which they can.

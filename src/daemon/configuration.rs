@@ -14,6 +14,7 @@ use crate::model::{Hook, Pause, Settings};
 use crate::notify;
 use crate::observe::BlockingWorker;
 use crate::paths::Layout;
+use crate::present::detail;
 
 /// The interval of the checks of the cluster's file. /etc/pve does not announce changes by other nodes (pve-facts 7.5).
 const LOOK_EVERY: Duration = Duration::from_secs(30);
@@ -120,7 +121,7 @@ impl Configuration {
     pub(super) fn origin(&self) -> String {
         let own = self.layout.config_file().display().to_string();
         match &self.known {
-            SharedSettings::Text(Some(_)) => format!("{own} over /etc/pve/{}", cluster::CONFIG),
+            SharedSettings::Text(Some(_)) => detail::layered_files(&own, cluster::CONFIG),
             _ => own,
         }
     }

@@ -13,7 +13,7 @@ use crate::model::{
     Boundary, ClusterFindings, EventKind, Plan, Problem, SizeOption, Snapshot, VmId,
 };
 use crate::observe::Readings;
-use crate::present::detail;
+use crate::present::{detail, outdated_shared_files};
 
 /// The time after the start at which the need of all guests is known. Before that, the report to the other nodes has no
 /// load.
@@ -142,8 +142,7 @@ impl Agent {
             self.record_event(None, EventKind::Daily(day));
         }
         // `None` is passed on too, because it ends the problem.
-        let why = |why| format!("/etc/pve/vm-autoscale cannot be kept up to date: {why}");
-        let why = view.problem.map(why);
+        let why = view.problem.map(outdated_shared_files);
         if let Some(why) = &why {
             self.failures.count(Boundary::EtcPve, why);
         }

@@ -16,7 +16,7 @@ use crate::decide::VmLearned;
 use crate::history::Recorder;
 use crate::host::notify_systemd;
 use crate::model::{Boundary, EventKind, Figures, HeldByHand, Plan, Problem, Silent, Snapshot};
-use crate::present::counted;
+use crate::present::{counted, silent_pve_api};
 use crate::record::{AgentState, HourlyWarnings, State};
 
 /// The time limit for writing the state file when the agent stops.
@@ -190,7 +190,7 @@ impl Agent {
             if let Some(failure) = why.as_ref().filter(|_| why.has_changed()) {
                 self.failures.count(Boundary::Pvedaemon, failure);
             }
-            let why = (why.as_ref()).map(|why| format!("only root can use the agent's API: {why}"));
+            let why = why.as_deref().map(silent_pve_api);
             self.watch.note(Problem::PveApi, why);
         }
     }

@@ -1,6 +1,6 @@
 //! The texts that an event stores as its detail.
 
-use crate::model::{Done, OwnerSettings, VmId};
+use crate::model::{Done, Hint, NodeName, OwnerSettings, VmId};
 
 /// The result of a `manage` that changed nothing.
 pub const ALREADY_MANAGED: &str = "the guest was already managed";
@@ -22,6 +22,27 @@ pub fn applied(changes: &[Done]) -> String {
         .iter()
         .map(|done| format!("{} {}", done.change, done.outcome.word()));
     each.collect::<Vec<_>>().join(", ")
+}
+
+/// The result of a `release` that was passed on to the agent of `node`.
+pub fn release_ordered(node: &NodeName) -> String {
+    format!("for the agent of node {node}")
+}
+
+/// The `valid` hints of a VM after a command: `at least 6 cores until 2026-12-18 19:00:00`.
+pub fn hints(valid: &[Hint]) -> String {
+    if valid.is_empty() {
+        return "the VM has no hint".to_owned();
+    }
+    let each = valid
+        .iter()
+        .map(|hint| format!("at least {} until {}", hint.at_least, hint.until));
+    each.collect::<Vec<_>>().join(", ")
+}
+
+/// The origin of a configuration: the node's `own` file over the file `shared` in /etc/pve.
+pub fn layered_files(own: &str, shared: &str) -> String {
+    format!("{own} over /etc/pve/{shared}")
 }
 
 /// The owner's settings `own` of a clone, which the agent took from the VM `from`.

@@ -18,7 +18,8 @@ pub use advice::advice;
 pub use event::solved;
 pub use next_change::outlook;
 pub use problem::{
-    blocked_change, failed_program, possible_pause, quorum_problem, unchanged, verdict_problem,
+    blocked_change, failed_program, outdated_shared_files, possible_pause, quorum_problem,
+    silent_pve_api, unchanged, verdict_problem,
 };
 pub use reason::Tone;
 pub use rule::adaptive_rule;

@@ -28,6 +28,16 @@ pub fn possible_pause(file: &str) -> String {
     )
 }
 
+/// Shared files that the agent cannot read or write, because of `why`.
+pub fn outdated_shared_files(why: impl Display) -> String {
+    format!("/etc/pve/vm-autoscale cannot be kept up to date: {why}")
+}
+
+/// An API of Proxmox VE that cannot check the rights of users, because of `why`.
+pub fn silent_pve_api(why: &str) -> String {
+    format!("only root can use the agent's API: {why}")
+}
+
 /// A VM that the agent does not change, because of `why`.
 pub fn unchanged(why: impl Display) -> String {
     format!("the agent does not change the VM: {why}")
