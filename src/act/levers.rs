@@ -85,8 +85,9 @@ fn exact_quota(to: Cores) -> String {
 
 /// A balloon size that differs from the configured one.
 ///
-/// Proxmox VE ignores an option that equals the configured value and does not inform QEMU (pve-facts 2.2, step 5), even
-/// if pvestatd has moved the balloon since. A difference of one MiB makes it a change.
+/// Proxmox VE ignores an option that equals the configured value and does not inform QEMU (pve-guest-common:
+/// AbstractConfig.pm: cleanup_pending), even if pvestatd has moved the balloon since. A difference of one MiB makes it
+/// a change.
 fn differing_from_configured(to: Mib, grows: bool, configured: Option<Mib>) -> Mib {
     match configured {
         Some(configured) if configured == to && grows => Mib(to.0 - 1),

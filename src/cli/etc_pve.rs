@@ -16,7 +16,7 @@ use crate::pve::VmList;
 /// The time limit for reading. A busy pmxcfs needs milliseconds.
 const WITHIN: Duration = Duration::from_secs(3);
 /// The time limit for a command that is already at work. A write fails with "busy" after 10 s while the cluster
-/// synchronises (pve-facts 7.7).
+/// synchronises (pve-cluster: dfsm.c: dfsm_send_message_full).
 const AT_WORK: Duration = Duration::from_secs(15);
 /// The longest pause before the other process is checked again.
 const CHECK_AGAIN: Duration = Duration::from_millis(20);

@@ -1,7 +1,7 @@
 //! The operations that the agents need from their shared file system, and its errors.
 //!
-//! Paths are relative to /etc/pve. Every call can block while the cluster synchronises (pve-facts 7.7), so the caller
-//! must run it in a thread that may wait.
+//! Paths are relative to /etc/pve. Every call can block while the cluster synchronises (pve-cluster: dfsm.c:
+//! dfsm_send_message_sync), so the caller must run it in a thread that may wait.
 
 use serde::de::DeserializeOwned;
 
@@ -10,7 +10,8 @@ use crate::model::{NodeName, VmId};
 /// The reason why a shared file could not be read or changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FilesError {
-    /// The cluster has no quorum or lost it during the call (EACCES, EPERM; pve-facts 7.7).
+    /// The cluster has no quorum or lost it during the call (EACCES, EPERM; pve-cluster: dcdb.c:
+    /// dcdb_send_fuse_message).
     #[error("the cluster has no quorum")]
     NoQuorum,
     /// The cluster did not accept the message (EBUSY after ten seconds).

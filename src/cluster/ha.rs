@@ -19,7 +19,7 @@ pub struct HaStatus {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct HaStatusError(String);
 
-/// The used part of `ha/manager_status` (pve-ha-manager: Manager.pm: flush_master_status; pve-facts 8.1).
+/// The used part of `ha/manager_status` (pve-ha-manager: Manager.pm: flush_master_status).
 #[derive(Deserialize)]
 struct ManagerStatus {
     #[serde(default)]

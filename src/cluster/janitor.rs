@@ -22,7 +22,8 @@ use super::report::AgentReport;
 use super::user_settings::remove_user_settings;
 
 /// The time between two comparisons of shared data and VMs. A VM counts as deleted if two comparisons in a row did not
-/// find it, because a configuration can be missing for a moment while it is replaced (pve-facts 7.4).
+/// find it, because a configuration can be missing for a moment while it is replaced (libfuse 2.9: lib/fuse.c:
+/// hide_node).
 const CHECK_EVERY: Duration = Duration::from_secs(600);
 /// The time between two clean-ups for failed nodes.
 const SWEEP_EVERY: Duration = Duration::from_secs(24 * 3600);

@@ -1,7 +1,7 @@
 //! A cluster-wide lock by the protocol of Proxmox VE: a directory under `priv/lock`.
 //!
-//! `mkdir` acquires the lock. Setting its time extends it by 120 s; otherwise any node can make it expire (pve-facts
-//! 7.6). pmxcfs distinguishes nodes, not processes, so only one process per node may use a lock.
+//! `mkdir` acquires the lock. Setting its time extends it by 120 s; otherwise any node can make it expire (pve-cluster:
+//! src/README: File Locking). pmxcfs distinguishes nodes, not processes, so only one process per node may use a lock.
 
 use std::time::Duration;
 

@@ -98,7 +98,7 @@ impl Mounted {
     }
 }
 
-/// The error codes with a special meaning (pve-facts 7.7).
+/// The error codes with a special meaning (pve-cluster: dcdb.c: dcdb_send_fuse_message; dfsm.c).
 fn kind(error: &io::Error) -> Option<FilesError> {
     match Errno::from_raw(error.raw_os_error()?) {
         Errno::EACCES | Errno::EPERM | Errno::EROFS => Some(FilesError::NoQuorum),
@@ -187,7 +187,7 @@ impl SharedFiles for Mounted {
     }
 
     fn ask_to_expire(&self, path: &str) {
-        // In a cluster this call always fails with EACCES but takes effect (pve-facts 7.6).
+        // In a cluster this call always fails with EACCES but takes effect (pve-cluster: cfs-plug-memdb.c: utimens).
         let _ = self.utime(path, TimeSpec::new(0, 0));
     }
 

@@ -16,7 +16,8 @@ use crate::observe::BlockingWorker;
 use crate::paths::Layout;
 use crate::present::detail;
 
-/// The interval of the checks of the cluster's file. /etc/pve does not announce changes by other nodes (pve-facts 7.5).
+/// The interval of the checks of the cluster's file. /etc/pve does not announce changes by other nodes (pve-cluster:
+/// pmxcfs.c sends no notifications).
 const LOOK_EVERY: Duration = Duration::from_secs(30);
 /// The time limit for the first check, at the start.
 const FIRST_LOOK: Duration = Duration::from_secs(2);

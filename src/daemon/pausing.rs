@@ -9,7 +9,7 @@ use crate::model::{Actor, Moment, NodeName, Pause, PauseScope};
 use crate::paths::Layout;
 
 /// The time limit for a change in /etc/pve. A write blocks while the cluster synchronises, and fails with "busy" after
-/// 10 s (pve-facts 7.7).
+/// 10 s (pve-cluster: dfsm.c: dfsm_send_message_full).
 pub(super) const WITHIN: Duration = Duration::from_secs(15);
 
 /// One access to the pause of `scope` at a time, so that a blocked /etc/pve occupies one thread and not the whole thread

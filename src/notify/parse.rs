@@ -29,7 +29,8 @@ const REPEAT_AFTER: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_s
 const MAX_PER_HOUR: RangeInclusive<u32> = 1..=3_600;
 const TIMEOUT: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(120);
 
-/// The folder for secrets of the cluster's file: only root can read it, on every node (pve-facts 7.3).
+/// The folder for secrets of the cluster's file: only root can read it, on every node (pve-cluster: cfs-utils.c:
+/// path_is_private).
 const SHARED_SECRETS: &str = "/etc/pve/priv/vm-autoscale";
 const NOT_HERE: &str = "the user of the web interface can read the cluster's file, so it must not contain secrets: \
     expected file: with a path under /etc/pve/priv/vm-autoscale";

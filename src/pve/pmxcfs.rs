@@ -174,7 +174,8 @@ pub fn read(path: &Path) -> Result<Option<String>, PmxcfsError> {
 /// The change counters of pmxcfs (`.version`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Deserialize)]
 pub struct Counters {
-    /// The start time of this pmxcfs, in seconds since 1970. All other counters restart with it (pve-facts 3.7).
+    /// The start time of this pmxcfs, in seconds since 1970. All other counters restart with it (pve-cluster: status.c:
+    /// cfs_create_version_msg).
     #[serde(rename = "starttime")]
     pub started: u64,
     /// A counter that increases with each change or move of a VM's configuration file (pmxcfs: status.c:

@@ -121,7 +121,8 @@ impl World {
             .values_mut()
             .filter(|guest| guest.on == Some(node))
         {
-            // The node is fenced after one minute, and its lock expires after two (pve-facts 8.3).
+            // The node is fenced after one minute, and its lock expires after two (pve-ha-manager: watchdog-mux.c,
+            // Env/PVE2.pm).
             let until_ms = now + 60_000 + self.dice.below(120_000);
             let to = to[self.dice.below(2) as usize];
             (guest.on, guest.moving) = (None, Some(Move::Recovering { to, until_ms }));

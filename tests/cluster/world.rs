@@ -280,7 +280,7 @@ impl World {
     }
 
     /// Simulates `qm set VMID --vcpus N` on `node`, called by its agent (qemu-server: the configuration is locked, read,
-    /// checked and written with the new value first; then QEMU is asked; pve-facts 2).
+    /// checked and written with the new value first; then QEMU is asked; API2/Qemu.pm: update_vm).
     pub(crate) fn qm_set_vcpus(&mut self, node: usize, vm: u32, vcpus: u32) -> Result<(), String> {
         self.blame_hasty_calls(node, vm);
         // Perl starts (recorded: 0.5 s and more). The agent can no longer see events from this point on.

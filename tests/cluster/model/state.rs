@@ -106,7 +106,7 @@ impl State {
     }
 
     /// `qm set` holds the VM's lock on its node while it runs, as a migration does: the two exclude each other. It reads the
-    /// configuration, writes it, and asks QEMU (pve-facts 2).
+    /// configuration, writes it, and asks QEMU (qemu-server: API2/Qemu.pm: update_vm).
     fn qm(&mut self, node: usize) {
         let Phase::Calling { mind, from, to } = self.agents[node].clone() else {
             return;

@@ -1,4 +1,4 @@
-//! The results and effects of requests to a node's pmxcfs (pmxcfs.c: fuse_ops; pve-facts 7.2 to 7.5).
+//! The results and effects of requests to a node's pmxcfs (pmxcfs.c: fuse_ops; memdb.c; dfsm.c).
 
 use std::ffi::OsStr;
 use std::sync::{Arc, MutexGuard};

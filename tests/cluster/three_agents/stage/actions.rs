@@ -25,7 +25,7 @@ impl Stage {
         self.node(node).control(&Command::Load { vm, load });
     }
 
-    /// Moves `vm` live, in the order in which PVE does it (pve-facts 8.4).
+    /// Moves `vm` live, in the order in which PVE does it (qemu-server: QemuMigrate.pm).
     pub(crate) fn migrate(&self, vm: u32, to: usize) {
         let from = self.served.owner(vm).unwrap();
         let (here, there) = (config(NODES[from], vm), config(NODES[to], vm));
@@ -107,7 +107,8 @@ impl Stage {
         self.start(node);
     }
 
-    /// Takes `vm` over from a node that is down and starts it on another, as HA's manager does (pve-facts 8.3).
+    /// Takes `vm` over from a node that is down and starts it on another, as HA's manager does (pve-ha-manager:
+    /// Env/PVE2.pm: steal_service).
     pub(crate) fn recover(&self, vm: u32, to: usize) {
         let from = self.served.owner(vm).unwrap();
         let [here, there] = [from, to].map(|node| self.node(to).path(&config(NODES[node], vm)));
