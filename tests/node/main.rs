@@ -39,3 +39,11 @@ mod support;
 mod true_state;
 #[cfg(feature = "tls")]
 mod web;
+#[cfg(not(feature = "tls"))]
+mod web {
+    #[test]
+    #[ignore = "needs --features tls"]
+    fn needs_tls() {
+        panic!("these tests need --features tls");
+    }
+}

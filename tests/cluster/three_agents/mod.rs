@@ -5,8 +5,8 @@
 //! other nodes, changes come late, nothing is changed without a quorum, and any request can hang. The rest of
 //! `tests/cluster` tests the same modules with many more schedules, in one process and in simulated time.
 //!
-//! Ignored unless asked for (`cargo test --test cluster -- --ignored`): they need FUSE and the right to mount, and fail
-//! without. Each story mounts in a namespace of its own, so that nothing stays mounted however it ends.
+//! Ignored unless asked for (`cargo test --features tls --test cluster -- --ignored`): they need FUSE and the right to
+//! mount, and fail without. Each story mounts in a namespace of its own, so that nothing stays mounted however it ends.
 
 #![allow(
     clippy::unwrap_used,
@@ -26,6 +26,14 @@ mod partition;
 mod pause;
 #[cfg(feature = "tls")]
 mod peers;
+#[cfg(not(feature = "tls"))]
+mod peers {
+    #[test]
+    #[ignore = "needs --features tls"]
+    fn needs_tls() {
+        panic!("these tests need --features tls");
+    }
+}
 mod pmxcfs;
 mod release;
 mod reuse;
