@@ -162,7 +162,7 @@ impl Agent {
         let (vm, lever) = (done.change.vm, done.change.lever);
         self.changes.end(&done);
         self.observer.changed(vm);
-        let rest = self.learned.note(&done);
+        let backoff_until = self.learned.note(&done);
         self.store.note_change(vm);
         self.store.write_due(&mut self.learned, |_| true);
         if let Outcome::Refused(why) | Outcome::Unknown(why) = &done.outcome {
@@ -196,7 +196,7 @@ impl Agent {
         self.last.insert((vm, lever.resource()), done.clone());
         let why = done.outcome.to_string();
         self.record_event(Some(vm), EventKind::Changed(Box::new(done)));
-        if let Some(until) = rest {
+        if let Some(until) = backoff_until {
             self.record_event(Some(vm), EventKind::BreakerOpened { lever, until, why });
         }
     }

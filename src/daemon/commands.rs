@@ -155,8 +155,8 @@ impl Commands {
     /// Runs `work` to repair the settings of `vm`, unless a command is working on the VM or the last repair is recent.
     pub(super) fn repair(&mut self, vm: VmId, work: impl Future<Output = String> + Send + 'static) {
         let tried = self.repairs.get(&vm);
-        let rests = tried.is_some_and(|tried| tried.elapsed() < REPAIR_AGAIN);
-        if !self.work_on(vm) && !rests {
+        let is_recent = tried.is_some_and(|tried| tried.elapsed() < REPAIR_AGAIN);
+        if !self.work_on(vm) && !is_recent {
             self.repairs.insert(vm, Instant::now());
             self.preparing.insert(vm);
             self.spawn(async move { Ended::Repair(vm, work.await) });

@@ -140,8 +140,8 @@ impl Store {
             self.changed.clear();
             return place.send(SaveTask::All(Box::new(learned.clone())));
         }
-        let rested = (self.changes_written).is_none_or(|at| at.elapsed() >= CHANGES_EVERY);
-        if !self.changed.is_empty() && rested {
+        let is_due = (self.changes_written).is_none_or(|at| at.elapsed() >= CHANGES_EVERY);
+        if !self.changed.is_empty() && is_due {
             self.changes_written = Some(Instant::now());
             let changed = std::mem::take(&mut self.changed).into_iter();
             let lines = changed.map(|vm| Line::for_vm(learned, vm));

@@ -51,10 +51,10 @@ impl Evaluation<'_> {
 
         // The rest evaluates a shrink.
         if let Some(reason) = &lever.no_shrink {
-            return Err(match (reason, learned.hurt_until(vm.id, self.now)) {
+            return Err(match (reason, learned.keep_memory_until(vm.id, self.now)) {
                 // After a shrink that was undone, the container keeps its memory for longer.
-                (Reason::MemoryInUse { until }, Some(hurt)) => Reason::MemoryInUse {
-                    until: hurt.max(*until),
+                (Reason::MemoryInUse { until }, Some(kept)) => Reason::MemoryInUse {
+                    until: kept.max(*until),
                 },
                 _ => reason.clone(),
             });
@@ -265,7 +265,9 @@ impl Evaluation<'_> {
         if let Some(hold) = learned.hand_hold(vm.id, resource, self.now, forbids) {
             return Err(hold.reason(resource));
         }
-        if let (Resource::Memory, Some(until)) = (resource, learned.hurt_until(vm.id, self.now)) {
+        if let (Resource::Memory, Some(until)) =
+            (resource, learned.keep_memory_until(vm.id, self.now))
+        {
             return Err(Reason::MemoryInUse { until });
         }
         let first = self.own().watch_first;

@@ -77,14 +77,16 @@ pub struct VmLearned {
     holds: BTreeMap<Lever, HandHold>,
     /// The end of the time without memory shrinks, after a container needed all its memory or a shrink was undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    hurt_until: Option<Moment>,
+    #[serde(rename = "hurt_until")]
+    keep_memory_until: Option<Moment>,
 }
 
 /// The consecutive failures of a lever in one direction, and the end of its back-off.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 struct Failures {
     in_a_row: u32,
-    rest_until: Option<Moment>,
+    #[serde(rename = "rest_until")]
+    backoff_until: Option<Moment>,
 }
 
 impl Learned {
@@ -149,7 +151,7 @@ impl Learned {
     ) -> Option<Moment> {
         let vm = self.vms.get(&vm)?;
         let failures = if grows { &vm.levers } else { &vm.shrinks };
-        let until = failures.get(&lever)?.rest_until?;
+        let until = failures.get(&lever)?.backoff_until?;
         // If the clock was set back, the back-off still ends after the longest one.
         (until > now).then(|| until.min(now + LONGEST_BACKOFF))
     }
@@ -167,7 +169,8 @@ impl Learned {
             state.count_change(done.at);
         }
         if matches!(done.outcome, Outcome::Undone(_)) {
-            self.vms.entry(change.vm).or_default().hurt_until = Some(done.at + HOLD_AFTER_UNDO);
+            self.vms.entry(change.vm).or_default().keep_memory_until =
+                Some(done.at + HOLD_AFTER_UNDO);
             return None;
         }
 
@@ -191,24 +194,24 @@ impl Learned {
         }
         let over = failures.in_a_row.saturating_sub(FAILURES_BEFORE_BACKOFF);
         let opens = failures.in_a_row >= FAILURES_BEFORE_BACKOFF;
-        let rest = if opens {
+        let backoff = if opens {
             (FIRST_BACKOFF * 2u32.pow(over.min(8))).min(LONGEST_BACKOFF)
         } else {
             BACKOFF_AFTER_FAILURE
         };
-        failures.rest_until = Some(done.at + rest);
-        if opens { failures.rest_until } else { None }
+        failures.backoff_until = Some(done.at + backoff);
+        failures.backoff_until.filter(|_| opens)
     }
 
     /// Stores that the container `vm` keeps its memory until `until`, also after a restart of the agent.
     pub(super) fn keep_memory(&mut self, vm: VmId, until: Moment) {
-        let known = &mut self.vms.entry(vm).or_default().hurt_until;
+        let known = &mut self.vms.entry(vm).or_default().keep_memory_until;
         *known = (*known).max(Some(until));
     }
 
     /// The end of the time without memory shrinks of the container `vm`.
-    pub(super) fn hurt_until(&self, vm: VmId, now: Moment) -> Option<Moment> {
-        let until = self.vms.get(&vm)?.hurt_until?;
+    pub(super) fn keep_memory_until(&self, vm: VmId, now: Moment) -> Option<Moment> {
+        let until = self.vms.get(&vm)?.keep_memory_until?;
         (until > now).then_some(until)
     }
 
@@ -242,9 +245,9 @@ impl Learned {
             for hold in vm.holds.values_mut() {
                 hold.at = hold.at.min(now);
             }
-            vm.hurt_until = vm.hurt_until.map(|at| at.min(now + HOLD_AFTER_UNDO));
-            for failures in vm.levers.values_mut().chain(vm.shrinks.values_mut()) {
-                failures.rest_until = failures.rest_until.map(|at| at.min(now + LONGEST_BACKOFF));
+            vm.keep_memory_until = vm.keep_memory_until.map(|at| at.min(now + HOLD_AFTER_UNDO));
+            for failed in vm.levers.values_mut().chain(vm.shrinks.values_mut()) {
+                failed.backoff_until = failed.backoff_until.map(|at| at.min(now + LONGEST_BACKOFF));
             }
         }
     }
@@ -263,9 +266,9 @@ impl Learned {
             for hold in vm.holds.values_mut() {
                 hold.at = hold.at + advance;
             }
-            later(&mut vm.hurt_until);
+            later(&mut vm.keep_memory_until);
             for failures in vm.levers.values_mut().chain(vm.shrinks.values_mut()) {
-                later(&mut failures.rest_until);
+                later(&mut failures.backoff_until);
             }
         }
     }
@@ -386,7 +389,7 @@ impl VmLearned {
             levers: self.levers.clone(),
             shrinks: self.shrinks.clone(),
             holds: self.holds.clone(),
-            hurt_until: self.hurt_until,
+            keep_memory_until: self.keep_memory_until,
         }
     }
 }

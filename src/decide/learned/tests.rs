@@ -41,7 +41,7 @@ fn holds_last_a_day_from(start: Moment, advance: Duration) {
                 .is_some(),
             holds
         );
-        assert_eq!(learned.hurt_until(vm.id, now).is_some(), holds);
+        assert_eq!(learned.keep_memory_until(vm.id, now).is_some(), holds);
         let capped = learned.resource(vm.id, Resource::Cpu).capped(&caps, 1, now);
         assert_eq!(capped.is_some(), holds);
     }

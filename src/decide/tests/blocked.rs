@@ -192,8 +192,8 @@ fn shrinks_that_failed_do_not_delay_the_growth_of_a_guest_that_is_short() {
             took: Duration::ZERO,
         });
     }
-    let rests = |grows| story.learned.backs_off_until(id, Lever::Balloon, grows, at);
-    assert_eq!((rests(false).is_some(), rests(true)), (true, None));
+    let backoff = |grows| story.learned.backs_off_until(id, Lever::Balloon, grows, at);
+    assert_eq!((backoff(false).is_some(), backoff(true)), (true, None));
     story.vm(101).memory.need = memory_need(4000).map(|mut need| {
         need.available = Some(Mib(50));
         need
