@@ -53,7 +53,7 @@ enum Status {
 
 /// The result for one alert.
 #[derive(Debug, Serialize, Deserialize)]
-struct Taken {
+struct AlertResult {
     fingerprint: String,
     /// The reason why the agent does not apply the alert, if it does not.
     problem: Option<String>,
@@ -62,7 +62,7 @@ struct Taken {
 /// The answer of another agent to its alerts.
 #[derive(Debug, Deserialize)]
 struct PeerAnswer {
-    data: Vec<Taken>,
+    data: Vec<AlertResult>,
 }
 
 impl Shared {
@@ -97,7 +97,7 @@ impl Shared {
                 }
             };
             let problem = followed.await.err();
-            all.push(Taken {
+            all.push(AlertResult {
                 fingerprint: alert.fingerprint(),
                 problem: problem.as_ref().map(|problem| problem.message.clone()),
             });
@@ -134,9 +134,9 @@ impl Shared {
         node: NodeName,
         headers: &HeaderMap,
         alerts: Vec<Alert>,
-    ) -> Result<Vec<Taken>, Problem> {
+    ) -> Result<Vec<AlertResult>, Problem> {
         let of_all = |why: &str| {
-            let taken = alerts.iter().map(|alert| Taken {
+            let taken = alerts.iter().map(|alert| AlertResult {
                 fingerprint: alert.fingerprint(),
                 problem: Some(why.to_owned()),
             });
@@ -161,7 +161,7 @@ impl Shared {
 }
 
 /// The response with the results of `all` alerts. If all were refused, the error is this node's `first` problem.
-fn answer_to_sender(all: &[Taken], first: Option<Problem>) -> Result<Answered, Problem> {
+fn answer_to_sender(all: &[AlertResult], first: Option<Problem>) -> Result<Answered, Problem> {
     // The collection is `Some` only if no alert was accepted.
     let refused = all.iter().map(|taken| taken.problem.as_deref());
     match refused.collect::<Option<Vec<&str>>>() {

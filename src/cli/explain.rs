@@ -41,7 +41,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         print_stderr(format_args!("the history cannot be read: {e}"));
     }
     let changes = changes.as_deref().ok();
-    let explanation = history::Story::new(vm, changes);
+    let explanation = history::VmWithChanges::new(vm, changes);
     let shown = show(format, &explanation, || {
         text(&state, vm, changes.unwrap_or_default(), now)
     });
@@ -54,7 +54,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
 
 /// The last changes of a VM, oldest first.
 pub(super) fn changes_of(layout: &Layout, vm: &VmState) -> io::Result<Vec<Event>> {
-    /// The fields of [`history::Story`] that are not in the state.
+    /// The fields of [`history::VmWithChanges`] that are not in the state.
     #[derive(serde::Deserialize)]
     struct Past {
         changes: Vec<Event>,

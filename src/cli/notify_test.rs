@@ -17,7 +17,7 @@ pub(super) struct Args {
 
 /// The response of one channel.
 #[derive(Serialize)]
-struct Tested {
+struct ChannelResult {
     channel: String,
     #[serde(flatten)]
     answer: Answer,
@@ -33,8 +33,8 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     let node = NodeContext::new(crate::pve::node_name(layout)?, layout.root());
     let answers = blocking(notify::test(&settings, only, &node))??;
     let tested = answers.into_iter();
-    let tested: Vec<Tested> = tested
-        .map(|(channel, answer)| Tested { channel, answer })
+    let tested: Vec<ChannelResult> = tested
+        .map(|(channel, answer)| ChannelResult { channel, answer })
         .collect();
     let shown = show(format, &tested, || tested.iter().map(line).collect());
     match tested.iter().all(|test| test.answer == Answer::Delivered) {
@@ -43,7 +43,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     }
 }
 
-fn line(tested: &Tested) -> String {
+fn line(tested: &ChannelResult) -> String {
     match tested.answer.why() {
         None => format!("{}: delivered\n", tested.channel),
         Some(why) => format!("{}: FAILED: {why}\n", tested.channel),

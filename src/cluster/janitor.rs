@@ -30,7 +30,7 @@ const SWEEP_EVERY: Duration = Duration::from_secs(24 * 3600);
 
 /// The last clean-up for failed nodes: `/etc/pve/vm-autoscale/sweep.json`.
 #[derive(Debug, Serialize, Deserialize)]
-struct Swept {
+struct LastSweep {
     at: Moment,
     by: NodeName,
 }
@@ -178,7 +178,10 @@ fn sweep(
     }
 
     let by = node.clone();
-    files.replace(&marker(), &serde_json::to_string(&Swept { at: now, by })?)?;
+    files.replace(
+        &marker(),
+        &serde_json::to_string(&LastSweep { at: now, by })?,
+    )?;
     // The summary is reported at most once. If the agent fails here, the next summary comes tomorrow. After the first
     // installation there is no day to report.
     let day = || daily::day(files, &read_list(files, ".vmlist")?, now);
@@ -192,15 +195,15 @@ fn marker() -> String {
     format!("{SHARED}/sweep.json")
 }
 
-fn last_sweep(files: &impl SharedFiles) -> Result<Option<Swept>, FilesError> {
+fn last_sweep(files: &impl SharedFiles) -> Result<Option<LastSweep>, FilesError> {
     let text = files.read_settled(&marker())?;
     Ok(text.and_then(|text| serde_json::from_str(&text).ok()))
 }
 
 /// Whether the last clean-up was a day ago. A time in the future comes from a wrong clock and does not count.
-fn is_due(last: &Option<Swept>, now: Moment) -> bool {
+fn is_due(last: &Option<LastSweep>, now: Moment) -> bool {
     let current =
-        |swept: &Swept| swept.at <= now + SWEEP_EVERY && now.since(swept.at) < SWEEP_EVERY;
+        |swept: &LastSweep| swept.at <= now + SWEEP_EVERY && now.since(swept.at) < SWEEP_EVERY;
     !last.as_ref().is_some_and(current)
 }
 

@@ -52,7 +52,7 @@ pub(super) struct Unknown {
 }
 
 /// The result of reading a file.
-pub(crate) struct Found {
+pub(crate) struct ReadResult {
     pub(crate) faults: Vec<Fault>,
     pub(super) warnings: Vec<Fault>,
     pub(super) source: Source,
@@ -162,7 +162,7 @@ impl Report {
     }
 
     /// All findings, in the order of the lines.
-    pub(crate) fn finish(self, texts: &[Text<'_>]) -> Found {
+    pub(crate) fn finish(self, texts: &[Text<'_>]) -> ReadResult {
         let Findings {
             mut faults,
             mut warnings,
@@ -206,7 +206,7 @@ impl Report {
             }
         };
         let source = Source::new(texts.iter().map(source_file).collect());
-        Found {
+        ReadResult {
             faults,
             warnings,
             source,

@@ -15,7 +15,9 @@ use crate::api::StateFeed;
 use crate::decide::VmLearned;
 use crate::history::Recorder;
 use crate::host::notify_systemd;
-use crate::model::{Boundary, EventKind, Figures, HeldByHand, Plan, Problem, Silent, Snapshot};
+use crate::model::{
+    Boundary, EventKind, Figures, HeldByHand, Plan, Problem, Snapshot, UnresponsiveParts,
+};
 use crate::present::{counted, silent_pve_api};
 use crate::record::{AgentState, HourlyWarnings, State};
 
@@ -254,7 +256,7 @@ impl Agent {
             ticks: self.ticks.times(),
             slots: self.executor.slots_in_use(),
             oldest_reading: figures::oldest_readings(snapshot),
-            silent: Silent {
+            silent: UnresponsiveParts {
                 etc_pve: silent.etc_pve || self.cluster.is_silent(),
                 ..silent
             },

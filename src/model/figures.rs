@@ -18,7 +18,7 @@ pub struct Figures {
     /// The age of the oldest reading of a managed guest that runs here.
     pub oldest_reading: Ages,
     /// The parts that do not answer now.
-    pub silent: Silent,
+    pub silent: UnresponsiveParts,
     /// The failures since the agent started.
     pub failures: BTreeMap<Boundary, Failures>,
     /// The minutes of the history that were lost, because the disk was too slow or could not be written.
@@ -90,7 +90,7 @@ pub struct Ages {
 
 /// The parts that do not answer now.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Silent {
+pub struct UnresponsiveParts {
     /// The number of guests whose files in /proc or in their control group hang.
     pub processes: usize,
     /// The number of VMs whose QEMU did not answer the last query.

@@ -53,7 +53,9 @@ pub use command::{
     Actor, Command, CommandOutcome, CommandRecord, ExpectedChange, PauseScope, REASON_MAX,
 };
 pub use event::{Day, Event, EventKind, Severity, VmRef};
-pub use figures::{Ages, Boundary, Failures, Figures, Silent, Slots, TICK_LIMITS, TickTimes};
+pub use figures::{
+    Ages, Boundary, Failures, Figures, Slots, TICK_LIMITS, TickTimes, UnresponsiveParts,
+};
 pub use guest_kind::GuestKind;
 pub use hint::{Hint, LONGEST_HINT, REMEMBERED, RequestKey};
 pub use hook::Hook;

@@ -19,7 +19,7 @@ const DATACENTER_KEPT: Duration = Duration::from_secs(30);
 
 /// The parts of /etc/pve that only some settings need.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Needed {
+pub(super) struct OptionalFiles {
     pub(super) other_nodes: bool,
     /// The pools and registered tags.
     pub(super) membership: bool,
@@ -88,7 +88,7 @@ impl Files {
     }
 
     /// Reads everything that is `needed`. Blocks while /etc/pve blocks.
-    pub(super) fn read_listing(&mut self, needed: Needed) -> Listing {
+    pub(super) fn read_listing(&mut self, needed: OptionalFiles) -> Listing {
         let vms = match self.refresh_datacenter() {
             Err(why) if needed.membership => Err(why),
             _ => self.vms(),

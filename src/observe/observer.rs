@@ -12,8 +12,8 @@ use tokio::task::JoinHandle;
 
 use crate::model::{
     Boundary, Candidate, Cores, FailoverFit, HostView, Limits, MemoryNeed, Mib, NodeName,
-    OtherNode, Power, Reading, RunningChange, Selection, Settings, Silent, Source, Unselected,
-    VmId, VmRef, VmView,
+    OtherNode, Power, Reading, RunningChange, Selection, Settings, Source, UnresponsiveParts,
+    Unselected, VmId, VmRef, VmView,
 };
 use crate::paths::Layout;
 use crate::pve::{CommandLimits, Datacenter, GuestResources, Pvesh, VmConfig, ladder};
@@ -22,7 +22,7 @@ use super::assemble::{Added, Readings};
 use super::blocking_worker::BlockingWorker;
 use super::clock::{OwnClock, TimePoint};
 use super::container::{ContainerReading, WatchedContainer};
-use super::files::{Files, Listed, Listing, Needed};
+use super::files::{Files, Listed, Listing, OptionalFiles};
 use super::monitors::{Monitors, Question};
 use super::node::Node;
 use super::other_guests::OtherGuest;
@@ -187,8 +187,8 @@ impl Observer {
     }
 
     /// The parts that do not answer now.
-    pub fn silent(&self) -> Silent {
-        Silent {
+    pub fn silent(&self) -> UnresponsiveParts {
+        UnresponsiveParts {
             processes: self.readers.hanging()
                 + self.containers.hanging()
                 + self.other_guests.hanging(),
@@ -344,8 +344,8 @@ impl Observer {
 }
 
 /// The optional parts of /etc/pve that `settings` need.
-fn needed(settings: &Settings) -> Needed {
-    Needed {
+fn needed(settings: &Settings) -> OptionalFiles {
+    OptionalFiles {
         other_nodes: settings.host.failover_fit != FailoverFit::Off,
         membership: settings.select.uses_membership(),
     }

@@ -124,14 +124,14 @@ fn readable(guests: Vec<serde_json::Value>) -> Vec<GuestResources> {
 /// A number in Perl's output. Its type varies: Perl quotes a number that was once used as text.
 #[derive(Deserialize)]
 #[serde(untagged)]
-enum Loose {
+enum JsonScalar {
     Whole(u64),
     Fraction(f64),
     Flag(bool),
     Text(String),
 }
 
-impl Loose {
+impl JsonScalar {
     fn number(self) -> Option<f64> {
         let number = match self {
             Self::Whole(n) => n as f64,
@@ -145,10 +145,10 @@ impl Loose {
 
 /// Parses a number that may be absent or null.
 pub(super) fn fraction<'de, D: Deserializer<'de>>(from: D) -> Result<Option<f64>, D::Error> {
-    let Some(loose) = Option::<Loose>::deserialize(from)? else {
+    let Some(scalar) = Option::<JsonScalar>::deserialize(from)? else {
         return Ok(None);
     };
-    let number = loose.number();
+    let number = scalar.number();
     number
         .map(Some)
         .ok_or_else(|| serde::de::Error::custom("expected a number, 0 or more"))

@@ -139,7 +139,7 @@ pub fn last_changes(directory: &Path) -> io::Result<BTreeMap<(VmId, Resource), D
     Ok(changes.collect())
 }
 
-/// The number of changes of a VM in its [`Story`].
+/// The number of changes of a VM in its [`VmWithChanges`].
 pub const CHANGES: usize = 5;
 
 /// An event with its sentence, for programs that show events to people.
@@ -161,7 +161,7 @@ pub fn with_texts(events: &[Event]) -> Vec<EventWithText<'_>> {
 
 /// One VM with its last changes, as `explain` shows it.
 #[derive(Debug, Serialize)]
-pub struct Story<'a> {
+pub struct VmWithChanges<'a> {
     /// The VM.
     #[serde(flatten)]
     pub vm: &'a VmState,
@@ -172,7 +172,7 @@ pub struct Story<'a> {
     history: Option<&'static str>,
 }
 
-impl<'a> Story<'a> {
+impl<'a> VmWithChanges<'a> {
     /// The VM with its last changes; `None` if they cannot be read.
     pub fn new(vm: &'a VmState, changes: Option<&'a [Event]>) -> Self {
         Self {

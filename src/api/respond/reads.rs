@@ -22,7 +22,7 @@ use crate::api::{peers, visible};
 use crate::history::{Guest, HistoryError, Reader};
 use crate::metrics;
 use crate::model::{Event, EventKind, Moment, VmId};
-use crate::record::history::{self, Search, Story};
+use crate::record::history::{self, Search, VmWithChanges};
 use crate::record::{Recommendation, State, VmState};
 
 /// The time for which a scrape waits for the disk.
@@ -87,7 +87,7 @@ impl Shared {
             changes.retain(|change| Some(change.at) >= from);
             Some(changes)
         };
-        data(&Story::new(&guest, changes.await.as_deref()))
+        data(&VmWithChanges::new(&guest, changes.await.as_deref()))
     }
 
     /// The managed guests that `query` selects.

@@ -10,7 +10,7 @@ use crate::model::{
 };
 use crate::observe::clock::TimePoint;
 use crate::observe::container::{ContainerReading, HostSize, WatchedContainer};
-use crate::observe::files::{Files, Listed, Needed};
+use crate::observe::files::{Files, Listed, OptionalFiles};
 use crate::observe::monitors::Question;
 use crate::observe::other_guests::{self, OtherGuest};
 use crate::observe::reader::{Depth, Numbers, Reader};
@@ -151,7 +151,7 @@ impl Observer {
     /// /etc/pve is slow, the last answer stays valid for a moment.
     pub(super) async fn read_files(
         &mut self,
-        needed: Needed,
+        needed: OptionalFiles,
     ) -> (Reading<bool>, Reading<Vec<OtherNode>>) {
         let read = move |files: &mut Files| files.read_listing(needed);
         // The wait is short if an earlier answer can take the place of this one.
@@ -263,13 +263,13 @@ mod tests {
         fs::copy(recordings.join("etc-pve-version.txt"), layout.version()).unwrap();
         fs::write(layout.vmlist(), r#"{"version":1,"ids":{}}"#).unwrap();
         let mut observer = Observer::new(layout.clone(), "vm".parse().unwrap());
-        let (answer, _) = observer.read_files(Needed::default()).await;
+        let (answer, _) = observer.read_files(OptionalFiles::default()).await;
         assert_eq!(answer.get(), Some(true), "{answer:?}");
 
         // Opening a pipe for reading blocks until another process opens it for writing.
         fs::remove_file(layout.members()).unwrap();
         mkfifo(&layout.members(), Mode::S_IRWXU).unwrap();
-        let (meanwhile, _) = observer.read_files(Needed::default()).await;
+        let (meanwhile, _) = observer.read_files(OptionalFiles::default()).await;
         let is_waiting = !observer.files.is_idle();
         fs::write(layout.members(), &members).unwrap();
         assert_eq!(meanwhile.get(), Some(true), "{meanwhile:?}");
