@@ -184,7 +184,7 @@ impl Access {
     ) -> Result<(), Denied> {
         let query = format!("access/permissions?path={}", right.path);
         let has = self
-            .ask(credential, from, query, anew, |body| {
+            .cached_or_fetched(credential, from, query, anew, |body| {
                 privileges(body, &right.path)
             })
             .await?;
@@ -248,11 +248,13 @@ impl Access {
         from: &str,
     ) -> Result<BTreeSet<VmId>, Denied> {
         let query = "cluster/resources?type=vm".to_owned();
-        let seen = self.ask(credential, from, query, false, vms).await?;
+        let seen = self
+            .cached_or_fetched(credential, from, query, false, vms)
+            .await?;
         Ok(seen.iter().filter_map(|id| id.parse().ok()).collect())
     }
 
-    async fn ask(
+    async fn cached_or_fetched(
         &self,
         credential: &Credential,
         from: &str,

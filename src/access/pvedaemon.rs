@@ -53,7 +53,7 @@ impl PveDaemon {
     ) -> Result<(u16, Bytes), Denied> {
         let (name, value) = credential.header();
         let request = Request::get(format!("/api2/json/{query}")).header(name, value);
-        self.ask(request, String::new(), from).await
+        self.call_pvedaemon(request, String::new(), from).await
     }
 
     /// Logs in and returns the status and the body.
@@ -67,10 +67,10 @@ impl PveDaemon {
         let form = format!("username={}&password={}", encode(user), encode(password));
         let request = Request::post("/api2/json/access/ticket")
             .header(CONTENT_TYPE, "application/x-www-form-urlencoded");
-        self.ask(request, form, from).await
+        self.call_pvedaemon(request, form, from).await
     }
 
-    async fn ask(
+    async fn call_pvedaemon(
         &self,
         request: request::Builder,
         body: String,

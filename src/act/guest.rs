@@ -140,7 +140,7 @@ struct MemoryReading {
 }
 
 async fn read_memory(layout: &Layout, vm: VmId) -> Result<MemoryReading, OutcomeCause> {
-    let answers = qmp::ask(&layout.qmp_socket(vm), qmp::BORROW).await;
+    let answers = qmp::query_monitor(&layout.qmp_socket(vm), qmp::BORROW).await;
     let answers = answers.map_err(|e| e.to_string())?;
     let inflated = match (answers.memory?, answers.balloon?) {
         (memory, Some(balloon)) => memory.total().saturating_sub(balloon.actual),

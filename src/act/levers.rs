@@ -153,7 +153,7 @@ pub(super) async fn read(layout: &Layout, vm: VmId, lever: Lever) -> Reading<Amo
     }
 
     // All other positions come from QEMU.
-    let answers = match qmp::ask(&layout.qmp_socket(vm), qmp::BORROW).await {
+    let answers = match qmp::query_monitor(&layout.qmp_socket(vm), qmp::BORROW).await {
         Ok(answers) => answers,
         Err(e) => return Reading::unknown(e.to_string()),
     };

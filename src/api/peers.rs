@@ -68,7 +68,7 @@ pub trait Peers: Send + Sync {
     /// The names of the other nodes of the cluster.
     fn names(&self) -> Pending<Vec<NodeName>>;
     /// Sends a request to the agent of `node`. Returns the status and the body.
-    fn ask(&self, node: NodeName, request: PeerRequest) -> Pending<(StatusCode, Bytes)>;
+    fn send_request(&self, node: NodeName, request: PeerRequest) -> Pending<(StatusCode, Bytes)>;
 }
 
 /// A node without other nodes.
@@ -77,7 +77,7 @@ impl Peers for () {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }
 
-    fn ask(&self, node: NodeName, _: PeerRequest) -> Pending<(StatusCode, Bytes)> {
+    fn send_request(&self, node: NodeName, _: PeerRequest) -> Pending<(StatusCode, Bytes)> {
         let unknown = format!("there is no node {node}");
         Box::pin(std::future::ready(Err(unknown)))
     }
@@ -190,7 +190,11 @@ impl Shared {
         request: PeerRequest,
         within: Duration,
     ) -> Result<(StatusCode, Bytes), Problem> {
-        let answer = timeout(within, self.sources.peers.ask(node.clone(), request)).await;
+        let answer = timeout(
+            within,
+            self.sources.peers.send_request(node.clone(), request),
+        )
+        .await;
         let answer = answer.unwrap_or_else(|_| Err(no_answer(within)));
         answer.map_err(|why| unavailable(&format!("the guest is on node {node}: {why}")))
     }
@@ -241,7 +245,7 @@ impl Shared {
                     if !is_user {
                         return Err("root has no login there: use an API token".to_owned());
                     }
-                    let (status, body) = peers.ask(node.clone(), request).await?;
+                    let (status, body) = peers.send_request(node.clone(), request).await?;
                     let body = serde_json::from_slice(&body);
                     let body = body.map_err(|_| format!("the answer was {status}"))?;
                     read(&node, status, body)

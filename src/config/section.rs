@@ -72,7 +72,7 @@ impl<'a> Section<'a> {
 
     /// The value of `key`; `None` if the key is missing or faulty.
     pub fn value<T: Scalar>(&mut self, key: &'static str) -> Option<Spanned<T>> {
-        let node = self.ask(key, T::expected, || Form::Value(T::form()))?;
+        let node = self.lookup_key(key, T::expected, || Form::Value(T::form()))?;
         self.scalar(node, self.at(key), &T::expected())
     }
 
@@ -84,7 +84,7 @@ impl<'a> Section<'a> {
     ) -> Option<Spanned<T>> {
         let limits = || format!("{} to {}", range.start().show(), range.end().show());
         let expected = || format!("{}, {}", T::expected(), limits());
-        let node = self.ask(key, expected, || Form::Value(T::form()))?;
+        let node = self.lookup_key(key, expected, || Form::Value(T::form()))?;
         let written: Spanned<T> = self.scalar(node, self.at(key), &expected())?;
         if range.contains(&written.value) {
             return Some(written);
@@ -98,7 +98,7 @@ impl<'a> Section<'a> {
     /// The valid items of the list `key`; `None` if the key is missing.
     pub fn list<T: Scalar>(&mut self, key: &'static str) -> Option<SpannedList<T>> {
         let expected = || format!("a list, each item {}", T::expected());
-        let node = self.ask(key, expected, || Form::List(T::form()))?;
+        let node = self.lookup_key(key, expected, || Form::List(T::form()))?;
         let path = self.at(key);
         let items = match &node.value {
             Value::Null => &[][..],
@@ -153,7 +153,7 @@ impl<'a> Section<'a> {
 
     /// The section `key`, empty if the key is missing.
     pub fn section(&mut self, key: &'static str) -> Section<'a> {
-        let node = self.ask(key, || "a section".to_owned(), || Form::Section);
+        let node = self.lookup_key(key, || "a section".to_owned(), || Form::Section);
         self.child(key, key, node)
     }
 
@@ -206,7 +206,7 @@ impl<'a> Section<'a> {
         &mut self,
         key: &'static str,
     ) -> Option<ValueOrSection<'a, T>> {
-        let node = self.ask(key, T::expected, || Form::Value(T::form()))?;
+        let node = self.lookup_key(key, T::expected, || Form::Value(T::form()))?;
         self.given(node, key, key)
     }
 
@@ -297,7 +297,7 @@ impl<'a> Section<'a> {
     }
 
     /// Marks `key` as known, and finds it.
-    fn ask(
+    fn lookup_key(
         &mut self,
         key: &'static str,
         expects: impl FnOnce() -> String,

@@ -260,7 +260,7 @@ impl Agent {
             let settings = &self.config.settings.metrics;
             self.exporter.export(state, settings).await;
         }
-        self.ticks.note(due, began, self.check_interval());
+        self.ticks.record_tick(due, began, self.check_interval());
     }
 
     /// Makes one decision and waits until its changes have ended. Changes without a free slot are decided again when a

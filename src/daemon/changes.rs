@@ -182,7 +182,7 @@ impl Agent {
                 samples.changed(vm, lever.resource(), elapsed);
             }
             let done = done.clone();
-            self.cluster.note(Note { done, learned });
+            self.cluster.queue_change(Note { done, learned });
         }
         if let Outcome::Skipped(why) = &done.outcome {
             // This is expected while a VM moves, is locked or is paused, and the verdict of the next tick has the
@@ -192,7 +192,7 @@ impl Agent {
             tracing::debug!("{} {vm}: {} skipped: {why}", lever.guest(), done.change);
             return;
         }
-        self.shown.change(|state| state.note(&done));
+        self.shown.change(|state| state.add_change(&done));
         self.last.insert((vm, lever.resource()), done.clone());
         let why = done.outcome.to_string();
         self.record_event(Some(vm), EventKind::Changed(Box::new(done)));

@@ -139,7 +139,7 @@ impl ClusterWorker {
     }
 
     /// Queues a change that took effect, so that the next round stores it for the other nodes.
-    pub(super) fn note(&mut self, note: Note) {
+    pub(super) fn queue_change(&mut self, note: Note) {
         let vm = note.done.change.vm;
         self.covers.remove(&vm);
         if let Some(last) = &mut self.last {

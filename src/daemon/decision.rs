@@ -68,7 +68,8 @@ impl Agent {
             let (learned, zone) = (&mut self.learned, &settings.zone);
             self.past_peaks.teach(learned, &snapshot, zone).await;
         }
-        self.programs.ask(std::mem::take(&mut plan.questions));
+        self.programs
+            .send_questions(std::mem::take(&mut plan.questions));
         (snapshot, plan)
     }
 
@@ -146,6 +147,6 @@ impl Agent {
         if let Some(why) = &why {
             self.failures.count(Boundary::EtcPve, why);
         }
-        self.watch.note(Problem::SharedFiles, why);
+        self.watch.set_problem(Problem::SharedFiles, why);
     }
 }

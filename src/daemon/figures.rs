@@ -57,7 +57,7 @@ pub(super) struct TickMeter {
 
 impl TickMeter {
     /// Records a tick that was due at `due` and began at `began`. One tick is due every `interval`.
-    pub(super) fn note(&mut self, due: Instant, began: Instant, interval: Duration) {
+    pub(super) fn record_tick(&mut self, due: Instant, began: Instant, interval: Duration) {
         let late = began.saturating_duration_since(due);
         let missed = late.as_millis() / interval.as_millis().max(1);
         self.missed += u64::try_from(missed).unwrap_or(u64::MAX);
@@ -122,7 +122,7 @@ mod tests {
         for (after, took) in [(0, 10), (40, 20), (3200, 600)] {
             let began = due + Duration::from_millis(after);
             tokio::time::sleep_until(began + Duration::from_millis(took)).await;
-            meter.note(due, began, second);
+            meter.record_tick(due, began, second);
         }
         let times = meter.times();
         assert_eq!((times.count, times.missed), (3, 3));

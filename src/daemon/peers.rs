@@ -79,18 +79,18 @@ impl Peers for WebPeers {
         }))
     }
 
-    fn ask(&self, node: NodeName, request: PeerRequest) -> Pending<(StatusCode, Bytes)> {
+    fn send_request(&self, node: NodeName, request: PeerRequest) -> Pending<(StatusCode, Bytes)> {
         let peers = self.clone();
         Box::pin(async move {
             let name = node.clone();
             let place = peers.read(move |layout| Place::find(layout, &name)).await?;
-            ask(&node, &place, request).await
+            request_over_tls(&node, &place, request).await
         })
     }
 }
 
 #[cfg(feature = "tls")]
-async fn ask(
+async fn request_over_tls(
     node: &NodeName,
     place: &Place,
     request: PeerRequest,
@@ -105,7 +105,11 @@ async fn ask(
 }
 
 #[cfg(not(feature = "tls"))]
-async fn ask(_: &NodeName, place: &Place, _: PeerRequest) -> Result<(StatusCode, Bytes), String> {
+async fn request_over_tls(
+    _: &NodeName,
+    place: &Place,
+    _: PeerRequest,
+) -> Result<(StatusCode, Bytes), String> {
     Err(format!(
         "this program was built without TLS and cannot connect to {}:{WEB_PORT} within {} s ({} certificates)",
         place.address,

@@ -93,7 +93,7 @@ impl Programs {
     }
 
     /// Passes the questions to the programs.
-    pub(super) fn ask(&mut self, questions: Vec<ProgramQuestion>) {
+    pub(super) fn send_questions(&mut self, questions: Vec<ProgramQuestion>) {
         let mut by_program: BTreeMap<Argv, Vec<ProgramQuestion>> = BTreeMap::new();
         for question in questions {
             let program = Arc::clone(&question.program);
@@ -113,7 +113,7 @@ impl Programs {
                 },
             };
             worker.asked = questions.len();
-            worker.ask(questions);
+            worker.queue_questions(questions);
         }
     }
 }
@@ -153,7 +153,7 @@ impl Worker {
         self.answers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn ask(&self, questions: Vec<ProgramQuestion>) {
+    fn queue_questions(&self, questions: Vec<ProgramQuestion>) {
         // A program that is still busy with earlier rounds skips this one.
         let _ = self.questions.try_send(questions);
     }
@@ -210,7 +210,7 @@ impl Conversation {
         {
             return Err(why.clone());
         }
-        let answer = self.ask(question);
+        let answer = self.start_and_query(question);
         if let Err(why) = &answer {
             self.dialog = None;
             let before = self.failed.replace((Instant::now(), why.clone()));
@@ -223,7 +223,7 @@ impl Conversation {
         answer
     }
 
-    fn ask(&mut self, question: &ProgramQuestion) -> Result<Amount, String> {
+    fn start_and_query(&mut self, question: &ProgramQuestion) -> Result<Amount, String> {
         let dialog = match self.dialog.take() {
             Some(dialog) => self.dialog.insert(dialog),
             None => self.dialog.insert(Dialog::start(&self.program, |line| {

@@ -193,7 +193,7 @@ impl Agent {
                 self.failures.count(Boundary::Pvedaemon, failure);
             }
             let why = why.as_deref().map(silent_pve_api);
-            self.watch.note(Problem::PveApi, why);
+            self.watch.set_problem(Problem::PveApi, why);
         }
     }
 
@@ -202,14 +202,14 @@ impl Agent {
         let settings = &self.config.settings;
         if let Some(samples) = &mut self.samples {
             let longest = settings.check_interval * 2 + Duration::from_secs(5);
-            let news = samples.note(snapshot, plan, longest, settings.history.max_size);
+            let news = samples.record_decision(snapshot, plan, longest, settings.history.max_size);
             samples.charge(snapshot, settings, self.observed, longest);
             match news {
                 Some(EventKind::Degraded { why, .. }) => {
                     self.failures.count(Boundary::Disk, &why);
-                    self.watch.note(Problem::History, Some(why));
+                    self.watch.set_problem(Problem::History, Some(why));
                 }
-                Some(_) => self.watch.note(Problem::History, None),
+                Some(_) => self.watch.set_problem(Problem::History, None),
                 None => {}
             }
         }

@@ -99,7 +99,7 @@ impl Recorder {
     }
 
     /// Records the readings of a decision: see [`Self::record`].
-    pub fn note(
+    pub fn record_decision(
         &mut self,
         snapshot: &Snapshot,
         plan: &Plan,

@@ -68,7 +68,7 @@ impl Channel<'_> {
         let secret = Secret::new(old.value.0.clone());
         let value = value.with_secret(SecretFile { path, secret });
         let why = "moved to a file that only root can read";
-        self.converter.draft.add(value.note(why));
+        self.converter.draft.add(value.with_explanation(why));
     }
 
     /// `old`, if it is not empty and not an environment variable of the old service.

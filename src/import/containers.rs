@@ -145,7 +145,7 @@ fn new_rule(converter: &mut Converter) {
             text,
             (None, old.to_owned()),
         );
-        converter.draft.add(value.note(why));
+        converter.draft.add(value.with_explanation(why));
     };
     let why = "one step up above high, one step down below low; the default policy, adaptive, grows to the need at once";
     always("policy", "threshold", "the only rule of the old tool", why);

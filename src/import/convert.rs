@@ -159,7 +159,7 @@ fn thresholds(root: &mut Section<'_>, converter: &mut Converter) {
     let why = "steps of one core or 512MiB, as before; the default policy, adaptive, grows to the need at once";
     let origin = (None, "the only rule of the old agent".to_owned());
     let policy = Value::new("profiles.imported.policy", "threshold", origin);
-    converter.draft.add(policy.note(why));
+    converter.draft.add(policy.with_explanation(why));
     let mut section = root.section("scaling_thresholds");
     converter.thresholds(section.section("cpu"), "profiles.imported.cpu", None);
     converter.thresholds(

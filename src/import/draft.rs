@@ -88,7 +88,7 @@ impl Value {
     }
 
     /// Adds an explanation.
-    pub(super) fn note(mut self, why: &str) -> Self {
+    pub(super) fn with_explanation(mut self, why: &str) -> Self {
         self.why = Some(why.to_owned());
         self
     }
@@ -97,7 +97,7 @@ impl Value {
     pub(super) fn incomplete(self, why: &str) -> Self {
         Self {
             result: LineResult::LeftOut,
-            ..self.note(why)
+            ..self.with_explanation(why)
         }
     }
 

@@ -218,7 +218,7 @@ fn convert_one(machine: &mut Machine<'_>, converter: &mut Converter) -> bool {
         if !scaled {
             converter
                 .draft
-                .add(value(new, "off", old).note("not true in the old file"));
+                .add(value(new, "off", old).with_explanation("not true in the old file"));
         }
     }
     own_thresholds(&mut thresholds, &owner, converter);

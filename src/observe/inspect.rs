@@ -82,7 +82,7 @@ pub async fn inspect(
         places,
     } = read_files(layout, node, vm, as_vm).await?;
     let answers = match runs {
-        true => Some(ask(layout, vm).await),
+        true => Some(monitor_answers(layout, vm).await),
         false => None,
     };
     let now = Moment::now();
@@ -227,10 +227,10 @@ impl Files {
     }
 }
 
-async fn ask(layout: &Layout, vm: VmId) -> Result<Answers, String> {
+async fn monitor_answers(layout: &Layout, vm: VmId) -> Result<Answers, String> {
     let mut tries = 1;
     loop {
-        match qmp::ask(&layout.qmp_socket(vm), qmp::BORROW).await {
+        match qmp::query_monitor(&layout.qmp_socket(vm), qmp::BORROW).await {
             Ok(answers) if tries >= TRIES || !answers.are_cut_off() => return Ok(answers),
             Err(e) if tries >= TRIES => return Err(e.to_string()),
             _ => tries += 1,
@@ -297,7 +297,7 @@ mod tests {
                 visits.send(stream).unwrap();
             }
         });
-        let answers = ask(&layout, vm).await.unwrap();
+        let answers = monitor_answers(&layout, vm).await.unwrap();
         assert!(answers.are_cut_off());
         visited.close();
         let mut number = 0;

@@ -91,7 +91,7 @@ impl Monitors {
     }
 
     /// Queries the monitors that are due. Returns the answers that have arrived, including late ones of earlier calls.
-    pub(super) async fn ask(
+    pub(super) async fn query_due(
         &mut self,
         layout: &Layout,
         questions: Vec<Question>,
@@ -157,7 +157,7 @@ impl Monitors {
             // The semaphore is never closed.
             let _slot = slots.acquire().await;
             // Queries that wait for a slot stay small.
-            let answers = Box::pin(qmp::ask_for(questions, &socket, qmp::BORROW)).await;
+            let answers = Box::pin(qmp::query_monitor_for(questions, &socket, qmp::BORROW)).await;
             // The receiver is gone only if the agent stops.
             let _ = report.send((vm, answers.map_err(|e| e.to_string())));
             drop(awaited);
@@ -270,10 +270,10 @@ mod tests {
             memory_state: MemoryState::Unknown,
             questions: Questions::All,
         };
-        let first = monitors.ask(&layout, vec![question()]).await;
+        let first = monitors.query_due(&layout, vec![question()]).await;
         assert!(matches!(first.as_slice(), [(_, Err(_))]), "{first:?}");
         tokio::time::sleep(Duration::from_millis(950)).await;
-        let again = monitors.ask(&layout, vec![question()]).await;
+        let again = monitors.query_due(&layout, vec![question()]).await;
         assert!(again.is_empty(), "it is asked, and not waited for");
         assert_eq!(monitors.silent(), 1);
         assert!(monitors.queries[&vm].is_running);

@@ -53,9 +53,9 @@ pub enum QmpError {
 /// Sends all queries of the agent to the QEMU at `socket`, within `limit` (usually [`BORROW`]).
 ///
 /// # Errors
-/// As [`ask_for`].
-pub async fn ask(socket: &Path, limit: Duration) -> Result<Answers, QmpError> {
-    ask_for(Questions::All, socket, limit).await
+/// As [`query_monitor_for`].
+pub async fn query_monitor(socket: &Path, limit: Duration) -> Result<Answers, QmpError> {
+    query_monitor_for(Questions::All, socket, limit).await
 }
 
 /// Sends `questions` to the QEMU at `socket`, within `limit` (usually [`BORROW`]).
@@ -64,7 +64,7 @@ pub async fn ask(socket: &Path, limit: Duration) -> Result<Answers, QmpError> {
 ///
 /// # Errors
 /// When no query could be sent.
-pub async fn ask_for(
+pub async fn query_monitor_for(
     questions: Questions,
     socket: &Path,
     limit: Duration,

@@ -279,7 +279,7 @@ impl State {
     }
 
     /// Adds a change that ended after the tick, so that the state agrees with the values that were read back.
-    pub fn note(&mut self, done: &Done) {
+    pub fn add_change(&mut self, done: &Done) {
         let Some(vm) = self.vms.iter_mut().find(|vm| vm.vmid == done.change.vm) else {
             return;
         };

@@ -64,7 +64,7 @@ impl Watch {
 
     /// Stores whether `problem` exists, which another part of the agent detects: the reason, or `None` without the
     /// problem.
-    pub fn note(&mut self, problem: Problem, why: Option<String>) {
+    pub fn set_problem(&mut self, problem: Problem, why: Option<String>) {
         match why {
             Some(why) => self.noted.insert(problem, why),
             None => self.noted.remove(&problem),

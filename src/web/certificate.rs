@@ -50,7 +50,7 @@ pub(super) async fn follow(socket: PathBuf) -> Result<Current, WebError> {
 async fn ask_at_start(socket: &Path) -> Result<String, WebError> {
     let mut tries = 0;
     loop {
-        match ask(socket).await {
+        match request_certificate(socket).await {
             Ok(Ok(pem)) => return Ok(pem),
             Ok(Err(why)) => return Err(WebError::NoCertificate(why)),
             Err(e) if tries == TRIES => {
@@ -79,7 +79,7 @@ async fn keep_current(
             () = sleep(LOOK_EVERY) => {}
             _ = reload.recv() => {}
         }
-        let new = match ask(&socket).await {
+        let new = match request_certificate(&socket).await {
             Ok(Ok(new)) => new,
             Ok(Err(why)) => {
                 if !is_missing {
@@ -112,7 +112,7 @@ async fn keep_current(
 
 /// Requests the certificate, the chain and the key as one text, after a line with the name of the file. The inner error
 /// is the reason why the agent has none.
-async fn ask(socket: &Path) -> io::Result<Result<String, String>> {
+async fn request_certificate(socket: &Path) -> io::Result<Result<String, String>> {
     let asked = async {
         let mut text = String::new();
         let stream = UnixStream::connect(socket).await?;

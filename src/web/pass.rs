@@ -106,7 +106,7 @@ pub(super) async fn pass_on(
     places: &Arc<Semaphore>,
 ) -> Result<Response<ResponseBody>, PassError> {
     let packs = takes_packed(request.headers());
-    let asked = ask(request, from).await?;
+    let asked = request_for_agent(request, from).await?;
     let place = Arc::clone(places).try_acquire_owned()?;
     let stream = UnixStream::connect(socket).await?;
     let mut http = http1::Builder::new();
@@ -147,7 +147,10 @@ pub(super) async fn pass_on(
 }
 
 /// Builds the request for the agent: the whole body, and only the headers that the agent reads.
-async fn ask(request: Request<Incoming>, from: IpAddr) -> Result<Request<Full<Bytes>>, PassError> {
+async fn request_for_agent(
+    request: Request<Incoming>,
+    from: IpAddr,
+) -> Result<Request<Full<Bytes>>, PassError> {
     let (head, body) = request.into_parts();
     // A chunked body is rejected, as by Proxmox VE.
     if head.headers.contains_key(TRANSFER_ENCODING) || body.size_hint().lower() > BODY_MAX as u64 {

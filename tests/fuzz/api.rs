@@ -50,7 +50,7 @@ impl Peers for Peer {
         Box::pin(ready(Ok(vec!["pve2".parse().expect("a name")])))
     }
 
-    fn ask(&self, _: NodeName, _: PeerRequest) -> Pending<(StatusCode, Bytes)> {
+    fn send_request(&self, _: NodeName, _: PeerRequest) -> Pending<(StatusCode, Bytes)> {
         let answer = self.0.lock().expect("no thread panics").clone();
         Box::pin(ready(Ok((StatusCode::OK, answer))))
     }

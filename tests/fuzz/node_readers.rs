@@ -159,6 +159,7 @@ pub(super) fn talk_qmp(data: &[u8]) {
             let (mut monitor, _) = listener.accept().expect("the agent connects");
             let _ = monitor.write_all(data);
         });
-        let _ = black_box(runtime.block_on(qmp::ask(&socket, Duration::from_millis(200))));
+        let _ =
+            black_box(runtime.block_on(qmp::query_monitor(&socket, Duration::from_millis(200))));
     });
 }

@@ -43,7 +43,7 @@ impl Peers for Others {
         Box::pin(ready(Ok(names.to_vec())))
     }
 
-    fn ask(&self, node: NodeName, request: PeerRequest) -> Pending<(StatusCode, Bytes)> {
+    fn send_request(&self, node: NodeName, request: PeerRequest) -> Pending<(StatusCode, Bytes)> {
         assert!(is_part(&request.headers), "it does not ask others again");
         let reader = Reader::open(&self.0.join(FILE)).unwrap();
         let path = request.path.strip_prefix("/api/v1/guests/qemu/").unwrap();

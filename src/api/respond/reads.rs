@@ -221,7 +221,7 @@ impl Shared {
         vm: VmId,
         read: impl FnOnce(Reader) -> Result<T, HistoryError> + Send + 'static,
     ) -> Result<T, Problem> {
-        self.sources.last_read.note(Moment::now());
+        self.sources.last_read.mark_read(Moment::now());
         let present = self.present_guest(vm).ok();
         let asked = |directory: &Path| {
             let reader = Reader::open(&directory.join(crate::history::FILE));

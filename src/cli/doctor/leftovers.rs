@@ -98,9 +98,9 @@ impl Guest<'_> {
                 facts.accept(text, Moment::now());
                 let own = &facts.baseline.own;
                 match is_managed {
-                    true => {
-                        notes.extend(copy(sources, vm, config, own).map(|copy| copy.note(runs)))
-                    }
+                    true => notes.extend(
+                        copy(sources, vm, config, own).map(|copy| copy.possible_copy_note(runs)),
+                    ),
                     // The next power cycle applies pending values, so the comparison includes them.
                     false => {
                         attention.extend(abandoned(vm, runs, &VmConfig::at_next_start(text), own))
@@ -110,7 +110,7 @@ impl Guest<'_> {
             // The owner's settings are unknown, but the VM can be a clone with sizes that an agent set.
             Ok(None) => match copy(sources, vm, config, &config.owner_settings()) {
                 Some(copy) if copy.is_certain && !is_managed => attention.push(copy.warning(runs)),
-                copy => notes.extend(copy.map(|copy| copy.note(runs))),
+                copy => notes.extend(copy.map(|copy| copy.possible_copy_note(runs))),
             },
             // The agent reports this fault of a managed VM.
             Err(_) if is_managed => {}
@@ -202,7 +202,7 @@ impl Copy {
         format!("is a copy of VM {from} and has the sizes that an agent set there: {remedy}")
     }
 
-    fn note(self, runs: bool) -> String {
+    fn possible_copy_note(self, runs: bool) -> String {
         let Self { vm, from, line, .. } = self;
         let when = match runs {
             true => " after a shutdown",

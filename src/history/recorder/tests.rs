@@ -79,7 +79,10 @@ async fn record(
     let mut recorder = Recorder::start(path.to_owned()).unwrap();
     for (after, cpu, memory) in decisions {
         let (snapshot, plan) = decision(Duration::from_secs(after), cpu, memory);
-        assert_eq!(recorder.note(&snapshot, &plan, LONGEST, MOST), None);
+        assert_eq!(
+            recorder.record_decision(&snapshot, &plan, LONGEST, MOST),
+            None
+        );
     }
     recorder
         .stop(Moment::from_millis(0), MOST, &Zone::default())
@@ -169,7 +172,7 @@ async fn only_the_vms_of_this_node_are_recorded_and_a_container_stays_one() {
             });
             plan.verdicts.extend(verdicts);
         }
-        recorder.note(&snapshot, &plan, LONGEST, MOST);
+        recorder.record_decision(&snapshot, &plan, LONGEST, MOST);
     }
     recorder.stop(NOW, MOST, &Zone::default()).await;
     let reader = Reader::open(&path).unwrap();

@@ -27,7 +27,7 @@ pub struct LastRead(Arc<AtomicI64>);
 
 impl LastRead {
     /// Notes a request for samples at `now`.
-    pub fn note(&self, now: Moment) {
+    pub fn mark_read(&self, now: Moment) {
         self.0.store(now.minute(), Ordering::Relaxed);
     }
 

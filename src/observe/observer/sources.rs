@@ -129,7 +129,7 @@ impl Observer {
     }
 
     pub(super) async fn ask_monitors(&mut self, questions: Vec<Question>) {
-        for (vm, answers) in self.monitors.ask(&self.layout, questions).await {
+        for (vm, answers) in self.monitors.query_due(&self.layout, questions).await {
             let point = self.clock.now();
             let failure = match &answers {
                 Ok(answers) => answers

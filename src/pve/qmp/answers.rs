@@ -160,16 +160,17 @@ pub(super) async fn collect(
     };
     let balloon_stats = r#"{"path":"/machine/peripheral/balloon0","property":"guest-stats"}"#;
     // The most important queries are the first, in case that the time is too short for all.
-    let status = visit.ask("query-status", None).await;
-    let guest_stats = visit.ask("qom-get", Some(balloon_stats)).await;
-    let balloon: Answer<Option<Balloon>> = unless_no_device(visit.ask("query-balloon", None).await);
+    let status = visit.run_query("query-status", None).await;
+    let guest_stats = visit.run_query("qom-get", Some(balloon_stats)).await;
+    let balloon: Answer<Option<Balloon>> =
+        unless_no_device(visit.run_query("query-balloon", None).await);
     let total = balloon.as_ref().ok().and_then(|it| it.as_ref()?.max_mem);
     let memory = match questions {
         Questions::WithoutVcpus { memory: Some(last) } if total == Some(last.total()) => Ok(last),
-        _ => typed(visit.ask("query-memory-size-summary", None).await),
+        _ => typed(visit.run_query("query-memory-size-summary", None).await),
     };
     let vcpus = match questions {
-        Questions::All => typed(visit.ask("query-cpus-fast", None).await),
+        Questions::All => typed(visit.run_query("query-cpus-fast", None).await),
         Questions::WithoutVcpus { .. } => Err("QEMU was not asked for its vCPUs".to_owned()),
     };
     Answers {
@@ -189,7 +190,7 @@ struct Visit<'a> {
 }
 
 impl Visit<'_> {
-    async fn ask(
+    async fn run_query(
         &mut self,
         command: &'static str,
         arguments: Option<&'static str>,

@@ -83,7 +83,7 @@ fn greeting() -> String {
 #[tokio::test]
 async fn a_recorded_guest_reports_everything() {
     let monitor = monitor(&greeting(), recorded_101());
-    let answers = ask(&monitor.socket, LONG).await.unwrap();
+    let answers = query_monitor(&monitor.socket, LONG).await.unwrap();
     let status = answers.status.unwrap();
     assert!(status.running);
     assert_eq!(status.word, "running");
@@ -128,7 +128,7 @@ async fn a_recorded_guest_reports_everything() {
 #[tokio::test]
 async fn a_question_that_is_not_put_costs_nothing() {
     let monitor = monitor(&greeting(), recorded_101());
-    let answers = ask_for(
+    let answers = query_monitor_for(
         Questions::WithoutVcpus { memory: None },
         &monitor.socket,
         LONG,
@@ -146,7 +146,8 @@ async fn the_memory_is_queried_again_only_if_the_balloon_reports_another_total()
         let monitor = monitor(&greeting(), recorded_101());
         let base = Mib(1024);
         let memory = Some(MemorySize { base, plugged });
-        let answers = ask_for(Questions::WithoutVcpus { memory }, &monitor.socket, LONG).await;
+        let answers =
+            query_monitor_for(Questions::WithoutVcpus { memory }, &monitor.socket, LONG).await;
         assert_eq!(answers.unwrap().memory.unwrap().plugged, Mib(1024));
         let asked = monitor.asked.await.unwrap();
         let query = "query-memory-size-summary".to_owned();
@@ -159,7 +160,7 @@ async fn a_recorded_vm_without_balloon_device_is_an_answer_and_no_error() {
     let text = include_str!("../../../tests/data/recordings/qmp-no-balloon-device.json");
     let script = recorded(text, [None, Some(1), Some(0), None, Some(2)]);
     let monitor = monitor(&greeting(), script);
-    let answers = ask(&monitor.socket, LONG).await.unwrap();
+    let answers = query_monitor(&monitor.socket, LONG).await.unwrap();
     assert_eq!(answers.balloon, Ok(None));
     assert_eq!(answers.guest_stats, Ok(None));
     assert_eq!(answers.vcpus.unwrap().len(), 2);
@@ -173,7 +174,7 @@ async fn a_guest_that_never_reported_has_no_moment() {
     let never = json!({"return": {"stats": {"stat-total-memory": u64::MAX}, "last-update": 0}});
     script[2] = answer(&never);
     let monitor = monitor(&greeting(), script);
-    let stats = ask(&monitor.socket, LONG)
+    let stats = query_monitor(&monitor.socket, LONG)
         .await
         .unwrap()
         .guest_stats
@@ -195,7 +196,7 @@ async fn events_in_between_are_passed_over() {
         );
     }
     let monitor = monitor(&greeting(), script);
-    let answers = ask(&monitor.socket, LONG).await.unwrap();
+    let answers = query_monitor(&monitor.socket, LONG).await.unwrap();
     assert!(answers.status.is_ok() && answers.vcpus.is_ok());
 }
 
@@ -203,7 +204,7 @@ async fn events_in_between_are_passed_over() {
 async fn a_monitor_that_serves_another_client_is_busy() {
     // Recorded in qmp-two-clients.txt: the connection succeeds, but no greeting arrives.
     let monitor = monitor("", Vec::new());
-    let error = ask(&monitor.socket, BORROW).await.unwrap_err();
+    let error = query_monitor(&monitor.socket, BORROW).await.unwrap_err();
     assert!(matches!(error, QmpError::Busy { .. }), "{error}");
     assert!(error.to_string().contains("200 ms"), "{error}");
 }
@@ -214,7 +215,7 @@ async fn a_qemu_that_hangs_half_way_times_out_and_its_earlier_answers_count() {
     script[3] = String::new();
     script.truncate(4);
     let monitor = monitor(&greeting(), script);
-    let answers = ask(&monitor.socket, BORROW).await.unwrap();
+    let answers = query_monitor(&monitor.socket, BORROW).await.unwrap();
     assert!(answers.status.is_ok() && answers.guest_stats.is_ok());
     assert_eq!(answers.balloon, Err("no answer in time".to_owned()));
     assert_eq!(answers.vcpus, Err("no answer in time".to_owned()));
@@ -227,7 +228,7 @@ async fn a_qemu_that_goes_away_half_way_leaves_its_first_answers() {
     let mut script = recorded_101();
     script.truncate(2);
     let monitor = monitor(&greeting(), script);
-    let answers = ask(&monitor.socket, LONG).await.unwrap();
+    let answers = query_monitor(&monitor.socket, LONG).await.unwrap();
     assert!(answers.status.is_ok());
     assert!(answers.guest_stats.is_err() && answers.vcpus.is_err());
 }
@@ -236,10 +237,10 @@ async fn a_qemu_that_goes_away_half_way_leaves_its_first_answers() {
 async fn a_socket_that_is_missing_or_has_no_listener_is_unreachable() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("101.qmp");
-    let missing = ask(&socket, LONG).await.unwrap_err();
+    let missing = query_monitor(&socket, LONG).await.unwrap_err();
     assert!(matches!(missing, QmpError::Unreachable { .. }), "{missing}");
     drop(std::os::unix::net::UnixListener::bind(&socket).unwrap());
-    let refused = ask(&socket, LONG).await.unwrap_err();
+    let refused = query_monitor(&socket, LONG).await.unwrap_err();
     assert!(matches!(refused, QmpError::Unreachable { .. }), "{refused}");
     assert!(refused.to_string().contains("101.qmp"), "{refused}");
 }
@@ -266,7 +267,7 @@ async fn hostile_talk_is_an_error_and_nothing_worse() {
             // The client may close the connection before it has read the whole text.
             let _ = stream.write_all(greeting.as_bytes()).await;
         };
-        let (result, ()) = tokio::join!(ask(&socket, LONG), serve);
+        let (result, ()) = tokio::join!(query_monitor(&socket, LONG), serve);
         let error = result.unwrap_err();
         assert!(matches!(error, QmpError::Protocol { .. }), "{error}");
         assert!(!error.to_string().contains(char::is_control), "{error}");
@@ -280,7 +281,7 @@ async fn answers_of_the_wrong_shape_are_errors_each_for_itself() {
     script[2] = answer(&json!({"return": {"stats": {"stat-total-memory": -1}, "last-update": 1}}));
     script[5] = answer(&json!({"return": [{"cpu-index": 0}]}));
     let monitor = monitor(&greeting(), script);
-    let answers = ask(&monitor.socket, LONG).await.unwrap();
+    let answers = query_monitor(&monitor.socket, LONG).await.unwrap();
     assert!(answers.status.is_err() && answers.guest_stats.is_err());
     assert!(answers.vcpus.is_err());
     assert!(answers.balloon.is_ok() && answers.memory.is_ok());
@@ -291,6 +292,6 @@ async fn an_answer_to_another_question_ends_the_visit() {
     let mut script = recorded_101();
     script[2] = "{\"return\": {}, \"id\": \"pve\"}\n".to_owned();
     let monitor = monitor(&greeting(), script);
-    let answers = ask(&monitor.socket, LONG).await.unwrap();
+    let answers = query_monitor(&monitor.socket, LONG).await.unwrap();
     assert!(answers.status.is_ok() && answers.guest_stats.is_err() && answers.balloon.is_err());
 }

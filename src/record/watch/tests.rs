@@ -132,7 +132,7 @@ fn facts_that_are_damaged_a_pause_that_cannot_be_read_and_shared_files_that_refu
     let mut life = Life::new();
     let messages = life.live(100, |life| {
         let why = Some("no space".to_owned());
-        life.watch.note(Problem::SharedFiles, why);
+        life.watch.set_problem(Problem::SharedFiles, why);
         life.snapshot.cluster.pause = Some(Pause {
             by: "the file /var/lib/vm-autoscale/pause.json".to_owned(),
             since: Moment::default(),
@@ -176,7 +176,7 @@ fn a_disk_and_a_pvedaemon_that_come_and_go_are_reported_three_times_each() {
     for round in 0..100 {
         let why = (round % 2 == 0).then(|| "no answer".to_owned());
         for problem in [Problem::History, Problem::PveApi] {
-            life.watch.note(problem, why.clone());
+            life.watch.set_problem(problem, why.clone());
         }
         lines.extend(life.live(10, |_| {}));
     }

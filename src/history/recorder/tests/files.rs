@@ -82,7 +82,7 @@ async fn a_damaged_database_is_renamed_and_reported_once_and_a_newer_one_is_not_
     let mut events = Vec::new();
     for step in 0..60_000 {
         let (snapshot, plan) = decision(Duration::from_secs(step * 20), Some(1.0), None);
-        events.extend(recorder.note(&snapshot, &plan, LONGEST, MOST));
+        events.extend(recorder.record_decision(&snapshot, &plan, LONGEST, MOST));
         tokio::time::sleep(Duration::from_millis(1)).await;
         if events.len() == 2 {
             break;
@@ -143,7 +143,7 @@ fn minutes_are_written_together_unless_a_program_reads_them() {
     writer.write(MOST).unwrap();
     writer.minutes.push_back(minute(3600, 1));
     assert!(!writer.is_due());
-    writer.last_read.note(Moment::from_minute(59));
+    writer.last_read.mark_read(Moment::from_minute(59));
     assert!(writer.is_due());
     writer.minutes.push_back(minute(7200, 1));
     assert!(!writer.is_due(), "the program has stopped");
