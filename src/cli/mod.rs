@@ -188,7 +188,7 @@ enum Command {
     Doctor(doctor::Args),
     /// Opt a VM in: add its tag, and leave its other tags alone
     Manage(manage::Args),
-    /// Prepare a VM for more: CPU and memory hotplug, NUMA, a higher ceiling
+    /// Enable CPU and memory hotplug and NUMA for a VM, and raise its ceiling
     Prepare(prepare::Args),
     /// Restore the VM's own settings, and stop managing the VM
     Release(release::Args),
@@ -208,7 +208,7 @@ enum Command {
     NotifyTest(notify_test::Args),
     /// Print the completions for a shell
     Completions(completions::Args),
-    /// Answer the completion script of a shell
+    /// Print the candidates for a shell's completion script
     #[command(name = "__complete", hide = true)]
     Complete(completions::Request),
 }

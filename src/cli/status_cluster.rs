@@ -42,7 +42,7 @@ fn screen(overview: &Overview, width: usize) -> String {
     if let Some(pause) = &overview.pause {
         let ago = span(overview.at.since(pause.since));
         let line = format!(
-            "The cluster is paused by {} {ago} ago: {}",
+            "{} paused the cluster {ago} ago: {}",
             pause.by, pause.reason
         );
         // A pause can have no reason.

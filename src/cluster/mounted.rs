@@ -104,7 +104,7 @@ fn kind(error: &io::Error) -> Option<FilesError> {
         Errno::EACCES | Errno::EPERM | Errno::EROFS => Some(FilesError::NoQuorum),
         Errno::EBUSY => Some(FilesError::Busy),
         Errno::ENOTCONN => Some(FilesError::NotMounted(
-            "/etc/pve: pmxcfs has gone away".to_owned(),
+            "/etc/pve: pmxcfs has stopped".to_owned(),
         )),
         _ => None,
     }

@@ -151,7 +151,7 @@ pub fn steps(
     let vcpus = baseline.vcpus.map(|vcpus| vcpus.min(most));
     if let Some(was) = baseline.vcpus.filter(|was| *was > most) {
         warnings.push(format!(
-            "vcpus is set to {most} instead of {was}: the VM has no more now"
+            "vcpus is set to {most} instead of {was}: the VM now has only {most} (sockets × cores)"
         ));
     }
     step("vcpus", text(vcpus), text(config.vcpus));

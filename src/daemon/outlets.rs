@@ -171,7 +171,7 @@ async fn write(mut queue: mpsc::Receiver<WriterTask>, mut writer: Writer) {
         });
         match work.await {
             Ok(back) => writer = back,
-            Err(e) => return tracing::error!("the history is written no more: {e}"),
+            Err(e) => return tracing::error!("the agent has stopped writing the history: {e}"),
         }
     }
 }

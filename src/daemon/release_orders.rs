@@ -80,7 +80,7 @@ impl Agent {
         tokio::spawn(SHARED.run(move || {
             // If the order cannot be removed, the next round tries again.
             if let Err(why) = cluster::end_release(&files, vm) {
-                tracing::debug!("VM {vm}: the order to release it stays: {why}");
+                tracing::debug!("VM {vm}: the agent cannot remove the release order: {why}");
             }
         }));
     }

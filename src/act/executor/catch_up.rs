@@ -63,7 +63,7 @@ impl Executor {
             }
             let set = slot.during(self.lxc.set_memory(vm, size)).await;
             if set != CommandResult::Returned {
-                tracing::debug!("CT {vm}: its configuration still has another memory: {set:?}");
+                tracing::debug!("CT {vm}: pct did not store the new memory size: {set:?}");
             }
         }
     }
