@@ -279,7 +279,7 @@ impl Run<'_> {
             }
             measured = live;
             let done = self.stage.apply(change, self.moment(live));
-            self.learned.note(&done);
+            self.learned.record_outcome(&done);
             self.held = self.stage.held();
             self.allocations.push((live, self.held));
             self.constant = (0, 0);
@@ -294,18 +294,18 @@ impl Run<'_> {
         let plan = decide::plan(snapshot, &mut self.learned, self.settings, at);
         self.planned = planned_shrink(&plan);
         for question in &plan.questions {
-            self.ask(question);
+            self.store_program_answer(question);
         }
         plan
     }
 
     /// Asks the policy program. The next tick uses the answer, as in the daemon.
-    fn ask(&mut self, question: &ProgramQuestion) {
+    fn store_program_answer(&mut self, question: &ProgramQuestion) {
         // Without a reader, the line is lost.
         let log = |line: &str| drop(writeln!(std::io::stderr(), "{line}"));
         let start = || Dialog::start(&question.program, log);
         let answer = match self.program.get_or_insert_with(start) {
-            Ok(dialog) => dialog.ask(question),
+            Ok(dialog) => dialog.query_program(question),
             Err(why) => Err(why.clone()),
         };
         if let Err(why) = &answer {

@@ -162,7 +162,7 @@ impl Agent {
         let (vm, lever) = (done.change.vm, done.change.lever);
         self.changes.end(&done);
         self.observer.changed(vm);
-        let backoff_until = self.learned.note(&done);
+        let backoff_until = self.learned.record_outcome(&done);
         self.store.note_change(vm);
         self.store.write_due(&mut self.learned, |_| true);
         if let Outcome::Refused(why) | Outcome::Unknown(why) = &done.outcome {

@@ -230,7 +230,7 @@ impl Conversation {
                 tracing::info!("{line}")
             })?),
         };
-        dialog.ask(question)
+        dialog.query_program(question)
     }
 }
 

@@ -22,7 +22,7 @@ use super::usage;
 /// Decides what to change at `now`.
 ///
 /// Returns one verdict for every managed VM and resource. `learned` is updated from the measurements even if nothing is
-/// changed. The caller reports the outcome of each change with [`Learned::note`].
+/// changed. The caller reports the outcome of each change with [`Learned::record_outcome`].
 pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now: Moment) -> Plan {
     // Learn: start the tick, and hold the levers that an admin moved by hand.
     learned.begin(now);

@@ -112,7 +112,7 @@ impl Story {
             at,
             took: Duration::ZERO,
         };
-        self.learned.note(&done);
+        self.learned.record_outcome(&done);
     }
 
     fn vm(&mut self, id: u32) -> &mut VmView {

@@ -111,7 +111,7 @@ impl Dialog {
     ///
     /// # Errors
     /// The reason why there is no answer, as the rest of a sentence that begins with the program's name.
-    pub fn ask(&mut self, question: &ProgramQuestion) -> Result<Amount, String> {
+    pub fn query_program(&mut self, question: &ProgramQuestion) -> Result<Amount, String> {
         self.asked += 1;
         let limit = if self.asked == 1 {
             START_WITHIN

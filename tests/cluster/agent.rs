@@ -149,7 +149,7 @@ impl Agent {
             at,
             took: Duration::from_secs(1),
         };
-        self.learned.note(&done);
+        self.learned.record_outcome(&done);
         if done.outcome.moved() {
             let vm = done.change.vm;
             self.notes.push(Note {

@@ -276,7 +276,7 @@ fn the_example_of_a_policy_program_answers_what_the_agent_asks() {
     ];
     let mut dialog = Dialog::start(&argv.into(), |line| eprintln!("{line}")).unwrap();
     let mut wants = |used, short| {
-        let answer = dialog.ask(&question(used, short));
+        let answer = dialog.query_program(&question(used, short));
         answer.unwrap().value()
     };
     assert_eq!(wants(1.5, false), 2.0, "a third more than 1.5");

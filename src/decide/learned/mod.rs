@@ -157,7 +157,7 @@ impl Learned {
     }
 
     /// Stores the outcome of a change. Returns the end of the back-off if one starts now.
-    pub fn note(&mut self, done: &Done) -> Option<Moment> {
+    pub fn record_outcome(&mut self, done: &Done) -> Option<Moment> {
         let change = &done.change;
         if matches!(done.outcome, Outcome::Skipped(_)) {
             return None;

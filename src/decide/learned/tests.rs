@@ -65,7 +65,7 @@ fn one_growth_that_cannot_be_read_back_does_not_delay_the_next() {
         took: Duration::ZERO,
     };
     for until in [None, Some(NOW + BACKOFF_AFTER_FAILURE)] {
-        learned.note(&done);
+        learned.record_outcome(&done);
         assert_eq!(learned.backs_off_until(vm, Lever::Vcpus, true, NOW), until);
     }
 }

@@ -156,7 +156,7 @@ fn three_failures_in_a_row_open_the_breaker_and_time_closes_it() {
                 at: story.snapshot.at,
                 took: Duration::ZERO,
             };
-            opened.extend(story.learned.note(&done));
+            opened.extend(story.learned.record_outcome(&done));
         }
     }
     assert_eq!(opened.len(), 1, "one notice within five minutes");
@@ -184,7 +184,7 @@ fn shrinks_that_failed_do_not_delay_the_growth_of_a_guest_that_is_short() {
             to: Amount::Memory(Mib::gib(4)),
             reason: Reason::Fits,
         };
-        story.learned.note(&Done {
+        story.learned.record_outcome(&Done {
             change,
             outcome: Outcome::Partial("the balloon stayed at 4.5 GiB".to_owned().into()),
             now: Reading::unknown("not read"),

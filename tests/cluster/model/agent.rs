@@ -364,7 +364,7 @@ fn learn(mind: &Mind, (from, to): (u32, u32), moved: bool, at: u8) -> Phase {
         took: Duration::from_secs(1),
     };
     let (mut learned, mut notes) = (mind.learned.clone(), mind.notes.clone());
-    learned.note(&done);
+    learned.record_outcome(&done);
     if moved {
         let learned = learned.vm_state(vm()).and_then(VmLearned::packed);
         notes.push(Note { done, learned });
