@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep};
 use crate::cluster::{self, Baseline, Mounted, pause};
 use crate::host::Threads;
 use crate::model::{
-    Amount, ByHand, Change, Done, GuestKind, Moment, NodeName, Outcome, OutcomeCause, Reading,
-    Slots, VmId,
+    Amount, ByHand, Change, ChangeResult, GuestKind, Moment, NodeName, Outcome, OutcomeCause,
+    Reading, Slots, VmId,
 };
 use crate::paths::Layout;
 use crate::pve::{CommandLimits, Qm, VmConfig, pmxcfs};
@@ -43,7 +43,7 @@ pub enum Report {
         baseline: Box<Baseline>,
     },
     /// A change ended.
-    Done(Box<Done>),
+    Done(Box<ChangeResult>),
 }
 
 /// Makes changes on this node.
@@ -156,7 +156,7 @@ impl Executor {
                 }
             };
             self.catch_up(&change, &outcome, &reports);
-            let done = Done {
+            let done = ChangeResult {
                 change,
                 outcome,
                 now,

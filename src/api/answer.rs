@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::access::Denied;
 use crate::history::HistoryError;
 use crate::model::{
-    Allow, Done, GuestKind, Hint, Moment, NodeName, Pause, Setting, Start, UserLimits, VmId,
+    Allow, ChangeResult, GuestKind, Hint, Moment, NodeName, Pause, Setting, Start, UserLimits, VmId,
 };
 
 /// The result of a command. The API sends it with status 200, and [`Answer::Waiting`] with 202.
@@ -21,7 +21,7 @@ pub enum Answer {
     /// The configuration was read again.
     Reloaded(Reloaded),
     /// The changes were made; each has its outcome.
-    Applied(Vec<Done>),
+    Applied(Vec<ChangeResult>),
     /// The VM is managed.
     Managed(Managed),
     /// The settings were made, or only shown.

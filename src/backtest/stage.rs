@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::model::{
-    Amount, Change, ClusterView, ContainerView, Cores, CpuMethod, Done, GuestKind, HostView, Lever,
-    Membership, MemoryMethod, MemoryView, Mib, Mode, Moment, NodeName, Outcome, OwnerSettings,
-    Percent, Power, ProgramAnswer, Reading, Resource, RunningChange, Select, Settings, Snapshot,
-    Source, Unselected, VmId, VmName, VmSettings, VmView,
+    Amount, Change, ChangeResult, ClusterView, ContainerView, Cores, CpuMethod, GuestKind,
+    HostView, Lever, Membership, MemoryMethod, MemoryView, Mib, Mode, Moment, NodeName, Outcome,
+    OwnerSettings, Percent, Power, ProgramAnswer, Reading, Resource, RunningChange, Select,
+    Settings, Snapshot, Source, Unselected, VmId, VmName, VmSettings, VmView,
 };
 use crate::pve::levers::lever_state;
 
@@ -194,7 +194,7 @@ impl Stage {
     }
 
     /// Applies a change at `now`. Returns the result that the daemon would read back.
-    pub(super) fn apply(&mut self, change: Change, now: Moment) -> Done {
+    pub(super) fn apply(&mut self, change: Change, now: Moment) -> ChangeResult {
         if let Some(vm) = self.snapshot.vms.get_mut(&self.id) {
             vm.running_changes.clear();
             match change.to {
@@ -208,7 +208,7 @@ impl Stage {
                 Amount::Memory(size) => vm.memory.ceiling = known(size, now),
             }
         }
-        Done {
+        ChangeResult {
             now: known(change.to, now),
             outcome: Outcome::Applied,
             at: now,

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::output::OutputFormat;
 use super::status::{read_state, standstill, warn_if_standstill};
 use super::{CommandResult, Exit, agent, show, words};
-use crate::model::{Done, Moment, Outcome, VmId};
+use crate::model::{ChangeResult, Moment, Outcome, VmId};
 use crate::paths::Layout;
 use crate::record::{Recommendation, VmState};
 
@@ -27,8 +27,9 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     };
     let path = agent::path(layout, vm, "apply");
     let fields = json!({ "resource": args.only });
-    let changes: Vec<Done> = agent::order(layout, Method::POST, &path, fields)?;
-    let line = |done: &Done| format!("{} {}: {done}\n", done.change.lever.guest(), done.change.vm);
+    let changes: Vec<ChangeResult> = agent::order(layout, Method::POST, &path, fields)?;
+    let line =
+        |done: &ChangeResult| format!("{} {}: {done}\n", done.change.lever.guest(), done.change.vm);
     let shown = show(format, &changes, || changes.iter().map(line).collect());
     match changes.iter().all(|done| done.outcome == Outcome::Applied) {
         true => Ok(shown),

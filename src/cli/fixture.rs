@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::model::{
-    Allow, Capabilities, Change, Cores, Done, Figures, GuestKind, Lever, Mib, Missing, Mode,
-    Moment, Outcome, Reading, Reason, Resource, Source, UserLimits, VmId, VmName,
+    Allow, Capabilities, Change, ChangeResult, Cores, Figures, GuestKind, Lever, Mib, Missing,
+    Mode, Moment, Outcome, Reading, Reason, Resource, Source, UserLimits, VmId, VmName,
 };
 use crate::record::{AgentState, HostState, ResourceState, STATE_VERSION, State, VmState};
 
@@ -71,8 +71,8 @@ fn vm(number: u32, name: &str) -> VmState {
 }
 
 /// A change of `vm`'s CPU that ended `seconds` ago.
-pub(super) fn done(vm: &VmState, outcome: Outcome, seconds: u64) -> Done {
-    Done {
+pub(super) fn done(vm: &VmState, outcome: Outcome, seconds: u64) -> ChangeResult {
+    ChangeResult {
         change: Change {
             vm: vm.vmid,
             name: vm.name.clone(),

@@ -13,7 +13,7 @@ use super::{
     status_cluster, write,
 };
 use crate::cluster::pause;
-use crate::model::{Done, GuestKind, Mib, Moment, Reason, VmId};
+use crate::model::{ChangeResult, GuestKind, Mib, Moment, Reason, VmId};
 use crate::paths::Layout;
 use crate::present::{counted, span};
 use crate::record::{ResourceState, State, VmState};
@@ -313,18 +313,18 @@ fn wide(state: &State, now: Moment, last_day: &LastDay) -> Table {
 }
 
 /// `vCPUs 1 → 4, applied 5 min ago`.
-pub(super) fn last_change(done: &Done, now: Moment) -> String {
+pub(super) fn last_change(done: &ChangeResult, now: Moment) -> String {
     let (word, ago) = (done.outcome.word(), span(now.since(done.at)));
     format!("{}, {word} {ago} ago", done.change)
 }
 
-fn newest(vm: &VmState) -> Option<&Done> {
+fn newest(vm: &VmState) -> Option<&ChangeResult> {
     let changes = [&vm.cpu.last, &vm.memory.last].into_iter().flatten();
     changes.max_by_key(|done| done.at)
 }
 
 /// The tone of a finished change.
-pub(super) fn tone_of(done: &Done) -> Tone {
+pub(super) fn tone_of(done: &ChangeResult) -> Tone {
     match done.outcome.word() {
         "applied" => Tone::Calm,
         "partial" | "pending" => Tone::Waits,

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    Amount, Done, LearnedState, Lever, MOST_CHANGES, Moment, NodeName, Outcome, OwnerSettings,
-    Resource, SizeOption, VmId, sanitize,
+    Amount, ChangeResult, LearnedState, Lever, MOST_CHANGES, Moment, NodeName, Outcome,
+    OwnerSettings, Resource, SizeOption, VmId, sanitize,
 };
 use crate::pve::{VmConfig, read_notes};
 
@@ -309,7 +309,7 @@ impl VmFacts {
     /// still on this node.
     pub fn record(
         &mut self,
-        done: &Done,
+        done: &ChangeResult,
         learned: Option<&LearnedState>,
         is: Option<&OwnerSettings>,
     ) {

@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::model::{
-    Done, HandOverGap, Hold, LearnedState, Moment, NodeName, Pause, Resource, VmId, VmPresence,
+    ChangeResult, HandOverGap, Hold, LearnedState, Moment, NodeName, Pause, Resource, VmId,
+    VmPresence,
 };
 use crate::pve::VmConfig;
 
@@ -53,7 +54,7 @@ pub(super) struct OwnedVm {
 
 #[derive(Debug, Clone, Default)]
 struct UnstoredChange {
-    done: BTreeMap<Resource, Done>,
+    done: BTreeMap<Resource, ChangeResult>,
     /// The times at which the changes took effect.
     times: Vec<Moment>,
     learned: Option<LearnedState>,

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::model::{
-    ByHand, ClusterFindings, Day, Done, Hold, LearnedState, Moment, NodeName, OwnerSettings, Pause,
-    Resource, SizeOption, VmId, VmPresence,
+    ByHand, ChangeResult, ClusterFindings, Day, Hold, LearnedState, Moment, NodeName,
+    OwnerSettings, Pause, Resource, SizeOption, VmId, VmPresence,
 };
 
 use super::copies::Copied;
@@ -19,7 +19,7 @@ use super::report::AgentReport;
 #[derive(Debug, Clone, PartialEq)]
 pub struct Note {
     /// The change.
-    pub done: Done,
+    pub done: ChangeResult,
     /// The learned state.
     pub learned: Option<LearnedState>,
 }

@@ -190,27 +190,27 @@ pub(super) static VM: LazyLock<Vec<Key<VmSettings>>> = LazyLock::new(|| {
         Vm::within(
             "threshold.tolerance",
             SHARE,
-            field!(cpu.rule.steady.tolerance),
+            field!(cpu.rule.damping.tolerance),
         )
         .only_for(Threshold),
         Vm::within(
             "threshold.stabilization.up",
             STABILIZATION,
-            field!(cpu.rule.steady.up),
+            field!(cpu.rule.damping.up),
         )
         .only_for(Threshold),
         Vm::within(
             "threshold.stabilization.down",
             STABILIZATION,
-            field!(cpu.rule.steady.down),
+            field!(cpu.rule.damping.down),
         )
         .only_for(Threshold),
-        Vm::any("threshold.rate.up", field!(cpu.rule.steady.rate.up)).only_for(Threshold),
-        Vm::any("threshold.rate.down", field!(cpu.rule.steady.rate.down)).only_for(Threshold),
+        Vm::any("threshold.rate.up", field!(cpu.rule.damping.rate.up)).only_for(Threshold),
+        Vm::any("threshold.rate.down", field!(cpu.rule.damping.rate.down)).only_for(Threshold),
         Vm::within(
             "threshold.rate.period",
             RATE_PERIOD,
-            field!(cpu.rule.steady.rate.period),
+            field!(cpu.rule.damping.rate.period),
         )
         .only_for(Threshold),
         Vm::any("changes.per_hour", field!(changes.per_hour)),

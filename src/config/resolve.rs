@@ -180,7 +180,7 @@ pub(super) fn flat(profile: &str, layers: &[&Layer]) -> Resolved {
     };
     let layers: Vec<_> = layers.iter().map(|layer| &layer.values).collect();
     let trace = take(&keys::VM, &layers, &mut settings);
-    settings.memory.rule.steady = settings.cpu.rule.steady;
+    settings.memory.rule.damping = settings.cpu.rule.damping;
     Resolved { settings, trace }
 }
 

@@ -34,7 +34,7 @@ use crate::cluster::GuestSpent;
 use crate::decide::{self, Learned};
 use crate::history::{self, LastRead, Recorder};
 use crate::metrics::Exporter;
-use crate::model::{Change, Done, Event, EventKind, Moment, NodeName, Resource, VmId};
+use crate::model::{Change, ChangeResult, Event, EventKind, Moment, NodeName, Resource, VmId};
 use crate::observe::Observer;
 use crate::paths::Layout;
 use crate::pve::{CommandLimits, Qm};
@@ -72,7 +72,7 @@ pub(super) struct Agent {
     pub(super) executor: Executor,
     pub(super) changes: Changes,
     /// The last change of each resource.
-    pub(super) last: BTreeMap<(VmId, Resource), Done>,
+    pub(super) last: BTreeMap<(VmId, Resource), ChangeResult>,
     pub(super) watch: Watch,
     pub(super) cluster: ClusterWorker,
     pub(super) outlets: Outlets,
@@ -379,7 +379,7 @@ impl Agent {
 }
 
 /// The last changes of each guest in the history. An unreadable history gives a warning and no changes.
-fn last_changes(layout: &Layout) -> BTreeMap<(VmId, Resource), Done> {
+fn last_changes(layout: &Layout) -> BTreeMap<(VmId, Resource), ChangeResult> {
     record::history::last_changes(&layout.data_dir()).unwrap_or_else(|e| {
         tracing::warn!("the history cannot be read: {e}; `status` shows no earlier changes");
         BTreeMap::new()

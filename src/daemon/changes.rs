@@ -12,7 +12,7 @@ use crate::act::{Report, Slot};
 use crate::cluster::Note;
 use crate::decide::VmLearned;
 use crate::model::{
-    Boundary, Change, Done, EventKind, Moment, Outcome, Plan, Reading, Reason, Resource,
+    Boundary, Change, ChangeResult, EventKind, Moment, Outcome, Plan, Reading, Reason, Resource,
     RunningChange, VmId,
 };
 
@@ -88,7 +88,7 @@ impl Changes {
         self.begun.insert(vm, Instant::now());
     }
 
-    fn end(&mut self, done: &Done) {
+    fn end(&mut self, done: &ChangeResult) {
         let (vm, lever) = (done.change.vm, done.change.lever);
         if let Some(running_changes) = self.running_changes.get_mut(&vm) {
             running_changes.retain(|change| change.lever != lever);
@@ -152,13 +152,13 @@ impl Agent {
                 self.record_event(Some(vm), EventKind::TakenOver { what });
             }
             Report::Done(done) => {
-                self.done(Done::clone(&done));
+                self.done(ChangeResult::clone(&done));
                 self.applied(*done);
             }
         }
     }
 
-    fn done(&mut self, done: Done) {
+    fn done(&mut self, done: ChangeResult) {
         let (vm, lever) = (done.change.vm, done.change.lever);
         self.changes.end(&done);
         self.observer.changed(vm);

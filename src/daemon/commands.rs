@@ -15,7 +15,7 @@ use super::release::Finished;
 use super::releases::Releases;
 use crate::act::Executor;
 use crate::api::{Answer, Problem, Request};
-use crate::model::{Done, HandOverGap, Hold, VmId};
+use crate::model::{ChangeResult, HandOverGap, Hold, VmId};
 use crate::record::{HourlyWarnings, OpenRelease};
 
 pub(super) use records::{DETAIL_MAX, outcome};
@@ -48,7 +48,7 @@ struct Applying {
     request: Request,
     /// Changes whose outcome is not known yet.
     open: usize,
-    done: Vec<Done>,
+    done: Vec<ChangeResult>,
 }
 
 /// The unfinished commands.

@@ -17,7 +17,7 @@ mod stored;
 mod transfer;
 
 use crate::model::{
-    Amount, ByHand, Capability, Change, Cores, CpuMethod, CpuUsage, Done, Lever, Mib, Mode,
+    Amount, ByHand, Capability, Change, ChangeResult, Cores, CpuMethod, CpuUsage, Lever, Mib, Mode,
     Outcome, Pause, Plan, Power, Ratio, Reading, Reason, Resource, RunningChange, Settings,
     SizeOption, SizeValue, Snapshot, Source, Unselected, VmView,
 };
@@ -105,7 +105,7 @@ impl Story {
             other => panic!("not expected: {other:?}"),
         }
         let now = Reading::known(change.to, at, Source::Qemu);
-        let done = Done {
+        let done = ChangeResult {
             change: change.clone(),
             outcome: Outcome::Applied,
             now,

@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    Amount, CommandOutcome, CommandRecord, Done, GuestKind, Lever, Moment, NodeName, Outcome,
-    Resource, SizeOption, SizeValue, Topic, VmId, VmName,
+    Amount, ChangeResult, CommandOutcome, CommandRecord, GuestKind, Lever, Moment, NodeName,
+    Outcome, Resource, SizeOption, SizeValue, Topic, VmId, VmName,
 };
 
 /// The severity of an event, in the terms of Proxmox VE's notification system.
@@ -59,7 +59,7 @@ pub struct Event {
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum EventKind {
     /// The agent tried a change. Its outcome contains the result that was read back.
-    Changed(Box<Done>),
+    Changed(Box<ChangeResult>),
     /// A guest has needed more than its maximum or its ceiling for some time.
     WantsMore {
         /// The resource.

@@ -66,7 +66,7 @@ pub use lever::{Lever, QEMU_THREADS};
 pub use lever_state::{LeverState, Stops};
 pub use limits::Limits;
 pub use moment::Moment;
-pub use outcome::{Done, Outcome};
+pub use outcome::{ChangeResult, Outcome};
 pub use outcome_cause::{OutcomeCause, PendingOption};
 pub use outlook::{NextShrink, Outlook};
 pub use owner::{OwnerSettings, SizeOption, SizeValue};
@@ -80,9 +80,9 @@ pub use reason::Reason;
 pub use schedule::{CurrentSettings, Days, Overrides, TimeOfDay, Window, Zone};
 pub use select::{Candidate, Membership, Select, TrustTags, VmPattern};
 pub use settings::{
-    Budgets, Caps, Cooldown, CpuMethod, CpuSettings, FailoverFit, HostLimits, MOST_CHANGES,
-    MemoryMethod, MemorySettings, MetricsSettings, Mode, PolicyKind, Rate, ResourceSettings,
-    Selection, Settings, Steady, VmEntry, VmSettings,
+    Budgets, Caps, Cooldown, CpuMethod, CpuSettings, Damping, FailoverFit, HostLimits,
+    MOST_CHANGES, MemoryMethod, MemorySettings, MetricsSettings, Mode, PolicyKind, Rate,
+    ResourceSettings, Selection, Settings, VmEntry, VmSettings,
 };
 pub use size::Size;
 pub use snapshot::{

@@ -44,7 +44,7 @@ impl Outcome {
 
 /// A change that was tried, and its result.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Done {
+pub struct ChangeResult {
     /// The requested change.
     pub change: Change,
     /// The outcome.

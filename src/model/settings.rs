@@ -180,7 +180,7 @@ pub struct ResourceSettings {
     /// Whether the policy `adaptive` grows the VM before daily peaks.
     pub predict: bool,
     /// The damping of the policy `threshold`.
-    pub steady: Steady,
+    pub damping: Damping,
 }
 
 impl ResourceSettings {
@@ -191,14 +191,14 @@ impl ResourceSettings {
             low,
             headroom,
             predict: false,
-            steady: Steady::BUILT_IN,
+            damping: Damping::BUILT_IN,
         }
     }
 }
 
 /// The damping of the policy `threshold`, in the terms of the Kubernetes autoscaler.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
-pub struct Steady {
+pub struct Damping {
     /// The tolerance around each threshold, as a share of the threshold.
     pub tolerance: Percent,
     /// The stabilization window for growths: a growth goes to the smallest wanted size in the window.
@@ -220,7 +220,7 @@ pub struct Rate {
     pub period: Duration,
 }
 
-impl Steady {
+impl Damping {
     /// The windows of Kubernetes. A tolerance is not needed, because there are two thresholds.
     const BUILT_IN: Self = Self {
         tolerance: Percent::whole(0),

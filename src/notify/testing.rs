@@ -8,7 +8,7 @@ use strum::VariantArray;
 use super::queue::Rules;
 use super::settings::Route;
 use crate::model::{
-    Amount, Change, Cores, Done, Event, EventKind, GuestKind, Lever, Mib, Moment, NodeName,
+    Amount, Change, ChangeResult, Cores, Event, EventKind, GuestKind, Lever, Mib, Moment, NodeName,
     Outcome, Reading, Reason, Resource, Severity, Source, VmId, VmName, VmRef,
 };
 
@@ -53,7 +53,7 @@ pub(super) fn vcpus(to: u32, now: Option<u32>, outcome: Outcome) -> Event {
             need: Amount::Cpu(Cores::from_f64(3.6)),
         },
     };
-    let done = Done {
+    let done = ChangeResult {
         change,
         outcome,
         now,
@@ -77,7 +77,7 @@ pub(super) fn memory(lever: Lever, from: Mib, to: Mib, outcome: Outcome) -> Even
             within: Duration::from_secs(3 * 3600),
         },
     };
-    let done = Done {
+    let done = ChangeResult {
         now: Reading::known(change.to, AT, Source::Qemu),
         change,
         outcome,

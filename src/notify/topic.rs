@@ -1,7 +1,7 @@
 //! Routing of events to channels, keys for deduplication, and the problems that events start and end.
 
 use super::settings::Route;
-use crate::model::{Done, Event, EventKind, Outcome, Problem};
+use crate::model::{ChangeResult, Event, EventKind, Outcome, Problem};
 
 impl Route {
     /// Whether the route accepts `event`. The end of a problem also goes to the channels that reported its start.
@@ -55,7 +55,7 @@ impl DedupKey {
 }
 
 /// Each new size is sent. Failures of the same lever in the same direction have the same key.
-fn change(done: &Done) -> String {
+fn change(done: &ChangeResult) -> String {
     let change = &done.change;
     match done.outcome {
         Outcome::Applied => format!("{} {} {}", change.lever, change.from, change.to),

@@ -1,11 +1,11 @@
-//! The sentences of a [`Change`], its [`Outcome`], and both together as [`Done`]; and of a [`KnownPeak`].
+//! The sentences of a [`Change`], its [`Outcome`], and both together as [`ChangeResult`]; and of a [`KnownPeak`].
 
 use std::fmt;
 
 use super::{counted, span};
-use crate::model::{Amount, Change, Done, KnownPeak, Lever, Outcome};
+use crate::model::{Amount, Change, ChangeResult, KnownPeak, Lever, Outcome};
 
-impl fmt::Display for Done {
+impl fmt::Display for ChangeResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}; ", self.change, self.change.reason)?;
         match &self.outcome {

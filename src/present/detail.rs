@@ -1,6 +1,6 @@
 //! The texts that an event stores as its detail.
 
-use crate::model::{Done, Hint, NodeName, OwnerSettings, VmId};
+use crate::model::{ChangeResult, Hint, NodeName, OwnerSettings, VmId};
 
 /// The result of a `manage` that changed nothing.
 pub const ALREADY_MANAGED: &str = "the guest was already managed";
@@ -17,7 +17,7 @@ pub const VM_NOT_RUNNING: &str = "the VM is not running any more";
 pub const VM_ON_OTHER_NODE: &str = "the VM is on another node now";
 
 /// The result of an `apply`: `vCPUs 1 → 4 applied, balloon 4 GiB → 6 GiB refused`.
-pub fn applied(changes: &[Done]) -> String {
+pub fn applied(changes: &[ChangeResult]) -> String {
     let each = changes
         .iter()
         .map(|done| format!("{} {}", done.change, done.outcome.word()));

@@ -198,7 +198,7 @@ mod tests {
     use super::*;
     use crate::model::Reason;
     use crate::model::{Actor, PauseScope};
-    use crate::model::{Amount, Change, Done, Lever, Outcome};
+    use crate::model::{Amount, Change, ChangeResult, Lever, Outcome};
     use crate::model::{Cores, Moment, Reading, Source, VmName};
     use crate::model::{GuestKind, VmRef};
 
@@ -216,7 +216,7 @@ mod tests {
             },
         };
         let at = Moment::from_millis(0);
-        let done = Done {
+        let done = ChangeResult {
             change,
             outcome,
             now,

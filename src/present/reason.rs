@@ -301,7 +301,7 @@ impl Reason {
             Self::NoLever { .. } => (Tone::Stuck, "no lever"),
             Self::Fixed { .. } => (Tone::Calm, "fixed"),
             Self::Resting { until, .. } => {
-                return (Tone::Stuck, format!("rests {}", remaining(*until, now)));
+                return (Tone::Stuck, format!("back-off {}", remaining(*until, now)));
             }
             Self::KeepsMargin { .. } => (Tone::Calm, "keeps margin"),
             Self::MemoryInUse { .. } => (Tone::Calm, "memory in use"),

@@ -21,7 +21,7 @@ pub use tail::{Added, NoPlace, Place, end, since};
 use super::{HourlyWarnings, VmState};
 use crate::host::ReadError;
 use crate::host::file::read_lines;
-use crate::model::{Done, Event, EventKind, Resource, VmId};
+use crate::model::{ChangeResult, Event, EventKind, Resource, VmId};
 
 /// The size limit of one file: about 20,000 events. Both files together contain up to twice as many.
 const FULL: u64 = 8 << 20;
@@ -126,7 +126,7 @@ pub fn read(directory: &Path) -> io::Result<(Vec<Event>, usize)> {
 ///
 /// # Errors
 /// As [`read`].
-pub fn last_changes(directory: &Path) -> io::Result<BTreeMap<(VmId, Resource), Done>> {
+pub fn last_changes(directory: &Path) -> io::Result<BTreeMap<(VmId, Resource), ChangeResult>> {
     let changes = read(directory)?
         .0
         .into_iter()

@@ -17,9 +17,9 @@ use serde::{Deserialize, Serialize};
 use crate::host::ReadError;
 use crate::host::file::read_own;
 use crate::model::{
-    Actor, Allow, Amount, Capabilities, Cores, Done, Figures, GuestKind, Hint, KnownPeak, Lever,
-    Mib, Moment, NodeName, OpenWindow, Outlook, Pause, Plan, Reading, Reason, Resource, Snapshot,
-    UserLimits, Verdict, VmId, VmName,
+    Actor, Allow, Amount, Capabilities, ChangeResult, Cores, Figures, GuestKind, Hint, KnownPeak,
+    Lever, Mib, Moment, NodeName, OpenWindow, Outlook, Pause, Plan, Reading, Reason, Resource,
+    Snapshot, UserLimits, Verdict, VmId, VmName,
 };
 
 pub use recommendation::Recommendation;
@@ -203,7 +203,7 @@ pub struct ResourceState {
     /// The daily peaks that the policy expects.
     pub peaks: Vec<KnownPeak>,
     /// The last change that the agent tried, with its outcome and time.
-    pub last: Option<Done>,
+    pub last: Option<ChangeResult>,
 }
 
 impl VmState {
@@ -211,7 +211,7 @@ impl VmState {
     fn new(
         snapshot: &Snapshot,
         verdicts: &[Verdict],
-        last: impl Fn(VmId, Resource) -> Option<Done>,
+        last: impl Fn(VmId, Resource) -> Option<ChangeResult>,
     ) -> Option<Self> {
         let [cpu, memory] = verdicts else { return None };
         let view = snapshot.vms.get(&cpu.vm)?;
@@ -252,7 +252,7 @@ impl State {
         agent: AgentState,
         snapshot: &Snapshot,
         plan: &Plan,
-        last: impl Fn(VmId, Resource) -> Option<Done>,
+        last: impl Fn(VmId, Resource) -> Option<ChangeResult>,
     ) -> Self {
         let host = &snapshot.host;
         let by_vm = plan.verdicts.chunk_by(|a, b| a.vm == b.vm);
@@ -279,7 +279,7 @@ impl State {
     }
 
     /// Adds a change that ended after the tick, so that the state agrees with the values that were read back.
-    pub fn add_change(&mut self, done: &Done) {
+    pub fn add_change(&mut self, done: &ChangeResult) {
         let Some(vm) = self.vms.iter_mut().find(|vm| vm.vmid == done.change.vm) else {
             return;
         };
@@ -350,7 +350,7 @@ impl ResourceState {
     }
 
     /// The state of one resource of a guest of this `kind`, after the decision at `at`.
-    fn new(kind: GuestKind, verdict: &Verdict, at: Moment, last: Option<Done>) -> Self {
+    fn new(kind: GuestKind, verdict: &Verdict, at: Moment, last: Option<ChangeResult>) -> Self {
         Self {
             resource: verdict.resource,
             need: verdict.need.clone(),

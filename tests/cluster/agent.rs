@@ -8,8 +8,8 @@ use vm_autoscale::cluster::{AgentReport, Member, Note, Round, SharedFiles, autho
 use vm_autoscale::daemon::learn_from_cluster;
 use vm_autoscale::decide::{self, Learned, VmLearned};
 use vm_autoscale::model::{
-    Amount, Balloon, Capabilities, Capability, Change, Cores, CpuSample, CpuUsage, CpuView, Day,
-    Done, HostView, Membership, MemoryView, Mib, Moment, NodeName, Outcome, Power, Reading,
+    Amount, Balloon, Capabilities, Capability, Change, ChangeResult, Cores, CpuSample, CpuUsage,
+    CpuView, Day, HostView, Membership, MemoryView, Mib, Moment, NodeName, Outcome, Power, Reading,
     Resource, Settings, Source, Unselected, VmId, VmView,
 };
 use vm_autoscale::observe::{Added, Readings};
@@ -22,7 +22,7 @@ use crate::world::{NODES, World};
 /// A change whose effect this agent has verified.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Verified {
-    pub(crate) done: Done,
+    pub(crate) done: ChangeResult,
     /// Whether the agent has since had a round in which it could store the change.
     pub(crate) is_stored: bool,
     /// Whether the VM had left and was taken over before the agent's next round, because the agent was stopped.
@@ -142,7 +142,7 @@ impl Agent {
         }
         let at = Moment::from_millis(world.borrow().clock_ms(self.node));
         let now = Reading::known(change.to, at, Source::Qemu);
-        let done = Done {
+        let done = ChangeResult {
             change,
             outcome,
             now,

@@ -8,8 +8,8 @@ use vm_autoscale::cluster::{AgentReport, Member, Note, Round, View, authorize, i
 use vm_autoscale::daemon::learn_from_cluster;
 use vm_autoscale::decide::{Learned, VmLearned};
 use vm_autoscale::model::{
-    Amount, Change, Done, Lever, Moment, NodeName, Outcome, Reading, Reason, Source, VmId, VmName,
-    VmPresence,
+    Amount, Change, ChangeResult, Lever, Moment, NodeName, Outcome, Reading, Reason, Source, VmId,
+    VmName, VmPresence,
 };
 use vm_autoscale::pve::VmConfig;
 
@@ -89,7 +89,7 @@ impl Pair {
             to,
             reason: Reason::NeedsMore { need: to },
         };
-        let done = Done {
+        let done = ChangeResult {
             change,
             outcome: Outcome::Applied,
             now: Reading::known(to, now, Source::Qemu),

@@ -28,7 +28,7 @@ fn a_program_killed_after_a_shrink_gets_its_memory_back_for_a_day() {
     history_says(&node, 200, "the kernel killed a process");
     // The container needs little again. The ten minutes after a shortage have long passed.
     node.load_ct(200, |load| load.memory_mib = Curve::Constant(600.0));
-    eventually("it rests for a day", || {
+    eventually("it keeps its memory for a day", || {
         let explained = node.agent(["explain", "200"]).stdout;
         code(&daemon, 200, "memory") == "memory_in_use" && explained.contains("for 24 h")
     });

@@ -23,7 +23,7 @@ use support::truth::{Truth, VmTruth};
 use support::{Node, Vm, eventually_within, pause};
 use vm_autoscale::act::{Executor, Report};
 use vm_autoscale::model::{
-    Amount, Change, Cores, Done, Lever, Mib, Outcome, OutcomeCause, Reason, VmName,
+    Amount, Change, ChangeResult, Cores, Lever, Mib, Outcome, OutcomeCause, Reason, VmName,
 };
 use vm_autoscale::paths::Layout;
 use vm_autoscale::pve::{CommandLimits, Qm};
@@ -181,7 +181,7 @@ struct Record {
     /// Each truth that the node wrote, in order.
     truths: Vec<Truth>,
     /// Each outcome, with the state before the change, and the state right after it with the time of its write.
-    done: Vec<(Done, VmTruth, (u64, VmTruth))>,
+    done: Vec<(ChangeResult, VmTruth, (u64, VmTruth))>,
 }
 
 /// Keeps every truth that the node writes until the run has ended.
@@ -234,7 +234,7 @@ fn worker(root: PathBuf, vm: u32, seed: u64, made: &AtomicUsize, record: &Mutex<
 
 /// The first truth that was read in whole after `done`: the second one that is written after it, since the node reads
 /// its files, and then writes the truth, once a step.
-fn after(root: &Path, vm: u32, done: &Done) -> (u64, VmTruth) {
+fn after(root: &Path, vm: u32, done: &ChangeResult) -> (u64, VmTruth) {
     let mut since = done.at.as_millis() as u64;
     let mut steps = 0;
     loop {

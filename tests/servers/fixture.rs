@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use vm_autoscale::model::{
-    Amount, Change, Cores, Done, Event, EventKind, Lever, Moment, Outcome, Reading, Reason, Source,
-    VmId, VmName, VmRef,
+    Amount, Change, ChangeResult, Cores, Event, EventKind, Lever, Moment, Outcome, Reading, Reason,
+    Source, VmId, VmName, VmRef,
 };
 use vm_autoscale::notify::{
     ChannelSettings, Http, Kind, Method, NodeContext, Secret, SecretSource, Settings, Webhook,
@@ -78,7 +78,7 @@ pub(crate) fn refused(id: u32, name: &str, why: &str) -> Event {
             need: Amount::Cpu(Cores::from_f64(3.6)),
         },
     };
-    let done = Done {
+    let done = ChangeResult {
         change,
         outcome: Outcome::Refused(why.to_owned().into()),
         now: Reading::known(Amount::Cpu(Cores::whole(1)), at, Source::Qemu),

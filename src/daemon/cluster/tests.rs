@@ -1,7 +1,7 @@
 use super::*;
 use crate::model::{
-    Amount, ByHand, Change, Done, Lever, Outcome, OwnerSettings, Reading, Reason, SizeOption,
-    SizeValue, VmName,
+    Amount, ByHand, Change, ChangeResult, Lever, Outcome, OwnerSettings, Reading, Reason,
+    SizeOption, SizeValue, VmName,
 };
 
 /// A change of `vm` that took effect.
@@ -14,7 +14,7 @@ fn note(vm: &str) -> Note {
         to: Amount::vcpus(4),
         reason: Reason::Fits,
     };
-    let done = Done {
+    let done = ChangeResult {
         change,
         outcome: Outcome::Applied,
         now: Reading::unknown("not read"),

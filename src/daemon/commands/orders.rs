@@ -11,7 +11,7 @@ use crate::daemon::manage::manage;
 use crate::daemon::prepare::prepare;
 use crate::daemon::{apply, pausing, release_orders};
 use crate::host::Threads;
-use crate::model::{Change, Command, Done, EventKind, VmId};
+use crate::model::{Change, ChangeResult, Command, EventKind, VmId};
 use crate::record::without_numbers;
 
 /// The threads that write the settings of the cluster.
@@ -203,7 +203,7 @@ impl Agent {
     }
 
     /// Adds the result of a change to the `apply` that the change belongs to, if any.
-    pub(in crate::daemon) fn applied(&mut self, done: Done) {
+    pub(in crate::daemon) fn applied(&mut self, done: ChangeResult) {
         let vm = done.change.vm;
         let Some(applying) = self.commands.applying.get_mut(&vm) else {
             return;

@@ -6,7 +6,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    Amount, Done, LearnedState, Lever, Moment, Outcome, Reason, Resource, Size, VmId, VmView,
+    Amount, ChangeResult, LearnedState, Lever, Moment, Outcome, Reason, Resource, Size, VmId,
+    VmView,
 };
 
 mod hand_hold;
@@ -157,7 +158,7 @@ impl Learned {
     }
 
     /// Stores the outcome of a change. Returns the end of the back-off if one starts now.
-    pub fn record_outcome(&mut self, done: &Done) -> Option<Moment> {
+    pub fn record_outcome(&mut self, done: &ChangeResult) -> Option<Moment> {
         let change = &done.change;
         if matches!(done.outcome, Outcome::Skipped(_)) {
             return None;

@@ -50,7 +50,7 @@ fn holds_last_a_day_from(start: Moment, advance: Duration) {
 #[test]
 fn one_growth_that_cannot_be_read_back_does_not_delay_the_next() {
     let (vm, mut learned) = (vm(101).id, Learned::default());
-    let done = Done {
+    let done = ChangeResult {
         change: Change {
             vm,
             name: VmName::default(),

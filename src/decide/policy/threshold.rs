@@ -115,7 +115,7 @@ impl Threshold {
     /// The usage at which the VM grows, the usage below which it shrinks, and the sizes for its highest usages.
     fn outlook(&self, observation: &Observation<'_>) -> Outlook {
         let (settings, resource) = (observation.settings, observation.resource);
-        let tolerance = settings.steady.tolerance.fraction();
+        let tolerance = settings.damping.tolerance.fraction();
         let at = |threshold: Percent, tolerated: f64| {
             Some(resource.amount(observation.allocation * (threshold.fraction() * tolerated)))
         };
@@ -126,7 +126,7 @@ impl Threshold {
         let (lower, upper) = self.usages.bounds(observation, None);
         Outlook {
             grows_at: at(settings.high, 1.0 + tolerance),
-            grows_after: settings.steady.up.max(measured),
+            grows_after: settings.damping.up.max(measured),
             shrinks_below: at(settings.low, 1.0 - tolerance),
             window: None,
             shrink: None,
@@ -163,8 +163,8 @@ impl Threshold {
     /// Stores the wanted size. Returns the smallest size of the window for growth and the largest size of the window
     /// for shrinking.
     fn take_in(&mut self, observation: &Observation<'_>, right: Size) -> (Size, Size) {
-        let (now, steady) = (observation.now, &observation.settings.steady);
-        let longest = steady.up.max(steady.down);
+        let (now, damping) = (observation.now, &observation.settings.damping);
+        let longest = damping.up.max(damping.down);
         let start = start_of_part(now, PART.max(longest / 30));
         // Parts with a time in the future come from a clock that was set back.
         self.parts
@@ -185,11 +185,11 @@ impl Threshold {
             parts.filter(move |part| now.since(part.start) <= span)
         };
         // A window without length contains only the present size.
-        let least = match steady.up {
+        let least = match damping.up {
             Duration::ZERO => right,
             up => within(up).fold(right, |least, part| least.min(part.least)),
         };
-        let most = match steady.down {
+        let most = match damping.down {
             Duration::ZERO => right,
             // After a start or a gap, the window is not filled yet.
             down if !self.usages.observed_for(now, down) => observation.max,
@@ -211,7 +211,7 @@ impl Threshold {
 
     /// The size of the VM at the start of the `rate` period, or the oldest known size.
     fn at_start_of_period(&mut self, observation: &Observation<'_>) -> Size {
-        let rate = observation.settings.steady.rate;
+        let rate = observation.settings.damping.rate;
         let (now, size) = (observation.now, observation.allocation);
         if rate.up.is_none() && rate.down.is_none() {
             self.held.clear();
@@ -234,7 +234,7 @@ impl Threshold {
 fn by_thresholds(observation: &Observation<'_>, usage: Size, share: f64) -> (Size, Reason) {
     let (high, low) = (observation.settings.high, observation.settings.low);
     let shown = Percent::from_fraction(share);
-    let tolerance = observation.settings.steady.tolerance.fraction();
+    let tolerance = observation.settings.damping.tolerance.fraction();
     let above = share > high.fraction() * (1.0 + tolerance);
     if above || observation.short {
         let reason = match observation.resource.amount(usage) {
@@ -288,7 +288,7 @@ fn without_first(samples: &[Sample], mut time: Duration) -> Vec<Sample> {
 
 /// Limits a growth to `right` by the rate. `before` is the size at the start of the period. One step is always allowed.
 fn at_most_up(observation: &Observation<'_>, before: Size, right: Size) -> Size {
-    let Some(share) = observation.settings.steady.rate.up else {
+    let Some(share) = observation.settings.damping.rate.up else {
         return right;
     };
     let largest_step = largest_step(observation.resource, before, share);
@@ -297,7 +297,7 @@ fn at_most_up(observation: &Observation<'_>, before: Size, right: Size) -> Size 
 
 /// Limits a shrink to `right` by the rate. `before` is the size at the start of the period. One step is always allowed.
 fn at_most_down(observation: &Observation<'_>, before: Size, right: Size) -> Size {
-    let Some(share) = observation.settings.steady.rate.down else {
+    let Some(share) = observation.settings.damping.rate.down else {
         return right;
     };
     let largest_step = largest_step(observation.resource, before, share);

@@ -149,7 +149,7 @@ fn three_failures_in_a_row_open_the_breaker_and_time_closes_it() {
         for change in plan.changes {
             let now = Reading::known(change.from, story.snapshot.at, Source::Qemu);
             let outcome = Outcome::Refused("the guest did not take it".to_owned().into());
-            let done = Done {
+            let done = ChangeResult {
                 change,
                 outcome,
                 now,
@@ -184,7 +184,7 @@ fn shrinks_that_failed_do_not_delay_the_growth_of_a_guest_that_is_short() {
             to: Amount::Memory(Mib::gib(4)),
             reason: Reason::Fits,
         };
-        story.learned.record_outcome(&Done {
+        story.learned.record_outcome(&ChangeResult {
             change,
             outcome: Outcome::Partial("the balloon stayed at 4.5 GiB".to_owned().into()),
             now: Reading::unknown("not read"),
@@ -231,7 +231,7 @@ fn changes_of_a_swinging_load(caps: Caps, hours: u32) -> Vec<u32> {
     let mut story = Story::with_vms([swings]);
     let own = story.settings.profiles.get_mut("default").unwrap();
     (own.changes, own.policy) = (caps, PolicyKind::Threshold);
-    own.cpu.rule.steady.down = Duration::ZERO;
+    own.cpu.rule.damping.down = Duration::ZERO;
     let mut changed = Vec::new();
     for minute in 0..hours * 60 {
         let load = if minute / 15 % 2 == 0 { 0.5 } else { 6.0 };

@@ -32,7 +32,7 @@ fn under_the_classic_rule(story: &mut Story, vm: u32) {
     story.vm(vm).tags = vec!["autoscale-classic".into()];
     let mut own = story.settings.profiles["default"].clone();
     own.policy = PolicyKind::Threshold;
-    own.memory.rule.steady.down = Duration::ZERO;
+    own.memory.rule.damping.down = Duration::ZERO;
     story.settings.profiles.insert("classic".into(), own);
 }
 

@@ -224,7 +224,7 @@ fn held_at_four(uses: f64) -> Story {
     let own = story.settings.profiles.get_mut("default").unwrap();
     own.hand_hold = Duration::from_secs(3600);
     own.policy = PolicyKind::Threshold;
-    own.cpu.rule.steady.down = Duration::ZERO;
+    own.cpu.rule.damping.down = Duration::ZERO;
     story
 }
 
@@ -307,7 +307,7 @@ fn a_balloon_that_was_given_to_pvestatd_is_left_alone_both_ways() {
 fn a_manual_increase_by_one_lever_is_not_undone_by_another_lever() {
     let mut story = held_at_four(2.0);
     let own = story.settings.profiles.get_mut("default").unwrap();
-    own.memory.rule.steady.down = Duration::ZERO;
+    own.memory.rule.damping.down = Duration::ZERO;
     story.vm(101).memory.need = memory_need(1000);
     // The admin added modules; the balloon could take the same memory back.
     story.by_hand(SizeOption::Memory, Some(8192), Some(16_384));

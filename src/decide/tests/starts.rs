@@ -97,7 +97,7 @@ fn a_container_that_needed_all_its_memory_keeps_it_over_a_restart_of_the_agent()
     let mut story = Story::with_vms([container]);
     let own = story.settings.profiles.get_mut("default").unwrap();
     own.policy = PolicyKind::Threshold;
-    own.memory.rule.steady.down = Duration::ZERO;
+    own.memory.rule.damping.down = Duration::ZERO;
     story.step();
     // The restarted agent has not measured any reclaim yet.
     story.vm(101).container = squeezed(None);

@@ -153,7 +153,7 @@ proptest! {
     ) {
         let mut story = story(PolicyKind::Adaptive);
         let own = story.settings.profiles.get_mut("default").unwrap();
-        own.cpu.rule.steady.down = Duration::from_secs(3600);
+        own.cpu.rule.damping.down = Duration::from_secs(3600);
         own.cpu.min = Some(Cores::milli(100));
         let half = loads.len() / 2;
         for (index, (cpu, memory)) in loads.iter().enumerate() {

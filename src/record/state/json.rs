@@ -3,7 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::ResourceState;
-use crate::model::{Amount, Done, KnownPeak, Lever, Moment, Outlook, Reading, Reason, Resource};
+use crate::model::{
+    Amount, ChangeResult, KnownPeak, Lever, Moment, Outlook, Reading, Reason, Resource,
+};
 
 /// The fields of a [`ResourceState`] in the state file.
 #[derive(Serialize, Deserialize)]
@@ -27,7 +29,7 @@ pub(super) struct ResourceJson {
     peaks: Vec<KnownPeak>,
     outcome: Option<String>,
     outcome_at: Option<Moment>,
-    last: Option<Done>,
+    last: Option<ChangeResult>,
     readings: Readings,
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use vm_autoscale::cluster::{AgentReport, Member, Note, Round, authorize, intend};
 use vm_autoscale::daemon::learn_from_cluster;
 use vm_autoscale::decide::{self, Learned, VmLearned};
-use vm_autoscale::model::{Amount, Change, Done, Outcome, Reading, Settings, Source};
+use vm_autoscale::model::{Amount, Change, ChangeResult, Outcome, Reading, Settings, Source};
 use vm_autoscale::observe::Readings;
 use vm_autoscale::pve::VmConfig;
 
@@ -356,7 +356,7 @@ fn learn(mind: &Mind, (from, to): (u32, u32), moved: bool, at: u8) -> Phase {
         false => Outcome::Skipped("refused".to_owned().into()),
     };
     let now = Reading::known(to, time(at), Source::Qemu);
-    let done = Done {
+    let done = ChangeResult {
         change,
         outcome,
         now,

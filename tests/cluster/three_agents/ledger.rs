@@ -66,7 +66,7 @@ fn after_a_migration_and_a_kill_the_ledgers_are_exact_to_a_second() {
     let histories = [0, 1].map(|node| follow(file(node), Arc::clone(&end)));
     stage.start_all();
     eventually("it grows", || stage.vcpus(0, VM) > 1);
-    eventually("and rests", || stage.rests(0, VM));
+    eventually("and leaves it alone then", || stage.has_settled(0, VM));
     stage.migrate(VM, 1);
     stage.set_load(1, VM, 4.0);
     eventually("its new node takes it over", || {

@@ -14,7 +14,7 @@ fn a_vm_that_migrates_is_taken_over_with_all_that_is_known_of_it() {
     for (node, vm) in [101, 102, 103].into_iter().enumerate() {
         eventually("each agent grows its VM", || stage.vcpus(node, vm) > 1);
     }
-    eventually("and leaves it alone then", || stage.rests(0, 101));
+    eventually("and leaves it alone then", || stage.has_settled(0, 101));
     eventually("all see the same", || stage.is_in_order());
     let before = stage.facts(101).unwrap();
     let by_pve1 = stage.sets(101).len();

@@ -17,7 +17,7 @@ use fuser::{
 };
 use nix::mount::{MntFlags, umount2};
 
-use super::pmxcfs::{Done, OneNode, Wanted};
+use super::pmxcfs::{ChangeResult, OneNode, Wanted};
 use super::served::{Served, now_ms};
 
 /// How long the kernel caches names and attributes (libfuse 2: entry_timeout, attr_timeout).
@@ -252,21 +252,21 @@ impl Filesystem for OneNode {
     }
 }
 
-fn entry(reply: ReplyEntry, found: Done<FileAttr>) {
+fn entry(reply: ReplyEntry, found: ChangeResult<FileAttr>) {
     match found {
         Ok(found) => reply.entry(&BELIEVED, &found, Generation(0)),
         Err(errno) => reply.error(errno),
     }
 }
 
-fn attributes(reply: ReplyAttr, found: Done<FileAttr>) {
+fn attributes(reply: ReplyAttr, found: ChangeResult<FileAttr>) {
     match found {
         Ok(found) => reply.attr(&BELIEVED, &found),
         Err(errno) => reply.error(errno),
     }
 }
 
-fn answer(reply: ReplyEmpty, done: Done<()>) {
+fn answer(reply: ReplyEmpty, done: ChangeResult<()>) {
     match done {
         Ok(()) => reply.ok(),
         Err(errno) => reply.error(errno),

@@ -31,7 +31,7 @@ pub(crate) struct OneNode {
 }
 
 /// The result of a request.
-pub(crate) type Done<T> = Result<T, Errno>;
+pub(crate) type ChangeResult<T> = Result<T, Errno>;
 
 impl From<Refusal> for Errno {
     fn from(refusal: Refusal) -> Self {
@@ -52,18 +52,18 @@ impl OneNode {
         self.served.enter(self.node, None)
     }
 
-    fn path(&self, state: &State, file: INodeNo) -> Done<String> {
+    fn path(&self, state: &State, file: INodeNo) -> ChangeResult<String> {
         let path = state.names[self.node].path(file.0);
         path.map(str::to_owned).ok_or(Errno::ENOENT)
     }
 
-    fn below(&self, state: &State, directory: INodeNo, name: &OsStr) -> Done<String> {
+    fn below(&self, state: &State, directory: INodeNo, name: &OsStr) -> ChangeResult<String> {
         let name = name.to_str().ok_or(Errno::EINVAL)?;
         let path = state.names[self.node].below(directory.0, name);
         path.ok_or(Errno::ENOENT)
     }
 
-    fn attributes(&self, state: &mut State, path: &str) -> Done<FileAttr> {
+    fn attributes(&self, state: &mut State, path: &str) -> ChangeResult<FileAttr> {
         let (kind, perm, size, mtime_s) = self.entry_at(state, path)?;
         // The write bits tell whether there is a quorum (pmxcfs.c: cfs_fuse_getattr).
         let writable = state.fs.is_quorate(self.node);
@@ -89,7 +89,7 @@ impl OneNode {
     }
 
     /// Kind, mode with a quorum, size and time of the entry at `path`.
-    fn entry_at(&self, state: &State, path: &str) -> Done<(FileType, u16, u64, u64)> {
+    fn entry_at(&self, state: &State, path: &str) -> ChangeResult<(FileType, u16, u64, u64)> {
         if path.is_empty() {
             return Ok((FileType::Directory, 0o755, 0, 0));
         }
@@ -116,7 +116,7 @@ impl OneNode {
 
     /// A file that a process of this node has open is not removed: libfuse 2 renames it first, and the old name is free
     /// on every node in between (lib/fuse.c: hide_node).
-    fn hide_if_open(&self, state: &mut State, path: &str) -> Done<bool> {
+    fn hide_if_open(&self, state: &mut State, path: &str) -> ChangeResult<bool> {
         if !state.names[self.node].is_open(path) {
             return Ok(false);
         }
@@ -130,7 +130,7 @@ impl OneNode {
         Ok(true)
     }
 
-    fn rename_now(&self, state: &mut State, from: &str, to: &str) -> Done<()> {
+    fn rename_now(&self, state: &mut State, from: &str, to: &str) -> ChangeResult<()> {
         let change = Change::Rename {
             from: from.to_owned(),
             to: to.to_owned(),
@@ -140,7 +140,7 @@ impl OneNode {
         Ok(())
     }
 
-    fn unlink_now(&self, state: &mut State, path: &str) -> Done<()> {
+    fn unlink_now(&self, state: &mut State, path: &str) -> ChangeResult<()> {
         let change = Change::Unlink {
             path: path.to_owned(),
         };
@@ -150,28 +150,33 @@ impl OneNode {
     }
 
     /// Attributes of `name` in a directory.
-    pub(crate) fn lookup(&self, directory: INodeNo, name: &OsStr) -> Done<FileAttr> {
+    pub(crate) fn lookup(&self, directory: INodeNo, name: &OsStr) -> ChangeResult<FileAttr> {
         let mut state = self.enter();
         let path = self.below(&state, directory, name)?;
         self.attributes(&mut state, &path)
     }
 
     /// Attributes of a file.
-    pub(crate) fn getattr(&self, file: INodeNo) -> Done<FileAttr> {
+    pub(crate) fn getattr(&self, file: INodeNo) -> ChangeResult<FileAttr> {
         let mut state = self.enter();
         let path = self.path(&state, file)?;
         self.attributes(&mut state, &path)
     }
 
     /// Where a link leads to.
-    pub(crate) fn link(&self, file: INodeNo) -> Done<String> {
+    pub(crate) fn link(&self, file: INodeNo) -> ChangeResult<String> {
         let state = self.enter();
         let path = self.path(&state, file)?;
         state.link(self.node, &path).ok_or(Errno::EINVAL)
     }
 
     /// A new directory, or a new file that is open.
-    pub(crate) fn make(&self, directory: INodeNo, name: &OsStr, kind: FileType) -> Done<FileAttr> {
+    pub(crate) fn make(
+        &self,
+        directory: INodeNo,
+        name: &OsStr,
+        kind: FileType,
+    ) -> ChangeResult<FileAttr> {
         let mut state = self.enter();
         let path = self.below(&state, directory, name)?;
         let change = match kind {
@@ -187,7 +192,7 @@ impl OneNode {
     }
 
     /// A file goes away.
-    pub(crate) fn remove(&self, directory: INodeNo, name: &OsStr) -> Done<()> {
+    pub(crate) fn remove(&self, directory: INodeNo, name: &OsStr) -> ChangeResult<()> {
         let mut state = self.enter();
         let path = self.below(&state, directory, name)?;
         match self.hide_if_open(&mut state, &path)? {
@@ -197,7 +202,7 @@ impl OneNode {
     }
 
     /// An empty directory goes away.
-    pub(crate) fn remove_dir(&self, directory: INodeNo, name: &OsStr) -> Done<()> {
+    pub(crate) fn remove_dir(&self, directory: INodeNo, name: &OsStr) -> ChangeResult<()> {
         let mut state = self.enter();
         let path = self.below(&state, directory, name)?;
         state.change(self.node, Change::RemoveDir { path: path.clone() })?;
@@ -206,7 +211,11 @@ impl OneNode {
     }
 
     /// A file or empty directory takes another place.
-    pub(crate) fn rename(&self, from: (INodeNo, &OsStr), to: (INodeNo, &OsStr)) -> Done<()> {
+    pub(crate) fn rename(
+        &self,
+        from: (INodeNo, &OsStr),
+        to: (INodeNo, &OsStr),
+    ) -> ChangeResult<()> {
         let mut state = self.enter();
         let from = self.below(&state, from.0, from.1)?;
         let to = self.below(&state, to.0, to.1)?;
@@ -215,7 +224,7 @@ impl OneNode {
     }
 
     /// A file is opened.
-    pub(crate) fn open(&self, file: INodeNo) -> Done<()> {
+    pub(crate) fn open(&self, file: INodeNo) -> ChangeResult<()> {
         let mut state = self.served.enter(self.node, Some(file.0));
         let path = self.path(&state, file)?;
         self.entry_at(&state, &path)?;
@@ -224,14 +233,14 @@ impl OneNode {
     }
 
     /// The whole content of a file.
-    pub(crate) fn read(&self, file: INodeNo) -> Done<Vec<u8>> {
+    pub(crate) fn read(&self, file: INodeNo) -> ChangeResult<Vec<u8>> {
         let state = self.enter();
         let path = self.path(&state, file)?;
         state.data(self.node, &path).ok_or(Errno::ENOENT)
     }
 
     /// A part of a file is written.
-    pub(crate) fn write(&self, file: INodeNo, offset: u64, data: Vec<u8>) -> Done<()> {
+    pub(crate) fn write(&self, file: INodeNo, offset: u64, data: Vec<u8>) -> ChangeResult<()> {
         let mut state = self.enter();
         let path = self.path(&state, file)?;
         let offset = usize::try_from(offset).map_err(|_| Errno::EFBIG)?;
@@ -251,7 +260,7 @@ impl OneNode {
     }
 
     /// Mode, owner, size or time of a file are set.
-    pub(crate) fn set(&self, file: INodeNo, wanted: &Wanted) -> Done<FileAttr> {
+    pub(crate) fn set(&self, file: INodeNo, wanted: &Wanted) -> ChangeResult<FileAttr> {
         let mut state = self.enter();
         let path = self.path(&state, file)?;
         let private = path.split('/').any(|part| part == "priv");
@@ -281,7 +290,7 @@ impl OneNode {
     }
 
     /// The entries of a directory: number, kind and name.
-    pub(crate) fn listing(&self, directory: INodeNo) -> Done<Vec<(u64, FileType, String)>> {
+    pub(crate) fn listing(&self, directory: INodeNo) -> ChangeResult<Vec<(u64, FileType, String)>> {
         let mut state = self.enter();
         let path = self.path(&state, directory)?;
         let mut names = state.fs.names(self.node, &path);

@@ -26,7 +26,7 @@ fn one_command_releases_the_vms_of_all_nodes_and_waits_for_an_agent_that_does_no
     stage.start_all();
     for (node, vm) in VMS.into_iter().enumerate() {
         eventually("each agent grows its VM", || stage.vcpus(node, vm) >= 3);
-        eventually("and leaves it alone then", || stage.rests(node, vm));
+        eventually("and leaves it alone then", || stage.has_settled(node, vm));
     }
     stage.stop_agent(2);
     let run = stage.node(0).agent(["release", "--all", "--cluster"]);
@@ -65,7 +65,7 @@ fn a_node_without_an_agent_gives_the_orders_only_offline() {
     stage.start_all();
     for (node, vm) in VMS.into_iter().enumerate() {
         eventually("each agent grows its VM", || stage.vcpus(node, vm) >= 3);
-        eventually("and leaves it alone then", || stage.rests(node, vm));
+        eventually("and leaves it alone then", || stage.has_settled(node, vm));
     }
     stage.stop_agent(0);
     let refused = stage.node(0).agent(["release", "--all", "--cluster"]);

@@ -194,7 +194,7 @@ impl Stage {
     }
 
     /// Whether `vm` has what it needs, by the agent of `node`, and was left alone for longer than a cool-down.
-    pub(crate) fn rests(&self, node: usize, vm: u32) -> bool {
+    pub(crate) fn has_settled(&self, node: usize, vm: u32) -> bool {
         let last = self.sets(vm).last().map_or(0, |set| set.at_ms);
         self.why(node, vm) == "the allocation fits the need"
             && now_ms() > last + COOLDOWN_MS + 1_000

@@ -52,7 +52,7 @@ fn work_through(row: &str, expected: &[String]) -> Vec<String> {
     let (program, args) = command.split_once(' ').unwrap();
     let cell = |(at, effect): (usize, &&str)| {
         let name = format!("{row}: {effect}");
-        // A new node, since a command that hangs and a lever that rests would outlast their cell.
+        // A new node, since a command that hangs and a lever in its back-off would outlast their cell.
         let struck = if program == "pct" { CONTAINER } else { VM };
         let node = stage_for(struck, args.rsplit(' ').next().unwrap());
         calm(&node);

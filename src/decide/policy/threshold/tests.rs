@@ -1,7 +1,7 @@
 //! Tests of the policy `threshold`.
 
 use super::*;
-use crate::model::{GuestKind, Rate, ResourceSettings, Steady};
+use crate::model::{Damping, GuestKind, Rate, ResourceSettings};
 
 const RULE: ResourceSettings =
     ResourceSettings::new(Percent::whole(25), Percent::whole(80), Percent::whole(20));
@@ -92,7 +92,7 @@ fn the_further_past_the_threshold_the_larger_the_step() {
 fn a_burst_of_a_second_is_no_reason_to_grow() {
     let mut policy = Threshold::default();
     let mut rule = RULE;
-    rule.steady.down = Duration::ZERO;
+    rule.damping.down = Duration::ZERO;
     for (second, usage, wanted) in [(1, 2.0, 4.0), (2, 2.0, 4.0), (3, 4.0, 4.0), (4, 2.0, 4.0)] {
         assert_eq!(one_look(&mut policy, &rule, second, 1, usage, 4.0), wanted);
     }
@@ -232,13 +232,13 @@ fn the_policy_wants_no_size_beyond_the_limits() {
     });
 }
 
-fn steady(tolerance: u32, up: u64, down: u64) -> ResourceSettings {
+fn damping(tolerance: u32, up: u64, down: u64) -> ResourceSettings {
     ResourceSettings {
-        steady: Steady {
+        damping: Damping {
             tolerance: Percent::whole(tolerance),
             up: Duration::from_secs(up),
             down: Duration::from_secs(down),
-            ..RULE.steady
+            ..RULE.damping
         },
         ..RULE
     }
@@ -246,8 +246,8 @@ fn steady(tolerance: u32, up: u64, down: u64) -> ResourceSettings {
 
 /// Settings without stabilization windows and with a rate of `up` and `down` percent a minute.
 fn paced(up: Option<u32>, down: Option<u32>) -> ResourceSettings {
-    let mut settings = steady(0, 0, 0);
-    settings.steady.rate = Rate {
+    let mut settings = damping(0, 0, 0);
+    settings.damping.rate = Rate {
         up: up.map(Percent::whole),
         down: down.map(Percent::whole),
         period: Duration::from_secs(60),
@@ -285,7 +285,7 @@ fn the_smallest_rate_is_a_step_a_period() {
 #[test]
 fn the_list_of_sizes_within_a_period_stays_bounded_however_many_changes_occur() {
     let (mut settings, mut policy) = (paced(Some(100), None), Threshold::default());
-    settings.steady.rate.period = Duration::from_secs(1800);
+    settings.damping.rate.period = Duration::from_secs(1800);
     for second in 0..1800 {
         let has = (1 + second % 16) as f64;
         ask_with(&mut policy, &settings, second, 0.5 * has, has);
@@ -304,7 +304,7 @@ fn usage_within_the_tolerance_of_a_threshold_moves_nothing() {
         (1.7, 9.0),
     ] {
         let mut policy = Threshold::default();
-        let wants = ask_with(&mut policy, &steady(10, 0, 0), 5, usage, 10.0);
+        let wants = ask_with(&mut policy, &damping(10, 0, 0), 5, usage, 10.0);
         assert_eq!(wants, expected, "{usage} of 10 cores");
     }
 }
@@ -320,7 +320,7 @@ fn a_growth_waits_until_more_was_right_for_its_whole_window() {
         (80, 2.0, 4.0),
         (90, 3.3, 4.0),
     ];
-    let (settings, mut policy) = (steady(0, 60, 300), Threshold::default());
+    let (settings, mut policy) = (damping(0, 60, 300), Threshold::default());
     for (second, usage, expected) in table {
         let wants = ask_with(&mut policy, &settings, second, usage, 4.0);
         assert_eq!(wants, expected, "at {second} s");
@@ -329,7 +329,7 @@ fn a_growth_waits_until_more_was_right_for_its_whole_window() {
 
 #[test]
 fn without_windows_both_ways_are_taken_at_once() {
-    let (settings, mut policy) = (steady(0, 0, 0), Threshold::default());
+    let (settings, mut policy) = (damping(0, 0, 0), Threshold::default());
     for (second, usage, expected) in [(0, 3.3, 5.0), (5, 0.7, 3.0), (10, 3.3, 5.0)] {
         let wants = ask_with(&mut policy, &settings, second, usage, 4.0);
         assert_eq!(wants, expected, "at {second} s");
@@ -376,7 +376,7 @@ fn after_each_change_the_head_room_is_free() {
     ] {
         let [headroom, high, low] = [headroom, high, low].map(Percent::whole);
         let mut rule = ResourceSettings::new(headroom, high, low);
-        rule.steady.down = Duration::ZERO;
+        rule.damping.down = Duration::ZERO;
         let wants = ask_with(&mut Threshold::default(), &rule, 5, usage, 4.0);
         assert_eq!(wants, expected, "{usage} used, {headroom} free");
     }
