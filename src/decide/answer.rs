@@ -114,7 +114,7 @@ impl Evaluation<'_> {
             more_can_wait: usage.more_can_wait,
             throttled: usage.throttled,
             spike: usage.spike.map(Size::from),
-            counts_kills: vm.memory.killed.is_some(),
+            killed: usage.killed,
             min: range.bottom,
             max: range.top,
             grain: lever.finest_step(),

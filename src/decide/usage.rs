@@ -25,6 +25,8 @@ pub(super) struct Usage {
     pub(super) throttled: Option<Percent>,
     /// See [`super::policy::Observation::spike`].
     pub(super) spike: Option<Mib>,
+    /// See [`super::policy::Observation::killed`].
+    pub(super) killed: Option<bool>,
     /// The least memory for the guest, whatever the policy wants. Zero for CPU.
     pub(super) least: Mib,
     /// The memory that the guest reports to need, if the node cannot confirm it.
@@ -50,6 +52,7 @@ pub(super) fn measure(
                 more_can_wait: usage.more_can_wait,
                 throttled: usage.throttled,
                 spike: None,
+                killed: None,
                 least: Mib::ZERO,
                 claim: None,
             })
@@ -69,14 +72,16 @@ pub(super) fn measure(
                 span: Duration::ZERO,
                 value: believed.into(),
             };
+            let short = gates::is_short(&need) && believed == claim && has_used_all(vm, most);
             Ok(Usage {
                 samples: vec![sample],
                 read: read(&vm.memory.need, now),
-                short: gates::is_short(&need) && believed == claim && has_used_all(vm, most),
+                short,
                 waiting: None,
                 more_can_wait: false,
                 throttled: None,
                 spike: vm.memory.spike,
+                killed: vm.memory.killed.map(|_| short && need.out_of_memory),
                 least: believed + gates::least_free(vm.kind(), believed),
                 claim: (believed < claim).then_some(claim),
             })

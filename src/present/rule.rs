@@ -14,7 +14,7 @@ pub fn adaptive_rule(resource: Resource, window: Duration) -> String {
         ),
         Resource::Memory => (
             "With little free memory the VM grows at once",
-            "half a GiB-hour, but not within three hours after a growth",
+            "half a GiB-hour, by at least the reserve and at least three hours after a growth",
         ),
     };
     format!(

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Amount, Reason, Size};
+use crate::model::{Amount, Cores, Reason, Size};
 
 use super::window::{Demand, PeakWindow, Rule};
 use super::{FULL, Observation, Want, mean, with_headroom, within};
@@ -31,6 +31,8 @@ const WINDOW: Duration = Duration::from_secs(30 * 60);
 /// The unused CPU that is worth a change, in core-seconds. A change costs about a second of the node's CPU, a replicated
 /// write and, if a vCPU is removed, a halt of the guest.
 const WASTE_LIMIT: f64 = 3600.0;
+/// The smallest step of a CPU lever.
+const LEAST: Cores = Cores::milli(100);
 
 /// The state of the rule for one VM.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -47,6 +49,7 @@ impl CpuRule {
         let rule = Rule {
             window: WINDOW,
             waste_limit: WASTE_LIMIT,
+            least: LEAST.into(),
             after_growth: Duration::ZERO,
         };
         let (most, full) = self.measure(observation);

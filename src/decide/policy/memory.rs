@@ -46,9 +46,9 @@ pub(super) struct MemoryRule {
     window: PeakWindow,
     /// The need and the allocation at the previous tick.
     before: Option<(Size, Size)>,
-    /// The last kill at the present allocation.
+    /// The time of the last kill and the size that the guest should have after it, until the guest has this size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    kill: Option<Moment>,
+    kill: Option<(Moment, Size)>,
     rise: Option<Rise>,
 }
 
@@ -65,40 +65,41 @@ struct Rise {
 impl MemoryRule {
     /// Adds the measurements and returns the wanted size.
     pub(super) fn want(&mut self, observation: &Observation<'_>) -> Want {
+        let allocation = observation.allocation;
+        let last = observation.usage.last().map(|sample| sample.value);
+        let need = within(last.unwrap_or_default(), observation.max);
+        let free = |need: Size| Size::from(least_free(observation.kind, Mib::from_f64(need.0)));
         let rule = Rule {
             window: WINDOW,
             waste_limit: WASTE_LIMIT,
+            // After a smaller shrink, a slow rise would undo it in many small steps.
+            least: free(need),
             after_growth: WINDOW,
         };
-        let allocation = observation.allocation;
-        let need = within(
-            observation
-                .usage
-                .last()
-                .map_or(Size::ZERO, |sample| sample.value),
-            observation.max,
-        );
-        let killed = self.program_killed(observation, need);
+        let dropped = self.dropped_from_full(observation, need);
+        let killed = observation.killed.unwrap_or(dropped);
+        let after_kill = self.size_after_kill(observation, killed);
+
         // The real need is unknown in these cases: it was more than the allocation.
         let is_full = observation.short || killed || need >= allocation * FULL;
         let known = if is_full { need.max(allocation) } else { need };
         let known = within(known, observation.max);
         let since = self.window.take_in(observation, known);
-        let free = |need: Size| Size::from(least_free(observation.kind, Mib::from_f64(need.0)));
         let least = if is_full {
             (need + free(need)).max(known * DISTRESS)
         } else {
             need + free(need)
         };
+        let least = least.max(after_kill.unwrap_or_default());
         let grow = (least > allocation).then(|| {
             let peak = self.window.peak(observation.now, self.window.length(&rule));
             let ahead = self.ahead(observation.now, need, allocation);
             let amount = with_headroom(observation, need.max(peak)).max(least + ahead);
             let need = observation.resource.amount(need);
-            let reason = match (killed, observation.short) {
-                (true, _) => Reason::ProgramKilled { need },
-                (false, true) => Reason::ShortOfMemory { need },
-                (false, false) => Reason::NeedsMore { need },
+            let reason = match after_kill {
+                Some(_) if observation.killed.is_none() => Reason::ProgramKilled { need },
+                None if !observation.short => Reason::NeedsMore { need },
+                _ => Reason::ShortOfMemory { need },
             };
             (amount, reason)
         });
@@ -115,28 +116,30 @@ impl MemoryRule {
         self.window.want(observation, &rule, since, now)
     }
 
-    /// Whether usage has recently dropped to `need` in the way that follows when the guest's kernel kills a program because
-    /// of a memory shortage. A spike counts as the usage before.
-    fn program_killed(&mut self, observation: &Observation<'_>, need: Size) -> bool {
-        let (now, allocation) = (observation.now, observation.allocation);
+    /// Whether usage dropped to `need` as it does when the guest's kernel kills a program because of a memory shortage. A
+    /// spike counts as the usage before.
+    fn dropped_from_full(&mut self, observation: &Observation<'_>, need: Size) -> bool {
+        let allocation = observation.allocation;
         let before = self.before.replace((need, allocation));
-        let Some((before, _)) = before.filter(|(_, held)| *held == allocation) else {
-            self.kill = None;
-            return false;
-        };
-        // A large guest can have gibibytes free at nine tenths of its memory.
-        let reserve = Size::from(memory_margin(Mib::from_f64(before.0)));
-        let tight = Some(before).filter(|before| allocation - *before <= reserve * 2.0);
-        let peak = tight
-            .unwrap_or_default()
-            .max(observation.spike.unwrap_or_default().min(allocation));
-        let dropped = peak >= allocation * NEARLY_FULL && need <= peak - allocation * KILLED;
-        if dropped && !observation.counts_kills {
-            self.kill = Some(now);
+        before.is_some_and(|(before, held)| {
+            // A large guest can have gibibytes free at nine tenths of its memory.
+            let reserve = Size::from(memory_margin(Mib::from_f64(before.0)));
+            let tight = Some(before).filter(|before| held - *before <= reserve * 2.0);
+            let spike = observation.spike.unwrap_or_default().min(held);
+            let peak = tight.unwrap_or_default().max(spike);
+            held == allocation && peak >= held * NEARLY_FULL && need <= peak - held * KILLED
+        })
+    }
+
+    /// The size for the guest after a kill, until the guest has it or [`KILL_WAITS`] is over.
+    fn size_after_kill(&mut self, observation: &Observation<'_>, killed: bool) -> Option<Size> {
+        let (now, allocation) = (observation.now, observation.allocation);
+        if killed {
+            self.kill = Some((now, allocation * DISTRESS));
         }
-        self.kill
-            .take_if(|at| *at > now || now.since(*at) > KILL_WAITS);
-        self.kill.is_some()
+        let is_recent = |at: Moment| at <= now && now.since(at) <= KILL_WAITS;
+        self.kill = (self.kill).filter(|(at, size)| is_recent(*at) && allocation < *size * FULL);
+        self.kill.map(|(_, size)| size)
     }
 
     /// The reserve beyond the least size. For consecutive growths it is 0, 1, 3, 7 … times the margin.

@@ -67,8 +67,8 @@ pub struct Observation<'a> {
     pub throttled: Option<Percent>,
     /// Memory that the guest has just used and freed again, too briefly for a sample. `None` for CPU.
     pub spike: Option<Size>,
-    /// Whether the guest reports its killed programs, as a shortage.
-    pub counts_kills: bool,
+    /// Whether the guest has just reported a killed program. `None` if the guest does not count its kills, and for CPU.
+    pub killed: Option<bool>,
     /// The lower limit for the wanted size.
     pub min: Size,
     /// The upper limit for the wanted size.

@@ -117,7 +117,7 @@ mod tests {
             more_can_wait: false,
             throttled: None,
             spike: None,
-            counts_kills: false,
+            killed: None,
             overhead: Size::ZERO,
             min: Size(1.0),
             max: Size(16.0),

@@ -32,7 +32,7 @@ struct Vm {
     limits: (f64, f64, f64),
     waiting: Option<f64>,
     more_can_wait: bool,
-    counts_kills: bool,
+    killed: Option<bool>,
     overhead: f64,
     settings: ResourceSettings,
 }
@@ -53,7 +53,7 @@ impl Vm {
             limits,
             waiting: None,
             more_can_wait: false,
-            counts_kills: false,
+            killed: None,
             overhead: 0.0,
             settings: RULE,
         }
@@ -88,7 +88,7 @@ impl Vm {
             more_can_wait: self.more_can_wait,
             throttled: None,
             spike: None,
-            counts_kills: self.counts_kills,
+            killed: self.killed,
             overhead: Size(self.overhead),
             min: Size(min),
             max: Size(max),

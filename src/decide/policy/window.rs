@@ -17,8 +17,6 @@ const PER_REGRET: Duration = Duration::from_secs(3600);
 /// A peak is merged into the one before if the difference is less than this factor. This limits the stored peaks to
 /// about 140 for needs between 1 and 1000.
 const MERGED: f64 = 1.05;
-/// The smallest step of any lever: a tenth of a core.
-const LEAST_STEP: Size = Size(0.1);
 
 /// The constants of the rule for one resource.
 #[derive(Debug, Clone, Copy)]
@@ -27,6 +25,8 @@ pub(super) struct Rule {
     pub(super) window: Duration,
     /// The cost of unused allocation at which the VM shrinks, in core-seconds or MiB-seconds.
     pub(super) waste_limit: f64,
+    /// The smallest excess that leads to a shrink; at least one step of the lever.
+    pub(super) least: Size,
     /// The time after a growth in which the VM does not shrink.
     pub(super) after_growth: Duration,
 }
@@ -222,7 +222,7 @@ impl PeakWindow {
         since: Duration,
         enough: Size,
     ) -> Size {
-        let excess = excess(observation, enough);
+        let excess = excess(observation, rule, enough);
         if excess == Size::ZERO {
             self.waste = 0.0;
             return self.allocation;
@@ -250,7 +250,7 @@ impl PeakWindow {
     fn next_shrink(&self, observation: &Observation<'_>, rule: &Rule) -> Option<NextShrink> {
         let (now, length) = (observation.now, self.length(rule));
         let is_over = |at: Moment| now.since(at) > length;
-        let excess = |peak| excess(observation, enough(observation, peak));
+        let excess = |peak| excess(observation, rule, enough(observation, peak));
         // The peaks fall: those that need the whole allocation come first.
         let holding = self
             .peaks
@@ -316,11 +316,11 @@ fn enough(observation: &Observation<'_>, peak: Size) -> Size {
     size(observation, with_headroom(observation, peak))
 }
 
-/// The allocation that a shrink to `enough` would free; zero if this is less than a step of the lever.
-fn excess(observation: &Observation<'_>, enough: Size) -> Size {
+/// The allocation that a shrink to `enough` would free; zero if this is too little for a shrink.
+fn excess(observation: &Observation<'_>, rule: &Rule, enough: Size) -> Size {
     let excess = observation.allocation - observation.overhead - enough;
     // The factor tolerates rounding errors.
-    if excess >= observation.grain.max(LEAST_STEP) * 0.999 {
+    if excess >= rule.least.max(observation.grain) * 0.999 {
         excess
     } else {
         Size::ZERO

@@ -194,28 +194,48 @@ fn a_guest_whose_use_drops_from_nearly_all_it_has_gets_half_as_much_again() {
 
 #[test]
 fn the_growth_after_a_kill_waits_ten_minutes_for_an_obstacle() {
-    let mut vm = calm_vm(Resource::Memory, 2000.0);
-    let held = vm.allocation;
-    vm.tell(0.95 * held, false);
-    let wants = (0..900).filter(|_| vm.tell(0.5 * held, false).amount.0 > held);
-    assert_eq!(wants.count(), 601, "one tick a second");
+    for counts in [false, true] {
+        let mut vm = calm_vm(Resource::Memory, 2000.0);
+        let held = vm.allocation;
+        vm.tell(0.95 * held, false);
+        vm.killed = counts.then_some(true);
+        vm.tell(0.5 * held, counts);
+        vm.killed = counts.then_some(false);
+        let wants = (0..900).filter(|_| vm.tell(0.5 * held, false).amount.0 >= 1.5 * held);
+        assert_eq!(wants.count(), 600, "one tick a second");
+    }
+}
+
+#[test]
+fn a_guest_that_got_a_part_of_its_growth_after_a_kill_gets_the_rest_and_no_more() {
+    let mut vm = Vm::new(PolicyKind::Adaptive, Resource::Memory);
+    vm.allocation = 8192.0;
+    vm.tell(8000.0, false);
+    assert_eq!(vm.tell(2000.0, false).amount.0, 12_288.0);
+    vm.allocation += 256.0;
+    let rest = sizes(&mut vm, 900, |_| 2000.0);
+    assert_eq!(rest, [(0, 8448.0), (1, 12_288.0 + 512.0)], "with a reserve");
 }
 
 #[test]
 fn a_drop_is_no_kill_if_the_guest_counts_its_kills_or_had_much_free_memory() {
-    for (counts_kills, before) in [(true, 15_500.0), (false, 14_700.0)] {
+    for (killed, before) in [(Some(false), 15_400.0), (None, 14_700.0)] {
         let mut vm = Vm::new(PolicyKind::Adaptive, Resource::Memory);
-        (vm.counts_kills, vm.allocation) = (counts_kills, 16_000.0);
+        (vm.killed, vm.allocation) = (killed, 16_000.0);
         vm.tell(before, false);
         assert_eq!(vm.tell(8000.0, false).reason, Reason::Fits, "{before}");
     }
 }
 
 #[test]
-fn a_small_excess_of_memory_is_returned_when_it_has_cost_enough() {
-    let mut vm = calm_vm(Resource::Memory, 1000.0);
-    let down = sizes(&mut vm, 6 * 3600, |_| 560.0);
-    assert_eq!((down[0].1, vm.allocation), (1536.0, 1088.0));
+fn an_excess_below_the_reserve_stays() {
+    for (kind, size) in [(GuestKind::Qemu, 1536.0), (GuestKind::Lxc, 1088.0)] {
+        let mut vm = calm_vm(Resource::Memory, 1000.0);
+        vm.kind = kind;
+        sizes(&mut vm, 6 * 3600, |_| 560.0);
+        assert_eq!(vm.allocation, size, "{kind}");
+    }
+    explain_states(Resource::Memory, "by at least the reserve");
 }
 
 #[test]
