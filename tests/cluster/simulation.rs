@@ -257,4 +257,6 @@ fn no_two_agents_change_a_vm_within_its_cool_down_whatever_happens() {
     if let Err(why) = result {
         panic!("{why}");
     }
+    let total = total.into_inner();
+    assert!(total.changes > 0 && total.moves > 0, "{total:?}");
 }

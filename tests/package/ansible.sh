@@ -73,4 +73,4 @@ YAML
   "$program" --root "$node" explain 101 | says 'limits +1 core to 3 cores'
 }
 
-tell_stories
+run_stories

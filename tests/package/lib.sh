@@ -1,6 +1,6 @@
 # Shared by the scripts in this directory: fresh Debian roots, a booted systemd in them, and the runner of stories.
 #
-# A story is a function whose name begins with "it_" and reads as a sentence about the package. `tell_stories` runs each
+# A story is a function whose name begins with "it_" and reads as a sentence about the package. `run_stories` runs each
 # in a fresh root; a story fails when one of its commands does, and is skipped when it calls `skip`.
 #
 # Needs root, and what tests/package/run puts into place: $DEB, $OLD_DEB, $PVE_SIM, $ROOTS, $SUITE.
@@ -151,8 +151,8 @@ skip() {
   exit 77
 }
 
-tell_stories() {
-  local passed=0 failed=0 story code
+run_stories() {
+  local passed=0 failed=0 skipped=0 story code
   trap 'close_root; rm -rf "$work"' EXIT
   for story in $(sed -n 's/^\(it_[a-z0-9_]*\)() {$/\1/p' "$0"); do
     fresh_root
@@ -165,6 +165,7 @@ tell_stories() {
       passed=$((passed + 1))
       echo "ok    $SUITE: ${story//_/ }"
     elif [ $code = 77 ]; then
+      skipped=$((skipped + 1))
       echo "skip  $SUITE: ${story//_/ }: $(tail -n 1 "$work/story.log")"
     else
       failed=$((failed + 1))
@@ -172,5 +173,5 @@ tell_stories() {
       sed 's/^/      /' "$work/story.log"
     fi
   done
-  echo "$passed $failed" >>"$RESULTS"
+  echo "$passed $failed $skipped" >>"$RESULTS"
 }

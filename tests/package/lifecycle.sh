@@ -190,4 +190,4 @@ it_has_manual_pages_that_format_without_complaint() {
   done
 }
 
-tell_stories
+run_stories

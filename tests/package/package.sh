@@ -60,4 +60,4 @@ it_is_the_same_to_the_byte_when_it_is_built_again_elsewhere() {
   cmp "$DEB" "$work/again/"*.deb
 }
 
-tell_stories
+run_stories

@@ -129,4 +129,4 @@ it_never_exchanges_a_published_version() {
   says 'is published with other content' <"$work/out"
 }
 
-tell_stories
+run_stories

@@ -370,4 +370,4 @@ SH
   same "$(cat "$work/probe")" "all done"
 }
 
-tell_stories
+run_stories

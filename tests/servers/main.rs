@@ -1,7 +1,7 @@
 //! Notifications against real servers, as real processes on the loopback interface: Python's http.server and aiosmtpd.
 //!
 //! Tests that need Debian's `python3-aiosmtpd` or `openssl` are ignored unless asked for
-//! (`cargo test --test servers -- --include-ignored`), and fail without. TLS needs the cargo feature `tls`.
+//! (`cargo test --features tls --test servers -- --include-ignored`), and fail without.
 
 #![allow(clippy::unwrap_used, reason = "a test ends where it fails")]
 
@@ -14,6 +14,14 @@ mod servers;
 mod smtp;
 #[cfg(feature = "tls")]
 mod trust;
+#[cfg(not(feature = "tls"))]
+mod trust {
+    #[test]
+    #[ignore = "needs --features tls"]
+    fn needs_tls() {
+        panic!("these tests need --features tls");
+    }
+}
 mod webhook;
 
 use std::path::Path;

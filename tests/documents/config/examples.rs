@@ -60,7 +60,7 @@ fn collect(path: &str, value: &serde_yaml::Value, keys: &mut Vec<String>) {
 }
 
 #[test]
-#[cfg(feature = "tls")]
+#[cfg_attr(not(feature = "tls"), ignore = "needs --features tls")]
 fn the_annotated_notify_section_loads_and_shows_the_built_in_values() {
     let loaded = config::load::<notify::Settings>(Path::new("examples/notify.yaml")).unwrap();
     assert_eq!(loaded.warnings, []);

@@ -107,7 +107,7 @@ fn each_old_file_gives_its_precise_new_file_and_report() {
 }
 
 #[test]
-#[cfg(feature = "tls")]
+#[cfg_attr(not(feature = "tls"), ignore = "needs --features tls")]
 fn each_old_file_whose_channels_need_tls_gives_its_precise_new_file_and_report() {
     compare(old_files(&format!("{FOLDER}/tls")));
 }
