@@ -276,7 +276,7 @@ impl Agent {
                 within(&self.tick_runtime, self.observer.sample()).await;
             }
             let (mut snapshot, mut plan) = self.decide().await;
-            if self.programs.are_asked() {
+            if self.programs.any_in_use() {
                 // The next decision uses the answers of the programs. The first answer can take as long as the start of
                 // a program.
                 for _ in 0..ANSWERS_WITHIN {

@@ -18,9 +18,9 @@ use crate::present::detail;
 
 /// The interval of the checks of the cluster's file. /etc/pve does not announce changes by other nodes (pve-cluster:
 /// pmxcfs.c sends no notifications).
-const LOOK_EVERY: Duration = Duration::from_secs(30);
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The time limit for the first check, at the start.
-const FIRST_LOOK: Duration = Duration::from_secs(2);
+const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time for which a later check may delay the daemon. The result of a slower check is used the next time.
 const GLANCE: Duration = Duration::from_millis(20);
 
@@ -56,10 +56,15 @@ impl Configuration {
     /// The node's own file cannot be used.
     pub(super) async fn open(layout: &Layout, keeps: bool) -> Result<Self, DaemonError> {
         let mut watcher = BlockingWorker::new(Mounted::new(layout.clone()));
-        let known = match watcher.read(FIRST_LOOK, read_cluster_settings).await {
+        let known = match watcher
+            .read(FIRST_CHECK_TIMEOUT, read_cluster_settings)
+            .await
+        {
             Some(Ok(text)) => SharedSettings::Text(text),
             Some(Err(why)) => SharedSettings::Unread(why.to_string()),
-            None => SharedSettings::Unread(format!("no answer for {} s", FIRST_LOOK.as_secs())),
+            None => {
+                SharedSettings::Unread(format!("no answer for {} s", FIRST_CHECK_TIMEOUT.as_secs()))
+            }
         };
         let shared = known.clone();
         let read = move |layout: &Layout| cluster::active_settings(layout, &shared);
@@ -84,7 +89,7 @@ impl Configuration {
 
     /// Whether the cluster's file differs from the last version that was read. Waits at most [`GLANCE`].
     pub(super) async fn has_changed(&mut self) -> bool {
-        if self.watcher.is_idle() && self.looked.elapsed() < LOOK_EVERY {
+        if self.watcher.is_idle() && self.looked.elapsed() < CHECK_INTERVAL {
             return false;
         }
         let Some(seen) = self.watcher.read(GLANCE, read_cluster_settings).await else {

@@ -62,7 +62,7 @@ impl Programs {
     }
 
     /// Whether any program is in use.
-    pub(super) fn are_asked(&self) -> bool {
+    pub(super) fn any_in_use(&self) -> bool {
         !self.workers.is_empty()
     }
 

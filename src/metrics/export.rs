@@ -70,7 +70,7 @@ impl Exporter {
 
         // The task owns the counts while it runs, and returns them with its failures.
         self.began = Some(Instant::now());
-        let is_left = std::mem::replace(&mut self.has_file, settings.textfile);
+        let had_file = std::mem::replace(&mut self.has_file, settings.textfile);
         let (layout, settings) = (self.layout.clone(), settings.clone());
         let mut counts = std::mem::take(&mut self.counts);
         self.turn = Some(tokio::spawn(async move {
@@ -92,7 +92,7 @@ impl Exporter {
                 let (returned, failure) = written.await.unwrap_or_default();
                 counts = returned;
                 failures.extend(failure);
-            } else if is_left {
+            } else if had_file {
                 // Otherwise node_exporter would show the old values forever.
                 let path = layout.metrics_file();
                 let _ = tokio::task::spawn_blocking(move || fs::remove_file(path)).await;

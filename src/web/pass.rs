@@ -36,7 +36,7 @@ const PACKED_FROM: u64 = 1 << 10;
 const PACKED_TO: u64 = 16 << 20;
 /// The headers that the agent reads. Others are not forwarded, in particular an `X-Forwarded-For` that the sender
 /// forged.
-const ASKED: [&str; 13] = [
+const FORWARDED_HEADERS: [&str; 13] = [
     "host",
     "cookie",
     "authorization",
@@ -163,7 +163,7 @@ async fn request_for_agent(
     let mut asked = Request::new(Full::new(body.to_bytes()));
     *asked.method_mut() = head.method;
     *asked.uri_mut() = head.uri;
-    for name in ASKED.map(HeaderName::from_static) {
+    for name in FORWARDED_HEADERS.map(HeaderName::from_static) {
         for value in head.headers.get_all(&name) {
             asked.headers_mut().append(&name, value.clone());
         }

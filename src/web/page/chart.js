@@ -2,7 +2,7 @@
 
 import {html, useEffect, useLayoutEffect, useMemo, useRef, useState} from './preact.js';
 import {now} from './live.js';
-import {amount, bare, clock, look, range, sentence, size} from './show.js';
+import {amount, bare, clock, eventMarker, range, sentence, size} from './show.js';
 
 /** The largest distance between the pointer and the events that it shows, and between events with one mark, in pixels. */
 const NEAR = 10;
@@ -134,7 +134,7 @@ function draw(box, {times, series, bounds: {min, max}, events, onZoom, setTip}) 
   const limit = {paths: steps, stroke: ink, width: 1, dash: [4, 4], points: {show: false}};
   const tones = {};
   const marks = events.map((event) => {
-    const {kind, sign} = look(event);
+    const {kind, sign} = eventMarker(event);
     tones[kind] ??= colour(['person', 'info'].includes(kind) ? 'soft' : kind);
     return {event, at: Date.parse(event.at) / 1000, sign, tone: tones[kind], rank: RANKS.indexOf(kind)};
   });

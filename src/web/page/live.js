@@ -21,7 +21,7 @@ const SESSION = 20000;
  * hours.
  */
 const RENEW = 3600000;
-const LOOK = 600000;
+const RENEW_CHECK = 600000;
 /**
  * The statuses of a server or an agent that is unavailable or busy, so that a retry can succeed. 0 means no response.
  */
@@ -125,9 +125,9 @@ export function useNow(of = (time) => time, on) {
 function useIsVisible() {
   const [isVisible, setVisible] = useState(!document.hidden);
   useEffect(() => {
-    const look = () => setVisible(!document.hidden);
-    document.addEventListener('visibilitychange', look);
-    return () => document.removeEventListener('visibilitychange', look);
+    const update = () => setVisible(!document.hidden);
+    document.addEventListener('visibilitychange', update);
+    return () => document.removeEventListener('visibilitychange', update);
   }, []);
   return isVisible;
 }
@@ -148,7 +148,7 @@ export function useSession() {
   const isVisible = useIsVisible();
   // The cookie of the last check, and the time at which to check the same cookie again.
   const last = useRef({again: 0}).current;
-  const look = () => {
+  const refresh = () => {
     const {cookie} = Object.assign(last, {cookie: document.cookie, again: Infinity});
     const isLate = () => cookie != last.cookie;
     ask('session').then(
@@ -170,7 +170,7 @@ export function useSession() {
   };
   useEffect(() => {
     if (!isVisible) return;
-    const check = () => (document.cookie != last.cookie || Date.now() > last.again) && look();
+    const check = () => (document.cookie != last.cookie || Date.now() > last.again) && refresh();
     check();
     const timer = setInterval(check, 1000);
     return () => clearInterval(timer);
@@ -180,10 +180,10 @@ export function useSession() {
     if (!user || !isVisible) return;
     const renew = () => now() - ticketTime() > RENEW && ask('session/renew', 'POST').catch(() => {});
     renew();
-    const timer = setInterval(renew, LOOK);
+    const timer = setInterval(renew, RENEW_CHECK);
     return () => clearInterval(timer);
   }, [user, isVisible]);
-  return {session, problem, look};
+  return {session, problem, refresh};
 }
 
 /**

@@ -40,7 +40,7 @@ function useAddress() {
 }
 
 function App() {
-  const {session, problem, look} = useSession();
+  const {session, problem, refresh: refreshSession} = useSession();
   const {refresh, ...state} = useLive(session);
   // The outcome of the last command. It stays visible when the button of the command has disappeared.
   const [outcome, setOutcome] = useState();
@@ -69,7 +69,7 @@ function App() {
   }, [place]);
   useEffect(() => {
     // The login has ended, or a permission is gone.
-    if ([401, 403].includes(live.problem?.status)) look();
+    if ([401, 403].includes(live.problem?.status)) refreshSession();
   }, [live.problem]);
   if (session === null) return html`<${Login} />`;
   if (!session) {

@@ -139,7 +139,7 @@ export function Events({events, withVm, none = 'No events yet.'}) {
   if (!events.length) return html`<p class="soft" role="status">${none}</p>`;
   return html`<ol class="events">
     ${events.toReversed().map((event) => {
-      const {kind, sign} = look(event);
+      const {kind, sign} = eventMarker(event);
       const text = withVm ? event.text : bare(event.text);
       return html`<li class=${kind}>
         <span class="sign" aria-hidden="true">${sign}</span>
@@ -154,7 +154,7 @@ export function Events({events, withVm, none = 'No events yet.'}) {
 const isBecause = (reason, code) => Boolean(reason) && (reason.code == code || isBecause(reason.why, code));
 
 /** The sign and the kind of an event, for lists and charts. */
-export function look({event, change, outcome}) {
+export function eventMarker({event, change, outcome}) {
   if (event == 'changed') {
     const {from, to, reason} = change;
     // The kernel killed a process in the VM. The character after the sign prevents a coloured emoji.
