@@ -123,7 +123,9 @@ pub(super) fn reached(change: &Change, seen: &Reading<Amount>) -> bool {
 
 /// [`Change`]s from `decide` never combine a lever with an amount of the other resource.
 fn unreachable_pair(lever: Lever) -> Vec<(&'static str, String)> {
-    tracing::error!("{lever} got an amount of the other resource; the agent changes nothing");
+    tracing::error!(
+        "internal error: the amount for {lever} has the wrong unit; the agent changes nothing"
+    );
     Vec::new()
 }
 

@@ -130,7 +130,9 @@ impl Lxc {
                 // A note that stays does no harm.
                 let _ = NOTES.run(move || lxc.forget_lowered(vm)).await;
             }
-            Err(e) => tracing::warn!("CT {vm}: its soft memory limit could not be put back: {e}"),
+            Err(e) => {
+                tracing::warn!("CT {vm}: the agent cannot restore the soft memory limit: {e}")
+            }
         }
         ran
     }
@@ -151,7 +153,7 @@ impl Lxc {
         if ran != CommandResult::Returned {
             // `pct` writes no configuration after an error, but may already have changed the kernel's limit.
             if let Err(e) = raise_limits(group, from).await {
-                tracing::warn!("CT {vm}: its memory limit could not be put back to {from}: {e}");
+                tracing::warn!("CT {vm}: the agent cannot restore the memory limit of {from}: {e}");
             }
             return ran;
         }

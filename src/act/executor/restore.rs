@@ -171,12 +171,11 @@ impl Executor {
 
     /// The warning that the container `vm` keeps more memory than the `owner` gave it.
     async fn memory_stays(&self, vm: VmId, owner: Mib, why: &OutcomeCause) -> String {
-        let has = match Group::new(&self.layout, vm).memory_limit().await {
-            Ok(Some(has)) => format!("at {has}"),
-            _ => "as it is".to_owned(),
-        };
         let again = again(vm);
-        format!("memory stays {has} instead of {owner}: {why}; {again}")
+        match Group::new(&self.layout, vm).memory_limit().await {
+            Ok(Some(has)) => format!("memory stays at {has} instead of {owner}: {why}; {again}"),
+            _ => format!("memory is not restored to {owner}: {why}; {again}"),
+        }
     }
 
     /// The options of `steps` that still wait for a power cycle after a few seconds.

@@ -28,7 +28,7 @@ impl Lxc {
             let had_soft_limit = note != NO_LIMIT;
             if let Err(e) = restore_soft_limit(&self.group(vm).files, had_soft_limit) {
                 tracing::warn!(
-                    "CT {vm}: its soft memory limit could not be put back after a shrink that was cut off: {e}"
+                    "CT {vm}: the agent cannot restore the soft memory limit after an interrupted shrink: {e}"
                 );
             }
             self.forget_lowered(vm);
