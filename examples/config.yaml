@@ -1,7 +1,7 @@
 # Every key of /etc/vm-autoscale/config.yaml. All keys are optional. The value shown is the default, except where a
 # comment names another default.
 #
-# What is said of VMs holds for containers, unless a comment names them.
+# All keys also apply to containers, unless a comment says otherwise.
 #
 # Units: sizes 512MiB 4GiB 1TiB; durations 500ms 5s 5m 1h30m; percentages 80%; cores 4 or 0.5.
 # Check a file with:  vm-autoscale check-config FILE
@@ -39,12 +39,15 @@ profiles:
     policy: adaptive
 
     cpu:
-      # What stays free above the need after each change, in percent of the need.
+      # The CPU that stays free above the need after each change, in percent of the need.
       headroom: 25%
       # threshold: the VM grows when usage is above this percentage of the allocation.
       high: 80%
       # threshold: the VM shrinks when usage is below this percentage of the allocation.
       low: 20%
+      # adaptive: how long the VM keeps one core more than its recent peak needs; two cores stay half as long. A longer
+      # time gives fewer changes.
+      patience: 1h
       # adaptive: whether the VM grows two minutes before a peak that occurred at the same time on three days.
       predict: false
       # auto      vCPUs if they can be hot-plugged; else an existing "cpulimit", between its value and the VM's cores. The
@@ -62,6 +65,9 @@ profiles:
       high: 85%
       # threshold: the VM shrinks when usage is below this percentage of the allocation.
       low: 25%
+      # adaptive: how long the VM keeps one GiB more than its recent peak needs; two GiB stay half as long. A longer
+      # time gives fewer changes.
+      patience: 30m
       # adaptive: whether the VM grows two minutes before a peak that occurred at the same time on three days.
       predict: false
       # auto     the balloon, and memory modules above the limit of the balloon; the option "memory" of a container

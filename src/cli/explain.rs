@@ -178,8 +178,9 @@ fn resource_lines(vm: VmId, state: &ResourceState, now: Moment) -> Vec<String> {
     }
     lines.push(format!("  decision   {decision}"));
     lines.push(format!("  acts when  {}", words::acts_when(vm, state, now)));
-    if let Some(window) = state.outlook.as_ref().and_then(|outlook| outlook.window) {
-        let rule = adaptive_rule(state.resource, window);
+    let outlook = state.outlook.as_ref();
+    if let Some((window, patience)) = outlook.and_then(|next| next.window.zip(next.patience)) {
+        let rule = adaptive_rule(state.resource, window, patience);
         lines.push(format!("  rule       {rule}"));
     }
     lines

@@ -18,6 +18,8 @@ use crate::model::{Cores, Mib, Percent, PolicyKind, Settings, VmSettings};
 const INTERVAL: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(3600);
 /// The predecessor allowed up to a day.
 const COOLDOWN: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(86_400);
+/// The policy `adaptive` stores the peaks of a day.
+const PATIENCE: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(86_400);
 /// Kubernetes allows up to an hour.
 const STABILIZATION: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(3600);
 /// Kubernetes allows up to half an hour.
@@ -172,6 +174,7 @@ pub(super) static VM: LazyLock<Vec<Key<VmSettings>>> = LazyLock::new(|| {
         Vm::within("cpu.headroom", SHARE, field!(cpu.rule.headroom)),
         Vm::within("cpu.high", SHARE, field!(cpu.rule.high)).only_for(Threshold),
         Vm::within("cpu.low", SHARE, field!(cpu.rule.low)).only_for(Threshold),
+        Vm::within("cpu.patience", PATIENCE, field!(cpu.rule.patience)).only_for(Adaptive),
         Vm::any("cpu.predict", field!(cpu.rule.predict)).only_for(Adaptive),
         Vm::any("cpu.method", field!(cpu.method)),
         Vm::limit("memory.min", MEMORY, QUARTER, limit!(memory.min)).also_in_windows(),
@@ -179,6 +182,7 @@ pub(super) static VM: LazyLock<Vec<Key<VmSettings>>> = LazyLock::new(|| {
         Vm::within("memory.headroom", SHARE, field!(memory.rule.headroom)),
         Vm::within("memory.high", SHARE, field!(memory.rule.high)).only_for(Threshold),
         Vm::within("memory.low", SHARE, field!(memory.rule.low)).only_for(Threshold),
+        Vm::within("memory.patience", PATIENCE, field!(memory.rule.patience)).only_for(Adaptive),
         Vm::any("memory.predict", field!(memory.rule.predict)).only_for(Adaptive),
         Vm::any("memory.method", field!(memory.method)),
         Vm::any("memory.unplug", field!(memory.unplug)),

@@ -23,6 +23,10 @@ pub struct Outlook {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(with = "crate::model::seconds::optional")]
     pub window: Option<Duration>,
+    /// The setting `patience` of the policy `adaptive`. `None` for other policies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::model::seconds::optional")]
+    pub patience: Option<Duration>,
     /// The next shrink if the usage does not change; `None` if the size fits the usage.
     pub shrink: Option<NextShrink>,
     /// The size for the highest need of the last 10 minutes, with headroom. The guest can need more if it used its whole
@@ -42,7 +46,7 @@ pub struct NextShrink {
     pub to: Amount,
     /// The earliest time.
     pub not_before: Moment,
-    /// The peak that prevents an earlier shrink. `None` if only the cost of the excess is too low.
+    /// The peak that prevents an earlier shrink. `None` if no such peak is in the window.
     pub peak: Option<Amount>,
     /// Whether the agent only waits for the end of `watch_first`, because all other conditions are met earlier.
     #[serde(default)]

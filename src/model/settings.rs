@@ -177,6 +177,10 @@ pub struct ResourceSettings {
     pub low: Percent,
     /// The free amount above the need after each change, as a share of the need. For memory it is at least the margin.
     pub headroom: Percent,
+    /// The time for which the policy `adaptive` leaves one unused core or GiB to a VM after the window of its peak: the
+    /// price of a change, which costs about a second of the node's CPU and a replicated write. Twice the excess stays for
+    /// half the time. docs/research.md has figures for several values.
+    pub patience: Duration,
     /// Whether the policy `adaptive` grows the VM before daily peaks.
     pub predict: bool,
     /// The damping of the policy `threshold`.
@@ -190,6 +194,7 @@ impl ResourceSettings {
             high,
             low,
             headroom,
+            patience: Duration::from_secs(3600),
             predict: false,
             damping: Damping::BUILT_IN,
         }

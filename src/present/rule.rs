@@ -5,21 +5,32 @@ use std::time::Duration;
 use super::text::span;
 use crate::model::Resource;
 
-/// The rule for `resource` of a VM that keeps its peaks for `window`.
-pub fn adaptive_rule(resource: Resource, window: Duration) -> String {
-    let (growth, excess) = match resource {
+/// The rule for `resource` of a VM that keeps its peaks for `window` and has the setting `patience`.
+pub fn adaptive_rule(resource: Resource, window: Duration, patience: Duration) -> String {
+    let (growth, unit, conditions, extension) = match resource {
         Resource::Cpu => (
             "At full usage the VM grows to its last higher need, or to four times its size",
-            "one core-hour",
+            "core",
+            "",
+            "30 minutes",
         ),
         Resource::Memory => (
             "With little free memory the VM grows at once",
-            "half a GiB-hour, by at least the reserve and at least three hours after a growth",
+            "GiB",
+            ", by at least the reserve and at least three hours after a growth",
+            "an hour",
+        ),
+    };
+    let wait = match patience {
+        Duration::ZERO => String::new(),
+        _ => format!(
+            " when one {unit} above that was unused for {}, or two for half as long",
+            span(patience)
         ),
     };
     format!(
-        "{growth}. The VM shrinks to the peak of the last {} plus headroom when the excess adds up to {excess}. A \
-         growth soon after a shrink makes this window an hour longer for a day.",
+        "{growth}. The VM shrinks to the peak of the last {} plus headroom{wait}{conditions}. A growth soon after a \
+         shrink makes this window {extension} longer for a day.",
         span(window)
     )
 }

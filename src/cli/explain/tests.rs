@@ -65,6 +65,7 @@ fn a_recommendation_reports_whether_its_size_is_only_a_first_step() {
             grows_after: Duration::ZERO,
             shrinks_below: None,
             window: None,
+            patience: None,
             shrink: None,
             lower: cores(3.0),
             upper,
@@ -122,6 +123,7 @@ fn the_next_growth_and_the_next_shrink_are_explained() {
         grows_after: Duration::from_secs(2),
         shrinks_below: None,
         window: Some(Duration::from_secs(90 * 60)),
+        patience: Some(Duration::from_secs(20 * 60)),
         shrink: Some(NextShrink {
             to: cores(4.0),
             not_before: NOW + Duration::from_secs(38 * 60),

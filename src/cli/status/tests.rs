@@ -87,6 +87,7 @@ fn a_calm_vm_in_its_first_hour_says_until_when_nothing_is_taken_from_it() {
         grows_after: Duration::ZERO,
         shrinks_below: None,
         window: None,
+        patience: None,
         shrink: Some(NextShrink {
             to: cores(1.0),
             not_before: NOW + Duration::from_secs(3600),

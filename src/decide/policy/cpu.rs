@@ -1,8 +1,9 @@
 //! The rule of `adaptive` for CPU.
 //!
 //! A VM that uses all its cores for a second grows to its last higher need, or to four times its size if there is none
-//! or the VM has just grown. The VM shrinks to the peak of the last 30 minutes plus headroom when the CPU above that
-//! adds up to one core-hour. If the VM grows again within this window, the window is an hour longer for a day.
+//! or the VM has just grown. The VM shrinks to the peak of the last 30 minutes plus headroom when one core above that
+//! was unused for the time `patience`, or two cores for half of it. If the VM grows again within this window, the window
+//! is 30 minutes longer for a day.
 //!
 //! `present/rule.rs` and docs/policies.md state the constants of this rule.
 
@@ -28,9 +29,8 @@ const SAME_RISE: Duration = Duration::from_secs(10);
 const CLEARLY_MORE: f64 = 1.1;
 /// The window of the peak. docs/research.md has figures for other values.
 const WINDOW: Duration = Duration::from_secs(30 * 60);
-/// The unused CPU that is worth a change, in core-seconds. A change costs about a second of the node's CPU, a replicated
-/// write and, if a vCPU is removed, a halt of the guest.
-const WASTE_LIMIT: f64 = 3600.0;
+/// The extension of the window for each regretted shrink.
+const PER_REGRET: Duration = Duration::from_secs(30 * 60);
 /// The smallest step of a CPU lever.
 const LEAST: Cores = Cores::milli(100);
 
@@ -48,12 +48,13 @@ impl CpuRule {
     pub(super) fn want(&mut self, observation: &Observation<'_>) -> Want {
         let rule = Rule {
             window: WINDOW,
-            waste_limit: WASTE_LIMIT,
+            per_regret: PER_REGRET,
+            unit: Cores::whole(1).into(),
             least: LEAST.into(),
             after_growth: Duration::ZERO,
         };
         let (most, full) = self.measure(observation);
-        let since = self.window.take_in(observation, most);
+        self.window.record(observation, most, self.is_full());
         let need = within(mean(observation.usage), observation.max);
         let grows = self.is_full() && observation.allocation < observation.max;
         let waited = need_with_waiting(observation).filter(|_| self.is_full());
@@ -67,7 +68,7 @@ impl CpuRule {
             waited,
             grows: (observation.allocation * FULL, FULL_FOR),
         };
-        self.window.want(observation, &rule, since, now)
+        self.window.want(observation, &rule, now)
     }
 
     /// Whether the VM has used all its cores for long enough. A sample can be some milliseconds shorter than a second.

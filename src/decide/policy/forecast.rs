@@ -75,7 +75,7 @@ impl Forecast {
             return want;
         };
         let amount = within(with_headroom(observation, expected), observation.max);
-        // Between the growth and the peak, the rule keeps the size only because the excess has not cost enough yet.
+        // Between the growth and the peak, the rule keeps the size only because its shrink is not due yet.
         let is_ready = want.reason == Reason::Fits
             && amount > want.enough
             && size(observation, amount) >= want.amount;

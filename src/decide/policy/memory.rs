@@ -1,8 +1,8 @@
 //! The rule of `adaptive` for memory.
 //!
 //! A guest always gets its need plus a margin at once. If growths follow each other within a minute, each one adds
-//! twice the reserve of the one before. The guest shrinks to the peak of the last three hours plus headroom when the
-//! memory above that adds up to half a GiB-hour, but not within three hours after a growth. If the guest grows
+//! twice the reserve of the one before. The guest shrinks to the peak of the last three hours plus headroom when one
+//! GiB above that was unused for the time `patience`, but not within three hours after a growth. If the guest grows
 //! again within this window, the window is an hour longer for a day.
 //!
 //! A shortage of memory stalls or kills programs. So a guest that is short grows by half, and this size counts as a
@@ -19,10 +19,8 @@ use crate::decide::gates::{least_free, memory_margin};
 use crate::model::{Mib, Moment, Reason, Size};
 
 use super::window::{Demand, PeakWindow, Rule};
-use super::{Observation, Want, with_headroom, within};
+use super::{FULL, Observation, Want, with_headroom, within};
 
-/// Usage of this share of the allocation means that the real need is larger than the measured one.
-const FULL: f64 = 0.99;
 /// The factor of a growth for a guest that uses all of its memory or is short.
 const DISTRESS: f64 = 1.5;
 /// If usage was above this share of the allocation, and drops by [`KILLED`] of it between two ticks, the kernel has
@@ -37,8 +35,8 @@ const SAME_RISE: Duration = Duration::from_secs(60);
 const MAX_DOUBLINGS: u32 = 4;
 /// The window of the peak. With two hours, shrinks cause twice as many shortages; docs/research.md has the figures.
 const WINDOW: Duration = Duration::from_secs(3 * 3600);
-/// The unused memory that is worth a change, in MiB-seconds: half a GiB-hour.
-const WASTE_LIMIT: f64 = 1800.0 * 1024.0;
+/// The extension of the window for each regretted shrink.
+const PER_REGRET: Duration = Duration::from_secs(3600);
 
 /// The state of the rule for one VM.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -71,7 +69,8 @@ impl MemoryRule {
         let free = |need: Size| Size::from(least_free(observation.kind, Mib::from_f64(need.0)));
         let rule = Rule {
             window: WINDOW,
-            waste_limit: WASTE_LIMIT,
+            per_regret: PER_REGRET,
+            unit: Mib::gib(1).into(),
             // After a smaller shrink, a slow rise would undo it in many small steps.
             least: free(need),
             after_growth: WINDOW,
@@ -84,7 +83,7 @@ impl MemoryRule {
         let is_full = observation.short || killed || need >= allocation * FULL;
         let known = if is_full { need.max(allocation) } else { need };
         let known = within(known, observation.max);
-        let since = self.window.take_in(observation, known);
+        self.window.record(observation, known, is_full);
         let least = if is_full {
             (need + free(need)).max(known * DISTRESS)
         } else {
@@ -108,12 +107,9 @@ impl MemoryRule {
             grow,
             is_full,
             waited: None,
-            grows: (
-                (allocation - free(allocation)).max(Size::ZERO),
-                Duration::ZERO,
-            ),
+            grows: (tight_from(observation), Duration::ZERO),
         };
-        self.window.want(observation, &rule, since, now)
+        self.window.want(observation, &rule, now)
     }
 
     /// Whether usage dropped to `need` as it does when the guest's kernel kills a program because of a memory shortage. A
@@ -159,4 +155,10 @@ impl MemoryRule {
         let margin = Size::from(memory_margin(Mib::from_f64(value.0)));
         margin * f64::from(2_u32.pow(doublings) - 1)
     }
+}
+
+/// The need from which on a guest has too little free memory, and grows with every policy.
+pub(super) fn tight_from(observation: &Observation<'_>) -> Size {
+    let has = Mib::from_f64(observation.allocation.0);
+    has.saturating_sub(least_free(observation.kind, has)).into()
 }

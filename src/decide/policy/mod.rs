@@ -6,6 +6,7 @@
 mod cpu;
 mod forecast;
 mod memory;
+mod peaks;
 pub(in crate::decide) mod program;
 mod threshold;
 mod window;

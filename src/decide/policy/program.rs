@@ -60,6 +60,7 @@ pub(in crate::decide) fn answered(
                     grows_at: None,
                     grows_after: Duration::ZERO,
                     window: None,
+                    patience: None,
                     shrink: None,
                     ..outlook
                 }),
@@ -134,6 +135,7 @@ mod tests {
                 grows_after: Duration::ZERO,
                 shrinks_below: None,
                 window: None,
+                patience: None,
                 shrink: None,
                 lower: Some(Amount::vcpus(2)),
                 upper: None,

@@ -14,11 +14,19 @@ const RULE: ResourceSettings =
 const KINDS: [PolicyKind; 2] = [PolicyKind::Adaptive, PolicyKind::Threshold];
 const TICK: Duration = Duration::from_secs(5);
 /// The intervals at which the agent can measure.
-const LOOKS: [Duration; 3] = [Duration::from_secs(1), Duration::from_secs(3), TICK];
+const INTERVALS: [Duration; 3] = [Duration::from_secs(1), Duration::from_secs(3), TICK];
 
 /// The second of the week in UTC.
 fn second_of_week(now: Moment) -> u32 {
     crate::model::Zone::default().second_of_week(now)
+}
+
+fn built_in_patience(resource: Resource) -> Duration {
+    let built_in = crate::model::VmSettings::default();
+    match resource {
+        Resource::Cpu => built_in.cpu.rule.patience,
+        Resource::Memory => built_in.memory.rule.patience,
+    }
 }
 
 /// One resource of a VM with a policy.
@@ -27,7 +35,7 @@ struct Vm {
     policy: State,
     resource: Resource,
     now: Moment,
-    look: Duration,
+    interval: Duration,
     allocation: f64,
     limits: (f64, f64, f64),
     waiting: Option<f64>,
@@ -48,23 +56,26 @@ impl Vm {
             policy: State::new(kind),
             resource,
             now: Moment::from_millis(1_800_000_000_000),
-            look: TICK,
+            interval: TICK,
             allocation: limits.1,
             limits,
             waiting: None,
             more_can_wait: false,
             killed: None,
             overhead: 0.0,
-            settings: RULE,
+            settings: ResourceSettings {
+                patience: built_in_patience(resource),
+                ..RULE
+            },
         }
     }
 
-    fn tell(&mut self, used: f64, short: bool) -> Want {
-        self.now = self.now + self.look;
+    fn tick(&mut self, used: f64, short: bool) -> Want {
+        self.now = self.now + self.interval;
         let sample = Sample {
             at: self.now,
             span: if self.resource == Resource::Cpu {
-                self.look
+                self.interval
             } else {
                 Duration::ZERO
             },
@@ -99,7 +110,7 @@ impl Vm {
 
     /// Runs one tick with this demand and applies the wanted size. Returns the new allocation.
     fn live(&mut self, demand: f64) -> f64 {
-        let want = self.tell(demand.min(self.allocation), false);
+        let want = self.tick(demand.min(self.allocation), false);
         let (min, max, grain) = self.limits;
         self.allocation = ((want.amount.0 / grain - 1e-9).ceil() * grain).clamp(min, max);
         self.allocation
@@ -133,15 +144,15 @@ proptest! {
     fn a_policy_decides_the_same_after_its_state_is_stored_and_loaded(
         resource in resources(),
         shares in shares(),
-        look in prop::sample::select(&LOOKS),
+        interval in prop::sample::select(&INTERVALS),
     ) {
         for kind in KINDS {
-            let mut vm = Vm { look, ..Vm::new(kind, resource) };
+            let mut vm = Vm { interval, ..Vm::new(kind, resource) };
             shares.iter().for_each(|share| { vm.live(share * vm.limits.1); });
             let stored = serde_json::to_string(&vm.policy).unwrap();
             prop_assert!(stored.len() < 64 * 1024, "{} bytes", stored.len());
             let policy = serde_json::from_str(&stored).unwrap();
-            let mut restored = Vm { policy, settings: RULE, ..vm };
+            let mut restored = Vm { policy, settings: Vm::new(kind, resource).settings, ..vm };
             for share in shares.iter().rev() {
                 let demand = share * vm.limits.1;
                 prop_assert_eq!(restored.live(demand), vm.live(demand));
@@ -191,18 +202,18 @@ proptest! {
     #[test]
     fn a_want_is_a_number_within_the_limits_whatever_is_reported(
         resource in resources(),
-        told in proptest::collection::vec(
+        reported in proptest::collection::vec(
             (any::<f64>(), any::<bool>(), any::<f64>(), any::<i64>(), 0.0..1e6_f64, 0.0..1e6_f64, any::<f64>()),
             1..40,
         ),
     ) {
         for kind in KINDS {
             let mut vm = Vm::new(kind, resource);
-            for (used, short, allocation, clock, min, more, grain) in &told {
+            for (used, short, allocation, clock, min, more, grain) in &reported {
                 vm.allocation = *allocation;
                 vm.now = Moment::from_millis(*clock / 2);
                 vm.limits = (*min, min + more, *grain);
-                let want = vm.tell(*used, *short);
+                let want = vm.tick(*used, *short);
                 prop_assert!(want.amount.0.is_finite() && want.need.0.is_finite());
                 prop_assert!(want.amount.0 >= *min && want.amount.0 <= min + more);
             }
@@ -212,7 +223,7 @@ proptest! {
 
 /// Runs the default policy for `seconds` seconds. Returns each new size with its second.
 fn sizes(vm: &mut Vm, seconds: u64, demand: impl Fn(u64) -> f64) -> Vec<(u64, f64)> {
-    vm.look = Duration::from_secs(1);
+    vm.interval = Duration::from_secs(1);
     let mut sizes = vec![(0, vm.allocation)];
     for second in 1..=seconds {
         let size = vm.live(demand(second));

@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{Amount, Cores, Mib, Moment, Outlook, Percent, Reason, Resource, Size};
 
+use super::memory::tight_from;
+use super::peaks::Peaks;
 use super::window::PeakWindow;
 use super::{ENOUGH_WINDOW, FULL, Observation, Policy, Sample, Want, mean, with_headroom};
 
@@ -22,9 +24,6 @@ const MEMORY_STEP: Mib = Mib(512);
 const TIERS_UP: [(f64, f64); 3] = [(0.9, 4.0), (0.5, 2.0), (0.0, 1.0)];
 /// The number of steps down, by the position between the threshold and no usage.
 const TIERS_DOWN: [(f64, f64); 2] = [(0.75, 2.0), (0.0, 1.0)];
-/// The length of the stored parts of a window, or a thirtieth of the longer window. This bounds the stored size for any
-/// check interval.
-const PART: Duration = Duration::from_secs(10);
 /// The largest number of stored sizes of a period. Older sizes count as unknown.
 const HELD_MOST: usize = 32;
 
@@ -37,15 +36,15 @@ const MIXED: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Threshold {
     /// The recent CPU samples at the present allocation, and that allocation.
-    #[serde(default, rename = "lately")]
     recent: (Vec<Sample>, Size),
-    /// The parts of the stabilization windows, oldest first.
-    parts: VecDeque<Part>,
+    /// The wanted sizes of the window for shrinking.
+    largest: Peaks,
+    /// The wanted sizes of the window for growth, negated, so that the peak is the smallest size.
+    smallest: Peaks,
     /// The recent sizes of the VM, oldest first, each with the last time at which the VM had it.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     held: VecDeque<Held>,
     /// The highest usages of the last 24 hours.
-    #[serde(default)]
     usages: PeakWindow,
 }
 
@@ -54,14 +53,6 @@ pub struct Threshold {
 struct Held {
     until: Moment,
     size: Size,
-}
-
-/// The smallest and the largest wanted size in a part of the window.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-struct Part {
-    start: Moment,
-    least: Size,
-    most: Size,
 }
 
 impl Policy for Threshold {
@@ -82,13 +73,11 @@ impl Policy for Threshold {
             };
         };
         let share = usage / observation.allocation.max(Size(f64::EPSILON));
-        self.usages.take_in(observation, usage);
-        if observation.short || share >= FULL {
-            self.usages.note_full();
-        }
+        let is_full = observation.short || share >= FULL;
+        self.usages.record(observation, usage, is_full);
         let (right, reason) = by_thresholds(observation, usage, share);
         let right = right.clamp(observation.min.min(observation.max), observation.max);
-        let (least, most) = self.take_in(observation, right);
+        let (least, most) = self.stabilize(observation, right);
         let before = self.at_start_of_period(observation);
         let amount = match right > observation.allocation {
             // A VM that is short does not wait for the window. For memory, the rate does not apply either.
@@ -116,19 +105,19 @@ impl Threshold {
     fn outlook(&self, observation: &Observation<'_>) -> Outlook {
         let (settings, resource) = (observation.settings, observation.resource);
         let tolerance = settings.damping.tolerance.fraction();
-        let at = |threshold: Percent, tolerated: f64| {
-            Some(resource.amount(observation.allocation * (threshold.fraction() * tolerated)))
-        };
-        let measured = match resource {
-            Resource::Cpu => CPU_MEAN,
-            Resource::Memory => Duration::ZERO,
+        let high = observation.allocation * (settings.high.fraction() * (1.0 + tolerance));
+        let low = observation.allocation * (settings.low.fraction() * (1.0 - tolerance));
+        let (high, measured) = match resource {
+            Resource::Cpu => (high, CPU_MEAN),
+            Resource::Memory => (high.min(tight_from(observation)), Duration::ZERO),
         };
         let (lower, upper) = self.usages.bounds(observation, None);
         Outlook {
-            grows_at: at(settings.high, 1.0 + tolerance),
+            grows_at: Some(resource.amount(high)),
             grows_after: settings.damping.up.max(measured),
-            shrinks_below: at(settings.low, 1.0 - tolerance),
+            shrinks_below: Some(resource.amount(low)),
             window: None,
+            patience: None,
             shrink: None,
             lower,
             upper,
@@ -162,40 +151,18 @@ impl Threshold {
 
     /// Stores the wanted size. Returns the smallest size of the window for growth and the largest size of the window
     /// for shrinking.
-    fn take_in(&mut self, observation: &Observation<'_>, right: Size) -> (Size, Size) {
+    fn stabilize(&mut self, observation: &Observation<'_>, right: Size) -> (Size, Size) {
         let (now, damping) = (observation.now, &observation.settings.damping);
-        let longest = damping.up.max(damping.down);
-        let start = start_of_part(now, PART.max(longest / 30));
-        // Parts with a time in the future come from a clock that was set back.
-        self.parts
-            .retain(|part| part.start <= now && now.since(part.start) <= longest);
-        match self.parts.back_mut() {
-            Some(part) if part.start == start => {
-                part.least = part.least.min(right);
-                part.most = part.most.max(right);
-            }
-            _ => self.parts.push_back(Part {
-                start,
-                least: right,
-                most: right,
-            }),
-        }
-        let within = |span: Duration| {
-            let parts = self.parts.iter();
-            parts.filter(move |part| now.since(part.start) <= span)
+        let highest = |peaks: &mut Peaks, size, window| {
+            peaks.keep(now, window);
+            peaks.add(now, size, 1.0);
+            peaks.highest_since(now - window)
         };
-        // A window without length contains only the present size.
-        let least = match damping.up {
-            Duration::ZERO => right,
-            up => within(up).fold(right, |least, part| least.min(part.least)),
-        };
-        let most = match damping.down {
-            Duration::ZERO => right,
-            // After a start or a gap, the window is not filled yet.
-            down if !self.usages.observed_for(now, down) => observation.max,
-            down => within(down).fold(right, |most, part| most.max(part.most)),
-        };
-        (least, most)
+        let least = -highest(&mut self.smallest, -right, damping.up);
+        let most = highest(&mut self.largest, right, damping.down);
+        // After a start or a gap, the window is not filled yet.
+        let is_filled = self.usages.observed_for(now, damping.down);
+        (least, if is_filled { most } else { observation.max })
     }
 
     /// The size at which the usage of the last ten minutes stays below `high`. The present size if the VM is short or
@@ -257,12 +224,6 @@ fn by_thresholds(observation: &Observation<'_>, usage: Size, share: f64) -> (Siz
     } else {
         (observation.allocation, Reason::Fits)
     }
-}
-
-/// The start of the part that contains `now`. It does not depend on the check interval.
-fn start_of_part(now: Moment, length: Duration) -> Moment {
-    let length = i64::try_from(length.as_millis()).unwrap_or(i64::MAX).max(1);
-    Moment::from_millis(now.as_millis().div_euclid(length) * length)
 }
 
 /// Keeps only the part of `samples` within `time` before `now`.

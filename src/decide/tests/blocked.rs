@@ -300,7 +300,8 @@ fn a_shrink_leaves_the_last_change_to_a_growth_and_shortage_waits_for_no_cap() {
         .per_hour = Some(2);
     assert_eq!(story.step().changes.len(), 1, "it grows");
     story.vm(101).cpu.usage = cpu_usage(0.4);
-    for _ in 0..600 {
+    // 55 minutes: the shrink is due after 50.
+    for _ in 0..660 {
         assert!(
             story.step().changes.is_empty(),
             "a shrink would be the last one"

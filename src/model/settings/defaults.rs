@@ -63,11 +63,14 @@ impl Default for VmSettings {
                 max: None,
                 method: MemoryMethod::Auto,
                 unplug: false,
-                rule: ResourceSettings::new(
-                    Percent::whole(15),
-                    Percent::whole(85),
-                    Percent::whole(25),
-                ),
+                rule: ResourceSettings {
+                    patience: Duration::from_secs(1800),
+                    ..ResourceSettings::new(
+                        Percent::whole(15),
+                        Percent::whole(85),
+                        Percent::whole(25),
+                    )
+                },
             },
             watch_first: Duration::from_secs(3600),
             hand_hold: Duration::from_secs(3600),

@@ -5,7 +5,7 @@ use super::*;
 /// Checks that `explain` states a constant of the rule with these `words`.
 #[track_caller]
 fn explain_states(resource: Resource, words: &str) {
-    let rule = crate::present::adaptive_rule(resource, Duration::ZERO);
+    let rule = crate::present::adaptive_rule(resource, Duration::ZERO, built_in_patience(resource));
     assert!(rule.contains(words), "{rule}");
 }
 
@@ -26,16 +26,16 @@ fn full_use_gives_four_times_as_much_whatever_came_before() {
 #[test]
 fn the_throttling_of_the_second_before_a_growth_does_not_lead_to_the_next_one() {
     let mut vm = calm_vm(Resource::Cpu, 0.3);
-    vm.look = Duration::from_secs(1);
-    vm.allocation = vm.tell(1.0, true).amount.0;
+    vm.interval = Duration::from_secs(1);
+    vm.allocation = vm.tick(1.0, true).amount.0;
     assert_eq!(vm.allocation, 4.0);
     assert_eq!(
-        vm.tell(1.0, true).amount.0,
+        vm.tick(1.0, true).amount.0,
         4.0,
         "the old limit throttled it"
     );
     assert_eq!(
-        vm.tell(2.0, true).amount.0,
+        vm.tick(2.0, true).amount.0,
         8.0,
         "the new limit throttles it"
     );
@@ -100,9 +100,9 @@ fn no_shrink_ends_at_a_size_that_is_full() {
 fn a_vm_that_waits_a_little_for_its_quota_grows_a_little() {
     let mut vm = calm_vm(Resource::Cpu, 0.3);
     (vm.limits.2, vm.allocation) = (0.1, 2.0);
-    vm.tell(1.0, false);
+    vm.tick(1.0, false);
     vm.waiting = Some(0.1);
-    assert_eq!(vm.tell(2.0, true).amount.0, 2.1 * 1.25);
+    assert_eq!(vm.tick(2.0, true).amount.0, 2.1 * 1.25);
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn the_overhead_of_a_lever_is_no_excess() {
     let mut vm = Vm::new(PolicyKind::Adaptive, Resource::Cpu);
     (vm.limits.2, vm.overhead, vm.allocation) = (0.1, 0.2, 2.7);
     assert_eq!(sizes(&mut vm, 24 * 3600, |_| 2.0), [(0, 2.7)]);
-    assert_eq!(vm.tell(2.0, false).outlook.unwrap().shrink, None);
+    assert_eq!(vm.tick(2.0, false).outlook.unwrap().shrink, None);
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn a_tenth_of_a_core_above_a_quota_does_not_set_the_size() {
     let mut vm = Vm::new(PolicyKind::Adaptive, Resource::Cpu);
     (vm.limits.2, vm.allocation) = (0.1, 1.3);
     // The measured usage can exceed the CPU limit slightly.
-    vm.tell(1.36, false);
+    vm.tick(1.36, false);
     sizes(&mut vm, 60, |_| 1.0);
     vm.allocation = 1.3;
     assert_eq!(sizes(&mut vm, 3, |_| 1.3), [(0, 1.3), (1, 5.2)]);
@@ -135,26 +135,52 @@ fn kept(vm: &mut Vm, peak: f64, calm: f64) -> u64 {
 #[test]
 fn only_a_regretted_shrink_lengthens_the_window_and_only_for_a_day() {
     let mut vm = calm_vm(Resource::Cpu, 0.3);
-    // The window, and 20 minutes in which three unused cores add up to a core-hour.
+    // The window, and a third of the patience for three unused cores.
     assert_eq!([0; 2].map(|_| kept(&mut vm, 3.0, 0.3)), [50, 50]);
-    explain_states(Resource::Cpu, "adds up to one core-hour");
+    explain_states(Resource::Cpu, "one core above that was unused for 60 min");
 
     // The next peak comes ten minutes after a shrink.
     sizes(&mut vm, 3660, |second| if second <= 60 { 3.0 } else { 0.3 });
-    assert_eq!(kept(&mut vm, 3.0, 0.3), 110);
-    let window = vm.tell(0.3, false).outlook.unwrap().window;
-    assert_eq!(window, Some(Duration::from_secs(90 * 60)));
+    assert_eq!(kept(&mut vm, 3.0, 0.3), 80);
+    let window = vm.tick(0.3, false).outlook.unwrap().window;
+    assert_eq!(window, Some(Duration::from_secs(60 * 60)));
 
     sizes(&mut vm, 18 * 3600, |_| 0.3);
     assert_eq!(kept(&mut vm, 3.0, 0.3), 50);
-    explain_states(Resource::Cpu, "an hour longer for a day");
+    explain_states(Resource::Cpu, "30 minutes longer for a day");
+}
+
+#[test]
+fn the_patience_is_divided_by_the_excess() {
+    for (patience, minutes) in [(0, 30), (30, 40), (180, 90)] {
+        let mut vm = calm_vm(Resource::Cpu, 0.3);
+        vm.settings.patience = Duration::from_secs(patience * 60);
+        assert_eq!(kept(&mut vm, 3.0, 0.3), minutes, "three unused cores");
+    }
+}
+
+#[test]
+fn the_outlook_counts_a_regret_that_expires_before_the_shrink() {
+    let mut vm = calm_vm(Resource::Cpu, 0.3);
+    // The second peak regrets a shrink. The third one ends 55 minutes before this regret is a day old.
+    for seconds in [3660, 86_400 - 56 * 60, 60] {
+        sizes(
+            &mut vm,
+            seconds,
+            |second| if second <= 60 { 3.0 } else { 0.3 },
+        );
+    }
+    let next = vm.tick(0.3, false).outlook.unwrap().shrink.unwrap();
+    let wait = next.not_before.since(vm.now).as_secs();
+    assert_eq!(wait / 60, 55);
+    assert_eq!(sizes(&mut vm, 3600, |_| 0.3)[1], (wait, 1.0));
 }
 
 #[test]
 fn the_outlook_counts_a_peak_that_leaves_the_window_before_the_shrink() {
     let mut vm = calm_vm(Resource::Cpu, 0.3);
     sizes(&mut vm, 60, |_| 5.5);
-    let next = vm.tell(0.3, false).outlook.unwrap().shrink.unwrap();
+    let next = vm.tick(0.3, false).outlook.unwrap().shrink.unwrap();
     let wait = next.not_before.since(vm.now).as_secs();
     let (second, size) = sizes(&mut vm, 3600, |_| 0.3)[1];
     assert!(second.abs_diff(wait) <= 2, "{wait} s foretold, {second} s");
@@ -165,9 +191,9 @@ fn the_outlook_counts_a_peak_that_leaves_the_window_before_the_shrink() {
 fn a_lone_peak_of_memory_is_kept_for_hours() {
     let mut vm = calm_vm(Resource::Memory, 2000.0);
     let minutes = kept(&mut vm, 9000.0, 2000.0);
-    // The window of three hours, and the time in which 8 GiB of excess add up to half a GiB-hour.
+    // The window of three hours, and an eighth of the patience for 8 GiB of excess.
     assert_eq!(minutes, 183);
-    explain_states(Resource::Memory, "adds up to half a GiB-hour");
+    explain_states(Resource::Memory, "one GiB above that was unused for 30 min");
 }
 
 #[test]
@@ -183,8 +209,8 @@ fn a_guest_whose_use_drops_from_nearly_all_it_has_gets_half_as_much_again() {
     let mut vm = calm_vm(Resource::Memory, 2000.0);
     let held = vm.allocation;
     // The balloon does not grow before the usage drops.
-    vm.tell(0.95 * held, false);
-    let want = vm.tell(0.5 * held, false);
+    vm.tick(0.95 * held, false);
+    let want = vm.tick(0.5 * held, false);
     assert!(
         matches!(want.reason, Reason::ProgramKilled { .. }),
         "{want:?}"
@@ -197,11 +223,11 @@ fn the_growth_after_a_kill_waits_ten_minutes_for_an_obstacle() {
     for counts in [false, true] {
         let mut vm = calm_vm(Resource::Memory, 2000.0);
         let held = vm.allocation;
-        vm.tell(0.95 * held, false);
+        vm.tick(0.95 * held, false);
         vm.killed = counts.then_some(true);
-        vm.tell(0.5 * held, counts);
+        vm.tick(0.5 * held, counts);
         vm.killed = counts.then_some(false);
-        let wants = (0..900).filter(|_| vm.tell(0.5 * held, false).amount.0 >= 1.5 * held);
+        let wants = (0..900).filter(|_| vm.tick(0.5 * held, false).amount.0 >= 1.5 * held);
         assert_eq!(wants.count(), 600, "one tick a second");
     }
 }
@@ -210,8 +236,8 @@ fn the_growth_after_a_kill_waits_ten_minutes_for_an_obstacle() {
 fn a_guest_that_got_a_part_of_its_growth_after_a_kill_gets_the_rest_and_no_more() {
     let mut vm = Vm::new(PolicyKind::Adaptive, Resource::Memory);
     vm.allocation = 8192.0;
-    vm.tell(8000.0, false);
-    assert_eq!(vm.tell(2000.0, false).amount.0, 12_288.0);
+    vm.tick(8000.0, false);
+    assert_eq!(vm.tick(2000.0, false).amount.0, 12_288.0);
     vm.allocation += 256.0;
     let rest = sizes(&mut vm, 900, |_| 2000.0);
     assert_eq!(rest, [(0, 8448.0), (1, 12_288.0 + 512.0)], "with a reserve");
@@ -222,8 +248,8 @@ fn a_drop_is_no_kill_if_the_guest_counts_its_kills_or_had_much_free_memory() {
     for (killed, before) in [(Some(false), 15_400.0), (None, 14_700.0)] {
         let mut vm = Vm::new(PolicyKind::Adaptive, Resource::Memory);
         (vm.killed, vm.allocation) = (killed, 16_000.0);
-        vm.tell(before, false);
-        assert_eq!(vm.tell(8000.0, false).reason, Reason::Fits, "{before}");
+        vm.tick(before, false);
+        assert_eq!(vm.tick(8000.0, false).reason, Reason::Fits, "{before}");
     }
 }
 
@@ -242,7 +268,7 @@ fn an_excess_below_the_reserve_stays() {
 fn a_guest_in_distress_grows_and_keeps_at_least_its_former_size_for_hours() {
     let mut vm = calm_vm(Resource::Memory, 3000.0);
     let before = vm.allocation;
-    vm.allocation = vm.tell(3000.0, true).amount.0;
+    vm.allocation = vm.tick(3000.0, true).amount.0;
     assert!(vm.allocation > 1.4 * before);
     let down = sizes(&mut vm, 2 * 3600, |_| 3000.0);
     assert!(vm.allocation >= before, "{down:?}");
@@ -267,7 +293,7 @@ fn the_outlook_names_the_peak_that_is_kept_and_the_time_comes() {
     let mut vm = calm_vm(Resource::Cpu, 0.3);
     sizes(&mut vm, 60, |_| 3.0);
     sizes(&mut vm, 300, |_| 0.3);
-    let outlook = vm.tell(0.3, false).outlook.unwrap();
+    let outlook = vm.tick(0.3, false).outlook.unwrap();
     assert_eq!(outlook.grows_at.unwrap().value(), 0.99 * vm.allocation);
     let next = outlook.shrink.unwrap();
     assert_eq!((next.to.value(), next.peak.unwrap().value()), (1.0, 3.0));
@@ -276,7 +302,7 @@ fn the_outlook_names_the_peak_that_is_kept_and_the_time_comes() {
     let wait = next.not_before.since(vm.now).as_secs();
     let down = sizes(&mut vm, 2 * 3600, |_| 0.3);
     assert!(down[1].0.abs_diff(wait) <= 2, "{wait} s foretold, {down:?}");
-    let outlook = vm.tell(0.3, false).outlook.unwrap();
+    let outlook = vm.tick(0.3, false).outlook.unwrap();
     let bounds = [outlook.lower, outlook.upper].map(|size| size.unwrap().value());
     assert_eq!(bounds, [1.0, 4.0], "the last ten minutes, and the day");
 }

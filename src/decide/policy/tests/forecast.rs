@@ -7,7 +7,7 @@ fn without_learned_days_no_peak_is_expected() {
     let mut container = Vm::new(PolicyKind::Adaptive, Resource::Memory);
     (container.kind, container.settings.predict) = (GuestKind::Lxc, true);
     (container.limits.0, container.allocation) = (64.0, 256.0);
-    let want = container.tell(100.0, false);
+    let want = container.tick(100.0, false);
     assert_eq!((want.amount.0, want.reason), (256.0, Reason::Fits));
 }
 

@@ -9,7 +9,7 @@ fn cores(value: f64) -> crate::model::Amount {
 /// A calm VM with one core, measured every second.
 fn one_core() -> Vm {
     let mut vm = calm_vm(Resource::Cpu, 0.3);
-    vm.look = Duration::from_secs(1);
+    vm.interval = Duration::from_secs(1);
     vm
 }
 
@@ -34,7 +34,7 @@ fn waiting_for_the_node_is_a_reason_from_a_hundredth_of_the_allocation_on() {
     for (used, waiting, waits) in [(0.988, 0.003, false), (0.95, 0.06, true)] {
         let mut vm = one_core();
         vm.waiting = Some(waiting);
-        let reason = vm.tell(used, false).reason;
+        let reason = vm.tick(used, false).reason;
         let is_so = matches!(reason, Reason::WaitsForCpu { .. });
         assert_eq!(is_so, waits, "{reason:?}");
     }
@@ -55,7 +55,7 @@ fn a_shrink_names_the_need_and_the_peak_that_was_kept() {
     vm.allocation = 7.0;
     let reason = (0..2 * 3600).find_map(|second| {
         let used = if second == 0 { 0.8 } else { 0.5 };
-        let want = vm.tell(used, false);
+        let want = vm.tick(used, false);
         (want.amount.0 < 7.0).then_some(want.reason)
     });
     let text = reason.unwrap().to_string();
@@ -72,7 +72,7 @@ fn a_container_needs_a_tenth_free_and_a_vm_512_mib() {
     ] {
         let mut vm = Vm::new(PolicyKind::Adaptive, Resource::Memory);
         (vm.kind, vm.allocation, vm.limits) = (kind, 512.0, (256.0, 4096.0, 16.0));
-        let want = vm.tell(used, false);
+        let want = vm.tick(used, false);
         assert_eq!(want.amount.0 > 512.0, grows, "{kind:?} with {used} MiB");
         let at = want.outlook.unwrap().grows_at.unwrap();
         assert_eq!(at.value(), grows_at, "{kind:?}");
@@ -93,7 +93,7 @@ fn the_free_memory_below_which_a_guest_grows_depends_on_its_kind() {
         let grows = |allocation: f64| {
             let mut vm = Vm::new(PolicyKind::Adaptive, Resource::Memory);
             (vm.kind, vm.allocation, vm.limits) = (kind, allocation, (0.0, 131_072.0, 64.0));
-            vm.tell(need, false).amount.0 > allocation
+            vm.tick(need, false).amount.0 > allocation
         };
         assert!(!grows(need + free), "{kind} with a need of {need}");
         assert!(grows(need + free - 1.0), "{kind} with a need of {need}");
@@ -128,16 +128,16 @@ fn a_recommendation_distinguishes_a_measured_size_from_a_first_step() {
     ];
     for (kind, resource, lived, waiting, expected) in table {
         let mut vm = Vm::new(kind, resource);
-        (vm.look, vm.waiting) = (Duration::from_secs(1), waiting);
+        (vm.interval, vm.waiting) = (Duration::from_secs(1), waiting);
         let mut last = None;
         for (used, has, seconds) in lived {
             vm.allocation = *has;
-            (0..*seconds).for_each(|_| last = Some(vm.tell(*used, false)));
+            (0..*seconds).for_each(|_| last = Some(vm.tick(*used, false)));
         }
         let want = last.unwrap();
         let outlook = want.outlook.unwrap();
         let upper = outlook.upper.map(|size| size.value());
-        let told = (want.amount.0, outlook.lower.unwrap().value(), upper);
-        assert_eq!(told, expected, "{kind:?}, {resource}, {lived:?}");
+        let reported = (want.amount.0, outlook.lower.unwrap().value(), upper);
+        assert_eq!(reported, expected, "{kind:?}, {resource}, {lived:?}");
     }
 }

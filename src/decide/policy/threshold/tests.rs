@@ -17,11 +17,11 @@ fn ask_with(
     usage: f64,
     allocation: f64,
 ) -> f64 {
-    one_look(policy, settings, second, 5, usage, allocation)
+    after_sample(policy, settings, second, 5, usage, allocation)
 }
 
 /// Gives the policy one measurement over `seconds` seconds. Returns the wanted size.
-fn one_look(
+fn after_sample(
     policy: &mut Threshold,
     settings: &ResourceSettings,
     second: i64,
@@ -94,10 +94,13 @@ fn a_burst_of_a_second_is_no_reason_to_grow() {
     let mut rule = RULE;
     rule.damping.down = Duration::ZERO;
     for (second, usage, wanted) in [(1, 2.0, 4.0), (2, 2.0, 4.0), (3, 4.0, 4.0), (4, 2.0, 4.0)] {
-        assert_eq!(one_look(&mut policy, &rule, second, 1, usage, 4.0), wanted);
+        assert_eq!(
+            after_sample(&mut policy, &rule, second, 1, usage, 4.0),
+            wanted
+        );
     }
     // Two busy seconds of the last three are more than a burst.
-    assert_eq!(one_look(&mut policy, &rule, 5, 1, 4.0, 4.0), 5.0);
+    assert_eq!(after_sample(&mut policy, &rule, 5, 1, 4.0, 4.0), 5.0);
 }
 
 #[test]
@@ -121,7 +124,7 @@ fn usage_under_the_previous_size_does_not_count_for_the_new_size() {
     let mut held = 1.0;
     let mut grown_at = Vec::new();
     for second in 1..=8 {
-        let wanted = one_look(&mut policy, &RULE, second, 1, held, held);
+        let wanted = after_sample(&mut policy, &RULE, second, 1, held, held);
         if wanted > held {
             grown_at.push((second, wanted));
             held = wanted;
@@ -202,6 +205,16 @@ fn the_outlook_has_both_thresholds() {
     let outlook = outlook.outlook.unwrap();
     let [grows, shrinks] = [outlook.grows_at, outlook.shrinks_below].map(|at| at.unwrap().value());
     assert_eq!((grows, shrinks), (3.2, 0.8));
+}
+
+#[test]
+fn the_outlook_of_a_small_guest_has_the_reserve_that_every_guest_keeps() {
+    for (allocation, grows_at) in [(2048.0, 1536.0), (5120.0, 4096.0)] {
+        let mut seen = observation(&RULE, Moment::default(), &[], allocation);
+        seen.resource = Resource::Memory;
+        let outlook = Threshold::default().want(&seen).outlook.unwrap();
+        assert_eq!(outlook.grows_at.unwrap().value(), grows_at);
+    }
 }
 
 #[test]
@@ -324,6 +337,19 @@ fn a_growth_waits_until_more_was_right_for_its_whole_window() {
     for (second, usage, expected) in table {
         let wants = ask_with(&mut policy, &settings, second, usage, 4.0);
         assert_eq!(wants, expected, "at {second} s");
+    }
+}
+
+#[test]
+fn a_short_window_has_its_length_at_any_time() {
+    for onset in 20..30 {
+        let (settings, mut policy) = (damping(0, 4, 300), Threshold::default());
+        let grows = (0..60).find(|second| {
+            let usage = if *second < onset { 2.0 } else { 3.3 };
+            after_sample(&mut policy, &settings, *second, 1, usage, 4.0) > 4.0
+        });
+        // The mean passes the threshold with the third busy second.
+        assert_eq!(grows, Some(onset + 2 + 4));
     }
 }
 
