@@ -5,9 +5,12 @@
 //! future. A change is effective after the time that its lever needs; then the decision code gets the result, as in the
 //! daemon.
 //!
-//! Most ticks change nothing. For a time span of constant usage, the replay therefore runs only the last tick. If this
-//! tick decides nothing and plans the same shrink as before, the ticks before it would not have decided either.
-//! Otherwise the replay restores the state before the time span and searches the first tick that decides.
+//! Most ticks change nothing. While the size fits, the replay runs only the ticks that end a peak. Otherwise it runs the
+//! first ticks of each time span of constant usage, and then the last one. If this tick decides nothing, the ticks before
+//! it would not have decided either. If it decides, the replay restores the state before the time span and searches the
+//! first tick that decides.
+
+mod calm;
 
 use std::io::Write;
 use std::time::Duration;
@@ -24,16 +27,14 @@ use super::lever_times;
 use super::meter::Meter;
 use super::stage::{self, Stage};
 use super::trace::Demand;
+use calm::Calm;
 
 /// The longest time span for one tick. Policies that use the time of day have longer periods.
 const LONGEST_SPAN: Duration = Duration::from_secs(300);
 
-/// The time after a change of CPU usage in which every tick of `threshold` runs, because it uses the mean of this time.
-const THRESHOLD_MEAN: Duration = Duration::from_secs(3);
-/// The number of ticks before a decision that always run.
-const CLOSE: i64 = 16;
-/// The difference between two planned times that comes from rounding.
-const ROUNDING: Duration = Duration::from_millis(100);
+/// The time after a change of CPU usage or allocation until `threshold` has a new mean: it ignores up to two seconds, and
+/// measures for three.
+const SETTLES: Duration = Duration::from_secs(5);
 
 /// The settings of a backtest.
 #[derive(Debug, Clone, Copy)]
@@ -113,13 +114,14 @@ impl Replay<'_> {
             tick: milliseconds(settings.check_interval).max(1),
             settings: &settings,
             stage,
+            demand,
             meter: Meter::new(demand),
             learned: Learned::default(),
             allocations: vec![(0, held)],
             held,
             last_tick: None,
             in_flight: None,
-            planned: None,
+            calm: None,
             constant: (0, 0),
             window_changes: None,
             program: None,
@@ -138,6 +140,7 @@ struct Run<'a> {
     settings: &'a Settings,
     tick: i64,
     stage: Stage,
+    demand: &'a Demand,
     meter: Meter<'a>,
     learned: Learned,
     allocations: SizeHistory,
@@ -147,8 +150,8 @@ struct Run<'a> {
     last_tick: Option<i64>,
     /// A change in progress, and the time at which it is effective.
     in_flight: Option<(Change, i64)>,
-    /// The next shrink, as planned by the last tick.
-    planned: PlannedShrink,
+    /// The conditions under which the VM keeps its size, by the last tick.
+    calm: Option<Calm>,
     /// The end of the current constant usage, and the time from which on ticks can be skipped.
     constant: (i64, i64),
     /// The next time at which a window of the schedule opens or closes, if it was computed.
@@ -164,9 +167,12 @@ impl Run<'_> {
             if next >= end {
                 return (self.allocations, self.program.and_then(Result::err));
             }
-            let last = self.last_tick_of_span(next, longest_span).min(end - 1);
-            let span = next + (last - next).max(0) / self.tick * self.tick;
-            let plan = self.advance(next, span);
+            let plan = if let Some(tick) = self.next_calm_tick(end, longest_span) {
+                self.decide_at(tick)
+            } else {
+                let last = self.last_tick_of_span(next, longest_span).min(end - 1);
+                self.advance(next, next + (last - next).max(0) / self.tick * self.tick)
+            };
             if self.in_flight.is_none()
                 && let Some(change) = plan.changes.into_iter().next()
             {
@@ -176,6 +182,21 @@ impl Run<'_> {
                 self.in_flight = Some((change, live));
             }
         }
+    }
+
+    /// The next tick that matters before `end`, if the VM keeps its size until then.
+    fn next_calm_tick(&self, end: i64, longest_span: i64) -> Option<i64> {
+        let (last_tick, (changed, _)) = self.last_tick.zip(self.allocations.last())?;
+        let is_settled = last_tick >= changed + self.tick + milliseconds(SETTLES);
+        // An outlook contains neither daily peaks nor the windows of a schedule.
+        let own = self.replay.own;
+        let uses_clock =
+            own.cpu.rule.predict || own.memory.rule.predict || !own.schedule.is_empty();
+        if self.in_flight.is_some() || !is_settled || uses_clock {
+            return None;
+        }
+        let latest = (last_tick + longest_span).min(end - 1);
+        (self.calm.as_ref()?).next_tick(self.demand, last_tick, latest, self.tick)
     }
 
     /// The last tick from `next` on with the same usage, allocation and limits.
@@ -195,7 +216,7 @@ impl Run<'_> {
         if self.constant.0 != constant {
             // The first tick with another usage or allocation always runs.
             let first = match (self.replay.own.policy, self.replay.resource) {
-                (PolicyKind::Threshold, Resource::Cpu) => milliseconds(THRESHOLD_MEAN),
+                (PolicyKind::Threshold, Resource::Cpu) => milliseconds(SETTLES),
                 _ => self.tick,
             };
             self.constant = (constant, next + first);
@@ -236,18 +257,17 @@ impl Run<'_> {
 
         // Try to skip the whole span with one decision at its end.
         let before = (self.learned.clone(), self.last_tick);
-        let planned = self.planned;
         let plan = self.decide_at(last);
-        if is_quiet(&plan, planned) {
+        if is_quiet(&plan) {
             return plan;
         }
 
         // Search the first tick that decides, from the state before the time span.
         let (mut quiet, mut decides) = (next - self.tick, last);
-        while decides - quiet > CLOSE * self.tick {
+        while decides - quiet > self.tick {
             let middle = quiet + (decides - quiet) / self.tick / 2 * self.tick;
             (self.learned, self.last_tick) = before.clone();
-            match is_quiet(&self.decide_at(middle), planned) {
+            match is_quiet(&self.decide_at(middle)) {
                 true => quiet = middle,
                 false => decides = middle,
             }
@@ -256,15 +276,7 @@ impl Run<'_> {
         if quiet >= next {
             self.decide_at(quiet);
         }
-        // Then run every tick, because the decision of a policy can depend on the number of ticks.
-        let mut now = quiet + self.tick;
-        loop {
-            let plan = self.decide_at(now);
-            if now >= decides || !is_quiet(&plan, planned) {
-                return plan;
-            }
-            now += self.tick;
-        }
+        self.decide_at(decides)
     }
 
     /// Runs the tick at `now` with the measurements since the last tick.
@@ -292,7 +304,8 @@ impl Run<'_> {
         let at = self.moment(now);
         let snapshot = self.stage.snapshot(at, &self.meter);
         let plan = decide::plan(snapshot, &mut self.learned, self.settings, at);
-        self.planned = planned_shrink(&plan);
+        let calm = |verdict| Calm::from_verdict(verdict, self.held, self.replay.begin);
+        self.calm = plan.verdicts.iter().find_map(calm);
         for question in &plan.questions {
             self.store_program_answer(question);
         }
@@ -315,28 +328,10 @@ impl Run<'_> {
     }
 }
 
-/// The next shrink of a plan: its time, and whether the shrink waits for the end of a peak.
-type PlannedShrink = Option<(Moment, bool)>;
-
-fn planned_shrink(plan: &Plan) -> PlannedShrink {
-    let mut outlooks = plan
-        .verdicts
-        .iter()
-        .filter_map(|verdict| verdict.outlook.as_ref());
-    let shrink = outlooks.next()?.shrink.as_ref()?;
-    Some((shrink.not_before, shrink.peak.is_some()))
-}
-
-/// Whether a plan changes nothing, does not wait for a second low reading, and has the same next shrink as before.
-fn is_quiet(plan: &Plan, before: PlannedShrink) -> bool {
-    let waits = |reason: &Reason| *reason == Reason::FirstLowReading;
-    let waiting = plan.verdicts.iter().any(|verdict| waits(&verdict.reason));
-    let is_same = match (before, planned_shrink(plan)) {
-        // The shrink seems earlier if a peak left the window within the skipped ticks.
-        (Some((was, waited)), Some((is, waits))) => waited == waits && was.since(is) < ROUNDING,
-        (before, now) => before == now,
-    };
-    plan.changes.is_empty() && !waiting && is_same
+/// Whether a plan changes nothing and does not wait for a second low reading.
+fn is_quiet(plan: &Plan) -> bool {
+    let mut reasons = plan.verdicts.iter().map(|verdict| &verdict.reason);
+    plan.changes.is_empty() && reasons.all(|reason| *reason != Reason::FirstLowReading)
 }
 
 #[cfg(test)]

@@ -243,7 +243,7 @@ impl Stage {
                     vm.cpu.usage = cpu_usage(meter.samples(), throttled, now);
                 }
                 Resource::Memory => {
-                    vm.memory.need = memory_need(meter.samples(), held, now);
+                    vm.memory.need = memory_need(vm.kind(), meter.samples(), held, now);
                     let is_short = matches!(
                         &vm.memory.need,
                         Reading::Known { value, .. } if value.pressure

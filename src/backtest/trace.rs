@@ -116,6 +116,12 @@ impl Demand {
         (0..self.values.len()).filter_map(|index| self.piece(index))
     }
 
+    /// The pieces that end after `time`, in time order.
+    pub(super) fn pieces_after(&self, time: i64) -> impl Iterator<Item = Piece> + '_ {
+        let first = self.ends.partition_point(|end| *end <= time);
+        (first..).map_while(|index| self.piece(index))
+    }
+
     /// The largest amount.
     pub fn peak(&self) -> f64 {
         self.values.iter().copied().fold(0.0, f64::max)

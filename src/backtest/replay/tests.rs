@@ -1,3 +1,5 @@
+mod skipping;
+
 use std::time::Duration;
 
 use proptest::prelude::*;
@@ -115,6 +117,16 @@ fn a_resource_that_is_switched_off_stays_as_it_is() {
 }
 
 #[test]
+fn a_container_with_a_tenth_of_its_need_free_is_not_short() {
+    let settings = Settings::default();
+    let own = own(PolicyKind::Adaptive, CpuMethod::Off, MemoryMethod::Auto);
+    let mut replay = replay(Resource::Memory, &settings, &own);
+    replay.kind = GuestKind::Lxc;
+    let sizes = replay.size_history_from(&steps(&[(0, 900.0)], 600), 1024.0);
+    assert_eq!(sizes, [(0, 1024.0)]);
+}
+
+#[test]
 fn a_replay_changes_no_size_during_a_gap_in_the_recording() {
     let settings = Settings::default();
     for (resource, own) in ways() {
@@ -200,34 +212,6 @@ fn demand(shares: &[(i64, f64)], max: f64) -> Demand {
     steps(&shares.iter().map(point).collect::<Vec<_>>(), 60)
 }
 
-/// Half a day of real services. Memory changes by memory modules, CPU by vCPUs.
-#[test]
-fn passing_over_ticks_changes_nothing_of_recorded_days() {
-    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
-    let folder = folder.join("tests/data/traces/services-60s");
-    let settings = Settings::default();
-    for name in [
-        "ts-station-service-7f4f5f6f77-5qb6j-40.csv",
-        "ts-payment-service-7fc6f5476f-cr76x-32.csv",
-    ] {
-        let text = std::fs::read_to_string(folder.join(name)).unwrap();
-        let trace = Trace::parse("service", &text).unwrap();
-        let mut own = own(PolicyKind::Adaptive, CpuMethod::Vcpus, MemoryMethod::Dimm);
-        (own.cpu.max, own.memory.max) = (Some(trace.max_cores), trace.max_memory);
-        for (resource, demand) in [
-            (Resource::Cpu, &trace.cpu),
-            (Resource::Memory, trace.memory.as_ref().unwrap()),
-        ] {
-            let replay = replay(resource, &settings, &own);
-            let slow = replay
-                .run_with(demand, replay.start(demand), Duration::ZERO)
-                .0;
-            assert!(slow.len() > 1, "{resource}: nothing was changed");
-            assert_eq!(replay.size_history(demand), slow, "{resource}");
-        }
-    }
-}
-
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(8))]
 
@@ -267,17 +251,6 @@ proptest! {
         let mut backward = crate::backtest::run::run(&histories, &settings, |_| {});
         backward.reverse();
         prop_assert_eq!(forward, backward);
-    }
-
-    #[test]
-    fn passing_over_ticks_at_which_nothing_changes_changes_nothing(shares in shares()) {
-        let settings = Settings::default();
-        for (resource, own) in ways() {
-            let replay = replay(resource, &settings, &own);
-            let demand = demand(&shares, most(resource));
-            let slow = replay.run_with(&demand, replay.start(&demand), Duration::ZERO).0;
-            prop_assert_eq!(replay.size_history(&demand), slow, "{:?} {:?}", own.policy, resource);
-        }
     }
 
     #[test]

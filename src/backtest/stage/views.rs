@@ -129,7 +129,12 @@ pub(super) fn cpu_usage(
 }
 
 /// The memory need, as reported by the guest. A guest that needs more than its allocation reports pressure.
-pub(super) fn memory_need(usage: &[Usage], held: f64, now: Moment) -> Reading<MemoryNeed> {
+pub(super) fn memory_need(
+    kind: GuestKind,
+    usage: &[Usage],
+    held: f64,
+    now: Moment,
+) -> Reading<MemoryNeed> {
     let Some(sample) = usage.last() else {
         return Reading::unknown("not in the history");
     };
@@ -137,7 +142,9 @@ pub(super) fn memory_need(usage: &[Usage], held: f64, now: Moment) -> Reading<Me
     let need = MemoryNeed {
         need: Mib::from_f64(sample.value),
         includes_cache: false,
-        available: (!is_short).then(|| Mib::from_f64(held - sample.value)),
+        // Only the balloon driver of a VM reports available memory.
+        available: (kind == GuestKind::Qemu && !is_short)
+            .then(|| Mib::from_f64(held - sample.value)),
         pressure: is_short,
         out_of_memory: false,
     };
