@@ -18,9 +18,9 @@ use crate::present::detail;
 
 /// The interval of the checks of the cluster's file. /etc/pve does not announce changes by other nodes (pve-cluster:
 /// pmxcfs.c sends no notifications).
-const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+const REREAD_INTERVAL: Duration = Duration::from_secs(30);
 /// The time limit for the first check, at the start.
-const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+const FIRST_READ_LIMIT: Duration = Duration::from_secs(2);
 /// The time for which a later check may delay the daemon. The result of a slower check is used the next time.
 const GLANCE: Duration = Duration::from_millis(20);
 
@@ -42,7 +42,7 @@ pub(super) struct Configuration {
     pub(super) hold: Option<Pause>,
     known: SharedSettings,
     watcher: BlockingWorker<Mounted, Result<Option<String>, FilesError>>,
-    looked: Instant,
+    last_read: Instant,
     /// Whether valid settings are stored on disk. A dry run stores nothing.
     keeps: bool,
     /// The hooks for the API, which runs in parallel to the ticks.
@@ -56,14 +56,11 @@ impl Configuration {
     /// The node's own file cannot be used.
     pub(super) async fn open(layout: &Layout, keeps: bool) -> Result<Self, DaemonError> {
         let mut watcher = BlockingWorker::new(Mounted::new(layout.clone()));
-        let known = match watcher
-            .read(FIRST_CHECK_TIMEOUT, read_cluster_settings)
-            .await
-        {
+        let known = match watcher.read(FIRST_READ_LIMIT, read_cluster_settings).await {
             Some(Ok(text)) => SharedSettings::Text(text),
             Some(Err(why)) => SharedSettings::Unread(why.to_string()),
             None => {
-                SharedSettings::Unread(format!("no answer for {} s", FIRST_CHECK_TIMEOUT.as_secs()))
+                SharedSettings::Unread(format!("no answer for {} s", FIRST_READ_LIMIT.as_secs()))
             }
         };
         let shared = known.clone();
@@ -78,7 +75,7 @@ impl Configuration {
             hold: None,
             known,
             watcher,
-            looked: Instant::now(),
+            last_read: Instant::now(),
             keeps,
             hooks: watch::Sender::default(),
         };
@@ -89,13 +86,13 @@ impl Configuration {
 
     /// Whether the cluster's file differs from the last version that was read. Waits at most [`GLANCE`].
     pub(super) async fn has_changed(&mut self) -> bool {
-        if self.watcher.is_idle() && self.looked.elapsed() < CHECK_INTERVAL {
+        if self.watcher.is_idle() && self.last_read.elapsed() < REREAD_INTERVAL {
             return false;
         }
         let Some(seen) = self.watcher.read(GLANCE, read_cluster_settings).await else {
             return false;
         };
-        self.looked = Instant::now();
+        self.last_read = Instant::now();
         match seen {
             Ok(text) if self.known != SharedSettings::Text(text.clone()) => {
                 self.known = SharedSettings::Text(text);

@@ -18,7 +18,7 @@ use super::WebError;
 
 /// The interval at which the certificate is requested again. Proxmox VE renews it automatically, and then restarts its
 /// own page.
-const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const REREAD_INTERVAL: Duration = Duration::from_secs(60);
 /// The time limit for the agent, which reads /etc/pve for at most 5 s.
 const WITHIN: Duration = Duration::from_secs(12);
 /// The largest size of a certificate with its chain and key, in bytes.
@@ -76,7 +76,7 @@ async fn keep_current(
     let mut is_missing = false;
     loop {
         tokio::select! {
-            () = sleep(CHECK_INTERVAL) => {}
+            () = sleep(REREAD_INTERVAL) => {}
             _ = reload.recv() => {}
         }
         let new = match request_certificate(&socket).await {
