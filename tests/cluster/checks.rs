@@ -91,6 +91,13 @@ impl World {
         }
     }
 
+    /// The VMs with a configuration, as all nodes will see them. A VM whose deletion was lost is one of them.
+    pub(crate) fn configured_vms(&self) -> Vec<u32> {
+        let agreed = self.fs.agreed();
+        let exists = |vm: &u32| (0..NODES.len()).any(|n| agreed.get(&config(n, *vm)).is_some());
+        (0..self.next_vm).filter(exists).collect()
+    }
+
     /// The facts of a VM as all nodes will see them.
     pub(crate) fn agreed_facts(&self, vm: u32) -> Option<VmFacts> {
         let id = VmId::try_from(vm).ok()?;
@@ -187,13 +194,14 @@ impl Ledger {
     /// Whether nothing is left of VMs and writers that are gone.
     pub(crate) fn check_tidy(&self, world: &mut World) {
         let agreed = world.fs.agreed();
+        let configured = world.configured_vms();
         for name in agreed.names("vm-autoscale/vms") {
             let vm: Option<u32> = name.strip_suffix(".json").and_then(|vm| vm.parse().ok());
-            if vm.is_none_or(|vm| !world.guests.contains_key(&vm)) {
+            if vm.is_none_or(|vm| !configured.contains(&vm)) {
                 world.violation(format!("vm-autoscale/vms/{name} is left over"));
             }
         }
-        for vm in world.guests.keys().copied().collect::<Vec<_>>() {
+        for vm in configured {
             if self.last.contains_key(&vm) && world.agreed_facts(vm).is_none() {
                 world.violation(format!("the facts of VM {vm} are gone, the VM is not"));
             }

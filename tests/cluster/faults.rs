@@ -108,7 +108,7 @@ impl World {
             return;
         }
         if abruptly {
-            self.writes_undone += self.fs.cut_off_abruptly(node, node + 1) as u64;
+            self.cut_off_abruptly(node);
         }
         self.fs.set_up(node, false);
         self.hanging.retain(|(of, _)| *of != node);
@@ -143,11 +143,28 @@ impl World {
             return;
         }
         if abruptly {
-            self.writes_undone += self.fs.cut_off_abruptly(node, node + 1) as u64;
+            self.cut_off_abruptly(node);
         } else {
             self.fs.set_partition(node, node + 1);
         }
         self.cut_off_ms[node] = Some(self.now_ms);
+    }
+
+    /// Disconnects `node` before the others receive its last writes. A VM, a pause or an HA state that is lost in this
+    /// way does not exist for the cluster, so the checks must not expect it.
+    fn cut_off_abruptly(&mut self, node: usize) {
+        self.writes_undone += self.fs.cut_off_abruptly(node, node + 1) as u64;
+        let agreed = self.fs.agreed();
+        let configured = self.configured_vms();
+        self.guests.retain(|vm, _| configured.contains(vm));
+        let since = self.paused_since_ms.unwrap_or(self.now_ms);
+        self.paused_since_ms = agreed.get("vm-autoscale/pause").map(|_| since);
+        let status = agreed.text("ha/manager_status").unwrap_or_default();
+        for (vm, (state, _)) in &mut self.ha_states {
+            if !status.contains(&service_status(*vm, state)) {
+                *state = "started";
+            }
+        }
     }
 
     pub(crate) fn heal(&mut self, node: usize) {
@@ -257,7 +274,7 @@ impl World {
         let states: Vec<String> = self
             .ha_states
             .iter()
-            .map(|(id, (state, _))| format!(r#""vm:{id}":{{"node":"pve1","state":"{state}"}}"#))
+            .map(|(id, (state, _))| service_status(*id, state))
             .collect();
         self.put(node, "ha/resources.cfg", &resources);
         self.put(
@@ -311,4 +328,9 @@ impl World {
             }
         }
     }
+}
+
+/// The entry of a VM in `ha/manager_status`.
+fn service_status(vm: u32, state: &str) -> String {
+    format!(r#""vm:{vm}":{{"node":"pve1","state":"{state}"}}"#)
 }

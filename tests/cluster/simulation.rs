@@ -10,7 +10,7 @@ use vm_autoscale::model::{Cooldown, CpuMethod, MemoryMethod, Moment, Settings};
 use crate::agent::Agent;
 use crate::checks::{COOL_DOWN, COOL_UP, Ledger};
 use crate::faults::ForAgents;
-use crate::schedule::{Step, schedule};
+use crate::schedule::{Fault, Step, schedule};
 use crate::world::{Fate, NODES, World};
 
 /// The interval between the decisions of an agent.
@@ -259,4 +259,34 @@ fn no_two_agents_change_a_vm_within_its_cool_down_whatever_happens() {
     }
     let total = total.into_inner();
     assert!(total.changes > 0 && total.moves > 0, "{total:?}");
+}
+
+#[test]
+fn the_rules_hold_if_a_node_is_cut_off_before_the_others_receive_an_admins_write() {
+    let (vm, node, abruptly) = (0, 0, true);
+    let writes = [
+        Fault::Destroy { vm },
+        Fault::Create { node },
+        Fault::Pause,
+        Fault::Resume,
+        Fault::Ha { vm: 1, state: 1 },
+        Fault::Backup { vm, seconds: 5 },
+    ];
+    let cuts = [
+        Fault::Partition { node, abruptly },
+        Fault::NodeDies { node, abruptly },
+    ];
+    let mut broken = Vec::new();
+    for (write, cut) in writes.into_iter().flat_map(|w| cuts.map(|cut| (w, cut))) {
+        // The first VM grows before the write, so it has shared data. The others want to grow after the cut.
+        let busy = |vm| (20, Fault::Load { vm, tenths: 74 });
+        let calm = |vm| (0, Fault::Load { vm, tenths: 2 });
+        let mut steps = vec![calm(1), calm(2), busy(vm)];
+        steps.extend((write == Fault::Resume).then_some((30, Fault::Pause)));
+        steps.extend([(30, write), (0, cut), busy(1), busy(2)]);
+        if let Err(why) = run(&steps, seed()) {
+            broken.push(format!("{write:?}, {cut:?}: {why}"));
+        }
+    }
+    assert!(broken.is_empty(), "{broken:#?}");
 }
