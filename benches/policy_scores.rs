@@ -73,7 +73,9 @@ impl Options {
     fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
         let price = match name {
             "only" => {
-                let found = Contestant::ALL.into_iter().find(|who| who.name() == value);
+                let found = Contestant::ALL
+                    .into_iter()
+                    .find(|contestant| contestant.name() == value);
                 let names = Contestant::ALL.map(Contestant::name).join(", ");
                 self.contestants
                     .push(found.ok_or(format!("--only {value}: must be one of {names}"))?);

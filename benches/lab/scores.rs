@@ -109,7 +109,7 @@ fn bill(
     let billed = Mutex::new(Vec::with_capacity(races.len()));
     let work = || {
         while let Some(race) = races.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let run = |who| Bill::new(resource, &race.demand, &race.run(who, prices));
+            let run = |contestant| Bill::new(resource, &race.demand, &race.run(contestant, prices));
             let bill = run(contestant);
             let best = run(Contestant::Clairvoyant);
             let cost = prices.cost(&bill) / prices.cost(&best);

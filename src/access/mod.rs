@@ -153,7 +153,7 @@ impl Access {
     }
 
     /// Counts unanswered requests and reports when Proxmox VE stops answering and when it answers again.
-    fn noted<T>(&self, answer: Result<T, Denied>) -> Result<T, Denied> {
+    fn track_availability<T>(&self, answer: Result<T, Denied>) -> Result<T, Denied> {
         match &answer {
             Err(Denied::Silent(why)) => {
                 if self.open.fetch_add(1, Ordering::Relaxed) + 1 == SILENT {
@@ -175,7 +175,7 @@ impl Access {
     ///
     /// # Errors
     /// [`Denied`].
-    pub async fn may(
+    pub async fn require_right(
         &self,
         credential: &Credential,
         from: &str,
@@ -208,7 +208,7 @@ impl Access {
     /// Returns a new ticket for the owner of a valid one. Proxmox VE accepts the old ticket in place of a password.
     ///
     /// # Errors
-    /// [`Denied::Malformed`] for an API token, which needs no renewal; otherwise the errors of [`Self::may`].
+    /// [`Denied::Malformed`] for an API token, which needs no renewal; otherwise the errors of [`Self::require_right`].
     pub async fn renew(&self, credential: &Credential, from: &str) -> Result<String, Denied> {
         #[derive(Deserialize)]
         struct Login {
@@ -217,7 +217,7 @@ impl Access {
         let Some(ticket) = credential.ticket() else {
             return Err(Denied::Malformed("an API token needs no renewal"));
         };
-        let _turn = self.senders.turn(from).await?;
+        let _turn = self.senders.acquire_permit(from).await?;
         let ticket = match self.pve.log_in(&credential.user(), &ticket, from).await {
             Ok((200, body)) => match serde_json::from_slice::<Data<Login>>(&body) {
                 Ok(Data { data }) => Ok(data.ticket),
@@ -226,7 +226,7 @@ impl Access {
             Ok((status, _)) => Err(self.refused(status, from)),
             Err(denied) => Err(denied),
         };
-        self.noted(ticket)
+        self.track_availability(ticket)
     }
 
     /// The error for a status other than 200. A rejected login is counted for the address.
@@ -265,20 +265,20 @@ impl Access {
         // The cache holds a hash, never the credential. `anew` bypasses a cached grant, but not a cached refusal.
         let question = (Sha256::digest(credential.text()).into(), query);
         if let Some(answer) = self
-            .remembered(&question)
+            .cached_answer(&question)
             .filter(|answer| !anew || answer.is_err())
         {
             return answer;
         }
 
-        let _turn = self.senders.turn(from).await?;
+        let _turn = self.senders.acquire_permit(from).await?;
         let answer = match self.pve.get(&question.1, credential, from).await {
             Ok((200, body)) => read(&body)
                 .ok_or_else(|| Denied::Silent("the answer cannot be understood".to_owned())),
             Ok((status, _)) => Err(self.refused(status, from)),
             Err(denied) => Err(denied),
         };
-        let answer = self.noted(answer);
+        let answer = self.track_availability(answer);
 
         // Cache grants and refusals, but not a failure to get an answer.
         if !matches!(answer, Err(Denied::Busy | Denied::Silent(_))) {
@@ -291,7 +291,7 @@ impl Access {
         answer
     }
 
-    fn remembered(&self, question: &Question) -> Option<Answer> {
+    fn cached_answer(&self, question: &Question) -> Option<Answer> {
         let answers = lock(&self.answers);
         let (at, answer) = answers.get(question)?;
         let lasts = if answer.is_ok() { YES } else { NO };

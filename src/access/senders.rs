@@ -41,7 +41,7 @@ impl Default for Sender {
 
 impl Senders {
     /// Waits until a request of `from` may be sent to Proxmox VE. The turn lasts until the returned value is dropped.
-    pub(super) async fn turn(&self, from: &str) -> Result<OwnedSemaphorePermit, Denied> {
+    pub(super) async fn acquire_permit(&self, from: &str) -> Result<OwnedSemaphorePermit, Denied> {
         let turns = {
             let mut senders = lock(&self.0);
             senders.retain(|_, sender| {

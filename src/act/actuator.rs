@@ -24,7 +24,7 @@ pub(super) trait Actuator {
     async fn reconcile(&self, change: &Change, config: &VmConfig) -> Result<(), Outcome>;
 
     /// Reads the state of the guest immediately before `change`.
-    async fn before(&self, change: &Change) -> Self::Before;
+    async fn read_before_change(&self, change: &Change) -> Self::Before;
 
     /// Makes `change`. The result is only the result of the command; the caller must read the value back.
     async fn set(&self, change: &Change, config: &VmConfig) -> CommandResult;

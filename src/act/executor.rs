@@ -189,7 +189,7 @@ impl Executor {
         slot: Slot,
         reports: &mpsc::UnboundedSender<Report>,
     ) -> (Outcome, Reading<Amount>) {
-        let made = slot.during(self.make_change(actuator, change, decision, reports));
+        let made = slot.hold_during(self.make_change(actuator, change, decision, reports));
         let made = match made.await {
             Ok(made) => made,
             Err(why) => return (why, actuator.read(change.vm, change.lever).await),
@@ -210,7 +210,7 @@ impl Executor {
             after.pending.iter().any(|p| p == option) && !config.pending.iter().any(|p| p == option)
         });
         let is_written = after.is_none_or(|after| levers::is_configured(change, &after));
-        let took_effect = levers::reached(change, &seen) && guest == GuestReaction::UsesAll;
+        let took_effect = levers::is_at_target(change, &seen) && guest == GuestReaction::UsesAll;
         if was_written && !is_written && !took_effect {
             return (Outcome::Skipped(OutcomeCause::Edited), seen);
         }
@@ -253,7 +253,7 @@ impl Executor {
             return Err(Outcome::Skipped(OutcomeCause::Edited));
         }
         actuator.reconcile(change, &config).await?;
-        let before = actuator.before(change).await;
+        let before = actuator.read_before_change(change).await;
         // The checks above can be slow, for example while `qm config` waits.
         decision.check(change).map_err(Outcome::Skipped)?;
         let mut ran = actuator.set(change, &config).await;
@@ -348,7 +348,7 @@ async fn settle(actuator: &impl Actuator, change: &Change) -> Reading<Amount> {
     let deadline = Instant::now() + actuator.settle_time(change.lever);
     loop {
         let seen = actuator.read(change.vm, change.lever).await;
-        let settled = levers::reached(change, &seen);
+        let settled = levers::is_at_target(change, &seen);
         if settled || Instant::now() >= deadline {
             return seen;
         }
@@ -363,7 +363,7 @@ async fn await_guest<A: Actuator>(
     seen: &Reading<Amount>,
     before: &A::Before,
 ) -> GuestReaction {
-    if !levers::reached(change, seen) {
+    if !levers::is_at_target(change, seen) {
         return GuestReaction::UsesAll;
     }
     let deadline = Instant::now() + guest::PATIENCE;

@@ -35,7 +35,11 @@ const STATISTICS_SETTLE: Duration = Duration::from_secs(6);
 ///
 /// If the balloon moved recently (`balloon_moved`), the statistics can be older than its position, so newer ones are
 /// awaited.
-pub(super) async fn before(layout: &Layout, change: &Change, balloon_moved: bool) -> Option<Mib> {
+pub(super) async fn memory_before_growth(
+    layout: &Layout,
+    change: &Change,
+    balloon_moved: bool,
+) -> Option<Mib> {
     if change.lever != Lever::Dimm || !change.grows() {
         return None;
     }
@@ -48,7 +52,7 @@ pub(super) async fn before(layout: &Layout, change: &Change, balloon_moved: bool
         .map(|reading| reading.online)
 }
 
-/// Whether the guest uses the result of `change`. `before` is the result of [`before`].
+/// Whether the guest uses the result of `change`. `before` is the result of [`memory_before_growth`].
 pub(super) async fn guest_reaction(
     layout: &Layout,
     change: &Change,

@@ -111,7 +111,7 @@ pub(super) fn is_configured(change: &Change, config: &VmConfig) -> bool {
 }
 
 /// Whether the lever has reached the target of `change`.
-pub(super) fn reached(change: &Change, seen: &Reading<Amount>) -> bool {
+pub(super) fn is_at_target(change: &Change, seen: &Reading<Amount>) -> bool {
     judge(
         change,
         &CommandResult::Returned,

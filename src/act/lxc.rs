@@ -252,7 +252,7 @@ async fn watch(group: &Group, before: &ContainerMemory, limit: Mib) -> Result<()
     let deadline = Instant::now() + WATCH;
     loop {
         let now = group.memory().await.map_err(|e| unreadable(&e))?;
-        if let Some(harm) = harm(before, &now) {
+        if let Some(harm) = harm_of_shrink(before, &now) {
             return Err(CommandResult::Undone(harm));
         }
         if Instant::now() >= deadline {
@@ -267,7 +267,7 @@ async fn watch(group: &Group, before: &ContainerMemory, limit: Mib) -> Result<()
 }
 
 /// The harm that a shrink has done to a container between two readings, if any.
-fn harm(before: &ContainerMemory, now: &ContainerMemory) -> Option<OutcomeCause> {
+fn harm_of_shrink(before: &ContainerMemory, now: &ContainerMemory) -> Option<OutcomeCause> {
     if !now.was_full(before) {
         None
     } else if now.out_of_memory > before.out_of_memory {
@@ -317,7 +317,7 @@ impl Actuator for Lxc {
         Ok(())
     }
 
-    async fn before(&self, _change: &Change) {}
+    async fn read_before_change(&self, _change: &Change) {}
 
     async fn set(&self, change: &Change, _config: &VmConfig) -> CommandResult {
         let vm = change.vm;

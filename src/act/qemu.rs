@@ -95,8 +95,8 @@ impl Actuator for Qemu {
         }
     }
 
-    async fn before(&self, change: &Change) -> Option<Mib> {
-        guest::before(&self.layout, change, self.balloon_moved(change)).await
+    async fn read_before_change(&self, change: &Change) -> Option<Mib> {
+        guest::memory_before_growth(&self.layout, change, self.balloon_moved(change)).await
     }
 
     async fn set(&self, change: &Change, config: &VmConfig) -> CommandResult {

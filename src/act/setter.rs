@@ -89,7 +89,7 @@ impl Setter {
         let fault = match known {
             Some((checked, fault)) if checked == text => fault,
             _ => {
-                let complaint = self.qm.complaint(vm).await?;
+                let complaint = self.qm.first_config_error(vm).await?;
                 let fault = complaint.map(|why| VmConfig::parse(&text).fault_by(vm, &why));
                 self.checked().insert(vm, (text, fault.clone()));
                 fault

@@ -90,7 +90,7 @@ impl QmSlots {
 
 impl Slot {
     /// Runs `work`, which starts `qm`. If it takes long, the slot is freed before its end.
-    pub(super) async fn during<T>(self, work: impl Future<Output = T>) -> T {
+    pub(super) async fn hold_during<T>(self, work: impl Future<Output = T>) -> T {
         tokio::pin!(work);
         if let Ok(done) = timeout(WAITS_AFTER, &mut work).await {
             return done;
@@ -130,7 +130,7 @@ mod tests {
         let hang = || {
             let mut begun = 0;
             while let Some(slot) = slots.free_slot(true) {
-                tokio::spawn(slot.during(pending::<()>()));
+                tokio::spawn(slot.hold_during(pending::<()>()));
                 begun += 1;
             }
             begun

@@ -264,7 +264,7 @@ impl Problem {
     }
 
     /// The problem that the agent has no state yet, because it has just started.
-    pub fn undecided() -> Self {
+    pub fn no_state_yet() -> Self {
         let why = "the agent has just started and has not decided yet";
         Self::new(ProblemCode::Unavailable, why)
     }

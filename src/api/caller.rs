@@ -66,17 +66,23 @@ impl Caller {
     }
 
     /// Checks that the caller has a permission.
-    pub(super) async fn may(&self, access: &Access, right: &Right) -> Result<(), Problem> {
+    pub(super) async fn require_right(
+        &self,
+        access: &Access,
+        right: &Right,
+    ) -> Result<(), Problem> {
         match self {
             Self::Root => Ok(()),
-            Self::User(credential, from) => Ok(access.may(credential, from, right, false).await?),
+            Self::User(credential, from) => {
+                Ok(access.require_right(credential, from, right, false).await?)
+            }
             Self::Nobody => Err(Denied::Login.into()),
         }
     }
 
     /// Whether the caller has a permission. An error says why this is unknown.
     pub(super) async fn has(&self, access: &Access, right: &Right) -> Result<bool, Problem> {
-        match self.may(access, right).await {
+        match self.require_right(access, right).await {
             Ok(()) => Ok(true),
             Err(no) if matches!(no.code, ProblemCode::Forbidden | ProblemCode::NotFound) => {
                 Ok(false)
@@ -106,7 +112,7 @@ impl Caller {
             Self::Nobody => Err(Denied::Login.into()),
             Self::User(credential, from) => {
                 let right = right_to(command, node);
-                access.may(credential, from, &right, true).await?;
+                access.require_right(credential, from, &right, true).await?;
                 Ok(Actor::from(credential.user()))
             }
         }
@@ -136,7 +142,9 @@ impl Caller {
             let answer = match self {
                 Self::Root => Ok(()),
                 Self::Nobody => Err(Denied::Login),
-                Self::User(credential, from) => access.may(credential, from, &right, false).await,
+                Self::User(credential, from) => {
+                    access.require_right(credential, from, &right, false).await
+                }
             };
             match answer {
                 Ok(()) => may.push(word),

@@ -96,7 +96,7 @@ impl Client {
         }
         match serde_json::from_slice::<Problem>(&body) {
             Ok(problem) => Err(ClientError::Refused(problem)),
-            Err(_) => Err(self.broken(format!("status {status}"))),
+            Err(_) => Err(self.response_error(format!("status {status}"))),
         }
     }
 
@@ -113,7 +113,7 @@ impl Client {
         let (status, body) = answered.map_err(|_| ClientError::Silent(ORDER_WITHIN))??;
         match serde_json::from_slice::<Problem>(&body) {
             Ok(problem) if !status.is_success() => Err(ClientError::Refused(problem)),
-            _ if !status.is_success() => Err(self.broken(format!("status {status}"))),
+            _ if !status.is_success() => Err(self.response_error(format!("status {status}"))),
             _ => Ok(String::from_utf8_lossy(&body).into_owned()),
         }
     }
@@ -124,10 +124,10 @@ impl Client {
         path: &str,
         fields: &serde_json::Value,
     ) -> Result<(StatusCode, Bytes), ClientError> {
-        let broken = |e: hyper::Error| self.broken(e.to_string());
+        let broken = |e: hyper::Error| self.response_error(e.to_string());
         let stream = UnixStream::connect(&self.socket)
             .await
-            .map_err(|e| self.unreached(&e))?;
+            .map_err(|e| self.connect_error(&e))?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
             .await
             .map_err(broken)?;
@@ -138,14 +138,14 @@ impl Client {
             .header(CONTENT_TYPE, "application/json")
             .header(DEADLINE, (Moment::now() + ORDER_WITHIN).as_millis())
             .body(Full::new(Bytes::from(fields.to_string())))
-            .map_err(|e| self.broken(e.to_string()))?;
+            .map_err(|e| self.response_error(e.to_string()))?;
         let answered = async {
             let response = sender.send_request(request).await.map_err(broken)?;
             let status = response.status();
             let body = Limited::new(response.into_body(), ANSWER_MAX)
                 .collect()
                 .await;
-            let body = body.map_err(|e| self.broken(e.to_string()))?;
+            let body = body.map_err(|e| self.response_error(e.to_string()))?;
             Ok((status, body.to_bytes()))
         };
         tokio::pin!(connection);
@@ -157,14 +157,14 @@ impl Client {
         }
     }
 
-    fn unreached(&self, error: &io::Error) -> ClientError {
+    fn connect_error(&self, error: &io::Error) -> ClientError {
         let socket = self.socket.clone();
         match error.kind() {
             io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
                 ClientError::NoAgent(socket)
             }
             io::ErrorKind::PermissionDenied => ClientError::NotRoot(socket),
-            _ => self.broken(error.to_string()),
+            _ => self.response_error(error.to_string()),
         }
     }
 
@@ -175,10 +175,10 @@ impl Client {
         }
         serde_json::from_slice::<Envelope<T>>(body)
             .map(|envelope| envelope.data)
-            .map_err(|e| self.broken(e.to_string()))
+            .map_err(|e| self.response_error(e.to_string()))
     }
 
-    fn broken(&self, why: String) -> ClientError {
+    fn response_error(&self, why: String) -> ClientError {
         ClientError::Broken {
             socket: self.socket.clone(),
             why,

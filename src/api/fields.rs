@@ -154,10 +154,10 @@ impl Fields {
                 format!("the body is not a JSON object: {why}"),
             )
         })?;
-        Self(fields).only(allowed)
+        Self(fields).allow_only(allowed)
     }
 
-    fn only(self, allowed: &[&str]) -> Result<Self, Problem> {
+    fn allow_only(self, allowed: &[&str]) -> Result<Self, Problem> {
         match self.0.keys().find(|name| !allowed.contains(&name.as_str())) {
             None => Ok(self),
             Some(name) => Err(unknown_field(&sanitize(name, 40), allowed)),
@@ -172,7 +172,7 @@ impl Fields {
         let pairs = url.query_pairs();
         let fields =
             pairs.map(|(name, value)| (name.into_owned(), Value::String(value.into_owned())));
-        Self(fields.collect()).only(allowed)
+        Self(fields.collect()).allow_only(allowed)
     }
 
     fn number(&mut self, name: &str) -> Result<Option<u64>, Problem> {

@@ -75,10 +75,10 @@ impl Shared {
         // Before the first decision the maximum is unknown. The rest of the response does not need it.
         let state = self.state().ok();
         let kind = state.as_ref().and_then(|state| Some(state.vm(vm)?.kind));
-        let most = state.map(|state| state.most(vm)).unwrap_or_default();
+        let most = state.map(|state| state.maximums_of(vm)).unwrap_or_default();
         let now = Moment::now();
         let own = self
-            .samples(vm, move |reader| reader.past(vm, kind, now))
+            .samples(vm, move |reader| reader.trend_samples(vm, kind, now))
             .await;
         if is_part(&head.headers) {
             return data(&own?);

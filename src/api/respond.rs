@@ -122,7 +122,7 @@ impl Shared {
         let Sources { node, access, .. } = &*self.sources;
         let caller = Caller::new(is_root, &head.method, headers)?;
         if let Some(right) = route.right(node) {
-            caller.may(access, &right).await?;
+            caller.require_right(access, &right).await?;
             self.check_kind(named)?;
         }
         if let Some((_, vm)) = named
@@ -243,7 +243,7 @@ impl Shared {
 
     pub(super) fn state(&self) -> Result<Arc<State>, Problem> {
         let state = self.state.borrow().clone();
-        state.ok_or_else(Problem::undecided)
+        state.ok_or_else(Problem::no_state_yet)
     }
 
     /// Checks that the path has the right kind for a managed guest. The caller must have permission to see the guest.

@@ -26,7 +26,7 @@ const UNITS: [&str; 6] = ["ms", "s", "min", "h", "MiB", "GiB"];
 impl Shared {
     /// Removes the VMs that the caller has no permission to see from a report.
     pub(super) async fn limit(&self, caller: &Caller, report: &mut Value) -> Result<(), Problem> {
-        if let Some(seen) = self.seen(caller, vms_in(report)).await? {
+        if let Some(seen) = self.visible_guests(caller, vms_in(report)).await? {
             limit_report(report, &seen);
         }
         Ok(())
@@ -34,7 +34,7 @@ impl Shared {
 
     /// The VMs that the caller has permission to see, including those of `vms` that no longer exist. `None` means all
     /// VMs.
-    pub(super) async fn seen(
+    pub(super) async fn visible_guests(
         &self,
         caller: &Caller,
         mut vms: BTreeSet<VmId>,

@@ -21,7 +21,7 @@ pub struct Grid {
 
 impl Grid {
     /// Whole cores from 1, and steps of 512 MiB from 1 GiB, up to `max`.
-    pub fn coarse(resource: Resource, max: f64) -> Self {
+    pub fn whole_steps(resource: Resource, max: f64) -> Self {
         let (min, grain) = match resource {
             Resource::Cpu => (1.0, 1.0),
             Resource::Memory => (1024.0, 512.0),
@@ -35,7 +35,7 @@ impl Grid {
 
     /// The smallest size that is at least `amount`, or else the largest size.
     pub fn fit(&self, amount: f64) -> f64 {
-        let stop = self.stops().up(Size(amount)).0;
+        let stop = self.stops().stop_at_least(Size(amount)).0;
         stop.max(self.min).min(self.top())
     }
 
@@ -55,7 +55,7 @@ impl Grid {
 
     /// The largest size.
     pub fn top(&self) -> f64 {
-        self.stops().down(Size(self.max)).0
+        self.stops().stop_at_most(Size(self.max)).0
     }
 
     /// All sizes, rising.
@@ -245,7 +245,7 @@ mod tests {
 
     #[test]
     fn a_grid_rounds_up_and_stays_within_its_ends() {
-        let grid = Grid::coarse(Resource::Memory, 3000.0);
+        let grid = Grid::whole_steps(Resource::Memory, 3000.0);
         assert_eq!(grid.sizes(), [1024.0, 1536.0, 2048.0, 2560.0]);
         assert_eq!(grid.fit(1025.0), 1536.0);
         assert_eq!(grid.fit(1536.0), 1536.0);

@@ -32,7 +32,7 @@ impl Grid {
         match (resource, own.cpu.method, own.memory.method) {
             (Resource::Cpu, CpuMethod::Cpulimit, _) => every(CPULIMIT_GRAIN.as_f64()),
             (Resource::Cpu, CpuMethod::Auto | CpuMethod::Vcpus | CpuMethod::Off, _)
-            | (Resource::Memory, _, MemoryMethod::Dimm) => Self::coarse(resource, max),
+            | (Resource::Memory, _, MemoryMethod::Dimm) => Self::whole_steps(resource, max),
             (
                 Resource::Memory,
                 _,
@@ -143,7 +143,7 @@ mod tests {
                 (Resource::Cpu, cores.as_f64()),
                 (Resource::Memory, size.as_f64()),
             ] {
-                let judged = Grid::coarse(resource, max);
+                let judged = Grid::whole_steps(resource, max);
                 assert_eq!(Grid::within_limits(resource, &own).sizes(), judged.sizes());
             }
         }

@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn the_predecessor_steps_every_five_minutes_and_shrinks_after_two_low_readings() {
-        let grid = Grid::coarse(Resource::Cpu, 4.0);
+        let grid = Grid::whole_steps(Resource::Cpu, 4.0);
         let demand = hours(&[8.0, 0.1]);
         let allocations = size_history(Resource::Cpu, &demand, grid, 1.0, Duration::from_secs(2));
         let rise = [(0, 1.0), (3_000, 2.0), (303_000, 3.0), (603_000, 4.0)];
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn memory_moves_by_modules() {
-        let grid = Grid::coarse(Resource::Memory, 4096.0);
+        let grid = Grid::whole_steps(Resource::Memory, 4096.0);
         let demand = hours(&[3900.0]);
         let allocations = size_history(
             Resource::Memory,

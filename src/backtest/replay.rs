@@ -108,7 +108,7 @@ impl Replay<'_> {
         let Some(stage) = Stage::new(self.guest(), grid, start, self.own) else {
             return (SizeHistory::new(), None);
         };
-        let held = stage.held();
+        let held = stage.allocated_size();
         let run = Run {
             replay: self,
             tick: milliseconds(settings.check_interval).max(1),
@@ -126,7 +126,7 @@ impl Replay<'_> {
             window_changes: None,
             program: None,
         };
-        run.to(demand.end(), milliseconds(longest_span))
+        run.run_until(demand.end(), milliseconds(longest_span))
     }
 }
 
@@ -161,7 +161,7 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    fn to(mut self, end: i64, longest_span: i64) -> (SizeHistory, Option<String>) {
+    fn run_until(mut self, end: i64, longest_span: i64) -> (SizeHistory, Option<String>) {
         loop {
             let next = self.last_tick.map_or(0, |last_tick| last_tick + self.tick);
             if next >= end {
@@ -292,7 +292,7 @@ impl Run<'_> {
             measured = live;
             let done = self.stage.apply(change, self.moment(live));
             self.learned.record_outcome(&done);
-            self.held = self.stage.held();
+            self.held = self.stage.allocated_size();
             self.allocations.push((live, self.held));
             self.constant = (0, 0);
         }

@@ -186,7 +186,7 @@ impl Report {
         let mut total = Summary {
             hours: 0.0,
             unknown_hours: 0.0,
-            cpu: nothing(Resource::Cpu),
+            cpu: empty_comparison(Resource::Cpu),
             memory: None,
         };
         for vm in &vms {
@@ -201,7 +201,7 @@ impl Report {
             total.cpu.add(&summary.cpu);
             if let Some(memory) = &summary.memory {
                 let sum = &mut total.memory;
-                sum.get_or_insert_with(|| nothing(Resource::Memory))
+                sum.get_or_insert_with(|| empty_comparison(Resource::Memory))
                     .add(memory);
             }
         }
@@ -209,7 +209,7 @@ impl Report {
     }
 }
 
-fn nothing(resource: Resource) -> Comparison {
+fn empty_comparison(resource: Resource) -> Comparison {
     Comparison {
         resource,
         bills: [Bill::default(); 4],

@@ -17,7 +17,7 @@ use super::bill::Grid;
 use super::lever_times;
 use super::limits::owner;
 use super::meter::Meter;
-use views::{can, cpu, cpu_usage, memory, memory_need};
+use views::{cpu, cpu_usage, guest_capabilities, memory, memory_need};
 
 /// The size of the simulated node, which is never full.
 const ENDLESS: u32 = 1_000_000;
@@ -99,14 +99,14 @@ impl Stage {
             power: Power::Running,
             template: false,
             lock: None,
-            uptime: known(UP, now),
+            uptime: trace_reading(UP, now),
             unreadable: None,
             owner_settings: OwnerSettings {
                 kind,
                 cores: own.cpu.max.map(Cores::ceil),
                 ..owner(own)
             },
-            can: can((kind, resource), grid),
+            can: guest_capabilities((kind, resource), grid),
             levers: Vec::new(),
             cpu: cpu(resource, lever, grid, start),
             memory: MemoryView {
@@ -127,17 +127,17 @@ impl Stage {
             at: now,
             node,
             cluster: ClusterView {
-                quorate: known(true, now),
+                quorate: trace_reading(true, now),
                 pause: None,
-                others: known(Vec::new(), now),
+                others: trace_reading(Vec::new(), now),
                 by_hand: Vec::new(),
             },
             host: HostView {
                 cpus: Cores::whole(ENDLESS),
-                cpu_used: known(Cores::ZERO, now),
+                cpu_used: trace_reading(Cores::ZERO, now),
                 memory_total: Mib::gib(u64::from(ENDLESS)),
-                memory_available: known(Mib::gib(u64::from(ENDLESS)), now),
-                unselected: known(Unselected::default(), now),
+                memory_available: trace_reading(Mib::gib(u64::from(ENDLESS)), now),
+                unselected: trace_reading(Unselected::default(), now),
             },
             vms: BTreeMap::from([(id, vm)]),
             hints: Vec::new(),
@@ -153,7 +153,7 @@ impl Stage {
     }
 
     /// The allocation, in cores or mebibytes.
-    pub(super) fn held(&self) -> f64 {
+    pub(super) fn allocated_size(&self) -> f64 {
         let Some(vm) = self.snapshot.vms.get(&self.id) else {
             return 0.0;
         };
@@ -188,7 +188,7 @@ impl Stage {
     pub(super) fn answered(&mut self, wants: Result<Amount, String>, asked: Moment) {
         if let Some(vm) = self.snapshot.vms.get_mut(&self.id) {
             let before = vm.answers.get(&self.resource);
-            let answer = ProgramAnswer::after(before, wants, asked);
+            let answer = ProgramAnswer::after_answer(before, wants, asked);
             vm.answers.insert(self.resource, answer);
         }
     }
@@ -199,17 +199,17 @@ impl Stage {
             vm.running_changes.clear();
             match change.to {
                 Amount::Cpu(cores) if change.lever.limits_cpu_time() => {
-                    vm.cpu.limit = known(Some(cores), now)
+                    vm.cpu.limit = trace_reading(Some(cores), now)
                 }
-                Amount::Cpu(cores) => vm.cpu.vcpus = known(cores.ceil(), now),
+                Amount::Cpu(cores) => vm.cpu.vcpus = trace_reading(cores.ceil(), now),
                 Amount::Memory(size) if change.lever.moves_balloon() => {
-                    vm.memory.balloon.actual = known(size, now)
+                    vm.memory.balloon.actual = trace_reading(size, now)
                 }
-                Amount::Memory(size) => vm.memory.ceiling = known(size, now),
+                Amount::Memory(size) => vm.memory.ceiling = trace_reading(size, now),
             }
         }
         ChangeResult {
-            now: known(change.to, now),
+            now: trace_reading(change.to, now),
             outcome: Outcome::Applied,
             at: now,
             took: lever_times::until_live(change.lever),
@@ -219,7 +219,7 @@ impl Stage {
 
     /// The snapshot at `now`, with the measurements of `meter`.
     pub(super) fn snapshot(&mut self, now: Moment, meter: &Meter<'_>) -> &Snapshot {
-        let held = self.held();
+        let held = self.allocated_size();
 
         // Renew the timestamps, because the engine rejects old readings.
         self.snapshot.at = now;
@@ -228,7 +228,7 @@ impl Stage {
         renew(&mut self.snapshot.host.memory_available, now);
         renew(&mut self.snapshot.host.unselected, now);
         if let Some(vm) = self.snapshot.vms.get_mut(&self.id) {
-            vm.uptime = known(now.since(Moment::default()) + UP, now);
+            vm.uptime = trace_reading(now.since(Moment::default()) + UP, now);
             renew(&mut vm.cpu.vcpus, now);
             renew(&mut vm.cpu.limit, now);
             renew(&mut vm.memory.ceiling, now);
@@ -260,7 +260,7 @@ impl Stage {
     }
 }
 
-fn known<T>(value: T, at: Moment) -> Reading<T> {
+fn trace_reading<T>(value: T, at: Moment) -> Reading<T> {
     Reading::known(value, at, Source::Trace)
 }
 

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::status::{read_state, standstill};
+use super::status::{inactivity_reason, read_state};
 use super::{Failure, blocking};
 use crate::api::{Client, ClientError, Reply};
 use crate::model::{GuestKind, Moment, VmId};
@@ -93,7 +93,7 @@ pub(super) fn client(layout: &Layout) -> Result<Client, Failure> {
     let state = read_state(layout).ok();
     // If the daemon does not run, the client reports this.
     let state = state.filter(State::has_process);
-    match state.and_then(|state| standstill(&state, Moment::now())) {
+    match state.and_then(|state| inactivity_reason(&state, Moment::now())) {
         Some(why) => Err(Failure::attention(why)),
         None => Ok(Client::new(layout.api_socket())),
     }

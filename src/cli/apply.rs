@@ -5,7 +5,7 @@ use hyper::Method;
 use serde_json::json;
 
 use super::output::OutputFormat;
-use super::status::{read_state, standstill, warn_if_standstill};
+use super::status::{inactivity_reason, read_state, warn_if_standstill};
 use super::{CommandResult, Exit, agent, show, words};
 use crate::model::{ChangeResult, Moment, Outcome, VmId};
 use crate::paths::Layout;
@@ -41,7 +41,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
 fn recommendations(layout: &Layout, format: OutputFormat) -> CommandResult {
     let state = read_state(layout)?;
     warn_if_standstill(&state, format);
-    let warning = standstill(&state, Moment::now());
+    let warning = inactivity_reason(&state, Moment::now());
     let all = state.vms.iter().flat_map(VmState::recommendations);
     let all: Vec<Recommendation> = all.collect();
     let shown = show(format, &all, || {

@@ -130,7 +130,9 @@ fn guest_candidates(layout: &Layout, state: &State) -> Words {
     let Some(Ok(Ok(Ok(list)))) = answers.then(read) else {
         return Vec::new();
     };
-    let here = list.known().filter(|(_, guest)| guest.node == state.node);
+    let here = list
+        .valid_guests()
+        .filter(|(_, guest)| guest.node == state.node);
     here.map(|(vm, _)| {
         let name = state.vm(vm).map(|vm| vm.name.to_string());
         (vm.to_string(), name)

@@ -6,7 +6,7 @@ mod text;
 use serde::Serialize;
 
 use super::output::OutputFormat;
-use super::status::{holds, read_state, standstill};
+use super::status::{holds, inactivity_reason, read_state};
 use super::{CommandResult, blocking, print_stderr, read_active_settings, rights, show};
 use crate::cluster::{self, HaStatus, Mounted};
 use crate::daemon::offline;
@@ -188,7 +188,7 @@ fn agent(layout: &Layout, only: Option<VmId>) -> (Vec<Check>, Vec<String>, Vec<V
     let concerns = |vm: VmId| only.is_none_or(|only| only == vm);
     state.releases.retain(|release| concerns(release.vmid));
     let attention = holds(&state, now);
-    let works = match (standstill(&state, now), &state.agent.config_rejected) {
+    let works = match (inactivity_reason(&state, now), &state.agent.config_rejected) {
         (Some(why), _) => failed(why),
         // The faults of the file are findings of their own.
         (None, Some(_)) => {
@@ -289,7 +289,7 @@ fn managed(
     let Ok(list) = VmList::read(layout) else {
         return Vec::new();
     };
-    let own = list.known().filter(|(_, guest)| guest.node == *node);
+    let own = list.valid_guests().filter(|(_, guest)| guest.node == *node);
     let opted_in = |vm: &VmId| {
         let Some(settings) = settings else {
             return true;

@@ -3,7 +3,7 @@
 use std::io;
 
 use super::output::OutputFormat;
-use super::status::{is_at_limit, notices, read_state, standstill, warn_if_standstill};
+use super::status::{inactivity_reason, is_at_limit, notices, read_state, warn_if_standstill};
 use super::{CommandResult, Failure, agent, etc_pve, manage, print_stderr, show, words};
 use crate::model::{Actor, Amount, Event, EventKind, Moment, Outlook, Reading, VmId, sanitize};
 use crate::paths::Layout;
@@ -28,7 +28,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         if let Some(tag) = manage::unknown_profile_of(layout, id) {
             why += &format!("; {tag}");
         }
-        let Some(warning) = standstill(&state, now) else {
+        let Some(warning) = inactivity_reason(&state, now) else {
             return Err(why.into());
         };
         print_stderr(warning);
@@ -46,7 +46,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         text(&state, vm, changes.unwrap_or_default(), now)
     });
     // Scripts learn from the exit code whether an admin should look at the VM.
-    let needs_attention = standstill(&state, now).is_some()
+    let needs_attention = inactivity_reason(&state, now).is_some()
         || is_at_limit(vm)
         || state.problems.iter().any(|p| p.vm == Some(id));
     Ok(shown.or_attention(needs_attention))
@@ -151,8 +151,8 @@ fn resource_lines(vm: VmId, state: &ResourceState, now: Moment) -> Vec<String> {
         .lever
         .map_or("no lever".to_owned(), |lever| format!("changed by {lever}"));
     let decision = match (state.target, state.recommended) {
-        (Some(target), _) => format!("change to {target}: {}", words::because(state, now)),
-        _ => words::because(state, now),
+        (Some(target), _) => format!("change to {target}: {}", words::reason_text(state, now)),
+        _ => words::reason_text(state, now),
     };
     let mut lines = vec![
         format!("{}, {lever}", state.resource),

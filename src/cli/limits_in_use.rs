@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::blocking;
-use super::status::{read_state, standstill};
+use super::status::{inactivity_reason, read_state};
 use crate::config::{Fault, Loaded, Origin, Provenance};
 use crate::model::{
     Amount, Cores, Moment, NodeName, Resource, Selection, VmId, VmName, VmSettings,
@@ -37,7 +37,7 @@ pub(super) fn exceeded<N>(layout: &Layout, loaded: &Loaded<N>) -> Vec<Fault> {
     let now = Moment::now();
     // Without these data, VMs that a pool or a registered tag selects are not compared.
     let datacenter = Datacenter::read(layout).unwrap_or_default();
-    let own = list.known().filter(|(_, guest)| guest.node == node);
+    let own = list.valid_guests().filter(|(_, guest)| guest.node == node);
     let limited = own.filter_map(|(vm, _)| {
         let text = pmxcfs::read_vm_config(layout, &node, vm).ok().flatten()?;
         let config = VmConfig::parse(&text);
@@ -87,7 +87,7 @@ fn maximums(
 /// The needs that the agent measures. Empty if the agent does not work.
 fn measured_by_agent(layout: &Layout, now: Moment) -> Needs {
     let state = read_state(layout).ok();
-    let state = state.filter(|state| standstill(state, now).is_none());
+    let state = state.filter(|state| inactivity_reason(state, now).is_none());
     let vms = state.into_iter().flat_map(|state| state.vms);
     let needs = vms.map(|vm| {
         let needs = [&vm.cpu, &vm.memory].map(|state| state.need.get());

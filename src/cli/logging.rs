@@ -36,8 +36,8 @@ pub(super) fn start(level: Level) -> Log {
         .with_target("vm_autoscale", level);
     let journald = stderr_is_the_journal().then(Journald::connect).flatten();
     let (lines, is_journal) = match journald {
-        Some(journald) => (Lines::before(journald), true),
-        None => (Lines::before(Stderr), false),
+        Some(journald) => (Lines::for_sink(journald), true),
+        None => (Lines::for_sink(Stderr), false),
     };
     // Without a thread there is no log. The agent needs threads too, and reports that error itself.
     let Ok(lines) = lines else { return Log(None) };
@@ -69,7 +69,7 @@ pub(super) fn start(level: Level) -> Log {
 pub(super) fn to_journal(layout: &Layout) -> Log {
     // Another root directory has no journal.
     let journald = layout.is_system().then(Journald::connect).flatten();
-    let lines = journald.and_then(|journald| Lines::before(journald).ok());
+    let lines = journald.and_then(|journald| Lines::for_sink(journald).ok());
     let filter = Targets::new().with_target("vm_autoscale", Level::INFO);
     let _ = tracing_subscriber::registry()
         .with(filter)

@@ -54,7 +54,7 @@ use crate::notify;
 use crate::paths::Layout;
 
 use output::OutputFormat;
-use printing::{ended, fail, print, print_stderr, say, show, write};
+use printing::{ended, fail, print, print_stderr, print_wrapped, show, write};
 
 /// The exit code of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

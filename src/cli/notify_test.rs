@@ -44,7 +44,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
 }
 
 fn line(tested: &ChannelResult) -> String {
-    match tested.answer.why() {
+    match tested.answer.failure_text() {
         None => format!("{}: delivered\n", tested.channel),
         Some(why) => format!("{}: FAILED: {why}\n", tested.channel),
     }

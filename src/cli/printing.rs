@@ -39,7 +39,7 @@ pub(super) fn write(
 }
 
 /// Prints sentences, wrapped for the terminal.
-pub(super) fn say(text: &str) -> Exit {
+pub(super) fn print_wrapped(text: &str) -> Exit {
     print(&table::for_terminal(text))
 }
 

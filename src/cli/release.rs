@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 
 use super::output::OutputFormat;
 use super::{
-    CommandResult, Exit, Failure, agent, blocking, etc_pve, logging, print_stderr, say, show,
+    CommandResult, Exit, Failure, agent, blocking, etc_pve, logging, print_stderr, print_wrapped,
+    show,
 };
 use crate::api::{ReleaseOrdered, Released, Reply};
 use crate::daemon::offline;
@@ -80,7 +81,7 @@ fn release_all(args: &Args, layout: &Layout, format: OutputFormat) -> CommandRes
         true => "the cluster",
         false => "this node",
     };
-    Ok(say(&format!(
+    Ok(print_wrapped(&format!(
         "no VM of {place} is managed, and no agent has changed one\n"
     )))
 }
@@ -95,7 +96,7 @@ fn overfull(layout: &Layout, node: &NodeName) -> Option<String> {
         let text = pmxcfs::read_vm_config(layout, node, vm).ok()??;
         Some(VmConfig::parse(&text).memory_given())
     };
-    let own = list.known().filter(|(_, guest)| guest.node == *node);
+    let own = list.valid_guests().filter(|(_, guest)| guest.node == *node);
     let sum: Mib = own.filter_map(|(vm, _)| given(vm)).sum();
     (sum > total).then(|| {
         format!(
@@ -122,7 +123,7 @@ fn order(vm: VmId, offline: bool, layout: &Layout) -> CommandResult {
              this node: {why}"
         )));
     }
-    Ok(say(&format!(
+    Ok(print_wrapped(&format!(
         "{kind} {vm}: the agent of node {owner} will release the guest as soon as that agent runs\n"
     )))
 }
@@ -164,7 +165,7 @@ fn cancel(vm: VmId, layout: &Layout) -> CommandResult {
         json!({}),
     )?;
     let kind = agent::kind(layout, vm);
-    Ok(say(&format!(
+    Ok(print_wrapped(&format!(
         "the release of {kind} {vm} is cancelled: the agent manages the guest again\n"
     )))
 }

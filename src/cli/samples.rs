@@ -44,7 +44,7 @@ pub(super) fn show_samples(
     if let Some(step) = step {
         route += &format!("&step={}", step.as_secs());
     }
-    let series = past(layout, vm, &route, |reader| {
+    let series = fetch_or_read(layout, vm, &route, |reader| {
         reader.series(vm, now - span, now, step)
     })?;
     let text = || match first_known(&series.data) {
@@ -58,16 +58,16 @@ pub(super) fn show_samples(
 
 /// Shows the trends of a VM.
 pub(super) fn trends(args: &TrendsArgs, layout: &Layout, format: OutputFormat) -> CommandResult {
-    let trends = past(layout, args.vm, "trends", |reader| {
+    let trends = fetch_or_read(layout, args.vm, "trends", |reader| {
         // Without a state the maximum is unknown; the other trends do not need it.
-        let most = read_state(layout).map(|state| state.most(args.vm));
+        let most = read_state(layout).map(|state| state.maximums_of(args.vm));
         reader.trends(args.vm, &most.unwrap_or_default(), Moment::now())
     })?;
     Ok(show(format, &trends, || text(&trends.data)))
 }
 
 /// The daemon's answer to `route` of `vm`. Without one, the result of `read` on the database.
-fn past<T: DeserializeOwned + Send>(
+fn fetch_or_read<T: DeserializeOwned + Send>(
     layout: &Layout,
     vm: VmId,
     route: &str,
@@ -82,7 +82,7 @@ fn past<T: DeserializeOwned + Send>(
     if let Some(answer) = path.and_then(|path| agent::read(layout, &path)) {
         return Ok(answer);
     }
-    let data = read(reader(layout)?).map_err(|why| about(vm, layout, &why))?;
+    let data = read(reader(layout)?).map_err(|why| no_samples_message(vm, layout, &why))?;
     Ok(Joined {
         data,
         missing: Vec::new(),
@@ -90,7 +90,7 @@ fn past<T: DeserializeOwned + Send>(
 }
 
 /// The reason why there is no data about `vm`: the cluster has no such VM, the VM is on another node, or `error`.
-fn about(vm: VmId, layout: &Layout, error: &HistoryError) -> String {
+fn no_samples_message(vm: VmId, layout: &Layout, error: &HistoryError) -> String {
     let state = read_state(layout).ok();
     let known = state
         .as_ref()

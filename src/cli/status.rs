@@ -109,7 +109,7 @@ pub(super) fn read_state(layout: &Layout) -> Result<State, Failure> {
 }
 
 /// The reason why the daemon that wrote `state` no longer works: it has stopped, or it hangs.
-pub(super) fn standstill(state: &State, now: Moment) -> Option<String> {
+pub(super) fn inactivity_reason(state: &State, now: Moment) -> Option<String> {
     let age = span(now.since(state.at));
     if !state.has_process() {
         return Some(format!(
@@ -132,7 +132,7 @@ pub(super) fn standstill(state: &State, now: Moment) -> Option<String> {
 /// Warns on standard error that the data for programs is old. Text has the warning in its first line.
 pub(super) fn warn_if_standstill(state: &State, format: OutputFormat) {
     if format != OutputFormat::Text
-        && let Some(why) = standstill(state, Moment::now())
+        && let Some(why) = inactivity_reason(state, Moment::now())
     {
         print_stderr(why);
     }
@@ -203,7 +203,7 @@ pub(super) fn holds(state: &State, now: Moment) -> Vec<String> {
 /// The conditions of the agent that need attention, one line each.
 fn warnings(state: &State, now: Moment) -> Vec<String> {
     let mut lines = Vec::new();
-    lines.extend(standstill(state, now));
+    lines.extend(inactivity_reason(state, now));
     lines.extend(holds(state, now));
     if let Some(why) = &state.agent.config_rejected {
         lines.push(format!(
@@ -230,16 +230,16 @@ fn screen(state: &State, now: Moment, width: usize, last_day: &LastDay) -> Strin
     }
     let (table, legend) = if width < WIDE {
         let legend = "need/has (min–max), in cores and GiB. More: vm-autoscale explain VMID";
-        (narrow(state, now), legend)
+        (narrow_table(state, now), legend)
     } else {
         let legend = "CPU in cores, memory in GiB. More: vm-autoscale explain VMID";
-        (wide(state, now, last_day), legend)
+        (wide_table(state, now, last_day), legend)
     };
     let dim = Style::new().dimmed();
     format!("{text}\n{}\n{dim}{legend}{dim:#}\n", table.render(width))
 }
 
-fn narrow(state: &State, now: Moment) -> Table {
+fn narrow_table(state: &State, now: Moment) -> Table {
     let mut table = Table::new(&[
         ("VMID", 9),
         ("NAME", 12),
@@ -272,7 +272,7 @@ fn narrow(state: &State, now: Moment) -> Table {
     table
 }
 
-fn wide(state: &State, now: Moment, last_day: &LastDay) -> Table {
+fn wide_table(state: &State, now: Moment, last_day: &LastDay) -> Table {
     let day = if last_day.is_empty() {
         ("", 0)
     } else {

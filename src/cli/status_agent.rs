@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::output::OutputFormat;
-use super::status::{read_state, standstill, warn_if_standstill};
+use super::status::{inactivity_reason, read_state, warn_if_standstill};
 use super::{CommandResult, show};
 use crate::model::{Figures, Moment};
 use crate::paths::Layout;
@@ -14,12 +14,12 @@ pub(super) fn run(layout: &Layout, format: OutputFormat) -> CommandResult {
     let (state, now) = (read_state(layout)?, Moment::now());
     warn_if_standstill(&state, format);
     let shown = show(format, &state.agent, || text(&state, now));
-    Ok(shown.or_attention(standstill(&state, now).is_some()))
+    Ok(shown.or_attention(inactivity_reason(&state, now).is_some()))
 }
 
 fn text(state: &State, now: Moment) -> String {
     let figures = &state.agent.figures;
-    let mut text = standstill(state, now).map_or(String::new(), |why| why + "\n");
+    let mut text = inactivity_reason(state, now).map_or(String::new(), |why| why + "\n");
     let rows = work_rows(state, now).into_iter();
     for (name, value) in rows.chain(reading_rows(figures)) {
         text += &format!("{name:15} {value}\n");

@@ -3,7 +3,7 @@
 use anstyle::{AnsiColor, Style};
 
 use super::output::OutputFormat;
-use super::status::{read_state, standstill};
+use super::status::{inactivity_reason, read_state};
 use super::table::{Cell, Table, terminal_width};
 use super::{CommandResult, print_stderr, show};
 use crate::cluster::{Mounted, Overview};
@@ -19,7 +19,7 @@ pub(super) fn run(layout: &Layout, format: OutputFormat) -> CommandResult {
         .map_err(|e| format!("the state of the cluster cannot be read: {e}"))?;
     // The shared report of this node can be two hours old. Its local state shows at once that its agent does not work.
     let warning = match read_state(layout) {
-        Ok(state) => standstill(&state, overview.at),
+        Ok(state) => inactivity_reason(&state, overview.at),
         Err(failure) => Some(failure.message),
     };
     if let (Some(why), true) = (&warning, format != OutputFormat::Text) {

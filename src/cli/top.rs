@@ -18,7 +18,7 @@ use ratatui::crossterm::event::{self, Event as TerminalEvent, KeyCode, KeyEvent,
 use signal_hook::consts::SIGTERM;
 
 use super::output::OutputFormat;
-use super::status::{self, read_state, standstill};
+use super::status::{self, inactivity_reason, read_state};
 use super::{CommandResult, Exit, explain};
 use crate::model::{Event, Moment, VmId};
 use crate::paths::Layout;
@@ -42,7 +42,7 @@ pub(super) fn run(layout: &Layout, format: OutputFormat) -> CommandResult {
     let watched = sigterm_flag().and_then(|end| watch(&mut terminal, layout, &mut top, &end));
     ratatui::restore();
     watched.map_err(|e| format!("the terminal failed: {e}"))?;
-    let is_old = standstill(&top.state, Moment::now()).is_some() || top.trouble.is_some();
+    let is_old = inactivity_reason(&top.state, Moment::now()).is_some() || top.trouble.is_some();
     Ok(Exit::Done.or_attention(is_old))
 }
 
@@ -123,7 +123,7 @@ struct Page {
 
 impl Page {
     /// The value of `above` after a page down or up. The last page is full.
-    fn turn(self, down: bool) -> u16 {
+    fn offset_after_paging(self, down: bool) -> u16 {
         let page = self.shown.saturating_sub(1).max(1);
         if down {
             (self.above + page).min(self.lines.saturating_sub(self.shown))
@@ -188,8 +188,10 @@ impl Top {
             KeyCode::Up | KeyCode::Char('k') => self.select(|at, _| at.saturating_sub(1)),
             KeyCode::Home => self.select(|_, _| 0),
             KeyCode::End => self.select(|_, last| last),
-            KeyCode::PageDown | KeyCode::Char(' ') => self.page.above = self.page.turn(true),
-            KeyCode::PageUp => self.page.above = self.page.turn(false),
+            KeyCode::PageDown | KeyCode::Char(' ') => {
+                self.page.above = self.page.offset_after_paging(true)
+            }
+            KeyCode::PageUp => self.page.above = self.page.offset_after_paging(false),
             KeyCode::Enter => self.next_page(),
             KeyCode::Esc => self.go_back(),
             _ => {}
@@ -200,7 +202,7 @@ impl Top {
     /// Opens the explanation of the selected VM, shows its next page, or closes it after the last page.
     fn next_page(&mut self) {
         if self.open && !self.page.is_at_end() {
-            self.page.above = self.page.turn(true);
+            self.page.above = self.page.offset_after_paging(true);
         } else {
             self.open = !self.open;
             self.page = Page::default();

@@ -95,13 +95,13 @@ pub(super) fn reason(state: &ResourceState, now: Moment) -> Cow<'_, Reason> {
 }
 
 /// The reason of the last decision, with times counted from `now`.
-pub(super) fn because(state: &ResourceState, now: Moment) -> String {
+pub(super) fn reason_text(state: &ResourceState, now: Moment) -> String {
     reason(state, now).sentence_at(now)
 }
 
 /// The next step with its reason, or the reason for no step.
 pub(super) fn next_and_why(state: &ResourceState, now: Moment) -> String {
-    let why = because(state, now);
+    let why = reason_text(state, now);
     match state.target {
         Some(_) => format!("{}: {why}", next(state, now).1),
         None => why,

@@ -145,7 +145,7 @@ impl Baseline {
                 None => continue,
             };
             let from = is.get(option);
-            self.reached(option, to);
+            self.extend_reach(option, to);
             let intents = self.intents.get_or_insert_default();
             intents.insert(option, Intent::new(from, to, at));
         }
@@ -173,11 +173,11 @@ impl Baseline {
     /// Adds the values that the agent has set according to `copy`, a baseline from the notes of the same VM.
     pub(super) fn add_copied_values(&mut self, copy: &Self) {
         for (option, value) in copy.agent_values() {
-            self.reached(option, value);
+            self.extend_reach(option, value);
         }
     }
 
-    fn reached(&mut self, option: SizeOption, value: SizeValue) {
+    fn extend_reach(&mut self, option: SizeOption, value: SizeValue) {
         let (least, most) = self.reach.entry(option).or_insert((value, value));
         if SizeOption::rank(value) < SizeOption::rank(*least) {
             *least = value;
@@ -276,7 +276,7 @@ impl Baseline {
     }
 
     /// Whether each value in `is` is the owner's or one that the agent can have set.
-    pub(super) fn explains(&self, is: &OwnerSettings) -> bool {
+    pub(super) fn accounts_for(&self, is: &OwnerSettings) -> bool {
         self.intents.is_some() && self.edits(is, true).is_empty()
     }
 

@@ -105,7 +105,7 @@ impl Source {
             max_vcpus: is.max_vcpus,
             ..self.baseline.own
         };
-        if own == *is || !self.baseline.explains(is) {
+        if own == *is || !self.baseline.accounts_for(is) {
             return None;
         }
         let was_set = |option: SizeOption| is.get(option) != own.get(option);

@@ -63,7 +63,7 @@ pub(super) struct Edits {
 
 impl Edits {
     /// Starts the comparison anew if the VM has another `uuid`: it can have been replaced between two rounds.
-    pub(super) fn recognise(&mut self, uuid: &Option<String>) {
+    pub(super) fn track_identity(&mut self, uuid: &Option<String>) {
         if self.uuid != *uuid {
             *self = Self {
                 uuid: uuid.clone(),
@@ -141,7 +141,7 @@ impl OwnedVm {
         if settled {
             baseline.settle(&is, &edits, clock.now);
             if let Some(facts) = &mut self.facts {
-                facts.recognise(&config);
+                facts.store_identity(&config);
                 facts.write(files, vm)?;
             }
             self.edits.changing = None;

@@ -168,7 +168,7 @@ impl VmFacts {
         let was_restored = self.was_restored(&config, text);
         let edits = self.baseline.edits(&is, was_restored);
         self.baseline.settle(&is, &edits, now);
-        self.recognise(&config);
+        self.store_identity(&config);
         edits
     }
 
@@ -234,13 +234,13 @@ impl VmFacts {
         let is_new = (self.generation != config.generation || self.uuid != config.uuid)
             && self.baseline.is_settled(&config.owner_settings());
         if is_new {
-            self.recognise(config);
+            self.store_identity(config);
         }
         is_new
     }
 
     /// Stores the `uuid` and the `vmgenid` of the VM.
-    pub(super) fn recognise(&mut self, config: &VmConfig) {
+    pub(super) fn store_identity(&mut self, config: &VmConfig) {
         self.uuid.clone_from(&config.uuid);
         self.generation.clone_from(&config.generation);
     }

@@ -153,10 +153,10 @@ impl Member {
 
     /// Queues the learned state of `vm` after an edit by hand, so that the hold also applies after a migration.
     pub fn note_edit(&mut self, vm: VmId, learned: LearnedState) {
-        self.unstored(vm).learned = Some(learned);
+        self.unstored_change(vm).learned = Some(learned);
     }
 
-    fn unstored(&mut self, vm: VmId) -> &mut UnstoredChange {
+    fn unstored_change(&mut self, vm: VmId) -> &mut UnstoredChange {
         let facts = self.own.get(&vm).and_then(|own| own.facts.as_ref());
         self.unstored.entry(vm).or_insert_with(|| UnstoredChange {
             before: facts.map(|facts| facts.changes.clone()).unwrap_or_default(),
@@ -167,7 +167,7 @@ impl Member {
     /// Queues changes that must be stored.
     fn take(&mut self, notes: Vec<Note>) {
         for note in notes {
-            let unstored = self.unstored(note.done.change.vm);
+            let unstored = self.unstored_change(note.done.change.vm);
             let resource = note.done.change.lever.resource();
             unstored.times.push(note.done.at);
             unstored.done.insert(resource, note.done);
@@ -247,7 +247,7 @@ impl Member {
                 why: HandOverGap::NotRead,
             });
         };
-        own.edits.recognise(&seen.uuid);
+        own.edits.track_identity(&seen.uuid);
         self.unstored.contains_key(&vm).then_some(Hold::HandOver {
             why: HandOverGap::NotStored,
         })

@@ -161,7 +161,7 @@ impl SharedFiles for Mounted {
 
     fn remove(&self, path: &str) -> Result<bool, FilesError> {
         pmxcfs::check_mounted(&self.layout)?;
-        found(fs::remove_file(self.at(path))).map_err(|e| self.refused(path, &e))
+        file_existed(fs::remove_file(self.at(path))).map_err(|e| self.refused(path, &e))
     }
 
     fn make_dir(&self, path: &str) -> Result<bool, FilesError> {
@@ -183,7 +183,7 @@ impl SharedFiles for Mounted {
 
     fn remove_dir(&self, path: &str) -> Result<bool, FilesError> {
         pmxcfs::check_mounted(&self.layout)?;
-        found(fs::remove_dir(self.at(path))).map_err(|e| self.refused(path, &e))
+        file_existed(fs::remove_dir(self.at(path))).map_err(|e| self.refused(path, &e))
     }
 
     fn ask_to_expire(&self, path: &str) {
@@ -197,7 +197,7 @@ impl SharedFiles for Mounted {
 }
 
 /// Whether the removed file existed.
-fn found(removed: io::Result<()>) -> io::Result<bool> {
+fn file_existed(removed: io::Result<()>) -> io::Result<bool> {
     match removed {
         Ok(()) => Ok(true),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(false),

@@ -32,7 +32,7 @@ pub fn for_cluster(files: &impl SharedFiles) -> Result<Option<Pause>, FilesError
     let text = files.read(PAUSE)?;
     Ok(text.map(|text| Pause {
         cluster: true,
-        ..understood(&text, "/etc/pve/vm-autoscale/pause")
+        ..parse_pause(&text, "/etc/pve/vm-autoscale/pause")
     }))
 }
 
@@ -61,7 +61,7 @@ pub fn for_node(path: &Path) -> io::Result<Option<Pause>> {
     let name = path.display().to_string();
     let order = |text: &str| Pause {
         cluster: false,
-        ..understood(text, &name)
+        ..parse_pause(text, &name)
     };
     match read_text_up_to(path, FILE_BYTES) {
         Ok(text) => Ok(Some(order(&text))),
@@ -93,7 +93,7 @@ pub fn resume_node(path: &Path) -> io::Result<bool> {
     }
 }
 
-fn understood(text: &str, path: &str) -> Pause {
+fn parse_pause(text: &str, path: &str) -> Pause {
     match serde_json::from_str::<Pause>(text) {
         Ok(pause) => Pause::new(&pause.by, pause.since, &pause.reason, pause.cluster),
         Err(_) => Pause::new(&format!("the file {path}"), Moment::default(), "", false),

@@ -132,7 +132,7 @@ pub fn steps(
     let mut warnings = Vec::new();
     if too_small {
         warnings.extend(balloon.zip(floor).map(|(size, floor)| {
-            let again = again(vm);
+            let again = kept_memory_remedy(vm);
             format!("balloon is not restored to {size}: the guest needs {floor} now; {again}")
         }));
     } else {
@@ -174,7 +174,7 @@ pub fn memory_step(config: &VmConfig, baseline: &OwnerSettings) -> Option<Step> 
 }
 
 /// The remedy for memory that `vm` keeps after its release.
-pub fn again(vm: VmId) -> String {
+pub fn kept_memory_remedy(vm: VmId) -> String {
     format!("run `vm-autoscale release {vm}` again when the guest needs less")
 }
 
@@ -214,7 +214,7 @@ pub fn container_steps(
             Some(floor) => warnings.push(format!(
                 "memory stays at {has} instead of {}: the container needs {floor} now; {}",
                 baseline.memory,
-                again(vm)
+                kept_memory_remedy(vm)
             )),
             None => steps.push(set("memory", baseline.memory.0.to_string())),
         }

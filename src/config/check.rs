@@ -101,7 +101,7 @@ impl Conflict {
     ///
     /// Also `None` if one of the values has a fault of its own, because the other value may then be compared with a
     /// default.
-    fn blame(&self, owner: &str, report: &Report) -> Option<(Place, &str, String)> {
+    fn locate_fault(&self, owner: &str, report: &Report) -> Option<(Place, &str, String)> {
         let profile = format!("profiles.{}.", self.profile);
         let layers = [owner, &profile, "profiles.default."];
         let at_fault = |value: &Effective| {
@@ -142,7 +142,10 @@ fn window_of(value: &Effective) -> Option<&str> {
 
 /// Reports conflicts as faults, or as warnings if another profile `may_fit` the section of the VM.
 pub(super) fn report(conflicts: &[Conflict], owner: &str, may_fit: bool, report: &Report) {
-    for (place, path, message) in conflicts.iter().filter_map(|c| c.blame(owner, report)) {
+    for (place, path, message) in conflicts
+        .iter()
+        .filter_map(|c| c.locate_fault(owner, report))
+    {
         let hint = "this section fits other profiles only: add the key \"profile\"";
         match may_fit {
             true => report.warn(place, path, message, Some(hint)),

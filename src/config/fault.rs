@@ -113,7 +113,7 @@ impl Source {
     }
 
     /// A file that is not text and therefore not shown.
-    pub(super) fn textless(file: &Path) -> Self {
+    pub(super) fn without_text(file: &Path) -> Self {
         Self::new(vec![SourceFile {
             layer: ConfigLayer::Node,
             file: file.to_owned(),

@@ -92,7 +92,7 @@ pub(super) fn read<N: NotifySection>(mut root: Section<'_>) -> (File, N) {
         hooks: hooks::read(root.section("hooks")),
         profiles: root
             .section("profiles")
-            .each::<ProfileName>("NAME", PROFILES)
+            .subsections::<ProfileName>("NAME", PROFILES)
             .into_iter()
             .map(|(name, mut section)| {
                 let layer = layer(&mut section);
@@ -102,7 +102,7 @@ pub(super) fn read<N: NotifySection>(mut root: Section<'_>) -> (File, N) {
             .collect(),
         vms: root
             .section("vms")
-            .each::<VmId>("VMID", MOST_VMS)
+            .subsections::<VmId>("VMID", MOST_VMS)
             .into_iter()
             .map(|(id, section)| (id.value, vm(section)))
             .collect(),

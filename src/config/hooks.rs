@@ -25,7 +25,7 @@ pub(super) type Hooks = Vec<(String, Spanned<Hook>)>;
 /// Reads the section. A hook without a secret, a VM or a size is a fault.
 pub(super) fn read(section: Section<'_>) -> Hooks {
     let mut hooks = Hooks::new();
-    for (name, mut section) in section.each::<ProfileName>("NAME", HOOKS) {
+    for (name, mut section) in section.subsections::<ProfileName>("NAME", HOOKS) {
         let (place, path) = (section.place(), section.path().to_owned());
         let secret_file = section.required::<PathBuf>("secret_file");
         let vm = section.required::<VmId>("vm");

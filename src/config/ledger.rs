@@ -27,8 +27,8 @@ pub(super) fn read(mut section: Section<'_>) -> Ledger {
     let currency = section.value("currency");
     let mut prices = Vec::new();
     let plans = section.section("prices");
-    for (plan, days) in plans.each::<ProfileName>("PROFILE", PLANS) {
-        for (day, mut of_day) in days.each::<Date>("DATE", CHANGES) {
+    for (plan, days) in plans.subsections::<ProfileName>("PROFILE", PLANS) {
+        for (day, mut of_day) in days.subsections::<Date>("DATE", CHANGES) {
             let value = Prices {
                 core_hour: of_day.get("core_hour").unwrap_or_default(),
                 gib_hour: of_day.get("gib_hour").unwrap_or_default(),

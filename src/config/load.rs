@@ -118,7 +118,7 @@ pub fn read_over<N: NotifySection>(
             return Err(LoadError::Invalid(Invalid {
                 file: path.to_owned(),
                 faults: vec![not_utf8(bytes, error)],
-                source_text: Source::textless(path),
+                source_text: Source::without_text(path),
             }));
         }
     };
@@ -148,7 +148,7 @@ fn resolved<N: NotifySection>(texts: &[Text<'_>]) -> Result<Loaded<N>, Invalid> 
         .iter()
         .map(|text| parse::tree(text.text, text.layer, &report));
     let root = trees.collect::<Option<Vec<_>>>();
-    let root = root.and_then(|trees| trees.into_iter().reduce(merge::over::<N>));
+    let root = root.and_then(|trees| trees.into_iter().reduce(merge::merge_over::<N>));
     let resolved = root.map(|root| {
         let (file, notify) = super::file::read(Section::root(&root, &report));
         (resolve::settings(file, &report), notify)

@@ -5,7 +5,7 @@ use super::parse::{Entry, Node, Value};
 
 /// Merges `own` over `below`. Sections are merged. Values, lists, windows and the sections for which
 /// [`NotifySection::is_one_value`] is true are replaced as a whole.
-pub(super) fn over<N: NotifySection>(own: Node, below: Node) -> Node {
+pub(super) fn merge_over<N: NotifySection>(own: Node, below: Node) -> Node {
     merged(own, below, &[], &is_one::<N>)
 }
 

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::fault::{ConfigLayer, Place};
 use super::file::File;
-use super::resolve::{DEFAULT_PROFILE, flat, layers, origin};
+use super::resolve::{DEFAULT_PROFILE, layers, origin, without_windows};
 use super::windows::{self, WindowLayer};
 use crate::model::{Moment, VmId, Window, Zone};
 
@@ -103,7 +103,7 @@ impl Provenance {
     pub fn without_windows(&self, id: VmId, profile: &str) -> Vec<Effective> {
         let own = self.file.vms.get(&id);
         let layers = layers(&self.file, profile, own.map(|vm| &vm.layer));
-        flat(profile, &layers).trace
+        without_windows(profile, &layers).trace
     }
 
     /// The settings of the VM `id` at the time `now` with their origins; the first one is the profile.
@@ -140,7 +140,7 @@ impl Provenance {
         // Only open windows affect the values, but the schedule also lists the closed ones.
         let layers = layers(&self.file, profile, own.map(|vm| &vm.layer));
         let open = |window: &WindowLayer| window.is_open(now, &self.zone);
-        all.extend(flat(profile, &windows::opened(&layers, open)).trace);
+        all.extend(without_windows(profile, &windows::opened(&layers, open)).trace);
         let scheduled = |(written, window): (&WindowLayer, Window)| Scheduled {
             open_until: window.open_until(now, &self.zone),
             from: Origin::File {

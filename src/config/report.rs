@@ -140,7 +140,11 @@ impl Report {
     }
 
     /// Adds a known key with its expected value.
-    pub(super) fn known(&self, pattern: impl FnOnce() -> String, key: impl FnOnce() -> KeySpec) {
+    pub(super) fn register_key(
+        &self,
+        pattern: impl FnOnce() -> String,
+        key: impl FnOnce() -> KeySpec,
+    ) {
         if let Some(keys) = &mut self.findings.borrow_mut().keys {
             keys.insert(pattern(), key());
         }

@@ -158,12 +158,12 @@ pub(super) fn layers<'a>(file: &'a File, profile: &str, own: Option<&'a Layer>) 
 /// The settings of `profile` with those of `own` above them, and their conflicts, also while windows are open.
 fn resolve(file: &File, profile: &str, own: Option<&Layer>) -> (Resolved, Vec<Conflict>) {
     let layers = layers(file, profile, own);
-    let mut resolved = flat(profile, &layers);
+    let mut resolved = without_windows(profile, &layers);
     let mut conflicts = check::conflicts(&resolved);
     let windows = windows::in_effect(profile, &layers);
-    for open in windows::together(&windows) {
+    for open in windows::overlapping_windows(&windows) {
         let opened = windows::opened(&layers, |window| open.contains(window.path.as_str()));
-        let more = check::conflicts(&flat(profile, &opened)).into_iter();
+        let more = check::conflicts(&without_windows(profile, &opened)).into_iter();
         let more = more.filter(Conflict::is_of_a_window);
         let new: Vec<_> = more.filter(|new| !conflicts.contains(new)).collect();
         conflicts.extend(new);
@@ -173,7 +173,7 @@ fn resolve(file: &File, profile: &str, own: Option<&Layer>) -> (Resolved, Vec<Co
 }
 
 /// The settings of `layers` without their windows.
-pub(super) fn flat(profile: &str, layers: &[&Layer]) -> Resolved {
+pub(super) fn without_windows(profile: &str, layers: &[&Layer]) -> Resolved {
     let mut settings = VmSettings {
         profile: profile.to_owned(),
         ..VmSettings::default()

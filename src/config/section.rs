@@ -49,7 +49,7 @@ impl<'a> Section<'a> {
             report,
             asked: Vec::new(),
         };
-        empty.filled(Some(node))
+        empty.with_entries_of(Some(node))
     }
 
     /// Marks the section as secret: its lines and values are never shown.
@@ -90,7 +90,7 @@ impl<'a> Section<'a> {
             return Some(written);
         }
         let shown = written.value.show();
-        let message = self.got(&format!("expected {}", limits()), &shown);
+        let message = self.mismatch_message(&format!("expected {}", limits()), &shown);
         self.report.fault(node.place, &written.path, message, None);
         None
     }
@@ -164,7 +164,7 @@ impl<'a> Section<'a> {
 
     /// The entries of this section, each a section with a free name. `placeholder` is the name in documentation. More
     /// than `most` entries are a fault.
-    pub fn each<K: Scalar>(
+    pub fn subsections<K: Scalar>(
         &self,
         placeholder: &str,
         most: usize,
@@ -207,7 +207,7 @@ impl<'a> Section<'a> {
         key: &'static str,
     ) -> Option<ValueOrSection<'a, T>> {
         let node = self.lookup_key(key, T::expected, || Form::Value(T::form()))?;
-        self.given(node, key, key)
+        self.read_scalar(node, key, key)
     }
 
     /// The entries of the section `key`, each a value or a section with a free name.
@@ -222,13 +222,13 @@ impl<'a> Section<'a> {
             .names::<K>(most)
             .into_iter()
             .filter_map(|(name, entry)| {
-                let given = whole.given(&entry.value, &name.value.show(), placeholder)?;
+                let given = whole.read_scalar(&entry.value, &name.value.show(), placeholder)?;
                 Some((name.value, given))
             })
             .collect()
     }
 
-    fn given<T: Scalar>(
+    fn read_scalar<T: Scalar>(
         &self,
         node: &'a Node,
         key: &str,
@@ -308,7 +308,7 @@ impl<'a> Section<'a> {
             expects: expects(),
             form: form(),
         };
-        self.report.known(|| join(&self.pattern, key), spec);
+        self.report.register_key(|| join(&self.pattern, key), spec);
         let entry = self.entries.iter().find(|entry| entry.key == key)?;
         Some(&entry.value)
     }
@@ -327,10 +327,10 @@ impl<'a> Section<'a> {
             report: self.report,
             asked: Vec::new(),
         };
-        empty.filled(node)
+        empty.with_entries_of(node)
     }
 
-    fn filled(mut self, node: Option<&'a Node>) -> Self {
+    fn with_entries_of(mut self, node: Option<&'a Node>) -> Self {
         match node.map(|node| (&node.value, node)) {
             None | Some((Value::Null, _)) => {}
             Some((Value::Map(entries), _)) => self.entries = entries,
@@ -361,7 +361,7 @@ impl<'a> Section<'a> {
                 path,
             }),
             Err(hint) => {
-                let message = self.got(&format!("expected {expected}"), text);
+                let message = self.mismatch_message(&format!("expected {expected}"), text);
                 let hint = hint.filter(|_| !self.secret);
                 self.report
                     .fault(node.place, &path, message, hint.as_deref());
@@ -370,7 +370,7 @@ impl<'a> Section<'a> {
         }
     }
 
-    fn got(&self, expected: &str, text: &str) -> String {
+    fn mismatch_message(&self, expected: &str, text: &str) -> String {
         match self.secret {
             true => expected.to_owned(),
             false => format!("{expected}, got {:?}", sanitize(text, QUOTE)),
@@ -381,7 +381,7 @@ impl<'a> Section<'a> {
         let expected = format!("expected {expected}");
         let message = match &node.value {
             Value::Null => format!("{expected}, got nothing"),
-            Value::Scalar(text) => self.got(&expected, text),
+            Value::Scalar(text) => self.mismatch_message(&expected, text),
             Value::List(_) => format!("{expected}, got a list"),
             Value::Map(_) => format!("{expected}, got a section"),
         };

@@ -53,7 +53,7 @@ impl WindowLayer {
 pub(super) fn read(section: &mut Section<'_>) -> Vec<WindowLayer> {
     let entries = section
         .section("schedule")
-        .each::<WindowName>("NAME", WINDOWS);
+        .subsections::<WindowName>("NAME", WINDOWS);
     entries
         .into_iter()
         .filter_map(|(name, section)| window(&name, section))
@@ -136,7 +136,8 @@ pub(super) fn opened<'a>(
 pub(super) fn in_effect<'a>(profile: &str, layers: &[&'a Layer]) -> Vec<(&'a WindowLayer, Window)> {
     let windows = layers.iter().rev().flat_map(|layer| &layer.windows);
     let effect = |window: &'a WindowLayer| {
-        let alone = resolve::flat(profile, &opened(layers, |open| open.path == window.path));
+        let alone =
+            resolve::without_windows(profile, &opened(layers, |open| open.path == window.path));
         let from_it = |key: &str| {
             let written = format!("{}.{key}", window.path);
             let value = alone.effective(key).map(|value| &value.from);
@@ -157,7 +158,9 @@ pub(super) fn in_effect<'a>(profile: &str, layers: &[&'a Layer]) -> Vec<(&'a Win
 }
 
 /// The sets of windows, by path, that are open at the same time.
-pub(super) fn together<'a>(windows: &[(&'a WindowLayer, Window)]) -> BTreeSet<BTreeSet<&'a str>> {
+pub(super) fn overlapping_windows<'a>(
+    windows: &[(&'a WindowLayer, Window)],
+) -> BTreeSet<BTreeSet<&'a str>> {
     let weeks: Vec<_> = windows
         .iter()
         .map(|(written, window)| (written.path.as_str(), window.in_week()))
@@ -307,16 +310,16 @@ const DAYS: [&str; 9] = [
 /// Keys and values in the notation of the file.
 impl fmt::Display for Overrides {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fn shown<T: Scalar>(key: &str, value: Option<T>) -> Option<String> {
+        fn key_value_text<T: Scalar>(key: &str, value: Option<T>) -> Option<String> {
             value.map(|value| format!("{key} {}", value.show()))
         }
         let sets = [
-            shown("mode", self.mode),
-            shown("policy", self.policy),
-            shown("cpu.min", self.cpu_min),
-            shown("cpu.max", self.cpu_max),
-            shown("memory.min", self.memory_min),
-            shown("memory.max", self.memory_max),
+            key_value_text("mode", self.mode),
+            key_value_text("policy", self.policy),
+            key_value_text("cpu.min", self.cpu_min),
+            key_value_text("cpu.max", self.cpu_max),
+            key_value_text("memory.min", self.memory_min),
+            key_value_text("memory.max", self.memory_max),
         ];
         let sets: Vec<String> = sets.into_iter().flatten().collect();
         f.pad(&sets.join(", "))

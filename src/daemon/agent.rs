@@ -265,7 +265,7 @@ impl Agent {
 
     /// Makes one decision and waits until its changes have ended. Changes without a free slot are decided again when a
     /// slot is free. Returns the resulting state; in a dry run, the state with the changes that would be made.
-    pub(super) async fn once(&mut self) -> State {
+    pub(super) async fn run_once(&mut self) -> State {
         self.observe().await;
         let mut tried = BTreeSet::new();
         loop {

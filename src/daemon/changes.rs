@@ -70,9 +70,9 @@ impl Changes {
         self.postponed.is_some()
     }
 
-    /// The time until which to wait for the changes in progress, if each may take `patience`; `None` if there are none.
-    fn awaited_until(&self, patience: Duration) -> Option<Instant> {
-        self.begun.values().max().map(|begun| *begun + patience)
+    /// The time until which to wait for the changes in progress, if each may take `time_limit`; `None` if there are none.
+    fn awaited_until(&self, time_limit: Duration) -> Option<Instant> {
+        self.begun.values().max().map(|begun| *begun + time_limit)
     }
 
     fn begin(&mut self, vm: VmId, changes: &[Change]) {
@@ -152,13 +152,13 @@ impl Agent {
                 self.record_event(Some(vm), EventKind::TakenOver { what });
             }
             Report::Done(done) => {
-                self.done(ChangeResult::clone(&done));
+                self.finish_change(ChangeResult::clone(&done));
                 self.applied(*done);
             }
         }
     }
 
-    fn done(&mut self, done: ChangeResult) {
+    fn finish_change(&mut self, done: ChangeResult) {
         let (vm, lever) = (done.change.vm, done.change.lever);
         self.changes.end(&done);
         self.observer.changed(vm);
@@ -202,10 +202,10 @@ impl Agent {
     }
 
     /// Processes reports until no change and no command is in progress. A change or a command that started more than
-    /// `patience` ago counts as hanging, and is not awaited.
-    pub(super) async fn finish(&mut self, patience: Duration) {
-        let commands = |agent: &Self| Some(agent.commands.begun()? + patience);
-        while let Some(until) = self.changes.awaited_until(patience).max(commands(self)) {
+    /// `time_limit` ago counts as hanging, and is not awaited.
+    pub(super) async fn finish(&mut self, time_limit: Duration) {
+        let commands = |agent: &Self| Some(agent.commands.latest_start()? + time_limit);
+        while let Some(until) = self.changes.awaited_until(time_limit).max(commands(self)) {
             match timeout_at(until, self.next_input()).await {
                 Ok(input) => self.take(input),
                 Err(_) => break,

@@ -169,7 +169,7 @@ impl Commands {
     }
 
     /// The start of the latest task, if any task is running.
-    pub(super) fn begun(&self) -> Option<Instant> {
+    pub(super) fn latest_start(&self) -> Option<Instant> {
         (self.running > 0).then_some(self.begun)
     }
 

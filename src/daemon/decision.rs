@@ -66,7 +66,9 @@ impl Agent {
         let mut plan = decide::plan(&snapshot, &mut self.learned, settings, now);
         if self.samples.is_some() {
             let (learned, zone) = (&mut self.learned, &settings.zone);
-            self.past_peaks.teach(learned, &snapshot, zone).await;
+            self.past_peaks
+                .load_daily_peaks(learned, &snapshot, zone)
+                .await;
         }
         self.programs
             .send_questions(std::mem::take(&mut plan.questions));

@@ -111,7 +111,7 @@ async fn work(
     };
     let mut agent = Agent::new(layout, options, tick_runtime).await?;
     if options.once {
-        return Ok(Some(agent.once().await));
+        return Ok(Some(agent.run_once().await));
     }
     let mut signals = Signals::new()?;
     agent.start().await?;
@@ -176,7 +176,7 @@ async fn serve(agent: &mut Agent, signals: &mut Signals) -> &'static str {
                     take_waiting_input(agent).await;
                 }
             }
-            () = rings(&alarm, answer_at) => {
+            () = wait_for_alarm(&alarm, answer_at) => {
                 answer_at = None;
                 agent.sample().await;
                 agent.tick(Instant::now()).await;
@@ -201,7 +201,7 @@ async fn take_waiting_input(agent: &mut Agent) {
 
 /// Waits for an alarm, which means that a container waits for memory, and then until `answer_at`. Never ends without
 /// `answer_at`.
-async fn rings(alarm: &Notify, answer_at: Option<Instant>) {
+async fn wait_for_alarm(alarm: &Notify, answer_at: Option<Instant>) {
     let Some(at) = answer_at else {
         return std::future::pending().await;
     };

@@ -114,7 +114,7 @@ pub async fn release(layout: &Layout, vm: VmId) -> Result<Released, DaemonError>
     let here = executor.config(vm).await.ok();
     let about = here.as_ref().map(|config| datacenter.candidate(vm, config));
     let again = about.and_then(|vm| release::managed_again(&settings, &vm));
-    match release::pointless(&executor, &node, &settings, vm).await {
+    match release::nothing_to_release(&executor, &node, &settings, vm).await {
         Ok(None) => {}
         Ok(Some(_)) if again.is_some() => {}
         Ok(Some(why)) | Err(why) => return Err(DaemonError::Node(why)),
@@ -179,7 +179,7 @@ pub async fn order_release(
 ) -> Result<ReleaseOrdered, DaemonError> {
     let _lock = instance::lock(layout)?;
     let node = node(layout)?;
-    let ordered = release_orders::give(layout.clone(), vm, Actor::Root).await;
+    let ordered = release_orders::store_release_order(layout.clone(), vm, Actor::Root).await;
     let about = VmRef {
         id: vm,
         name: VmName::default(),
@@ -204,7 +204,7 @@ pub fn managed_or_changed(layout: &Layout) -> Result<Vec<(VmId, NodeName)>, Stri
     let files = Mounted::new(layout.clone()).for_one_pass();
     let sources = Sources::read(&files).map_err(|e| e.to_string())?;
     let (mut copies, mut others) = (Vec::new(), Vec::new());
-    for (vm, guest) in list.known() {
+    for (vm, guest) in list.valid_guests() {
         let node = &guest.node;
         let text = pmxcfs::read_vm_config(layout, node, vm).ok().flatten();
         let text = text.unwrap_or_default();

@@ -42,7 +42,12 @@ impl PastPeaks {
 
     /// Passes the peaks that were read to the policies, and starts to read the history for other policies without
     /// peaks. Does not wait for the disk.
-    pub(super) async fn teach(&mut self, learned: &mut Learned, snapshot: &Snapshot, zone: &Zone) {
+    pub(super) async fn load_daily_peaks(
+        &mut self,
+        learned: &mut Learned,
+        snapshot: &Snapshot,
+        zone: &Zone,
+    ) {
         if let Some(reading) = self.reading.take_if(|reading| reading.is_finished()) {
             for (vm, resource, peaks) in reading.await.unwrap_or_default() {
                 let peaks = peaks.into_iter();

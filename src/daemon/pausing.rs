@@ -14,7 +14,7 @@ pub(super) const WITHIN: Duration = Duration::from_secs(15);
 
 /// One access to the pause of `scope` at a time, so that a blocked /etc/pve occupies one thread and not the whole thread
 /// pool. The pause of the node waits neither for that of the cluster, nor for hints and limits.
-fn turn(scope: PauseScope) -> &'static Threads {
+fn threads_for(scope: PauseScope) -> &'static Threads {
     static NODE: Threads = Threads::new(1, WITHIN);
     static CLUSTER: Threads = Threads::new(1, WITHIN);
     match scope {
@@ -52,7 +52,7 @@ pub(super) async fn begin(
         // Only a pause that can be read back is confirmed.
         active_pause(&layout, scope)?.ok_or_else(|| "another command ended the pause".to_owned())
     };
-    let paused = blocking(turn(scope), write).await;
+    let paused = blocking(threads_for(scope), write).await;
     paused
         .map(|pause| Paused { pause })
         .map_err(|why| failed(format!("the pause of the {scope} is not confirmed: {why}")))
@@ -72,8 +72,10 @@ pub(super) async fn end(layout: Layout, scope: PauseScope) -> Result<Resumed, Pr
         }
     };
     let unknown = |why| failed(format!("the {scope} may still be paused: {why}"));
-    let was_paused = blocking(turn(scope), remove).await.map_err(unknown)?;
-    let still = blocking(turn(other), move || active_pause(&layout, other)).await;
+    let was_paused = blocking(threads_for(scope), remove)
+        .await
+        .map_err(unknown)?;
+    let still = blocking(threads_for(other), move || active_pause(&layout, other)).await;
     Ok(Resumed {
         was_paused,
         still: still.map_err(unknown)?,

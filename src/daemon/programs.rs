@@ -191,7 +191,7 @@ impl Conversation {
             let answers = self.answers.upgrade()?;
             let mut answers = answers.lock().unwrap_or_else(PoisonError::into_inner);
             let about = (question.vm, question.resource);
-            let answer = ProgramAnswer::after(answers.get(&about), wants, question.time);
+            let answer = ProgramAnswer::after_answer(answers.get(&about), wants, question.time);
             answers.insert(about, answer);
         }
         // A program that fails at one VM only answers the questions about the others after each start.

@@ -230,7 +230,7 @@ impl Agent {
         let last = |vm, resource| self.last.get(&(vm, resource)).cloned();
         State {
             releases: self.commands.open_releases(),
-            problems: self.watch.lasting(),
+            problems: self.watch.lasting_problems(),
             ..State::new(self.agent_state(snapshot), snapshot, plan, last)
         }
     }

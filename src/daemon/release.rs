@@ -53,13 +53,13 @@ pub(super) fn managed_again(settings: &Settings, vm: &Candidate<'_>) -> Option<S
 ///
 /// # Errors
 /// The settings cannot be read now.
-pub(super) async fn pointless(
+pub(super) async fn nothing_to_release(
     executor: &Executor,
     node: &NodeName,
     settings: &Settings,
     vm: VmId,
 ) -> Result<Option<String>, String> {
-    if let Some(why) = gone(executor, node, vm).await? {
+    if let Some(why) = absence_reason(executor, node, vm).await? {
         return Ok(Some(why));
     }
     let config = executor.config(vm).await?;
@@ -86,7 +86,7 @@ fn by_notes(command: &str) -> String {
 ///
 /// # Errors
 /// The settings cannot be read now.
-pub(super) async fn gone(
+pub(super) async fn absence_reason(
     executor: &Executor,
     node: &NodeName,
     vm: VmId,

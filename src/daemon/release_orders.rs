@@ -109,8 +109,8 @@ impl Agent {
                     return Ended::Attempt(vm, keep(file, ordered).await.and(Err(why)));
                 }
                 let pointless = match is_new {
-                    true => release::pointless(&executor, &node, &settings, vm).await,
-                    false => release::gone(&executor, &node, vm).await,
+                    true => release::nothing_to_release(&executor, &node, &settings, vm).await,
+                    false => release::absence_reason(&executor, &node, vm).await,
                 };
                 if let Ok(Some(why)) = pointless {
                     if !is_new {
@@ -283,7 +283,11 @@ async fn keep(file: PathBuf, ordered: Ordered) -> Result<(), String> {
 }
 
 /// Stores the order to release `vm` for the agent of the VM's node.
-pub(super) async fn give(layout: Layout, vm: VmId, by: Actor) -> Result<ReleaseOrdered, Problem> {
+pub(super) async fn store_release_order(
+    layout: Layout,
+    vm: VmId,
+    by: Actor,
+) -> Result<ReleaseOrdered, Problem> {
     static THREAD: Threads = Threads::new(1, WITHIN);
     let failed = move |why: String| {
         let why = format!("the order to release VM {vm} is not confirmed: {why}");

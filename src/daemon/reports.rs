@@ -27,13 +27,13 @@ pub(super) fn reports(
         let words: Vec<String> = options.iter().cloned().chain(words).collect();
         Box::pin(async move {
             let finished = command::feed(Path::new(SELF), &words, input.as_bytes(), WITHIN).await;
-            printed(&finished)
+            parse_output(&finished)
         })
     })
 }
 
 /// The JSON output of the command, whatever its exit code is; otherwise its error text.
-fn printed(finished: &Finished) -> Result<Value, Problem> {
+fn parse_output(finished: &Finished) -> Result<Value, Problem> {
     if let Ended::TimedOut = finished.ended {
         let why = format!("the report was not made within {} s", WITHIN.as_secs());
         return Err(Problem::new(ProblemCode::Unavailable, why));

@@ -39,13 +39,13 @@ impl SpentOnOtherNodes {
 
     /// Reads the reports if the last ones are old. After an error, these stay valid. Blocks.
     pub(super) fn refresh(&self) {
-        let read = self.known().read;
+        let read = self.last_reading().read;
         if read.is_some_and(|at| at.elapsed() < READ_EVERY) {
             return;
         }
         // The tick must not wait for this.
         let reports = AgentReport::read_all(&self.files);
-        let mut known = self.known();
+        let mut known = self.last_reading();
         known.read = Some(Instant::now());
         match reports {
             Ok(reports) => {
@@ -60,7 +60,7 @@ impl SpentOnOtherNodes {
     /// Adds the use on the other nodes to that of the VMs on this node.
     pub(super) fn fill_in(&self, readings: &mut Readings) {
         let now = readings.at;
-        for guest in &self.known().guests {
+        for guest in &self.last_reading().guests {
             let vm = readings.vms.get(&guest.vmid);
             if vm.is_some_and(|vm| vm.owner == readings.node && is_same_guest(guest, vm)) {
                 let sum = readings.added.spent.entry(guest.vmid);
@@ -71,7 +71,7 @@ impl SpentOnOtherNodes {
     }
 
     /// Each change of the data is one assignment, so a panic leaves no partial state.
-    fn known(&self) -> MutexGuard<'_, LastReading> {
+    fn last_reading(&self) -> MutexGuard<'_, LastReading> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -131,7 +131,7 @@ mod tests {
             is_on_other_node: true,
             spent: spent(5),
         };
-        other_nodes.known().guests = vec![
+        other_nodes.last_reading().guests = vec![
             reported(101, "a"),
             reported(101, "a"),
             reported(102, "a"),

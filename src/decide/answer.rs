@@ -44,7 +44,7 @@ impl Evaluation<'_> {
     ) -> Result<PolicyAnswer, Missing> {
         let lever = levers.first();
         let resource = lever.lever.resource();
-        let widest = as_configured(self.widest, self.own(), vm, lever);
+        let widest = as_configured(self.widest, self.vm_settings(), vm, lever);
         let range = Range::within_limits(&widest, lever, levers.ceiling());
         let usage = usage::measure(vm, resource, self.now, self.oldest)?;
         let (want, question) = self.run_policy(vm, levers, &range, &usage, learned);
@@ -79,7 +79,7 @@ impl Evaluation<'_> {
         // The first growth ends auto-ballooning. From then on the minimum applies, which would cause a second growth.
         let ends_ballooning = lever.lever.moves_balloon() && is_moved_by_proxmox(vm);
         if ends_ballooning && answer.wanted > lever.allocation {
-            let limits = Limits::new(self.own(), &vm.owner_settings);
+            let limits = Limits::new(self.vm_settings(), &vm.owner_settings);
             answer.wanted = answer.wanted.max(range.top.min(limits.memory_min.into()));
         }
 
@@ -123,16 +123,18 @@ impl Evaluation<'_> {
         };
 
         // A built-in policy runs even for a VM with a policy program: its answer is the fallback.
-        let policy = learned.resource(vm.id, resource).policy(self.own().policy);
+        let policy = learned
+            .resource(vm.id, resource)
+            .policy(self.vm_settings().policy);
         let want = policy.want(&observation);
-        if self.own().policy != PolicyKind::Command {
+        if self.vm_settings().policy != PolicyKind::Command {
             return (want, None);
         }
 
         // The program decides within the limits of this moment, not within the widest ones.
         let range = Range::within_limits(&self.limits(vm, lever), lever, levers.ceiling());
         let limits = (range.bottom, range.top);
-        let question = program::question(vm, self.own(), &observation, limits);
+        let question = program::question(vm, self.vm_settings(), &observation, limits);
         let answer = vm.answers.get(&resource);
         let want = program::answered(answer, &observation, self.oldest, want);
         (want, Some(question))
@@ -142,7 +144,8 @@ impl Evaluation<'_> {
     /// from hints.
     fn follow_hint(&self, vm: &VmView, lever: &UsableLever, answer: &mut PolicyAnswer) {
         let resource = lever.lever.resource();
-        let Some(hint) = Hint::strongest(&self.snapshot.hints, vm.id, resource, self.now) else {
+        let Some(hint) = Hint::largest_valid(&self.snapshot.hints, vm.id, resource, self.now)
+        else {
             return;
         };
         let at_least = Size::from(hint.at_least);

@@ -81,7 +81,8 @@ fn judge(
 ) -> Vec<Proposal> {
     let mut proposals = Vec::with_capacity(snapshot.vms.len() * Resource::ALL.len());
     for vm in snapshot.vms.values() {
-        let held = |reason: Reason| Resource::ALL.map(|r| Proposal::held(vm, r, reason.clone()));
+        let held =
+            |reason: Reason| Resource::ALL.map(|r| Proposal::without_change(vm, r, reason.clone()));
         match settings.selection(&vm.candidate()) {
             Selection::No => {
                 // The tags of the VM are unknown, so it can have opted in.
@@ -133,14 +134,14 @@ pub(super) struct Evaluation<'a> {
 }
 
 impl Evaluation<'_> {
-    pub(super) fn own(&self) -> &VmSettings {
+    pub(super) fn vm_settings(&self) -> &VmSettings {
         &self.current.settings
     }
 
     /// The limits of the VM at this time of the day.
     pub(super) fn limits(&self, vm: &VmView, lever: &UsableLever) -> Limits {
-        let limits = Limits::new(self.own(), &vm.owner_settings);
-        as_configured(limits, self.own(), vm, lever)
+        let limits = Limits::new(self.vm_settings(), &vm.owner_settings);
+        as_configured(limits, self.vm_settings(), vm, lever)
     }
 
     fn judge(&self, vm: &VmView, resource: Resource, learned: &mut Learned) -> Proposal {
@@ -149,18 +150,18 @@ impl Evaluation<'_> {
             Err(reason) => {
                 learned.interrupt(vm.id, resource);
                 let reason = self.starved(vm, resource, &reason).unwrap_or(reason);
-                return Proposal::held(vm, resource, reason);
+                return Proposal::without_change(vm, resource, reason);
             }
         };
-        learned.recognise(vm);
+        learned.track_identity(vm);
 
         // Fill in the lever and the limits first, so that the verdict has them even if a reading is missing.
-        let mut proposal = Proposal::held(vm, resource, Reason::Fits);
+        let mut proposal = Proposal::without_change(vm, resource, Reason::Fits);
         proposal.verdict.lever = Some(levers.first().lever);
         if let Some(Reason::MemoryInUse { until }) = &levers.first().no_shrink {
             learned.keep_memory(vm.id, *until);
         }
-        proposal.priority = self.own().priority;
+        proposal.priority = self.vm_settings().priority;
         if resource == Resource::Memory {
             proposal.own_room = vm.memory.huge_pages_free.into();
         }
@@ -182,7 +183,9 @@ impl Evaluation<'_> {
             .resource(vm.id, resource)
             .watch(self.now, self.longest_gap);
         if self.rule(resource).predict {
-            let policy = learned.resource(vm.id, resource).policy(self.own().policy);
+            let policy = learned
+                .resource(vm.id, resource)
+                .policy(self.vm_settings().policy);
             proposal.verdict.peaks = policy.peaks(resource);
         }
         self.settle(proposal, vm, levers, answer, learned)
@@ -191,12 +194,13 @@ impl Evaluation<'_> {
     /// The reason for a VM without a lever for CPU that uses all the cores that it may have.
     fn starved(&self, vm: &VmView, resource: Resource, why: &Reason) -> Option<Reason> {
         let has_no_lever = matches!(why, Reason::Fixed { .. } | Reason::NoLever { .. });
-        let is_scaled = resource == Resource::Cpu && self.own().cpu.method != CpuMethod::Off;
+        let is_scaled =
+            resource == Resource::Cpu && self.vm_settings().cpu.method != CpuMethod::Off;
         if !has_no_lever || !is_scaled {
             return None;
         }
         let has = Cores::whole(vm.cpu.vcpus.get()?);
-        let max = Limits::new(self.own(), &vm.owner_settings).cpu_max;
+        let max = Limits::new(self.vm_settings(), &vm.owner_settings).cpu_max;
         let usage = usage::measure(vm, resource, self.now, self.oldest).ok()?;
         let wants = usage::ends_shortage(vm, &usage, resource, has.into())?;
         (has >= max).then(|| Reason::AtMax {
@@ -229,19 +233,19 @@ impl Evaluation<'_> {
         proposal.starved = ends_shortage.is_some();
 
         // Choose the lever. A permitted change is a target in mode `auto`, and a recommendation otherwise.
-        let lever = levers.towards(answer.wanted);
+        let lever = levers.lever_towards(answer.wanted);
         proposal.verdict.lever = Some(lever.lever);
         proposal.verdict.wanted = Some(lever.amount(answer.wanted));
         let range = Range::within_limits(&self.limits(vm, &lever), &lever, lever.ceiling);
         let mut reclaimable = None;
         match self.evaluate_change(vm, &lever, &range, answer, learned) {
-            Ok((to, reason)) if self.own().mode == Mode::Auto => {
+            Ok((to, reason)) if self.vm_settings().mode == Mode::Auto => {
                 proposal.urgent = short || matches!(reason, Reason::OutsideLimits { .. });
                 proposal.target = Some((lever.clone(), to));
                 proposal.verdict.reason = reason;
             }
             Ok((to, why)) => {
-                let (mode, to) = (self.own().mode, lever.amount(to));
+                let (mode, to) = (self.vm_settings().mode, lever.amount(to));
                 let why = Box::new(why);
                 proposal.verdict.recommended = Some(to);
                 proposal.verdict.reason = Reason::NotAutomatic { mode, to, why };
@@ -272,7 +276,7 @@ impl Evaluation<'_> {
     fn levers(&self, vm: &VmView, resource: Resource) -> Result<Levers, Reason> {
         match gates::unmanageable(vm, self.snapshot) {
             Some(reason) => Err(reason),
-            None => levers::usable(resource, vm, self.own(), self.now, self.oldest),
+            None => levers::usable(resource, vm, self.vm_settings(), self.now, self.oldest),
         }
     }
 
@@ -287,8 +291,8 @@ impl Evaluation<'_> {
 
     pub(super) fn rule(&self, resource: Resource) -> &ResourceSettings {
         match resource {
-            Resource::Cpu => &self.own().cpu.rule,
-            Resource::Memory => &self.own().memory.rule,
+            Resource::Cpu => &self.vm_settings().cpu.rule,
+            Resource::Memory => &self.vm_settings().memory.rule,
         }
     }
 }

@@ -29,7 +29,7 @@ impl Evaluation<'_> {
         // A VM above its maximum shrinks only as far as its need allows.
         let to = if to < has {
             let need = usage::measured(vm, resource).max(answer.need);
-            to.max(lever.stops.up(need).min(has))
+            to.max(lever.stops.stop_at_least(need).min(has))
         } else {
             to
         };
@@ -119,7 +119,7 @@ impl Evaluation<'_> {
             outlook.shrinks_below = None;
         }
         let state = learned.resource(verdict.vm, verdict.resource);
-        let watched_at = state.watch_end(self.own().watch_first, self.now);
+        let watched_at = state.watch_end(self.vm_settings().watch_first, self.now);
         if let (Some(shrink), Some(watched_at)) = (&mut outlook.shrink, watched_at)
             && shrink.not_before < watched_at
         {
@@ -140,7 +140,7 @@ impl Evaluation<'_> {
         let to = lever.stop_for(enough).clamp(range.bottom, range.top);
         // A VM above its maximum shrinks anyway.
         let is_within = lever.allocation <= range.top;
-        let may = lever.shrinks_to(to) && is_within && self.own().mode == Mode::Auto;
+        let may = lever.shrinks_to(to) && is_within && self.vm_settings().mode == Mode::Auto;
         if !may || lever.no_shrink.is_some() {
             return None;
         }
@@ -150,7 +150,7 @@ impl Evaluation<'_> {
 
     /// The reason why the VM's budget forbids a growth; `None` if it is not used up, or if the sums are unknown.
     fn used_up_budget(&self, vm: &VmView, resource: Resource) -> Option<Reason> {
-        let budgets = &self.own().budget;
+        let budgets = &self.vm_settings().budget;
         let budget = match resource {
             Resource::Cpu => budgets.cpu,
             Resource::Memory => budgets.memory,
@@ -178,8 +178,8 @@ impl Evaluation<'_> {
         let has = lever.allocation;
         let to = self.limit_to_failover_fit(vm, lever, to)?;
         let to = limit_to_numa_nodes(vm, lever, to)?;
-        let most = lever.stops.down(has + lever.grow_at_most);
-        Ok(to.min(most.max(lever.stops.up(has + lever.grain()))))
+        let most = lever.stops.stop_at_most(has + lever.grow_at_most);
+        Ok(to.min(most.max(lever.stops.stop_at_least(has + lever.grain()))))
     }
 
     /// Checks the cool-down and the caps on changes.
@@ -191,14 +191,14 @@ impl Evaluation<'_> {
         learned: &mut Learned,
     ) -> Result<(), Reason> {
         let state = learned.resource(vm.id, lever.lever.resource());
-        let cooldown = &self.own().cooldown;
+        let cooldown = &self.vm_settings().cooldown;
         let span = if grows { cooldown.up } else { cooldown.down };
         if let Some(until) = state.cooldown_end(span, self.now) {
             return Err(Reason::CoolingDown { until });
         }
         // A shrink must leave one change for a growth, so that a cap never keeps a VM small.
         let wanted = if grows { 1 } else { 2 };
-        match state.capped(&self.own().changes, wanted, self.now) {
+        match state.capped(&self.vm_settings().changes, wanted, self.now) {
             Some(Capped { most, per, until }) => Err(Reason::EnoughChanges { most, per, until }),
             None => Ok(()),
         }
@@ -213,11 +213,12 @@ impl Evaluation<'_> {
     ) -> Result<Size, Reason> {
         let resource = lever.lever.resource();
         let others = &self.snapshot.cluster.others;
-        let Some(LargestFit { most, node }) = failover_fit::most(vm, resource, others, self.host)?
+        let Some(LargestFit { most, node }) =
+            failover_fit::failover_limit(vm, resource, others, self.host)?
         else {
             return Ok(to);
         };
-        let to = to.min(lever.stops.down(most));
+        let to = to.min(lever.stops.stop_at_most(most));
         if !lever.grows_to(to) {
             return Err(Reason::NoFailoverFit {
                 most: lever.amount(most),
@@ -270,7 +271,7 @@ impl Evaluation<'_> {
         {
             return Err(Reason::MemoryInUse { until });
         }
-        let first = self.own().watch_first;
+        let first = self.vm_settings().watch_first;
         if let Some(until) = learned.resource(vm.id, resource).watch_end(first, self.now) {
             return Err(Reason::Watching { until });
         }
@@ -278,11 +279,11 @@ impl Evaluation<'_> {
 
         // The shrink is allowed: limit its size.
         let least = lever.allocation - lever.shrink_at_most;
-        let mut to = to.max(lever.stops.up(least));
+        let mut to = to.max(lever.stops.stop_at_least(least));
         if resource == Resource::Memory {
-            let need = gates::fresh(&vm.memory.need, self.now, self.oldest);
+            let need = gates::fresh_value(&vm.memory.need, self.now, self.oldest);
             let floor = gates::memory_floor(&need.map_err(|why| Reason::Unmeasured { why })?)?;
-            to = to.max(lever.stops.up(floor.into()));
+            to = to.max(lever.stops.stop_at_least(floor.into()));
             if !lever.shrinks_to(to) {
                 return Err(Reason::KeepsMargin { floor });
             }
@@ -322,7 +323,11 @@ fn limit_to_numa_nodes(vm: &VmView, lever: &UsableLever, to: Size) -> Result<Siz
             return Err(Reason::Unmeasured { why });
         }
     };
-    let to = to.min(lever.stops.down(lever.allocation + Size::from(free)));
+    let to = to.min(
+        lever
+            .stops
+            .stop_at_most(lever.allocation + Size::from(free)),
+    );
     if !lever.grows_to(to) {
         return Err(Reason::MemoryNodesFull {
             free: Amount::Memory(free),

@@ -22,7 +22,7 @@ pub(super) struct LargestFit<'a> {
 /// # Errors
 ///
 /// The resources of the other nodes are unknown.
-pub(super) fn most<'a>(
+pub(super) fn failover_limit<'a>(
     vm: &VmView,
     resource: Resource,
     others: &'a Reading<Vec<OtherNode>>,

@@ -64,7 +64,7 @@ pub(super) fn longest_gap(settings: &Settings) -> Duration {
 }
 
 /// The value of `reading` if it is recent enough at `now`. An error says why there is none.
-pub(super) fn fresh<T: Clone>(
+pub(super) fn fresh_value<T: Clone>(
     reading: &Reading<T>,
     now: Moment,
     oldest: Duration,

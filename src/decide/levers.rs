@@ -7,7 +7,7 @@ use crate::model::{
     Moment, QEMU_THREADS, Reading, Reason, Resource, Size, Stops, VmSettings, VmView,
 };
 
-use super::gates::fresh;
+use super::gates::fresh_value;
 
 /// The levers of one resource: `first` moves first; `beyond` continues at its end.
 #[derive(Debug, Clone, PartialEq)]
@@ -62,7 +62,7 @@ impl UsableLever {
     pub(super) fn stop_for(&self, size: Size) -> Size {
         let is_new = (size - self.allocation).0.abs() > 1e-6;
         self.stops
-            .up(if is_new { size + self.overhead() } else { size })
+            .stop_at_least(if is_new { size + self.overhead() } else { size })
     }
 
     /// The part of the allocation that is not for the guest.
@@ -94,7 +94,7 @@ impl UsableLever {
             Stops::Every(_) => self.allocation + extra,
             Stops::At { .. } => self
                 .stops
-                .down(self.allocation + extra)
+                .stop_at_most(self.allocation + extra)
                 .max(self.allocation),
         }
     }
@@ -110,7 +110,7 @@ impl UsableLever {
 }
 
 impl Levers {
-    fn only(first: UsableLever) -> Self {
+    fn single_lever(first: UsableLever) -> Self {
         Self {
             first,
             beyond: None,
@@ -129,7 +129,7 @@ impl Levers {
     }
 
     /// The lever that moves the VM towards `size`.
-    pub(super) fn towards(self, size: Size) -> UsableLever {
+    pub(super) fn lever_towards(self, size: Size) -> UsableLever {
         let at_its_end = self.first.allocation > self.first.ceiling - self.first.grain();
         match self.beyond {
             Some(beyond) if at_its_end && size > self.first.allocation => beyond,
@@ -152,7 +152,7 @@ pub(super) fn usable(
         (GuestKind::Lxc, resource) => {
             let lever = container_lever(resource, vm, settings)?;
             let usable = usable_lever(vm, lever, now, oldest)?;
-            Ok(Levers::only(match lever {
+            Ok(Levers::single_lever(match lever {
                 Lever::Cores => within_quota(usable, vm),
                 _ => usable,
             }))
@@ -178,12 +178,14 @@ fn container_lever(
         Resource::Memory => match settings.memory.method {
             MemoryMethod::Off => Err(fixed(FixedBy::MemoryOff)),
             MemoryMethod::Auto => Ok(Lever::Limit),
-            MemoryMethod::Balloon | MemoryMethod::Dimm => Err(no(LeverObstacle::MethodOfVms)),
+            MemoryMethod::Balloon | MemoryMethod::Dimm => {
+                Err(no_lever_reason(LeverObstacle::MethodOfVms))
+            }
         },
     }
 }
 
-fn no(why: LeverObstacle) -> Reason {
+fn no_lever_reason(why: LeverObstacle) -> Reason {
     Reason::NoLever { why }
 }
 
@@ -200,11 +202,11 @@ fn usable_lever(
     oldest: Duration,
 ) -> Result<UsableLever, Reason> {
     let Some(state) = vm.lever(lever) else {
-        return Err(no(LeverObstacle::Absent(lever)));
+        return Err(no_lever_reason(LeverObstacle::Absent(lever)));
     };
     let usable = measured(state, now, oldest)?;
     match state.capability.obstacle() {
-        Some(why) => Err(no(LeverObstacle::Text(why.to_owned()))),
+        Some(why) => Err(no_lever_reason(LeverObstacle::Text(why.to_owned()))),
         None => Ok(usable),
     }
 }
@@ -221,13 +223,13 @@ fn cpu(
     let most = settings.cpu.max.unwrap_or(one_core);
     match settings.cpu.method {
         CpuMethod::Off => Err(fixed(FixedBy::CpuOff)),
-        CpuMethod::Cpulimit => usable(Lever::Cpulimit).map(Levers::only),
+        CpuMethod::Cpulimit => usable(Lever::Cpulimit).map(Levers::single_lever),
         CpuMethod::Auto if vm.owner_settings.cpulimit.is_some() => {
             let quota = usable(Lever::Cpulimit)?;
             match vcpus() {
                 // The CPU limit does not restrict the VM, and the number of vCPUs can grow and shrink.
                 Ok(vcpus) if vcpus.no_shrink.is_none() && quota.position >= vcpus.position => {
-                    Ok(Levers::only(vcpus))
+                    Ok(Levers::single_lever(vcpus))
                 }
                 // The CPU limit moves up to the plugged vCPUs. Beyond them, the VM needs more vCPUs first.
                 vcpus => Ok(Levers {
@@ -242,7 +244,7 @@ fn cpu(
             Err(fixed(FixedBy::OneCore))
         }
         CpuMethod::Vcpus | CpuMethod::Auto => {
-            vcpus().map(|vcpus| Levers::only(within_quota(vcpus, vm)))
+            vcpus().map(|vcpus| Levers::single_lever(within_quota(vcpus, vm)))
         }
     }
 }
@@ -253,7 +255,7 @@ fn within_quota(mut lever: UsableLever, vm: &VmView) -> UsableLever {
         let more = Size::from(Cores::whole(quota.ceil())) - lever.allocation;
         lever.grow_at_most = lever.grow_at_most.min(more);
         if more <= Size::ZERO && lever.no_grow.is_none() {
-            lever.no_grow = Some(no(LeverObstacle::Cpulimit(Amount::Cpu(quota))));
+            lever.no_grow = Some(no_lever_reason(LeverObstacle::Cpulimit(Amount::Cpu(quota))));
         }
     }
     lever
@@ -270,20 +272,20 @@ fn memory(
     let modules = || {
         let mut modules = usable(Lever::Dimm)?;
         if !settings.memory.unplug {
-            modules.no_shrink = Some(no(LeverObstacle::UnplugOff));
+            modules.no_shrink = Some(no_lever_reason(LeverObstacle::UnplugOff));
         }
         Ok(modules)
     };
     match settings.memory.method {
         MemoryMethod::Off => Err(fixed(FixedBy::MemoryOff)),
-        MemoryMethod::Balloon => balloon().map(Levers::only),
-        MemoryMethod::Dimm => modules().map(Levers::only),
+        MemoryMethod::Balloon => balloon().map(Levers::single_lever),
+        MemoryMethod::Dimm => modules().map(Levers::single_lever),
         MemoryMethod::Auto => match (balloon(), modules()) {
             (Ok(first), beyond) => Ok(Levers {
                 first,
                 beyond: beyond.ok(),
             }),
-            (Err(_), Ok(modules)) => Ok(Levers::only(modules)),
+            (Err(_), Ok(modules)) => Ok(Levers::single_lever(modules)),
             (Err(why), Err(_)) => Err(why),
         },
     }
@@ -291,7 +293,7 @@ fn memory(
 
 /// The lever with its measured sizes. An error names the reading that is unknown or too old.
 fn measured(state: &LeverState, now: Moment, oldest: Duration) -> Result<UsableLever, Reason> {
-    let size = |reading: &Reading<Amount>| match fresh(reading, now, oldest) {
+    let size = |reading: &Reading<Amount>| match fresh_value(reading, now, oldest) {
         Ok(amount) => Ok(Size::from(amount)),
         Err(why) => Err(Reason::Unmeasured { why }),
     };

@@ -34,7 +34,7 @@ pub(super) struct Proposal {
 
 impl Proposal {
     /// A proposal without a change.
-    pub(super) fn held(vm: &VmView, resource: Resource, reason: Reason) -> Self {
+    pub(super) fn without_change(vm: &VmView, resource: Resource, reason: Reason) -> Self {
         let verdict = Verdict {
             vm: vm.id,
             name: vm.name.clone(),
@@ -69,7 +69,7 @@ impl Proposal {
 
     /// Whether the VM grows by less than it requested, because the node has no room for the rest.
     pub(super) fn is_cut(&self) -> bool {
-        self.refused.is_some() && self.extra() > Size::ZERO
+        self.refused.is_some() && self.allocation_delta() > Size::ZERO
     }
 
     /// The amount that the VM can still give up for others.
@@ -77,7 +77,7 @@ impl Proposal {
         self.reclaimable
             .as_ref()
             .map_or(Size::ZERO, |(lever, enough)| {
-                lever.allocation + self.extra() - *enough
+                lever.allocation + self.allocation_delta() - *enough
             })
     }
 
@@ -85,7 +85,7 @@ impl Proposal {
     fn request(&self) -> Request {
         let target = self.target.as_ref();
         Request {
-            extra: self.extra(),
+            extra: self.allocation_delta(),
             grain: target.map_or(Size::ZERO, |(lever, _)| lever.grain()),
             urgent: self.urgent,
             was_refused: self.was_refused,
@@ -93,7 +93,7 @@ impl Proposal {
     }
 
     /// The change of the allocation; negative for a shrink.
-    pub(super) fn extra(&self) -> Size {
+    pub(super) fn allocation_delta(&self) -> Size {
         self.target
             .as_ref()
             .map_or(Size::ZERO, |(lever, to)| *to - lever.allocation)
@@ -113,7 +113,7 @@ pub(super) fn share_out(proposals: &mut [Proposal], room: &mut NodeRoom) {
         let mut served: Vec<&mut Proposal> = proposals
             .iter_mut()
             .filter(|p| {
-                let asks = p.extra() > p.own_room;
+                let asks = p.allocation_delta() > p.own_room;
                 p.priority == priority && p.verdict.resource == resource && asks
             })
             .collect();
@@ -154,7 +154,12 @@ pub(super) fn share_out(proposals: &mut [Proposal], room: &mut NodeRoom) {
 /// The changes of the plan: shrinks first, then growths by priority.
 pub(super) fn changes(proposals: &[Proposal]) -> Vec<Change> {
     let mut moving: Vec<&Proposal> = proposals.iter().filter(|p| p.target.is_some()).collect();
-    moving.sort_by_key(|p| (p.extra() > Size::ZERO, std::cmp::Reverse(p.priority)));
+    moving.sort_by_key(|p| {
+        (
+            p.allocation_delta() > Size::ZERO,
+            std::cmp::Reverse(p.priority),
+        )
+    });
     let change = |p: &Proposal| {
         let (lever, to) = p.target.as_ref()?;
         Some(Change {
@@ -171,7 +176,9 @@ pub(super) fn changes(proposals: &[Proposal]) -> Vec<Change> {
 
 /// The growths of VMs that are short of the resource or below their minimum.
 pub(super) fn urgent(proposals: &[Proposal]) -> BTreeSet<(VmId, Resource)> {
-    let grows = proposals.iter().filter(|p| p.extra() > Size::ZERO);
+    let grows = proposals
+        .iter()
+        .filter(|p| p.allocation_delta() > Size::ZERO);
     let urgent = grows.filter(|p| p.urgent || p.starved);
     urgent.map(|p| (p.verdict.vm, p.verdict.resource)).collect()
 }

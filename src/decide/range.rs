@@ -30,7 +30,7 @@ pub(super) fn as_configured(
         limits.cpu_min = least.min(limits.cpu_max);
     }
     if lever.lever.moves_balloon() && own.memory.min.is_none() && is_moved_by_proxmox(vm) {
-        let has = Mib::from_f64(lever.stops.down(lever.allocation).0);
+        let has = Mib::from_f64(lever.stops.stop_at_most(lever.allocation).0);
         limits.memory_min = limits.memory_min.min(has);
     }
     limits
@@ -50,10 +50,10 @@ impl Range {
             Resource::Cpu => (Size::from(limits.cpu_min), Size::from(limits.cpu_max)),
             Resource::Memory => (Size::from(limits.memory_min), Size::from(limits.memory_max)),
         };
-        let most = lever.stops.down(max);
+        let most = lever.stops.stop_at_most(max);
         let top = most.min(ceiling);
         Self {
-            bottom: lever.stops.up(min).min(top),
+            bottom: lever.stops.stop_at_least(min).min(top),
             top,
             by_max: most <= ceiling,
         }

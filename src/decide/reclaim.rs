@@ -16,7 +16,7 @@ pub(super) fn reclaim(proposals: &mut [Proposal], room: &NodeRoom) {
         };
         let of_resource = || proposals.iter().filter(|p| p.verdict.resource == resource);
         // Planned shrinks already free a part of the room.
-        let shrinks = of_resource().map(|p| (-p.extra()).max(Size::ZERO));
+        let shrinks = of_resource().map(|p| (-p.allocation_delta()).max(Size::ZERO));
         shortage.available += shrinks.sum::<Size>();
         let refused = of_resource().filter_map(|p| Some((p.priority, p.refused?)));
         let mut refused: Vec<(u32, Request)> = refused.collect();
@@ -77,8 +77,8 @@ fn take(proposal: &mut Proposal, amount: Size) -> Size {
     let Some((lever, enough)) = proposal.reclaimable.clone() else {
         return Size::ZERO;
     };
-    let had = lever.allocation + proposal.extra();
-    let to = lever.stops.down(had - amount).max(enough);
+    let had = lever.allocation + proposal.allocation_delta();
+    let to = lever.stops.stop_at_most(had - amount).max(enough);
     proposal.verdict.reason = Reason::GivesWay {
         enough: lever.amount(enough),
     };

@@ -300,7 +300,7 @@ fn a_guest_short_of_memory_or_silent_about_its_cache_is_never_squeezed() {
 #[test]
 fn without_hotplug_the_quota_moves_in_tenths() {
     let mut fixed = vm(101);
-    fixed.can.vcpus = Capability::no("the VM was started without CPU hotplug");
+    fixed.can.vcpus = Capability::blocked_by("the VM was started without CPU hotplug");
     fixed.cpu.vcpus = Reading::known(4, NOW, Source::Qemu);
     fixed.cpu.limit = Reading::known(Some(Cores::milli(3000)), NOW, Source::Cgroup);
     fixed.cpu.usage = cpu_usage(1.45);

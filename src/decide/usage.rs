@@ -42,7 +42,7 @@ pub(super) fn measure(
 ) -> Result<Usage, Missing> {
     match resource {
         Resource::Cpu => {
-            let usage = gates::fresh(&vm.cpu.usage, now, oldest)?;
+            let usage = gates::fresh_value(&vm.cpu.usage, now, oldest)?;
             Ok(Usage {
                 samples: samples(&usage, now),
                 read: read(&vm.cpu.usage, now),
@@ -58,7 +58,7 @@ pub(super) fn measure(
             })
         }
         Resource::Memory => {
-            let need = gates::fresh(&vm.memory.need, now, oldest)?;
+            let need = gates::fresh_value(&vm.memory.need, now, oldest)?;
             if need.includes_cache {
                 return Err(Missing::PageCache);
             }
@@ -109,16 +109,16 @@ fn most_believed(vm: &VmView) -> Result<Mib, Missing> {
 /// counts as well: after its kernel has killed a program, a guest can give that memory back at once (free page reporting).
 fn has_used_all(vm: &VmView, most_believed: Mib) -> bool {
     let peak = vm.memory.peak.unwrap_or_default() + reserved(vm);
-    most_believed.max(peak) >= given(vm)
+    most_believed.max(peak) >= usable_memory(vm)
 }
 
 /// The memory that the guest's kernel can reserve without writing to it.
 fn reserved(vm: &VmView) -> Mib {
-    Mib(given(vm).0 / 8).max(RESERVED_LEAST)
+    Mib(usable_memory(vm).0 / 8).max(RESERVED_LEAST)
 }
 
 /// The memory that the guest can use now.
-fn given(vm: &VmView) -> Mib {
+fn usable_memory(vm: &VmView) -> Mib {
     let has = vm.memory.balloon.actual.get().or(vm.memory.ceiling.get());
     vm.memory.usable(has.unwrap_or_default())
 }

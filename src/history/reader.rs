@@ -76,7 +76,7 @@ impl Reader {
 
     /// With a `guest`, the reader finds no samples of other guests that had its number.
     #[must_use]
-    pub fn only(self, guest: Option<Guest>) -> Self {
+    pub fn restricted_to(self, guest: Option<Guest>) -> Self {
         Self {
             only: guest,
             ..self
@@ -150,7 +150,7 @@ impl Reader {
     /// The changes of the limits of `vm` before `to`, oldest first.
     pub(super) fn limits(&self, vm: VmId, to: i64) -> Result<Vec<LimitsSince>, HistoryError> {
         let (guest, _) = self.guest(vm)?;
-        limits::before(&self.db, guest, to).map_err(|why| self.unreadable(why))
+        limits::changes_before(&self.db, guest, to).map_err(|why| self.unreadable(why))
     }
 
     /// The last VM with the number `vm`, and its row in the table `guest`.
@@ -177,7 +177,7 @@ impl Reader {
                 let last = "SELECT max(t) FROM minute WHERE t < ?1";
                 let until = to.max(seconds(Moment::now()) + 1);
                 let last: Option<i64> = self.db.query_row(last, [until], |row| row.get(0))?;
-                last.map_or(to, |last| LEVELS[level].together(last).start)
+                last.map_or(to, |last| LEVELS[level].batch_span(last).start)
                     .min(to)
             }
         };

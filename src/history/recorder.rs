@@ -144,7 +144,7 @@ impl Recorder {
                 sums.add(sample, end - at);
             }
             if end == now.as_millis() {
-                return self.news(now);
+                return self.writer_event(now);
             }
             at = end;
         }
@@ -261,7 +261,7 @@ impl Recorder {
     }
 
     /// The event for the last message of the thread.
-    fn news(&mut self, now: Moment) -> Option<EventKind> {
+    fn writer_event(&mut self, now: Moment) -> Option<EventKind> {
         let what = Problem::History.to_string();
         match (self.news.try_recv().ok()?, self.failing) {
             (Err(why), None) => {

@@ -2,7 +2,7 @@
 
 use rusqlite::{Connection, Transaction, params};
 
-use super::store::{DAY, LEVELS, Level, known, limits, row};
+use super::store::{DAY, LEVELS, Level, limits, null_if_unmeasured, row};
 use super::usage::Row;
 use crate::model::Mib;
 
@@ -15,7 +15,7 @@ pub(super) fn roll_up(
     most: Mib,
 ) -> rusqlite::Result<bool> {
     for level in &LEVELS[1..] {
-        if let Some(last) = last.filter(|last| level.together(*last) != level.together(t)) {
+        if let Some(last) = last.filter(|last| level.batch_span(*last) != level.batch_span(t)) {
             roll_span(tx, level, last)?;
         }
         // After the clock was set back, the rollup of this span may exist already and must be updated.
@@ -42,7 +42,7 @@ pub(super) fn roll_up(
 
 /// Writes the rows of `level` that are rolled up together with the minute `t`.
 pub(super) fn roll_span(tx: &Transaction<'_>, level: &Level, t: i64) -> rusqlite::Result<()> {
-    let mut starts = level.together(t).step_by(level.step as usize);
+    let mut starts = level.batch_span(t).step_by(level.step as usize);
     starts.try_for_each(|start| roll(tx, level, start))
 }
 
@@ -82,7 +82,10 @@ fn roll(tx: &Transaction<'_>, level: &Level, start: i64) -> rusqlite::Result<()>
                 throttled,
                 ..
             } = Row::join(&of.1);
-            let (c, m) = (known(cpu.seconds), known(memory.seconds));
+            let (c, m) = (
+                null_if_unmeasured(cpu.seconds),
+                null_if_unmeasured(memory.seconds),
+            );
             put.execute(params![
                 of.0,
                 start,

@@ -37,7 +37,7 @@ pub(super) struct Page {
 
 impl Page {
     /// Adds the segments of the previous page that this page does not contain.
-    pub(super) fn after(mut self, before: Option<Self>) -> Self {
+    pub(super) fn with_previous_page(mut self, before: Option<Self>) -> Self {
         let Some(before) = before else { return self };
         let newer: BTreeSet<(VmId, i64, i64)> = self.segments.iter().map(Segment::key).collect();
         let older = before.segments.into_iter();

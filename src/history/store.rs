@@ -144,7 +144,7 @@ pub(super) struct Store {
 
 impl Store {
     /// Whether the database has a row for each VM of `batch`.
-    pub(super) fn knows(&self, batch: &Batch) -> bool {
+    pub(super) fn has_all_guests(&self, batch: &Batch) -> bool {
         let is_known = |guest: &Guest| matches!(self.guests.get(&guest.vmid), Some((known, _)) if known == guest);
         batch.rows.iter().all(|(guest, _)| is_known(guest))
     }
@@ -219,7 +219,7 @@ fn add_minute(
             Some(before) => Row::join(&[before, *new]),
             None => *new,
         };
-        let [c, m] = [cpu, memory].map(|usage| (usage.seconds, known(usage.seconds)));
+        let [c, m] = [cpu, memory].map(|usage| (usage.seconds, null_if_unmeasured(usage.seconds)));
         put.execute(params![
             batch.t,
             id,
@@ -239,7 +239,7 @@ fn add_minute(
 }
 
 /// The value of a column: NULL if there are no known seconds.
-pub(super) fn known(seconds: i64) -> impl Fn(i64) -> Option<i64> {
+pub(super) fn null_if_unmeasured(seconds: i64) -> impl Fn(i64) -> Option<i64> {
     move |value| (seconds > 0).then_some(value)
 }
 

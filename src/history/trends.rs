@@ -108,7 +108,7 @@ impl Reader {
     /// # Errors
     /// The VM has no samples, or the database is not readable.
     pub fn trends(&self, vm: VmId, most: &[Amount], now: Moment) -> Result<Trends, HistoryError> {
-        Ok(self.past(vm, None, now)?.trends(vm, most, now))
+        Ok(self.trend_samples(vm, None, now)?.trends(vm, most, now))
     }
 
     /// The samples for the trends of `vm` at `now`. If the agent manages the VM, `managed` has its kind: without
@@ -116,7 +116,7 @@ impl Reader {
     ///
     /// # Errors
     /// As [`Self::trends`].
-    pub fn past(
+    pub fn trend_samples(
         &self,
         vm: VmId,
         managed: Option<GuestKind>,

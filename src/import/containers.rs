@@ -118,7 +118,7 @@ pub(super) fn convert(root: &Section<'_>, options: &Options) -> (Draft, Vec<Line
     new_rule(&mut converter);
     let (mut selected, mut ignored) = (options.containers.clone(), Vec::new());
     let mut profiles = BTreeSet::from(["default".to_owned()]);
-    for (name, section) in root.each::<Words>("NAME", SECTIONS) {
+    for (name, section) in root.subsections::<Words>("NAME", SECTIONS) {
         let (line, name) = (name.place.line, name.value.0.as_str());
         if name == DEFAULT {
             ignored = for_all(section.secret(), options, &mut converter);

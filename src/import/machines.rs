@@ -39,7 +39,7 @@ impl Host {
 /// Reads the names of the hosts and reports their other keys.
 pub(super) fn hosts(section: Section<'_>, converter: &mut Converter) -> Vec<Host> {
     let mut hosts = Vec::new();
-    for (index, mut section) in section.each::<u32>("N", HOSTS) {
+    for (index, mut section) in section.subsections::<u32>("N", HOSTS) {
         let name = section.value::<Words>("name");
         let address = section.value::<Words>("host");
         let ssh: Vec<_> = SSH
@@ -81,7 +81,7 @@ pub(super) fn convert(
     converter: &mut Converter,
 ) -> Result<(), ImportError> {
     let mut machines = Vec::new();
-    for (index, mut section) in section.each::<u32>("N", MOST_VMS) {
+    for (index, mut section) in section.subsections::<u32>("N", MOST_VMS) {
         let id = section.value::<VmId>("vm_id");
         let host = section.value::<Words>("proxmox_host");
         match id {
@@ -97,7 +97,7 @@ pub(super) fn convert(
     }
 
     // Convert each VM of this node once, and report the entries that are skipped.
-    let here = here(&hosts, options)?;
+    let here = cluster_node_names(&hosts, options)?;
     let mut selected: Vec<Spanned<VmId>> = Vec::new();
     let mut seen = BTreeSet::new();
     for mut machine in machines {
@@ -124,13 +124,13 @@ pub(super) fn convert(
 }
 
 /// The names of this node and of the other nodes of its cluster.
-fn here(hosts: &[Host], options: &Options) -> Result<BTreeSet<String>, ImportError> {
+fn cluster_node_names(hosts: &[Host], options: &Options) -> Result<BTreeSet<String>, ImportError> {
     let known: BTreeSet<String> = hosts.iter().map(|host| host.name.clone()).collect();
     let known: Vec<String> = known.into_iter().collect();
     if let Some(asked) = options.hosts.iter().find(|asked| !known.contains(asked)) {
         return Err(ImportError::NoHost {
             asked: asked.clone(),
-            known: shown(&known),
+            known: printable_names(&known),
         });
     }
     if !options.hosts.is_empty() {
@@ -145,11 +145,11 @@ fn here(hosts: &[Host], options: &Options) -> Result<BTreeSet<String>, ImportErr
     match (named.is_empty(), known.as_slice()) {
         (false, _) => Ok(named),
         (true, [] | [_]) => Ok(known.into_iter().collect()),
-        (true, _) => Err(ImportError::WhichHost(shown(&known))),
+        (true, _) => Err(ImportError::WhichHost(printable_names(&known))),
     }
 }
 
-fn shown(names: &[String]) -> Vec<String> {
+fn printable_names(names: &[String]) -> Vec<String> {
     names.iter().map(|name| sanitize(name, NAME)).collect()
 }
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinHandle;
 
-use super::{Counts, open_metrics, plain, servers};
+use super::{Counts, open_metrics, servers, to_prometheus_text};
 use crate::host::{WriteOptions, write_whole};
 use crate::model::MetricsSettings;
 use crate::paths::Layout;
@@ -80,7 +80,7 @@ impl Exporter {
                 let written = tokio::task::spawn_blocking(move || {
                     counts.update(&layout.data_dir());
                     let path = layout.metrics_file();
-                    let written = write(&path, &plain(&open_metrics(&state, &counts)));
+                    let written = write(&path, &to_prometheus_text(&open_metrics(&state, &counts)));
                     let why = |e| {
                         format!(
                             "the metrics for node_exporter cannot be written to {}: {e}",

@@ -97,7 +97,7 @@ pub fn skipped_servers(status_cfg: &str) -> Vec<String> {
 
 /// Converts OpenMetrics to Prometheus' text format, which node_exporter and `promtool check metrics` read. In this
 /// format, the name of a counter has its suffix in every line.
-pub fn plain(open_metrics: &str) -> String {
+pub fn to_prometheus_text(open_metrics: &str) -> String {
     let mut counter = String::new();
     let mut plain = String::new();
     let mut help = "";
@@ -158,6 +158,6 @@ mod tests {
             # TYPE a_b info\na_b_info{y=\"\"} 1\n# EOF\n";
         let expected = "# HELP a_changes_total Changes.\n# TYPE a_changes_total counter\na_changes_total{x=\"1 2\"} 3\n\
             # HELP a_b_info B b.\n# TYPE a_b_info gauge\na_b_info{y=\"\"} 1\n";
-        assert_eq!(super::plain(open), expected);
+        assert_eq!(super::to_prometheus_text(open), expected);
     }
 }

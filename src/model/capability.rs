@@ -52,7 +52,7 @@ pub enum Start {
 
 impl Capability {
     /// A lever that does not move because of `why`.
-    pub fn no(why: impl Into<String>) -> Self {
+    pub fn blocked_by(why: impl Into<String>) -> Self {
         Self::No { why: why.into() }
     }
 
@@ -125,7 +125,7 @@ impl Capabilities {
 
     /// The capabilities of a guest whose levers are unknown because of `why`.
     pub fn none(why: &str) -> Self {
-        let no = || Capability::no(why);
+        let no = || Capability::blocked_by(why);
         Self {
             vcpus: no(),
             cpulimit: no(),

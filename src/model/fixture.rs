@@ -107,7 +107,7 @@ pub(crate) fn can(cores: u32, mib: u64) -> Capabilities {
         vcpus: now(Amount::vcpus(1), Amount::vcpus(cores)),
         cpulimit: now(Amount::Cpu(Cores::milli(100)), Amount::vcpus(cores)),
         balloon: now(memory(16), memory(mib)),
-        dimm: Capability::no("the VM was started without memory hotplug"),
+        dimm: Capability::blocked_by("the VM was started without memory hotplug"),
         container: BTreeMap::new(),
         sizes: [].into(),
         disagreements: Vec::new(),

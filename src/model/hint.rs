@@ -48,7 +48,12 @@ impl Hint {
     }
 
     /// The largest valid hint for `resource` of `vm` at `now`.
-    pub fn strongest(hints: &[Self], vm: VmId, resource: Resource, now: Moment) -> Option<&Self> {
+    pub fn largest_valid(
+        hints: &[Self],
+        vm: VmId,
+        resource: Resource,
+        now: Moment,
+    ) -> Option<&Self> {
         let of = hints.iter().filter(|hint| {
             hint.vm == vm && hint.at_least.resource() == resource && hint.until > now
         });

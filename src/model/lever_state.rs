@@ -54,7 +54,7 @@ const BEYOND: Size = Size(1.0);
 
 impl Stops {
     /// The smallest stop that is at least `size`, or the last stop.
-    pub fn up(&self, size: Size) -> Size {
+    pub fn stop_at_least(&self, size: Size) -> Size {
         match self {
             Self::Every(grain) => *grain * (size / *grain - ROUNDING).ceil(),
             Self::At { totals, unusable } => {
@@ -66,7 +66,7 @@ impl Stops {
     }
 
     /// The largest stop that is at most `size`, or the first stop.
-    pub fn down(&self, size: Size) -> Size {
+    pub fn stop_at_most(&self, size: Size) -> Size {
         match self {
             Self::Every(grain) => *grain * (size / *grain + ROUNDING).floor(),
             Self::At { totals, unusable } => {
@@ -81,7 +81,7 @@ impl Stops {
     pub fn step_up(&self, size: Size) -> Size {
         match self {
             Self::Every(grain) => *grain,
-            Self::At { .. } => positive(self.up(size + BEYOND) - size),
+            Self::At { .. } => positive(self.stop_at_least(size + BEYOND) - size),
         }
     }
 
@@ -89,7 +89,7 @@ impl Stops {
     pub fn step_down(&self, size: Size) -> Size {
         match self {
             Self::Every(grain) => *grain,
-            Self::At { .. } => positive(size - self.down(size - BEYOND)),
+            Self::At { .. } => positive(size - self.stop_at_most(size - BEYOND)),
         }
     }
 
@@ -111,7 +111,7 @@ impl Stops {
     /// The total size of `count` steps down from `size`.
     pub fn steps_down(&self, size: Size, count: usize) -> Size {
         let mut to = size;
-        (0..count).for_each(|_| to = self.down(to - BEYOND).min(to));
+        (0..count).for_each(|_| to = self.stop_at_most(to - BEYOND).min(to));
         size - to
     }
 }

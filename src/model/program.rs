@@ -30,16 +30,16 @@ pub struct ProgramQuestion {
     /// The time of the decision.
     pub time: Moment,
     /// The present size.
-    #[serde(serialize_with = "bare")]
+    #[serde(serialize_with = "serialize_number")]
     pub allocation: Amount,
     /// The minimum.
-    #[serde(serialize_with = "bare")]
+    #[serde(serialize_with = "serialize_number")]
     pub min: Amount,
     /// The maximum.
-    #[serde(serialize_with = "bare")]
+    #[serde(serialize_with = "serialize_number")]
     pub max: Amount,
     /// The smallest step of the lever.
-    #[serde(serialize_with = "bare")]
+    #[serde(serialize_with = "serialize_number")]
     pub step: Amount,
     /// The usage since the previous decision, oldest first: for CPU the mean of each second, for memory the present
     /// need.
@@ -71,7 +71,11 @@ pub enum ProgramAnswer {
 impl ProgramAnswer {
     /// The new state after a question that was sent at `asked`: the size that the program wants, or the reason for the
     /// missing answer. `before` is the previous state.
-    pub fn after(before: Option<&Self>, wants: Result<Amount, String>, asked: Moment) -> Self {
+    pub fn after_answer(
+        before: Option<&Self>,
+        wants: Result<Amount, String>,
+        asked: Moment,
+    ) -> Self {
         match (wants, before) {
             (Ok(amount), _) => Self::Wants { amount, asked },
             (Err(why), Some(Self::Failed { since, .. })) => Self::Failed { why, since: *since },
@@ -80,7 +84,7 @@ impl ProgramAnswer {
     }
 }
 
-fn bare<S: Serializer>(amount: &Amount, serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_number<S: Serializer>(amount: &Amount, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_f64(amount.value())
 }
 

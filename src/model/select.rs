@@ -92,7 +92,7 @@ impl VmPattern {
     }
 
     /// Whether the entry selects `vm`. Only `tags` count.
-    fn takes(&self, vm: &Candidate<'_>, tags: &[String]) -> bool {
+    fn selects(&self, vm: &Candidate<'_>, tags: &[String]) -> bool {
         match self {
             Self::Ids(..) => self.includes_id(vm.id),
             Self::Pool(pool) => vm.member.pool.as_deref().is_some_and(|own| {
@@ -124,13 +124,13 @@ impl fmt::Display for VmPattern {
 impl Select {
     /// The entry of `exclude` that applies to `vm`. Every tag counts here, because anyone may exclude a guest.
     pub fn excluded(&self, vm: &Candidate<'_>) -> Option<&VmPattern> {
-        self.exclude.iter().find(|entry| entry.takes(vm, vm.tags))
+        self.exclude.iter().find(|entry| entry.selects(vm, vm.tags))
     }
 
     /// The entry of `vms` that applies to `vm`.
     pub fn listed(&self, vm: &Candidate<'_>) -> Option<&VmPattern> {
         let tags = self.trusted(vm);
-        self.vms.iter().find(|entry| entry.takes(vm, tags))
+        self.vms.iter().find(|entry| entry.selects(vm, tags))
     }
 
     /// Whether pools or registered tags decide which guests are managed.

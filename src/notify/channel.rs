@@ -59,7 +59,7 @@ impl Answer {
     }
 
     /// The failure; `None` after a delivery.
-    pub fn why(&self) -> Option<&str> {
+    pub fn failure_text(&self) -> Option<&str> {
         match self {
             Self::Delivered => None,
             Self::Retry { why, .. } | Self::Refused { why } | Self::Rejected { why } => Some(why),

@@ -76,8 +76,13 @@ impl Heartbeat {
                 continue;
             }
             // A successful call ends the outage.
-            let Some(why) = self.call(&shared.context).await.why().map(str::to_owned) else {
-                if let Some(after) = outage.worked(now) {
+            let Some(why) = self
+                .call(&shared.context)
+                .await
+                .failure_text()
+                .map(str::to_owned)
+            else {
+                if let Some(after) = outage.note_success(now) {
                     let (what, why) = (what.clone(), None);
                     report(shared, EventKind::Recovered { what, after, why }).await;
                 }

@@ -209,7 +209,7 @@ async fn trust(builder: ClientBuilder, file: &Path) -> Result<ClientBuilder, Ans
     let certificates = certificates(file).await?.into_iter();
     let certificates = certificates.map(|pem| reqwest::Certificate::from_pem(&pem));
     let certificates = certificates.collect::<Result<Vec<_>, _>>();
-    Ok(builder.tls_certs_merge(certificates.map_err(|_| broken(file))?))
+    Ok(builder.tls_certs_merge(certificates.map_err(|_| invalid_certificate(file))?))
 }
 
 #[cfg(not(feature = "tls"))]
@@ -241,7 +241,7 @@ pub(super) async fn certificates(file: &Path) -> Result<Vec<Vec<u8>>, Answer> {
 
 /// The answer for an invalid certificate in `file`.
 #[cfg(feature = "tls")]
-pub(super) fn broken(file: &Path) -> Answer {
+pub(super) fn invalid_certificate(file: &Path) -> Answer {
     Answer::refused(format!(
         "its ca_file {} has an invalid certificate",
         file.display()

@@ -99,13 +99,13 @@ pub async fn test(
     match only {
         Some(name) if answers.is_empty() => Err(UnknownChannel {
             name: name.to_owned(),
-            known: known(settings),
+            known: channel_list(settings),
         }),
         _ => Ok(answers),
     }
 }
 
-fn known(settings: &Settings) -> String {
+fn channel_list(settings: &Settings) -> String {
     match settings.channels.is_empty() {
         true => "the configuration has none: add one under notify.channels".to_owned(),
         false => {

@@ -83,7 +83,7 @@ impl Notifier {
     /// Does not wait for a channel or the network. An important event is written to the page cache, so that the event
     /// is not lost if the process dies.
     pub fn notify(&self, event: &Event) {
-        self.0.queue(event, |_, queue| queue.takes(event));
+        self.0.queue(event, |_, queue| queue.accepts(event));
     }
 
     /// Reports a successful tick. Without such reports the heartbeat stops.
@@ -215,7 +215,7 @@ impl Shared {
         };
         let ended = recovery(&event).is_some();
         self.queue(&event, |name, queue| {
-            name != about && (!ended || queue.takes(&event))
+            name != about && (!ended || queue.accepts(&event))
         });
     }
 

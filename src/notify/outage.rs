@@ -38,7 +38,7 @@ impl Outage {
     }
 
     /// Notes that the receiver works. Returns the duration of the failure if its end must be reported.
-    pub(super) fn worked(&mut self, now: Instant) -> Option<Duration> {
+    pub(super) fn note_success(&mut self, now: Instant) -> Option<Duration> {
         let is_over = |open: &mut Open| !open.has_returned || now >= open.last_failure + STABLE;
         let open = self.open.take_if(is_over)?;
         self.ended = Some(now);
@@ -59,7 +59,7 @@ mod tests {
             if minute <= 200 && minute % 4 == 0 {
                 reports.extend(outage.failed(now, now).then_some((minute, "fails")));
             } else {
-                reports.extend(outage.worked(now).map(|_| (minute, "works")));
+                reports.extend(outage.note_success(now).map(|_| (minute, "works")));
             }
         }
         let expected = [(0, "fails"), (1, "works"), (4, "fails"), (260, "works")];

@@ -56,7 +56,9 @@ impl NotifySection for Settings {
         let built_in = Self::default();
         let gather = section.get_within("gather", GATHER);
         let repeat_after = section.get_within("repeat_after", REPEAT_AFTER);
-        let channels = section.section("channels").each::<Name>("NAME", CHANNELS);
+        let channels = section
+            .section("channels")
+            .subsections::<Name>("NAME", CHANNELS);
         let channels = channels.into_iter();
         let channels =
             channels.filter_map(|(name, section)| Some((name.value.0, channel(section)?)));

@@ -44,14 +44,14 @@ pub(super) struct Item {
     /// The number of events with the same meaning that were left out since the last message.
     pub(super) more: u32,
     /// Whether the event is kept over a restart.
-    #[serde(skip, default = "yes")]
+    #[serde(skip, default = "important_by_default")]
     pub(super) important: bool,
     /// The event.
     pub(super) event: Arc<Event>,
 }
 
 /// The default of `important` for events in a file: only important events are saved.
-fn yes() -> bool {
+fn important_by_default() -> bool {
     true
 }
 
@@ -217,8 +217,8 @@ impl Queue {
     }
 
     /// Whether the channel gets `event`. A channel that reported a problem also reports its end.
-    pub(super) fn takes(&self, event: &Event) -> bool {
-        self.ends_a_problem(event) || self.rules.route.takes(event)
+    pub(super) fn accepts(&self, event: &Event) -> bool {
+        self.ends_a_problem(event) || self.rules.route.accepts(event)
     }
 
     fn ends_a_problem(&self, event: &Event) -> bool {

@@ -200,13 +200,13 @@ mod tests {
             let file = dir.path().join(name);
             std::fs::write(&file, content).unwrap();
             let error = SecretSource::File(file).read(None).await.unwrap_err();
-            let text = error.why().unwrap();
+            let text = error.failure_text().unwrap();
             assert!(text.ends_with(why), "{text}");
             assert!(!text.contains("tok\u{fffd}"), "{text}");
         }
         let missing = SecretSource::Credential("gotify".to_owned());
         let error = missing.read(None).await.unwrap_err();
-        let text = error.why().unwrap();
+        let text = error.failure_text().unwrap();
         assert!(text.contains("LoadCredential=gotify:"), "{text}");
     }
 }

@@ -231,7 +231,8 @@ impl Smtp {
         if let Some(file) = &self.ca_file {
             for certificate in super::http::certificates(file).await? {
                 let certificate = Certificate::from_pem(&certificate);
-                let certificate = certificate.map_err(|_| super::http::broken(file))?;
+                let certificate =
+                    certificate.map_err(|_| super::http::invalid_certificate(file))?;
                 parameters = parameters.add_root_certificate(certificate);
             }
         }

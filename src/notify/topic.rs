@@ -5,7 +5,7 @@ use crate::model::{ChangeResult, Event, EventKind, Outcome, Problem};
 
 impl Route {
     /// Whether the route accepts `event`. The end of a problem also goes to the channels that reported its start.
-    pub(super) fn takes(&self, event: &Event) -> bool {
+    pub(super) fn accepts(&self, event: &Event) -> bool {
         let topic = self.events.is_empty() || self.events.contains(&event.kind.topic());
         let vm = match &event.vm {
             None => true,
@@ -104,8 +104,8 @@ mod tests {
     #[test]
     fn a_channel_chooses_by_severity_topic_vm_and_tag() {
         let event = refused(101, "no");
-        assert!(Route::default().takes(&event));
-        assert!(!Route::default().takes(&vcpus(4, Some(4), Outcome::Applied)));
+        assert!(Route::default().accepts(&event));
+        assert!(!Route::default().accepts(&vcpus(4, Some(4), Outcome::Applied)));
         let errors = BTreeSet::from([Severity::Error]);
         let routes = [
             (
@@ -152,14 +152,14 @@ mod tests {
             ),
         ];
         for (route, takes) in routes {
-            assert_eq!(route.takes(&event), takes, "{route:?}");
+            assert_eq!(route.accepts(&event), takes, "{route:?}");
         }
         let only_one_vm = Route {
             vms: [102.try_into().unwrap()].into(),
             ..Route::default()
         };
         assert!(
-            only_one_vm.takes(&degraded("quorum", "no quorum")),
+            only_one_vm.accepts(&degraded("quorum", "no quorum")),
             "events of no VM pass"
         );
     }

@@ -247,6 +247,9 @@ mod tests {
     #[test]
     fn a_header_cannot_carry_a_second_one() {
         let answer = http::header_value("X-Token", "abc\r\nX-Other: 1").unwrap_err();
-        assert!(!answer.why().unwrap().contains("abc"), "{answer:?}");
+        assert!(
+            !answer.failure_text().unwrap().contains("abc"),
+            "{answer:?}"
+        );
     }
 }

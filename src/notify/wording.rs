@@ -45,19 +45,19 @@ pub(super) fn time(at: Moment, zone: &TimeZone) -> String {
 
 /// The event with each text cut to the length that a message shows, so that a waiting event is small.
 pub(super) fn bounded(event: &Event) -> Event {
-    fn cut(value: &mut Value) {
+    fn truncate_texts(value: &mut Value) {
         match value {
             Value::String(text) => *text = line(text, TEXT),
             Value::Array(items) => {
                 items.truncate(LIST);
-                items.iter_mut().for_each(cut);
+                items.iter_mut().for_each(truncate_texts);
             }
-            Value::Object(fields) => fields.values_mut().for_each(cut),
+            Value::Object(fields) => fields.values_mut().for_each(truncate_texts),
             Value::Null | Value::Bool(_) | Value::Number(_) => {}
         }
     }
     let bounded = serde_json::to_value(event).and_then(|mut value| {
-        cut(&mut value);
+        truncate_texts(&mut value);
         serde_json::from_value(value)
     });
     // Cannot fail: the spool and the history store events in this form.

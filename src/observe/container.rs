@@ -225,9 +225,9 @@ impl WatchedContainer {
         if let Some(started) = self.started {
             view.uptime = Reading::known(point.own.since(started), point.own, Source::Cgroup);
         }
-        view.cpu.vcpus = known(group.cpus(), point.own);
+        view.cpu.vcpus = to_reading(group.cpus(), point.own);
         view.cpu.ceiling = host.cpus;
-        view.cpu.limit = known(group.common.cpu_limit(), point.own);
+        view.cpu.limit = to_reading(group.common.cpu_limit(), point.own);
         if let Some(limit) = view.cpu.limit.get() {
             self.meter.under_limit(limit);
         }
@@ -241,7 +241,7 @@ impl WatchedContainer {
             Ok(None) => Reading::unknown("the container runs without a memory limit"),
             Err(e) => Reading::unknown(e.to_string()),
         };
-        let memory = known(group.memory(), point.own);
+        let memory = to_reading(group.memory(), point.own);
         view.memory.resident = memory.clone().map(|memory| memory.occupied());
         view.memory.killed = memory.value().map(|memory| memory.out_of_memory);
         view.memory.need = memory.map(|memory| {
@@ -285,7 +285,7 @@ impl WatchedContainer {
     }
 }
 
-fn known<T, E: ToString>(read: Result<T, E>, now: Moment) -> Reading<T> {
+fn to_reading<T, E: ToString>(read: Result<T, E>, now: Moment) -> Reading<T> {
     match read {
         Ok(value) => Reading::known(value, now, Source::Cgroup),
         Err(e) => Reading::unknown(e.to_string()),
@@ -299,7 +299,7 @@ pub fn container_power(layout: &Layout, vm: VmId, group: &ContainerCgroup) -> Po
                    systemd.unified_cgroup_hierarchy=0";
         return Power::Unknown(why.to_owned());
     }
-    match group.life() {
+    match group.run_state() {
         Ok(ContainerRunState::Runs) => Power::Running,
         Ok(ContainerRunState::Frozen) => Power::Suspended("frozen".to_owned()),
         Ok(ContainerRunState::Stopped) if is_started(layout, vm) => Power::Unknown(format!(
@@ -342,7 +342,7 @@ pub(super) fn inspect(
         obstacles.filter_map(|(lever, can)| Some(format!("{lever}: {}", can.obstacle()?)));
     let mut disagreements: Vec<String> = obstacles.collect();
     if let Power::Unknown(why) = &power {
-        let none = |can: &mut Capability| *can = Capability::no(why.clone());
+        let none = |can: &mut Capability| *can = Capability::blocked_by(why.clone());
         can.container.values_mut().for_each(none);
         disagreements = vec![why.clone()];
     }

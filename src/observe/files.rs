@@ -140,7 +140,7 @@ impl Files {
         }
         let list = VmList::read(&self.layout).map_err(|e| e.to_string())?;
         let mut vms = BTreeMap::new();
-        for (vm, guest) in list.known() {
+        for (vm, guest) in list.valid_guests() {
             let config = self.config(vm, &guest.node, guest.version);
             let last = self.known.get(&vm).filter(|_| config.is_err());
             let last = last.map(|(_, _, config)| Arc::clone(config));

@@ -189,9 +189,9 @@ impl Observer {
     /// The parts that do not answer now.
     pub fn silent(&self) -> UnresponsiveParts {
         UnresponsiveParts {
-            processes: self.readers.hanging()
-                + self.containers.hanging()
-                + self.other_guests.hanging(),
+            processes: self.readers.hanging_count()
+                + self.containers.hanging_count()
+                + self.other_guests.hanging_count(),
             monitors: self.monitors.silent(),
             etc_pve: !self.files.is_idle() && self.valid_answer().is_none(),
         }
@@ -244,7 +244,11 @@ impl Observer {
                         vm: *vm,
                         owner: &listed.owner,
                         config,
-                        most: most(settings, &self.datacenter.candidate(*vm, config), config),
+                        most: configured_maximum(
+                            settings,
+                            &self.datacenter.candidate(*vm, config),
+                            config,
+                        ),
                     };
                     self.view_of_vm(point, node, subject, numbers.get(vm))
                         .unwrap_or_else(|why| unknown_power(*vm, listed, why))
@@ -352,7 +356,7 @@ fn needed(settings: &Settings) -> OptionalFiles {
 }
 
 /// The maximum of a VM in the settings; zero if its settings are invalid.
-fn most(settings: &Settings, vm: &Candidate<'_>, config: &VmConfig) -> (Cores, Mib) {
+fn configured_maximum(settings: &Settings, vm: &Candidate<'_>, config: &VmConfig) -> (Cores, Mib) {
     match settings.selection(vm) {
         Selection::Managed(own) => {
             let widest = Limits::widest(own, &config.owner_settings());

@@ -73,7 +73,7 @@ fn resources_of(layout: &Layout, vm: VmId, listed: &Listed) -> Unselected {
     match &listed.config {
         Ok(config) if config.size_problem.is_none() => Unselected {
             cores: config.cores_given(),
-            untouched: untouched(
+            untouched: unoccupied_memory(
                 layout,
                 vm,
                 config,
@@ -87,10 +87,12 @@ fn resources_of(layout: &Layout, vm: VmId, listed: &Listed) -> Unselected {
 
 /// The memory that a container may allocate before the agent can react; all of its `memory` if this cannot be read.
 pub(super) fn growth_room(group: &ContainerCgroup, memory: Mib) -> Mib {
-    group.growth_room().unwrap_or_else(|_| match group.life() {
-        Ok(ContainerRunState::Stopped) => Mib::ZERO,
-        _ => memory,
-    })
+    group
+        .growth_room()
+        .unwrap_or_else(|_| match group.run_state() {
+            Ok(ContainerRunState::Stopped) => Mib::ZERO,
+            _ => memory,
+        })
 }
 
 /// The resources of a VM with an unreadable configuration.
@@ -120,13 +122,19 @@ fn by_process(
     let config = last.cloned().unwrap_or_default();
     Unselected {
         cores: limit.map_or(cores, |limit| limit.min(cores)),
-        untouched: untouched(layout, vm, &config, pinned, may_use.unwrap_or(Mib::ZERO)),
+        untouched: unoccupied_memory(layout, vm, &config, pinned, may_use.unwrap_or(Mib::ZERO)),
     }
 }
 
 /// The part of `may_use` that the guest does not occupy yet. If its control group is not readable, it counts as
 /// occupying nothing.
-fn untouched(layout: &Layout, vm: VmId, config: &VmConfig, pinned: bool, may_use: Mib) -> Mib {
+fn unoccupied_memory(
+    layout: &Layout,
+    vm: VmId,
+    config: &VmConfig,
+    pinned: bool,
+    may_use: Mib,
+) -> Mib {
     if pinned {
         return Mib::ZERO;
     }

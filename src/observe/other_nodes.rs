@@ -30,7 +30,7 @@ impl OtherNodes {
 }
 
 fn read(layout: &Layout) -> Reading<Vec<OtherNode>> {
-    let nodes = match nodes::others(layout) {
+    let nodes = match nodes::other_online_nodes(layout) {
         Ok(nodes) => nodes,
         Err(e) => return Reading::unknown(e.to_string()),
     };

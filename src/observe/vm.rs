@@ -260,13 +260,13 @@ impl Watched {
         view.memory.spike = self.spike(point.at, &process.slow, config, &view.memory);
         view.memory.huge_pages_free = memory::huge_pages_free(node.sys, config);
         view.memory.bound_free = memory::bound_free(point, node.sys, config);
-        view.can = self.can(point, node, config, view.cpu.vcpus.get(), most);
+        view.can = self.guest_capabilities(point, node, config, view.cpu.vcpus.get(), most);
         point.stamp(&mut view);
         view.levers = lever_states(&view, point.now);
         view
     }
 
-    fn can(
+    fn guest_capabilities(
         &self,
         point: TimePoint,
         node: NodeFacts<'_>,
@@ -394,11 +394,11 @@ mod tests {
                 base: Mib::gib(2),
                 plugged: Mib::ZERO,
             }),
-            ..Answers::late()
+            ..Answers::timed_out()
         };
         let (mut watched, point) = (Watched::default(), OwnClock::start().now());
         watched.answered(point, Ok(whole));
-        watched.answered(point, Ok(Answers::late()));
+        watched.answered(point, Ok(Answers::timed_out()));
         assert!(watched.is_tight());
     }
 }

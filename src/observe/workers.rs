@@ -99,7 +99,7 @@ where
     }
 
     /// The number of hanging items.
-    pub(super) fn hanging(&self) -> usize {
+    pub(super) fn hanging_count(&self) -> usize {
         self.busy.len()
     }
 
@@ -200,11 +200,11 @@ mod tests {
         let others: Vec<u32> = (0..20).filter(|key| *key != 7).collect();
         for _ in 0..3 {
             assert_eq!(read(&mut workers, &gate).await, others);
-            assert_eq!(workers.hanging(), 1, "no second thread hangs on it");
+            assert_eq!(workers.hanging_count(), 1, "no second thread hangs on it");
         }
         release.send(()).unwrap();
         drop(release);
-        while workers.hanging() > 0 {
+        while workers.hanging_count() > 0 {
             workers.take_back_late();
             tokio::task::yield_now().await;
         }
@@ -228,7 +228,7 @@ mod tests {
             let items = (0..110).map(|key| (key, ())).collect();
             let read = workers.run(items, work).await.into_keys();
             assert_eq!(Vec::from_iter(read), Vec::from_iter(100..110));
-            assert_eq!(workers.hanging(), 100);
+            assert_eq!(workers.hanging_count(), 100);
         }
         drop(release);
     }

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use super::reason::besides;
+use super::reason::promised_suffix;
 use crate::model::{
     Argv, HostLimits, Lever, Reading, Reason, Resource, Verdict, VmId, command_line,
 };
@@ -81,7 +81,7 @@ pub fn verdict_problem(verdict: &Verdict, host: &HostLimits) -> Option<String> {
         } => format!(
             "{free} free under the limits ({}{}), and a VM needs more",
             host_limits(*resource, host),
-            besides(promised)
+            promised_suffix(promised)
         ),
         Reason::NoFailoverFit { node, .. } => format!(
             "no other node could run the VM at a larger size ({node} has the most room); see host.failover_fit"

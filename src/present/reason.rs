@@ -201,7 +201,7 @@ impl Reason {
                 promised,
             } => format!(
                 "the node has no room for more {resource} ({free} free{})",
-                besides(promised)
+                promised_suffix(promised)
             ),
             Self::MemoryNodesFull { free } => format!(
                 "the memory nodes to which the VM is bound have no room for more ({free} free)"
@@ -213,7 +213,7 @@ impl Reason {
                 promised,
             } => format!(
                 "the node had no room for more {resource} recently; the VM waits until {wanted} are free (now {free}{})",
-                besides(promised)
+                promised_suffix(promised)
             ),
             Self::NoFailoverFit { most, node } => {
                 format!("no other node could run the VM at a larger size: {node} has room for {most}")
@@ -327,7 +327,7 @@ impl Reason {
 }
 
 /// The memory that is promised to VMs, for the end of a parenthesis.
-pub(super) fn besides(promised: &Option<Amount>) -> String {
+pub(super) fn promised_suffix(promised: &Option<Amount>) -> String {
     promised.map_or(String::new(), |promised| {
         format!("; {promised} promised to VMs")
     })

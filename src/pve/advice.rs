@@ -23,7 +23,7 @@ pub struct StartNodes {
 
 impl StartNodes {
     /// This node only, with the number of CPUs from `wish` and the address bits `bits`.
-    pub(super) fn here(wish: TargetSize, bits: Option<u32>) -> Self {
+    pub(super) fn this_node(wish: TargetSize, bits: Option<u32>) -> Self {
         let here = StartNode {
             cpus: Some(wish.host_cpus),
             address_bits: bits,
@@ -48,7 +48,7 @@ impl StartNodes {
     }
 
     /// The obstacles to a start on any of the nodes, certain refusals first.
-    fn against(&self, config: &VmConfig) -> Vec<Obstacle> {
+    fn start_obstacles(&self, config: &VmConfig) -> Vec<Obstacle> {
         let on = |(name, node): (Option<&str>, StartNode)| {
             let found = obstacles(config, node).into_iter();
             let named = found.map(|obstacle| on_node(obstacle, name));
@@ -167,7 +167,7 @@ pub fn advise(config: &VmConfig, places: &StartNodes, wish: TargetSize, levers: 
     let mut config = config.clone();
     repair(&mut advice, &mut config, places);
     // A VM that may fail to start as it is gets no further advice: the cause of a failed start would be unclear.
-    match places.against(&config).first() {
+    match places.start_obstacles(&config).first() {
         Some(Obstacle::Refused { why }) => {
             advice.start = Start::Refused;
             advice.not_advised.push(format!(
@@ -233,7 +233,7 @@ fn attempt(
     };
     let settings: Vec<&Setting> = step.iter().map(|line| &line.setting).collect();
     let next = config.with(&settings);
-    match places.against(&next).first() {
+    match places.start_obstacles(&next).first() {
         Some(obstacle) => advice
             .not_advised
             .push(format!("{name}: {}", obstacle.why())),
@@ -268,7 +268,7 @@ fn repair(advice: &mut Advice, config: &mut VmConfig, places: &StartNodes) {
     }
     let settings: Vec<&Setting> = step.iter().map(|line| &line.setting).collect();
     let next = config.with(&settings);
-    if !step.is_empty() && places.against(&next).is_empty() {
+    if !step.is_empty() && places.start_obstacles(&next).is_empty() {
         advice.start = Start::NeedsRepair;
         advice.take(step);
         *config = next;

@@ -72,7 +72,7 @@ pub fn capabilities(
 
 fn vcpus(config: &VmConfig, running: &Running<'_>, wish: TargetSize) -> Capability {
     if !config.is_x86() {
-        return Capability::no("PVE plugs vCPUs on x86_64 only");
+        return Capability::blocked_by("PVE plugs vCPUs on x86_64 only");
     }
     if !config.hotplug.contains(&Hotplug::Cpu) {
         let why = "the VM was started without CPU hotplug";
@@ -86,7 +86,7 @@ fn vcpus(config: &VmConfig, running: &Running<'_>, wish: TargetSize) -> Capabili
     }
     match running.vcpus {
         Some(vcpus) if vcpus > config.plugged_vcpus() => {
-            Capability::no(vcpu_disagreement(config, vcpus))
+            Capability::blocked_by(vcpu_disagreement(config, vcpus))
         }
         _ => Capability::Now {
             least: Amount::vcpus(1),
@@ -107,13 +107,13 @@ fn balloon(config: &VmConfig, running: &Running<'_>, wish: TargetSize) -> Capabi
         );
     }
     if let Some(why) = config.pinned_because() {
-        return Capability::no(why);
+        return Capability::blocked_by(why);
     }
 
     // The configuration allows a balloon. The guest's driver must also have reported its memory recently.
     let answers = match running.answers {
         Ok(answers) => answers,
-        Err(why) => return Capability::no(why),
+        Err(why) => return Capability::blocked_by(why),
     };
     let last_update = match &answers.guest_stats {
         Ok(Some(stats))
@@ -121,17 +121,19 @@ fn balloon(config: &VmConfig, running: &Running<'_>, wish: TargetSize) -> Capabi
                 && stats.total.is_none()
                 && stats.available.is_none() =>
         {
-            return Capability::no("the guest's balloon driver does not report the guest's memory");
+            return Capability::blocked_by(
+                "the guest's balloon driver does not report the guest's memory",
+            );
         }
         Ok(Some(stats)) => stats.last_update,
-        Ok(None) => return Capability::no("QEMU has no balloon device"),
-        Err(why) => return Capability::no(why.clone()),
+        Ok(None) => return Capability::blocked_by("QEMU has no balloon device"),
+        Err(why) => return Capability::blocked_by(why.clone()),
     };
     match last_update.map(|at| running.now.since(at)) {
-        None => return Capability::no("the guest's balloon driver does not answer"),
+        None => return Capability::blocked_by("the guest's balloon driver does not answer"),
         Some(age) if age > SILENT => {
             let age = age.as_secs();
-            return Capability::no(format!(
+            return Capability::blocked_by(format!(
                 "the guest's balloon driver has been silent for {age} s"
             ));
         }
@@ -144,7 +146,7 @@ fn balloon(config: &VmConfig, running: &Running<'_>, wish: TargetSize) -> Capabi
             most: Amount::Memory(memory.total()),
             shrinks: true,
         },
-        Err(why) => Capability::no(why.clone()),
+        Err(why) => Capability::blocked_by(why.clone()),
     }
 }
 
@@ -155,7 +157,7 @@ fn dimm(
     ladder: &Ladder,
     wish: TargetSize,
 ) -> (Capability, Arc<[Mib]>) {
-    let no = |why: &str| (Capability::no(why), Arc::default());
+    let no = |why: &str| (Capability::blocked_by(why), Arc::default());
     if config.virtiofs {
         return no("memory hotplug does not work together with virtiofs");
     }
@@ -208,13 +210,13 @@ fn settings(
     wish: TargetSize,
     lever: Levers,
 ) -> Vec<Setting> {
-    let places = StartNodes::here(wish, running.host_bits);
+    let places = StartNodes::this_node(wish, running.host_bits);
     advise(config, &places, wish, lever).settings()
 }
 
 fn after_power_cycle(why: &str, set: Vec<Setting>) -> Capability {
     if set.is_empty() {
-        return Capability::no(why);
+        return Capability::blocked_by(why);
     }
     Capability::AfterPowerCycle {
         why: why.to_owned(),

@@ -106,7 +106,7 @@ impl Cgroup {
         let file = files.entry(name);
         let file = file.or_insert_with(|| CounterFile::new(self.path.join(name)));
         let value = file.read(parse)?;
-        value.ok_or_else(|| lacks(file.path(), expected))
+        value.ok_or_else(|| missing_content(file.path(), expected))
     }
 
     /// Reads the number of bytes in the file `name`.
@@ -201,7 +201,7 @@ fn values_of<const N: usize>(text: &str, keys: [&str; N]) -> [Option<u64>; N] {
     values
 }
 
-pub(super) fn lacks(path: &Path, what: &str) -> ReadError {
+pub(super) fn missing_content(path: &Path, what: &str) -> ReadError {
     ReadError::content(path, format!("expected {what}"))
 }
 

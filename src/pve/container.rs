@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::cgroup::{Cgroup, lacks, value_of};
+use super::cgroup::{Cgroup, missing_content, value_of};
 use super::config_file::cpu_count;
 use crate::host::ReadError;
 use crate::host::file::read_text;
@@ -115,7 +115,7 @@ impl ContainerCgroup {
     ///
     /// # Errors
     /// When the file cannot be read or parsed.
-    pub fn life(&self) -> Result<ContainerRunState, ReadError> {
+    pub fn run_state(&self) -> Result<ContainerRunState, ReadError> {
         let path = self.path.join("cgroup.events");
         let text = match read_text(&path) {
             Err(error) if error.is_missing() => return Ok(ContainerRunState::Stopped),
@@ -125,7 +125,7 @@ impl ContainerCgroup {
             (Some(0), _) => Ok(ContainerRunState::Stopped),
             (Some(_), Some(1..)) => Ok(ContainerRunState::Frozen),
             (Some(_), _) => Ok(ContainerRunState::Runs),
-            (None, _) => Err(lacks(&path, "populated")),
+            (None, _) => Err(missing_content(&path, "populated")),
         }
     }
 
@@ -135,7 +135,7 @@ impl ContainerCgroup {
     /// When the file cannot be read or parsed.
     pub fn cpus(&self) -> Result<u32, ReadError> {
         let path = self.path.join("cpuset.cpus.effective");
-        cpu_count(read_text(&path)?.trim()).map_err(|why| lacks(&path, why))
+        cpu_count(read_text(&path)?.trim()).map_err(|why| missing_content(&path, why))
     }
 
     /// Reads the used memory and the counters of shortage.
@@ -146,7 +146,7 @@ impl ContainerCgroup {
     pub fn memory(&self) -> Result<ContainerMemory, ReadError> {
         let path = self.path.join("memory.stat");
         let text = read_text(&path)?;
-        let stat = |key: &str| value_of(&text, key).ok_or_else(|| lacks(&path, key));
+        let stat = |key: &str| value_of(&text, key).ok_or_else(|| missing_content(&path, key));
         let sum = |keys: &[&str]| {
             let add = |sum: u64, key: &&str| Ok(sum.saturating_add(stat(key)?));
             keys.iter().try_fold(0, add)
@@ -157,7 +157,8 @@ impl ContainerCgroup {
         // not show whose limit killed a process (admin-guide/cgroup-v2.rst; mm/memcontrol.c: mem_cgroup_oom).
         let events_path = self.path.join("memory.events.local");
         let events = read_text(&events_path)?;
-        let event = |key: &str| value_of(&events, key).ok_or_else(|| lacks(&events_path, key));
+        let event =
+            |key: &str| value_of(&events, key).ok_or_else(|| missing_content(&events_path, key));
         let limits = [self.limit("memory.high")?, self.limit("memory.max")?];
         let swapped = match self.number("memory.swap.current") {
             Err(error) if error.is_missing() => 0,
@@ -209,7 +210,7 @@ impl ContainerCgroup {
             return Ok(None);
         }
         let bytes = text.trim().parse::<u64>();
-        let bytes = bytes.map_err(|_| lacks(&path, "a number of bytes, or max"))?;
+        let bytes = bytes.map_err(|_| missing_content(&path, "a number of bytes, or max"))?;
         Ok(Some(bytes))
     }
 
@@ -259,7 +260,7 @@ impl ContainerCgroup {
     fn number(&self, file: &str) -> Result<u64, ReadError> {
         let path = self.path.join(file);
         let number = read_text(&path)?.trim().parse();
-        number.map_err(|_| lacks(&path, "a number of bytes"))
+        number.map_err(|_| missing_content(&path, "a number of bytes"))
     }
 }
 
@@ -338,17 +339,17 @@ mod tests {
     #[test]
     fn a_group_that_is_gone_is_a_container_that_stopped() {
         let (_dir, gone) = container(&[]);
-        assert_eq!(gone.life().unwrap(), ContainerRunState::Stopped);
+        assert_eq!(gone.run_state().unwrap(), ContainerRunState::Stopped);
         for (text, life) in [
             ("populated 1\nfrozen 0\n", ContainerRunState::Runs),
             ("populated 1\nfrozen 1\n", ContainerRunState::Frozen),
             ("populated 0\nfrozen 0\n", ContainerRunState::Stopped),
         ] {
             let (_dir, group) = container(&[("cgroup.events", text)]);
-            assert_eq!(group.life().unwrap(), life);
+            assert_eq!(group.run_state().unwrap(), life);
         }
         let (_dir, odd) = container(&[("cgroup.events", "x\n")]);
-        assert!(odd.life().is_err());
+        assert!(odd.run_state().is_err());
     }
 
     #[test]

@@ -38,7 +38,7 @@ pub fn container_capabilities(
     let unless_raw = |names: &[&str], can: Capability| {
         let raw = config.container.as_ref().and_then(|c| c.raw_line(names));
         raw.map_or(can, |line| {
-            Capability::no(format!(
+            Capability::blocked_by(format!(
                 "the line {line} in its configuration sets the same limit: remove that line"
             ))
         })
@@ -73,11 +73,11 @@ pub fn keeps_memory(vm: VmId, options: &ContainerOptions, host_swap: Mib) -> Opt
 
 fn capability(vm: &VmView, lever: Lever) -> Capability {
     let can = vm.can.container.get(&lever).cloned();
-    can.unwrap_or_else(|| Capability::no("the container was not read yet"))
+    can.unwrap_or_else(|| Capability::blocked_by("the container was not read yet"))
 }
 
 /// The largest size of a lever.
-fn most(can: &Capability) -> Option<Amount> {
+fn lever_ceiling(can: &Capability) -> Option<Amount> {
     match can {
         Capability::Now { most, .. } => Some(*most),
         Capability::AfterPowerCycle { .. } | Capability::No { .. } => None,
@@ -111,7 +111,7 @@ pub(super) fn cores(vm: &VmView) -> LeverState {
     let capability = capability(vm, Lever::Cores);
     let cpus = vm.cpu.vcpus.clone().named("CPUs");
     let has = cpus.get().unwrap_or_default();
-    let node = most(&capability).map_or(has, |most| Cores::from_f64(most.value()).ceil());
+    let node = lever_ceiling(&capability).map_or(has, |most| Cores::from_f64(most.value()).ceil());
     LeverState {
         lever: Lever::Cores,
         position: cpus.clone().map(Amount::vcpus),
@@ -135,7 +135,7 @@ pub(super) fn limit(vm: &VmView, now: Moment) -> LeverState {
         lever: Lever::Limit,
         position: limit.clone().map(Amount::Memory),
         allocation: limit.map(Amount::Memory),
-        ceiling: most(&capability).unwrap_or(Amount::Memory(vm.memory.configured)),
+        ceiling: lever_ceiling(&capability).unwrap_or(Amount::Memory(vm.memory.configured)),
         capability,
         stops: Stops::Every(LIMIT_GRAIN.into()),
         grow_at_most: None,

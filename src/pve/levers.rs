@@ -71,7 +71,7 @@ fn vcpus(vm: &VmView) -> LeverState {
         grow_at_most: None,
         shrink_at_most: None,
         no_grow: (running < plugged).then_some(Reason::GuestIgnores { plugged, running }),
-        no_shrink: (!vm.can.vcpus.shrinks()).then(|| no(LeverObstacle::KeepsVcpus)),
+        no_shrink: (!vm.can.vcpus.shrinks()).then(|| no_lever_reason(LeverObstacle::KeepsVcpus)),
     }
 }
 
@@ -96,11 +96,11 @@ fn cpulimit(vm: &VmView) -> LeverState {
 
 /// The memory that the guest can use, without modules that it has not brought online.
 fn usable(vm: &VmView) -> Reading<Mib> {
-    given(vm).map(|given| vm.memory.usable(given))
+    allocated_memory(vm).map(|given| vm.memory.usable(given))
 }
 
 /// The memory that QEMU gives the guest: the size of the balloon, or all memory if there is no balloon.
-fn given(vm: &VmView) -> Reading<Mib> {
+fn allocated_memory(vm: &VmView) -> Reading<Mib> {
     let total = vm.memory.ceiling.clone().named("memory ceiling");
     if !vm.memory.balloon.device {
         return total;
@@ -117,7 +117,7 @@ fn balloon(vm: &VmView) -> LeverState {
     LeverState {
         lever: Lever::Balloon,
         capability: vm.can.balloon.clone(),
-        position: given(vm).map(Amount::Memory),
+        position: allocated_memory(vm).map(Amount::Memory),
         allocation: usable.map(Amount::Memory),
         ceiling: Amount::Memory(vm.memory.usable(total.min(vm.memory.configured)).max(has)),
         stops: Stops::Every(BALLOON_GRAIN.into()),
@@ -164,7 +164,7 @@ fn modules(vm: &VmView) -> LeverState {
     }
 }
 
-fn no(why: LeverObstacle) -> Reason {
+fn no_lever_reason(why: LeverObstacle) -> Reason {
     Reason::NoLever { why }
 }
 
@@ -172,7 +172,7 @@ fn no(why: LeverObstacle) -> Reason {
 fn offline(vm: &VmView) -> Option<Reason> {
     match vm.memory.offline {
         Some(Mib::ZERO) => None,
-        Some(offline) => Some(no(LeverObstacle::Offline(offline))),
+        Some(offline) => Some(no_lever_reason(LeverObstacle::Offline(offline))),
         None => Some(Reason::Unmeasured {
             why: Missing::OnlineModules,
         }),
@@ -182,11 +182,11 @@ fn offline(vm: &VmView) -> Option<Reason> {
 /// The reason why modules cannot be unplugged, if there is one.
 fn no_unplug(vm: &VmView) -> Option<Reason> {
     if !vm.can.dimm.shrinks() {
-        return Some(no(LeverObstacle::KeepsModules));
+        return Some(no_lever_reason(LeverObstacle::KeepsModules));
     }
     // With `shares: 0`, a smaller `memory` requires a smaller `balloon` in the same call, and Proxmox VE applies both
     // in random order. The balloon could then take the same memory from the guest as the unplugged module.
     let balloon = &vm.memory.balloon;
     let owned = balloon.device && balloon.shares == Some(0) && balloon.configured.is_some();
-    owned.then(|| no(LeverObstacle::OwnedBalloon))
+    owned.then(|| no_lever_reason(LeverObstacle::OwnedBalloon))
 }

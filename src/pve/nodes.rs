@@ -29,7 +29,9 @@ pub struct NodeStatus {
 ///
 /// # Errors
 /// When one of the two files cannot be read, or `.members` cannot be parsed.
-pub fn others(layout: &Layout) -> Result<BTreeMap<NodeName, Option<NodeStatus>>, ReadError> {
+pub fn other_online_nodes(
+    layout: &Layout,
+) -> Result<BTreeMap<NodeName, Option<NodeStatus>>, ReadError> {
     let members = Members::read(layout)?;
     let own = members.nodename;
     let online = members
@@ -57,7 +59,7 @@ pub fn others(layout: &Layout) -> Result<BTreeMap<NodeName, Option<NodeStatus>>,
 /// Empty on a standalone node.
 ///
 /// # Errors
-/// As [`others`].
+/// As [`other_online_nodes`].
 pub fn cpus_of_others(layout: &Layout) -> Result<BTreeMap<NodeName, Option<u32>>, ReadError> {
     let members = Members::read(layout)?;
     let own = members.nodename;
@@ -157,7 +159,7 @@ mod tests {
             })
             .concat();
         let (_dir, layout) = cluster(&members(), Some(&(lines + &broken)));
-        let names: Vec<_> = others(&layout).unwrap().into_iter().collect();
+        let names: Vec<_> = other_online_nodes(&layout).unwrap().into_iter().collect();
         assert_eq!(
             names,
             [
@@ -175,7 +177,7 @@ mod tests {
             24 * GIB
         );
         let (_dir, layout) = cluster(&members(), Some(&line));
-        let others_now = others(&layout).unwrap();
+        let others_now = other_online_nodes(&layout).unwrap();
         let pve2: NodeName = "pve2".parse().unwrap();
         assert_eq!(others_now[&pve2], node_status(16, 64 * 1024, 40 * 1024));
     }
@@ -197,7 +199,7 @@ mod tests {
         let (_dir, layout) = cluster(&members(), Some(&text));
         let pve2: NodeName = "pve2".parse().unwrap();
         assert_eq!(
-            others(&layout).unwrap()[&pve2],
+            other_online_nodes(&layout).unwrap()[&pve2],
             node_status(16, 64 * 1024, 63 * 1024)
         );
     }
@@ -214,7 +216,7 @@ mod tests {
             GIB
         );
         let (_dir, layout) = cluster(&members, Some(&line));
-        let names: Vec<String> = others(&layout)
+        let names: Vec<String> = other_online_nodes(&layout)
             .unwrap()
             .into_keys()
             .map(Into::into)
@@ -227,9 +229,9 @@ mod tests {
     #[test]
     fn a_standalone_node_has_no_others_and_needs_no_numbers() {
         let (_dir, layout) = cluster(r#"{"nodename": "pve1", "version": 0}"#, None);
-        assert!(others(&layout).unwrap().is_empty());
+        assert!(other_online_nodes(&layout).unwrap().is_empty());
         let (_dir, layout) = cluster(&members(), None);
-        let error = others(&layout).unwrap_err().to_string();
+        let error = other_online_nodes(&layout).unwrap_err().to_string();
         assert!(error.contains("etc/pve/.rrd"), "{error}");
     }
 }

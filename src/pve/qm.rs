@@ -118,7 +118,7 @@ impl Qm {
     ///
     /// # Errors
     /// When the command failed.
-    pub async fn complaint(&self, vm: VmId) -> Result<Option<String>, CommandError> {
+    pub async fn first_config_error(&self, vm: VmId) -> Result<Option<String>, CommandError> {
         let args = ["config".to_owned(), vm.to_string()];
         let done = check(command::run(&self.program, &args, self.limits.read).await)?;
         // QemuServer.pm: parse_vm_config; LXC/Config.pm: parse_pct_config.

@@ -126,7 +126,7 @@ impl VmList {
     }
 
     /// The VMs and the containers, by VMID.
-    pub fn known(&self) -> impl Iterator<Item = (VmId, &Guest)> {
+    pub fn valid_guests(&self) -> impl Iterator<Item = (VmId, &Guest)> {
         let known = self.guests.iter().filter(|(_, guest)| guest.kind.is_some());
         known.map(|(id, guest)| (*id, guest))
     }
@@ -247,7 +247,7 @@ mod tests {
         let (_dir, layout) = node_with(".vmlist", text);
         let list = VmList::read(&layout).unwrap();
         assert_eq!(list.guests.len(), 3);
-        assert_eq!(list.known().count(), 2);
+        assert_eq!(list.valid_guests().count(), 2);
         assert_eq!(list.vms().count(), 1);
     }
 

@@ -54,7 +54,7 @@ impl History {
         let added = self.append(event);
         self.whole = added.is_ok();
         if let Err(e) = &added {
-            let path = newer(&self.directory);
+            let path = current_file(&self.directory);
             let path = path.display();
             self.warnings.warn(&format!(
                 "cannot write {path}: {e}; `history` will have a gap"
@@ -65,9 +65,9 @@ impl History {
 
     fn append(&self, event: &Event) -> io::Result<()> {
         fs::create_dir_all(&self.directory)?;
-        let path = newer(&self.directory);
+        let path = current_file(&self.directory);
         if fs::metadata(&path).is_ok_and(|file| file.len() >= FULL) {
-            fs::rename(&path, older(&self.directory))?;
+            fs::rename(&path, rotated_file(&self.directory))?;
         }
         let mut line = Vec::new();
         if !self.whole && ends_torn(&path) {
@@ -104,7 +104,7 @@ fn ends_torn(path: &Path) -> bool {
 /// When a file exists but cannot be read. Without files, the history is empty.
 pub fn read(directory: &Path) -> io::Result<(Vec<Event>, usize)> {
     let (mut events, mut damaged) = (Vec::new(), 0);
-    for path in [older(directory), newer(directory)] {
+    for path in [rotated_file(directory), current_file(directory)] {
         let read = read_lines(&path, |line| {
             match serde_json::from_str(line) {
                 Ok(event) => events.push(event),
@@ -201,11 +201,11 @@ pub fn vm_events(
     latest(directory, &search, take)
 }
 
-fn newer(directory: &Path) -> PathBuf {
+fn current_file(directory: &Path) -> PathBuf {
     directory.join("history.jsonl")
 }
 
-fn older(directory: &Path) -> PathBuf {
+fn rotated_file(directory: &Path) -> PathBuf {
     directory.join("history.1.jsonl")
 }
 
@@ -232,7 +232,7 @@ mod tests {
         history.add(&event(1)).unwrap();
         let mut file = OpenOptions::new()
             .append(true)
-            .open(newer(dir.path()))
+            .open(current_file(dir.path()))
             .unwrap();
         file.write_all(b"{\"at\":\"1970-01-").unwrap();
         // The next process continues the same file.
@@ -248,13 +248,13 @@ mod tests {
         history.add(&event(1)).unwrap();
         OpenOptions::new()
             .write(true)
-            .open(newer(dir.path()))
+            .open(current_file(dir.path()))
             .unwrap()
             .set_len(FULL)
             .unwrap();
         history.add(&event(2)).unwrap();
         let (events, _) = read(dir.path()).unwrap();
         assert_eq!(events, [event(1), event(2)]);
-        assert!(fs::metadata(newer(dir.path())).unwrap().len() < 1000);
+        assert!(fs::metadata(current_file(dir.path())).unwrap().len() < 1000);
     }
 }

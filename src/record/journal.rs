@@ -60,8 +60,8 @@ impl Fields {
                 } else {
                     "shrink"
                 };
-                fields.from = Some(plain(done.change.from));
-                fields.to = Some(plain(done.change.to));
+                fields.from = Some(number_text(done.change.from));
+                fields.to = Some(number_text(done.change.to));
                 fields.reason = Some(done.change.reason.to_string());
                 fields.outcome = Some(done.outcome.word());
             }
@@ -72,8 +72,8 @@ impl Fields {
                 why,
             } => {
                 fields.resource = Some(resource.to_string());
-                fields.from = Some(plain(*limit));
-                fields.to = Some(plain(*wants));
+                fields.from = Some(number_text(*limit));
+                fields.to = Some(number_text(*wants));
                 fields.reason = Some(why.clone());
             }
             EventKind::Command(record) => {
@@ -99,7 +99,7 @@ impl Fields {
 }
 
 /// The amount as a number without a unit, for programs: cores or mebibytes.
-fn plain(amount: Amount) -> String {
+fn number_text(amount: Amount) -> String {
     match amount {
         Amount::Cpu(cores) => cores.to_string(),
         Amount::Memory(mib) => mib.0.to_string(),

@@ -305,7 +305,7 @@ impl State {
     }
 
     /// The maximum of each resource of `vm`, if it is known.
-    pub fn most(&self, vm: VmId) -> Vec<Amount> {
+    pub fn maximums_of(&self, vm: VmId) -> Vec<Amount> {
         let most = self.vm(vm).map(|vm| [vm.cpu.max, vm.memory.max]);
         most.into_iter().flatten().flatten().collect()
     }

@@ -88,7 +88,7 @@ impl Watch {
 
         // Report each problem once, after it has lasted long enough.
         for (what, (vm, kind)) in found {
-            let patience = patience(&what);
+            let delay = report_delay(&what);
             let returned = self.ended.contains_key(&what);
             let problem = self.problems.entry(what).or_insert_with(|| Ongoing {
                 vm,
@@ -99,7 +99,7 @@ impl Watch {
                 kind: kind.clone(),
             });
             (problem.kind, problem.seen) = (kind, now);
-            if !problem.reported && now.since(problem.since) >= patience {
+            if !problem.reported && now.since(problem.since) >= delay {
                 problem.reported = true;
                 events.push(event(problem.vm.clone(), problem.kind.clone()));
             }
@@ -156,7 +156,7 @@ impl Watch {
     }
 
     /// The problems that were reported and have not ended.
-    pub fn lasting(&self) -> Vec<LastingProblem> {
+    pub fn lasting_problems(&self) -> Vec<LastingProblem> {
         let reported = self.problems.iter().filter(|(_, problem)| problem.reported);
         let lasting = |(what, problem): (&Problem, &Ongoing)| LastingProblem {
             what: what.to_string(),
@@ -182,7 +182,7 @@ impl Watch {
             let absent = now.since(problem.seen);
             let damped = problem.reported && problem.returned && absent < CALM;
             // A single contrary reading, such as a second of less load, does not end a shortage.
-            let interrupted = absent < patience(what) / 6;
+            let interrupted = absent < report_delay(what) / 6;
             if found.contains_key(what) || damped || interrupted {
                 return true;
             }
@@ -315,7 +315,7 @@ fn absence(problem: &Problem, vm: Option<&VmRef>, snapshot: &Snapshot, plan: &Pl
 }
 
 /// The time that a problem must last before it is reported.
-fn patience(problem: &Problem) -> Duration {
+fn report_delay(problem: &Problem) -> Duration {
     match problem {
         // The parts that report the last two problems have already waited.
         Problem::Quorum | Problem::Pause | Problem::History | Problem::PveApi => Duration::ZERO,

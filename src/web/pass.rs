@@ -21,7 +21,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
 use tokio::time::timeout;
 
 use super::page::{pack, takes_packed};
-use super::server::full;
+use super::server::full_body;
 
 /// The largest size of a body in bytes, and the time limit for receiving it. The agent has the same limits.
 const BODY_MAX: usize = 64 << 10;
@@ -130,7 +130,7 @@ pub(super) async fn pass_on(
     let body = if is_packed {
         let whole = timeout(ANSWER_WITHIN, body.collect()).await;
         let whole = whole.map_err(|_| PassError::Silent)??.to_bytes();
-        full(pack(&whole, Compression::fast()))
+        full_body(pack(&whole, Compression::fast()))
     } else {
         Held {
             body,

@@ -125,7 +125,7 @@ pub async fn serve(
         };
         let (shared, certificate) = (Arc::clone(&shared), certificate.clone());
         tokio::spawn(async move {
-            if let Err(e) = converse(stream, peer, &shared, &certificate).await {
+            if let Err(e) = serve_requests(stream, peer, &shared, &certificate).await {
                 tracing::debug!("the connection of {peer}: {e}");
             }
             drop(visit);
@@ -150,7 +150,7 @@ async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// Responds to the requests of one connection.
-async fn converse(
+async fn serve_requests(
     stream: TcpStream,
     peer: IpAddr,
     shared: &Arc<Shared>,
@@ -236,7 +236,7 @@ async fn answer(
     }
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     match shared.page.get(path, request.headers()) {
-        Some(file) if is_read => file.map(full),
+        Some(file) if is_read => file.map(full_body),
         Some(_) => problem(
             StatusCode::METHOD_NOT_ALLOWED,
             "method-not-allowed",
@@ -293,7 +293,7 @@ fn to_tls<T>(request: &Request<T>) -> Response<ResponseBody> {
 }
 
 fn redirect(to: &str) -> Response<ResponseBody> {
-    let mut response = Response::new(full(Bytes::new()));
+    let mut response = Response::new(full_body(Bytes::new()));
     *response.status_mut() = StatusCode::FOUND;
     if let Ok(to) = HeaderValue::from_str(to) {
         response.headers_mut().insert(LOCATION, to);
@@ -303,7 +303,7 @@ fn redirect(to: &str) -> Response<ResponseBody> {
 
 /// An error in the format of the agent's API.
 fn problem(status: StatusCode, code: &str, message: &str) -> Response<ResponseBody> {
-    let mut response = Response::new(full(
+    let mut response = Response::new(full_body(
         json!({ "message": message, "code": code }).to_string(),
     ));
     *response.status_mut() = status;
@@ -312,7 +312,7 @@ fn problem(status: StatusCode, code: &str, message: &str) -> Response<ResponseBo
     response
 }
 
-pub(super) fn full(body: impl Into<Bytes>) -> ResponseBody {
+pub(super) fn full_body(body: impl Into<Bytes>) -> ResponseBody {
     Full::new(body.into())
         .map_err(|never| match never {})
         .boxed()

@@ -39,7 +39,7 @@ pub(super) fn read_lists(data: &[u8]) {
         br#"{"nodename": "pve1", "version": 1, "nodelist": {"pve2": {"id": 2, "online": 1}}}"#;
     root.put(&root.layout.members(), members);
     root.put(&root.layout.rrd(), data);
-    let _ = black_box(nodes::others(&root.layout));
+    let _ = black_box(nodes::other_online_nodes(&root.layout));
 }
 
 /// Parses the output of `pvesh`.
@@ -75,7 +75,9 @@ pub(super) fn ask_pvedaemon(data: &[u8]) {
             let vm = VmId::try_from(101).expect("101 is a VMID");
             let right = Right::on_vm(vm, &["VM.Audit"]);
             match question % 3 {
-                0 => drop(black_box(access.may(&ticket, "::1", &right, true).await)),
+                0 => drop(black_box(
+                    access.require_right(&ticket, "::1", &right, true).await,
+                )),
                 1 => drop(black_box(access.visible(&ticket, "::1").await)),
                 _ => drop(black_box(access.renew(&ticket, "::1").await)),
             }
@@ -133,7 +135,7 @@ fn read_container(root: &Root, data: &[u8]) {
     }
     let group = ContainerCgroup::new(&root.layout, vm);
     let _ = black_box((
-        group.life(),
+        group.run_state(),
         group.cpus(),
         group.growth_room(),
         group.memory_limit(),

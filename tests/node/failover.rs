@@ -56,7 +56,7 @@ fn a_vm_of_high_availability_grows_only_as_far_as_another_node_could_take_it() {
     });
     let why = "no other node could run the VM at a larger size: pve2 has room for 4 cores";
     let explained = || node.agent(["explain", "101"]).stdout;
-    eventually("it is told why", || explained().contains(why));
+    eventually("the reason is shown", || explained().contains(why));
     // While that node is off, holding the VM back makes room nowhere.
     let off = Command::Other {
         node: "pve2".to_owned(),
@@ -94,7 +94,7 @@ fn memory_grows_only_as_far_as_another_node_has_room_and_shrinks_for_nothing() {
     });
     let why = "pve2 has room for 7 GiB";
     let explained = || node.agent(["explain", "101"]).stdout;
-    eventually("it is told why", || explained().contains(why));
+    eventually("the reason is shown", || explained().contains(why));
     // The other node fills up, and the VM keeps its size.
     let full = Command::Other {
         node: "pve2".to_owned(),
@@ -122,7 +122,7 @@ fn an_online_node_that_reports_nothing_is_no_room() {
     let daemon = node.daemon();
     let why = "the free resources of the other nodes: node pve2 is online but reported no status";
     let explained = || node.agent(["explain", "101"]).stdout;
-    eventually("it is told why", || explained().contains(why));
+    eventually("the reason is shown", || explained().contains(why));
     assert_eq!(node.vm(101).vcpus, 1);
     node.write_config("check_interval: 1s\nhost: {failover_fit: off}\n");
     daemon.signal(Signal::SIGHUP);

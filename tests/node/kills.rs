@@ -331,8 +331,8 @@ fn restarted_until_all_are_hit(
     ids: &[u32],
     mut order: impl FnMut(),
 ) {
-    let patience = Duration::from_secs(180);
-    eventually_within(patience, "each guest was hit", || {
+    let time_limit = Duration::from_secs(180);
+    eventually_within(time_limit, "each guest was hit", || {
         if !daemon.is_alive() {
             *daemon = node.daemon();
         }

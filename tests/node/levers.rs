@@ -137,7 +137,7 @@ fn a_guest_that_does_not_online_modules_is_found_out() {
     node.write_config(&format!("{QUICK}{MORE_MEMORY}"));
     let daemon = node.daemon();
     // The outcome of the change reports the module, or the next decision if the guest's statistics came too late.
-    eventually("the module that is offline is told", || {
+    eventually("the module that is offline is reported", || {
         daemon.log().contains("brought")
     });
 }
@@ -291,7 +291,7 @@ fn a_manual_value_is_respected_and_becomes_the_baseline() {
         resource_state(&daemon, 101, "cpu")["last"]["outcome"] == "applied"
     });
     node.qm(["set", "101", "--vcpus", "7"]).succeeded();
-    eventually("it is told", || {
+    eventually("the agent reports it", || {
         daemon.log().contains("was changed by hand")
     });
     eventually("it is the baseline", || {

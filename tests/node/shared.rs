@@ -23,7 +23,9 @@ fn the_clusters_settings_are_followed_by_themselves_and_a_faulty_file_changes_no
     eventually("a copy is kept", || good.exists());
     let kept = std::fs::read_to_string(&good).unwrap();
     node.write(FILE, "host: {max_cpu: 700%}\n");
-    eventually("the fault is told", || daemon.log().contains("rejected"));
+    eventually("the fault is reported", || {
+        daemon.log().contains("rejected")
+    });
     let rejected = || {
         let state = daemon.state().unwrap_or_default();
         let why = state["agent"]["config_rejected"].as_str();
@@ -59,7 +61,7 @@ fn the_agent_on_duty_sends_the_daily_report_once() {
     std::fs::write(&mark, r#"{"at": "2020-01-01T00:00:00Z", "by": "pve9"}"#).unwrap();
     let daemon = node.daemon();
     let line = "the last day: agents on 1 of 1 node, ";
-    eventually("the day is told", || daemon.log().contains(line));
+    eventually("the day is reported", || daemon.log().contains(line));
     assert!(std::fs::read_to_string(&mark).unwrap().contains("pve1"));
     assert!(daemon.stop().success());
     let again = node.daemon();

@@ -200,9 +200,11 @@ fn a_change_that_cannot_be_made_for_long_is_a_problem() {
     node.write("etc/pve/vm-autoscale/vms", "");
     let daemon = node.daemon();
     let text = "the agent cannot make a necessary change of the VM's CPU";
-    eventually_within(std::time::Duration::from_secs(300), "it is told", || {
-        daemon.log().contains(text)
-    });
+    eventually_within(
+        std::time::Duration::from_secs(300),
+        "the agent reports it",
+        || daemon.log().contains(text),
+    );
     assert_eq!(
         node.vm(101).vcpus,
         1,

@@ -155,7 +155,7 @@ async fn a_node_without_the_forwarder_says_what_to_install() {
     assert!(
         answers[0]
             .1
-            .why()
+            .failure_text()
             .unwrap()
             .contains("install the package proxmox-mail-forward")
     );

@@ -144,7 +144,10 @@ async fn a_greylisted_mail_arrives_at_the_next_attempt() {
     let server = Server::smtp(&["--greylist", "2"]);
     let spool = tempfile::tempdir().unwrap();
     let first = answer(Kind::Smtp(smtp(&server))).await;
-    assert!(first.why().unwrap().contains("Greylisted"), "{first:?}");
+    assert!(
+        first.failure_text().unwrap().contains("Greylisted"),
+        "{first:?}"
+    );
     let notifier = Notifier::start(&settings(smtp(&server)), spool.path(), around());
     notifier.notify(&refused(101, "web", "no"));
     eventually("the mail arrives", || server.record().len() == 1).await;

@@ -39,7 +39,10 @@ async fn a_private_authority_is_trusted_through_its_file_and_only_so() {
     assert_eq!(server.single()["headers"]["x-gotify-key"], TOKEN);
     let answer = answer(gotify(&server, None)).await;
     assert!(
-        answer.why().unwrap().contains("certificate verify failed"),
+        answer
+            .failure_text()
+            .unwrap()
+            .contains("certificate verify failed"),
         "{answer:?}"
     );
     assert_eq!(server.record().len(), 1);
@@ -136,7 +139,7 @@ async fn mail_is_encrypted_by_starttls_and_from_the_first_byte() {
         let untrusted = answer(mail(None)).await;
         assert!(
             untrusted
-                .why()
+                .failure_text()
                 .unwrap()
                 .contains("certificate verify failed"),
             "{untrusted:?}"
@@ -160,6 +163,6 @@ async fn a_server_without_starttls_gets_neither_password_nor_mail() {
         ..smtp(&server)
     });
     let answer = answer(stripped).await;
-    assert!(answer.why().is_some(), "{answer:?}");
+    assert!(answer.failure_text().is_some(), "{answer:?}");
     assert!(server.record().is_empty());
 }

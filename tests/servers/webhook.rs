@@ -171,7 +171,7 @@ async fn slow_and_half_answers_end_in_time_and_leave_it_open_whether_it_arrived(
 async fn a_megabyte_of_rubbish_as_the_answer_becomes_one_clean_line_without_the_secret() {
     let server = Server::http();
     let answer = answer(kind(&server.url("megabyte"))).await;
-    let why = answer.why().unwrap();
+    let why = answer.failure_text().unwrap();
     assert!(
         why.chars().count() < 300,
         "{} characters",

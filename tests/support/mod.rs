@@ -92,12 +92,12 @@ pub(crate) fn eventually(what: &str, is_so: impl FnMut() -> bool) {
 
 /// The same with another time limit.
 #[track_caller]
-pub(crate) fn eventually_within(patience: Duration, what: &str, mut is_so: impl FnMut() -> bool) {
-    let until = Instant::now() + patience;
+pub(crate) fn eventually_within(time_limit: Duration, what: &str, mut is_so: impl FnMut() -> bool) {
+    let until = Instant::now() + time_limit;
     while !is_so() {
         assert!(
             Instant::now() < until,
-            "did not happen within {patience:?}: {what}"
+            "did not happen within {time_limit:?}: {what}"
         );
         pause(LOOK_AGAIN);
     }

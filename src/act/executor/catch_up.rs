@@ -61,7 +61,7 @@ impl Executor {
             if self.prepare(change, reports).await.is_err() {
                 continue;
             }
-            let set = slot.during(self.lxc.set_memory(vm, size)).await;
+            let set = slot.hold_during(self.lxc.set_memory(vm, size)).await;
             if set != CommandResult::Returned {
                 tracing::debug!("CT {vm}: pct did not store the new memory size: {set:?}");
             }

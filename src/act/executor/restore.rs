@@ -12,7 +12,7 @@ use crate::act::guest::POLL_INTERVAL;
 use crate::act::judge::CommandResult;
 use crate::act::lxc::Group;
 use crate::act::setter::SetError;
-use crate::cluster::restore::{Step, again};
+use crate::cluster::restore::{Step, kept_memory_remedy};
 use crate::cluster::{VmFacts, end_release, larger_by_notes, remove_user_settings, text_of};
 use crate::model::{
     Change, GuestKind, Mib, Moment, Outcome, OutcomeCause, PendingOption, SizeOption, VmId,
@@ -40,7 +40,7 @@ impl Executor {
             setter.check_lines(vm).await?;
             setter.order(vm, options).await
         };
-        slot.during(work).await
+        slot.hold_during(work).await
     }
 
     /// Reverts a value that waits for a power cycle, because the change was meant to take effect now.
@@ -53,7 +53,7 @@ impl Executor {
     ) {
         let (kind, vm) = (change.lever.guest(), change.vm);
         let reverted = match self.slots.next_slot().await {
-            Ok(slot) => slot.during(actuator.revert(vm, option)).await,
+            Ok(slot) => slot.hold_during(actuator.revert(vm, option)).await,
             Err(why) => {
                 OutcomeCause::RevertNotStarted(PendingOption { kind, vm, option }, Box::new(why))
             }
@@ -77,8 +77,8 @@ impl Executor {
         for option in options {
             let option = option.name();
             let result = match self.slots.next_slot().await {
-                Ok(slot) if is_container => slot.during(self.lxc.revert(vm, option)).await,
-                Ok(slot) => slot.during(self.qemu.revert(vm, option)).await,
+                Ok(slot) if is_container => slot.hold_during(self.lxc.revert(vm, option)).await,
+                Ok(slot) => slot.hold_during(self.qemu.revert(vm, option)).await,
                 Err(why) => why,
             };
             results.push(format!("{option}: {result}"));
@@ -103,7 +103,7 @@ impl Executor {
         let (mut refused, mut failed) = (Vec::new(), Vec::new());
         if !steps.is_empty() {
             let slot = self.slots.next_slot().await?;
-            let checked = slot.during(setter.check_lines(vm)).await;
+            let checked = slot.hold_during(setter.check_lines(vm)).await;
             checked.map_err(|error| error.to_string())?;
         }
 
@@ -124,12 +124,12 @@ impl Executor {
             }
             let slot = self.slots.next_slot().await?;
             let before = self.config(vm).await?;
-            let Err(error) = slot.during(setter.restore(vm, &step.words())).await else {
+            let Err(error) = slot.hold_during(setter.restore(vm, &step.words())).await else {
                 // Each step changes a size or the tags, so the configuration shows whether the command worked.
                 let after = self.config(vm).await?;
                 let is_same = after.owner_settings() == before.owner_settings()
                     && after.tags_as_written == before.tags_as_written;
-                if is_same && !self.waits(vm, step).await {
+                if is_same && !self.has_pending_option(vm, step).await {
                     let command = step.command(kind, vm);
                     failed.push(format!("`{command}` reported success and changed nothing"));
                 }
@@ -139,7 +139,7 @@ impl Executor {
                 Some(why) => {
                     refused.push(format!("PVE refuses `{}`: {why}", step.command(kind, vm)))
                 }
-                None if error.is_by_guest() && self.waits(vm, step).await => {}
+                None if error.is_by_guest() && self.has_pending_option(vm, step).await => {}
                 None => failed.push(error.to_string()),
             }
         }
@@ -156,14 +156,14 @@ impl Executor {
     async fn restore_memory(&self, vm: VmId, memory: Mib) -> Result<CommandResult, String> {
         loop {
             let slot = self.slots.next_slot().await?;
-            if let Some(ran) = slot.during(self.lxc.restore_memory(vm, memory)).await {
+            if let Some(ran) = slot.hold_during(self.lxc.restore_memory(vm, memory)).await {
                 return Ok(ran);
             }
         }
     }
 
     /// Whether an option of `step` waits for a power cycle.
-    async fn waits(&self, vm: VmId, step: &Step) -> bool {
+    async fn has_pending_option(&self, vm: VmId, step: &Step) -> bool {
         let config = self.config(vm).await.unwrap_or_default();
         let options = step.options();
         config.pending.iter().any(|p| options.contains(&p.as_str()))
@@ -171,7 +171,7 @@ impl Executor {
 
     /// The warning that the container `vm` keeps more memory than the `owner` gave it.
     async fn memory_stays(&self, vm: VmId, owner: Mib, why: &OutcomeCause) -> String {
-        let again = again(vm);
+        let again = kept_memory_remedy(vm);
         match Group::new(&self.layout, vm).memory_limit().await {
             Ok(Some(has)) => format!("memory stays at {has} instead of {owner}: {why}; {again}"),
             _ => format!("memory is not restored to {owner}: {why}; {again}"),

@@ -19,7 +19,7 @@ fn only_out_of_memory_events_long_stalls_and_many_refaults_count_as_harm() {
     let after = |change: fn(&mut ContainerMemory)| {
         let mut now = before;
         change(&mut now);
-        harm(&before, &now).is_some()
+        harm_of_shrink(&before, &now).is_some()
     };
     assert!(after(|m| m.out_of_memory = 1));
     assert!(after(|m| m.stalled = Duration::from_millis(150)));

@@ -54,7 +54,9 @@ impl Peers for Others {
                 let series = reader.series(vm(101), BEGIN, BEGIN + HOUR * 2, Some(MINUTE));
                 json!(series.unwrap())
             }
-            ("pve2", "101/trends") => json!(reader.past(vm(101), None, Moment::now()).unwrap()),
+            ("pve2", "101/trends") => {
+                json!(reader.trend_samples(vm(101), None, Moment::now()).unwrap())
+            }
             ("pve2", "101/events") => json!([{"at": BEGIN, "node": "pve2"}]),
             (_, "101/events") => json!([]),
             _ => {

@@ -163,7 +163,10 @@ impl Shared {
         // The text of an invalid configuration can contain passwords. Only users with permission to replace it get it.
         if report == Report::Config
             && let Some(text) = made.pointer_mut("/cluster/text")
-            && (caller.may(&self.sources.access, &Right::root_only()).await).is_err()
+            && (caller
+                .require_right(&self.sources.access, &Right::root_only())
+                .await)
+                .is_err()
         {
             *text = Value::Null;
         }
@@ -183,7 +186,7 @@ impl Shared {
             let events = self.read(read).await?;
             let vms = events.iter().flat_map(|event| &event.vm).map(|vm| vm.id);
             let vms: BTreeSet<VmId> = vms.collect();
-            let Some(seen) = self.seen(caller, vms.clone()).await? else {
+            let Some(seen) = self.visible_guests(caller, vms.clone()).await? else {
                 return Ok(events);
             };
             // The next search skips the hidden VMs, so that earlier events replace theirs.
@@ -225,7 +228,7 @@ impl Shared {
         let present = self.present_guest(vm).ok();
         let asked = |directory: &Path| {
             let reader = Reader::open(&directory.join(crate::history::FILE));
-            Ok(reader.and_then(|reader| read(reader.only(present))))
+            Ok(reader.and_then(|reader| read(reader.restricted_to(present))))
         };
         Ok(self.read(asked).await??)
     }
@@ -250,7 +253,7 @@ impl Shared {
         let is_open = accept.is_some_and(|accept| accept.contains("application/openmetrics-text"));
         Ok(match is_open {
             true => Answered::Text(metrics::OPEN_METRICS, text),
-            false => Answered::Text(metrics::PLAIN, metrics::plain(&text)),
+            false => Answered::Text(metrics::PLAIN, metrics::to_prometheus_text(&text)),
         })
     }
 

@@ -9,12 +9,15 @@ use crate::model::{
     MemoryNeed, MemoryView, Mib, Moment, Percent, Reading, Resource,
 };
 
-use super::{ENDLESS, known};
+use super::{ENDLESS, trace_reading};
 
 /// The size of the smallest memory module in Proxmox VE.
 const MODULE_MIB: u64 = 512;
 
-pub(super) fn can((kind, resource): (GuestKind, Resource), grid: Grid) -> Capabilities {
+pub(super) fn guest_capabilities(
+    (kind, resource): (GuestKind, Resource),
+    grid: Grid,
+) -> Capabilities {
     let (least, most) = (resource.amount(grid.min), resource.amount(grid.top()));
     let moves = || Capability::Now {
         least,
@@ -51,9 +54,9 @@ pub(super) fn cpu(resource: Resource, lever: Option<Lever>, grid: Grid, start: f
     CpuView {
         ceiling: top.ceil(),
         configured: vcpus.ceil(),
-        vcpus: known(vcpus.ceil(), now),
+        vcpus: trace_reading(vcpus.ceil(), now),
         idle: 0,
-        limit: known(by_quota.then_some(start), now),
+        limit: trace_reading(by_quota.then_some(start), now),
         usage: Reading::unknown("not simulated"),
     }
 }
@@ -74,20 +77,20 @@ pub(super) fn memory(
     let actual = if by_modules {
         Reading::unknown("the VM has no balloon")
     } else {
-        known(start, now)
+        trace_reading(start, now)
     };
     MemoryView {
         configured: top,
-        ceiling: known(if by_modules { start } else { top }, now),
+        ceiling: trace_reading(if by_modules { start } else { top }, now),
         balloon: Balloon {
             device: !by_modules,
             configured: (!by_modules).then_some(start),
             shares: (!by_modules).then_some(0),
             actual,
         },
-        resident: known(Mib::ZERO, now),
+        resident: trace_reading(Mib::ZERO, now),
         // Large enough to confirm every need in the history.
-        touched: known(Mib::gib(u64::from(ENDLESS)), now),
+        touched: trace_reading(Mib::gib(u64::from(ENDLESS)), now),
         peak: None,
         spike: None,
         huge_pages_free: Mib::ZERO,
@@ -125,7 +128,7 @@ pub(super) fn cpu_usage(
         more_can_wait: false,
         busiest_vcpu: None,
     };
-    known(usage, now)
+    trace_reading(usage, now)
 }
 
 /// The memory need, as reported by the guest. A guest that needs more than its allocation reports pressure.
@@ -148,5 +151,5 @@ pub(super) fn memory_need(
         pressure: is_short,
         out_of_memory: false,
     };
-    known(need, now)
+    trace_reading(need, now)
 }

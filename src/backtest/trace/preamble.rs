@@ -18,8 +18,8 @@ impl Preamble {
     pub(super) fn parse(line: &str) -> Result<Self, TraceError> {
         let words = line
             .strip_prefix('#')
-            .ok_or_else(|| bad(format!("got {line:?}")))?;
-        let missing = |key: &str| bad(format!("{key} is missing"));
+            .ok_or_else(|| preamble_error(format!("got {line:?}")))?;
+        let missing = |key: &str| preamble_error(format!("{key} is missing"));
         let most = |most: f64, hint| UpperBound {
             value: most,
             why: ", as no VM has more",
@@ -36,7 +36,9 @@ impl Preamble {
         let memory = most(MEMORY.end().as_f64(), "; is it in MiB?");
         let memory = number(words, "max_memory_mib", memory)?;
         if step < 0.001 {
-            return Err(bad(format!("step_s must be 0.001 or more, got {step}")));
+            return Err(preamble_error(format!(
+                "step_s must be 0.001 or more, got {step}"
+            )));
         }
         Ok(Self {
             step: Duration::from_millis((step * 1000.0).round() as u64),
@@ -46,7 +48,7 @@ impl Preamble {
     }
 }
 
-fn bad(why: String) -> TraceError {
+fn preamble_error(why: String) -> TraceError {
     TraceError::Preamble(why)
 }
 
@@ -69,10 +71,12 @@ fn number(words: &str, key: &str, most: UpperBound) -> Result<Option<f64>, Trace
         Ok(number) if number > 0.0 && number <= most.value => Ok(Some(number)),
         Ok(number) if number > most.value => {
             let UpperBound { value, why, hint } = most;
-            Err(bad(format!(
+            Err(preamble_error(format!(
                 "{key} must be {value} or less{why}, got {text:?}{hint}"
             )))
         }
-        _ => Err(bad(format!("{key} must be a number above 0, got {text:?}"))),
+        _ => Err(preamble_error(format!(
+            "{key} must be a number above 0, got {text:?}"
+        ))),
     }
 }

@@ -65,7 +65,7 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
-    let fault = |file: &Path, e: std::io::Error| format!("{}: {e}", shown(file));
+    let fault = |file: &Path, e: std::io::Error| format!("{}: {e}", printable_name(file));
     if let Some(file) = &args.html {
         check_writable(file).map_err(|e| fault(file, e))?;
     }
@@ -111,7 +111,7 @@ fn check_writable(file: &Path) -> Result<(), std::io::Error> {
 }
 
 /// The name of a file without control characters.
-fn shown(file: &Path) -> String {
+fn printable_name(file: &Path) -> String {
     sanitize(&file.display().to_string(), 400)
 }
 

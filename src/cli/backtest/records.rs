@@ -107,7 +107,7 @@ pub(super) fn read(args: &Args, layout: &Layout, settings: &Settings) -> Result<
         sources.notes.insert(1, memory_of(kind).to_owned());
     }
     if !empty.is_empty() {
-        unreadable.push(nothing(&empty, args.timeframe));
+        unreadable.push(no_records_message(&empty, args.timeframe));
     }
     if sources.histories.is_empty() {
         return Err(unreadable.join("; "));
@@ -217,7 +217,7 @@ fn samples(layout: &Layout, vm: &Recorded, timeframe: Timeframe) -> Option<Serie
     let now = Moment::now();
     // If the samples cannot be read, the record of Proxmox VE is used. `history --samples` shows the error.
     let reader = Reader::open(&layout.data_dir().join(history::FILE)).ok()?;
-    let reader = reader.only(Some(vm.guest.clone()));
+    let reader = reader.restricted_to(Some(vm.guest.clone()));
     let series = reader.series(vm.id, now - span, now, Some(step)).ok()?;
     series
         .cpu
@@ -362,7 +362,7 @@ fn notes(name: &str, history: &History, points: &[Point]) -> Vec<String> {
     notes
 }
 
-fn nothing(vms: &[String], timeframe: Timeframe) -> String {
+fn no_records_message(vms: &[String], timeframe: Timeframe) -> String {
     let (vms, were) = match vms {
         [vm] => (format!("VM {vm}"), "was the VM"),
         vms => (format!("VMs {}", vms.join(", ")), "were the VMs"),

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-use super::{Args, records, shown};
+use super::{Args, printable_name, records};
 use crate::backtest::run::History;
 use crate::backtest::trace::Trace;
 use crate::config::DEFAULT_PROFILE;
@@ -30,7 +30,7 @@ pub(super) fn read(args: &Args, layout: &Layout, settings: &Settings) -> Result<
         return Err(twice(format!("VM {id}")));
     }
     if let Some(file) = named_twice(&args.trace) {
-        return Err(twice(shown(file)));
+        return Err(twice(printable_name(file)));
     }
     if !args.vm.is_empty() {
         return records::read(args, layout, settings);
@@ -74,7 +74,7 @@ fn named_twice<T: Ord>(names: &[T]) -> Option<&T> {
 const TRACE_MAX: u64 = 256 << 20;
 
 fn from_file(file: &Path) -> Result<Trace, String> {
-    let fault = |why: &dyn std::fmt::Display| format!("{}: {why}", shown(file));
+    let fault = |why: &dyn std::fmt::Display| format!("{}: {why}", printable_name(file));
     let mut bytes = Vec::new();
     let read = File::open(file).and_then(|file| file.take(TRACE_MAX + 1).read_to_end(&mut bytes));
     if read.map_err(|e| fault(&e))? as u64 > TRACE_MAX {

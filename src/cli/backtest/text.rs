@@ -18,7 +18,11 @@ const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█']
 
 /// The whole report for a terminal of `width` columns.
 pub(super) fn text(report: &Report, width: usize) -> String {
-    let mut text: String = report.vms.iter().map(|vm| one(vm, width) + "\n").collect();
+    let mut text: String = report
+        .vms
+        .iter()
+        .map(|vm| vm_section(vm, width) + "\n")
+        .collect();
     if report.vms.len() > 1 {
         let count = format!("All {} VMs", report.vms.len());
         text += &heading(&count, &length(&report.total), width);
@@ -33,7 +37,7 @@ pub(super) fn text(report: &Report, width: usize) -> String {
     text
 }
 
-fn one(vm: &VmReport, width: usize) -> String {
+fn vm_section(vm: &VmReport, width: usize) -> String {
     let mut ceilings = format!("up to {}", counted(vm.max_cores, "core"));
     if let Some(max) = vm.max_memory_mib {
         ceilings += &format!(" and {} GiB", round(max / 1024.0));

@@ -19,7 +19,7 @@ pub(super) fn missing(loaded: &Loaded<notify::Settings>) -> Vec<Fault> {
             (path, hook.secret_file.display().to_string())
         })
         .collect();
-    named("notify", &notify, &mut files);
+    collect_named_files("notify", &notify, &mut files);
     let warning = |(path, file): (String, String)| {
         let why = metadata(&file).err()?;
         let first = Place {
@@ -38,12 +38,12 @@ pub(super) fn missing(loaded: &Loaded<notify::Settings>) -> Vec<Fault> {
 }
 
 /// Adds the files that `value` at `path` names: `{file: …}`.
-fn named(path: &str, value: &Value, files: &mut Vec<(String, String)>) {
+fn collect_named_files(path: &str, value: &Value, files: &mut Vec<(String, String)>) {
     for (key, value) in value.as_object().into_iter().flatten() {
         let path = format!("{path}.{key}");
         match value {
             Value::String(file) if key == "file" => files.push((path, file.clone())),
-            value => named(&path, value, files),
+            value => collect_named_files(&path, value, files),
         }
     }
 }

@@ -28,7 +28,7 @@ pub(super) async fn add(
     let (Ok(list), Ok(sources)) = (VmList::read(layout), Sources::read(&files)) else {
         return notes;
     };
-    let own = list.known().filter(|(_, guest)| guest.node == *node);
+    let own = list.valid_guests().filter(|(_, guest)| guest.node == *node);
     for (vm, _) in own.filter(|(vm, _)| only.is_none_or(|only| only == *vm)) {
         let Some(text) = pmxcfs::read_vm_config(layout, node, vm).ok().flatten() else {
             continue;
@@ -147,7 +147,7 @@ async fn runs(layout: &Layout, vm: VmId, kind: GuestKind) -> bool {
     let is_stopped = move || match kind {
         GuestKind::Qemu => matches!(QemuProcess::find(&layout, vm), Ok(None)),
         GuestKind::Lxc => matches!(
-            ContainerCgroup::new(&layout, vm).life(),
+            ContainerCgroup::new(&layout, vm).run_state(),
             Ok(ContainerRunState::Stopped)
         ),
     };

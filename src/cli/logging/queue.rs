@@ -39,7 +39,7 @@ impl Lines {
     ///
     /// # Errors
     /// The thread cannot be started.
-    pub(super) fn before(sink: impl Sink) -> io::Result<Self> {
+    pub(super) fn for_sink(sink: impl Sink) -> io::Result<Self> {
         let (queue, lines) = sync_channel(WAITING);
         let dropped = Arc::new(AtomicUsize::new(0));
         let counted = Arc::clone(&dropped);
@@ -152,7 +152,7 @@ mod tests {
             gate,
             written: Arc::clone(&written),
         };
-        let lines = Lines::before(sink).unwrap();
+        let lines = Lines::for_sink(sink).unwrap();
         for line in 0..WAITING + 100 {
             lines.add(line.to_string().into_bytes());
         }

@@ -73,7 +73,7 @@ fn a_bare_number_is_no_percentage_and_a_percentage_no_number_of_cores() {
 }
 
 #[test]
-fn a_pace_is_a_percentage_or_has_no_end() {
+fn a_rate_is_a_percentage_or_unlimited() {
     assert_eq!(Option::<Percent>::read("unlimited"), Ok(None));
     let half = Some(Percent::whole(50));
     assert_eq!(Option::<Percent>::read("50%"), Ok(half));

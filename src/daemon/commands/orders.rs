@@ -98,7 +98,8 @@ impl Agent {
             Command::Release { vmid } => self.release(vmid, request),
             Command::CancelRelease { vmid } => self.cancel_release(vmid, request),
             Command::OrderRelease { vmid } => self.commands.spawn(async move {
-                let result = release_orders::give(layout, vmid, request.by.clone()).await;
+                let result =
+                    release_orders::store_release_order(layout, vmid, request.by.clone()).await;
                 Ended::Command(request, result.map(Answer::ReleaseOrdered))
             }),
             Command::Hint { vmid, .. }
@@ -168,7 +169,7 @@ impl Agent {
     fn recommended(&self, vm: VmId, command: &Command) -> Result<Vec<Change>, Problem> {
         self.is_free(vm)?;
         let Some(state) = self.shown.state() else {
-            return Err(Problem::undecided());
+            return Err(Problem::no_state_yet());
         };
         apply::recommended(state, command)
     }

@@ -14,7 +14,7 @@ fn id(vm: u32) -> VmId {
 fn worker(answers: &[(u32, u32)]) -> Worker {
     let answer = |(vm, cores): &(u32, u32)| {
         let wants = Ok(Amount::vcpus(*cores));
-        let answer = ProgramAnswer::after(None, wants, NOW);
+        let answer = ProgramAnswer::after_answer(None, wants, NOW);
         ((id(*vm), Resource::Cpu), answer)
     };
     Worker {

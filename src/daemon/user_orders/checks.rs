@@ -38,7 +38,7 @@ pub(super) fn check_here(vm: VmId, state: Option<&State>) -> Result<(), Problem>
 /// The state of `vm`, if the agent of this node manages it.
 fn managed(vm: VmId, state: Option<&State>) -> Result<&VmState, Problem> {
     let why = format!("VM {vm} is not managed; opt it in: `vm-autoscale manage {vm}`");
-    let state = state.ok_or_else(Problem::undecided)?;
+    let state = state.ok_or_else(Problem::no_state_yet)?;
     match state.vm(vm) {
         Some(known) if known.node == state.node => Ok(known),
         Some(known) => Err(is_on(&known.node, vm)),

@@ -103,7 +103,7 @@ impl Learned {
 
     /// Observes `vm` anew if it has another UUID: Proxmox VE gives the number of a deleted guest to the next one. Holds
     /// and cool-downs stay, because a person can also edit the UUID.
-    pub(super) fn recognise(&mut self, vm: &VmView) {
+    pub(super) fn track_identity(&mut self, vm: &VmView) {
         let known = self.vms.entry(vm.id).or_default();
         if vm.uuid.is_none() || known.uuid == vm.uuid {
             return;

@@ -39,13 +39,13 @@ impl VmLearned {
         if value.get(VERSION).and_then(Value::as_u64) != Some(LEARNED_VERSION) {
             forget_policies(&mut value);
         }
-        Self::understood(value.clone()).or_else(|| {
+        Self::from_json(value.clone()).or_else(|| {
             forget_policies(&mut value);
-            Self::understood(value)
+            Self::from_json(value)
         })
     }
 
-    fn understood(value: Value) -> Option<Self> {
+    fn from_json(value: Value) -> Option<Self> {
         serde_json::from_value(value).ok()
     }
 }

@@ -92,7 +92,7 @@ impl MemoryRule {
         let least = least.max(after_kill.unwrap_or_default());
         let grow = (least > allocation).then(|| {
             let peak = self.window.peak(observation.now, self.window.length(&rule));
-            let ahead = self.ahead(observation.now, need, allocation);
+            let ahead = self.rise_reserve(observation.now, need, allocation);
             let amount = with_headroom(observation, need.max(peak)).max(least + ahead);
             let need = observation.resource.amount(need);
             let reason = match after_kill {
@@ -139,7 +139,7 @@ impl MemoryRule {
     }
 
     /// The reserve beyond the least size. For consecutive growths it is 0, 1, 3, 7 … times the margin.
-    fn ahead(&mut self, now: Moment, value: Size, allocation: Size) -> Size {
+    fn rise_reserve(&mut self, now: Moment, value: Size, allocation: Size) -> Size {
         let doublings = match self.rise {
             Some(rise) if rise.at <= now && now.since(rise.at) <= SAME_RISE => {
                 let grown = u32::from(rise.allocation < allocation);

@@ -151,10 +151,10 @@ mod tests {
     #[test]
     fn without_an_answer_the_vm_grows_at_once_and_shrinks_after_an_hour() {
         let wants = |cores| Ok(Amount::vcpus(cores));
-        let good = ProgramAnswer::after(None, wants(5), ASKED);
-        let failed = ProgramAnswer::after(Some(&good), Err("has ended".into()), ASKED);
+        let good = ProgramAnswer::after_answer(None, wants(5), ASKED);
+        let failed = ProgramAnswer::after_answer(Some(&good), Err("has ended".into()), ASKED);
         let later = ASKED + Duration::from_secs(1800);
-        let still_failed = ProgramAnswer::after(Some(&failed), Err("is gone".into()), later);
+        let still_failed = ProgramAnswer::after_answer(Some(&failed), Err("is gone".into()), later);
         let (minute, hour) = (Duration::from_secs(60), Duration::from_secs(3600));
         assert_eq!(amount(Some(&good), Duration::from_secs(2), 1.0), 5.0);
         for answer in [None, Some(&good), Some(&failed), Some(&still_failed)] {

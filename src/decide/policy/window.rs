@@ -105,7 +105,9 @@ impl PeakWindow {
         };
         let size = |span| {
             let need = self.peak(now, span).max(waited.unwrap_or_default());
-            observation.resource.amount(enough(observation, need))
+            observation
+                .resource
+                .amount(size_for_peak(observation, need))
         };
         let is_measured =
             waited.is_some() || self.full.highest_since(now - LONGEST) < self.peak(now, LONGEST);
@@ -161,7 +163,9 @@ impl PeakWindow {
             let within = self.length(rule);
             let peak = self.peak(observation.now, within);
             let amount = match &shrink {
-                Some(next) if next.not_before <= observation.now => enough(observation, peak),
+                Some(next) if next.not_before <= observation.now => {
+                    size_for_peak(observation, peak)
+                }
                 _ => observation.allocation,
             };
             let (need, peak) = (resource.amount(now.need), resource.amount(peak));
@@ -229,7 +233,7 @@ impl PeakWindow {
         let (_, peak) = self.peaks.iter().find(|(at, _)| stays(*at, not_before))?;
         let amount = |size| observation.resource.amount(size);
         Some(NextShrink {
-            to: amount(enough(observation, peak) + observation.overhead),
+            to: amount(size_for_peak(observation, peak) + observation.overhead),
             not_before,
             peak: higher.and_then(|(at, peak)| stays(at, now).then(|| amount(peak))),
             watch_first: false,
@@ -238,13 +242,13 @@ impl PeakWindow {
 }
 
 /// The size for a peak: with headroom, in whole steps of the lever.
-fn enough(observation: &Observation<'_>, peak: Size) -> Size {
+fn size_for_peak(observation: &Observation<'_>, peak: Size) -> Size {
     size(observation, with_headroom(observation, peak))
 }
 
 /// The time for which the VM keeps its excess above the size for `peak`; `None` if the excess is too small for a shrink.
 fn wait_for_shrink(observation: &Observation<'_>, rule: &Rule, peak: Size) -> Option<Duration> {
-    let excess = observation.allocation - observation.overhead - enough(observation, peak);
+    let excess = observation.allocation - observation.overhead - size_for_peak(observation, peak);
     // The factor tolerates rounding errors.
     let is_enough = excess >= rule.least.max(observation.grain) * 0.999;
     is_enough.then(|| observation.settings.patience.mul_f64(rule.unit / excess))

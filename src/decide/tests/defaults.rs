@@ -81,7 +81,7 @@ fn a_growth_does_not_wait_for_the_first_hour() {
 #[test]
 fn no_quota_is_introduced_where_there_was_none() {
     let mut fixed = configured(8, Mib::gib(16));
-    fixed.can.vcpus = Capability::no("the VM was started without CPU hotplug");
+    fixed.can.vcpus = Capability::blocked_by("the VM was started without CPU hotplug");
     fixed.cpu.usage = cpu_usage(0.2);
     let mut story = by_its_tag_alone(fixed.clone());
     let reason = story.reason(101, Resource::Cpu);
@@ -168,7 +168,7 @@ fn a_vm_that_is_starved_at_its_own_maximum_does_not_fit() {
 fn a_cpu_limit_below_one_core_is_not_raised_without_need() {
     let half = Some(Cores::milli(500));
     let mut limited = configured(4, Mib::gib(16));
-    limited.can.vcpus = Capability::no("the VM was started without CPU hotplug");
+    limited.can.vcpus = Capability::blocked_by("the VM was started without CPU hotplug");
     limited.owner_settings.cpulimit = half;
     limited.cpu.limit = Reading::known(half, NOW, Source::Cgroup);
     limited.cpu.usage = cpu_usage(0.2);
@@ -266,7 +266,7 @@ fn a_calm_vm_shrinks_with_every_check_interval() {
 fn a_vm_without_a_lever_that_uses_all_its_cores_is_at_its_maximum() {
     for cores in [1, 4] {
         let mut story = by_its_tag_alone(configured(cores, Mib::gib(16)));
-        story.vm(101).can.vcpus = Capability::no("CPU hotplug is off");
+        story.vm(101).can.vcpus = Capability::blocked_by("CPU hotplug is off");
         story.vm(101).cpu.usage = cpu_usage(0.2);
         let calm = story.reason(101, Resource::Cpu);
         assert!(

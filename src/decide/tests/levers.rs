@@ -87,7 +87,7 @@ fn a_guest_gets_modules_as_soon_as_it_reports_its_need() {
 fn modules_are_unplugged_only_when_switched_on_several_in_a_call() {
     let mut vm = hungry(1024);
     vm.memory.balloon.device = false;
-    vm.can.balloon = Capability::no("no balloon");
+    vm.can.balloon = Capability::blocked_by("no balloon");
     let mut story = Story::with_vms([vm]);
     (0..2500).for_each(|_| drop(story.step()));
     assert!(matches!(
@@ -232,7 +232,7 @@ fn held_at_four(uses: f64) -> Story {
 fn keeps_manual_change(story: &mut Story, from: SizeValue) -> bool {
     story.by_hand(SizeOption::Vcpus, from, Some(4));
     let held = story.step().by_hand;
-    assert_eq!(held.len(), 1, "each edit is told once");
+    assert_eq!(held.len(), 1, "each edit is reported once");
     assert_eq!(held[0].hold, Duration::from_secs(3600));
     (0..700).all(|_| {
         let plan = story.step();

@@ -21,7 +21,7 @@ prop_compose! {
         vm.cpu.ceiling = ceiling.max(vcpus);
         vm.cpu.vcpus = Reading::known(vcpus, NOW, Source::Qemu);
         if !hotplug {
-            vm.can.vcpus = Capability::no("the VM was started without CPU hotplug");
+            vm.can.vcpus = Capability::blocked_by("the VM was started without CPU hotplug");
         }
         vm.cpu.limit = Reading::known(limit.map(|tenths| Cores::milli(tenths * 100)), NOW, Source::Cgroup);
         vm.cpu.usage = used.map_or(Reading::unknown("gone"), cpu_usage);

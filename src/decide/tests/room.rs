@@ -257,7 +257,7 @@ fn a_need_that_the_node_cannot_confirm_grows_no_vm_and_shrinks_no_other_vm() {
 fn a_growth_that_the_room_cuts_short_is_one_change_and_not_one_for_each_little_that_comes_free() {
     let mut busy = vm(101);
     busy.cpu.usage = cpu_usage(2.0);
-    busy.can.vcpus = Capability::no("the VM was started without CPU hotplug");
+    busy.can.vcpus = Capability::blocked_by("the VM was started without CPU hotplug");
     busy.cpu.vcpus = Reading::known(8, NOW, Source::Qemu);
     busy.cpu.limit = Reading::known(Some(Cores::whole(2)), NOW, Source::Cgroup);
     let mut story = Story::with_vms([busy]);

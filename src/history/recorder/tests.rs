@@ -180,7 +180,9 @@ async fn only_the_vms_of_this_node_are_recorded_and_a_container_stays_one() {
     assert_eq!(kind(101).unwrap(), GuestKind::Qemu);
     assert_eq!(kind(200).unwrap(), GuestKind::Lxc);
     assert!(matches!(kind(102), Err(HistoryError::NoSamples(_))));
-    let new = reader.past(id(102), Some(GuestKind::Lxc), NOW).unwrap();
+    let new = reader
+        .trend_samples(id(102), Some(GuestKind::Lxc), NOW)
+        .unwrap();
     let new = new.trends(id(102), &[], NOW);
     assert!(new.kind == GuestKind::Lxc && new.months.is_empty());
 }

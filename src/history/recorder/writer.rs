@@ -98,7 +98,7 @@ impl Writer {
                     self.minutes.push_back(batch);
                     room = most;
                 }
-                Entry::Page(page) => self.page = Some(page.after(self.page.take())),
+                Entry::Page(page) => self.page = Some(page.with_previous_page(self.page.take())),
             }
             if !self.is_due() {
                 continue;
@@ -121,7 +121,7 @@ impl Writer {
     pub(super) fn is_due(&self) -> bool {
         let store = self.samples.store.as_ref();
         let is_read = |batch: &Batch| self.last_read.is_recent(batch.t);
-        let has_new = |batch: &Batch| store.is_none_or(|store| !store.knows(batch));
+        let has_new = |batch: &Batch| store.is_none_or(|store| !store.has_all_guests(batch));
         self.page.is_some()
             || self.minutes.len() >= TOGETHER
             || self

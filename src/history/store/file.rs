@@ -147,10 +147,10 @@ pub(in crate::history) fn set_aside(path: &Path) -> io::Result<PathBuf> {
     // 2026-12-23T063501
     let now = Moment::now().rfc3339().replace(':', "");
     let now: String = now.chars().take(17).collect();
-    let aside = beside(path, &format!(".damaged-{now}"));
+    let aside = with_suffix(path, &format!(".damaged-{now}"));
     // The database is the last, because SQLite would add the log of an old database to a new one.
     for part in ["-wal", "-shm", ""] {
-        match fs::rename(beside(path, part), beside(&aside, part)) {
+        match fs::rename(with_suffix(path, part), with_suffix(&aside, part)) {
             Err(e) if part.is_empty() || e.kind() != io::ErrorKind::NotFound => return Err(e),
             _ => {}
         }
@@ -159,7 +159,7 @@ pub(in crate::history) fn set_aside(path: &Path) -> io::Result<PathBuf> {
 }
 
 /// `path` with `suffix` at its end.
-fn beside(path: &Path, suffix: &str) -> PathBuf {
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);
     name.into()

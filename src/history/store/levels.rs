@@ -56,7 +56,7 @@ impl Level {
     }
 
     /// The time span around the second `t` whose rows are written together, when it has ended.
-    pub(in crate::history) fn together(&self, t: i64) -> Range<i64> {
+    pub(in crate::history) fn batch_span(&self, t: i64) -> Range<i64> {
         let length = self.step.max(TOGETHER);
         let start = t - t.rem_euclid(length);
         start..start + length

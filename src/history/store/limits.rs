@@ -43,7 +43,7 @@ pub(super) fn add(tx: &Transaction<'_>, guest: i64, t: i64, now: Limits) -> rusq
 }
 
 /// The changes of the limits of the VM `guest` before `to`, oldest first.
-pub(in crate::history) fn before(
+pub(in crate::history) fn changes_before(
     db: &Connection,
     guest: i64,
     to: i64,

@@ -36,7 +36,7 @@ fn ids(batch: &Batch) -> Vec<u64> {
 }
 
 /// The numbers of the events that wait for the channel after a restart.
-fn left(dir: &Path) -> Vec<u64> {
+fn remaining_entries(dir: &Path) -> Vec<u64> {
     let saved = open(dir).queue.saved();
     saved.waiting.iter().map(|item| item.id).collect()
 }
@@ -109,7 +109,11 @@ fn a_truncated_file_loses_its_last_line_only() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("phone.jsonl"), &bytes[..cut]).unwrap();
         let whole = bytes[..cut].iter().filter(|&&byte| byte == b'\n').count();
-        assert_eq!(left(dir.path()), [101, 102][..whole], "cut at {cut}");
+        assert_eq!(
+            remaining_entries(dir.path()),
+            [101, 102][..whole],
+            "cut at {cut}"
+        );
         assert!(!dir.path().join("phone.jsonl.damaged").exists());
     }
 }
@@ -122,7 +126,7 @@ fn a_damaged_file_is_renamed_and_its_readable_events_are_sent() {
     let mut bytes = fs::read(&file).unwrap();
     bytes.extend(b"\xff\0garbage\n{\"queued\":{}}\n[1]\n");
     fs::write(&file, &bytes).unwrap();
-    assert_eq!(left(dir.path()), [101]);
+    assert_eq!(remaining_entries(dir.path()), [101]);
     let aside = dir.path().join("phone.jsonl.damaged");
     assert_eq!(fs::read(aside).unwrap(), bytes);
 }
@@ -160,5 +164,5 @@ fn events_of_a_removed_channel_are_counted_and_deleted() {
     push(&mut open(dir.path()), [101, 102]);
     assert_eq!(remove_others(dir.path(), |name| name == "phone"), 0);
     assert_eq!(remove_others(dir.path(), |name| name == "mail"), 2);
-    assert!(left(dir.path()).is_empty());
+    assert!(remaining_entries(dir.path()).is_empty());
 }

@@ -55,7 +55,7 @@ impl Health {
         self.failures = 0;
         self.not_before = now;
         self.failing_since = None;
-        self.outage.worked(now).map(HealthChange::Works)
+        self.outage.note_success(now).map(HealthChange::Works)
     }
 
     /// Records a failure with its reason `why`; `after` is the wait that the server requests. Returns news at once, or

@@ -201,11 +201,11 @@ fn a_channel_that_got_a_problem_also_gets_its_recovery_at_any_severity() {
     };
     let mut story = Story::new(only_warnings);
     let end = recovered("quorum", MINUTE);
-    assert!(!story.queue.takes(&end));
+    assert!(!story.queue.accepts(&end));
     story.push(degraded("quorum", "no quorum"));
-    assert!(story.queue.takes(&end));
+    assert!(story.queue.accepts(&end));
     story.push(end.clone());
-    assert!(!story.queue.takes(&end));
+    assert!(!story.queue.accepts(&end));
 }
 
 #[test]

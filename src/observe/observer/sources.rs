@@ -77,7 +77,7 @@ impl Observer {
             Some((Boundary::Processes, format!("VM {vm}: {why}")))
         };
         self.failures.extend(numbers.iter().filter_map(failed));
-        let hanging = self.readers.hanging();
+        let hanging = self.readers.hanging_count();
         if hanging > 0 {
             let why = format!("VMs whose files do not answer: {hanging}");
             self.failures.push((Boundary::Processes, why));

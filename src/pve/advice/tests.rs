@@ -201,7 +201,7 @@ proptest! {
         if !advice.lines.is_empty() {
             let settings = advice.settings();
             let next = config.with(&settings.iter().collect::<Vec<_>>());
-            let refused = places.against(&next).into_iter().find(|o| matches!(o, Obstacle::Refused { .. }));
+            let refused = places.start_obstacles(&next).into_iter().find(|o| matches!(o, Obstacle::Refused { .. }));
             prop_assert_eq!(refused, None);
             prop_assert!(next.vcpus.is_none_or(|vcpus| vcpus <= next.max_vcpus()));
             prop_assert!(next.plugged_vcpus() <= config.plugged_vcpus().max(1));

@@ -121,9 +121,12 @@ async fn a_line_that_proxmox_ve_would_delete_is_reported_by_its_own_words() {
     let vm = "101".parse().unwrap();
     let why = "unable to parse value of 'mykey' - unknown setting 'mykey'";
     let (_dir, qm) = node_with_complaint(&format!("vm 101 - {why}"), 0);
-    assert_eq!(qm.complaint(vm).await.unwrap().as_deref(), Some(why));
+    assert_eq!(
+        qm.first_config_error(vm).await.unwrap().as_deref(),
+        Some(why)
+    );
     let (_dir, qm) = node_with_complaint("perl: warning: Setting locale failed.", 0);
-    assert_eq!(qm.complaint(vm).await.unwrap(), None);
+    assert_eq!(qm.first_config_error(vm).await.unwrap(), None);
 }
 
 #[test]

@@ -51,7 +51,7 @@ impl Answers {
 
     /// The result of a visit whose timeout ended before the first answer.
     #[cfg(test)]
-    pub(crate) fn late() -> Self {
+    pub(crate) fn timed_out() -> Self {
         let late = || LATE.to_owned();
         Self {
             status: Err(late()),
@@ -167,14 +167,14 @@ pub(super) async fn collect(
     let total = balloon.as_ref().ok().and_then(|it| it.as_ref()?.max_mem);
     let memory = match questions {
         Questions::WithoutVcpus { memory: Some(last) } if total == Some(last.total()) => Ok(last),
-        _ => typed(visit.run_query("query-memory-size-summary", None).await),
+        _ => parse_answer(visit.run_query("query-memory-size-summary", None).await),
     };
     let vcpus = match questions {
-        Questions::All => typed(visit.run_query("query-cpus-fast", None).await),
+        Questions::All => parse_answer(visit.run_query("query-cpus-fast", None).await),
         Questions::WithoutVcpus { .. } => Err("QEMU was not asked for its vCPUs".to_owned()),
     };
     Answers {
-        status: typed(status),
+        status: parse_answer(status),
         vcpus,
         balloon,
         guest_stats: unless_no_device(guest_stats).map(|raw: Option<RawStats>| raw.map(Into::into)),
@@ -207,7 +207,7 @@ impl Visit<'_> {
     }
 }
 
-fn typed<T: DeserializeOwned>(answer: Result<Box<RawValue>, Refusal>) -> Answer<T> {
+fn parse_answer<T: DeserializeOwned>(answer: Result<Box<RawValue>, Refusal>) -> Answer<T> {
     match answer {
         Ok(json) => {
             serde_json::from_str(json.get()).map_err(|error| sanitize(&error.to_string(), 200))
@@ -216,7 +216,7 @@ fn typed<T: DeserializeOwned>(answer: Result<Box<RawValue>, Refusal>) -> Answer<
     }
 }
 
-/// As [`typed`], but a missing device is a valid answer (recorded in qmp-no-balloon-device.json).
+/// As [`parse_answer`], but a missing device is a valid answer (recorded in qmp-no-balloon-device.json).
 fn unless_no_device<T: DeserializeOwned>(
     answer: Result<Box<RawValue>, Refusal>,
 ) -> Answer<Option<T>> {
@@ -226,7 +226,7 @@ fn unless_no_device<T: DeserializeOwned>(
         {
             Ok(None)
         }
-        answer => typed(answer).map(Some),
+        answer => parse_answer(answer).map(Some),
     }
 }
 

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use serde::Deserialize;
 
-use super::{newer, older};
+use super::{current_file, rotated_file};
 use crate::model::{Event, EventKind, Moment, VmId};
 
 /// The number of bytes that are read at a time.
@@ -66,7 +66,7 @@ pub fn latest(
     // Every event of the VM has this text. The search for it is faster than JSON.
     let text = (search.vm).map_or(String::new(), |vm| format!("\"vm\":{{\"id\":{vm},"));
     let mut found = Vec::new();
-    for path in [newer(directory), older(directory)] {
+    for path in [current_file(directory), rotated_file(directory)] {
         if found.len() >= search.last {
             break;
         }
@@ -168,9 +168,9 @@ mod tests {
     #[test]
     fn a_search_finds_the_same_events_as_reading_all_of_them() {
         let dir = tempfile::tempdir().unwrap();
-        write(&older(dir.path()), 0..4000);
-        write(&newer(dir.path()), 4000..9000);
-        assert!(fs::metadata(newer(dir.path())).unwrap().len() > 2 * BLOCK);
+        write(&rotated_file(dir.path()), 0..4000);
+        write(&current_file(dir.path()), 4000..9000);
+        assert!(fs::metadata(current_file(dir.path())).unwrap().len() > 2 * BLOCK);
         let (all, _) = read(dir.path()).unwrap();
         let at = |n: i64| Some(Moment::from_millis(n * 1000));
         let vm = |id: u32| id.try_into().unwrap();
@@ -224,8 +224,8 @@ mod tests {
     #[test]
     fn the_older_file_is_not_read_for_events_that_the_newer_one_has() {
         let dir = tempfile::tempdir().unwrap();
-        fs::create_dir(older(dir.path())).unwrap();
-        write(&newer(dir.path()), 0..200);
+        fs::create_dir(rotated_file(dir.path())).unwrap();
+        write(&current_file(dir.path()), 0..200);
         let find = |last| {
             let search = Search {
                 last,

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::str::FromStr;
 use std::time::UNIX_EPOCH;
 
-use super::{newer, older};
+use super::{current_file, rotated_file};
 
 /// The number of bytes that are read at a time. An event has a few hundred.
 const AT_ONCE: u64 = 1 << 20;
@@ -73,7 +73,7 @@ pub struct Added {
 /// # Errors
 /// When the file cannot be opened.
 pub fn end(directory: &Path) -> io::Result<Option<Place>> {
-    Ok(open(&newer(directory))?.map(|(place, _)| place))
+    Ok(open(&current_file(directory))?.map(|(place, _)| place))
 }
 
 /// Reads the events after `place`, up to a megabyte of each file. Without `place`, reading starts at the beginning of
@@ -83,7 +83,7 @@ pub fn end(directory: &Path) -> io::Result<Option<Place>> {
 /// When a file exists but cannot be read.
 pub fn since(directory: &Path, place: Option<Place>) -> io::Result<Added> {
     let mut files = Vec::new();
-    for path in [older(directory), newer(directory)] {
+    for path in [rotated_file(directory), current_file(directory)] {
         files.extend(open(&path)?);
     }
     let Some((newest, _)) = files.last() else {
@@ -168,7 +168,7 @@ mod tests {
         let mut file = file
             .create(true)
             .append(true)
-            .open(newer(directory))
+            .open(current_file(directory))
             .unwrap();
         file.write_all(text.as_bytes()).unwrap();
     }
@@ -187,7 +187,7 @@ mod tests {
         let first = since(directory, nothing.end).unwrap();
         assert_eq!(texts(&first), ["1", "2"], "3 is not whole yet");
         add(directory, "\n");
-        fs::rename(newer(directory), older(directory)).unwrap();
+        fs::rename(current_file(directory), rotated_file(directory)).unwrap();
         add(directory, "4\n");
         let second = since(directory, first.end).unwrap();
         assert_eq!(texts(&second), ["3", "4"]);
@@ -202,7 +202,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         add(dir.path(), "1\ntor");
         let first = since(dir.path(), None).unwrap();
-        fs::rename(newer(dir.path()), older(dir.path())).unwrap();
+        fs::rename(current_file(dir.path()), rotated_file(dir.path())).unwrap();
         add(dir.path(), "2\n");
         assert_eq!(texts(&since(dir.path(), first.end).unwrap()), ["2"]);
     }

@@ -90,7 +90,7 @@ fn a_change_that_is_never_made_is_reported_once_and_so_is_its_end() {
              device"
         ]
     );
-    let lasting = life.watch.lasting();
+    let lasting = life.watch.lasting_problems();
     assert_eq!(
         (lasting[0].vm.map(VmId::get), lasting.len()),
         (Some(101), 1)
@@ -101,7 +101,7 @@ fn a_change_that_is_never_made_is_reported_once_and_so_is_its_end() {
         lines[0].ends_with("the VM's CPU can be changed again"),
         "{lines:?}"
     );
-    assert!(life.watch.lasting().is_empty());
+    assert!(life.watch.lasting_problems().is_empty());
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn a_problem_that_comes_and_goes_is_reported_three_times_and_not_each_time() {
         lines.extend(life.live(10, back));
     }
     assert_eq!(lines.len(), 3, "{lines:?}");
-    assert!(life.watch.lasting()[0].comes_and_goes);
+    assert!(life.watch.lasting_problems()[0].comes_and_goes);
     let lines = life.live(3700, |_| {});
     assert_eq!(lines.len(), 1, "{lines:?}");
     assert!(lines[0].contains("the cluster has quorum again"));
@@ -206,7 +206,7 @@ fn a_problem_that_a_pause_or_a_lock_hides_has_not_ended() {
         let mut life = at_its_maximum();
         life.reason = Some(hides);
         assert_eq!(life.live(600, |_| {}), [""; 0]);
-        assert_eq!(life.watch.lasting().len(), 2);
+        assert_eq!(life.watch.lasting_problems().len(), 2);
         life.reason = Some(Reason::Fits);
         let lines = life.live(20, |_| {});
         let needs_no_more = "the VM needs no more CPU than its limit";
@@ -255,7 +255,7 @@ fn a_resource_that_is_switched_off_and_a_vm_of_one_core_are_no_problems() {
     let mut settings = Settings::default();
     let mut small = vm(101);
     small.owner_settings.max_vcpus = 1;
-    small.can.vcpus = crate::model::Capability::no("the VM has only one core");
+    small.can.vcpus = crate::model::Capability::blocked_by("the VM has only one core");
     assert_eq!(messages_about(small.clone(), &settings), [""; 0]);
     let own = settings.profiles.get_mut("default").unwrap();
     own.cpu.max = Some(crate::model::Cores::whole(4));
@@ -286,7 +286,7 @@ fn a_policy_program_that_fails_is_a_problem_whatever_the_decision_says() {
         .map(str::to_owned)
         .into();
     let mut asked = vm(101);
-    let failed = ProgramAnswer::after(None, Err("has ended".to_owned()), Moment::default());
+    let failed = ProgramAnswer::after_answer(None, Err("has ended".to_owned()), Moment::default());
     asked.answers.insert(Resource::Memory, failed);
     let text = messages_about(asked, &settings);
     assert_eq!(

@@ -13,26 +13,26 @@ use vm_autoscale::model::{Amount, Change, ChangeResult, Outcome, Reading, Settin
 use vm_autoscale::observe::Readings;
 use vm_autoscale::pve::VmConfig;
 
-use super::shared::{Answer, Hand, Shared, Stepped, Tree, name, vm};
+use super::shared::{Answer, ModelFiles, Shared, Stepped, Tree, name, vm};
 use super::{Broken, Mutation, STEP_S, time};
 use crate::agent::{Running, readings, view};
 
 /// The state of an agent between its steps. Two states are equal if they print the same text.
 #[derive(Debug, Clone)]
-pub(crate) struct Mind {
+pub(crate) struct AgentState {
     member: Member,
     pub(crate) learned: Learned,
     notes: Vec<Note>,
     digest: u64,
 }
 
-impl PartialEq for Mind {
+impl PartialEq for AgentState {
     fn eq(&self, other: &Self) -> bool {
         self.digest == other.digest
     }
 }
 
-impl Hash for Mind {
+impl Hash for AgentState {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.digest.hash(state);
     }
@@ -50,7 +50,7 @@ impl Write for Digest {
     }
 }
 
-impl Mind {
+impl AgentState {
     fn new(member: Member, learned: Learned, notes: Vec<Note>) -> Arc<Self> {
         let mut digest = Digest(0xcbf2_9ce4_8422_2325);
         write!(digest, "{member:?}{learned:?}{notes:?}").unwrap();
@@ -70,7 +70,7 @@ impl Mind {
 
 /// An agent's view of the cluster when its tick began.
 #[derive(Debug, Clone, PartialEq, Hash)]
-pub(crate) struct Sight {
+pub(crate) struct ObservedState {
     tree: Tree,
     /// The vCPUs of the VM's QEMU, if it runs here.
     running: Option<u32>,
@@ -84,25 +84,25 @@ pub(crate) enum Phase {
     Off,
     /// Between two ticks; the last one was at the time given.
     Idle {
-        mind: Arc<Mind>,
+        mind: Arc<AgentState>,
         ticked: Option<u8>,
     },
     /// In its round with the cluster.
     Round {
-        mind: Arc<Mind>,
-        sight: Sight,
+        mind: Arc<AgentState>,
+        sight: ObservedState,
         answers: Vec<Answer>,
     },
     /// The agent has decided to give the VM this many vCPUs, and has not begun the change.
     Decided {
-        mind: Arc<Mind>,
+        mind: Arc<AgentState>,
         from: u32,
         to: u32,
         at: u8,
     },
     /// The last check before a change. The agent breaks a rule only by facts that were visible when the check began.
     Looking {
-        mind: Arc<Mind>,
+        mind: Arc<AgentState>,
         from: u32,
         to: u32,
         blame: Option<Broken>,
@@ -110,13 +110,13 @@ pub(crate) enum Phase {
     },
     /// `qm` was started.
     Calling {
-        mind: Arc<Mind>,
+        mind: Arc<AgentState>,
         from: u32,
         to: u32,
     },
     /// `qm` has ended, and the agent does not know it yet.
     Called {
-        mind: Arc<Mind>,
+        mind: Arc<AgentState>,
         from: u32,
         to: u32,
         moved: bool,
@@ -125,7 +125,7 @@ pub(crate) enum Phase {
 }
 
 /// The environment of an agent during a step.
-pub(crate) struct Around<'s> {
+pub(crate) struct StepContext<'s> {
     pub(crate) node: usize,
     pub(crate) now: u8,
     pub(crate) settings: &'s Settings,
@@ -135,8 +135,8 @@ pub(crate) struct Around<'s> {
     pub(crate) running: Option<u32>,
 }
 
-impl Sight {
-    fn new(around: &Around<'_>) -> Self {
+impl ObservedState {
+    fn new(around: &StepContext<'_>) -> Self {
         let mut tree = around.shared.view(around.node).clone();
         tree.locked &= around.mutation != Mutation::IgnoresLock;
         // The text of the facts is read later, in the round.
@@ -188,10 +188,10 @@ impl Phase {
     }
 
     /// Takes one step, unless the next step belongs to `qm`.
-    pub(crate) fn step(self, around: &mut Around<'_>) -> (Self, Option<Broken>) {
+    pub(crate) fn step(self, around: &mut StepContext<'_>) -> (Self, Option<Broken>) {
         match self {
             Self::Idle { mind, .. } => {
-                let sight = Sight::new(around);
+                let sight = ObservedState::new(around);
                 round(mind, sight, Vec::new(), around)
             }
             Self::Round {
@@ -227,7 +227,7 @@ impl Phase {
 }
 
 /// The rule that a call of `qm` would break if its last check began now.
-fn blame(around: &Around<'_>) -> Option<Broken> {
+fn blame(around: &StepContext<'_>) -> Option<Broken> {
     let tree = around.shared.view(around.node);
     match () {
         () if !around.shared.shown[around.node] => Some(Broken::WithoutQuorum),
@@ -239,10 +239,10 @@ fn blame(around: &Around<'_>) -> Option<Broken> {
 
 /// A step of the round; at its end the agent decides.
 fn round(
-    mind: Arc<Mind>,
-    sight: Sight,
+    mind: Arc<AgentState>,
+    sight: ObservedState,
     answers: Vec<Answer>,
-    around: &mut Around<'_>,
+    around: &mut StepContext<'_>,
 ) -> (Phase, Option<Broken>) {
     let (node, mutation) = (around.node, around.mutation);
     let readings = sight.readings(node);
@@ -256,7 +256,7 @@ fn round(
         notes: mind.notes.clone(),
         report: AgentReport::new("model", time(0), "same".to_owned(), None),
     };
-    let hand = Hand::new(around.shared, node, answers, mutation);
+    let hand = ModelFiles::new(around.shared, node, answers, mutation);
     let found = member.round(&hand, round);
     let Stepped {
         answers,
@@ -276,7 +276,7 @@ fn round(
     let mut learned = mind.learned.clone();
     let at = sight.at;
     let idle = |member, learned| Phase::Idle {
-        mind: Mind::new(member, learned, Vec::new()),
+        mind: AgentState::new(member, learned, Vec::new()),
         ticked: Some(at),
     };
     // If the round fails, the agent changes nothing.
@@ -294,22 +294,22 @@ fn round(
         return (idle(member, learned), broken);
     };
     let (from, to) = (change.from.value() as u32, change.to.value() as u32);
-    let mind = Mind::new(member, learned, Vec::new());
+    let mind = AgentState::new(member, learned, Vec::new());
     (Phase::Decided { mind, from, to, at }, broken)
 }
 
 /// A step of the last check before a change.
 fn check_last(
-    mind: Arc<Mind>,
+    mind: Arc<AgentState>,
     (from, to): (u32, u32),
     blame: Option<Broken>,
     answers: Vec<Answer>,
-    around: &mut Around<'_>,
+    around: &mut StepContext<'_>,
 ) -> (Phase, Option<Broken>) {
     let (node, now) = (around.node, around.now);
     // The agent had to see only a condition that held during the whole check.
     let blame = blame.filter(|then| self::blame(around) == Some(*then));
-    let hand = Hand::new(around.shared, node, answers, around.mutation);
+    let hand = ModelFiles::new(around.shared, node, answers, around.mutation);
     let options = [("vcpus", to.to_string())];
     let cleared = authorize(&hand, &name(node), vm(), time(now))
         .and_then(|_| intend(&hand, &name(node), vm(), &options, time(now)));
@@ -341,7 +341,7 @@ fn check_last(
 }
 
 /// The agent learns the outcome of its change.
-fn learn(mind: &Mind, (from, to): (u32, u32), moved: bool, at: u8) -> Phase {
+fn learn(mind: &AgentState, (from, to): (u32, u32), moved: bool, at: u8) -> Phase {
     let to = Amount::vcpus(to);
     let change = Change {
         vm: vm(),
@@ -370,7 +370,7 @@ fn learn(mind: &Mind, (from, to): (u32, u32), moved: bool, at: u8) -> Phase {
         notes.push(Note { done, learned });
     }
     Phase::Idle {
-        mind: Mind::new(mind.member.clone(), learned, notes),
+        mind: AgentState::new(mind.member.clone(), learned, notes),
         ticked: Some(at),
     }
 }

@@ -180,7 +180,7 @@ pub(crate) enum Answer {
 /// Each step runs the agent's code from the beginning of the call: earlier operations get their recorded answers, one
 /// more operation is really done, and the call stops at the next one. So any other event can happen between two
 /// operations, and the code is the real one.
-pub(crate) struct Hand<'s> {
+pub(crate) struct ModelFiles<'s> {
     pub(crate) node: usize,
     mutation: Mutation,
     now: RefCell<Now<'s>>,
@@ -215,7 +215,7 @@ pub(crate) struct Stepped {
     pub(crate) broken: Option<Broken>,
 }
 
-impl<'s> Hand<'s> {
+impl<'s> ModelFiles<'s> {
     pub(crate) fn new(
         shared: &'s mut Shared,
         node: usize,
@@ -294,7 +294,7 @@ fn text(answer: Answer) -> Option<String> {
 
 /// Only the VM's configuration, its facts and the quorum are modelled. There is no HA and no pause, nothing to clear away,
 /// and reports go nowhere.
-impl SharedFiles for Hand<'_> {
+impl SharedFiles for ModelFiles<'_> {
     fn read(&self, path: &str) -> Result<Option<String>, FilesError> {
         match path {
             ".vmlist" => Ok(Some("{\"version\": 1}".to_owned())),

@@ -6,7 +6,7 @@ use stateright::{Model, Property};
 use vm_autoscale::decide::Learned;
 use vm_autoscale::model::{Cooldown, CpuMethod, MemoryMethod, PolicyKind, Settings};
 
-use super::agent::{Around, Mind, Phase};
+use super::agent::{AgentState, Phase, StepContext};
 use super::events::{Budget, Event};
 use super::shared::Shared;
 use super::{AGENTS, Broken, COOL, Mutation, STEP_S};
@@ -37,7 +37,7 @@ pub(crate) struct State {
     shared: Shared,
     agents: [Phase; AGENTS],
     /// The state that each agent keeps on its node's disk, as of its last tick or change.
-    disks: [std::sync::Arc<Mind>; AGENTS],
+    disks: [std::sync::Arc<AgentState>; AGENTS],
     /// Where the VM's QEMU runs, and with how many vCPUs.
     qemu: Option<(usize, u32)>,
     moving: Option<Move>,
@@ -79,7 +79,7 @@ impl Ownership {
             .qemu
             .filter(|(on, _)| *on == node)
             .map(|(_, vcpus)| vcpus);
-        let mut around = Around {
+        let mut around = StepContext {
             node,
             now: state.now,
             settings: &self.settings,
@@ -197,7 +197,7 @@ impl Model for Ownership {
     type Action = Event;
 
     fn init_states(&self) -> Vec<State> {
-        let minds = std::array::from_fn(|node| Mind::start(node, Learned::default()));
+        let minds = std::array::from_fn(|node| AgentState::start(node, Learned::default()));
         let agents = minds.clone().map(|mind| Phase::Idle { mind, ticked: None });
         vec![State {
             left: self.budget,
@@ -291,7 +291,7 @@ impl Model for Ownership {
                 state.agents[node] = Phase::Off;
             }
             Event::AgentStarts(node) => {
-                let mind = Mind::start(node, state.disks[node].learned.clone());
+                let mind = AgentState::start(node, state.disks[node].learned.clone());
                 state.agents[node] = Phase::Idle { mind, ticked: None };
             }
             Event::Arrives(node) => state.shared.deliver(node),

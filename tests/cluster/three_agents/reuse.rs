@@ -29,7 +29,7 @@ fn a_new_vm_under_an_old_number_inherits_nothing() {
         &with_identity(new, "66666666-7777-4888-9999-000000000000"),
     );
     eventually("it grows on its own node", || stage.vcpus(1, 101) >= 10);
-    eventually("that is told", || {
+    eventually("the agent reports it", || {
         stage.facts(101).unwrap()["changes"]["cpu"]["node"] == "pve2"
     });
     let facts = stage.facts(101).unwrap();

@@ -56,11 +56,11 @@ fn no_contestant_is_cheaper_than_the_clairvoyant() {
     let (_, races) = sets(LEVERS).swap_remove(1);
     for race in races {
         let prices = prices.of_resource(race.resource);
-        let cost = |who| {
+        let cost = |contestant| {
             prices.cost(&Bill::new(
                 race.resource,
                 &race.demand,
-                &race.run(who, prices),
+                &race.run(contestant, prices),
             ))
         };
         let least = cost(Contestant::Clairvoyant);

@@ -16,8 +16,8 @@ fn steps(points: &[(i64, f64)], last_s: u64) -> Demand {
 
 fn setup(resource: Resource) -> Setup {
     let grid = match resource {
-        Resource::Cpu => Grid::coarse(resource, 8.0),
-        Resource::Memory => Grid::coarse(resource, 8192.0),
+        Resource::Cpu => Grid::whole_steps(resource, 8.0),
+        Resource::Memory => Grid::whole_steps(resource, 8192.0),
     };
     Setup {
         resource,

@@ -85,7 +85,7 @@ fn a_broken_file_on_reload_keeps_the_old_settings_and_at_start_is_exit_78() {
     });
     node.write_config("check_intervall: 1s\n");
     daemon.signal(Signal::SIGHUP);
-    eventually("it is told", || daemon.log().contains("rejected"));
+    eventually("the agent reports it", || daemon.log().contains("rejected"));
     eventually("the agent goes on", || node.vm(101).vcpus == 4);
     daemon.eventually("status tells it", |state| {
         let why = state["agent"]["config_rejected"].as_str();

@@ -36,20 +36,20 @@ fn node() -> (Node, Daemon) {
 }
 
 /// A request that a proxy passes on for the user with this header.
-pub(super) fn get(node: &Node, who: &str, path: &str) -> Answer {
+pub(super) fn get(node: &Node, caller: &str, path: &str) -> Answer {
     ask_as(
         node,
         "GET",
         path,
         "",
-        &["X-Forwarded-For: 203.0.113.9", who],
+        &["X-Forwarded-For: 203.0.113.9", caller],
     )
 }
 
 #[test]
 fn each_user_has_the_access_that_proxmox_ve_grants() {
     let (node, daemon) = node();
-    for (who, path, status) in [
+    for (caller, path, status) in [
         (ALICE, "guests/qemu/101", 200),
         (ALICE, "guests/qemu/102/events", 200),
         (ALICE, "guests/qemu/103", 404),
@@ -71,8 +71,8 @@ fn each_user_has_the_access_that_proxmox_ve_grants() {
         ("X-Other: 1", "health", 200),
         ("Authorization: Basic cm9vdDpyb290", "node", 400),
     ] {
-        let answer = get(&node, who, path);
-        assert_eq!(answer.status, status, "{who} {path}: {answer:?}");
+        let answer = get(&node, caller, path);
+        assert_eq!(answer.status, status, "{caller} {path}: {answer:?}");
     }
     let of_all_nodes = get(&node, ALICE, "cluster").body;
     assert_eq!(of_all_nodes["message"], "needs Sys.Audit on /");
@@ -91,7 +91,7 @@ fn each_user_has_the_access_that_proxmox_ve_grants() {
         .collect();
     assert_eq!(ids, [101, 102, 104]);
 
-    let post = |who: &str, path: &str, body: &str| {
+    let post = |caller: &str, path: &str, body: &str| {
         let own = [
             "Host: pve1:9808",
             "Origin: https://pve1:9808",
@@ -99,7 +99,7 @@ fn each_user_has_the_access_that_proxmox_ve_grants() {
         ];
         let headers: Vec<&str> = own
             .into_iter()
-            .chain(["X-Forwarded-For: 203.0.113.9", who])
+            .chain(["X-Forwarded-For: 203.0.113.9", caller])
             .collect();
         ask_as(&node, "POST", path, body, &headers)
     };
@@ -145,10 +145,10 @@ fn each_user_has_the_access_that_proxmox_ve_grants() {
 }
 
 /// The event stream of the user with this header, after its first decision.
-fn listen(node: &Node, who: &str) -> BufReader<UnixStream> {
+fn listen(node: &Node, caller: &str) -> BufReader<UnixStream> {
     let mut stream = connect(node);
     let head = "GET /api/v1/events/stream HTTP/1.1\r\nHost: h\r\nX-Forwarded-For: 203.0.113.9";
-    write!(stream, "{head}\r\n{who}\r\n\r\n").unwrap();
+    write!(stream, "{head}\r\n{caller}\r\n\r\n").unwrap();
     let mut stream = BufReader::new(stream);
     next(&mut stream, "tick");
     stream
@@ -157,7 +157,7 @@ fn listen(node: &Node, who: &str) -> BufReader<UnixStream> {
 #[test]
 fn the_stream_has_the_events_of_the_node_only_for_users_with_access_to_the_node() {
     let (node, _daemon) = node();
-    let [mut of_alice, mut of_carol] = [ALICE, CAROL].map(|who| listen(&node, who));
+    let [mut of_alice, mut of_carol] = [ALICE, CAROL].map(|caller| listen(&node, caller));
     node.agent(["resume"]).succeeded();
     let seen = next(&mut of_carol, "command").1;
     assert_eq!(seen["order"]["command"], "resume");
@@ -169,8 +169,8 @@ fn the_stream_has_the_events_of_the_node_only_for_users_with_access_to_the_node(
 fn a_withdrawn_right_ends_changes_at_once_and_reading_after_10_s() {
     let (node, _daemon) = node();
     let mut stream = listen(&node, ALICE);
-    let ids = |who: &str, path: &str, list: &str| -> Vec<Value> {
-        let answer = get(&node, who, path);
+    let ids = |caller: &str, path: &str, list: &str| -> Vec<Value> {
+        let answer = get(&node, caller, path);
         assert_eq!(answer.status, 200, "{path}: {answer:?}");
         let all = answer.body.pointer(list).unwrap().as_array().unwrap();
         all.iter().map(|vm| vm["vmid"].clone()).collect()
@@ -213,13 +213,13 @@ fn a_withdrawn_right_ends_changes_at_once_and_reading_after_10_s() {
 #[test]
 fn a_ticket_is_renewed_for_its_owner_and_a_token_is_not() {
     let (node, _daemon) = node();
-    let renew = |who: &str| {
+    let renew = |caller: &str| {
         let page = [
             "Host: pve1:9808",
             "Origin: https://pve1:9808",
             "Content-Type: application/json",
             "X-Forwarded-For: 203.0.113.9",
-            who,
+            caller,
         ];
         whole(&node, "POST", "session/renew", "", &page)
     };

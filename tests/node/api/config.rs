@@ -59,13 +59,13 @@ fn only_root_writes_settings_regardless_of_the_rights_in_proxmox_ve() {
     node.write_config(QUICK);
     let daemon = node.daemon();
     decided(&daemon);
-    let put = |who: &str| {
+    let put = |caller: &str| {
         let page = [
             "Host: pve1:9808",
             "Origin: https://pve1:9808",
             "Content-Type: application/json",
             "X-Forwarded-For: 203.0.113.9",
-            who,
+            caller,
         ];
         ask_as(&node, "PUT", "config", r#"{"text": ""}"#, &page)
     };
@@ -77,13 +77,13 @@ fn only_root_writes_settings_regardless_of_the_rights_in_proxmox_ve() {
         FILE,
         "notify:\n  channels:\n    phone: {type: gotify, url: \"https://g.example\", token: hidden}\n",
     );
-    let get = |who: &str| {
+    let get = |caller: &str| {
         let answer = ask_as(
             &node,
             "GET",
             "config",
             "",
-            &["X-Forwarded-For: 203.0.113.9", who],
+            &["X-Forwarded-For: 203.0.113.9", caller],
         );
         assert_eq!(answer.status, 200, "{answer:?}");
         answer.body.to_string()

@@ -15,7 +15,7 @@ const ROOT: &str = "Cookie: PVEAuthCookie=PVE:root@pam:6B0E1F5D::c2ln";
 
 /// A caller, a VM, and the allowed statuses for a read of the VM, a read of the node, and a command.
 struct Row {
-    who: &'static str,
+    caller: &'static str,
     vm: u32,
     of_vm: &'static [u16],
     of_node: &'static [u16],
@@ -50,12 +50,12 @@ fn valid_body(method: &str, path: &str) -> &'static str {
 
 /// The status of a request that a proxy passes on for a client at `address`. The rest of the answer is not read,
 /// because an event stream never ends.
-fn status(node: &Node, method: &str, path: &str, who: &str, address: usize) -> u16 {
+fn status(node: &Node, method: &str, path: &str, caller: &str, address: usize) -> u16 {
     let mut stream = connect(node);
     let body = valid_body(method, path);
     let request = format!(
         "{method} /api/v1/{path} HTTP/1.1\r\nHost: pve1:9808\r\nOrigin: https://pve1:9808\r\n\
-         Content-Type: application/json\r\nContent-Length: {}\r\nX-Forwarded-For: 203.0.113.{address}\r\n{who}\r\n\r\n{body}",
+         Content-Type: application/json\r\nContent-Length: {}\r\nX-Forwarded-For: 203.0.113.{address}\r\n{caller}\r\n\r\n{body}",
         body.len()
     );
     stream.write_all(request.as_bytes()).unwrap();
@@ -70,8 +70,8 @@ fn every_route_judges_every_caller() {
     node.write_config(RECOMMEND);
     let daemon = node.daemon();
     decided(&daemon);
-    let refused = |who, order| Row {
-        who,
+    let refused = |caller, order| Row {
+        caller,
         vm: 101,
         of_vm: &[401],
         of_node: &[401],
@@ -83,7 +83,7 @@ fn every_route_judges_every_caller() {
         refused(HALF, &[401]),
         // A user without access to a VM does not even learn that the VM exists.
         Row {
-            who: ALICE,
+            caller: ALICE,
             vm: 103,
             of_vm: &[404],
             of_node: &[403],
@@ -91,7 +91,7 @@ fn every_route_judges_every_caller() {
         },
         // Alice may see this VM but not change it. Samples come after a minute.
         Row {
-            who: ALICE,
+            caller: ALICE,
             vm: 102,
             of_vm: &[200, 404, 503],
             of_node: &[403],
@@ -103,22 +103,22 @@ fn every_route_judges_every_caller() {
             let path = template.replace("{kind}/{vmid}", &format!("qemu/{}", row.vm));
             // Ten refused logins block an address for a minute.
             let address = 10 * address + count / 9 + 1;
-            let got = status(&node, method, &path, row.who, address);
+            let got = status(&node, method, &path, row.caller, address);
             let expected = match (method, template) {
                 (_, path) if FOR_ALL.contains(&path) => &[200][..],
                 // No login replaces the signature.
                 (_, "hooks/{hook}") => &[401],
                 // Only a ticket can be renewed.
-                (_, "session/renew") if row.who == WRONG => &[400],
-                (_, path) if OWN_PART.contains(&path) && row.who == ALICE => &[200],
+                (_, "session/renew") if row.caller == WRONG => &[400],
+                (_, path) if OWN_PART.contains(&path) && row.caller == ALICE => &[200],
                 ("GET", path) if path.contains("{vmid}") => row.of_vm,
                 ("GET", _) | (_, "config/check") => row.of_node,
                 _ => row.order,
             };
-            let who = row.who;
+            let caller = row.caller;
             assert!(
                 expected.contains(&got),
-                "{method} {path}, {who}: {got}, not {expected:?}"
+                "{method} {path}, {caller}: {got}, not {expected:?}"
             );
         }
     }

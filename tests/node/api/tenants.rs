@@ -35,9 +35,9 @@ fn the_next_owner_of_a_number_sees_nothing_of_the_earlier_vm() {
     live(&node, "fresh start");
 
     let daemon = running(&node);
-    let ask = |who, route| get(&node, who, &format!("guests/qemu/101/{route}"));
+    let ask = |caller, route| get(&node, caller, &format!("guests/qemu/101/{route}"));
     for route in ["events", "ledger"] {
-        let [tenant, auditor] = [ALICE, CAROL].map(|who| ask(who, route).body.to_string());
+        let [tenant, auditor] = [ALICE, CAROL].map(|caller| ask(caller, route).body.to_string());
         assert!(
             tenant.contains("fresh") && !tenant.contains("secret"),
             "{tenant}"

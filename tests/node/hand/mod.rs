@@ -107,7 +107,7 @@ fn each_edit_is_reported_once_and_release_restores_the_edited_value() {
     // The balloon grows with the module.
     node.qm(["set", "104", "--memory", "6144"]).succeeded();
     for vm in 101..=104 {
-        eventually(&format!("the change of VM {vm} is told"), || {
+        eventually(&format!("the change of VM {vm} is reported"), || {
             !changes_by_hand(&daemon, vm).is_empty()
         });
     }

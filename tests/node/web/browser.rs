@@ -249,7 +249,7 @@ impl Browser {
                 return text.to_owned();
             }
         }
-        panic!("no change is told beside the pointer");
+        panic!("no change is reported beside the pointer");
     }
 
     /// Goes on in the window that was opened last.

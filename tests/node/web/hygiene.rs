@@ -251,12 +251,12 @@ fn a_new_certificate_is_used_at_once_and_one_that_is_broken_changes_nothing() {
         "-----BEGIN CERTIFICATE-----\nbroken\n",
     );
     site.web.signal(Signal::SIGHUP);
-    eventually("the fault is told", || {
+    eventually("the fault is reported", || {
         site.web.log().contains("pve-ssl.pem cannot be used")
     });
     std::fs::remove_file(site.node.path("etc/pve/nodes/pve1/pve-ssl.pem")).unwrap();
     site.web.signal(Signal::SIGHUP);
-    eventually("the missing file is told", || {
+    eventually("the missing file is reported", || {
         site.web
             .log()
             .contains("the previous certificate stays in use")

@@ -101,7 +101,7 @@ fn page_cache_is_available_and_shared_memory_is_not() {
         .load(|load| (load.files_mib, load.shmem_mib) = (1000.0, 1000.0.into()));
     let node = Node::with([vm]);
     let stats = || node.monitor(101).get("qom-get", guest_stats())["stats"].clone();
-    eventually("the cache is warm and told", || {
+    eventually("the cache is warm and reported", || {
         stats()["stat-disk-caches"].as_u64() == Some(2000 << 20)
     });
     let stats = stats();

@@ -181,7 +181,7 @@ fn stage(state: State) -> Node {
     }
     wait_for_pvestatd(&node);
     if state != State::Refusing {
-        eventually("the guest has told its memory", || {
+        eventually("the guest has reported its memory", || {
             let mut monitor = node.monitor(101);
             monitor.get("query-balloon", json!({}))["total_mem"].is_u64()
         });

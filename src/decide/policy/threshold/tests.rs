@@ -258,7 +258,7 @@ fn damping(tolerance: u32, up: u64, down: u64) -> ResourceSettings {
 }
 
 /// Settings without stabilization windows and with a rate of `up` and `down` percent a minute.
-fn paced(up: Option<u32>, down: Option<u32>) -> ResourceSettings {
+fn with_rate_limits(up: Option<u32>, down: Option<u32>) -> ResourceSettings {
     let mut settings = damping(0, 0, 0);
     settings.damping.rate = Rate {
         up: up.map(Percent::whole),
@@ -280,7 +280,7 @@ fn a_size_goes_no_further_in_a_minute_than_its_rate_allows() {
         (205, 0.1, 6.0, 6.0),
         (262, 0.1, 6.0, 4.0),
     ];
-    let (settings, mut policy) = (paced(Some(50), Some(25)), Threshold::default());
+    let (settings, mut policy) = (with_rate_limits(Some(50), Some(25)), Threshold::default());
     for (second, usage, has, expected) in table {
         let wants = ask_with(&mut policy, &settings, second, usage, has);
         assert_eq!(wants, expected, "at {second} s");
@@ -289,7 +289,7 @@ fn a_size_goes_no_further_in_a_minute_than_its_rate_allows() {
 
 #[test]
 fn the_smallest_rate_is_a_step_a_period() {
-    let (settings, mut policy) = (paced(Some(1), Some(1)), Threshold::default());
+    let (settings, mut policy) = (with_rate_limits(Some(1), Some(1)), Threshold::default());
     assert_eq!(ask_with(&mut policy, &settings, 0, 2.0, 2.0), 3.0);
     assert_eq!(ask_with(&mut policy, &settings, 5, 3.0, 3.0), 3.0);
     assert_eq!(ask_with(&mut policy, &settings, 70, 0.1, 3.0), 2.0);
@@ -297,7 +297,7 @@ fn the_smallest_rate_is_a_step_a_period() {
 
 #[test]
 fn the_list_of_sizes_within_a_period_stays_bounded_however_many_changes_occur() {
-    let (mut settings, mut policy) = (paced(Some(100), None), Threshold::default());
+    let (mut settings, mut policy) = (with_rate_limits(Some(100), None), Threshold::default());
     settings.damping.rate.period = Duration::from_secs(1800);
     for second in 0..1800 {
         let has = (1 + second % 16) as f64;
