@@ -20,12 +20,14 @@ const MINUTE: i64 = 60;
 const HOUR: i64 = 60 * MINUTE;
 const DAY: i64 = 24 * HOUR;
 const WEEKS: i64 = 3;
+/// The goal of docs/peaks.md: the cost with the prediction, divided by the cost without it.
+const MAX_COST_RATIO: f64 = 1.05;
 
-/// Numbers that look drawn by chance, the same in every run.
+/// Pseudo-random numbers, the same in every run.
 struct Chance(u64);
 
 impl Chance {
-    /// A number between nothing and one.
+    /// A number between zero and one.
     fn share(&mut self) -> f64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -130,15 +132,14 @@ fn an_office_is_short_less_often_and_costs_a_little_more() {
     for resource in Resource::ALL {
         for seed in 1..=2 {
             let (with, without) = both("office", resource, seed, &mut office);
-            // Of CPU it does not pay at these prices, so it is off unless switched on.
-            assert!(cost(resource, &with) <= cost(resource, &without) * 1.05);
-            // What is left is the time until it is learned: three days of fifteen, and a weekend.
+            assert!(cost(resource, &with) <= cost(resource, &without) * MAX_COST_RATIO);
+            // The VM is still short until the peak is learned: three days of fifteen, and a weekend.
             assert!(with.unmet < without.unmet * 0.5);
         }
     }
 }
 
-/// Calm and busy by turns, of any length: nothing of it comes again.
+/// Calm and busy phases of random length, without a pattern.
 fn restless() -> impl FnMut(&mut Chance, i64) -> f64 {
     let (mut level, mut until) = (0.1, 0);
     move |chance, second| {
@@ -159,7 +160,7 @@ fn a_vm_without_a_pattern_costs_hardly_more() {
     for resource in Resource::ALL {
         for seed in 1..=2 {
             let (with, without) = both("restless", resource, seed, &mut restless());
-            assert!(cost(resource, &with) <= cost(resource, &without) * 1.03);
+            assert!(cost(resource, &with) <= cost(resource, &without) * MAX_COST_RATIO);
         }
     }
 }
@@ -171,6 +172,6 @@ fn an_office_that_begins_at_another_hour_each_week_costs_some_percent_more() {
             office(chance, second + second / (7 * DAY) * 3 * HOUR)
         };
         let (with, without) = both("moving", resource, 1, &mut moving);
-        assert!(cost(resource, &with) <= cost(resource, &without) * 1.1);
+        assert!(cost(resource, &with) <= cost(resource, &without) * MAX_COST_RATIO);
     }
 }

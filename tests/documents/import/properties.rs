@@ -8,7 +8,8 @@ use vm_autoscale::config;
 use vm_autoscale::import::{Options, import};
 use vm_autoscale::notify;
 
-fn check(bytes: &[u8]) {
+/// Checks the import of `bytes`. Returns false if the importer refuses them.
+fn check(bytes: &[u8]) -> bool {
     let options = Options {
         hosts: Vec::new(),
         containers: Vec::new(),
@@ -16,7 +17,7 @@ fn check(bytes: &[u8]) {
         secrets: PathBuf::from("/etc/vm-autoscale"),
     };
     let Ok(import) = import(bytes, Path::new("old.yaml"), &options) else {
-        return;
+        return false;
     };
     if let Err(error) =
         config::read::<notify::Settings>(import.text.as_bytes(), Path::new("new.yaml"))
@@ -31,9 +32,10 @@ fn check(bytes: &[u8]) {
             "{text:?}"
         );
     }
+    true
 }
 
-/// A value that stands anywhere: right, wrong, at the edges of what is allowed.
+/// A valid YAML value for any key: right, wrong, or at a limit.
 fn value() -> impl Strategy<Value = String> {
     prop_oneof![
         (0..200_u32).prop_map(|n| n.to_string()),
@@ -54,9 +56,13 @@ fn value() -> impl Strategy<Value = String> {
             Just("a@example.com")
         ]
         .prop_map(str::to_owned),
-        "\\PC{0,12}".prop_map(|text| format!("{text:?}")),
-        "[\\[\\]{}:,#&*!|>'\"%@`~?-]{1,4}",
+        "\\PC{0,12}".prop_map(|text| serde_json::Value::from(text).to_string()),
     ]
+}
+
+/// A value, or punctuation that breaks the syntax.
+fn damage() -> impl Strategy<Value = String> {
+    prop_oneof![6 => value(), 1 => "[\\[\\]{}:,#&*!|>'\"%@`~?-]{1,4}"]
 }
 
 /// An old file in which every key has a value of that kind.
@@ -89,12 +95,12 @@ fn file() -> impl Strategy<Value = String> {
 proptest! {
     #[test]
     fn any_values_at_the_known_keys_give_a_file_that_loads(old in file()) {
-        check(old.as_bytes());
+        prop_assert!(check(old.as_bytes()), "{old}");
     }
 
     #[test]
     fn any_damage_to_a_good_file_gives_a_file_that_loads_or_a_refusal(
-        edits in proptest::collection::vec((any::<Index>(), 0..8_usize, value()), 1..6),
+        edits in proptest::collection::vec((any::<Index>(), 0..8_usize, damage()), 1..6),
     ) {
         let mut old = include_str!("../../data/import/every-key.yaml").to_owned();
         for (at, remove, insert) in edits {

@@ -46,6 +46,10 @@ pub(super) fn missing(
 
 /// Fails if the outcomes are not those on the page, also where the page lacks one.
 pub(super) fn check_page(found: &Rows, page: &Rows, columns: &str) {
+    assert!(
+        found.values().any(|cells| !cells.is_empty()),
+        "no cell was run: ONLY matches no row, or the time was over"
+    );
     for (row, outcomes) in found {
         let known = page.get(row).map_or(&[][..], Vec::as_slice);
         let reached = match time_is_over() {
