@@ -164,6 +164,7 @@ impl Shared {
     ) -> Result<Answered, Problem> {
         let (headers, query) = (&head.headers, head.uri.query());
         let Sources { node, access, .. } = &*self.sources;
+        // A VMID can be reused, so past data are limited to the guest that the caller may see.
         let only = match route.past_of() {
             Some(vm) => self.only_guest(&caller, vm).await?,
             None => None,

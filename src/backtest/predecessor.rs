@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::model::Resource;
+use crate::model::{Resource, milliseconds};
 
 use super::bill::{Grid, SizeHistory};
 use super::meter::Meter;
@@ -23,7 +23,7 @@ pub fn size_history(
     start: f64,
     delay: Duration,
 ) -> SizeHistory {
-    let delay_ms = i64::try_from(delay.as_millis()).unwrap_or(i64::MAX);
+    let delay_ms = milliseconds(delay);
     let mut meter = Meter::new(demand);
     let mut allocations = vec![(0, start)];
     let (mut held, mut low) = (start, 0);

@@ -18,7 +18,7 @@ use std::time::Duration;
 use crate::decide::{self, Learned};
 use crate::model::{
     Change, GuestKind, Lever, Moment, Plan, PolicyKind, ProgramQuestion, Reason, Resource,
-    Settings, VmSettings,
+    Settings, VmSettings, milliseconds,
 };
 use crate::pve::dialog::Dialog;
 
@@ -128,10 +128,6 @@ impl Replay<'_> {
         };
         run.run_until(demand.end(), milliseconds(longest_span))
     }
-}
-
-fn milliseconds(span: Duration) -> i64 {
-    i64::try_from(span.as_millis()).unwrap_or(i64::MAX)
 }
 
 /// The state of a replay. Times are in milliseconds since the start.

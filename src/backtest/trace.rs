@@ -13,7 +13,7 @@ mod preamble;
 
 use std::time::Duration;
 
-use crate::model::{Cores, Mib, Moment};
+use crate::model::{Cores, Mib, Moment, milliseconds};
 
 use preamble::Preamble;
 
@@ -81,7 +81,7 @@ impl Demand {
 
     /// Limits each piece to the length `longest`. The rest is unknown.
     pub fn known_for(mut self, longest: Duration) -> Self {
-        let longest = i64::try_from(longest.as_millis()).unwrap_or(i64::MAX);
+        let longest = milliseconds(longest);
         for (start, end) in self.starts.iter().zip(&mut self.ends) {
             *end = (*end).min(start.saturating_add(longest));
         }

@@ -5,10 +5,11 @@ use hyper::Method;
 use serde_json::json;
 
 use super::output::OutputFormat;
-use super::status::{inactivity_reason, read_state, warn_if_standstill};
-use super::{CommandResult, Exit, agent, show, words};
+use super::status::{inactivity_reason, read_state, warn_if_inactive};
+use super::{CommandResult, Exit, agent, show};
 use crate::model::{ChangeResult, Moment, Outcome, VmId};
 use crate::paths::Layout;
+use crate::present::sufficient_sizes;
 use crate::record::{Recommendation, VmState};
 
 #[derive(Debug, clap::Args)]
@@ -40,7 +41,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
 /// Shows the changes that the daemon recommends and does not make itself.
 fn recommendations(layout: &Layout, format: OutputFormat) -> CommandResult {
     let state = read_state(layout)?;
-    warn_if_standstill(&state, format);
+    warn_if_inactive(&state, format);
     let warning = inactivity_reason(&state, Moment::now());
     let all = state.vms.iter().flat_map(VmState::recommendations);
     let all: Vec<Recommendation> = all.collect();
@@ -59,7 +60,7 @@ fn line(one: &Recommendation) -> String {
     let Recommendation { change, why, .. } = one;
     let (vm, name) = (change.vm, &change.name);
     let kind = change.lever.guest();
-    let range = words::range(one.lower, one.upper, one.first_step);
+    let range = sufficient_sizes(one.lower, one.upper, one.first_step);
     let range = range.map_or(String::new(), |range| {
         format!("  enough: {}\n", one.kind.reword(&range))
     });

@@ -3,11 +3,11 @@
 use std::io;
 
 use super::output::OutputFormat;
-use super::status::{inactivity_reason, is_at_limit, notices, read_state, warn_if_standstill};
+use super::status::{inactivity_reason, is_at_limit, notices, read_state, warn_if_inactive};
 use super::{CommandResult, Failure, agent, etc_pve, manage, print_stderr, show, words};
 use crate::model::{Actor, Amount, Event, EventKind, Moment, Outlook, Reading, VmId, sanitize};
 use crate::paths::Layout;
-use crate::present::{adaptive_rule, span};
+use crate::present::{adaptive_rule, span, sufficient_sizes};
 use crate::record::{ResourceState, State, VmState, history};
 
 #[derive(Debug, clap::Args)]
@@ -34,7 +34,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         print_stderr(warning);
         return Err(Failure::attention(why));
     };
-    warn_if_standstill(&state, format);
+    warn_if_inactive(&state, format);
     // The explanation is useful without the history too.
     let changes = changes_of(layout, vm);
     if let Err(e) = &changes {
@@ -166,7 +166,7 @@ fn resource_lines(vm: VmId, state: &ResourceState, now: Moment) -> Vec<String> {
         .outlook
         .as_ref()
         .filter(|_| state.recommended.is_some());
-    let range = |seen: &Outlook| words::range(seen.lower, seen.upper, state.is_first_step());
+    let range = |seen: &Outlook| sufficient_sizes(seen.lower, seen.upper, state.is_first_step());
     if let Some(range) = outlook.and_then(range) {
         lines.push(format!("  enough     {range}"));
     }

@@ -11,9 +11,7 @@ use tokio::time::Instant;
 use super::blocking;
 use super::status::{inactivity_reason, read_state};
 use crate::config::{Fault, Loaded, Origin, Provenance};
-use crate::model::{
-    Amount, Cores, Moment, NodeName, Resource, Selection, VmId, VmName, VmSettings,
-};
+use crate::model::{Amount, Cores, Moment, NodeName, Selection, VmId, VmName, VmSettings};
 use crate::observe::inspect;
 use crate::paths::Layout;
 use crate::pve::{CommandLimits, Datacenter, GuestResources, Pvesh, VmConfig, VmList, pmxcfs};
@@ -125,8 +123,8 @@ impl Limited {
         let needs = needs.get(&self.vm).map(Vec::as_slice).unwrap_or_default();
         let maximums = self.maximums.iter();
         let warnings = maximums.filter_map(|(max, from)| {
-            let resource = resource(max);
-            let need = needs.iter().find(|need| self::resource(need) == resource)?;
+            let resource = max.resource();
+            let need = needs.iter().find(|need| need.resource() == resource)?;
             let Origin::File { path, place } = from else {
                 return None;
             };
@@ -144,12 +142,5 @@ impl Limited {
             })
         });
         warnings.collect()
-    }
-}
-
-fn resource(amount: &Amount) -> Resource {
-    match amount {
-        Amount::Cpu(_) => Resource::Cpu,
-        Amount::Memory(_) => Resource::Memory,
     }
 }

@@ -229,6 +229,7 @@ fn lines(resource: Resource, trend: &Trend) -> Vec<(&'static str, String)> {
         Some(growth) => format!("a busy day needs {} more each month", amount(growth)),
     };
     let mut lines = vec![("growth", growth)];
+    // The date on which the growth reaches the maximum.
     if let Some(max) = trend.max {
         let when = match (trend.reaches_max, trend.growth_per_month) {
             (Some(at), _) => format!(
@@ -240,6 +241,7 @@ fn lines(resource: Resource, trend: &Trend) -> Vec<(&'static str, String)> {
         };
         lines.push(("maximum", format!("{}{when}", amount(max))));
     }
+    // The fixed size that would have been enough.
     if let Some(size) = &trend.fixed_size {
         let more = match size.at_least {
             true => "; the VM used its whole allocation at times, so it may have needed more",

@@ -46,7 +46,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     }
     loop {
         let state = read_state(layout)?;
-        warn_if_standstill(&state, format);
+        warn_if_inactive(&state, format);
         if args.watch && format == OutputFormat::Text && io::stdout().is_terminal() {
             // Cursor to the top left, clear the screen. Written past anstream, which strips sequences with NO_COLOR.
             let _ = io::stdout().write_all(b"\x1b[H\x1b[J");
@@ -130,7 +130,7 @@ pub(super) fn inactivity_reason(state: &State, now: Moment) -> Option<String> {
 }
 
 /// Warns on standard error that the data for programs is old. Text has the warning in its first line.
-pub(super) fn warn_if_standstill(state: &State, format: OutputFormat) {
+pub(super) fn warn_if_inactive(state: &State, format: OutputFormat) {
     if format != OutputFormat::Text
         && let Some(why) = inactivity_reason(state, Moment::now())
     {

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use crate::model::{Amount, Moment, Reading, Reason, VmId};
 pub(super) use crate::present::Tone;
-use crate::present::outlook;
+use crate::present::{CHANGE_IN_PROGRESS, outlook};
 use crate::record::ResourceState;
 
 /// A bare number: cores, or gibibytes.
@@ -21,28 +21,6 @@ pub(super) fn number(amount: Amount) -> String {
 pub(super) fn need_and_has(state: &ResourceState) -> String {
     let known = |reading: &Reading<Amount>| reading.get().map_or("?".to_owned(), number);
     format!("{}/{}", known(&state.need), known(&state.allocation))
-}
-
-/// The sizes for the highest needs of the last 10 minutes (`lower`) and of the last 24 hours (`upper`), and whether the
-/// recommended size is only a first step.
-pub(super) fn range(
-    lower: Option<Amount>,
-    upper: Option<Amount>,
-    first_step: bool,
-) -> Option<String> {
-    let lower = lower?;
-    Some(match upper {
-        Some(upper) => {
-            format!("at least {lower} for the last 10 minutes, {upper} for the last 24 hours")
-        }
-        None if first_step => format!(
-            "at least {lower}; the VM used its whole allocation, so its need is unknown and this change is a first step"
-        ),
-        None => format!(
-            "at least {lower} for the last 10 minutes; the VM used its whole allocation in the last 24 hours, so its \
-             highest need is unknown"
-        ),
-    })
 }
 
 /// `1–8`: the minimum and the maximum.
@@ -111,7 +89,7 @@ pub(super) fn next_and_why(state: &ResourceState, now: Moment) -> String {
 /// The condition for the next change, as the end of the sentence "Acts when …".
 pub(super) fn acts_when(vm: VmId, state: &ResourceState, now: Moment) -> String {
     if state.target.is_some() {
-        return "now: the change is in progress".to_owned();
+        return CHANGE_IN_PROGRESS.to_owned();
     }
     let rule = state
         .outlook

@@ -197,7 +197,7 @@ impl SharedFiles for Mounted {
 }
 
 /// Whether the removed file existed.
-fn file_existed(removed: io::Result<()>) -> io::Result<bool> {
+pub(super) fn file_existed(removed: io::Result<()>) -> io::Result<bool> {
     match removed {
         Ok(()) => Ok(true),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(false),

@@ -8,6 +8,7 @@ use crate::host::file::read_text_up_to;
 use crate::model::{Moment, Pause, REASON_MAX, sanitize};
 
 use super::files::{FilesError, PAUSE, SharedFiles};
+use super::mounted::file_existed;
 
 /// The largest part of a pause file that is read, in bytes.
 const FILE_BYTES: u64 = 16 << 10;
@@ -86,11 +87,7 @@ pub fn pause_node(path: &Path, pause: &Pause) -> io::Result<()> {
 /// # Errors
 /// The file cannot be removed: the pause continues.
 pub fn resume_node(path: &Path) -> io::Result<bool> {
-    match std::fs::remove_file(path) {
-        Ok(()) => Ok(true),
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(e) => Err(e),
-    }
+    file_existed(std::fs::remove_file(path))
 }
 
 fn parse_pause(text: &str, path: &str) -> Pause {

@@ -270,7 +270,7 @@ impl Unknown {
 }
 
 /// The path of `key` in the section at `pattern`.
-fn path_of(pattern: &str, key: &str) -> String {
+pub(super) fn path_of(pattern: &str, key: &str) -> String {
     match pattern {
         "" => key.to_owned(),
         pattern => format!("{pattern}.{key}"),

@@ -22,7 +22,7 @@ pub use spanned::{Spanned, SpannedList, ValueOrSection};
 use super::fault::{ConfigLayer, Place};
 use super::form::{Form, KeySpec};
 use super::parse::{Entry, Node, Value};
-use super::report::{QUOTE, Report, Unknown};
+use super::report::{QUOTE, Report, Unknown, path_of};
 use super::units::Scalar;
 use crate::model::sanitize;
 
@@ -308,13 +308,14 @@ impl<'a> Section<'a> {
             expects: expects(),
             form: form(),
         };
-        self.report.register_key(|| join(&self.pattern, key), spec);
+        self.report
+            .register_key(|| path_of(&self.pattern, key), spec);
         let entry = self.entries.iter().find(|entry| entry.key == key)?;
         Some(&entry.value)
     }
 
     fn at(&self, key: &str) -> String {
-        join(&self.path, key)
+        path_of(&self.path, key)
     }
 
     fn child(&self, key: &str, placeholder: &str, node: Option<&'a Node>) -> Section<'a> {
@@ -322,7 +323,7 @@ impl<'a> Section<'a> {
             entries: &[],
             place: node.map_or(self.place, |node| node.place),
             path: self.at(key),
-            pattern: join(&self.pattern, placeholder),
+            pattern: path_of(&self.pattern, placeholder),
             secret: self.secret,
             report: self.report,
             asked: Vec::new(),
@@ -386,12 +387,5 @@ impl<'a> Section<'a> {
             Value::Map(_) => format!("{expected}, got a section"),
         };
         self.report.fault(node.place, path, message, hint);
-    }
-}
-
-fn join(path: &str, key: &str) -> String {
-    match path {
-        "" => key.to_owned(),
-        path => format!("{path}.{key}"),
     }
 }

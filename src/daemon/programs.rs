@@ -15,6 +15,7 @@ use crate::model::{
     command_line,
 };
 use crate::observe::Readings;
+use crate::present::failed_program;
 use crate::pve::dialog::Dialog;
 use crate::record::HourlyWarnings;
 
@@ -107,7 +108,7 @@ impl Programs {
                     // The next decision tries again.
                     Err(e) => {
                         let why = format!("cannot be started: {e}");
-                        self.warnings.warn(&failure(&program, &why));
+                        self.warnings.warn(&failed_program(&program, &why));
                         continue;
                     }
                 },
@@ -216,7 +217,7 @@ impl Conversation {
             let before = self.failed.replace((Instant::now(), why.clone()));
             let is_same = self.is_reported && before.is_some_and(|(_, before)| before == *why);
             if !is_same && self.warnings.is_new(why) {
-                tracing::warn!("{}", failure(&self.program, why));
+                tracing::warn!("{}", failed_program(&self.program, why));
                 self.is_reported = true;
             }
         }
@@ -232,12 +233,6 @@ impl Conversation {
         };
         dialog.query_program(question)
     }
-}
-
-/// The journal's line about a program that failed. `why` continues a sentence that begins with the program's name.
-fn failure(program: &Argv, why: &str) -> String {
-    let name = command_line(program);
-    format!("the policy program {name} {why}; the policy adaptive decides until it answers")
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::mem;
 use std::time::Duration;
 
 use super::store::Guest;
-use crate::model::{Moment, Resource, VmId, Zone};
+use crate::model::{Moment, Resource, VmId, Zone, milliseconds};
 
 /// The node's clock counts as set if the two clocks measure times between two readings that differ by more than this,
 /// in milliseconds.
@@ -103,7 +103,7 @@ impl Meter {
         let before = self.last.replace(now);
         let changed = mem::take(&mut self.changed);
         let mut running = mem::take(&mut self.running);
-        let longest = i64::try_from(longest.as_millis()).unwrap_or(i64::MAX);
+        let longest = milliseconds(longest);
         let Some(before) = before.filter(|b| (0..=longest).contains(&(now.steady - b.steady)))
         else {
             // These segments stay open, because a gap follows.

@@ -17,7 +17,7 @@ use super::segments::{Page, SpentHere};
 use super::store::{Batch, Guest};
 use crate::model::{
     Cores, EventKind, Mib, Moment, Plan, Power, Problem, Resource, Selection, Settings, Snapshot,
-    Spent, VmId, VmView, Zone,
+    Spent, VmId, VmView, Zone, milliseconds,
 };
 pub use sample::Sample;
 use sample::Sums;
@@ -159,7 +159,7 @@ impl Recorder {
         elapsed: Duration,
         longest: Duration,
     ) {
-        let steady = in_ms(elapsed);
+        let steady = milliseconds(elapsed);
         let wall = snapshot.at.as_millis();
         let oldest = longest.max(OLDEST_READING);
         let seen = snapshot.vms.values();
@@ -170,7 +170,7 @@ impl Recorder {
         // If a segment begins or ends, it is written soon, because the ledgers of other nodes depend on it.
         let every = match self.meter.has_news() {
             true => MINUTE_MS,
-            false => in_ms(LEDGER_EVERY),
+            false => milliseconds(LEDGER_EVERY),
         };
         if self.charged.is_none_or(|at| steady - at >= every) {
             self.hand_on(snapshot.at, &settings.zone);
@@ -180,7 +180,7 @@ impl Recorder {
 
     /// Notes that the agent changed an allocation. `elapsed` is the time from the start of the agent to the change.
     pub fn changed(&mut self, vm: VmId, resource: Resource, elapsed: Duration) {
-        self.meter.changed(vm, resource, in_ms(elapsed));
+        self.meter.changed(vm, resource, milliseconds(elapsed));
     }
 
     /// The resource use of each of `vms` on this node in the current day and month, up to five minutes old. A VM that
@@ -320,10 +320,6 @@ impl RunningVm {
             allocations: [cores, memory.and_then(|mib| i64::try_from(mib.0).ok())],
         })
     }
-}
-
-fn in_ms(span: Duration) -> i64 {
-    i64::try_from(span.as_millis()).unwrap_or(i64::MAX)
 }
 
 #[cfg(test)]

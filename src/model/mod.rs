@@ -65,7 +65,7 @@ pub use ledger::{Budget, Hours, LedgerSettings, Period, Price, Prices, Spent, Us
 pub use lever::{Lever, QEMU_THREADS};
 pub use lever_state::{LeverState, Stops};
 pub use limits::Limits;
-pub use moment::Moment;
+pub use moment::{Moment, milliseconds};
 pub use outcome::{ChangeResult, Outcome};
 pub use outcome_cause::{OutcomeCause, PendingOption};
 pub use outlook::{NextShrink, Outlook};

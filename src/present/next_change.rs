@@ -4,6 +4,31 @@ use super::reason::just_changed;
 use super::text::remaining;
 use crate::model::{Amount, Moment, NextShrink, Outlook, Reason, Resource, Verdict, VmId};
 
+/// The end of the sentence "Acts when …" during a change.
+pub const CHANGE_IN_PROGRESS: &str = "now: the change is in progress";
+
+/// The sizes for the highest needs of the last 10 minutes (`lower`) and of the last 24 hours (`upper`), and whether the
+/// recommended size is only a first step.
+pub fn sufficient_sizes(
+    lower: Option<Amount>,
+    upper: Option<Amount>,
+    first_step: bool,
+) -> Option<String> {
+    let lower = lower?;
+    Some(match upper {
+        Some(upper) => {
+            format!("at least {lower} for the last 10 minutes, {upper} for the last 24 hours")
+        }
+        None if first_step => format!(
+            "at least {lower}; the VM used its whole allocation, so its need is unknown and this change is a first step"
+        ),
+        None => format!(
+            "at least {lower} for the last 10 minutes; the VM used its whole allocation in the last 24 hours, so its \
+             highest need is unknown"
+        ),
+    })
+}
+
 impl Reason {
     /// The condition for the next change, as the end of the sentence "Acts when …". `rule` describes the next step of
     /// the policy.

@@ -7,9 +7,9 @@
 use std::ops::Range;
 
 use crate::backtest::trace::{Demand, Piece};
-use crate::model::{Amount, Moment, Reason, Resource, Verdict};
+use crate::model::{Amount, Moment, Reason, Resource, Verdict, milliseconds};
 
-use super::{SETTLES, milliseconds};
+use super::SETTLES;
 
 /// The distance that the usage keeps from the limits of the outlook, as a share of the allocation: readings are rounded.
 const ROUNDING: f64 = 0.005;

@@ -66,6 +66,7 @@ impl Agent {
     /// Starts a command.
     fn order(&mut self, request: Request) {
         let (layout, node) = (self.layout.clone(), self.node.clone());
+        // Commands that write files run as tasks, so that the loop does not wait.
         match request.command.clone() {
             Command::Pause { scope, reason } => {
                 let by = request.by.clone();

@@ -159,6 +159,7 @@ impl PeakWindow {
         self.note_regret(observation.now, rule);
         let shrink = self.next_shrink(observation, rule);
         let (lower, upper) = self.bounds(observation, now.waited);
+        // A growth has priority. Otherwise the VM keeps its size until a shrink is due.
         let (amount, reason) = now.grow.unwrap_or_else(|| {
             let within = self.length(rule);
             let peak = self.peak(observation.now, within);
@@ -172,6 +173,7 @@ impl PeakWindow {
             (amount, Reason::CalmedDown { need, peak, within })
         });
         let amount = within(amount, observation.max).max(observation.min.min(observation.max));
+        // The size to which a full node may reduce the VM.
         let enough_now = if now.is_full || !self.observed_for(observation.now, ENOUGH_WINDOW) {
             observation.allocation
         } else {
