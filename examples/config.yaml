@@ -5,7 +5,7 @@
 #
 # Units: sizes 512MiB 4GiB 1TiB; durations 500ms 5s 5m 1h30m; percentages 80%; cores 4 or 0.5.
 # Check a file with:  vm-autoscale check-config FILE
-# Show the settings of a VM and the place of each:  vm-autoscale check-config --vm 101
+# Show the settings of a VM and the origin of each: vm-autoscale check-config --vm 101
 
 # The time between two decisions, 1s to 1h. Usage is always measured every second, so that no burst is missed.
 check_interval: 1s

@@ -63,7 +63,7 @@ pub struct LimitsSet {
     pub allow: Allow,
 }
 
-/// The pause that is in force after the command.
+/// The pause that is active after the command.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Paused {
     /// The pause.
@@ -75,7 +75,7 @@ pub struct Paused {
 pub struct Resumed {
     /// Whether there was a pause.
     pub was_paused: bool,
-    /// The pause that is still in force: that of the cluster if the node was resumed, or that of the node if the
+    /// The pause that is still active: that of the cluster if the node was resumed, or that of the node if the
     /// cluster was resumed.
     pub still: Option<Pause>,
 }

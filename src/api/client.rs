@@ -46,7 +46,7 @@ pub enum Reply<T> {
 pub enum ClientError {
     /// No process listens on the socket.
     #[error(
-        "the agent does not run on this node (nobody listens on {}): `systemctl start vm-autoscale`, and see \
+        "the agent does not run on this node (no process listens on {}): `systemctl start vm-autoscale`, and see \
          `journalctl -u vm-autoscale`",
         .0.display()
     )]

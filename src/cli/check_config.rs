@@ -29,7 +29,7 @@ use text::{
 /// /etc/pve/vm-autoscale/config.yaml, they are checked too; the node's own file overrides them.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct CheckConfig {
-    /// Show the settings of this VM and the place of each.
+    /// Show the settings of this VM and where each one is set.
     #[arg(long, value_name = "VMID")]
     pub vm: Option<VmId>,
     /// With --vm: show the settings that the VM would have with this profile.

@@ -20,7 +20,7 @@ use crate::present::span;
 #[group(skip)]
 #[command(group = clap::ArgGroup::new("least").args(["cpu", "memory"]).multiple(true))]
 pub(super) struct Args {
-    /// The VM's number; alone, it shows the hints that are valid
+    /// The VM's number; without options, the command shows the hints that are valid
     #[arg(value_name = "VMID")]
     pub(super) vm: VmId,
     /// The minimum number of cores

@@ -21,7 +21,7 @@ use crate::paths::Layout;
 #[group(skip)]
 #[command(group = clap::ArgGroup::new("sizes").args(["cpu", "memory"]).multiple(true))]
 pub(super) struct Args {
-    /// The VM's number; alone, it shows the limits that users set, and those that they can set
+    /// The VM's number; without options, the command shows the limits that users set, and those that they can set
     #[arg(value_name = "VMID")]
     pub(super) vm: VmId,
     /// The minimum and the maximum number of cores: 2..8, or one of them: 2.. or ..8

@@ -175,7 +175,7 @@ enum Command {
     Explain(explain::Args),
     /// Make the recommended changes of a VM whose mode is not auto
     Apply(apply::Args),
-    /// Show what happened: changes with their outcomes, problems and their ends
+    /// Show what happened: changes with their outcomes, problems and recoveries
     History(history::Args),
     /// Show how the need of a VM grows, when it reaches the maximum, and which fixed size would be enough
     Trends(samples::TrendsArgs),
@@ -200,7 +200,7 @@ enum Command {
     Pause(pause::Args),
     /// Resume changes on this node, or in the whole cluster
     Resume(pause::ResumeArgs),
-    /// Serve the web page and the API on the network (what the service vm-autoscale-web runs)
+    /// Serve the web page and the API on the network (used by the service vm-autoscale-web)
     Web(web::Args),
     CheckConfig(check_config::CheckConfig),
     ImportConfig(import_config::Args),

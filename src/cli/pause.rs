@@ -23,7 +23,7 @@ pub(super) struct Args {
         hide_default_value = true
     )]
     reason: String,
-    /// Work without the agent, which must not run
+    /// Run without the agent; the agent must be stopped
     #[arg(long)]
     pub(super) offline: bool,
 }
@@ -33,7 +33,7 @@ pub(super) struct ResumeArgs {
     /// End the pause of the whole cluster
     #[arg(long)]
     cluster: bool,
-    /// Work without the agent, which must not run
+    /// Run without the agent; the agent must be stopped
     #[arg(long)]
     pub(super) offline: bool,
 }

@@ -35,7 +35,7 @@ pub(super) struct Args {
     /// Cancel a release that is not finished
     #[arg(long, conflicts_with = "offline")]
     cancel: bool,
-    /// Work without the agent, which must not run
+    /// Run without the agent; the agent must be stopped
     #[arg(long)]
     pub(super) offline: bool,
 }

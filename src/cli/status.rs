@@ -32,7 +32,7 @@ pub(super) struct Args {
     /// Show every node of the cluster with its agent, and every VM that agents have changed
     #[arg(long, conflicts_with = "watch")]
     pub(super) cluster: bool,
-    /// Show the agent's own figures: the time of its decisions, its slots for `qm`, and failures around it
+    /// Show the agent's own figures: the time of its decisions, its slots for `qm`, and the failures of files and programs that it uses
     #[arg(long, conflicts_with_all = ["watch", "cluster"])]
     agent: bool,
 }

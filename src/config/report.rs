@@ -254,12 +254,12 @@ impl Unknown {
             let near = below.iter().filter(|p| Some(depth(p)) == nearest);
             let sections: Vec<_> = near.map(|p| format!("{p:?}")).collect();
             let sections = sections.join(" or ");
-            return format!("it belongs under {sections}: check the indentation");
+            return format!("this key belongs under {sections}: check the indentation");
         }
         if let Some(parent) = parents().next() {
             return match parent {
-                "" => "it belongs at the top level: check the indentation".to_owned(),
-                parent => format!("it belongs under {parent:?}"),
+                "" => "this key belongs at the top level: check the indentation".to_owned(),
+                parent => format!("this key belongs under {parent:?}"),
             };
         }
         match self.siblings.is_empty() {

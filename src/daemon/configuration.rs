@@ -27,7 +27,7 @@ const GLANCE: Duration = Duration::from_millis(20);
 /// The configuration that was read, or the reason why it is rejected.
 pub(super) type Reread = Result<ActiveSettings<notify::Settings>, String>;
 
-/// The settings in force, and the errors of the present files.
+/// The active settings, and the errors of the present files.
 #[derive(Debug)]
 pub(super) struct Configuration {
     layout: Layout,
@@ -36,9 +36,9 @@ pub(super) struct Configuration {
     pub(super) digest: String,
     /// The notification channels.
     pub(super) notify: notify::Settings,
-    /// The reason why the present files are not in force, if they are not.
+    /// The reason why the present files are not active, if they are not.
     pub(super) rejected: Option<String>,
-    /// The pause that is in force while the settings of the cluster are unknown.
+    /// The pause that is active while the settings of the cluster are unknown.
     pub(super) hold: Option<Pause>,
     known: SharedSettings,
     watcher: BlockingWorker<Mounted, Result<Option<String>, FilesError>>,
@@ -120,7 +120,7 @@ impl Configuration {
         self.hooks.subscribe()
     }
 
-    /// The names of the files in force, as text for people.
+    /// The names of the active files, as text for people.
     pub(super) fn origin(&self) -> String {
         let own = self.layout.config_file().display().to_string();
         match &self.known {
@@ -132,7 +132,7 @@ impl Configuration {
     /// Applies the configuration that was read. An invalid file changes nothing.
     ///
     /// # Errors
-    /// The reason why all settings stay in force, or why the last valid file of the cluster is used instead of the
+    /// The reason why all settings stay active, or why the last valid file of the cluster is used instead of the
     /// present one.
     pub(super) fn enter(&mut self, read: Reread) -> Result<(), String> {
         match read {

@@ -74,7 +74,7 @@ fn settings_for_release(layout: &Layout) -> Result<(Settings, Option<String>), L
     let (file, shared) = (layout.config_file(), SharedSettings::now(layout));
     let rest = cluster::active_settings_with::<notify::Settings>(layout, b"", &file, &shared)?;
     let why = format!(
-        "{} cannot be used (see `vm-autoscale check-config`): a tag that only this file names is not removed",
+        "{} cannot be used (see `vm-autoscale check-config`): the release does not remove a tag that only this file selects",
         file.display()
     );
     Ok((rest.loaded.settings, Some(why)))

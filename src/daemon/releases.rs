@@ -77,7 +77,7 @@ impl Releases {
                 }
                 (_, Ok(Loaded::Missing)) => {}
                 (_, Ok(Loaded::SetAside(aside, why))) => tracing::warn!(
-                    "{} cannot be used ({why}): it was renamed to {}; order the release again",
+                    "{} cannot be used ({why}): it was renamed to {}; run `vm-autoscale release` again",
                     path.display(),
                     aside.display()
                 ),
@@ -85,7 +85,7 @@ impl Releases {
                     tracing::warn!("{} is ignored: its name is not a VMID", path.display());
                 }
                 (_, Err(e)) => tracing::warn!(
-                    "{} cannot be read ({e}): order the release again",
+                    "{} cannot be read ({e}): run `vm-autoscale release` again",
                     path.display()
                 ),
             }

@@ -212,7 +212,7 @@ impl Columns {
     }
 }
 
-/// The limits in force just before `end`. `changes` are sorted by time.
+/// The active limits just before `end`. `changes` are sorted by time.
 fn limits_at(changes: &[LimitsSince], end: i64) -> Limits {
     let next = changes.partition_point(|(t, _)| *t < end);
     let last = changes[..next].last();

@@ -87,7 +87,7 @@ impl Channel<'_> {
     /// Adds the type, and all severities, because the old agent reported every change.
     fn begin<T>(&mut self, kind: &str, on: &Spanned<T>) {
         self.add("type", kind, from(on), None);
-        let why = "reports every change, as before; without this key only problems and their ends";
+        let why = "reports every change, as before; without this key only problems and recoveries";
         let all = "[info, notice, warning, error]";
         self.add("severities", all, from(on), Some(why));
     }

@@ -226,7 +226,7 @@ impl Reason {
             }
             Self::KeepsMargin { floor } => format!("the guest needs at least {floor}"),
             Self::MemoryInUse { until: end } => format!(
-                "the container used all of its memory recently, file cache included; nothing is taken {}",
+                "the container used all of its memory recently, file cache included; the agent does not shrink it {}",
                 until(*end)
             ),
             Self::Unlimited => "no CPU limit is set: the container may use all of its CPUs".to_owned(),

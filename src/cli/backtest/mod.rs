@@ -38,7 +38,7 @@ use crate::pve::Timeframe;
 #[derive(Debug, clap::Args)]
 #[command(group(clap::ArgGroup::new("history").required(true).args(["trace", "vm"])))]
 pub(super) struct Args {
-    /// Use this configuration instead of the file of the node. The settings of the cluster apply below it
+    /// Use this configuration instead of the file of the node. This file overrides the settings of the cluster
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Read the histories from these files, one VM each

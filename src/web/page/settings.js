@@ -36,7 +36,7 @@ export function Settings({session}) {
       again=${(saved) => (setSaved(saved), setRound(round + 1))} />`}
     <section class="card">
       <h2>In force</h2>
-      <div class="scroll" tabindex="0" role="region" aria-label="Settings in force">
+      <div class="scroll" tabindex="0" role="region" aria-label="Active settings">
         <table class="numbers settings">
           <thead><tr><th scope="col">Setting</th><th scope="col">Value</th><th scope="col">From</th></tr></thead>
           <tbody>

@@ -43,7 +43,7 @@
   run_once: true
   when: vm_autoscale_cluster_config | length > 0
 
-# /etc/pve sets owners and modes itself and refuses to be told, which Ansible's own copying does not take.
+# /etc/pve rejects changes of owner and mode, so Ansible's copy module fails there.
 - name: Check the settings that all nodes share
   ansible.builtin.copy:
     content: "{{ vm_autoscale_cluster_config | to_nice_yaml(indent=2) }}"
@@ -55,7 +55,7 @@
   run_once: true
   when: vm_autoscale_cluster_config | length > 0
 
-- name: Compare them with those in force
+- name: Compare the new settings with the active settings
   ansible.builtin.command:
     argv:
       - cmp
