@@ -5,6 +5,9 @@ use crate::model::{Mib, Resource, Size, Stops};
 
 use super::trace::Demand;
 
+/// The cores of a VM at the start of a history, as a multiple of its first need: the built-in headroom.
+const CPU_AT_START: f64 = 1.25;
+
 /// Allocations over time: the start of each, in milliseconds since the start of the history, and its size.
 pub type SizeHistory = Vec<(i64, f64)>;
 
@@ -44,11 +47,11 @@ impl Grid {
     }
 
     /// The size at the start of `demand`. The history does not have the allocation before, so the VM starts with its
-    /// first need; memory with the reserve of the agent.
+    /// first need plus a reserve. Without it, the VM would be full and grow at once.
     pub fn start(&self, resource: Resource, demand: &Demand) -> f64 {
         let first = demand.piece(0).map_or(0.0, |piece| piece.value);
         match resource {
-            Resource::Cpu => self.fit(first),
+            Resource::Cpu => self.fit(first * CPU_AT_START),
             Resource::Memory => self.fit(first + memory_margin(Mib::from_f64(first)).as_f64()),
         }
     }

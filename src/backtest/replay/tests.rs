@@ -287,3 +287,13 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_constant_need_causes_no_change_at_the_start() {
+    let settings = Settings::default();
+    for (resource, own) in ways() {
+        let demand = steps(&[(0, most(resource) / 4.0)], 600);
+        let sizes = replay(resource, &settings, &own).size_history(&demand);
+        assert_eq!(sizes.len(), 1, "{resource:?}, {:?}: {sizes:?}", own.policy);
+    }
+}
