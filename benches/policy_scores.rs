@@ -3,7 +3,7 @@
 //!
 //! FOLDER contains a folder for each set of traces. Without FOLDER, the selection in `tests/data/traces` is used. The
 //! prices are `--price-cpu-unmet`, `--price-cpu-change`, `--price-memory-unmet` and `--price-memory-change`, in held
-//! core-hours or GiB-hours.
+//! core-hours or GiB-hours. `--patience 4h` sets `cpu.patience` and `memory.patience` for the scores of `adaptive`.
 
 mod lab;
 #[path = "lab/speed.rs"]
@@ -11,12 +11,14 @@ mod speed;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use lab::contest::{Contestant, Levers, Race};
 use lab::prices::PriceList;
 use lab::reaction::{self, percentile};
 use lab::scores;
 use lab::sets::{Set, read_sets};
+use vm_autoscale::config::Scalar;
 use vm_autoscale::model::{CpuMethod, GuestKind, MemoryMethod};
 
 fn main() -> ExitCode {
@@ -34,6 +36,7 @@ struct Options {
     contestants: Vec<Contestant>,
     memory: MemoryMethod,
     prices: PriceList,
+    patience: Option<Duration>,
 }
 
 impl Options {
@@ -43,6 +46,7 @@ impl Options {
             contestants: Vec::new(),
             memory: MemoryMethod::Dimm,
             prices: PriceList::default(),
+            patience: None,
         };
         // Cargo adds `--bench`. A value follows after `=` or as the next argument.
         let args = args.filter(|arg| arg != "--bench");
@@ -89,6 +93,11 @@ impl Options {
                 };
                 return Ok(());
             }
+            "patience" => {
+                let fault = |_| format!("--patience {value}: must be {}", Duration::expected());
+                self.patience = Some(Duration::read(value).map_err(fault)?);
+                return Ok(());
+            }
             "price-cpu-unmet" => &mut self.prices.cpu.unmet,
             "price-cpu-change" => &mut self.prices.cpu.change,
             "price-memory-unmet" => &mut self.prices.memory.unmet,
@@ -117,6 +126,10 @@ fn run(options: &Options) -> Result<(), String> {
                 let races: Vec<Race> = traces
                     .iter()
                     .flat_map(|trace| Race::from_trace(trace, levers))
+                    .map(|race| match options.patience {
+                        Some(patience) => race.with_patience(patience),
+                        None => race,
+                    })
                     .collect();
                 show_scores(
                     options,

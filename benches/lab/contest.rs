@@ -117,6 +117,12 @@ impl Race {
         }
     }
 
+    /// The same race with another `patience` for the policy `adaptive`.
+    pub(crate) fn with_patience(mut self, patience: Duration) -> Self {
+        (self.own.cpu.rule.patience, self.own.memory.rule.patience) = (patience, patience);
+        self
+    }
+
     /// The allocations of `contestant`. Those of the clairvoyant depend on the prices.
     pub(crate) fn run(&self, contestant: Contestant, prices: Prices) -> SizeHistory {
         let grid = Grid::within_limits(self.resource, &self.own);

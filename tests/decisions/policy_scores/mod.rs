@@ -171,3 +171,22 @@ fn memory_score(levers: Levers, is_wanted: fn(&str) -> bool) -> scores::MemorySc
     let races: Vec<Race> = sets.flat_map(|(_, races)| races).collect();
     scores::memory(&races, ADAPTIVE, &PriceList::default()).unwrap()
 }
+
+#[test]
+fn a_longer_patience_delays_the_shrink_of_each_resource() {
+    const HOUR_MS: i64 = 3_600_000;
+    // After the peak, two cores or two GiB are unused.
+    for (resource, peak, calm, max) in [
+        (Resource::Cpu, 3.0, 1.5, 8.0),
+        (Resource::Memory, 3072.0, 1024.0, 8192.0),
+    ] {
+        let points = [(0, peak), (HOUR_MS, calm)];
+        let demand = Demand::new(&points, Duration::from_hours(12)).unwrap();
+        let race = Race::new(resource, demand, max, LEVERS);
+        let shrinks_at = |hours| {
+            let race = race.clone().with_patience(Duration::from_hours(hours));
+            race.run(ADAPTIVE, PriceList::default().of_resource(resource))[1].0
+        };
+        assert_eq!(shrinks_at(6) - shrinks_at(2), 2 * HOUR_MS, "{resource:?}");
+    }
+}
