@@ -80,7 +80,7 @@ profiles:
       unplug: false
 
     # The time before the first shrink of a newly managed VM, 0s to 31 days. The VM can grow at once. A restart of the
-    # agent does not restart this time.
+    # agent does not restart this time. After each start of the VM it applies again, for at most five minutes.
     watch_first: 1h
 
     # The time for which the agent keeps a value that an admin set by hand, 0s to 31 days: after an increase the VM does

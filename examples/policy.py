@@ -13,5 +13,7 @@ for line in sys.stdin:
     want = max(uses) * 4 / 3
     if question["short"] or uses[-1] >= question["allocation"] * 0.99:
         want = max(want, question["allocation"] * 2)
+    elif want * 0.85 <= question["allocation"] <= want * 1.25:
+        want = question["allocation"]  # A small difference is not worth a change.
     # The answer repeats the id. Without flush it would stay in Python's buffer.
     print(json.dumps({"id": question["id"], "want": want}), flush=True)

@@ -5,6 +5,7 @@ use crate::model::{
 };
 
 use super::engine::Evaluation;
+use super::gates::least_free;
 use super::learned::Learned;
 use super::levers::{Levers, UsableLever};
 use super::policy::{Observation, Policy, Want, program};
@@ -63,7 +64,7 @@ impl Evaluation<'_> {
         // No policy may leave a guest less memory than its need plus a free reserve.
         let least = Size::from(usage.least);
         if answer.wanted < least {
-            (answer.wanted, answer.enough) = (least, least);
+            (answer.wanted, answer.enough) = (size_with_reserve(vm, &usage, lever, &range), least);
             answer.reason = Reason::NeedsMore {
                 need: lever.amount(answer.need),
             };
@@ -168,4 +169,19 @@ impl Evaluation<'_> {
             shrink.not_before = shrink.not_before.max(hint.until);
         }
     }
+}
+
+/// The size for a guest whose policy wants less than its need plus the reserve. A change is at least as large as the
+/// reserve; otherwise the VM would follow its need in the smallest steps of the lever.
+fn size_with_reserve(vm: &VmView, usage: &Usage, lever: &UsableLever, range: &Range) -> Size {
+    let (least, has) = (Size::from(usage.least), lever.allocation);
+    let step = Size::from(least_free(vm.kind(), usage.least));
+    let size = if has < least {
+        has + step
+    } else if has < least + step {
+        has
+    } else {
+        least
+    };
+    size.min(range.top).max(least)
 }

@@ -220,7 +220,7 @@ impl Evaluation<'_> {
     ) -> Proposal {
         let resource = proposal.verdict.resource;
         let outlook = answer.outlook.take();
-        proposal.verdict.outlook = self.outlook(&proposal.verdict, outlook, &levers, learned);
+        proposal.verdict.outlook = self.outlook(vm, &proposal.verdict, outlook, &levers, learned);
         proposal.was_refused = learned.resource(vm.id, resource).was_refused(self.now);
 
         // A VM that wants to grow has nothing to spare for others.

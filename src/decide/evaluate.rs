@@ -25,7 +25,7 @@ impl Evaluation<'_> {
     ) -> Result<(Size, Reason), Reason> {
         let resource = lever.lever.resource();
         let has = lever.allocation;
-        let to = lever.stop_for(answer.wanted).clamp(range.bottom, range.top);
+        let to = range.stop_for(lever, answer.wanted);
         // A VM above its maximum shrinks only as far as its need allows.
         let to = if to < has {
             let need = usage::measured(vm, resource).max(answer.need);
@@ -102,9 +102,10 @@ impl Evaluation<'_> {
         Ok((to, range.reason_for_less(lever, wanted, reason)))
     }
 
-    /// The next steps of the policy, as far as the limits and `watch_first` allow them.
+    /// The next steps of the policy, as far as the limits, the lever and `watch_first` allow them.
     pub(super) fn outlook(
         &self,
+        vm: &VmView,
         verdict: &Verdict,
         outlook: Option<Outlook>,
         levers: &Levers,
@@ -115,11 +116,15 @@ impl Evaluation<'_> {
         if verdict.max.is_some_and(|max| !lever.grows_to(max.into())) {
             outlook.grows_at = None;
         }
-        if verdict.min.is_some_and(|min| !lever.shrinks_to(min.into())) {
-            outlook.shrinks_below = None;
+        let min = verdict.min.map_or(Size::ZERO, Size::from);
+        if !lever.shrinks_to(min) || matches!(lever.no_shrink, Some(Reason::NoLever { .. })) {
+            (outlook.shrinks_below, outlook.shrink) = (None, None);
         }
-        let state = learned.resource(verdict.vm, verdict.resource);
-        let watched_at = state.watch_end(self.vm_settings().watch_first, self.now);
+        // The policy knows only the lowest minimum of the schedule.
+        if let Some(shrink) = &mut outlook.shrink {
+            shrink.to = lever.amount(min.max(shrink.to.into()));
+        }
+        let watched_at = self.watch_end(vm, verdict.resource, learned);
         if let (Some(shrink), Some(watched_at)) = (&mut outlook.shrink, watched_at)
             && shrink.not_before < watched_at
         {
@@ -137,7 +142,7 @@ impl Evaluation<'_> {
         enough: Size,
         learned: &mut Learned,
     ) -> Option<Size> {
-        let to = lever.stop_for(enough).clamp(range.bottom, range.top);
+        let to = range.stop_for(lever, enough);
         // A VM above its maximum shrinks anyway.
         let is_within = lever.allocation <= range.top;
         let may = lever.shrinks_to(to) && is_within && self.vm_settings().mode == Mode::Auto;
@@ -271,8 +276,7 @@ impl Evaluation<'_> {
         {
             return Err(Reason::MemoryInUse { until });
         }
-        let first = self.vm_settings().watch_first;
-        if let Some(until) = learned.resource(vm.id, resource).watch_end(first, self.now) {
+        if let Some(until) = self.watch_end(vm, resource, learned) {
             return Err(Reason::Watching { until });
         }
         self.check_cooldown(vm, lever, false, learned)?;

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use crate::model::{Moment, Reason, Size, VmView};
+use crate::model::{Moment, Reason, Resource, Size, VmView};
 
 use super::answer::PolicyAnswer;
 use super::engine::Evaluation;
+use super::learned::Learned;
 use super::levers::UsableLever;
 
 /// The time after the start of a VM in which it gets the size that its owner configured. Databases, Java and kubelet
@@ -13,6 +14,22 @@ use super::levers::UsableLever;
 const STARTS: Duration = Duration::from_secs(5 * 60);
 
 impl Evaluation<'_> {
+    /// The end of the time in which the VM is only observed and does not shrink; `None` if it has ended. The time
+    /// `watch_first` applies to a newly managed VM, and again after each start, then for at most [`STARTS`].
+    pub(super) fn watch_end(
+        &self,
+        vm: &VmView,
+        resource: Resource,
+        learned: &mut Learned,
+    ) -> Option<Moment> {
+        let first = self.vm_settings().watch_first;
+        let after_start = (vm.uptime.get())
+            .map(|uptime| self.now - uptime + first.min(STARTS))
+            .filter(|end| *end > self.now);
+        let state = learned.resource(vm.id, resource);
+        state.watch_end(first, self.now).max(after_start)
+    }
+
     /// If the VM was started with a smaller size from an earlier change, raises the wanted size to the owner's size,
     /// but not above `top`. Proxmox VE starts a VM with the sizes that the agent set last.
     pub(super) fn follow_start(

@@ -59,6 +59,15 @@ impl Range {
         }
     }
 
+    /// The stop of the lever for `size`, within the range. The minimum includes the overhead of the lever, so that an idle
+    /// VM returns to the CPU limit that its owner set.
+    pub(super) fn stop_for(&self, lever: &UsableLever, size: Size) -> Size {
+        if size <= self.bottom {
+            return self.bottom;
+        }
+        lever.stop_for(size).clamp(self.bottom, self.top)
+    }
+
     /// The reason for no change, if the policy wants `wanted`.
     pub(super) fn reason_to_stay(&self, lever: &UsableLever, wanted: Size) -> Reason {
         let beyond_top = wanted >= self.top + lever.grain().min(self.top) * 0.5;

@@ -12,6 +12,7 @@ mod peaks;
 mod properties;
 mod room;
 mod schedule;
+mod settling;
 mod starts;
 mod stored;
 mod transfer;
@@ -213,6 +214,10 @@ fn vcpus_that_leave_one_by_one_and_come_back_are_one_regret() {
     ] {
         let at = story.snapshot.at;
         story.vm(101).cpu.vcpus = Reading::known(vcpus, at, Source::Qemu);
+        // The VM is full from the end of the shrink on.
+        let is_full = vcpus < 8 && running_changes.is_none();
+        story.vm(101).cpu.usage = cpu_usage(if is_full { vcpus.into() } else { 1.0 });
+        story.snapshot = later(story.snapshot.clone(), Duration::ZERO);
         story.vm(101).running_changes = running_changes.into_iter().collect();
         story.tick();
         story.snapshot = later(story.snapshot.clone(), TICK);

@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use super::reason::promised_suffix;
 use crate::model::{
-    Argv, HostLimits, Lever, Reading, Reason, Resource, Verdict, VmId, command_line,
+    Argv, HostLimits, Lever, LeverObstacle, Reading, Reason, Resource, Verdict, VmId, command_line,
 };
 
 /// The reason why the agent changes no VM of the cluster; `None` if the cluster has quorum.
@@ -90,6 +90,10 @@ pub fn verdict_problem(verdict: &Verdict, host: &HostLimits) -> Option<String> {
             format!("the memory nodes to which the VM is bound have {free} free")
         }
         Reason::Unmeasured { why } => unchanged_resource(verdict.resource, why),
+        // The built-in setting is no problem.
+        Reason::NoLever {
+            why: LeverObstacle::UnplugOff,
+        } => return None,
         Reason::NoLever { why } => unchanged_resource(verdict.resource, why),
         Reason::Unreadable { why } | Reason::BadSettings { why } => unchanged(why),
         _ => return None,

@@ -281,6 +281,7 @@ fn the_example_of_a_policy_program_answers_what_the_agent_asks() {
     };
     assert_eq!(wants(1.5, false), 2.0, "a third more than 1.5");
     assert_eq!(wants(0.3, false), 2.0, "the peak counts");
+    assert_eq!(wants(1.6, false), 2.0, "a small difference is no change");
     assert_eq!(
         wants(2.0, true),
         4.0,

@@ -22,7 +22,7 @@ const FULL_FOR: Duration = Duration::from_secs(1);
 /// The factor of a growth if the need is unknown. With a factor of two, a growth from 2 to 8 cores would take two
 /// changes.
 const UNKNOWN_NEED_FACTOR: f64 = 4.0;
-/// A VM that is full within this time after a growth needs more than its earlier needs suggested.
+/// A VM that becomes full within this time after a growth needs more than its earlier needs suggested.
 const SAME_RISE: Duration = Duration::from_secs(10);
 /// The need must exceed the allocation by this factor to determine the size: a CPU limit is accurate to about a tenth
 /// of a core.
@@ -101,7 +101,7 @@ impl CpuRule {
             }
             most = most.max(need);
             if throttled || need >= observation.allocation * FULL {
-                self.full_for = self.full_for.saturating_add(sample.span).min(FULL_FOR * 2);
+                self.full_for = self.full_for.saturating_add(sample.span);
             } else {
                 self.full_for = Duration::ZERO;
                 full_from = index + 1;
@@ -115,7 +115,9 @@ impl CpuRule {
     /// need. Only the first growth of a rise uses that need; otherwise the VM would climb an earlier decline step by step.
     fn when_full(&self, observation: &Observation<'_>, waited: Option<Size>) -> Size {
         let clearly = observation.allocation * CLEARLY_MORE;
-        let is_first = !self.window.grew_within(observation.now, SAME_RISE);
+        // A full VM can have waited for a cool-down since its last growth.
+        let rise = SAME_RISE.saturating_add(self.full_for);
+        let is_first = !self.window.grew_within(observation.now, rise);
         waited
             .or_else(|| self.window.last_above(clearly).filter(|_| is_first))
             .map_or(observation.allocation * UNKNOWN_NEED_FACTOR, |need| {

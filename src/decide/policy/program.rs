@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use crate::model::{
-    NoAnswer, Outlook, ProgramAnswer, ProgramQuestion, Reason, Size, VmSettings, VmView,
+    NoAnswer, Outlook, ProgramAnswer, ProgramQuestion, Reason, Resource, Size, VmSettings, VmView,
 };
 
 use super::{Observation, Want};
@@ -76,10 +76,15 @@ pub(in crate::decide) fn answered(
     // If the clock was set back, the time does not get longer.
     let until = since.min(observation.now) + KEPT;
     if observation.now < until {
-        if adaptive.amount < observation.allocation {
+        // The first answer comes within seconds. Only memory cannot wait for it.
+        let waits = answer.is_none() && observation.resource == Resource::Cpu;
+        if waits || adaptive.amount < observation.allocation {
             (adaptive.amount, adaptive.reason) = (observation.allocation, Reason::Fits);
         }
-        adaptive.enough = adaptive.enough.max(observation.allocation);
+        adaptive.enough = adaptive
+            .enough
+            .max(observation.allocation)
+            .min(adaptive.amount);
         let outlook = adaptive.outlook.as_mut();
         if let Some(shrink) = outlook.and_then(|outlook| outlook.shrink.as_mut()) {
             shrink.not_before = shrink.not_before.max(until);
@@ -97,7 +102,7 @@ pub(in crate::decide) fn answered(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Amount, GuestKind, Moment, Resource, ResourceSettings};
+    use crate::model::{Amount, GuestKind, Moment, ResourceSettings};
 
     const ASKED: Moment = Moment::from_millis(1_800_000_000_000);
 
@@ -157,7 +162,8 @@ mod tests {
         let still_failed = ProgramAnswer::after_answer(Some(&failed), Err("is gone".into()), later);
         let (minute, hour) = (Duration::from_secs(60), Duration::from_secs(3600));
         assert_eq!(amount(Some(&good), Duration::from_secs(2), 1.0), 5.0);
-        for answer in [None, Some(&good), Some(&failed), Some(&still_failed)] {
+        assert_eq!([1.0, 12.0].map(|size| amount(None, minute, size)), [8.0; 2]);
+        for answer in [Some(&good), Some(&failed), Some(&still_failed)] {
             assert_eq!(amount(answer, minute, 1.0), 8.0, "{answer:?}");
             assert_eq!(amount(answer, minute, 12.0), 12.0, "{answer:?}");
         }

@@ -202,6 +202,8 @@ fn by_thresholds(observation: &Observation<'_>, usage: Size, share: f64) -> (Siz
     let (high, low) = (observation.settings.high, observation.settings.low);
     let shown = Percent::from_fraction(share);
     let tolerance = observation.settings.damping.tolerance.fraction();
+    let size = observation.allocation - observation.overhead;
+    let needed = with_headroom(observation, usage);
     let above = share > high.fraction() * (1.0 + tolerance);
     if above || observation.short {
         let reason = match observation.resource.amount(usage) {
@@ -213,14 +215,27 @@ fn by_thresholds(observation: &Observation<'_>, usage: Size, share: f64) -> (Siz
             },
         };
         let gone = (share - high.fraction()) / (1.0 - high.fraction()).max(f64::EPSILON);
-        let more = observation.allocation + step(observation.resource) * steps(&TIERS_UP, gone);
-        (with_room(observation, usage, more), reason)
+        let more = size + step(observation.resource) * steps(&TIERS_UP, gone);
+        (raised_to(observation.resource, more, needed), reason)
     } else if share < low.fraction() * (1.0 - tolerance) {
         let reason = Reason::BelowThreshold { usage: shown, low };
         let gone = 1.0 - share / low.fraction();
-        let less = observation.allocation - step(observation.resource) * steps(&TIERS_DOWN, gone);
-        let less = with_room(observation, usage, less).min(observation.allocation);
-        (less, reason)
+        let less = size - step(observation.resource) * steps(&TIERS_DOWN, gone);
+        // At a size with a usage above `high`, the VM would grow again.
+        let less = raised_to(
+            observation.resource,
+            less,
+            needed.max(usage / high.fraction()),
+        );
+        let shrinks = less < size - step(observation.resource) * 0.5;
+        (
+            if shrinks {
+                less
+            } else {
+                observation.allocation
+            },
+            reason,
+        )
     } else {
         (observation.allocation, Reason::Fits)
     }
@@ -253,7 +268,7 @@ fn at_most_up(observation: &Observation<'_>, before: Size, right: Size) -> Size 
         return right;
     };
     let largest_step = largest_step(observation.resource, before, share);
-    right.min((before + largest_step).max(observation.allocation))
+    right.min((before - observation.overhead + largest_step).max(observation.allocation))
 }
 
 /// Limits a shrink to `right` by the rate. `before` is the size at the start of the period. One step is always allowed.
@@ -262,7 +277,7 @@ fn at_most_down(observation: &Observation<'_>, before: Size, right: Size) -> Siz
         return right;
     };
     let largest_step = largest_step(observation.resource, before, share);
-    right.max((before - largest_step).min(observation.allocation))
+    right.max((before - observation.overhead - largest_step).min(observation.allocation))
 }
 
 /// The largest change from `before` that a rate of `share` allows, in whole steps.
@@ -271,10 +286,9 @@ fn largest_step(resource: Resource, before: Size, share: Percent) -> Size {
     step * (before * share.fraction() / step).ceil().max(1.0)
 }
 
-/// `size`, plus the steps that are missing for the headroom above `usage`.
-fn with_room(observation: &Observation<'_>, usage: Size, size: Size) -> Size {
-    let step = step(observation.resource);
-    let missing = with_headroom(observation, usage) - size;
+/// `size`, plus the whole steps that it lacks of `needed`.
+fn raised_to(resource: Resource, size: Size, needed: Size) -> Size {
+    let (step, missing) = (step(resource), needed - size);
     // A rounding error must not add a step.
     size + step * (missing / step - 1e-9).ceil().max(0.0)
 }

@@ -53,7 +53,7 @@ pub(super) struct PeakWindow {
     /// The needs at which the VM used its whole allocation. They can have been larger.
     #[serde(default)]
     full: Peaks,
-    /// The growths that followed a shrink within the window, oldest first.
+    /// The times at which the VM needed more within the window after a shrink, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     regrets: Vec<Moment>,
     /// The last shrink of the allocation, until the next growth.
@@ -123,10 +123,13 @@ impl PeakWindow {
         (rule.window + rule.per_regret.saturating_mul(regrets)).min(LONGEST)
     }
 
-    /// Counts the last shrink as regretted if the VM has grown at `now`, within the window after it.
-    fn note_regret(&mut self, now: Moment, rule: &Rule) {
-        let undone = self.shrunk.take_if(|_| self.grown == Some(now));
-        if undone.is_some_and(|shrunk| now.since(shrunk) <= self.length(rule)) {
+    /// Counts the last shrink as regretted if the VM `needs_more` within the window after it. A growth with another cause,
+    /// such as a hint or a schedule, ends the shrink without a regret.
+    fn note_regret(&mut self, now: Moment, rule: &Rule, needs_more: bool) {
+        let undone = self
+            .shrunk
+            .take_if(|_| needs_more || self.grown == Some(now));
+        if needs_more && undone.is_some_and(|shrunk| now.since(shrunk) <= self.length(rule)) {
             self.regrets.push(now);
         }
     }
@@ -156,7 +159,7 @@ impl PeakWindow {
     /// The wanted size: an immediate growth, or the peak of the window if its shrink is due.
     pub(super) fn want(&mut self, observation: &Observation<'_>, rule: &Rule, now: Demand) -> Want {
         let resource = observation.resource;
-        self.note_regret(observation.now, rule);
+        self.note_regret(observation.now, rule, now.grow.is_some());
         let shrink = self.next_shrink(observation, rule);
         let (lower, upper) = self.bounds(observation, now.waited);
         // A growth has priority. Otherwise the VM keeps its size until a shrink is due.
@@ -235,7 +238,7 @@ impl PeakWindow {
         let (_, peak) = self.peaks.iter().find(|(at, _)| stays(*at, not_before))?;
         let amount = |size| observation.resource.amount(size);
         Some(NextShrink {
-            to: amount(size_for_peak(observation, peak) + observation.overhead),
+            to: amount(allocation_for_peak(observation, peak)),
             not_before,
             peak: higher.and_then(|(at, peak)| stays(at, now).then(|| amount(peak))),
             watch_first: false,
@@ -248,9 +251,17 @@ fn size_for_peak(observation: &Observation<'_>, peak: Size) -> Size {
     size(observation, with_headroom(observation, peak))
 }
 
+/// The allocation for a peak: its size plus the overhead of the lever, which the minimum already includes.
+fn allocation_for_peak(observation: &Observation<'_>, peak: Size) -> Size {
+    match size_for_peak(observation, peak) {
+        size if size > observation.min => size + observation.overhead,
+        minimum => minimum,
+    }
+}
+
 /// The time for which the VM keeps its excess above the size for `peak`; `None` if the excess is too small for a shrink.
 fn wait_for_shrink(observation: &Observation<'_>, rule: &Rule, peak: Size) -> Option<Duration> {
-    let excess = observation.allocation - observation.overhead - size_for_peak(observation, peak);
+    let excess = observation.allocation - allocation_for_peak(observation, peak);
     // The factor tolerates rounding errors.
     let is_enough = excess >= rule.least.max(observation.grain) * 0.999;
     is_enough.then(|| observation.settings.patience.mul_f64(rule.unit / excess))

@@ -96,6 +96,10 @@ fn modules_are_unplugged_only_when_switched_on_several_in_a_call() {
             why: LeverObstacle::UnplugOff
         }
     ));
+    // The default setting is no problem, and the outlook promises no shrink.
+    let verdict = story.tick().verdicts.remove(1);
+    let problem = crate::present::verdict_problem(&verdict, &story.settings.host);
+    assert_eq!((problem, verdict.outlook.unwrap().shrink), (None, None));
     story
         .settings
         .profiles

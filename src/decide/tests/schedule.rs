@@ -172,3 +172,17 @@ fn the_learned_state_outlives_a_window_with_another_policy_or_other_limits() {
     assert!(before["window"].is_object() && within["policy"]["threshold"].is_object());
     assert_eq!(within["parked"], before);
 }
+
+#[test]
+fn the_outlook_promises_no_size_below_the_minimum_of_an_open_window() {
+    for (vcpus, expected) in [(4, None), (8, Some(Amount::vcpus(4)))] {
+        let mut story = story(Overrides {
+            cpu_min: Some(Cores::whole(4)),
+            ..Overrides::default()
+        });
+        story.vm(101).cpu.vcpus = Reading::known(vcpus, NOW, Source::Qemu);
+        pass(&mut story, HOUR);
+        let outlook = story.tick().verdicts.remove(0).outlook.unwrap();
+        assert_eq!(outlook.shrink.map(|shrink| shrink.to), expected);
+    }
+}

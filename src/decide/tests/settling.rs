@@ -1,0 +1,124 @@
+//! Tests that a VM reaches its size in few changes, and then stays there.
+
+use super::*;
+use crate::model::{Percent, PolicyKind, ProgramAnswer, VmSettings};
+
+/// VM 101 with the `policy` and the settings that `edit` makes.
+fn story(policy: PolicyKind, edit: impl FnOnce(&mut VmSettings)) -> Story {
+    let mut story = Story::with_vms([vm(101)]);
+    let own = story.settings.profiles.get_mut("default").unwrap();
+    own.policy = policy;
+    edit(own);
+    story
+}
+
+/// Runs one tick and returns the new size of `resource`, if it changes.
+fn new_size(story: &mut Story, resource: Resource) -> Option<f64> {
+    // The readings of the fixtures get the present time.
+    story.snapshot = later(story.snapshot.clone(), Duration::ZERO);
+    let mut sizes = story.step().changes.into_iter().map(|change| change.to);
+    sizes
+        .find(|to| to.resource() == resource)
+        .map(Amount::value)
+}
+
+/// The sizes that the VM gets while it needs `cores` for `minutes`.
+fn cpu_sizes(story: &mut Story, cores: f64, minutes: u64) -> Vec<f64> {
+    let tick = |_| {
+        let cpu = &mut story.vm(101).cpu;
+        let vcpus = Cores::whole(cpu.vcpus.get().unwrap());
+        let has = cpu.limit.get().flatten().unwrap_or(vcpus);
+        cpu.usage = cpu_usage(cores.min(has.as_f64()));
+        new_size(story, Resource::Cpu)
+    };
+    (0..minutes * 60 / TICK.as_secs())
+        .filter_map(tick)
+        .collect()
+}
+
+#[test]
+fn a_cpu_limit_returns_to_its_minimum() {
+    for (policy, expected) in [
+        (PolicyKind::Adaptive, &[1.0][..]),
+        (PolicyKind::Threshold, &[3.0, 1.0]),
+    ] {
+        let mut story = story(policy, |own| own.cpu.method = CpuMethod::Cpulimit);
+        let vm = story.vm(101);
+        vm.cpu.vcpus = Reading::known(8, NOW, Source::Qemu);
+        vm.cpu.limit = Reading::known(Some(Cores::whole(5)), NOW, Source::Cgroup);
+        assert_eq!(cpu_sizes(&mut story, 0.1, 120), expected, "{policy:?}");
+    }
+}
+
+#[test]
+fn threshold_does_not_shrink_to_a_size_at_which_it_would_grow() {
+    let mut story = story(PolicyKind::Threshold, |own| {
+        own.cpu.rule.low = Percent::whole(50);
+        own.cpu.rule.headroom = Percent::whole(10);
+    });
+    assert_eq!(cpu_sizes(&mut story, 0.85, 30), [0.0; 0]);
+    assert_eq!(cpu_sizes(&mut story, 0.75, 30), [1.0]);
+}
+
+#[test]
+fn a_long_cool_down_does_not_turn_a_rise_into_a_staircase() {
+    let mut story = story(PolicyKind::Adaptive, |own| {
+        own.cooldown.up = Duration::from_secs(30);
+    });
+    for cores in [7.0, 4.6, 3.0, 1.5] {
+        cpu_sizes(&mut story, cores, 2);
+    }
+    assert_eq!(cpu_sizes(&mut story, 0.3, 180).last(), Some(&1.0));
+    assert_eq!(cpu_sizes(&mut story, 7.5, 5), [2.0, 8.0]);
+}
+
+#[test]
+fn a_growth_that_the_need_did_not_cause_is_no_regret() {
+    let mut story = story(PolicyKind::Adaptive, |_| {});
+    assert_eq!(cpu_sizes(&mut story, 0.3, 70), [1.0]);
+    let own = story.settings.profiles.get_mut("default").unwrap();
+    own.cpu.min = Some(Cores::whole(4));
+    assert_eq!(cpu_sizes(&mut story, 0.3, 1), [4.0]);
+    let outlook = story.tick().verdicts.remove(0).outlook.unwrap();
+    assert_eq!(outlook.window, Some(Duration::from_secs(1800)));
+}
+
+#[test]
+fn a_vm_keeps_its_size_for_five_minutes_after_a_reboot() {
+    for policy in [PolicyKind::Adaptive, PolicyKind::Threshold] {
+        let mut story = story(policy, |own| own.watch_first = Duration::from_secs(3600));
+        let up = |seconds| Reading::known(Duration::from_secs(seconds), NOW, Source::Proc);
+        assert_eq!(cpu_sizes(&mut story, 0.1, 59), [0.0; 0]);
+        for minute in 0..5 {
+            story.vm(101).uptime = up(minute * 60);
+            assert_eq!(cpu_sizes(&mut story, 0.1, 1), [0.0; 0], "{policy:?}");
+        }
+        story.vm(101).uptime = up(300);
+        assert_eq!(cpu_sizes(&mut story, 0.1, 1), [1.0], "{policy:?}");
+    }
+}
+
+#[test]
+fn a_policy_program_that_starts_is_not_overruled() {
+    let mut story = story(PolicyKind::Command, |_| {});
+    story.vm(101).cpu.usage = wants_four();
+    assert_eq!(new_size(&mut story, Resource::Cpu), None);
+}
+
+#[test]
+fn the_reserve_of_a_small_guest_grows_in_whole_steps() {
+    for policy in [PolicyKind::Threshold, PolicyKind::Command] {
+        let mut story = story(policy, |_| {});
+        story.vm(101).memory.balloon.actual = Reading::known(Mib(1536), NOW, Source::Qemu);
+        let tick = |need| {
+            // The program asks for too little.
+            let (amount, asked) = (Amount::Memory(Mib::gib(1)), story.snapshot.at);
+            let vm = story.vm(101);
+            vm.answers = [(Resource::Memory, ProgramAnswer::Wants { amount, asked })].into();
+            vm.memory.need = memory_need(need);
+            new_size(&mut story, Resource::Memory)
+        };
+        let sizes: Vec<f64> = (1000..2400).step_by(10).filter_map(tick).collect();
+        assert_eq!(sizes, [2048.0, 2560.0, 3072.0], "{policy:?}");
+    }
+}
