@@ -11,8 +11,8 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use crate::model::{
-    Amount, Argv, PolicyKind, ProgramAnswer, ProgramQuestion, Resource, Selection, Settings, VmId,
-    command_line,
+    Amount, Argv, Moment, PolicyKind, ProgramAnswer, ProgramQuestion, Resource, Selection,
+    Settings, VmId, command_line,
 };
 use crate::observe::Readings;
 use crate::present::failed_program;
@@ -30,13 +30,15 @@ type Answers = BTreeMap<(VmId, Resource), ProgramAnswer>;
 #[derive(Default)]
 pub(super) struct Programs {
     workers: BTreeMap<Argv, Worker>,
+    /// The failure of each program whose thread cannot be started.
+    without_thread: BTreeMap<Argv, ProgramAnswer>,
     warnings: HourlyWarnings,
 }
 
 impl Programs {
     /// Copies the latest answers into `readings`: for each VM, those of the program that its present settings select.
     pub(super) fn fill_in(&self, readings: &mut Readings, settings: &Settings) {
-        if self.workers.is_empty() {
+        if self.workers.is_empty() && self.without_thread.is_empty() {
             return;
         }
         let now = readings.at;
@@ -45,8 +47,14 @@ impl Programs {
                 continue;
             };
             let own = own.at(now, &settings.zone).settings;
-            let worker = self.workers.get(&own.command);
-            let Some(worker) = worker.filter(|_| own.policy == PolicyKind::Command) else {
+            if own.policy != PolicyKind::Command {
+                continue;
+            }
+            let Some(worker) = self.workers.get(&own.command) else {
+                // Without this failure, the VM would wait for a first answer that does not come.
+                if let Some(failure) = self.without_thread.get(&own.command) {
+                    vm.answers = Resource::ALL.map(|of| (of, failure.clone())).into();
+                }
                 continue;
             };
             let answers = worker.answers();
@@ -100,6 +108,7 @@ impl Programs {
             let program = Arc::clone(&question.program);
             by_program.entry(program).or_default().push(question);
         }
+        let failed_before = std::mem::take(&mut self.without_thread);
         for (program, questions) in by_program {
             let worker = match self.workers.entry(Arc::clone(&program)) {
                 Entry::Occupied(known) => known.into_mut(),
@@ -109,6 +118,9 @@ impl Programs {
                     Err(e) => {
                         let why = format!("cannot be started: {e}");
                         self.warnings.warn(&failed_program(&program, &why));
+                        let before = failed_before.get(&program);
+                        let failure = ProgramAnswer::after_answer(before, Err(why), Moment::now());
+                        self.without_thread.insert(program, failure);
                         continue;
                     }
                 },

@@ -66,6 +66,21 @@ fn only_the_answers_of_a_vms_own_program_count() {
     assert_eq!(answers.collect::<Vec<_>>(), [Some(4.0), Some(6.0), None]);
 }
 
+#[test]
+fn a_program_without_a_thread_counts_as_failed() {
+    let mut settings = Settings::default();
+    let own = settings.profiles.get_mut("default").unwrap();
+    (own.policy, own.command) = (PolicyKind::Command, script(""));
+    let failure = ProgramAnswer::after_answer(None, Err("no thread".into()), Moment::default());
+    let programs = Programs {
+        without_thread: [(script(""), failure.clone())].into(),
+        ..Programs::default()
+    };
+    let mut readings = Readings::with_vms([vm(101)]);
+    programs.fill_in(&mut readings, &settings);
+    assert_eq!(readings.vms[&id(101)].answers[&Resource::Cpu], failure);
+}
+
 /// A shell script as a policy program.
 fn script(text: &str) -> Argv {
     ["/bin/sh", "-c", text].map(str::to_owned).into()
