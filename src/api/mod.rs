@@ -16,6 +16,7 @@ mod past;
 mod peers;
 mod repeats;
 mod respond;
+mod router;
 mod routes;
 mod server;
 mod stream;

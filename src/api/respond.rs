@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use axum::body::{Body, Bytes};
 use http_body_util::channel::Channel;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::StatusCode;
-use hyper::body::{Bytes, Incoming};
 use hyper::header::HeaderMap;
 use hyper::http::request::Parts;
 use serde::Serialize;
@@ -27,7 +27,7 @@ use super::fields::{self, Range};
 use super::order::Order;
 use super::peers::Missing;
 use super::repeats::request_key;
-use super::routes::{self, GuestInPath, Route};
+use super::routes::{GuestInPath, Route};
 use super::server::{Request, Sources, StateFeed};
 use super::tenants::Allowances;
 use super::{openapi, stream};
@@ -113,10 +113,11 @@ impl Shared {
     /// Processes a request. `is_root`: a process of root sent it.
     pub(super) async fn answer(
         self: &Arc<Self>,
+        route: Route,
+        named: GuestInPath,
         is_root: bool,
-        request: hyper::Request<Incoming>,
+        request: hyper::Request<Body>,
     ) -> Result<Answered, Problem> {
-        let (route, named) = routes::find(request.method(), request.uri().path())?;
         let (head, sent) = request.into_parts();
         let (headers, query) = (&head.headers, head.uri.query());
         let Sources { node, access, .. } = &*self.sources;
@@ -160,7 +161,7 @@ impl Shared {
         named: GuestInPath,
         caller: Caller,
         head: Parts,
-        sent: Incoming,
+        sent: Body,
     ) -> Result<Answered, Problem> {
         let (headers, query) = (&head.headers, head.uri.query());
         let Sources { node, access, .. } = &*self.sources;
@@ -216,7 +217,7 @@ impl Shared {
     }
 
     /// Renews the ticket of `caller`.
-    async fn renewal(&self, caller: &Caller, sent: Incoming) -> Result<Answered, Problem> {
+    async fn renewal(&self, caller: &Caller, sent: Body) -> Result<Answered, Problem> {
         fields::no_fields(&body(sent).await?)?;
         let (user, ticket) = caller.renew(&self.sources.access).await?;
         Ok(Answered::Ticket(json!({ "user": user }), ticket))
@@ -381,7 +382,7 @@ fn encode(data: &impl Serialize) -> Result<Bytes, Problem> {
 }
 
 /// Reads the whole body, with limits on size and time.
-async fn body(body: Incoming) -> Result<Bytes, Problem> {
+async fn body(body: Body) -> Result<Bytes, Problem> {
     match timeout(BODY_WITHIN, Limited::new(body, BODY_MAX).collect()).await {
         Ok(Ok(collected)) => Ok(collected.to_bytes()),
         Ok(Err(e)) if e.is::<LengthLimitError>() => {

@@ -1,12 +1,10 @@
 //! The routes: the read request or the command for each method and path, and the permission that a read request needs.
 
-use hyper::Method;
-
-use super::answer::{Problem, ProblemCode};
+use super::answer::Problem;
 use super::fields::parse_vm;
 use super::order::Order;
 use crate::access::Right;
-use crate::model::{GuestKind, NodeName, PauseScope, Period, VmId, sanitize};
+use crate::model::{GuestKind, NodeName, PauseScope, Period, VmId};
 
 /// The purpose of a request.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -100,8 +98,8 @@ impl Report {
 }
 
 /// The target of a row in [`ROUTES`].
-#[derive(Clone)]
-enum RouteTarget {
+#[derive(Clone, Copy)]
+pub(super) enum RouteTarget {
     Ask(Route),
     AskOfVm(fn(VmId) -> Route),
     Do(Order),
@@ -115,7 +113,7 @@ const DELETE: &str = "DELETE";
 
 /// All routes: method, path below /api/v1, and target. `{kind}` stands for `qemu` or `lxc`, `{vmid}` for the number of
 /// a guest of that kind, and `{hook}` for a name in the section `hooks` of the configuration.
-const ROUTES: &[(&str, &str, RouteTarget)] = {
+pub(super) const ROUTES: &[(&str, &str, RouteTarget)] = {
     use PauseScope::{Cluster, Node};
     use RouteTarget::{Ask, AskOfVm, Do, DoWithVm};
     &[
@@ -207,74 +205,28 @@ pub fn routes() -> impl Iterator<Item = (&'static str, &'static str)> {
     ROUTES.iter().map(|(method, path, _)| (*method, *path))
 }
 
-/// The largest length of a path in a message, in characters.
-const PATH_SHOWN: usize = 100;
-
 /// The guest in a path: its kind and its number.
 pub(super) type GuestInPath = Option<(GuestKind, VmId)>;
 
-/// Finds the route for `method` and `path`. Also returns the guest in the path.
-///
-/// # Errors
-/// The path does not exist, or does not support the method.
-pub(super) fn find(method: &Method, path: &str) -> Result<(Route, GuestInPath), Problem> {
-    // The default path of Prometheus.
-    let below = match path {
-        "/metrics" => "metrics",
-        _ => path.strip_prefix("/api/v1/").unwrap_or_default(),
-    };
-    let mut allowed = Vec::new();
-    for (of_route, template, to) in ROUTES {
-        let Some((kind, id)) = matches(template, below) else {
-            continue;
-        };
-        if method == of_route {
-            return Ok(match to {
-                RouteTarget::Ask(route) => (*route, None),
-                RouteTarget::Do(order) => (Route::Order(*order), None),
-                RouteTarget::AskOfVm(route) => {
-                    let vm = parse_vm(id)?;
-                    (route(vm), Some((kind, vm)))
-                }
-                RouteTarget::DoWithVm(order) => {
-                    let vm = parse_vm(id)?;
-                    (Route::Order(order(vm)), Some((kind, vm)))
-                }
-            });
-        }
-        allowed.push(*of_route);
-    }
-
-    // No route matched. `allowed` has the other methods of this path, if the path exists.
-    let (path, allowed) = (sanitize(path, PATH_SHOWN), allowed.join(" and "));
-    Err(match allowed.as_str() {
-        "" => Problem::new(ProblemCode::NotFound, format!("no route {path}")),
-        _ => Problem::new(
-            ProblemCode::MethodNotAllowed,
-            format!(
-                "{path} has {allowed}, not {}",
-                sanitize(method.as_str(), 20)
-            ),
-        ),
-    })
-}
-
-/// The values of `{kind}` and `{vmid}` in `path`; they have no meaning if `template` lacks these parts. Returns `None`
-/// if `path` does not match `template`.
-fn matches<'a>(template: &str, path: &'a str) -> Option<(GuestKind, &'a str)> {
-    let mut parts = path.split('/');
-    let (mut kind, mut id) = (GuestKind::Qemu, "");
-    for expected in template.split('/') {
-        match (expected, parts.next()?) {
-            ("{kind}", "qemu") => kind = GuestKind::Qemu,
-            ("{kind}", "lxc") => kind = GuestKind::Lxc,
-            ("{vmid}", part) => id = part,
-            ("{hook}", _) => {}
-            (expected, part) if expected == part => {}
-            _ => return None,
+impl RouteTarget {
+    /// The route and its guest. `kind` and `vmid` come from the path; a target without a guest ignores them.
+    ///
+    /// # Errors
+    /// `vmid` is not the number of a guest.
+    pub(super) fn route(
+        self,
+        kind: GuestKind,
+        vmid: &str,
+    ) -> Result<(Route, GuestInPath), Problem> {
+        match self {
+            Self::Ask(route) => Ok((route, None)),
+            Self::Do(order) => Ok((Route::Order(order), None)),
+            Self::AskOfVm(route) => parse_vm(vmid).map(|vm| (route(vm), Some((kind, vm)))),
+            Self::DoWithVm(order) => {
+                parse_vm(vmid).map(|vm| (Route::Order(order(vm)), Some((kind, vm))))
+            }
         }
     }
-    parts.next().is_none().then_some((kind, id))
 }
 
 impl Route {
@@ -342,58 +294,5 @@ impl Route {
                 | Self::Ledger(_)
                 | Self::LedgerCsv(_)
         )
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn id(vm: u32) -> VmId {
-        vm.try_into().unwrap()
-    }
-
-    #[test]
-    fn each_path_has_its_methods_and_no_others() {
-        let guest = "/api/v1/guests/qemu/101";
-        let found = |method: &Method, path: &str| find(method, path).map_err(|p| p.code);
-        let vm = Some((GuestKind::Qemu, id(101)));
-        assert_eq!(found(&Method::GET, "/api/v1/node"), Ok((Route::Node, None)));
-        assert_eq!(found(&Method::GET, guest), Ok((Route::Guest(id(101)), vm)));
-        let container = found(&Method::GET, "/api/v1/guests/lxc/200");
-        let ct = Some((GuestKind::Lxc, id(200)));
-        assert_eq!(container, Ok((Route::Guest(id(200)), ct)));
-        let release = format!("{guest}/release");
-        let order = |order| Ok((Route::Order(order), vm));
-        assert_eq!(
-            found(&Method::DELETE, &release),
-            order(Order::CancelRelease(id(101)))
-        );
-        assert_eq!(
-            found(&Method::POST, &release),
-            order(Order::Release(id(101)))
-        );
-        for (method, path) in [
-            (Method::POST, "/api/v1/node"),
-            (Method::GET, "/api/v1/node/pause"),
-            (Method::OPTIONS, guest),
-        ] {
-            assert_eq!(found(&method, path), Err(ProblemCode::MethodNotAllowed));
-        }
-        for path in [
-            "/",
-            "/api/v1",
-            "/api/v2/node",
-            "/api/v1/node/",
-            "/api/v1/guests/pod/101",
-        ] {
-            assert_eq!(
-                found(&Method::GET, path),
-                Err(ProblemCode::NotFound),
-                "{path}"
-            );
-        }
-        let bad = found(&Method::GET, "/api/v1/guests/qemu/..");
-        assert_eq!(bad, Err(ProblemCode::BadRequest));
     }
 }

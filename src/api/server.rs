@@ -12,17 +12,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use http_body_util::channel::Channel;
-use http_body_util::{Either, Full};
-use hyper::body::Bytes;
-use hyper::header::{CONTENT_TYPE, HeaderValue, SET_COOKIE};
+use axum::Router;
+use hyper::body::Incoming;
+use hyper::header::CONTENT_TYPE;
 use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{Response, StatusCode};
+use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
 use nix::unistd::{Group, Uid, geteuid};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -30,7 +28,8 @@ use tokio::time::timeout;
 
 use super::answer::{Answer, Problem};
 use super::peers::Peers;
-use super::respond::{Answered, Shared};
+use super::respond::Shared;
+use super::router::{EVENT_STREAM, SocketPeer, router};
 use crate::access::Access;
 use crate::history::LastRead;
 use crate::model::{Actor, Command, Hook, NodeName, RequestKey};
@@ -115,7 +114,7 @@ impl Server {
         let (shared, requests) = Shared::new(sources, state);
         let server = Self {
             path: path.to_owned(),
-            accepting: tokio::spawn(accept(listener, Arc::new(shared))),
+            accepting: tokio::spawn(accept(listener, router(shared))),
         };
         Ok((server, requests))
     }
@@ -156,7 +155,7 @@ pub fn listen(path: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-async fn accept(listener: UnixListener, shared: Arc<Shared>) {
+async fn accept(listener: UnixListener, router: Router) {
     let slots = Arc::new(Semaphore::new(CONNECTIONS));
     loop {
         let stream = match listener.accept().await {
@@ -172,27 +171,31 @@ async fn accept(listener: UnixListener, shared: Arc<Shared>) {
             let _ = stream.try_write(FULL);
             continue;
         };
-        let shared = Arc::clone(&shared);
+        let router = router.clone();
         tokio::spawn(async move {
-            serve(stream, shared).await;
+            serve(stream, router).await;
             drop(slot);
         });
     }
 }
 
 /// Answers the single request of a connection, within [`CONNECTION_WITHIN`] unless the response is an event stream.
-async fn serve(stream: UnixStream, shared: Arc<Shared>) {
+/// `axum::serve` has no setting for this limit or for those of the headers.
+async fn serve(stream: UnixStream, router: Router) {
     let is_root = is_root(&stream);
     let streams = AtomicBool::new(false);
-    let service = service_fn(|request| {
-        let (shared, streams) = (Arc::clone(&shared), &streams);
+    let router = TowerToHyperService::new(router);
+    let service = service_fn(|mut request: hyper::Request<Incoming>| {
+        request.extensions_mut().insert(SocketPeer { is_root });
+        let (response, streams) = (router.call(request), &streams);
         async move {
-            let answered = shared.answer(is_root, request).await;
+            let response = response.await?;
+            let kind = response.headers().get(CONTENT_TYPE);
             streams.store(
-                matches!(answered, Ok(Answered::Stream(_))),
+                kind.is_some_and(|kind| kind == EVENT_STREAM),
                 Ordering::Relaxed,
             );
-            Ok::<_, Infallible>(response(answered))
+            Ok::<_, Infallible>(response)
         }
     });
     let served = http1::Builder::new()
@@ -216,45 +219,4 @@ async fn serve(stream: UnixStream, shared: Arc<Shared>) {
 fn is_root(stream: &UnixStream) -> bool {
     let uid = stream.peer_cred().map(|peer| Uid::from_raw(peer.uid()));
     uid.is_ok_and(|uid| uid.is_root() || uid == geteuid())
-}
-
-fn response(answered: Result<Answered, Problem>) -> Response<Either<Full<Bytes>, Channel<Bytes>>> {
-    const JSON: &str = "application/json";
-    let full = |text: String| Either::Left(Full::new(Bytes::from(text)));
-    let enveloped = |data: Value| full(format!("{}\n", json!({ "data": data })));
-    let mut cookie = None;
-    let (status, kind, body) = match answered {
-        Ok(Answered::Partial(data, missing)) => {
-            let whole = json!({ "data": data, "missing": missing });
-            (StatusCode::OK, JSON, full(format!("{whole}\n")))
-        }
-        Ok(Answered::Json(status, body)) => (status, JSON, Either::Left(Full::new(body))),
-        Ok(Answered::Text(kind, text)) => (StatusCode::OK, kind, full(text)),
-        Ok(Answered::Stream(body)) => (StatusCode::OK, "text/event-stream", Either::Right(body)),
-        Ok(Answered::Ticket(value, ticket)) => {
-            // The form in which Proxmox VE's own page sets the cookie (pve-http-server, Formatter.pm:
-            // create_auth_cookie).
-            let ticket = utf8_percent_encode(&ticket, NON_ALPHANUMERIC);
-            let text = format!("PVEAuthCookie={ticket}; path=/; secure; SameSite=Lax");
-            cookie = HeaderValue::try_from(text).ok();
-            (StatusCode::OK, JSON, enveloped(value))
-        }
-        Err(problem) => {
-            let status = StatusCode::from_u16(problem.code.status());
-            let text = serde_json::to_string(&problem).unwrap_or_default();
-            (
-                status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
-                JSON,
-                full(text + "\n"),
-            )
-        }
-    };
-    let mut response = Response::new(body);
-    *response.status_mut() = status;
-    let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
-    if let Some(cookie) = cookie {
-        headers.insert(SET_COOKIE, cookie);
-    }
-    response
 }

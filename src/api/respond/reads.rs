@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
+use axum::body::{Body, Bytes};
 use hyper::StatusCode;
-use hyper::body::{Bytes, Incoming};
 use hyper::header::{ACCEPT, HeaderMap};
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -153,7 +153,7 @@ impl Shared {
         &self,
         caller: &Caller,
         report: Report,
-        sent: Incoming,
+        sent: Body,
     ) -> Result<Answered, Problem> {
         if report == Report::CheckConfig {
             let text = fields::text(&body(sent).await?)?;

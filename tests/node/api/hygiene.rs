@@ -76,6 +76,37 @@ fn each_route_refuses_wrong_methods_unknown_fields_and_large_bodies() {
 }
 
 #[test]
+fn a_path_must_match_exactly_and_a_refused_method_names_the_allowed_ones() {
+    let node = Node::with([Vm::new(101)]);
+    node.write_config(QUICK);
+    let daemon = node.daemon();
+    decided(&daemon);
+    for (path, code) in [
+        ("", "not-found"),
+        ("node/", "not-found"),
+        ("../v1/node", "not-found"),
+        ("n%6fde", "not-found"),
+        ("guests/pod/101", "not-found"),
+        ("guests/lxc/101", "not-found"),
+        ("guests/qemu/..", "bad-request"),
+        ("guests/qemu/%ff", "bad-request"),
+        ("guests/qemu/101%2Fevents", "bad-request"),
+    ] {
+        assert_eq!(ask(&node, "GET", path, "").body["code"], code, "{path}");
+    }
+
+    let mut connection = connect(&node);
+    let request = head("HEAD", "guests/qemu/101/limits", 0);
+    connection.write_all(request.as_bytes()).unwrap();
+    let response = std::io::read_to_string(connection).unwrap();
+    assert!(response.starts_with("HTTP/1.1 405"), "{response}");
+    assert!(
+        response.contains("allow: GET, PUT, DELETE\r\n"),
+        "{response}"
+    );
+}
+
+#[test]
 fn a_large_or_broken_header_and_a_slow_sender_are_cut_off_and_the_tick_goes_on() {
     let node = Node::with([Vm::new(101)]);
     node.write_config(QUICK);
