@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::host::Threads;
 use crate::model::{
-    Amount, Change, Cores, GuestKind, Lever, Mib, Moment, Outcome, OutcomeCause, PendingOption,
-    Reading, Source, VmId,
+    Amount, Change, Cores, GuestKind, Lever, Mib, Moment, Outcome, OutcomeCause, Reading, Source,
+    VmId,
 };
 use crate::paths::Layout;
 use crate::pve::container::{ContainerMemory, USED_CACHE};
@@ -373,13 +373,7 @@ impl Actuator for Lxc {
     }
 
     async fn revert(&self, guest: VmId, option: &'static str) -> OutcomeCause {
-        match self.pct.revert(guest, option).await {
-            Ok(()) => OutcomeCause::Reverted,
-            Err(e) => {
-                let (kind, vm) = (GuestKind::Lxc, guest);
-                OutcomeCause::RevertFailed(PendingOption { kind, vm, option }, e.to_string())
-            }
-        }
+        self.pct.revert(GuestKind::Lxc, guest, option).await
     }
 }
 

@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::model::{
-    Amount, Change, GuestKind, Lever, Mib, Outcome, OutcomeCause, PendingOption, Reading, VmId,
-};
+use crate::model::{Amount, Change, GuestKind, Lever, Mib, Outcome, OutcomeCause, Reading, VmId};
 use crate::paths::Layout;
 use crate::pve::VmConfig;
 
@@ -131,12 +129,6 @@ impl Actuator for Qemu {
     }
 
     async fn revert(&self, guest: VmId, option: &'static str) -> OutcomeCause {
-        match self.setter.revert(guest, option).await {
-            Ok(()) => OutcomeCause::Reverted,
-            Err(e) => {
-                let (kind, vm) = (GuestKind::Qemu, guest);
-                OutcomeCause::RevertFailed(PendingOption { kind, vm, option }, e.to_string())
-            }
-        }
+        self.setter.revert(GuestKind::Qemu, guest, option).await
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::cluster::{self, Intended, Mounted};
-use crate::model::{ByHand, Moment, NodeName, VmId};
+use crate::model::{ByHand, GuestKind, Moment, NodeName, OutcomeCause, PendingOption, VmId};
 use crate::pve::{Cause, CommandError, Qm, VmConfig};
 
 use super::blocking::blocking;
@@ -185,11 +185,16 @@ impl Setter {
     }
 
     /// Reverts the value of `option` that waits for a power cycle.
-    ///
-    /// # Errors
-    /// `qm` failed.
-    pub(super) async fn revert(&self, vm: VmId, option: &str) -> Result<(), CommandError> {
-        self.qm.revert(vm, option).await.map(|_| ())
+    pub(super) async fn revert(
+        &self,
+        kind: GuestKind,
+        vm: VmId,
+        option: &'static str,
+    ) -> OutcomeCause {
+        match self.qm.revert(vm, option).await {
+            Ok(_) => OutcomeCause::Reverted,
+            Err(e) => OutcomeCause::RevertFailed(PendingOption { kind, vm, option }, e.to_string()),
+        }
     }
 
     /// Forgets the checked configurations and the marker files of the guests that do not exist.

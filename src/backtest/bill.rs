@@ -1,12 +1,9 @@
 //! The sums of an allocation over time, compared with the need.
 
 use crate::decide::memory_margin;
-use crate::model::{Mib, Resource, Size, Stops};
+use crate::model::{Mib, Resource, Size, Stops, VmSettings};
 
 use super::trace::Demand;
-
-/// The cores of a VM at the start of a history, as a multiple of its first need: the built-in headroom.
-const CPU_AT_START: f64 = 1.25;
 
 /// Allocations over time: the start of each, in milliseconds since the start of the history, and its size.
 pub type SizeHistory = Vec<(i64, f64)>;
@@ -51,7 +48,10 @@ impl Grid {
     pub fn start(&self, resource: Resource, demand: &Demand) -> f64 {
         let first = demand.piece(0).map_or(0.0, |piece| piece.value);
         match resource {
-            Resource::Cpu => self.fit(first * CPU_AT_START),
+            Resource::Cpu => {
+                let headroom = VmSettings::default().cpu.rule.headroom;
+                self.fit(first * (1.0 + headroom.fraction()))
+            }
             Resource::Memory => self.fit(first + memory_margin(Mib::from_f64(first)).as_f64()),
         }
     }

@@ -179,14 +179,10 @@ fn container_lever(
             MemoryMethod::Off => Err(fixed(FixedBy::MemoryOff)),
             MemoryMethod::Auto => Ok(Lever::Limit),
             MemoryMethod::Balloon | MemoryMethod::Dimm => {
-                Err(no_lever_reason(LeverObstacle::MethodOfVms))
+                Err(Reason::from(LeverObstacle::MethodOfVms))
             }
         },
     }
-}
-
-fn no_lever_reason(why: LeverObstacle) -> Reason {
-    Reason::NoLever { why }
 }
 
 fn fixed(why: FixedBy) -> Reason {
@@ -202,11 +198,11 @@ fn usable_lever(
     oldest: Duration,
 ) -> Result<UsableLever, Reason> {
     let Some(state) = vm.lever(lever) else {
-        return Err(no_lever_reason(LeverObstacle::Absent(lever)));
+        return Err(Reason::from(LeverObstacle::Absent(lever)));
     };
     let usable = measured(state, now, oldest)?;
     match state.capability.obstacle() {
-        Some(why) => Err(no_lever_reason(LeverObstacle::Text(why.to_owned()))),
+        Some(why) => Err(Reason::from(LeverObstacle::Text(why.to_owned()))),
         None => Ok(usable),
     }
 }
@@ -255,7 +251,7 @@ fn within_quota(mut lever: UsableLever, vm: &VmView) -> UsableLever {
         let more = Size::from(Cores::whole(quota.ceil())) - lever.allocation;
         lever.grow_at_most = lever.grow_at_most.min(more);
         if more <= Size::ZERO && lever.no_grow.is_none() {
-            lever.no_grow = Some(no_lever_reason(LeverObstacle::Cpulimit(Amount::Cpu(quota))));
+            lever.no_grow = Some(Reason::from(LeverObstacle::Cpulimit(Amount::Cpu(quota))));
         }
     }
     lever
@@ -272,7 +268,7 @@ fn memory(
     let modules = || {
         let mut modules = usable(Lever::Dimm)?;
         if !settings.memory.unplug {
-            modules.no_shrink = Some(no_lever_reason(LeverObstacle::UnplugOff));
+            modules.no_shrink = Some(Reason::from(LeverObstacle::UnplugOff));
         }
         Ok(modules)
     };

@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Amount, Lever, Mib};
+use crate::model::{Amount, Lever, Mib, Reason};
 
 /// The limit that cuts a growth short.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -115,6 +115,12 @@ pub enum LeverObstacle {
     /// The obstacle that the reader of the guest found, as in its [`Capability`](super::Capability).
     #[serde(untagged)]
     Text(String),
+}
+
+impl From<LeverObstacle> for Reason {
+    fn from(why: LeverObstacle) -> Self {
+        Self::NoLever { why }
+    }
 }
 
 /// The setting that allows only one size.

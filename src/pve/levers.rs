@@ -71,7 +71,7 @@ fn vcpus(vm: &VmView) -> LeverState {
         grow_at_most: None,
         shrink_at_most: None,
         no_grow: (running < plugged).then_some(Reason::GuestIgnores { plugged, running }),
-        no_shrink: (!vm.can.vcpus.shrinks()).then(|| no_lever_reason(LeverObstacle::KeepsVcpus)),
+        no_shrink: (!vm.can.vcpus.shrinks()).then(|| Reason::from(LeverObstacle::KeepsVcpus)),
     }
 }
 
@@ -164,15 +164,11 @@ fn modules(vm: &VmView) -> LeverState {
     }
 }
 
-fn no_lever_reason(why: LeverObstacle) -> Reason {
-    Reason::NoLever { why }
-}
-
 /// The reason why no further module is plugged if the guest has not brought earlier ones online, or has not reported it.
 fn offline(vm: &VmView) -> Option<Reason> {
     match vm.memory.offline {
         Some(Mib::ZERO) => None,
-        Some(offline) => Some(no_lever_reason(LeverObstacle::Offline(offline))),
+        Some(offline) => Some(Reason::from(LeverObstacle::Offline(offline))),
         None => Some(Reason::Unmeasured {
             why: Missing::OnlineModules,
         }),
@@ -182,11 +178,11 @@ fn offline(vm: &VmView) -> Option<Reason> {
 /// The reason why modules cannot be unplugged, if there is one.
 fn no_unplug(vm: &VmView) -> Option<Reason> {
     if !vm.can.dimm.shrinks() {
-        return Some(no_lever_reason(LeverObstacle::KeepsModules));
+        return Some(Reason::from(LeverObstacle::KeepsModules));
     }
     // With `shares: 0`, a smaller `memory` requires a smaller `balloon` in the same call, and Proxmox VE applies both
     // in random order. The balloon could then take the same memory from the guest as the unplugged module.
     let balloon = &vm.memory.balloon;
     let owned = balloon.device && balloon.shares == Some(0) && balloon.configured.is_some();
-    owned.then(|| no_lever_reason(LeverObstacle::OwnedBalloon))
+    owned.then(|| Reason::from(LeverObstacle::OwnedBalloon))
 }

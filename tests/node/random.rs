@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use fastrand::Rng;
 use support::command::Command;
 use support::scenario::{MonitorState, STATE_DIR};
 use support::truth::{Truth, VmTruth};
@@ -35,24 +36,6 @@ const ONE_MOVES_OF: usize = 4;
 
 /// Between two reads of the truth: less than the node's step of 20 ms, so that no truth is missed.
 const READ_AGAIN: Duration = Duration::from_millis(10);
-
-/// Numbers that look random and are the same for the same seed (splitmix64).
-struct Dice(u64);
-
-impl Dice {
-    fn roll(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    /// From `low` to `high`, both included.
-    fn between(&mut self, low: u64, high: u64) -> u64 {
-        low + self.roll() % (high - low + 1)
-    }
-}
 
 /// The defect of a guest, by its index. The first guests have none, so that most changes succeed.
 fn guest(place: u32) -> Vm {
@@ -76,7 +59,7 @@ fn guest(place: u32) -> Vm {
     })
 }
 
-fn faults(dice: &mut Dice) -> String {
+fn faults(dice: &mut Rng) -> String {
     let mut rules = String::new();
     for (args, at, action) in [
         ("set --vcpus", "half_plugged", "kill"),
@@ -87,7 +70,7 @@ fn faults(dice: &mut Dice) -> String {
         ("set --memory", "start", "leave_pending"),
         ("set", "locked", "kill"),
     ] {
-        let (vm, times) = (101 + dice.between(0, 5), dice.between(1, 4));
+        let (vm, times) = (101 + dice.u64(0..=5), dice.u64(1..=4));
         let args = args.replacen("set", &format!("set {vm}"), 1);
         rules +=
             &format!("- {{command: qm, args: {args}, at: {at}, do: {action}, times: {times}}}\n");
@@ -101,14 +84,14 @@ fn truth(root: &Path) -> Truth {
 }
 
 /// A random change of a VM in this state.
-fn change(dice: &mut Dice, vm: u32, now: &VmTruth) -> Change {
+fn change(dice: &mut Rng, vm: u32, now: &VmTruth) -> Change {
     let cores = |n: u64| Amount::Cpu(Cores::whole(n as u32));
     let mib = |n: u64| Amount::Memory(Mib(n));
-    let (lever, from, to) = match dice.between(0, 9) {
+    let (lever, from, to) = match dice.u64(0..=9) {
         0..=2 => (
             Lever::Vcpus,
             cores(now.vcpus.into()),
-            cores(dice.between(1, 8)),
+            cores(dice.u64(1..=8)),
         ),
         3 => {
             let limit = now.cpu_limit.map_or(cores(now.vcpus.into()), |limit| {
@@ -117,7 +100,7 @@ fn change(dice: &mut Dice, vm: u32, now: &VmTruth) -> Change {
             (
                 Lever::Cpulimit,
                 limit,
-                Amount::Cpu(Cores::milli(dice.between(1, 80) as u32 * 100)),
+                Amount::Cpu(Cores::milli(dice.u32(1..=80) * 100)),
             )
         }
         4..=7 => {
@@ -125,13 +108,13 @@ fn change(dice: &mut Dice, vm: u32, now: &VmTruth) -> Change {
             (
                 Lever::Balloon,
                 mib(now.balloon_mib),
-                mib(dice.between(16, most / 64) * 64),
+                mib(dice.u64(16..=most / 64) * 64),
             )
         }
         _ => (
             Lever::Dimm,
             mib(now.memory_mib),
-            mib(dice.between(4, 16) * 512),
+            mib(dice.u64(4..=16) * 512),
         ),
     };
     Change {
@@ -199,7 +182,7 @@ fn read_truths(root: &Path, ended: &AtomicBool, record: &Mutex<Record>) {
 
 /// Changes one VM again and again until all changes are made.
 fn worker(root: PathBuf, vm: u32, seed: u64, made: &AtomicUsize, record: &Mutex<Record>) {
-    let mut dice = Dice(seed);
+    let mut dice = Rng::with_seed(seed);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -253,7 +236,7 @@ fn after(root: &Path, vm: u32, done: &ChangeResult) -> (u64, VmTruth) {
 fn not_one_of_500_random_changes_is_called_applied_that_qemu_or_the_guest_contradicts() {
     let seed = crate::support::seed();
     eprintln!("seed {seed}");
-    let mut dice = Dice(seed);
+    let mut dice = Rng::with_seed(seed);
     let node = Node::shaped(
         |scenario| {
             scenario.node.update_ms = 20;
@@ -271,7 +254,7 @@ fn not_one_of_500_random_changes_is_called_applied_that_qemu_or_the_guest_contra
     let workers: Vec<_> = (0..VMS)
         .map(|place| {
             let (made, record) = (Arc::clone(&made), Arc::clone(&record));
-            let (root, seed) = (node.root().to_owned(), dice.roll());
+            let (root, seed) = (node.root().to_owned(), dice.u64(..));
             std::thread::spawn(move || worker(root, 101 + place, seed, &made, &record))
         })
         .collect();
@@ -283,8 +266,8 @@ fn not_one_of_500_random_changes_is_called_applied_that_qemu_or_the_guest_contra
     let mut hung: Option<u32> = None;
     eventually_within(Duration::from_secs(400), "all changes are made", || {
         // Now and then a monitor hangs for a while.
-        if dice.between(0, 40) == 0 {
-            let vm = hung.unwrap_or_else(|| 101 + dice.between(0, 5) as u32);
+        if dice.u64(0..=40) == 0 {
+            let vm = hung.unwrap_or_else(|| 101 + dice.u32(0..=5));
             let (state, next) = match hung {
                 None => (MonitorState::Hangs, Some(vm)),
                 Some(_) => (MonitorState::Answers, None),

@@ -228,14 +228,10 @@ fn by_thresholds(observation: &Observation<'_>, usage: Size, share: f64) -> (Siz
             needed.max(usage / high.fraction()),
         );
         let shrinks = less < size - step(observation.resource) * 0.5;
-        (
-            if shrinks {
-                less
-            } else {
-                observation.allocation
-            },
-            reason,
-        )
+        match shrinks {
+            true => (less, reason),
+            false => (observation.allocation, reason),
+        }
     } else {
         (observation.allocation, Reason::Fits)
     }
