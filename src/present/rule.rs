@@ -29,8 +29,8 @@ pub fn adaptive_rule(resource: Resource, window: Duration, patience: Duration) -
         ),
     };
     format!(
-        "{growth}. The VM shrinks to the peak of the last {} plus headroom{wait}{conditions}. A growth soon after a \
-         shrink makes this window {extension} longer for a day.",
+        "{growth}. The VM shrinks to the peak of the last {} plus headroom{wait}{conditions}. If the VM soon needs \
+         more again, this window is {extension} longer for a day.",
         span(window)
     )
 }

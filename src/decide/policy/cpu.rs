@@ -2,8 +2,8 @@
 //!
 //! A VM that uses all its cores for a second grows to its last higher need, or to four times its size if there is none
 //! or the VM has just grown. The VM shrinks to the peak of the last 30 minutes plus headroom when one core above that
-//! was unused for the time `patience`, or two cores for half of it. If the VM grows again within this window, the window
-//! is 30 minutes longer for a day.
+//! was unused for the time `patience`, or two cores for half of it. If the VM needs more again within this window, the
+//! window is 30 minutes longer for a day.
 //!
 //! `present/rule.rs` and docs/policies.md state the constants of this rule.
 

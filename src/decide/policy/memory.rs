@@ -2,8 +2,8 @@
 //!
 //! A guest always gets its need plus a margin at once. If growths follow each other within a minute, each one adds
 //! twice the reserve of the one before. The guest shrinks to the peak of the last three hours plus headroom when one
-//! GiB above that was unused for the time `patience`, but not within three hours after a growth. If the guest grows
-//! again within this window, the window is an hour longer for a day.
+//! GiB above that was unused for the time `patience`, but not within three hours after a growth. If the guest needs
+//! more again within this window, the window is an hour longer for a day.
 //!
 //! A shortage of memory stalls or kills programs. So a guest that is short grows by half, and this size counts as a
 //! peak. The same applies if its usage suddenly drops from nearly all of its memory: the kernel has probably killed a

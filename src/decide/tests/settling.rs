@@ -1,7 +1,7 @@
 //! Tests that a VM reaches its size in few changes, and then stays there.
 
 use super::*;
-use crate::model::{Percent, PolicyKind, ProgramAnswer, VmSettings};
+use crate::model::{Actor, Hint, Percent, PolicyKind, ProgramAnswer, VmSettings};
 
 /// VM 101 with the `policy` and the settings that `edit` makes.
 fn story(policy: PolicyKind, edit: impl FnOnce(&mut VmSettings)) -> Story {
@@ -74,13 +74,64 @@ fn a_long_cool_down_does_not_turn_a_rise_into_a_staircase() {
 
 #[test]
 fn a_growth_that_the_need_did_not_cause_is_no_regret() {
-    let mut story = story(PolicyKind::Adaptive, |_| {});
-    assert_eq!(cpu_sizes(&mut story, 0.3, 70), [1.0]);
-    let own = story.settings.profiles.get_mut("default").unwrap();
-    own.cpu.min = Some(Cores::whole(4));
-    assert_eq!(cpu_sizes(&mut story, 0.3, 1), [4.0]);
-    let outlook = story.tick().verdicts.remove(0).outlook.unwrap();
-    assert_eq!(outlook.window, Some(Duration::from_secs(1800)));
+    let minimum = |story: &mut Story| {
+        let own = story.settings.profiles.get_mut("default").unwrap();
+        own.cpu.min = Some(Cores::whole(4));
+    };
+    let hint = |story: &mut Story| {
+        story.snapshot.hints.push(Hint {
+            vm: 101.try_into().unwrap(),
+            at_least: Amount::vcpus(4),
+            until: story.snapshot.at + Duration::from_secs(600),
+            by: Actor::Pve("ci@pve".to_owned()),
+            reason: String::new(),
+            name: String::new(),
+        });
+    };
+    let start = |story: &mut Story| {
+        story.vm(101).owner_settings.vcpus = Some(4);
+        story.vm(101).uptime = Reading::known(TICK, NOW, Source::Proc);
+    };
+    for cause in [minimum, hint, start] {
+        let mut story = story(PolicyKind::Adaptive, |_| {});
+        assert_eq!(cpu_sizes(&mut story, 0.3, 70), [1.0]);
+        cause(&mut story);
+        assert_eq!(cpu_sizes(&mut story, 0.3, 1), [4.0]);
+        let outlook = story.tick().verdicts.remove(0).outlook.unwrap();
+        assert_eq!(outlook.window, Some(Duration::from_secs(1800)));
+    }
+}
+
+#[test]
+fn a_vm_keeps_its_size_for_five_minutes_after_a_live_migration() {
+    let mut story = story(PolicyKind::Adaptive, |own| {
+        own.watch_first = Duration::from_secs(3600)
+    });
+    // After a start, the VM would get this size back.
+    story.vm(101).owner_settings.vcpus = Some(8);
+    assert_eq!(cpu_sizes(&mut story, 0.1, 59), [0.0; 0]);
+    let (vm, now) = (101.try_into().unwrap(), story.snapshot.at);
+    let stored = story.learned.vm_state(vm).unwrap().packed();
+    story.learned.take_over(vm, stored, now, now);
+    let first_change = (0..100).find_map(|tick| {
+        story.vm(101).uptime = Reading::known(TICK * tick, NOW, Source::Proc);
+        new_size(&mut story, Resource::Cpu).map(|size| (TICK * tick, size))
+    });
+    assert_eq!(first_change, Some((Duration::from_secs(300), 1.0)));
+}
+
+#[test]
+fn the_rate_of_threshold_limits_a_cpu_limit_to_one_step_in_each_period() {
+    let mut story = story(PolicyKind::Threshold, |own| {
+        own.cpu.method = CpuMethod::Cpulimit;
+        own.cpu.rule.damping.rate.up = Some(Percent::whole(10));
+        own.cpu.rule.damping.rate.period = Duration::from_secs(600);
+    });
+    let vm = story.vm(101);
+    vm.cpu.vcpus = Reading::known(8, NOW, Source::Qemu);
+    vm.cpu.limit = Reading::known(Some(Cores::whole(2)), NOW, Source::Cgroup);
+    assert_eq!(cpu_sizes(&mut story, 8.0, 9), [3.0]);
+    assert_eq!(cpu_sizes(&mut story, 8.0, 9), [4.0]);
 }
 
 #[test]
