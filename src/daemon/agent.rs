@@ -168,9 +168,9 @@ impl Agent {
     pub(super) async fn start(&mut self) -> Result<(), DaemonError> {
         if !self.options.dry_run {
             self.executor.recover().await;
+            let notify = &self.config.notify;
+            self.outlets.open(notify, &self.layout, &self.node).await?;
         }
-        let notify = &self.config.notify;
-        self.outlets.open(notify, &self.layout, &self.node).await?;
         let readings = self.observe().await;
         let presence = readings.presence();
         let managed = presence.values().filter(|vm| vm.owner == self.node).count();
@@ -255,6 +255,7 @@ impl Agent {
             self.begin_all(&mut plan);
         }
         self.publish(&snapshot, &plan);
+        self.commands.need_decision = false;
         if self.server.is_some() {
             let state = self.shown.feed().borrow().clone();
             let settings = &self.config.settings.metrics;
@@ -333,7 +334,7 @@ impl Agent {
 
     /// Waits for the changes that are in progress, unless they hang. Then writes and sends the remaining data.
     pub(super) async fn stop(&mut self, why: &str) {
-        self.commands.close();
+        self.close_commands();
         self.server = None;
         self.certificates = None;
         self.finish(super::STOP_WITHIN).await;
@@ -368,13 +369,17 @@ impl Agent {
 
     /// Records an event about a VM, or about the agent.
     pub(super) fn record_event(&mut self, vm: Option<VmId>, kind: EventKind) {
-        let vm = vm.map(|id| self.observer.vm_ref(id));
-        self.outlets.dispatch_event(&Event {
+        self.outlets.dispatch_event(&self.event(vm, kind));
+    }
+
+    /// An event with the present time.
+    pub(super) fn event(&self, vm: Option<VmId>, kind: EventKind) -> Event {
+        Event {
             at: Moment::now(),
             node: self.node.clone(),
-            vm,
+            vm: vm.map(|id| self.observer.vm_ref(id)),
             kind,
-        });
+        }
     }
 }
 

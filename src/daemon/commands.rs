@@ -18,7 +18,7 @@ use crate::api::{Answer, Problem, Request};
 use crate::model::{ChangeResult, HandOverGap, Hold, VmId};
 use crate::record::{HourlyWarnings, OpenRelease};
 
-pub(super) use records::{DETAIL_MAX, outcome};
+pub(super) use records::{DETAIL_MAX, command_event, outcome};
 
 /// The pause between two attempts to repair the settings that an interrupted change left.
 const REPAIR_AGAIN: Duration = Duration::from_secs(60);
@@ -58,6 +58,8 @@ pub(super) struct Commands {
     requests: Option<mpsc::Receiver<Request>>,
     /// Whether the daemon is stopping.
     stops: bool,
+    /// Whether a `resume` has outdated the last decision. An `apply` then waits for the next one.
+    pub(super) need_decision: bool,
     ended: (mpsc::UnboundedSender<Ended>, mpsc::UnboundedReceiver<Ended>),
     applying: BTreeMap<VmId, Applying>,
     /// VMs whose settings `manage`, `prepare` or a repair is changing.
@@ -67,7 +69,7 @@ pub(super) struct Commands {
     /// The time of the last repair of each VM.
     repairs: BTreeMap<VmId, Instant>,
     repair_results: HourlyWarnings,
-    /// `manage` and `prepare` commands that wait for the end of a change of the same VM.
+    /// Commands that wait for the end of a change of the same VM, or for a decision.
     waiting: Vec<Request>,
     /// The number of running tasks.
     running: usize,
@@ -88,6 +90,7 @@ impl Commands {
         Self {
             requests: None,
             stops: false,
+            need_decision: false,
             ended: mpsc::unbounded_channel(),
             applying: BTreeMap::new(),
             preparing: BTreeSet::new(),
@@ -106,11 +109,14 @@ impl Commands {
         self.requests = Some(requests);
     }
 
-    /// Stops accepting commands and starting attempts of releases.
-    pub(super) fn close(&mut self) {
-        self.requests = None;
-        self.waiting.clear();
+    /// Stops accepting commands and starting attempts of releases. Returns the commands that have not started.
+    fn close(&mut self) -> Vec<Request> {
         self.stops = true;
+        if let Some(mut requests) = self.requests.take() {
+            self.waiting
+                .extend(std::iter::from_fn(|| requests.try_recv().ok()));
+        }
+        std::mem::take(&mut self.waiting)
     }
 
     /// The next event. Waits until there is one.

@@ -13,6 +13,7 @@ mod configure;
 mod decision;
 mod figures;
 mod instance;
+mod interrupted;
 mod manage;
 pub mod offline;
 mod outlets;
@@ -163,7 +164,8 @@ async fn serve(agent: &mut Agent, signals: &mut Signals) -> &'static str {
             at = beat.tick() => {
                 agent.follow_cluster().await;
                 answer_at = Some(at + SHORTEST_SAMPLE);
-                if at >= next_tick || agent.has_slot_again() || agent.sample().await {
+                let is_awaited = agent.has_slot_again() || agent.commands.need_decision;
+                if at >= next_tick || is_awaited || agent.sample().await {
                     agent.tick(next_tick).await;
                     agent.begin_waiting();
                     next_tick = at + agent.check_interval();

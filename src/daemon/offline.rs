@@ -1,7 +1,7 @@
 //! Commands that work without the daemon. Those that make changes hold the node's lock, so that only one process
 //! writes.
 
-use super::commands::outcome;
+use super::commands::{command_event, outcome};
 use super::{DaemonError, instance, pausing, prepare, release, release_orders, releases};
 use crate::act::Executor;
 use crate::api::{
@@ -102,31 +102,36 @@ pub async fn release(layout: &Layout, vm: VmId) -> Result<Released, DaemonError>
         node.clone(),
         Qm::new(layout, CommandLimits::default()),
     );
+    // If the VM is not on this node, `nothing_to_release` reports this below.
+    let here = executor.config(vm).await.ok();
+    let config = here.clone().unwrap_or_default();
+    let about = VmRef {
+        id: vm,
+        kind: config.kind(),
+        name: config.name,
+        tags: config.tags,
+    };
+    let refuse = |why: String| {
+        let problem = Err(Problem::new(ProblemCode::Conflict, why.clone()));
+        let order = Command::Release { vmid: vm };
+        record(layout, &node, Some(about.clone()), order, &problem);
+        DaemonError::Node(why)
+    };
+
     // A daemon that was killed can have left a command running, or a container with a lowered soft limit.
     if executor.still_running().contains(&vm) {
         let why = format!("a change of VM {vm} is still in progress: try again in a moment");
-        return Err(DaemonError::Node(why));
+        return Err(refuse(why));
     }
     executor.recover().await;
-    let datacenter = datacenter(layout, &settings).map_err(|e| DaemonError::Node(e.to_string()))?;
-
-    // If the VM is not on this node, `pointless` reports this below.
-    let here = executor.config(vm).await.ok();
-    let about = here.as_ref().map(|config| datacenter.candidate(vm, config));
-    let again = about.and_then(|vm| release::managed_again(&settings, &vm));
+    let datacenter = datacenter(layout, &settings).map_err(|e| refuse(e.to_string()))?;
+    let candidate = here.as_ref().map(|config| datacenter.candidate(vm, config));
+    let again = candidate.and_then(|vm| release::managed_again(&settings, &vm));
     match release::nothing_to_release(&executor, &node, &settings, vm).await {
         Ok(None) => {}
         Ok(Some(_)) if again.is_some() => {}
-        Ok(Some(why)) | Err(why) => return Err(DaemonError::Node(why)),
+        Ok(Some(why)) | Err(why) => return Err(refuse(why)),
     }
-    let config = executor.config(vm).await;
-    let config = config.map_err(|why| DaemonError::Node(why.into()))?;
-    let about = VmRef {
-        id: vm,
-        name: config.name.clone(),
-        tags: config.tags.clone(),
-        kind: config.kind(),
-    };
 
     let finished = release::attempt(&executor, layout, &node, &settings, vm).await;
     let finished = finished.map(|mut finished| {
@@ -264,7 +269,7 @@ fn record(
         outcome,
         detail,
     };
-    add(layout, node, vm, EventKind::Command(Box::new(record)));
+    add(layout, node, vm, command_event(record));
 }
 
 /// Adds an event to the journal, if the caller has set up logging to it, and to the history.

@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use super::DaemonError;
 use super::figures::FailureLog;
+use super::interrupted::RunningCommands;
 use super::startup::from_disk;
 use crate::model::{Boundary, Event, NodeName};
 use crate::notify::{self, NodeContext, Notifier};
@@ -29,12 +30,17 @@ const WAITING: usize = 4096;
 /// A task for the writer.
 enum WriterTask {
     Record(Event),
+    /// Keep this entry for the command with this number, in case the command never ends.
+    BeginCommand(u64, Event),
+    /// Record the commands that an earlier process did not finish.
+    RecordInterrupted,
     Reload(notify::Settings),
 }
 
 /// Writes events to the history and passes them to the notifier.
 struct Writer {
     history: History,
+    commands: RunningCommands,
     /// `None` for a single decision, whose user sees the result directly.
     notifier: Option<Arc<Notifier>>,
     failures: FailureLog,
@@ -87,12 +93,14 @@ impl Outlets {
         let notifier = Arc::new(from_disk(&place, layout, start).await?);
         self.notifier = Some(Arc::clone(&notifier));
         self.write_with(layout, Some(notifier));
+        self.enqueue(WriterTask::RecordInterrupted);
         Ok(())
     }
 
     fn write_with(&mut self, layout: &Layout, notifier: Option<Arc<Notifier>>) {
         let writer = Writer {
             history: History::new(&layout.data_dir()),
+            commands: RunningCommands::new(layout),
             notifier,
             failures: self.failures.clone(),
         };
@@ -105,6 +113,11 @@ impl Outlets {
     pub(super) fn dispatch_event(&mut self, event: &Event) {
         journal::write(event);
         self.enqueue(WriterTask::Record(event.clone()));
+    }
+
+    /// Keeps `entry` on disk until the command `id` ends. Does not wait.
+    pub(super) fn begin_command(&mut self, id: u64, entry: Event) {
+        self.enqueue(WriterTask::BeginCommand(id, entry));
     }
 
     fn enqueue(&mut self, task: WriterTask) {
@@ -177,6 +190,17 @@ async fn write(mut queue: mpsc::Receiver<WriterTask>, mut writer: Writer) {
 }
 
 impl Writer {
+    fn record_interrupted(&mut self) {
+        let entries = self.commands.read_interrupted().unwrap_or_else(|e| {
+            tracing::warn!("the list of interrupted commands cannot be read ({e}): the history can lack such a command");
+            Vec::new()
+        });
+        for entry in entries {
+            journal::write(&entry);
+            self.carry_out(WriterTask::Record(entry));
+        }
+    }
+
     fn carry_out(&mut self, task: WriterTask) {
         match task {
             WriterTask::Record(event) => {
@@ -186,7 +210,16 @@ impl Writer {
                 if let Some(notifier) = &self.notifier {
                     notifier.notify(&event);
                 }
+                if let Err(why) = self.commands.end(&event) {
+                    self.failures.count(Boundary::Disk, &why.to_string());
+                }
             }
+            WriterTask::BeginCommand(id, entry) => {
+                if let Err(why) = self.commands.begin(id, entry) {
+                    self.failures.count(Boundary::Disk, &why.to_string());
+                }
+            }
+            WriterTask::RecordInterrupted => self.record_interrupted(),
             WriterTask::Reload(settings) => {
                 if let Some(notifier) = &self.notifier {
                     notifier.reload(&settings);

@@ -11,7 +11,7 @@ use super::agent::Agent;
 use super::commands::{DETAIL_MAX, Ended};
 use super::pausing::WITHIN;
 use super::release::{self, Finished};
-use super::releases::{self, Ordered, Release};
+use super::releases::{self, Ordered, Release, Reply};
 use crate::api::{Answer, Problem, ProblemCode, ReleaseOrdered, Request, Waiting};
 use crate::cluster::{self, Mounted, ReleaseOrder};
 use crate::host::Threads;
@@ -19,6 +19,7 @@ use crate::model::{
     Actor, Command, CommandOutcome, CommandRecord, EventKind, Moment, Reading, VmId, sanitize,
 };
 use crate::paths::Layout;
+use crate::present::detail;
 use crate::pve::VmList;
 
 /// The threads for the orders in /etc/pve, and for those on the disk. They have no time limit: a write that landed after
@@ -35,7 +36,14 @@ impl Agent {
         }
         if let Some(open) = self.commands.releases.get_mut(vm) {
             // The release was ordered again: the next attempt starts at once, and the new caller gets its result.
-            open.order_again(request);
+            if let Some((earlier, reply)) = open.order_again(request) {
+                let waiting = Waiting {
+                    id: earlier.id,
+                    why: detail::RELEASE_REPLACED.to_owned(),
+                    next_try: None,
+                };
+                self.release_ended(vm, earlier, Some(reply), Ok(Answer::Waiting(waiting)));
+            }
         } else {
             let ordered = Ordered {
                 id: request.id,
@@ -132,6 +140,22 @@ impl Agent {
         }
     }
 
+    /// Stores the releases that wait for an attempt, so that the next process continues them.
+    pub(super) fn postpone_releases(&mut self) {
+        for vm in self.commands.releases.due(Instant::now()) {
+            let file = self.commands.releases.file(vm);
+            // A release whose caller has a response is already stored.
+            if let Some(release) = self.commands.releases.get_mut(vm)
+                && release.reply.is_some()
+            {
+                let kept = keep(file, release.ordered.clone());
+                let waits = Err(detail::RELEASE_POSTPONED.to_owned());
+                self.commands
+                    .spawn(async move { Ended::Attempt(vm, kept.await.and(waits)) });
+            }
+        }
+    }
+
     /// The reason why /etc/pve is not reliable, according to the last decision.
     pub(super) fn not_quorate(&self) -> Option<String> {
         match &self.shown.state()?.quorate {
@@ -157,7 +181,7 @@ impl Agent {
         if let Some(what) = finished.settings {
             self.record_event(Some(vm), EventKind::Released { what });
         }
-        if let Some(cancel) = release.cancel {
+        for cancel in release.cancels {
             let why = format!("VM {vm} is released already");
             self.command_ended(cancel, Err(Problem::new(ProblemCode::Conflict, why)));
         }
@@ -175,9 +199,8 @@ impl Agent {
             return;
         };
         release.runs = false;
-        if let Some(cancel) = release.cancel.take() {
-            self.end_release(vm);
-            return self.command_ended(cancel, Ok(Answer::ReleaseCancelled { vmid: vm }));
+        if !release.cancels.is_empty() {
+            return self.release_cancelled(vm, Problem::new(ProblemCode::Failed, why));
         }
         let (is_news, pause) = release.failed(why.clone());
         let ordered = release.ordered.clone();
@@ -207,7 +230,7 @@ impl Agent {
                     detail: why,
                 }),
             }
-            if let Some(cancel) = release.cancel {
+            for cancel in release.cancels {
                 self.command_ended(cancel, Ok(Answer::ReleaseCancelled { vmid: vm }));
             }
         }
@@ -220,13 +243,28 @@ impl Agent {
                 let why = format!("VM {vm} is not being released");
                 self.command_ended(request, Err(Problem::new(ProblemCode::NotFound, why)));
             }
-            // An attempt that is running must end first.
-            Some(release) if release.runs => release.cancel = Some(request),
-            Some(_) => {
-                self.end_release(vm);
-                self.command_ended(request, Ok(Answer::ReleaseCancelled { vmid: vm }));
-                self.show_releases();
+            Some(release) => {
+                let why = detail::release_cancelled(&request.by);
+                release.cancels.push(request);
+                // An attempt that is running must end first.
+                if !release.runs {
+                    self.release_cancelled(vm, Problem::new(ProblemCode::Conflict, why));
+                    self.show_releases();
+                }
             }
+        }
+    }
+
+    /// Ends a cancelled release. If its caller still waits, the response is `problem`.
+    fn release_cancelled(&mut self, vm: VmId, problem: Problem) {
+        let Some(release) = self.end_release(vm) else {
+            return;
+        };
+        if release.reply.is_some() {
+            self.release_ended(vm, release.ordered, release.reply, Err(problem));
+        }
+        for cancel in release.cancels {
+            self.command_ended(cancel, Ok(Answer::ReleaseCancelled { vmid: vm }));
         }
     }
 
@@ -248,7 +286,7 @@ impl Agent {
         &mut self,
         vm: VmId,
         ordered: Ordered,
-        reply: Option<oneshot::Sender<Result<Answer, Problem>>>,
+        reply: Option<Reply>,
         result: Result<Answer, Problem>,
     ) {
         let order = Command::Release { vmid: vm };

@@ -10,9 +10,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::api::{Answer, Problem, Request, Waiting};
+use crate::api::{Answer, Problem, Request};
 use crate::host::{self, Loaded};
 use crate::model::{Actor, Moment, VmId};
+use crate::present::detail;
 use crate::record::{HourlyWarnings, OpenRelease, without_numbers};
 
 /// The pause before the second attempt. It doubles with each attempt, up to [`LONGEST_PAUSE`].
@@ -23,6 +24,9 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
 /// The time after which an order of another node counts as removed if no round has listed it.
 const UNLISTED: Duration = Duration::from_secs(30);
+
+/// The channel for the response to a command.
+pub(super) type Reply = oneshot::Sender<Result<Answer, Problem>>;
 
 /// An ordered release, as stored in its file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,9 +53,9 @@ pub(super) struct Release {
     pause: Duration,
     next: Instant,
     /// The receiver of the outcome, until the first attempt has ended.
-    pub(super) reply: Option<oneshot::Sender<Result<Answer, Problem>>>,
-    /// The command that cancels the release, while an attempt is running.
-    pub(super) cancel: Option<Request>,
+    pub(super) reply: Option<Reply>,
+    /// The commands that cancel the release, while an attempt is running.
+    pub(super) cancels: Vec<Request>,
 }
 
 /// All unfinished releases by VM.
@@ -151,10 +155,7 @@ impl Releases {
 
 impl Release {
     /// A release whose first attempt is due at once.
-    pub(super) fn new(
-        ordered: Ordered,
-        reply: Option<oneshot::Sender<Result<Answer, Problem>>>,
-    ) -> Self {
+    pub(super) fn new(ordered: Ordered, reply: Option<Reply>) -> Self {
         Self {
             ordered,
             why: String::new(),
@@ -163,29 +164,23 @@ impl Release {
             pause: FIRST_PAUSE,
             next: Instant::now(),
             reply,
-            cancel: None,
+            cancels: Vec::new(),
         }
     }
 
-    /// Replaces the caller by that of a later order. The next attempt is due at once.
-    pub(super) fn order_again(&mut self, request: Request) {
-        // The earlier caller gets the answer that the release continues.
-        if let Some(earlier) = self.reply.replace(request.reply) {
-            let waiting = Waiting {
-                id: self.ordered.id,
-                why: "a newer release command replaced this one".to_owned(),
-                next_try: None,
-            };
-            let _ = earlier.send(Ok(Answer::Waiting(waiting)));
-        }
+    /// Replaces the caller by that of a later order. The next attempt is due at once. Returns the earlier order if its
+    /// caller still waits for a response.
+    pub(super) fn order_again(&mut self, request: Request) -> Option<(Ordered, Reply)> {
+        let earlier = self.ordered.clone();
         self.ordered.by = request.by;
         self.next = Instant::now();
+        Some((earlier, self.reply.replace(request.reply)?))
     }
 
     /// The condition that the release waits for, as text.
     pub(super) fn waits_for(&self) -> &str {
         match self.why.as_str() {
-            "" => "the guest's settings are being restored",
+            "" => detail::RELEASE_RUNS,
             why => why,
         }
     }

@@ -1,6 +1,6 @@
 //! The texts that an event stores as its detail.
 
-use crate::model::{ChangeResult, Hint, NodeName, OwnerSettings, VmId};
+use crate::model::{Actor, ChangeResult, Hint, NodeName, OwnerSettings, VmId};
 
 /// The result of a `manage` that changed nothing.
 pub const ALREADY_MANAGED: &str = "the guest was already managed";
@@ -8,6 +8,19 @@ pub const ALREADY_MANAGED: &str = "the guest was already managed";
 pub const NOTHING_TO_SET: &str = "there was nothing to set";
 /// The result of a `resume` that changed nothing.
 pub const NOT_PAUSED: &str = "was not paused";
+/// The result of a command that was still waiting when the agent stopped.
+pub const NOT_STARTED: &str = "the agent stopped before the command began; give the command again";
+/// The result of a command whose end the agent did not see.
+pub const INTERRUPTED: &str =
+    "the agent ended while the command ran; the command can have taken effect";
+
+/// The state of a release during its first attempt.
+pub const RELEASE_RUNS: &str = "the guest's settings are being restored";
+/// The state of a release that was still waiting when the agent stopped.
+pub const RELEASE_POSTPONED: &str =
+    "the agent is stopping, and continues the release at its next start";
+/// The result of a `release` whose guest got another one.
+pub const RELEASE_REPLACED: &str = "a newer release command replaced this one";
 
 /// The end of a problem whose VM was released or deleted.
 pub const VM_NOT_MANAGED: &str = "the VM is not managed any more";
@@ -16,17 +29,22 @@ pub const VM_NOT_RUNNING: &str = "the VM is not running any more";
 /// The end of a problem whose VM has moved.
 pub const VM_ON_OTHER_NODE: &str = "the VM is on another node now";
 
-/// The result of an `apply`: `vCPUs 1 → 4 applied, balloon 4 GiB → 6 GiB refused`.
+/// The result of an `apply`: `vCPUs 1 → 4 applied, balloon 4 GiB → 6 GiB refused: the guest is locked`.
 pub fn applied(changes: &[ChangeResult]) -> String {
     let each = changes
         .iter()
-        .map(|done| format!("{} {}", done.change, done.outcome.word()));
+        .map(|done| format!("{} {}", done.change, done.outcome));
     each.collect::<Vec<_>>().join(", ")
 }
 
 /// The result of a `release` that was passed on to the agent of `node`.
 pub fn release_ordered(node: &NodeName) -> String {
     format!("for the agent of node {node}")
+}
+
+/// The result of a `release` that the user `by` cancelled before its first attempt.
+pub fn release_cancelled(by: &Actor) -> String {
+    format!("{by} cancelled the release")
 }
 
 /// The `valid` hints of a VM after a command: `at least 6 cores until 2026-12-18 19:00:00`.

@@ -11,7 +11,6 @@ use crate::act::blocking::blocking;
 use crate::act::guest::POLL_INTERVAL;
 use crate::act::judge::CommandResult;
 use crate::act::lxc::Group;
-use crate::act::setter::SetError;
 use crate::cluster::restore::{Step, kept_memory_remedy};
 use crate::cluster::{VmFacts, end_release, larger_by_notes, remove_user_settings, text_of};
 use crate::model::{
@@ -26,19 +25,32 @@ impl Executor {
     /// Sets `options` of `vm` by order of its owner and adds them to the baseline.
     ///
     /// # Errors
-    /// No slot was free, `qm` failed, or the baseline could not be written.
+    /// No slot was free, `qm` failed or changed nothing, or the baseline could not be written.
     pub async fn order(
         &self,
         kind: GuestKind,
         vm: VmId,
         options: &[(&str, String)],
-    ) -> Result<(), SetError> {
-        let slot = self.slots.next_slot().await;
-        let slot = slot.map_err(|why| SetError::NotStarted(why.into()))?;
+    ) -> Result<(), OutcomeCause> {
+        let slot = self.slots.next_slot().await?;
         let setter = self.setter(kind);
         let work = async {
-            setter.check_lines(vm).await?;
-            setter.order(vm, options).await
+            setter
+                .check_lines(vm)
+                .await
+                .map_err(OutcomeCause::from_error)?;
+            let before = self.config(vm).await?;
+            setter
+                .order(vm, options)
+                .await
+                .map_err(OutcomeCause::from_error)?;
+            let after = self.config(vm).await?;
+            // The parsed configuration has only the names of the pending options, and not their values.
+            let is_pending = |name: &String| options.iter().any(|(option, _)| option == name);
+            match after != before || after.pending.iter().any(is_pending) {
+                true => Ok(()),
+                false => Err(OutcomeCause::NoEffect(kind)),
+            }
         };
         slot.hold_during(work).await
     }

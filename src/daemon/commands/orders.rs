@@ -12,6 +12,7 @@ use crate::daemon::prepare::prepare;
 use crate::daemon::{apply, pausing, release_orders};
 use crate::host::Threads;
 use crate::model::{Change, ChangeResult, Command, EventKind, VmId};
+use crate::present::detail;
 use crate::record::without_numbers;
 
 /// The threads that write the settings of the cluster.
@@ -152,9 +153,13 @@ impl Agent {
     }
 
     fn apply(&mut self, vm: VmId, request: Request) {
+        if self.commands.need_decision {
+            return self.commands.waiting.push(request);
+        }
         match self.recommended(vm, &request.command) {
             Err(problem) => self.command_ended(request, Err(problem)),
             Ok(changes) => {
+                self.note_command_start(&request);
                 let applying = Applying {
                     request,
                     open: changes.len(),
@@ -183,6 +188,15 @@ impl Agent {
             }
             self.try_releases();
         }
+    }
+
+    /// Stops accepting commands, and answers those that have not started. A release continues at the next start.
+    pub(in crate::daemon) fn close_commands(&mut self) {
+        for request in self.commands.close() {
+            let problem = Problem::new(ProblemCode::Unavailable, detail::NOT_STARTED);
+            self.command_ended(request, Err(problem));
+        }
+        self.postpone_releases();
     }
 
     /// Whether a change of `vm` is in progress.
@@ -227,6 +241,7 @@ impl Agent {
             return self.command_ended(request, Err(problem));
         }
         self.commands.preparing.insert(vm);
+        self.note_command_start(&request);
         let (executor, settings) = (self.executor.clone(), self.config.settings.clone());
         let datacenter = self.observer.datacenter().clone();
         self.commands.spawn(async move {
@@ -248,6 +263,7 @@ impl Agent {
                 return self.command_ended(request, Err(problem));
             }
             self.commands.preparing.insert(vm);
+            self.note_command_start(&request);
         }
         let executor = (!dry_run).then(|| self.executor.clone());
         let (layout, node) = (self.layout.clone(), self.node.clone());

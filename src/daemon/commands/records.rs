@@ -48,6 +48,7 @@ impl Agent {
             _ => None,
         };
         if let Some(pause) = pause {
+            self.commands.need_decision = pause.is_none();
             self.shown.change(|state| state.pause = pause);
         }
         // A dry run changes nothing, so it is not recorded.
@@ -80,30 +81,48 @@ impl Agent {
         });
     }
 
-    /// Writes the result of a command to the journal and the history. Text from outside is reduced to one clean line.
-    pub(in crate::daemon) fn record(&mut self, mut record: CommandRecord) {
-        record.detail = sanitize(&record.detail, DETAIL_MAX);
-        let texts: Vec<&mut String> = match &mut record.order {
-            Command::Pause { reason, .. } => vec![reason],
-            Command::Hint { reason, name, .. } => vec![reason, name],
-            Command::Manage { profile, .. } => profile.iter_mut().collect(),
-            Command::Withdraw { name, by, .. } => {
-                *by = by
-                    .take()
-                    .map(|by| sanitize(&by.to_string(), REASON_MAX).into());
-                name.iter_mut().collect()
-            }
-            Command::Apply { expect, .. } => {
-                expect.truncate(Resource::ALL.len());
-                Vec::new()
-            }
-            _ => Vec::new(),
-        };
-        for text in texts {
-            *text = sanitize(text, REASON_MAX);
-        }
-        self.record_event(record.order.vm(), EventKind::Command(Box::new(record)));
+    /// Writes the result of a command to the journal and the history.
+    pub(in crate::daemon) fn record(&mut self, record: CommandRecord) {
+        self.record_event(record.order.vm(), command_event(record));
     }
+
+    /// Notes that the command of `request` begins to change its guest, so that the command is recorded even after a kill.
+    pub(super) fn note_command_start(&mut self, request: &Request) {
+        let interrupted = command_event(CommandRecord {
+            id: request.id,
+            by: request.by.clone(),
+            order: request.command.clone(),
+            outcome: CommandOutcome::Failed,
+            detail: detail::INTERRUPTED.to_owned(),
+        });
+        let entry = self.event(request.command.vm(), interrupted);
+        self.outlets.begin_command(request.id, entry);
+    }
+}
+
+/// The event for `record`. Text from outside is reduced to one clean line.
+pub(in crate::daemon) fn command_event(mut record: CommandRecord) -> EventKind {
+    record.detail = sanitize(&record.detail, DETAIL_MAX);
+    let texts: Vec<&mut String> = match &mut record.order {
+        Command::Pause { reason, .. } => vec![reason],
+        Command::Hint { reason, name, .. } => vec![reason, name],
+        Command::Manage { profile, .. } => profile.iter_mut().collect(),
+        Command::Withdraw { name, by, .. } => {
+            *by = by
+                .take()
+                .map(|by| sanitize(&by.to_string(), REASON_MAX).into());
+            name.iter_mut().collect()
+        }
+        Command::Apply { expect, .. } => {
+            expect.truncate(Resource::ALL.len());
+            Vec::new()
+        }
+        _ => Vec::new(),
+    };
+    for text in texts {
+        *text = sanitize(text, REASON_MAX);
+    }
+    EventKind::Command(Box::new(record))
 }
 
 /// The outcome of a command, with a short detail.

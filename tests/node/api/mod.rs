@@ -17,6 +17,7 @@ mod limits;
 mod matrix;
 mod orders;
 mod reads;
+mod records;
 mod releases;
 mod tenants;
 

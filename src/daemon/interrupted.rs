@@ -1,0 +1,53 @@
+//! Notes on disk about the commands that are changing a guest. If the agent is killed, its next start records these
+//! commands as failed, so that the history names the author of each change.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+
+use crate::host::{self, Loaded};
+use crate::model::{Event, EventKind};
+use crate::paths::Layout;
+
+/// The history entry that each running command gets if it never ends, by the number of the command.
+pub(super) struct RunningCommands {
+    file: PathBuf,
+    entries: BTreeMap<u64, Event>,
+}
+
+impl RunningCommands {
+    pub(super) fn new(layout: &Layout) -> Self {
+        Self {
+            file: layout.data_dir().join("commands.json"),
+            entries: BTreeMap::new(),
+        }
+    }
+
+    /// Reads the entries that an earlier process left. Each stays in the file until [`Self::end`].
+    pub(super) fn read_interrupted(&mut self) -> io::Result<Vec<Event>> {
+        match host::load(&self.file, |_| true)? {
+            Loaded::Value(entries) => self.entries = entries,
+            Loaded::Missing => {}
+            Loaded::SetAside(aside, why) => {
+                return Err(io::Error::other(format!("{}: {why}", aside.display())));
+            }
+        }
+        Ok(self.entries.values().cloned().collect())
+    }
+
+    /// Stores `entry` for the command `id`.
+    pub(super) fn begin(&mut self, id: u64, entry: Event) -> io::Result<()> {
+        self.entries.insert(id, entry);
+        host::save(&self.file, &self.entries)
+    }
+
+    /// Removes the entry of a command if `event` is the end of that command.
+    pub(super) fn end(&mut self, event: &Event) -> io::Result<()> {
+        match &event.kind {
+            EventKind::Command(record) if self.entries.remove(&record.id).is_some() => {
+                host::save(&self.file, &self.entries)
+            }
+            _ => Ok(()),
+        }
+    }
+}
