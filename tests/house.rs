@@ -124,11 +124,15 @@ fn the_decision_reads_no_clock_no_file_and_no_random_number() {
     }
 }
 
-/// The decision gives its reasons as data, and `present` has the words.
+/// The decision and the rules of the levers give their reasons as data, and `present` has the words.
 #[test]
 fn the_decision_contains_no_sentence() {
     let mut wrong = Vec::new();
-    for file in files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/decide")) {
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    for file in ["decide", "pve/capability.rs"]
+        .iter()
+        .flat_map(|path| files(&source.join(path)))
+    {
         let found = sentences(&without_tests(&fs::read_to_string(&file).unwrap()));
         wrong.extend(
             found

@@ -12,7 +12,8 @@ use crate::cluster::{self, HaStatus, Mounted};
 use crate::daemon::offline;
 use crate::metrics::skipped_servers;
 use crate::model::{
-    GuestKind, Moment, NodeName, Selection, Settings, Start, TrustTags, VmId, VmName, VmPattern,
+    CapabilityCause, GuestKind, Moment, NodeName, Selection, Settings, Start, TrustTags, VmId,
+    VmName, VmPattern,
 };
 use crate::observe::{Inspection, inspect, unreadable_items};
 use crate::paths::Layout;
@@ -371,7 +372,13 @@ fn warnings(found: &Inspection) -> Vec<String> {
         return all;
     }
     let obstacle = found.can.balloon.obstacle();
-    let unmeasured = obstacle.filter(|why| why.contains("driver") || why.contains("no answer"));
+    let unmeasured = obstacle.filter(|why| match why {
+        CapabilityCause::NoDriver
+        | CapabilityCause::DriverSilent { .. }
+        | CapabilityCause::NoMemoryStatistics => true,
+        CapabilityCause::Text(error) => error.contains("no answer"),
+        _ => false,
+    });
     all.extend(unmeasured.map(|why| format!("{why}: the VM's memory cannot be measured")));
     all
 }

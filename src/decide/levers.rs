@@ -202,7 +202,7 @@ fn usable_lever(
     };
     let usable = measured(state, now, oldest)?;
     match state.capability.obstacle() {
-        Some(why) => Err(Reason::from(LeverObstacle::Text(why.to_owned()))),
+        Some(why) => Err(Reason::from(LeverObstacle::Incapable(why.clone()))),
         None => Ok(usable),
     }
 }

@@ -1,5 +1,6 @@
 //! The capabilities of each lever of a running guest, and the settings that would extend them.
 
+use crate::model::CapabilityCause;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -24,14 +25,14 @@ pub enum Capability {
     /// The lever moves after these settings are made and the guest was powered off and on.
     AfterPowerCycle {
         /// The reason why the lever does not move now.
-        why: String,
+        why: CapabilityCause,
         /// The settings to make.
         set: Vec<Setting>,
     },
     /// The lever does not move, and a power cycle does not change that.
     No {
         /// The reason.
-        why: String,
+        why: CapabilityCause,
     },
 }
 
@@ -52,12 +53,12 @@ pub enum Start {
 
 impl Capability {
     /// A lever that does not move because of `why`.
-    pub fn blocked_by(why: impl Into<String>) -> Self {
+    pub fn blocked_by(why: impl Into<CapabilityCause>) -> Self {
         Self::No { why: why.into() }
     }
 
     /// The reason why the lever does not move now; `None` if it moves.
-    pub fn obstacle(&self) -> Option<&str> {
+    pub fn obstacle(&self) -> Option<&CapabilityCause> {
         match self {
             Self::Now { .. } => None,
             Self::AfterPowerCycle { why, .. } | Self::No { why } => Some(why),
@@ -124,8 +125,9 @@ impl Capabilities {
     }
 
     /// The capabilities of a guest whose levers are unknown because of `why`.
-    pub fn none(why: &str) -> Self {
-        let no = || Capability::blocked_by(why);
+    pub fn none(why: impl Into<CapabilityCause>) -> Self {
+        let blocked = Capability::blocked_by(why);
+        let no = || blocked.clone();
         Self {
             vcpus: no(),
             cpulimit: no(),

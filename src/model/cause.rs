@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Amount, Lever, Mib, Reason};
+use crate::model::{Amount, CapabilityCause, Lever, Mib, Reason};
 
 /// The limit that cuts a growth short.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -114,7 +114,7 @@ pub enum LeverObstacle {
     OwnedBalloon,
     /// The obstacle that the reader of the guest found, as in its [`Capability`](super::Capability).
     #[serde(untagged)]
-    Text(String),
+    Incapable(CapabilityCause),
 }
 
 impl From<LeverObstacle> for Reason {

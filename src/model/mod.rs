@@ -6,6 +6,7 @@
 
 mod amount;
 mod capability;
+mod capability_cause;
 mod cause;
 mod cluster;
 mod command;
@@ -45,6 +46,7 @@ mod user_settings;
 
 pub use amount::{Amount, Resource, memory_margin};
 pub use capability::{Capabilities, Capability, Setting, Start};
+pub use capability_cause::CapabilityCause;
 pub use cause::{
     BudgetUnit, FixedBy, GrowthLimit, HandOverGap, LeverObstacle, Missing, NoAnswer, Per,
 };

@@ -10,8 +10,8 @@ use tokio::sync::Notify;
 use crate::host::file::{LIST_MAX, read_text_up_to};
 use crate::host::{CpuTimes, NodeMemory};
 use crate::model::{
-    Capabilities, Capability, ContainerView, Cores, CpuUsage, HostView, MemoryNeed, Mib, Moment,
-    NodeName, Power, Reading, Source, VmId, VmView,
+    Capabilities, Capability, CapabilityCause, ContainerView, Cores, CpuUsage, HostView,
+    MemoryNeed, Mib, Moment, NodeName, Power, Reading, Source, VmId, VmView,
 };
 use crate::paths::Layout;
 use crate::pve::container::{ContainerMemory, ContainerRunState, USED_CACHE, is_cgroup_v1};
@@ -27,8 +27,6 @@ use super::other_guests::growth_room;
 
 /// The container is short of memory if its processes wait for memory for more than this share of the time.
 const STALLED_SHARE: f64 = 0.05;
-/// The reason why a container has no lever of a VM.
-const NO_SUCH_LEVER: &str = "containers do not support this lever";
 /// The shortest time between two readings from which a share of the time is computed.
 const SHORTEST: Duration = Duration::from_millis(200);
 
@@ -183,7 +181,7 @@ impl WatchedContainer {
         let mut view = VmView::from_config(vm, owner, config);
         let group = ContainerCgroup::new(layout, vm);
         view.power = container_power(layout, vm, &group);
-        view.can = Capabilities::none(NO_SUCH_LEVER);
+        view.can = Capabilities::none(CapabilityCause::OnlyForVms);
         if view.power != Power::Running {
             *self = Self::default();
             if view.power == Power::Stopped {
@@ -201,7 +199,7 @@ impl WatchedContainer {
             squeezed: self.squeezed,
             keeps_memory: match (&config.container, &host.swap) {
                 (Some(options), Ok(swap)) => keeps_memory(vm, options, *swap),
-                (_, Err(why)) => Some(why.clone()),
+                (_, Err(why)) => Some(why.as_str().into()),
                 (None, _) => None,
             },
             growth_room: growth_room(&group, config.memory),
@@ -334,7 +332,7 @@ pub(super) fn inspect(
     let power = container_power(layout, vm, &group);
     let total = NodeMemory::read(&layout.proc()).map_or(Mib::ZERO, |memory| memory.total);
     let cpus = CpuTimes::read(&layout.proc()).map_or(1, |times| times.cpus().floor());
-    let mut can = Capabilities::none(NO_SUCH_LEVER);
+    let mut can = Capabilities::none(CapabilityCause::OnlyForVms);
     can.container = container_capabilities(&config, group.cpus().ok(), (cpus, total));
     // Collect the obstacles for the admin. An unknown power state blocks all levers and replaces their obstacles.
     let obstacles = can.container.iter();

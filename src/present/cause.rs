@@ -89,7 +89,7 @@ impl fmt::Display for LeverObstacle {
             Self::OwnedBalloon => f.write_str(
                 "the agent or an admin owns its balloon (shares: 0), which gives memory back instead",
             ),
-            Self::Text(text) => f.write_str(text),
+            Self::Incapable(cause) => cause.fmt(f),
         }
     }
 }

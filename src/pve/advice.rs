@@ -362,7 +362,7 @@ fn module_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> Step
 
 fn balloon_step(config: &VmConfig) -> Step {
     if let Some(why) = config.pinned_because() {
-        return Err(why.to_owned());
+        return Err(why.to_string());
     }
     Ok(vec![
         line(

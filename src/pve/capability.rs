@@ -12,7 +12,9 @@ use super::advice::{Levers, StartNodes, advise};
 use super::config_file::{Hotplug, VmConfig};
 use super::ladder::Ladder;
 use super::qmp::Answers;
-use crate::model::{Amount, Capabilities, Capability, Cores, Mib, Moment, Setting};
+use crate::model::{
+    Amount, Capabilities, Capability, CapabilityCause, Cores, Mib, Moment, Setting,
+};
 
 /// Proxmox VE makes QEMU poll the guest every 2 s (QemuServer.pm: vm_start_nolock). After five missed polls, the
 /// balloon driver counts as not responding.
@@ -51,7 +53,7 @@ pub fn capabilities(
     wish: TargetSize,
 ) -> Capabilities {
     let Some(running) = running else {
-        return Capabilities::none("the VM does not run");
+        return Capabilities::none(CapabilityCause::NotRunning);
     };
     let ladder = Ladder::for_config(config, running.host_bits);
     let (dimm, sizes) = dimm(config, &running, &ladder, wish);
@@ -72,15 +74,15 @@ pub fn capabilities(
 
 fn vcpus(config: &VmConfig, running: &Running<'_>, wish: TargetSize) -> Capability {
     if !config.is_x86() {
-        return Capability::blocked_by("PVE plugs vCPUs on x86_64 only");
+        return Capability::blocked_by(CapabilityCause::VcpusNeedX86);
     }
     if !config.hotplug.contains(&Hotplug::Cpu) {
-        let why = "the VM was started without CPU hotplug";
+        let why = CapabilityCause::NoCpuHotplug;
         return after_power_cycle(why, settings(config, running, wish, Levers::VCPUS));
     }
     if config.max_vcpus() == 1 {
         return after_power_cycle(
-            "the VM has only one core",
+            CapabilityCause::OneCore,
             settings(config, running, wish, Levers::VCPUS),
         );
     }
@@ -102,7 +104,7 @@ fn vcpus(config: &VmConfig, running: &Running<'_>, wish: TargetSize) -> Capabili
 fn balloon(config: &VmConfig, running: &Running<'_>, wish: TargetSize) -> Capability {
     if !config.has_balloon() {
         return after_power_cycle(
-            "the VM has no balloon device (balloon: 0)",
+            CapabilityCause::BalloonOff,
             settings(config, running, wish, Levers::BALLOON),
         );
     }
@@ -121,21 +123,17 @@ fn balloon(config: &VmConfig, running: &Running<'_>, wish: TargetSize) -> Capabi
                 && stats.total.is_none()
                 && stats.available.is_none() =>
         {
-            return Capability::blocked_by(
-                "the guest's balloon driver does not report the guest's memory",
-            );
+            return Capability::blocked_by(CapabilityCause::NoMemoryStatistics);
         }
         Ok(Some(stats)) => stats.last_update,
-        Ok(None) => return Capability::blocked_by("QEMU has no balloon device"),
+        Ok(None) => return Capability::blocked_by(CapabilityCause::NoBalloonDevice),
         Err(why) => return Capability::blocked_by(why.clone()),
     };
     match last_update.map(|at| running.now.since(at)) {
-        None => return Capability::blocked_by("the guest's balloon driver does not answer"),
+        None => return Capability::blocked_by(CapabilityCause::NoDriver),
         Some(age) if age > SILENT => {
-            let age = age.as_secs();
-            return Capability::blocked_by(format!(
-                "the guest's balloon driver has been silent for {age} s"
-            ));
+            let seconds = age.as_secs();
+            return Capability::blocked_by(CapabilityCause::DriverSilent { seconds });
         }
         Some(_) => {}
     }
@@ -157,40 +155,40 @@ fn dimm(
     ladder: &Ladder,
     wish: TargetSize,
 ) -> (Capability, Arc<[Mib]>) {
-    let no = |why: &str| (Capability::blocked_by(why), Arc::default());
+    let no = |why: CapabilityCause| (Capability::blocked_by(why), Arc::default());
     if config.virtiofs {
-        return no("memory hotplug does not work together with virtiofs");
+        return no(CapabilityCause::Virtiofs);
     }
     if config.custom_numa {
-        return no("memory hotplug does not work with a custom NUMA topology (numa0 to numa7)");
+        return no(CapabilityCause::CustomNuma);
     }
     if !config.is_x86() {
-        return no("memory modules are plugged on x86_64 only");
+        return no(CapabilityCause::ModulesNeedX86);
     }
 
-    let after = |why: &str| {
+    let after = |why: CapabilityCause| {
         (
             after_power_cycle(why, settings(config, running, wish, Levers::MODULES)),
             Arc::default(),
         )
     };
     if !config.hotplug.contains(&Hotplug::Memory) {
-        return after("the VM was started without memory hotplug");
+        return after(CapabilityCause::NoMemoryHotplug);
     }
 
     // The running QEMU must agree with the configuration.
     let memory = match running.answers {
-        Err(why) => return no(why),
+        Err(why) => return no(why.into()),
         Ok(answers) => match &answers.memory {
             Ok(memory) => *memory,
-            Err(why) => return no(why),
+            Err(why) => return no(why.as_str().into()),
         },
     };
     if memory.base != ladder.fixed() {
-        return after("QEMU was started before memory hotplug was switched on");
+        return after(CapabilityCause::StartedWithoutSlots);
     }
     if memory.total() != config.memory {
-        return no(&memory_disagreement(config, memory.total()));
+        return no(memory_disagreement(config, memory.total()));
     }
 
     let sizes = ladder.shared_sizes();
@@ -214,14 +212,11 @@ fn settings(
     advise(config, &places, wish, lever).settings()
 }
 
-fn after_power_cycle(why: &str, set: Vec<Setting>) -> Capability {
+fn after_power_cycle(why: CapabilityCause, set: Vec<Setting>) -> Capability {
     if set.is_empty() {
         return Capability::blocked_by(why);
     }
-    Capability::AfterPowerCycle {
-        why: why.to_owned(),
-        set,
-    }
+    Capability::AfterPowerCycle { why, set }
 }
 
 fn disagreements(config: &VmConfig, running: &Running<'_>) -> Vec<String> {
@@ -237,25 +232,25 @@ fn disagreements(config: &VmConfig, running: &Running<'_>) -> Vec<String> {
         .filter(|total| *total != config.memory);
     let vcpus = vcpus.map(|vcpus| vcpu_disagreement(config, vcpus));
     let memory = memory.map(|total| memory_disagreement(config, total));
-    vcpus.into_iter().chain(memory).collect()
+    vcpus.into_iter().chain(memory).map(String::from).collect()
 }
 
 /// If the configuration has more vCPUs than QEMU, `qm set --vcpus` with QEMU's number corrects it (recorded in
 /// 22-vcpus-1-after-divergence.txt). If it has fewer, Proxmox VE refuses every plug, and every unplug times out.
-fn vcpu_disagreement(config: &VmConfig, vcpus: u32) -> String {
-    format!(
-        "vCPUs are {} in the configuration and {vcpus} in QEMU: a power cycle makes them agree",
-        config.plugged_vcpus()
-    )
+fn vcpu_disagreement(config: &VmConfig, vcpus: u32) -> CapabilityCause {
+    CapabilityCause::VcpusDiffer {
+        configured: config.plugged_vcpus(),
+        plugged: vcpus,
+    }
 }
 
 /// Proxmox VE derives the number of modules from the configuration, so a change would now remove one module too many
 /// (recorded in 23-memory-2048-after-divergence.txt).
-fn memory_disagreement(config: &VmConfig, total: Mib) -> String {
-    format!(
-        "the configuration says {} of memory, QEMU has {total}: a power cycle makes them agree",
-        config.memory
-    )
+fn memory_disagreement(config: &VmConfig, total: Mib) -> CapabilityCause {
+    CapabilityCause::MemoryDiffers {
+        configured: config.memory,
+        plugged: total,
+    }
 }
 
 #[cfg(test)]

@@ -9,8 +9,8 @@ use std::time::Duration;
 use super::config_file::{ContainerOptions, VmConfig};
 use super::levers::CPULIMIT_GRAIN;
 use crate::model::{
-    Amount, Capability, Cores, Lever, LeverObstacle, LeverState, Mib, Moment, Reading, Reason,
-    Stops, VmId, VmView,
+    Amount, Capability, CapabilityCause, Cores, Lever, LeverObstacle, LeverState, Mib, Moment,
+    Reading, Reason, Stops, VmId, VmView,
 };
 
 /// The step of the memory limit. It is small, because containers are small.
@@ -38,9 +38,9 @@ pub fn container_capabilities(
     let unless_raw = |names: &[&str], can: Capability| {
         let raw = config.container.as_ref().and_then(|c| c.raw_line(names));
         raw.map_or(can, |line| {
-            Capability::blocked_by(format!(
-                "the line {line} in its configuration sets the same limit: remove that line"
-            ))
+            Capability::blocked_by(CapabilityCause::RawLimit {
+                line: line.to_string(),
+            })
         })
     };
     // A quota above the CPUs of the container would have no effect.
@@ -62,18 +62,21 @@ pub fn container_capabilities(
 
 /// The reason why the memory of the container `vm` must not shrink, if there is one. `host_swap` is the swap space of
 /// the node.
-pub fn keeps_memory(vm: VmId, options: &ContainerOptions, host_swap: Mib) -> Option<String> {
-    (options.swap > host_swap).then(|| {
-        format!(
-            "the container may swap {}, and the node has {host_swap} of swap: `pct set {vm} --swap {}`",
-            options.swap, host_swap.0
-        )
+pub fn keeps_memory(
+    vm: VmId,
+    options: &ContainerOptions,
+    host_swap: Mib,
+) -> Option<CapabilityCause> {
+    (options.swap > host_swap).then_some(CapabilityCause::TooMuchSwap {
+        vm,
+        allowed: options.swap,
+        of_node: host_swap,
     })
 }
 
 fn capability(vm: &VmView, lever: Lever) -> Capability {
     let can = vm.can.container.get(&lever).cloned();
-    can.unwrap_or_else(|| Capability::blocked_by("the container was not read yet"))
+    can.unwrap_or_else(|| Capability::blocked_by(CapabilityCause::NotRead))
 }
 
 /// The largest size of a lever.
@@ -149,7 +152,7 @@ pub(super) fn limit(vm: &VmView, now: Moment) -> LeverState {
 fn no_shrink(vm: &VmView, now: Moment) -> Option<Reason> {
     let container = vm.container.as_ref()?;
     if let Some(why) = &container.keeps_memory {
-        let why = LeverObstacle::Text(why.clone());
+        let why = LeverObstacle::Incapable(why.clone());
         return Some(Reason::NoLever { why });
     }
     let until = container.squeezed? + CALM;
@@ -166,7 +169,7 @@ mod tests {
     fn a_raw_line_holds_its_own_lever_only_and_is_named() {
         let config = VmConfig::parse("rootfs: x\nmemory: 1024\nlxc.cgroup2.memory.max: 1G\n");
         let can = container_capabilities(&config, Some(4), HOST);
-        let why = can[&Lever::Limit].obstacle().unwrap();
+        let why = can[&Lever::Limit].obstacle().unwrap().to_string();
         assert!(why.contains("lxc.cgroup2.memory.max"), "{why}");
         assert!(can[&Lever::Quota].obstacle().is_none());
     }
@@ -188,7 +191,9 @@ mod tests {
                 .unwrap()
         };
         let vm = "200".parse().unwrap();
-        let why = keeps_memory(vm, &options("memory: 1024\n"), Mib::ZERO).unwrap();
+        let why = keeps_memory(vm, &options("memory: 1024\n"), Mib::ZERO)
+            .unwrap()
+            .to_string();
         assert!(why.contains("pct set 200 --swap 0"), "{why}");
         assert_eq!(keeps_memory(vm, &options("swap: 0\n"), Mib::ZERO), None);
         assert_eq!(keeps_memory(vm, &options("swap: 512\n"), Mib(512)), None);

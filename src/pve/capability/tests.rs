@@ -137,7 +137,7 @@ fn a_guest_whose_balloon_driver_is_silent_cannot_balloon() {
     for (silence, says) in [(None, "does not answer"), (Some(60), "silent for 60 s")] {
         let can = capabilities_of(READY, 2, &answers(1024, 3072, silence));
         assert!(
-            can.balloon.obstacle().unwrap().contains(says),
+            can.balloon.obstacle().unwrap().to_string().contains(says),
             "{}",
             can.balloon
         );
@@ -153,7 +153,11 @@ fn a_balloon_driver_that_reports_nothing_is_not_moved() {
     (stats.total, stats.available) = (None, None);
     let can = capabilities_of(READY, 2, &empty);
     assert!(
-        can.balloon.obstacle().unwrap().contains("does not report"),
+        can.balloon
+            .obstacle()
+            .unwrap()
+            .to_string()
+            .contains("does not report"),
         "{}",
         can.balloon
     );
@@ -201,7 +205,12 @@ fn the_obstacle_that_rules_out_a_lever_is_named() {
             "{key}: {}",
             can.balloon
         );
-        let obstacle = can.dimm.obstacle().or(can.balloon.obstacle()).unwrap();
+        let obstacle = can
+            .dimm
+            .obstacle()
+            .or(can.balloon.obstacle())
+            .unwrap()
+            .to_string();
         assert!(obstacle.contains(says), "{obstacle}");
     }
 }
@@ -216,7 +225,11 @@ fn qemu_overrides_the_configuration_and_levers_that_pve_would_get_wrong_are_bloc
     );
     assert_eq!(can.disagreements.len(), 2);
     assert!(
-        can.dimm.obstacle().unwrap().contains("QEMU has 2.5 GiB"),
+        can.dimm
+            .obstacle()
+            .unwrap()
+            .to_string()
+            .contains("QEMU has 2.5 GiB"),
         "{}",
         can.dimm
     );
@@ -230,7 +243,11 @@ fn qemu_overrides_the_configuration_and_levers_that_pve_would_get_wrong_are_bloc
         &answers(2560, 0, Some(1)),
     );
     assert!(
-        more.vcpus.obstacle().unwrap().contains("3 in QEMU"),
+        more.vcpus
+            .obstacle()
+            .unwrap()
+            .to_string()
+            .contains("3 in QEMU"),
         "{}",
         more.vcpus
     );
@@ -243,6 +260,7 @@ fn qemu_started_before_hotplug_was_switched_on_has_none() {
         can.dimm
             .obstacle()
             .unwrap()
+            .to_string()
             .contains("before memory hotplug"),
         "{}",
         can.dimm

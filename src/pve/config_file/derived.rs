@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Section, VmConfig, header, key_value, note_pending};
-use crate::model::{Cores, GuestKind, Mib, OwnerSettings, VmId};
+use crate::model::{CapabilityCause, Cores, GuestKind, Mib, OwnerSettings, VmId};
 
 impl VmConfig {
     /// VM or container.
@@ -101,21 +101,17 @@ impl VmConfig {
     }
 
     /// The reason why a balloon could not return memory to the node, if there is one.
-    pub fn pinned_because(&self) -> Option<&'static str> {
+    pub fn pinned_because(&self) -> Option<CapabilityCause> {
         if self.hugepages.is_some() {
-            return Some("the VM's memory is in huge pages, which a balloon cannot give back");
+            return Some(CapabilityCause::HugePages);
         }
         if self.passthrough {
-            return Some("a device is passed through to the VM, which pins the VM's memory");
+            return Some(CapabilityCause::Passthrough);
         }
         if self.keeps_memory {
-            return Some(
-                "the VM's args keep all of its memory on the node (locked, preallocated or in huge pages)",
-            );
+            return Some(CapabilityCause::PinnedByArgs);
         }
-        self.confidential.then_some(
-            "the VM's memory is encrypted (amd-sev, intel-tdx), so the node cannot reclaim any memory",
-        )
+        self.confidential.then_some(CapabilityCause::Encrypted)
     }
 
     /// Whether the VM occupies all of its memory from its start. Proxmox VE preallocates only huge pages (`Memory.pm`);
