@@ -92,7 +92,7 @@ profiles:
     cooldown:
       # Before the VM grows again.
       up: 1s
-      # Before the VM shrinks, after a change in either direction.
+      # Before the VM shrinks, after a change in either direction. On a full node, a shrink can follow a shrink after 10s.
       down: 5m
 
     # The maximum number of changes of a resource of a VM: 2 to 96, or unlimited. The last change is reserved for

@@ -1,7 +1,8 @@
 //! The size that a VM should have: the answer of its policy, and what applies to every policy.
 
 use crate::model::{
-    Hint, Limits, Missing, Moment, Outlook, PolicyKind, ProgramQuestion, Reason, Size, VmView,
+    Hint, Limits, Missing, Moment, Outlook, PolicyKind, ProgramQuestion, Reason, Resource, Size,
+    VmView,
 };
 
 use super::engine::Evaluation;
@@ -36,7 +37,7 @@ pub(super) struct PolicyAnswer {
 
 impl Evaluation<'_> {
     /// Asks the policy for the size of the VM, and raises it where the policy does not decide: to the measured memory need,
-    /// after a start, and for a hint. An error says which reading is missing.
+    /// after a kill or a start, and for a hint. An error says which reading is missing.
     pub(super) fn ask_policy(
         &self,
         vm: &VmView,
@@ -47,7 +48,13 @@ impl Evaluation<'_> {
         let resource = lever.lever.resource();
         let widest = as_configured(self.widest, self.vm_settings(), vm, lever);
         let range = Range::within_limits(&widest, lever, levers.ceiling());
-        let usage = usage::measure(vm, resource, self.now, self.oldest)?;
+        let state = learned.resource(vm.id, resource);
+        let mut usage = usage::measure(vm, resource, self.now, self.oldest, state.undone)?;
+        if resource == Resource::Memory {
+            let kills = state.kills.get_or_insert_default();
+            usage.short |= kills.record(self.now, &usage, lever.allocation);
+        }
+        let after_kill = state.kills.and_then(|kills| kills.wanted_size());
         let (want, question) = self.run_policy(vm, levers, &range, &usage, learned);
         let mut answer = PolicyAnswer {
             wanted: want.amount,
@@ -68,6 +75,12 @@ impl Evaluation<'_> {
             answer.reason = Reason::NeedsMore {
                 need: lever.amount(answer.need),
             };
+        }
+
+        if let Some(size) = after_kill {
+            answer.wanted = answer.wanted.max(size);
+            let (need, counted) = (lever.amount(answer.need), usage.killed.is_some());
+            answer.reason = Reason::ProgramKilled { need, counted };
         }
 
         // A report of the guest that the node cannot confirm does not enlarge the VM, but prevents a shrink.
@@ -114,8 +127,6 @@ impl Evaluation<'_> {
             waiting: usage.waiting,
             more_can_wait: usage.more_can_wait,
             throttled: usage.throttled,
-            spike: usage.spike.map(Size::from),
-            killed: usage.killed,
             min: range.bottom,
             max: range.top,
             grain: lever.finest_step(),

@@ -201,7 +201,7 @@ impl Evaluation<'_> {
         }
         let has = Cores::whole(vm.cpu.vcpus.get()?);
         let max = Limits::new(self.vm_settings(), &vm.owner_settings).cpu_max;
-        let usage = usage::measure(vm, resource, self.now, self.oldest).ok()?;
+        let usage = usage::measure(vm, resource, self.now, self.oldest, None).ok()?;
         let wants = usage::ends_shortage(vm, &usage, resource, has.into())?;
         (has >= max).then(|| Reason::AtMax {
             max: Amount::Cpu(max),
@@ -266,9 +266,8 @@ impl Evaluation<'_> {
 
         // Other VMs can reclaim the spare amount only after consecutive readings have shown it.
         let calm = &mut learned.resource(vm.id, resource).calm;
-        calm.count(reclaimable.map(|_| read));
-        let reclaimable = reclaimable.filter(|_| calm.readings >= LOW_READINGS);
-        proposal.reclaimable = reclaimable.map(|to| (lever, to));
+        calm.count(reclaimable.as_ref().map(|_| read));
+        proposal.reclaimable = reclaimable.filter(|_| calm.readings >= LOW_READINGS);
         proposal
     }
 

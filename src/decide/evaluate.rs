@@ -1,7 +1,9 @@
 //! Checks the size that a policy wants against limits, holds and cool-downs.
 
+use std::time::Duration;
+
 use crate::model::{
-    Amount, Missing, Mode, Outlook, Reading, Reason, Resource, Size, Verdict, VmView,
+    Amount, Mib, Missing, Outlook, Reading, Reason, Resource, Size, Verdict, VmView,
 };
 
 use super::answer::PolicyAnswer;
@@ -63,7 +65,7 @@ impl Evaluation<'_> {
         if learned.resource(vm.id, resource).low.readings < LOW_READINGS {
             return Err(Reason::FirstLowReading);
         }
-        let to = self.shrink(vm, lever, to, learned)?;
+        let to = self.shrink(vm, lever, to, self.vm_settings().cooldown.down, learned)?;
         let reason = range.reason_to_enter(lever, &self.current);
         Ok((to, reason.unwrap_or(answer.reason)))
     }
@@ -133,26 +135,6 @@ impl Evaluation<'_> {
         Some(outlook)
     }
 
-    /// The size to which the VM can shrink if the node needs the rest; `None` if the VM cannot give way.
-    pub(super) fn reclaimable(
-        &self,
-        vm: &VmView,
-        lever: &UsableLever,
-        range: &Range,
-        enough: Size,
-        learned: &mut Learned,
-    ) -> Option<Size> {
-        let to = range.stop_for(lever, enough);
-        // A VM above its maximum shrinks anyway.
-        let is_within = lever.allocation <= range.top;
-        let may = lever.shrinks_to(to) && is_within && self.vm_settings().mode == Mode::Auto;
-        if !may || lever.no_shrink.is_some() {
-            return None;
-        }
-        self.check_obstacles(vm, lever, false, learned).ok()?;
-        self.shrink(vm, lever, to, learned).ok()
-    }
-
     /// The reason why the VM's budget forbids a growth; `None` if it is not used up, or if the sums are unknown.
     fn used_up_budget(&self, vm: &VmView, resource: Resource) -> Option<Reason> {
         let budgets = &self.vm_settings().budget;
@@ -178,7 +160,7 @@ impl Evaluation<'_> {
         self.check_obstacles(vm, lever, true, learned)?;
         // The cool-down prevents flapping. It does not apply to a VM that is short.
         if !at_once {
-            self.check_cooldown(vm, lever, true, learned)?;
+            self.check_cooldown(vm, lever, true, self.vm_settings().cooldown.up, learned)?;
         }
         let has = lever.allocation;
         let to = self.limit_to_failover_fit(vm, lever, to)?;
@@ -193,12 +175,11 @@ impl Evaluation<'_> {
         vm: &VmView,
         lever: &UsableLever,
         grows: bool,
+        cooldown: Duration,
         learned: &mut Learned,
     ) -> Result<(), Reason> {
         let state = learned.resource(vm.id, lever.lever.resource());
-        let cooldown = &self.vm_settings().cooldown;
-        let span = if grows { cooldown.up } else { cooldown.down };
-        if let Some(until) = state.cooldown_end(span, self.now) {
+        if let Some(until) = state.cooldown_end(cooldown, self.now) {
             return Err(Reason::CoolingDown { until });
         }
         // A shrink must leave one change for a growth, so that a cap never keeps a VM small.
@@ -234,7 +215,7 @@ impl Evaluation<'_> {
     }
 
     /// Checks everything that forbids any growth (`grows`) or any shrink of the VM.
-    fn check_obstacles(
+    pub(super) fn check_obstacles(
         &self,
         vm: &VmView,
         lever: &UsableLever,
@@ -257,11 +238,12 @@ impl Evaluation<'_> {
     }
 
     /// Limits a shrink to `to` by the step size and, for memory, by the current need of the guest.
-    fn shrink(
+    pub(super) fn shrink(
         &self,
         vm: &VmView,
         lever: &UsableLever,
         to: Size,
+        cooldown: Duration,
         learned: &mut Learned,
     ) -> Result<Size, Reason> {
         let resource = lever.lever.resource();
@@ -279,20 +261,25 @@ impl Evaluation<'_> {
         if let Some(until) = self.watch_end(vm, resource, learned) {
             return Err(Reason::Watching { until });
         }
-        self.check_cooldown(vm, lever, false, learned)?;
+        self.check_cooldown(vm, lever, false, cooldown, learned)?;
 
         // The shrink is allowed: limit its size.
         let least = lever.allocation - lever.shrink_at_most;
         let mut to = to.max(lever.stops.stop_at_least(least));
         if resource == Resource::Memory {
-            let need = gates::fresh_value(&vm.memory.need, self.now, self.oldest);
-            let floor = gates::memory_floor(&need.map_err(|why| Reason::Unmeasured { why })?)?;
+            let floor = self.memory_floor(vm)?;
             to = to.max(lever.stops.stop_at_least(floor.into()));
             if !lever.shrinks_to(to) {
                 return Err(Reason::KeepsMargin { floor });
             }
         }
         Ok(to)
+    }
+
+    /// The least memory that a shrink leaves to the guest. An error says why memory must not be taken.
+    pub(super) fn memory_floor(&self, vm: &VmView) -> Result<Mib, Reason> {
+        let need = gates::fresh_value(&vm.memory.need, self.now, self.oldest);
+        gates::memory_floor(&need.map_err(|why| Reason::Unmeasured { why })?)
     }
 }
 

@@ -9,6 +9,7 @@ mod evaluate;
 mod failover_fit;
 mod fresh_start;
 mod gates;
+mod kills;
 mod learned;
 mod levers;
 mod node_room;

@@ -1,8 +1,8 @@
 //! The room that the node has left for growth. Shrinks do not depend on it.
 
 use crate::model::{
-    Cores, HostLimits, HostView, Lever, Mib, Missing, Power, Reading, Reason, Resource, Size,
-    Snapshot, Unselected, VmView,
+    Cores, GuestKind, HostLimits, HostView, Lever, Mib, Missing, Power, Reading, Reason, Resource,
+    Size, Snapshot, Unselected, VmView,
 };
 
 use super::learned::position;
@@ -41,6 +41,8 @@ struct Room {
     hysteresis: Size,
     /// Whether the room is reserved for a refused request: no request of the same or a lower priority gets any of it.
     reserved: bool,
+    /// Whether the memory in use limits the room, so that only occupied memory frees any.
+    by_usage: bool,
 }
 
 /// The shortage of one resource.
@@ -52,6 +54,8 @@ pub(super) struct Shortage {
     pub(super) most: Size,
     /// See [`Room`].
     pub(super) hysteresis: Size,
+    /// See [`Room`].
+    pub(super) by_usage: bool,
 }
 
 impl NodeRoom {
@@ -77,32 +81,10 @@ impl NodeRoom {
             Ok(room) => room,
             Err(why) => return vec![Err(Reason::Unmeasured { why: why.clone() }); requests.len()],
         };
-        let left = room.left;
-        // A shortage of CPU only slows a VM down, and each step costs a call of `qm`. So a request for CPU waits for a
-        // larger amount of room.
-        let is_urgent = |r: &Request| r.urgent && resource == Resource::Memory;
-        let must_wait =
-            |r: &Request| r.was_refused && !is_urgent(r) && left < room.required_room(resource, r);
-        room.reserved |= requests.iter().any(must_wait);
-
-        // While the room is reserved, only urgent requests take part in the division.
-        let asked: Vec<Request> = requests
-            .iter()
-            .map(|request| Request {
-                extra: if room.reserved && !is_urgent(request) {
-                    Size::ZERO
-                } else {
-                    request.extra
-                },
-                ..*request
-            })
-            .collect();
-        let granted = divide(&mut room.left, &asked);
-        let outcome = |(granted, request): (Size, &Request)| match granted > Size::ZERO {
-            true => Ok(granted),
-            false => Err(room.refusal(resource, left, request)),
-        };
-        granted.into_iter().zip(requests).map(outcome).collect()
+        match (resource, room.most) {
+            (Resource::Cpu, Some(idle)) => room.share_overcommitted_cpu(idle, requests),
+            _ => room.share(resource, requests),
+        }
     }
 
     /// The shortage of `resource`, if VMs can relieve it by giving way.
@@ -112,6 +94,7 @@ impl NodeRoom {
             available: room.left + room.pending_release,
             most: room.most?,
             hysteresis: room.hysteresis,
+            by_usage: room.by_usage,
         })
     }
 
@@ -137,6 +120,62 @@ impl NodeRoom {
 }
 
 impl Room {
+    /// See [`NodeRoom::share`].
+    fn share(&mut self, resource: Resource, requests: &[Request]) -> Vec<Result<Size, Reason>> {
+        let left = self.left;
+        // A shortage of CPU only slows a VM down, and each step costs a call of `qm`. So a request for CPU waits for a
+        // larger amount of room.
+        let is_urgent = |r: &Request| r.urgent && resource == Resource::Memory;
+        let must_wait =
+            |r: &Request| r.was_refused && !is_urgent(r) && left < self.required_room(resource, r);
+        self.reserved |= requests.iter().any(must_wait);
+
+        // While the room is reserved, only urgent requests take part in the division.
+        let asked: Vec<Request> = requests
+            .iter()
+            .map(|request| Request {
+                extra: if self.reserved && !is_urgent(request) {
+                    Size::ZERO
+                } else {
+                    request.extra
+                },
+                ..*request
+            })
+            .collect();
+        let granted = divide(&mut self.left, &asked);
+        let outcome = |(granted, request): (Size, &Request)| match granted > Size::ZERO {
+            true => Ok(granted),
+            false => Err(self.refusal(resource, left, request)),
+        };
+        granted.into_iter().zip(requests).map(outcome).collect()
+    }
+
+    /// Divides the room while `cpu_overcommit` is the tighter limit. This limit does not apply to containers: they share
+    /// the part of the `idle` CPU time that the VMs leave.
+    fn share_overcommitted_cpu(
+        &mut self,
+        idle: Size,
+        requests: &[Request],
+    ) -> Vec<Result<Size, Reason>> {
+        let is_vm = |request: &Request| request.kind == GuestKind::Qemu;
+        let (vms, containers): (Vec<_>, Vec<_>) = requests.iter().copied().partition(is_vm);
+        let before = self.left;
+        let mut vms = self.share(Resource::Cpu, &vms).into_iter();
+        let mut rest = Self {
+            left: idle - (before - self.left),
+            promised: Size::ZERO,
+            reserved: false,
+            ..*self
+        };
+        let mut containers = rest.share(Resource::Cpu, &containers).into_iter();
+        (self.left, self.most) = (self.left.min(rest.left), Some(rest.left));
+        let grant = |request| match is_vm(request) {
+            true => vms.next(),
+            false => containers.next(),
+        };
+        requests.iter().filter_map(grant).collect()
+    }
+
     /// The amount that must be free for `request`, which was refused recently.
     fn required_room(&self, resource: Resource, request: &Request) -> Size {
         let clearly = request.grain + self.hysteresis;
@@ -169,6 +208,8 @@ impl Room {
 /// The request of one VM for more of a resource.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Request {
+    /// The kind of the guest.
+    pub(super) kind: GuestKind,
     /// The additional amount.
     pub(super) extra: Size,
     /// The smallest step.
@@ -235,6 +276,7 @@ fn cpu(snapshot: &Snapshot, limits: &HostLimits) -> Result<Room, Missing> {
         pending_release: vms().map(|vm| pending_release(vm, Resource::Cpu)).sum(),
         most: (overcommit_room < usage_room).then_some(usage_room),
         hysteresis: (whole * HYSTERESIS).min(HYSTERESIS_CPU.into()),
+        by_usage: false,
         reserved: false,
     })
 }
@@ -265,6 +307,7 @@ fn memory(snapshot: &Snapshot, limits: &HostLimits) -> Result<Room, Missing> {
         pending_release: vms().map(|vm| pending_release(vm, Resource::Memory)).sum(),
         most: Some(Size::INFINITE),
         hysteresis: (total * HYSTERESIS).min(HYSTERESIS_MEMORY.into()),
+        by_usage: usage_room < overcommit_room,
         reserved: false,
     })
 }

@@ -3,18 +3,20 @@
 use std::collections::BTreeSet;
 
 use crate::model::{
-    Allow, Amount, Change, Cores, GrowthLimit, ProgramQuestion, Reading, Reason, Resource, Size,
-    Verdict, VmId, VmView,
+    Allow, Amount, Change, Cores, GrowthLimit, GuestKind, ProgramQuestion, Reading, Reason,
+    Resource, Size, Verdict, VmId, VmView,
 };
 
 use super::levers::UsableLever;
 use super::node_room::{NodeRoom, Request};
+use super::reclaim::Reclaimable;
 
 /// The proposal for one resource of one VM, made without regard to the other VMs.
 pub(super) struct Proposal {
     pub(super) verdict: Verdict,
     /// The lever to move and the new size, if the VM is to change.
     pub(super) target: Option<(UsableLever, Size)>,
+    pub(super) kind: GuestKind,
     pub(super) priority: u32,
     /// Whether the VM is short of the resource, or below its minimum.
     pub(super) urgent: bool,
@@ -26,8 +28,8 @@ pub(super) struct Proposal {
     pub(super) refused: Option<Request>,
     /// The growth that needs no room of the node: free huge pages, which other processes cannot use.
     pub(super) own_room: Size,
-    /// The lever and the size to which the VM can shrink if others need the rest.
-    pub(super) reclaimable: Option<(UsableLever, Size)>,
+    /// The allocation that the VM can give up if others need it.
+    pub(super) reclaimable: Option<Reclaimable>,
     /// The next question to the VM's policy program.
     pub(super) question: Option<ProgramQuestion>,
 }
@@ -56,6 +58,7 @@ impl Proposal {
         Self {
             verdict,
             target: None,
+            kind: vm.kind(),
             priority: 0,
             urgent: false,
             starved: false,
@@ -72,13 +75,11 @@ impl Proposal {
         self.refused.is_some() && self.allocation_delta() > Size::ZERO
     }
 
-    /// The amount that the VM can still give up for others.
+    /// The amount that the VM can still give up for others in this tick.
     pub(super) fn reclaimable_amount(&self) -> Size {
-        self.reclaimable
-            .as_ref()
-            .map_or(Size::ZERO, |(lever, enough)| {
-                lever.allocation + self.allocation_delta() - *enough
-            })
+        self.reclaimable.as_ref().map_or(Size::ZERO, |spare| {
+            spare.lever.allocation + self.allocation_delta() - spare.next_size
+        })
     }
 
     /// The request for room of the node.
@@ -87,6 +88,7 @@ impl Proposal {
         Request {
             extra: self.allocation_delta(),
             grain: target.map_or(Size::ZERO, |(lever, _)| lever.grain()),
+            kind: self.kind,
             urgent: self.urgent,
             was_refused: self.was_refused,
         }

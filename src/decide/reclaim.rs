@@ -1,9 +1,79 @@
 //! Takes unused allocation from VMs with a low need, for VMs for which the node has no room.
 
-use crate::model::{Reason, Resource, Size};
+use std::time::Duration;
 
+use crate::model::{GuestKind, Mode, Reason, Resource, Size, VmView};
+
+use super::engine::Evaluation;
+use super::learned::Learned;
+use super::levers::UsableLever;
 use super::node_room::{NodeRoom, Request, Shortage};
 use super::proposal::Proposal;
+use super::range::Range;
+
+/// The cool-down after a shrink for a VM that gives way: two readings of its memory at the new size.
+const BETWEEN_STEPS: Duration = Duration::from_secs(10);
+
+/// The allocation that a VM can give up if others need it.
+#[derive(Clone)]
+pub(super) struct Reclaimable {
+    pub(super) lever: UsableLever,
+    /// The smallest size that one change can reach.
+    pub(super) next_size: Size,
+    /// The size that is enough for now. Reaching it can take several changes.
+    enough: Size,
+    /// The memory that the VM occupies on the node, if known.
+    resident: Option<Size>,
+}
+
+impl Evaluation<'_> {
+    /// The allocation above `enough` that the VM can give up; `None` if the VM cannot give way.
+    pub(super) fn reclaimable(
+        &self,
+        vm: &VmView,
+        lever: &UsableLever,
+        range: &Range,
+        enough: Size,
+        learned: &mut Learned,
+    ) -> Option<Reclaimable> {
+        let (settings, resource) = (self.vm_settings(), lever.lever.resource());
+        let mut enough = range.stop_for(lever, enough);
+        // A VM above its maximum shrinks anyway.
+        let is_within = lever.allocation <= range.top;
+        let may = lever.shrinks_to(enough) && is_within && settings.mode == Mode::Auto;
+        // A container counts with its usage, so a lower limit frees no room.
+        if !may || lever.no_shrink.is_some() || vm.kind() == GuestKind::Lxc {
+            return None;
+        }
+        self.check_obstacles(vm, lever, false, learned).ok()?;
+        if resource == Resource::Memory {
+            let floor = self.memory_floor(vm).ok()?;
+            enough = enough.max(lever.stops.stop_at_least(floor.into()));
+        }
+
+        // The cool-down prevents flapping, and a further shrink is no flapping.
+        let state = learned.resource(vm.id, resource);
+        let cooldown = match state.last_shrink == state.last_change {
+            true => settings.cooldown.down.min(BETWEEN_STEPS),
+            false => settings.cooldown.down,
+        };
+        Some(Reclaimable {
+            next_size: self.shrink(vm, lever, enough, cooldown, learned).ok()?,
+            lever: lever.clone(),
+            enough,
+            resident: vm.memory.resident.get().map(Size::from),
+        })
+    }
+}
+
+/// The room that the VM of `proposal` can still free, in any number of changes.
+fn room_to_free(proposal: &Proposal, shortage: &Shortage) -> Size {
+    proposal.reclaimable.as_ref().map_or(Size::ZERO, |spare| {
+        let has = spare.lever.allocation + proposal.allocation_delta();
+        let resident = spare.resident.filter(|_| shortage.by_usage);
+        has.min(resident.unwrap_or(has)) - spare.enough
+    })
+}
 
 /// Shrinks VMs with unused allocation in favour of VMs that were refused. A VM never gives way to one of a lower
 /// priority. The lowest priority gives way first, and within it the VM with the most unused allocation.
@@ -16,10 +86,13 @@ pub(super) fn reclaim(proposals: &mut [Proposal], room: &NodeRoom) {
         };
         let of_resource = || proposals.iter().filter(|p| p.verdict.resource == resource);
         // Planned shrinks already free a part of the room.
-        let shrinks = of_resource().map(|p| (-p.allocation_delta()).max(Size::ZERO));
+        let vms = of_resource().filter(|p| p.kind == GuestKind::Qemu);
+        let shrinks = vms.map(|p| (-p.allocation_delta()).max(Size::ZERO));
         shortage.available += shrinks.sum::<Size>();
         let refused = of_resource().filter_map(|p| Some((p.priority, p.refused?)));
         let mut refused: Vec<(u32, Request)> = refused.collect();
+        // Fewer vCPUs of VMs give a container no more CPU time.
+        refused.retain(|(_, r)| (r.kind, resource) != (GuestKind::Lxc, Resource::Cpu));
         refused.sort_by_key(|(priority, _)| std::cmp::Reverse(*priority));
         if refused.is_empty() {
             continue;
@@ -30,6 +103,7 @@ pub(super) fn reclaim(proposals: &mut [Proposal], room: &NodeRoom) {
                 p.verdict.resource == resource
                     && p.priority <= priority
                     && p.reclaimable_amount() > Size::ZERO
+                    && room_to_free(p, &shortage) > Size::ZERO
             });
             give_way(&mut calm, &request, &mut shortage);
         }
@@ -48,7 +122,7 @@ fn give_way(calm: &mut [&mut Proposal], request: &Request, shortage: &mut Shorta
     } else {
         shortage.hysteresis
     };
-    let all: Size = calm.iter().map(|p| p.reclaimable_amount()).sum();
+    let all: Size = calm.iter().map(|p| room_to_free(p, shortage)).sum();
     if shortage.available + all < request.grain + hysteresis {
         return;
     }
@@ -74,11 +148,17 @@ fn give_way(calm: &mut [&mut Proposal], request: &Request, shortage: &mut Shorta
 
 /// Shrinks a VM by `amount`, or by as much as it can give up. Returns the amount.
 fn take(proposal: &mut Proposal, amount: Size) -> Size {
-    let Some((lever, enough)) = proposal.reclaimable.clone() else {
+    let Some(Reclaimable {
+        lever,
+        next_size,
+        enough,
+        ..
+    }) = proposal.reclaimable.clone()
+    else {
         return Size::ZERO;
     };
     let had = lever.allocation + proposal.allocation_delta();
-    let to = lever.stops.stop_at_most(had - amount).max(enough);
+    let to = lever.stops.stop_at_most(had - amount).max(next_size);
     proposal.verdict.reason = Reason::GivesWay {
         enough: lever.amount(enough),
     };

@@ -7,6 +7,7 @@ mod defaults;
 mod failover_fit;
 mod gives_way;
 mod hints;
+mod kills;
 mod levers;
 mod peaks;
 mod properties;
@@ -101,6 +102,7 @@ impl Story {
                 vm.cpu.limit = Reading::known(Some(to), at, Source::Cgroup)
             }
             (Lever::Balloon, Amount::Memory(to)) => {
+                vm.memory.balloon.configured = Some(to);
                 vm.memory.balloon.actual = Reading::known(to, at, Source::Qemu)
             }
             other => panic!("not expected: {other:?}"),

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use crate::model::{
-    Amount, Cores, CpuUsage, Mib, Missing, Moment, Percent, Reading, Reason, Resource, Size, VmView,
+    Amount, Cores, CpuUsage, Lever, Mib, Missing, Moment, Percent, Reading, Reason, Resource, Size,
+    VmView,
 };
 
 use super::gates;
@@ -23,9 +24,9 @@ pub(super) struct Usage {
     pub(super) more_can_wait: bool,
     /// See [`super::policy::Observation::throttled`].
     pub(super) throttled: Option<Percent>,
-    /// See [`super::policy::Observation::spike`].
+    /// Memory that the guest has just used and freed again, too briefly for a sample. `None` for CPU.
     pub(super) spike: Option<Mib>,
-    /// See [`super::policy::Observation::killed`].
+    /// Whether the guest has just reported a killed program. `None` if the guest does not count its kills, and for CPU.
     pub(super) killed: Option<bool>,
     /// The least memory for the guest, whatever the policy wants. Zero for CPU.
     pub(super) least: Mib,
@@ -33,12 +34,24 @@ pub(super) struct Usage {
     pub(super) claim: Option<Mib>,
 }
 
-/// The measurements since the previous tick. An error says which reading is missing.
+/// The time after an undone shrink in which a container reads the files again that the shrink has dropped.
+const CACHE_REFILL: Duration = Duration::from_secs(60);
+
+/// Whether a shrink that is running, or was `undone` at this time, explains the memory pressure of a container.
+fn has_pressure_from_shrink(vm: &VmView, undone: Option<Moment>, now: Moment) -> bool {
+    let mut changes = vm.running_changes.iter();
+    changes.any(|change| change.lever == Lever::Limit && change.to.value() < change.from.value())
+        || undone.is_some_and(|at| at <= now && now.since(at) < CACHE_REFILL)
+}
+
+/// The measurements since the previous tick. `undone` is the time at which the agent last undid a shrink. An error says
+/// which reading is missing.
 pub(super) fn measure(
     vm: &VmView,
     resource: Resource,
     now: Moment,
     oldest: Duration,
+    undone: Option<Moment>,
 ) -> Result<Usage, Missing> {
     match resource {
         Resource::Cpu => {
@@ -58,7 +71,9 @@ pub(super) fn measure(
             })
         }
         Resource::Memory => {
-            let need = gates::fresh_value(&vm.memory.need, now, oldest)?;
+            let mut need = gates::fresh_value(&vm.memory.need, now, oldest)?;
+            let by_shrink = has_pressure_from_shrink(vm, undone, now);
+            need.pressure &= !by_shrink;
             if need.includes_cache {
                 return Err(Missing::PageCache);
             }
@@ -81,7 +96,11 @@ pub(super) fn measure(
                 more_can_wait: false,
                 throttled: None,
                 spike: vm.memory.spike,
-                killed: vm.memory.killed.map(|_| short && need.out_of_memory),
+                // A kill at the lowered limit does not show that the restored limit is too low.
+                killed: vm
+                    .memory
+                    .killed
+                    .map(|_| short && need.out_of_memory && !by_shrink),
                 least: believed + gates::least_free(vm.kind(), believed),
                 claim: (believed < claim).then_some(claim),
             })
@@ -197,7 +216,8 @@ pub(super) fn one_busy_thread(vm: &VmView, lever: &UsableLever) -> Option<Reason
     let busiest = usage
         .busiest_vcpu
         .filter(|busiest| busiest.fraction() >= BUSY)?;
-    let has_others = lever.allocation >= Size::from(Cores::whole(2));
-    let others_have_room = has_others && Size::from(usage.mean) < lever.allocation * BUSY;
+    let others = lever.allocation - Cores::whole(1).into();
+    let others_use = Size::from(usage.mean) - Size(busiest.fraction());
+    let others_have_room = others > Size::ZERO && others_use < others * 0.5;
     others_have_room.then_some(Reason::OneThread { busiest })
 }

@@ -28,7 +28,7 @@ impl Limits {
     /// The limits from `settings` for a guest with the owner's configuration `owner`.
     ///
     /// The default maximum is the guest's own configuration. The default minimum is one core, and a quarter of the
-    /// memory, but at least 1 GiB and at least the guest's own `balloon`.
+    /// memory, but at least 1 GiB (all memory of a smaller guest) and at least the guest's own `balloon`.
     pub fn new(settings: &VmSettings, owner: &OwnerSettings) -> Self {
         let configured = match (owner.kind, owner.cores) {
             (GuestKind::Qemu, _) => Cores::whole(owner.max_vcpus),
@@ -39,7 +39,7 @@ impl Limits {
         let memory_max = settings.memory.max.unwrap_or(owner.memory);
         let quarter = Mib(owner.memory.0 / 4);
         let least = quarter
-            .max(LEAST_MEMORY)
+            .max(LEAST_MEMORY.min(owner.memory))
             .max(owner.balloon.unwrap_or_default());
         Self {
             cpu_min: settings.cpu.min.unwrap_or(LEAST_CPU).min(cpu_max),
@@ -101,6 +101,9 @@ mod tests {
             memory: Mib(512),
             ..owner(1, None)
         };
+        let mut more = settings.clone();
+        more.memory.max = Some(Mib::gib(8));
+        assert_eq!(Limits::new(&more, &small).memory_min, Mib(512));
         assert_eq!(memory(small), (Mib(512), Mib(512)));
     }
 

@@ -44,6 +44,9 @@ pub enum Reason {
     ProgramKilled {
         /// The present need.
         need: Amount,
+        /// Whether the guest has counted the kill. Otherwise the agent concludes it from the usage.
+        #[serde(default)]
+        counted: bool,
     },
     /// The guest gets less than the policy wants.
     CutShort {

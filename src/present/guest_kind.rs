@@ -11,6 +11,11 @@ impl GuestKind {
                 let text = text.replace("the VM", "the container");
                 let of_vms = [
                     ("the containers", "the VMs"),
+                    ("The VM ", "The container "),
+                    (
+                        "the guest reports a shortage of memory",
+                        "the container waits for memory, or reads dropped files again",
+                    ),
                     // Each limit of a container changes while it runs, so these words do not apply.
                     (" before a power cycle", ""),
                     (" and power cycled", ""),

@@ -70,7 +70,10 @@ impl Reason {
             Self::WaitsForCpu { usage, waiting } => {
                 format!("uses {usage}, and its vCPUs wait for {waiting} more from the node")
             }
-            Self::ProgramKilled { need } => format!(
+            Self::ProgramKilled { need, counted: true } => {
+                format!("needs {need} now: the kernel has killed a program because memory ran out")
+            }
+            Self::ProgramKilled { need, .. } => format!(
                 "needs {need}: its memory use dropped suddenly from nearly all of its allocation, as when the guest's \
                  kernel kills a program"
             ),

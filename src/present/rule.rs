@@ -9,7 +9,7 @@ use crate::model::Resource;
 pub fn adaptive_rule(resource: Resource, window: Duration, patience: Duration) -> String {
     let (growth, unit, conditions, extension) = match resource {
         Resource::Cpu => (
-            "At full usage the VM grows to its last higher need, or to four times its size",
+            "At full usage the VM grows to four times its size, or to its last higher need if that is more",
             "core",
             "",
             "30 minutes",

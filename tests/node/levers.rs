@@ -83,6 +83,7 @@ fn a_guest_that_fills_up_just_after_its_start_gets_modules() {
 #[test]
 fn a_guest_whose_program_is_killed_between_two_readings_grows() {
     let vm = Vm::new(101).memory(4096).balloon(4096).uses_memory(900.0);
+    let vm = vm.load(|load| load.files_mib = 600.0);
     let node = Node::with([vm.guest(|guest| guest.recovers_from_oom_s = 3600.0)]);
     node.write_config(&format!("{QUICK}{MORE_MEMORY}"));
     let daemon = node.daemon();

@@ -163,12 +163,8 @@ impl Learned {
         if matches!(done.outcome, Outcome::Skipped(_)) {
             return None;
         }
-        let state = self.resource(change.vm, change.lever.resource());
-        if done.outcome.moved() {
-            state.last_change = Some(done.at);
-            state.reset_readings();
-            state.count_change(done.at);
-        }
+        self.resource(change.vm, change.lever.resource())
+            .record_change(done);
         if matches!(done.outcome, Outcome::Undone(_)) {
             self.vms.entry(change.vm).or_default().keep_memory_until =
                 Some(done.at + HOLD_AFTER_UNDO);

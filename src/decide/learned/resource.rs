@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Caps, MOST_CHANGES, Moment, Per, PolicyKind};
+use crate::decide::kills::Kills;
+use crate::model::{Caps, ChangeResult, MOST_CHANGES, Moment, Outcome, Per, PolicyKind};
 
 use crate::decide::policy;
 
@@ -36,6 +37,15 @@ pub(in crate::decide) struct ResourceLearned {
     /// The last change, in either direction, that had an effect.
     #[serde(default)]
     pub(in crate::decide) last_change: Option<Moment>,
+    /// The last shrink that was applied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::decide) last_shrink: Option<Moment>,
+    /// The last shrink that was undone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::decide) undone: Option<Moment>,
+    /// The killed programs of the guest. `None` for CPU.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::decide) kills: Option<Kills>,
     /// The minutes since 1970 of the changes in the last 24 hours, oldest first; at most [`MOST_CHANGES`].
     #[serde(default)]
     pub(in crate::decide) changes: VecDeque<i64>,
@@ -130,11 +140,11 @@ impl ResourceLearned {
     }
 
     pub(in crate::decide) fn forget_policies(&mut self) {
-        (self.policy, self.parked) = (None, None);
+        (self.policy, self.parked, self.kills) = (None, None, None);
     }
 
     pub(in crate::decide) fn take_policies(&mut self, from: Self) {
-        (self.policy, self.parked) = (from.policy, from.parked);
+        (self.policy, self.parked, self.kills) = (from.policy, from.parked, from.kills);
     }
 
     /// The state of the policy `kind`; a new one if there is none.
@@ -148,6 +158,20 @@ impl ResourceLearned {
         }
         // The code above stores a state in every case.
         self.policy.get_or_insert_with(|| policy::State::new(kind))
+    }
+
+    /// Stores the times that follow from the result of a change.
+    pub(super) fn record_change(&mut self, done: &ChangeResult) {
+        if done.outcome.moved() {
+            self.last_change = Some(done.at);
+            self.reset_readings();
+            self.count_change(done.at);
+        }
+        match done.outcome {
+            Outcome::Applied if !done.change.grows() => self.last_shrink = Some(done.at),
+            Outcome::Undone(_) => self.undone = Some(done.at),
+            _ => {}
+        }
     }
 
     pub(in crate::decide) fn count_change(&mut self, at: Moment) {

@@ -15,7 +15,7 @@ pub const LEARNED_MAX: usize = 16 * 1024;
 /// The number of significant digits of amounts. More digits change no decision.
 const DIGITS: i32 = 6;
 /// The keys of the policies' state in each resource.
-const POLICIES: [&str; 2] = ["policy", "parked"];
+const POLICIES: [&str; 3] = ["policy", "parked", "kills"];
 
 impl VmLearned {
     /// The state that moves with the VM: at most [`LEARNED_MAX`] bytes. If it is larger, the state of the policies is

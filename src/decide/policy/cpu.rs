@@ -1,9 +1,9 @@
 //! The rule of `adaptive` for CPU.
 //!
-//! A VM that uses all its cores for a second grows to its last higher need, or to four times its size if there is none
-//! or the VM has just grown. The VM shrinks to the peak of the last 30 minutes plus headroom when one core above that
-//! was unused for the time `patience`, or two cores for half of it. If the VM needs more again within this window, the
-//! window is 30 minutes longer for a day.
+//! A VM that uses all its cores for a second grows to four times its size, or to its last higher need if that is more.
+//! The VM shrinks to the peak of the last 30 minutes plus headroom when one core above that was unused for the time
+//! `patience`, or two cores for half of it. If the VM needs more again within this window, the window is 30 minutes
+//! longer for a day.
 //!
 //! `present/rule.rs` and docs/policies.md state the constants of this rule.
 
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Amount, Cores, Reason, Size};
+use crate::model::{Amount, Cores, Moment, Reason, Size};
 
 use super::window::{Demand, PeakWindow, Rule};
 use super::{FULL, Observation, Want, mean, with_headroom, within};
@@ -22,7 +22,7 @@ const FULL_FOR: Duration = Duration::from_secs(1);
 /// The factor of a growth if the need is unknown. With a factor of two, a growth from 2 to 8 cores would take two
 /// changes.
 const UNKNOWN_NEED_FACTOR: f64 = 4.0;
-/// A VM that becomes full within this time after a growth needs more than its earlier needs suggested.
+/// A VM that becomes full within this time after a change is still in the same rise.
 const SAME_RISE: Duration = Duration::from_secs(10);
 /// The need must exceed the allocation by this factor to determine the size: a CPU limit is accurate to about a tenth
 /// of a core.
@@ -41,6 +41,9 @@ pub(super) struct CpuRule {
     /// The time for which the VM has used its whole allocation.
     full_for: Duration,
     allocation: Size,
+    /// The last change of the allocation.
+    #[serde(default)]
+    changed: Option<Moment>,
 }
 
 impl CpuRule {
@@ -57,7 +60,9 @@ impl CpuRule {
         self.window.record(observation, most, self.is_full());
         let need = within(mean(observation.usage), observation.max);
         let grows = self.is_full() && observation.allocation < observation.max;
-        let waited = need_with_waiting(observation).filter(|_| self.is_full());
+        let waited = self
+            .need_with_waiting(observation)
+            .filter(|_| self.is_full());
         let now = Demand {
             need,
             grow: grows.then(|| {
@@ -89,6 +94,7 @@ impl CpuRule {
         if observation.allocation != self.allocation {
             self.full_for = Duration::ZERO;
             self.allocation = observation.allocation;
+            self.changed = Some(observation.now);
         }
         let waiting = Size::from(observation.waiting.unwrap_or_default());
         let mut most = Size::ZERO;
@@ -111,33 +117,43 @@ impl CpuRule {
         (most, within(mean(full), observation.max))
     }
 
-    /// The size for a VM that uses its whole allocation: from the waiting time of its vCPUs, or from its last higher
-    /// need. Only the first growth of a rise uses that need; otherwise the VM would climb an earlier decline step by step.
+    /// The size for a VM that uses its whole allocation. If the waiting time of its vCPUs does not show the need, the
+    /// size is a guess. A guess that is too small costs the VM four more seconds.
     fn when_full(&self, observation: &Observation<'_>, waited: Option<Size>) -> Size {
-        let clearly = observation.allocation * CLEARLY_MORE;
-        // A full VM can have waited for a cool-down since its last growth.
-        let rise = SAME_RISE.saturating_add(self.full_for);
-        let is_first = !self.window.grew_within(observation.now, rise);
-        waited
-            .or_else(|| self.window.last_above(clearly).filter(|_| is_first))
-            .map_or(observation.allocation * UNKNOWN_NEED_FACTOR, |need| {
-                with_headroom(observation, need)
-            })
-            .max(observation.allocation + observation.grain.max(Size::ZERO))
+        let allocation = observation.allocation;
+        let size = match waited {
+            Some(need) => with_headroom(observation, need),
+            None => {
+                let last = self.window.last_above(allocation * CLEARLY_MORE);
+                with_headroom(observation, last.unwrap_or_default())
+                    .max(allocation * UNKNOWN_NEED_FACTOR)
+            }
+        };
+        size.max(allocation + observation.grain.max(Size::ZERO))
     }
-}
 
-/// The need that follows from the waiting time of the vCPUs, if it is clearly more than the allocation, or if the vCPUs
-/// wait for a CPU limit.
-fn need_with_waiting(observation: &Observation<'_>) -> Option<Size> {
-    let waiting = observation.waiting.filter(|_| !observation.more_can_wait)?;
-    // A busy node reads the counters late, so the usage can seem larger than the allocation. This excess does not show
-    // how much more the VM needs.
-    let used = within(mean(observation.usage), observation.allocation);
-    let (allocation, waiting) = (observation.allocation, Size::from(waiting));
-    let waits_for_limit = observation.short && waiting >= allocation * (1.0 - FULL);
-    let is_measured = waits_for_limit || used + waiting > allocation * CLEARLY_MORE;
-    is_measured.then(|| allocation.max(used + waiting))
+    /// Whether the VM became full soon after a change. A full VM can have waited for a cool-down since then.
+    fn was_just_changed(&self, now: Moment) -> bool {
+        let soon = SAME_RISE.saturating_add(self.full_for);
+        self.changed
+            .is_some_and(|at| at <= now && now.since(at) <= soon)
+    }
+
+    /// The need that follows from the waiting time of the vCPUs, if it is clearly more than the allocation, or if the vCPUs
+    /// wait for a CPU limit.
+    fn need_with_waiting(&self, observation: &Observation<'_>) -> Option<Size> {
+        let waiting = observation.waiting.filter(|_| !observation.more_can_wait)?;
+        // A busy node reads the counters late, so the usage can seem larger than the allocation. This excess does not show
+        // how much more the VM needs.
+        let used = within(mean(observation.usage), observation.allocation);
+        let (allocation, waiting) = (observation.allocation, Size::from(waiting));
+        // A very short wait can be noise, so it decides only the first growth of a rise.
+        let is_first = waiting > Size::ZERO && !self.was_just_changed(observation.now);
+        let waits_for_limit =
+            observation.short && (is_first || waiting >= allocation * (1.0 - FULL));
+        let is_measured = waits_for_limit || used + waiting > allocation * CLEARLY_MORE;
+        is_measured.then(|| allocation.max(used + waiting))
+    }
 }
 
 /// The reason for the growth of a VM that uses its whole allocation, with the mean usage of that time.
@@ -148,7 +164,9 @@ fn full_use(observation: &Observation<'_>, used: Size) -> Reason {
         .waiting
         .filter(|waiting| Size::from(*waiting) >= least);
     match (observation.throttled, waiting) {
-        (Some(held_back), _) if observation.short => Reason::Throttled { usage, held_back },
+        (Some(held_back), _) if held_back.fraction() > 0.0 => {
+            Reason::Throttled { usage, held_back }
+        }
         (_, Some(waiting)) if used < observation.allocation * FULL => Reason::WaitsForCpu {
             usage,
             waiting: Amount::Cpu(waiting),

@@ -23,6 +23,8 @@ use crate::model::{
 
 /// Usage of this share of the allocation counts as full: samples of one second are accurate to about one percent.
 pub(crate) const FULL: f64 = 0.99;
+/// The factor of a growth for a guest that uses all of its memory or is short of it.
+pub(super) const SHORTAGE_FACTOR: f64 = 1.5;
 /// The least factor between a need of CPU and its size. With less, the VM would be full again after each shrink.
 const LEAST_ROOM: f64 = 1.02;
 /// The size that is enough for now follows the peak of this time.
@@ -57,7 +59,7 @@ pub struct Observation<'a> {
     pub usage: &'a [Sample],
     /// The present size of the VM.
     pub allocation: Size,
-    /// Whether the guest shows a shortage: throttled CPU, swap-in, failed allocations.
+    /// Whether the guest shows a shortage: throttled CPU, swap-in, failed allocations, a killed program.
     pub short: bool,
     /// The mean number of threads that waited for a CPU of the node or for the next quota period: need beyond the
     /// usage. `None` if this is not measured, and for memory.
@@ -66,10 +68,6 @@ pub struct Observation<'a> {
     pub more_can_wait: bool,
     /// The share of quota periods in which the VM was throttled. `None` without a quota, and for memory.
     pub throttled: Option<Percent>,
-    /// Memory that the guest has just used and freed again, too briefly for a sample. `None` for CPU.
-    pub spike: Option<Size>,
-    /// Whether the guest has just reported a killed program. `None` if the guest does not count its kills, and for CPU.
-    pub killed: Option<bool>,
     /// The lower limit for the wanted size.
     pub min: Size,
     /// The upper limit for the wanted size.

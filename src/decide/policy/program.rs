@@ -122,8 +122,6 @@ mod tests {
             waiting: None,
             more_can_wait: false,
             throttled: None,
-            spike: None,
-            killed: None,
             overhead: Size::ZERO,
             min: Size(1.0),
             max: Size(16.0),

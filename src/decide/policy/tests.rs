@@ -40,7 +40,6 @@ struct Vm {
     limits: (f64, f64, f64),
     waiting: Option<f64>,
     more_can_wait: bool,
-    killed: Option<bool>,
     overhead: f64,
     settings: ResourceSettings,
 }
@@ -61,7 +60,6 @@ impl Vm {
             limits,
             waiting: None,
             more_can_wait: false,
-            killed: None,
             overhead: 0.0,
             settings: ResourceSettings {
                 patience: built_in_patience(resource),
@@ -98,8 +96,6 @@ impl Vm {
             waiting: self.waiting.map(Cores::from_f64),
             more_can_wait: self.more_can_wait,
             throttled: None,
-            spike: None,
-            killed: self.killed,
             overhead: Size(self.overhead),
             min: Size(min),
             max: Size(max),

@@ -145,11 +145,6 @@ impl PeakWindow {
         peaks.rfind(|peak| *peak > value)
     }
 
-    /// Whether the allocation grew within `span` before `now`.
-    pub(super) fn grew_within(&self, now: Moment, span: Duration) -> bool {
-        self.grown.is_some_and(|grown| now.since(grown) <= span)
-    }
-
     /// Whether the VM has been observed without a gap for `span`.
     pub(super) fn observed_for(&self, now: Moment, span: Duration) -> bool {
         self.observed_since

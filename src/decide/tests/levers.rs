@@ -37,7 +37,7 @@ fn below_its_ceiling_the_balloon_moves_first() {
     let plan = Story::with_vms([vm]).tick();
     assert_eq!(
         (plan.changes[0].lever, plan.changes[0].to),
-        (Lever::Balloon, memory(3520))
+        (Lever::Balloon, memory(3584))
     );
 }
 
@@ -149,6 +149,14 @@ fn one_saturated_thread_is_distinguished_from_a_saturated_vm() {
         }
     );
     assert!(reason.to_string().contains("more vCPUs do not help"));
+
+    // The other vCPU is busy too.
+    let cpu = &mut story.vm(101).cpu;
+    cpu.usage = cpu_usage(1.75).map(|mut usage| {
+        usage.busiest_vcpu = Some(Percent::whole(99));
+        usage
+    });
+    assert_eq!(story.reason(101, Resource::Cpu), Reason::Fits);
 }
 
 #[test]

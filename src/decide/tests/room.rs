@@ -1,6 +1,7 @@
 //! Tests of a node that has too little room for all VMs.
 
 mod promised;
+mod reclaimed;
 
 use super::*;
 use crate::model::Reason;

@@ -69,7 +69,7 @@ fn a_long_cool_down_does_not_turn_a_rise_into_a_staircase() {
         cpu_sizes(&mut story, cores, 2);
     }
     assert_eq!(cpu_sizes(&mut story, 0.3, 180).last(), Some(&1.0));
-    assert_eq!(cpu_sizes(&mut story, 7.5, 5), [2.0, 8.0]);
+    assert_eq!(cpu_sizes(&mut story, 7.5, 5), [4.0, 8.0]);
 }
 
 #[test]

@@ -18,13 +18,16 @@ const FREED_WITHIN: Duration = Duration::from_secs(20);
 const REPORTED_FOR: Duration = Duration::from_secs(60);
 /// The guest has freed a peak if it occupies at most this share of it.
 const FREED: f64 = 0.85;
+/// This much of the guest's page cache counts as part of a peak, up to a quarter of its memory. The kernel drops its cache
+/// before a kill, and a guest with no more available memory than this must grow anyway.
+const SMALL_CACHE: Mib = Mib(512);
 
 /// The memory of a VM on the node at one reading.
 #[derive(Debug, Clone, Copy)]
 struct Occupation {
     /// The kernel's peak, with all file cache.
     peak: Mib,
-    /// The present file cache: that of the node for this VM, and that of the guest.
+    /// The present file cache: that of the node for this VM, and that of the guest beyond [`SMALL_CACHE`].
     cache: Mib,
     /// The present memory without the cache of the node.
     occupied: Mib,
@@ -77,12 +80,14 @@ impl Watched {
         let memory = slow.memory.as_ref().ok()?;
         let (_, answers) = self.answers().ok()?;
         let guest_cache = answers.guest_stats.as_ref().ok()?.as_ref()?.disk_caches?;
+        let given = view.balloon.actual.get()?;
+        let guest_cache = guest_cache.saturating_sub(SMALL_CACHE.min(Mib(given.0 / 4)));
         let occupation = Occupation {
             peak: slow.memory_peak?,
             cache: memory.cache(config) + guest_cache,
             // Memory that the node has swapped out or merged is not free.
             occupied: view.touched.get()?,
-            given: view.balloon.actual.get()?,
+            given,
         };
         self.spikes.add(at, occupation)
     }

@@ -56,7 +56,7 @@ fn a_cache_that_is_in_use_is_not_taken_and_the_container_rests() {
         (load.memory_mib, load.files_mib) = (Curve::Constant(100.0), 1900.0);
     });
     let node = Node::with_containers([ct]);
-    node.write_config(&memory("{min: 512MiB}"));
+    node.write_config(&memory("{min: 512MiB, max: 8GiB}"));
     let daemon = node.daemon();
     eventually("the shrink was undone", || {
         guest_state(&daemon, 200)["memory"]["outcome"] == "undone"

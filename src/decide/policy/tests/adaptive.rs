@@ -57,7 +57,7 @@ fn a_vm_does_not_climb_an_earlier_decline_step_by_step() {
         sizes(&mut vm, 60, |_| need);
     }
     sizes(&mut vm, 5 * 3600, |_| 1.5);
-    assert_eq!(sizes(&mut vm, 60, |_| 8.0), [(0, 2.0), (1, 3.0), (2, 8.0)]);
+    assert_eq!(sizes(&mut vm, 60, |_| 8.0), [(0, 2.0), (1, 8.0)]);
 }
 
 #[test]
@@ -103,6 +103,16 @@ fn a_vm_that_waits_a_little_for_its_quota_grows_a_little() {
     vm.tick(1.0, false);
     vm.waiting = Some(0.1);
     assert_eq!(vm.tick(2.0, true).amount.0, 2.1 * 1.25);
+}
+
+#[test]
+fn a_very_short_wait_for_the_quota_sets_the_size_only_once_in_a_rise() {
+    let mut vm = calm_vm(Resource::Cpu, 0.3);
+    (vm.limits.2, vm.waiting) = (0.1, Some(0.005));
+    vm.allocation = vm.tick(0.9, true).amount.0;
+    assert_eq!(vm.allocation, 1.25);
+    vm.tick(1.0, false);
+    assert_eq!(vm.tick(1.2, true).amount.0, 5.0);
 }
 
 #[test]
@@ -205,52 +215,11 @@ fn a_rise_of_memory_takes_few_changes() {
 }
 
 #[test]
-fn a_guest_whose_use_drops_from_nearly_all_it_has_gets_half_as_much_again() {
-    let mut vm = calm_vm(Resource::Memory, 2000.0);
-    let held = vm.allocation;
-    // The balloon does not grow before the usage drops.
-    vm.tick(0.95 * held, false);
-    let want = vm.tick(0.5 * held, false);
-    assert!(
-        matches!(want.reason, Reason::ProgramKilled { .. }),
-        "{want:?}"
-    );
-    assert_eq!(want.amount.0, 1.5 * held);
-}
-
-#[test]
-fn the_growth_after_a_kill_waits_ten_minutes_for_an_obstacle() {
-    for counts in [false, true] {
-        let mut vm = calm_vm(Resource::Memory, 2000.0);
-        let held = vm.allocation;
-        vm.tick(0.95 * held, false);
-        vm.killed = counts.then_some(true);
-        vm.tick(0.5 * held, counts);
-        vm.killed = counts.then_some(false);
-        let wants = (0..900).filter(|_| vm.tick(0.5 * held, false).amount.0 >= 1.5 * held);
-        assert_eq!(wants.count(), 600, "one tick a second");
-    }
-}
-
-#[test]
-fn a_guest_that_got_a_part_of_its_growth_after_a_kill_gets_the_rest_and_no_more() {
-    let mut vm = Vm::new(PolicyKind::Adaptive, Resource::Memory);
-    vm.allocation = 8192.0;
-    vm.tick(8000.0, false);
-    assert_eq!(vm.tick(2000.0, false).amount.0, 12_288.0);
-    vm.allocation += 256.0;
-    let rest = sizes(&mut vm, 900, |_| 2000.0);
-    assert_eq!(rest, [(0, 8448.0), (1, 12_288.0 + 512.0)], "with a reserve");
-}
-
-#[test]
-fn a_drop_is_no_kill_if_the_guest_counts_its_kills_or_had_much_free_memory() {
-    for (killed, before) in [(Some(false), 15_400.0), (None, 14_700.0)] {
-        let mut vm = Vm::new(PolicyKind::Adaptive, Resource::Memory);
-        (vm.killed, vm.allocation) = (killed, 16_000.0);
-        vm.tick(before, false);
-        assert_eq!(vm.tick(8000.0, false).reason, Reason::Fits, "{before}");
-    }
+fn a_slow_rise_of_a_small_guest_is_no_staircase() {
+    let mut vm = calm_vm(Resource::Memory, 1000.0);
+    let rise = sizes(&mut vm, 2400, |second| 1000.0 + second as f64);
+    let steps = rise.windows(2).map(|pair| pair[1].1 - pair[0].1);
+    assert_eq!(steps.reduce(f64::min), Some(512.0), "{rise:?}");
 }
 
 #[test]

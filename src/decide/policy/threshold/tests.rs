@@ -71,8 +71,6 @@ fn observation<'a>(
         waiting: None,
         more_can_wait: false,
         throttled: None,
-        spike: None,
-        killed: None,
         overhead: Size::ZERO,
         min: Size(1.0),
         max: Size(16.0),

@@ -1,0 +1,64 @@
+//! The growth of a guest whose kernel has killed a program. It applies with every policy.
+//!
+//! A guest that does not count its kills has probably had one if its usage suddenly drops from nearly all of its memory.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::gates::memory_margin;
+use super::policy::{FULL, SHORTAGE_FACTOR};
+use super::usage::Usage;
+use crate::model::{Mib, Moment, Size};
+
+/// If usage was above this share of the allocation, and drops by [`KILLED`] of it between two ticks, the kernel has
+/// killed a program.
+const NEARLY_FULL: f64 = 0.9;
+const KILLED: f64 = 0.15;
+/// The time for which the growth after a kill waits for a cool-down, a lock or room on the node.
+const GROWTH_WAITS: Duration = Duration::from_secs(600);
+
+/// The state for the memory of one guest.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Kills {
+    /// The need and the allocation at the previous tick.
+    before: Option<(Size, Size)>,
+    /// The time of the last kill and the size that the guest should have after it, until the guest has this size.
+    growth: Option<(Moment, Size)>,
+}
+
+impl Kills {
+    /// Adds the measurements of a tick. Returns whether they show a kill.
+    pub(super) fn record(&mut self, now: Moment, usage: &Usage, allocation: Size) -> bool {
+        let dropped = self.dropped_from_full(usage, allocation);
+        let killed = usage.killed.unwrap_or(dropped);
+        if killed {
+            self.growth = Some((now, allocation * SHORTAGE_FACTOR));
+        }
+        self.growth = self.growth.filter(|(at, size)| {
+            *at <= now && now.since(*at) <= GROWTH_WAITS && allocation < *size * FULL
+        });
+        killed
+    }
+
+    /// The size for the guest after a recent kill, until the guest has it.
+    pub(super) fn wanted_size(&self) -> Option<Size> {
+        self.growth.map(|(_, size)| size)
+    }
+
+    /// Whether usage dropped as it does after a kill. A spike counts as the usage before.
+    fn dropped_from_full(&mut self, usage: &Usage, allocation: Size) -> bool {
+        let need = usage.samples.last().map_or(Size::ZERO, |last| last.value);
+        let Some((before, held)) = self.before.replace((need, allocation)) else {
+            return false;
+        };
+        // A large guest can have gibibytes free at nine tenths of its memory.
+        let reserve = Size::from(memory_margin(Mib::from_f64(held.0)));
+        let dropped_from = |peak: Size, free: Size| {
+            peak >= (held * NEARLY_FULL).max(held - free) && need <= peak.min(held) - held * KILLED
+        };
+        // The node does not see memory that the guest's kernel reserves without writing to it.
+        let spike = Size::from(usage.spike.unwrap_or_default());
+        held == allocation && (dropped_from(before, reserve) || dropped_from(spike, reserve * 2.0))
+    }
+}

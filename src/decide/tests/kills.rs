@@ -1,0 +1,106 @@
+//! Tests of guests whose kernel kills programs.
+
+use super::room::holding;
+use super::*;
+use crate::model::{Change, PolicyKind};
+
+const POLICIES: [PolicyKind; 3] = [
+    PolicyKind::Adaptive,
+    PolicyKind::Threshold,
+    PolicyKind::Command,
+];
+
+/// The ways in which the agent learns of a kill.
+#[derive(Debug, Clone, Copy)]
+enum Sign {
+    Counter,
+    /// The need at the reading before, in MiB.
+    DropFrom(u64),
+    /// The peak that the node saw, in MiB.
+    Spike(u64),
+}
+
+/// A locked VM with `has` of its 16 GiB that has shown `sign`, and needs 3000 MiB now.
+fn after(sign: Sign, policy: PolicyKind, has: Mib) -> Story {
+    let before = if let Sign::DropFrom(need) = sign {
+        need
+    } else {
+        3000
+    };
+    let mut story = Story::with_vms([holding(101, has, before)]);
+    story.settings.profiles.get_mut("default").unwrap().policy = policy;
+    story.vm(101).lock = Some("backup".into());
+    story.step();
+    let memory = &mut story.vm(101).memory;
+    memory.need = memory_need(3000).map(|mut need| {
+        need.out_of_memory = matches!(sign, Sign::Counter);
+        need
+    });
+    match sign {
+        Sign::Counter => memory.killed = Some(1),
+        Sign::Spike(peak) => memory.spike = Some(Mib(peak)),
+        Sign::DropFrom(_) => {}
+    }
+    story.step();
+    let memory = &mut story.vm(101).memory;
+    (memory.need, memory.spike) = (memory_need(3000), None);
+    story
+}
+
+/// The sizes to which the memory grows if the lock ends after `minutes`.
+fn growths(mut story: Story, minutes: u64) -> Vec<f64> {
+    story.snapshot = later(story.snapshot, Duration::from_secs(minutes * 60));
+    story.vm(101).lock = None;
+    let changes = (0..20).flat_map(|_| story.step().changes);
+    let grows = |change: &Change| change.lever == Lever::Balloon && change.grows();
+    changes
+        .filter(grows)
+        .map(|change| change.to.value())
+        .collect()
+}
+
+#[test]
+fn with_every_policy_a_guest_grows_by_half_within_ten_minutes_after_a_kill() {
+    for policy in POLICIES {
+        for sign in [Sign::Counter, Sign::DropFrom(8000), Sign::Spike(8000)] {
+            let story = || after(sign, policy, Mib::gib(8));
+            assert_eq!(growths(story(), 9), [12_288.0], "{policy}, {sign:?}");
+            assert_eq!(growths(story(), 11), [0.0; 0], "{policy}, {sign:?}");
+        }
+    }
+}
+
+#[test]
+fn a_guest_that_got_a_part_of_its_growth_gets_the_rest_and_no_more() {
+    let mut story = after(Sign::Counter, PolicyKind::Adaptive, Mib::gib(8));
+    story.vm(101).memory.balloon.actual = Reading::known(Mib::gib(9), NOW, Source::Qemu);
+    assert_eq!(growths(story, 1), [12_288.0]);
+}
+
+#[test]
+fn a_job_that_left_the_reserve_free_was_not_killed() {
+    for sign in [Sign::DropFrom(14_700), Sign::Spike(14_000)] {
+        let story = after(sign, PolicyKind::Adaptive, Mib::gib(15));
+        assert_eq!(growths(story, 1), [0.0; 0], "{sign:?}");
+    }
+}
+
+#[test]
+fn a_drop_is_no_kill_if_the_guest_counts_its_kills() {
+    let mut story = Story::with_vms([holding(101, Mib::gib(8), 8000)]);
+    story.vm(101).memory.killed = Some(0);
+    story.tick();
+    story.vm(101).memory.need = memory_need(3000);
+    assert_eq!(growths(story, 1), [0.0; 0]);
+}
+
+#[test]
+fn a_guest_with_a_kill_at_its_maximum_does_not_fit() {
+    for policy in POLICIES {
+        let mut story = after(Sign::Counter, policy, Mib::gib(16));
+        story.snapshot = later(story.snapshot, Duration::from_secs(120));
+        let reason = story.reason(101, Resource::Memory);
+        let wants_more = matches!(reason, Reason::AtMax { .. } | Reason::AtCeiling { .. });
+        assert!(wants_more, "{policy}: {reason:?}");
+    }
+}
