@@ -50,9 +50,11 @@ impl Evaluation<'_> {
         let range = Range::within_limits(&widest, lever, levers.ceiling());
         let state = learned.resource(vm.id, resource);
         let mut usage = usage::measure(vm, resource, self.now, self.oldest, state.undone)?;
+        // The policy takes a kill for a shortage. Only a measured shortage overrides cool-downs and budgets.
+        let short = usage.short;
         if resource == Resource::Memory {
             let kills = state.kills.get_or_insert_default();
-            usage.short |= kills.record(self.now, &usage, lever.allocation);
+            usage.short |= kills.record(self.now, &usage, lever.allocation, range.top);
         }
         let after_kill = state.kills.and_then(|kills| kills.wanted_size());
         let (want, question) = self.run_policy(vm, levers, &range, &usage, learned);
@@ -63,7 +65,7 @@ impl Evaluation<'_> {
             reason: want.reason,
             outlook: want.outlook,
             question,
-            short: usage.short,
+            short,
             ends_shortage: usage::ends_shortage(vm, &usage, resource, lever.allocation),
             read: usage.read,
         };
@@ -77,6 +79,7 @@ impl Evaluation<'_> {
             };
         }
 
+        // The growth after a kill outlasts the shortage, which ends with the killed program.
         if let Some(size) = after_kill {
             answer.wanted = answer.wanted.max(size);
             let (need, counted) = (lever.amount(answer.need), usage.killed.is_some());

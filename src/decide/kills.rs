@@ -17,23 +17,46 @@ const NEARLY_FULL: f64 = 0.9;
 const KILLED: f64 = 0.15;
 /// The time for which the growth after a kill waits for a cool-down, a lock or room on the node.
 const GROWTH_WAITS: Duration = Duration::from_secs(600);
+/// The time for which a counted kill waits for the confirmation of the node, whose readings are 5 s apart.
+const CONFIRMED_WITHIN: Duration = Duration::from_secs(15);
 
 /// The state for the memory of one guest.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Kills {
     /// The need and the allocation at the previous tick.
     before: Option<(Size, Size)>,
+    /// The time of a kill that the guest has counted and the node has not confirmed yet.
+    unconfirmed: Option<Moment>,
     /// The time of the last kill and the size that the guest should have after it, until the guest has this size.
     growth: Option<(Moment, Size)>,
 }
 
 impl Kills {
     /// Adds the measurements of a tick. Returns whether they show a kill.
-    pub(super) fn record(&mut self, now: Moment, usage: &Usage, allocation: Size) -> bool {
+    pub(super) fn record(
+        &mut self,
+        now: Moment,
+        usage: &Usage,
+        allocation: Size,
+        max: Size,
+    ) -> bool {
         let dropped = self.dropped_from_full(usage, allocation);
-        let killed = usage.killed.unwrap_or(dropped);
+        if usage.killed == Some(true) {
+            self.unconfirmed = Some(now);
+        }
+        let confirmed = self.unconfirmed.take_if(|_| usage.was_full);
+        let killed = match usage.killed {
+            Some(_) => confirmed.is_some_and(|at| at <= now && now.since(at) <= CONFIRMED_WITHIN),
+            None => dropped,
+        };
         if killed {
-            self.growth = Some((now, allocation * SHORTAGE_FACTOR));
+            // Only a kill at the maximum shows that the maximum is too low.
+            let most = if allocation < max * FULL {
+                max
+            } else {
+                Size::INFINITE
+            };
+            self.growth = Some((now, most.min(allocation * SHORTAGE_FACTOR)));
         }
         self.growth = self.growth.filter(|(at, size)| {
             *at <= now && now.since(*at) <= GROWTH_WAITS && allocation < *size * FULL

@@ -70,8 +70,12 @@ impl Evaluation<'_> {
 fn room_to_free(proposal: &Proposal, shortage: &Shortage) -> Size {
     proposal.reclaimable.as_ref().map_or(Size::ZERO, |spare| {
         let has = spare.lever.allocation + proposal.allocation_delta();
-        let resident = spare.resident.filter(|_| shortage.by_usage);
-        has.min(resident.unwrap_or(has)) - spare.enough
+        match spare.resident.filter(|_| shortage.by_usage) {
+            // Several changes are too many for a small amount of occupied memory.
+            Some(resident) if resident - spare.enough < shortage.hysteresis => Size::ZERO,
+            Some(resident) => has.min(resident) - spare.enough,
+            None => has - spare.enough,
+        }
     })
 }
 
@@ -128,10 +132,8 @@ fn give_way(calm: &mut [&mut Proposal], request: &Request, shortage: &mut Shorta
     }
     // VMs with the lowest priority give first; among those, the VM that can spare the most.
     calm.sort_by(|one, other| {
-        let most_first = other
-            .reclaimable_amount()
-            .0
-            .total_cmp(&one.reclaimable_amount().0);
+        let [of_one, of_other] = [one, other].map(|p| room_to_free(p, shortage).0);
+        let most_first = of_other.total_cmp(&of_one);
         one.priority.cmp(&other.priority).then(most_first)
     });
     for proposal in calm {

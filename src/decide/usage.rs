@@ -28,6 +28,8 @@ pub(super) struct Usage {
     pub(super) spike: Option<Mib>,
     /// Whether the guest has just reported a killed program. `None` if the guest does not count its kills, and for CPU.
     pub(super) killed: Option<bool>,
+    /// Whether the node confirms that the guest has used nearly all of its memory. False for CPU.
+    pub(super) was_full: bool,
     /// The least memory for the guest, whatever the policy wants. Zero for CPU.
     pub(super) least: Mib,
     /// The memory that the guest reports to need, if the node cannot confirm it.
@@ -66,6 +68,7 @@ pub(super) fn measure(
                 throttled: usage.throttled,
                 spike: None,
                 killed: None,
+                was_full: false,
                 least: Mib::ZERO,
                 claim: None,
             })
@@ -87,20 +90,18 @@ pub(super) fn measure(
                 span: Duration::ZERO,
                 value: believed.into(),
             };
-            let short = gates::is_short(&need) && believed == claim && has_used_all(vm, most);
+            let was_full = believed == claim && has_used_all(vm, most);
             Ok(Usage {
                 samples: vec![sample],
                 read: read(&vm.memory.need, now),
-                short,
+                short: gates::is_short(&need) && was_full,
+                was_full,
                 waiting: None,
                 more_can_wait: false,
                 throttled: None,
                 spike: vm.memory.spike,
-                // A kill at the lowered limit does not show that the restored limit is too low.
-                killed: vm
-                    .memory
-                    .killed
-                    .map(|_| short && need.out_of_memory && !by_shrink),
+                // A kill at the lowered limit is a shortage of this tick only.
+                killed: vm.memory.killed.map(|_| need.out_of_memory && !by_shrink),
                 least: believed + gates::least_free(vm.kind(), believed),
                 claim: (believed < claim).then_some(claim),
             })

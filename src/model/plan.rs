@@ -156,11 +156,11 @@ pub struct OpenWindow {
 impl Verdict {
     /// Adds to the reason that `by` limits the change to less than `wanted`.
     pub fn cut_short(&mut self, wanted: Size, by: GrowthLimit) {
-        let why = Box::new(std::mem::replace(&mut self.reason, Reason::Fits));
-        self.reason = Reason::CutShort {
-            why,
-            wanted: self.resource.amount(wanted),
-            by,
+        let (why, wanted) = match std::mem::replace(&mut self.reason, Reason::Fits) {
+            // Of two limits, the reason names only the tighter one.
+            Reason::CutShort { why, wanted, .. } => (why, wanted),
+            why => (Box::new(why), self.resource.amount(wanted)),
         };
+        self.reason = Reason::CutShort { why, wanted, by };
     }
 }

@@ -104,3 +104,33 @@ fn a_guest_with_a_kill_at_its_maximum_does_not_fit() {
         assert!(wants_more, "{policy}: {reason:?}");
     }
 }
+
+#[test]
+fn a_kill_below_the_maximum_does_not_ask_for_a_higher_maximum() {
+    let mut story = after(Sign::Counter, PolicyKind::Adaptive, Mib::gib(14));
+    story.vm(101).lock = None;
+    story.step();
+    assert_eq!(
+        story.vm(101).memory.balloon.actual.get(),
+        Some(Mib::gib(16))
+    );
+    assert_eq!(story.reason(101, Resource::Memory), Reason::Fits);
+}
+
+#[test]
+fn a_counted_kill_waits_some_seconds_for_the_confirmation_of_the_node() {
+    for (minutes, expected) in [(0, &[12_288.0][..]), (1, &[])] {
+        let mut story = Story::with_vms([holding(101, Mib::gib(8), 3000)]);
+        let memory = &mut story.vm(101).memory;
+        memory.touched = Reading::known(Mib(3000), NOW, Source::Cgroup);
+        memory.killed = Some(1);
+        memory.need = memory_need(3000).map(|mut need| {
+            need.out_of_memory = true;
+            need
+        });
+        assert_eq!(story.step().changes, []);
+        let memory = &mut story.vm(101).memory;
+        (memory.need, memory.peak) = (memory_need(3000), Some(Mib::gib(8)));
+        assert_eq!(growths(story, minutes), expected);
+    }
+}

@@ -18,8 +18,10 @@ const FREED_WITHIN: Duration = Duration::from_secs(20);
 const REPORTED_FOR: Duration = Duration::from_secs(60);
 /// The guest has freed a peak if it occupies at most this share of it.
 const FREED: f64 = 0.85;
-/// This much of the guest's page cache counts as part of a peak, up to a quarter of its memory. The kernel drops its cache
-/// before a kill, and a guest with no more available memory than this must grow anyway.
+/// A peak of this share of the guest's memory has left no free page.
+const NO_FREE_PAGE: f64 = 0.98;
+/// This much of the guest's page cache counts as part of such a peak, up to a quarter of its memory. The kernel drops
+/// its cache before a kill, and a guest with no more available memory than this must grow anyway.
 const SMALL_CACHE: Mib = Mib(512);
 
 /// The memory of a VM on the node at one reading.
@@ -27,12 +29,26 @@ const SMALL_CACHE: Mib = Mib(512);
 struct Occupation {
     /// The kernel's peak, with all file cache.
     peak: Mib,
-    /// The present file cache: that of the node for this VM, and that of the guest beyond [`SMALL_CACHE`].
-    cache: Mib,
+    /// The present file cache of the node for this VM.
+    node_cache: Mib,
+    /// The present file cache of the guest.
+    guest_cache: Mib,
     /// The present memory without the cache of the node.
     occupied: Mib,
     /// The memory that QEMU gives the guest.
     given: Mib,
+}
+
+impl Occupation {
+    /// The part of `peak` that the file cache of this reading does not explain.
+    fn without_cache(&self, peak: Mib) -> Mib {
+        let peak = peak.saturating_sub(self.node_cache);
+        let dropped = match peak.as_f64() >= self.given.as_f64() * NO_FREE_PAGE {
+            true => SMALL_CACHE.min(Mib(self.given.0 / 4)),
+            false => Mib::ZERO,
+        };
+        peak.saturating_sub(self.guest_cache.saturating_sub(dropped))
+    }
 }
 
 /// The last reading, and the last peaks.
@@ -53,11 +69,11 @@ impl Spikes {
             // A balloon frees memory too, and a peak of another size says nothing about this one.
             (self.new_peak, self.found) = (None, None);
         } else if now.peak > before.peak {
-            self.new_peak = Some((now.peak.saturating_sub(before.cache), at));
+            self.new_peak = Some((before.without_cache(now.peak), at));
         }
         if let Some((peak, since)) = &mut self.new_peak {
             // The guest reports its cache seconds after the node has seen the peak.
-            *peak = now.peak.saturating_sub(now.cache).min(*peak);
+            *peak = now.without_cache(now.peak).min(*peak);
             let is_freed = now.occupied.as_f64() <= peak.as_f64() * FREED;
             if is_freed && at < *since + FREED_WITHIN {
                 self.found = self.new_peak.take().map(|(peak, _)| (peak, at));
@@ -80,14 +96,13 @@ impl Watched {
         let memory = slow.memory.as_ref().ok()?;
         let (_, answers) = self.answers().ok()?;
         let guest_cache = answers.guest_stats.as_ref().ok()?.as_ref()?.disk_caches?;
-        let given = view.balloon.actual.get()?;
-        let guest_cache = guest_cache.saturating_sub(SMALL_CACHE.min(Mib(given.0 / 4)));
         let occupation = Occupation {
             peak: slow.memory_peak?,
-            cache: memory.cache(config) + guest_cache,
+            node_cache: memory.cache(config),
+            guest_cache,
             // Memory that the node has swapped out or merged is not free.
             occupied: view.touched.get()?,
-            given,
+            given: view.balloon.actual.get()?,
         };
         self.spikes.add(at, occupation)
     }
@@ -104,7 +119,8 @@ mod tests {
             let [peak, cache, occupied, given] = reading.map(Mib);
             let now = Occupation {
                 peak,
-                cache,
+                node_cache: Mib::ZERO,
+                guest_cache: cache,
                 occupied,
                 given,
             };
@@ -127,6 +143,14 @@ mod tests {
         let slowly = spikes(&[calm, full, full, full, full, freed]);
         assert_eq!(slowly, [None; 6], "a program that ran for 20 s has ended");
         assert_eq!(spikes(&[calm, freed]), [None, spike]);
+    }
+
+    #[test]
+    fn a_small_cache_is_part_of_a_spike_only_if_no_page_was_free() {
+        for (peak, spike) in [(4090, 4090), (3800, 3300)] {
+            let found = spikes(&[[1400, 500, 1400, 4096], [peak, 500, 1400, 4096]]);
+            assert_eq!(found, [None, Some(spike)]);
+        }
     }
 
     #[test]
