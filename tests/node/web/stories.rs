@@ -325,7 +325,11 @@ fn with_a_week() -> Site {
         .map(|(id, (name, trace))| Repeated::new(id, name, trace))
         .collect();
     let node = Node::with(vms.iter().map(Repeated::vm));
-    node.write_config("vms:\n  102: {cpu: {min: 4}, mode: recommend}\n");
+    // The policy decides the size after the week. A minimum above this size gives a recommendation.
+    let min = node.vm(102).vcpus + 1;
+    node.write_config(&format!(
+        "vms:\n  102: {{cpu: {{min: {min}}}, mode: recommend}}\n"
+    ));
     past::write(&node, &vms);
     let site = Site::with_node(node, &[]);
     let hint = ["hint", "101", "--cpu", "6", "--for", "2h"];
