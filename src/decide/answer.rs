@@ -37,7 +37,7 @@ pub(super) struct PolicyAnswer {
 
 impl Evaluation<'_> {
     /// Asks the policy for the size of the VM, and raises it where the policy does not decide: to the measured memory need,
-    /// after a kill or a start, and for a hint. An error says which reading is missing.
+    /// after a kill or a start, for a hint, and for the page cache. An error says which reading is missing.
     pub(super) fn ask_policy(
         &self,
         vm: &VmView,
@@ -103,6 +103,9 @@ impl Evaluation<'_> {
         let last_change = learned.resource(vm.id, resource).last_change;
         self.follow_start(vm, lever, (last_change, range.top), &mut answer);
         self.follow_hint(vm, lever, &mut answer);
+        if resource == Resource::Memory {
+            self.follow_cache(vm, lever, learned, &mut answer);
+        }
         Ok(answer)
     }
 

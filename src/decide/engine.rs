@@ -14,6 +14,7 @@ use super::gates::{self, LOW_READINGS};
 use super::learned::Learned;
 use super::levers::{self, Levers, UsableLever};
 use super::node_room::NodeRoom;
+use super::page_cache::room_for_cache;
 use super::proposal::{self, Proposal};
 use super::range::{Range, as_configured};
 use super::reclaim::reclaim;
@@ -28,9 +29,9 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
     learned.begin(now);
     let by_hand = hold_levers_moved_by_hand(snapshot, learned, settings, now);
     // Judge: each VM and resource alone.
-    let mut proposals = judge(snapshot, learned, settings, now);
-    // Grant: divide the room of the node.
     let mut room = NodeRoom::new(snapshot, &settings.host);
+    let mut proposals = judge(snapshot, learned, settings, &room, now);
+    // Grant: divide the room of the node.
     proposal::share_out(&mut proposals, &mut room);
     reclaim(&mut proposals, &room);
     for proposal in &proposals {
@@ -77,8 +78,10 @@ fn judge(
     snapshot: &Snapshot,
     learned: &mut Learned,
     settings: &Settings,
+    room: &NodeRoom,
     now: Moment,
 ) -> Vec<Proposal> {
+    let room_for_cache = room_for_cache(snapshot, room, learned, now);
     let mut proposals = Vec::with_capacity(snapshot.vms.len() * Resource::ALL.len());
     for vm in snapshot.vms.values() {
         let held =
@@ -105,6 +108,7 @@ fn judge(
                     oldest: gates::oldest_reading(settings),
                     longest_gap: gates::longest_gap(settings),
                     host: &settings.host,
+                    room_for_cache,
                 };
                 for resource in Resource::ALL {
                     let mut proposal = evaluation.judge(vm, resource, learned);
@@ -131,6 +135,8 @@ pub(super) struct Evaluation<'a> {
     pub(super) oldest: Duration,
     pub(super) longest_gap: Duration,
     pub(super) host: &'a HostLimits,
+    /// See [`room_for_cache`].
+    pub(super) room_for_cache: Size,
 }
 
 impl Evaluation<'_> {

@@ -292,6 +292,7 @@ fn reason_to_keep(vm: &VmView, lever: &UsableLever, range: &Range, answer: Polic
             reason @ (Reason::PeakAhead { .. }
             | Reason::AskedByProgram { .. }
             | Reason::Hinted { .. }
+            | Reason::KeepsCache { .. }
             | Reason::InPlaceOfProgram { .. }),
         ) => reason,
         (Reason::Fits, _) => usage::one_busy_thread(vm, lever)

@@ -13,6 +13,7 @@ mod kills;
 mod learned;
 mod levers;
 mod node_room;
+mod page_cache;
 pub mod policy;
 mod proposal;
 mod range;

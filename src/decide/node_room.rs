@@ -104,6 +104,13 @@ impl NodeRoom {
         room.map_or(Mib::ZERO, |room| Mib::from_f64(room.promised.0))
     }
 
+    /// The free memory beyond twice the hysteresis, so that memory that a VM gave up for another one is not spare. Zero if
+    /// the room is unknown.
+    pub(super) fn spare_memory(&self) -> Size {
+        let room = self.memory.as_ref();
+        room.map_or(Size::ZERO, |room| room.left - room.hysteresis * 2.0)
+    }
+
     fn room(&self, resource: Resource) -> &Result<Room, Missing> {
         match resource {
             Resource::Cpu => &self.cpu,

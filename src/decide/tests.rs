@@ -9,6 +9,7 @@ mod gives_way;
 mod hints;
 mod kills;
 mod levers;
+mod page_cache;
 mod peaks;
 mod properties;
 mod room;

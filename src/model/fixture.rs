@@ -84,6 +84,7 @@ pub(crate) fn vm(id: u32) -> VmView {
             touched: Reading::known(Mib::gib(1024), NOW, Source::Cgroup),
             peak: None,
             spike: None,
+            cache_misses: None,
             huge_pages_free: Mib::ZERO,
             bound_free: None,
             pinned: false,

@@ -62,6 +62,11 @@ pub enum Reason {
         /// The present need.
         need: Amount,
     },
+    /// The guest keeps reading from its disks while its page cache is full.
+    CacheTooSmall {
+        /// The reads per second.
+        reads: Amount,
+    },
     /// Usage stayed above the upper threshold.
     AboveThreshold {
         /// Usage in percent of the allocation.
@@ -284,6 +289,11 @@ pub enum Reason {
     },
     /// The kernel had to reclaim memory that the container uses, so it does not shrink for a while.
     MemoryInUse {
+        /// The end of that time.
+        until: Moment,
+    },
+    /// The page cache of the guest was too small recently, so the VM does not shrink for a while.
+    KeepsCache {
         /// The end of that time.
         until: Moment,
     },

@@ -312,6 +312,9 @@ pub struct MemoryView {
     pub peak: Option<Mib>,
     /// A record of the VM's memory on the node that the guest has set in the last seconds and has freed again.
     pub spike: Option<Mib>,
+    /// The amount that the guest has read from its disks each second for half a minute, while its page cache was full.
+    /// `None` if the cache can grow, or if the reads are unknown.
+    pub cache_misses: Option<Mib>,
     /// The free huge pages of the node for memory modules of this guest; zero if it uses no huge pages.
     pub huge_pages_free: Mib,
     /// The free memory of the NUMA nodes to which the guest is bound; `None` if it is not bound.

@@ -268,7 +268,7 @@ mod tests {
         let question = || Question {
             vm,
             memory_state: MemoryState::Unknown,
-            questions: Questions::All,
+            questions: Questions::SIZES,
         };
         let first = monitors.query_due(&layout, vec![question()]).await;
         assert!(matches!(first.as_slice(), [(_, Err(_))]), "{first:?}");

@@ -1,5 +1,6 @@
 //! The state of one VM between ticks: its counters, the last answers of QEMU, and the view that is made from them.
 
+mod cache_misses;
 mod cpu;
 mod memory;
 mod spike;
@@ -30,6 +31,7 @@ pub(super) struct Watched {
     tracker: StatsTracker,
     peak: memory::Peak,
     spikes: spike::Spikes,
+    cache_misses: cache_misses::CacheMisses,
     /// The vCPU threads at the last reading, sorted by number, and its time.
     threads: Option<(Duration, Vec<VcpuThread>)>,
     /// The total waiting time of threads at the last reading, and its time.
@@ -100,9 +102,10 @@ impl Watched {
         Question {
             vm,
             memory_state: self.memory_state(pid),
-            questions: match vcpus {
-                true => Questions::All,
-                false => Questions::WithoutVcpus { memory },
+            questions: Questions {
+                vcpus,
+                disk_reads: self.cache_misses.is_due,
+                memory,
             },
         }
     }
@@ -166,6 +169,7 @@ impl Watched {
     /// Stores the answers of QEMU.
     pub(super) fn answered(&mut self, point: TimePoint, answers: Result<Answers, String>) {
         let answers = answers.map(|mut answers| {
+            self.cache_misses.record(point.own, &answers);
             answers.guest_stats = answers.guest_stats.and_then(|stats| match stats {
                 Some(mut stats) => {
                     stats.last_update = match stats.last_update {
@@ -258,6 +262,7 @@ impl Watched {
         let largest = touched.map(|touched| self.peak.largest_reading(point.at, touched));
         view.memory.peak = self.recent_peak(point.at, process, config).max(largest);
         view.memory.spike = self.spike(point.at, &process.slow, config, &view.memory);
+        view.memory.cache_misses = self.cache_misses.per_second();
         view.memory.huge_pages_free = memory::huge_pages_free(node.sys, config);
         view.memory.bound_free = memory::bound_free(point, node.sys, config);
         view.can = self.guest_capabilities(point, node, config, view.cpu.vcpus.get(), most);
@@ -349,6 +354,7 @@ impl VmView {
                 touched: Reading::unknown(unknown),
                 peak: None,
                 spike: None,
+                cache_misses: None,
                 huge_pages_free: Mib::ZERO,
                 bound_free: None,
                 pinned: config.is_pinned(),

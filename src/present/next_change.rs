@@ -137,6 +137,12 @@ impl Reason {
                     remaining(*until, now)
                 );
             }
+            Self::KeepsCache { until } => {
+                return format!(
+                    "the need grows, another guest waits for room, or the guest reads little from its disks for {}",
+                    remaining(*until, now)
+                );
+            }
             Self::Unlimited => {
                 "a limit is set (`pct set VMID --cpulimit N`), or cpu.method is cpulimit"
             }

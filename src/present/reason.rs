@@ -30,6 +30,7 @@ macro_rules! just_changed {
             | Reason::ProgramKilled { .. }
             | Reason::CutShort { .. }
             | Reason::ShortOfMemory { .. }
+            | Reason::CacheTooSmall { .. }
             | Reason::AboveThreshold { .. }
             | Reason::CalmedDown { .. }
             | Reason::BelowThreshold { .. }
@@ -77,6 +78,9 @@ impl Reason {
                 "needs {need}: its memory use dropped suddenly from nearly all of its allocation, as when the guest's \
                  kernel kills a program"
             ),
+            Self::CacheTooSmall { reads } => {
+                format!("the guest reads {reads} a second from its disks while its page cache is full")
+            }
             Self::CutShort { why, wanted, by } => {
                 let asks = match why.as_ref() {
                     // This reason names the size itself.
@@ -232,6 +236,11 @@ impl Reason {
                 "the container used all of its memory recently, file cache included; the agent does not shrink it {}",
                 until(*end)
             ),
+            Self::KeepsCache { until: end } => format!(
+                "the guest recently read much from its disks with a full page cache; the VM keeps its memory {}, unless \
+                 another guest needs it",
+                until(*end)
+            ),
             Self::Unlimited => "no CPU limit is set: the container may use all of its CPUs".to_owned(),
             Self::NotAutomatic { mode, to, why } => {
                 format!("mode {mode}: {to} recommended; {}", why.sentence(now))
@@ -308,6 +317,7 @@ impl Reason {
             }
             Self::KeepsMargin { .. } => (Tone::Calm, "keeps margin"),
             Self::MemoryInUse { .. } => (Tone::Calm, "memory in use"),
+            Self::KeepsCache { .. } => (Tone::Calm, "keeps cache"),
             Self::Unlimited => (Tone::Calm, "no limit"),
             Self::NotAutomatic { .. } => (Tone::Waits, "waits for apply"),
 

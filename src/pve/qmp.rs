@@ -50,12 +50,12 @@ pub enum QmpError {
     },
 }
 
-/// Sends all queries of the agent to the QEMU at `socket`, within `limit` (usually [`BORROW`]).
+/// Sends [`Questions::SIZES`] to the QEMU at `socket`, within `limit` (usually [`BORROW`]).
 ///
 /// # Errors
 /// As [`query_monitor_for`].
 pub async fn query_monitor(socket: &Path, limit: Duration) -> Result<Answers, QmpError> {
-    query_monitor_for(Questions::All, socket, limit).await
+    query_monitor_for(Questions::SIZES, socket, limit).await
 }
 
 /// Sends `questions` to the QEMU at `socket`, within `limit` (usually [`BORROW`]).

@@ -294,6 +294,7 @@ pub(crate) fn view(
             touched: Reading::unknown(unknown),
             peak: None,
             spike: None,
+            cache_misses: None,
             huge_pages_free: Mib::ZERO,
             bound_free: None,
             pinned: false,

@@ -253,7 +253,7 @@ fn page_cache_is_no_need_but_a_full_tmpfs_is_and_is_never_squeezed() {
     eventually("the balloon takes what is idle", || actual(&node) < 1100);
     let before = actual(&node);
     // Held open, since the cache of a device goes when it is closed for the last time.
-    guest.run("sleep 100000 < /dev/vda & cat /dev/vda > /dev/null");
+    guest.run("sleep 100000 < /dev/vda & dd if=/dev/vda of=/dev/null bs=1M count=600");
     assert!(
         guest.meminfo("Cached") + guest.meminfo("Buffers") > 200,
         "the cache is full"
@@ -282,6 +282,34 @@ fn page_cache_is_no_need_but_a_full_tmpfs_is_and_is_never_squeezed() {
         assert!(actual(&node) > 1200);
     }
     assert_eq!(guest.oom_kills(), 0);
+    daemon.stop();
+}
+
+#[test]
+#[ignore = "needs QEMU, busybox, cpio and a kernel in target/guest"]
+fn a_guest_gets_back_the_cache_that_it_reads_again_and_again() {
+    let turn = turn();
+    let vm = Vm::new(101).without("hotplug").without("numa");
+    let vm = vm.vcpus(1).cores(1).memory(2048).without("balloon");
+    let (node, mut guest) = booted(vm.real(&turn));
+    node.write_config(MEMORY);
+    let daemon = node.daemon();
+    eventually("the disk does not fit into the guest", || {
+        actual(&node) < 1100
+    });
+
+    // The third field of `stat` counts the sectors that the guest has read.
+    guest.run("sleep 100000 < /dev/vda &");
+    let sectors = "awk '{print $3}' /sys/block/vda/stat";
+    eventually("the guest reads its disk from the cache", || {
+        let before: u64 = guest.run(sectors).parse().unwrap();
+        guest.run("dd if=/dev/vda of=/dev/null bs=1M");
+        guest.run(sectors).parse() == Ok(before)
+    });
+    daemon.says("while its page cache is full");
+    eventually("the policy may not take the cache again", || {
+        resource_state(&daemon, "memory")["reason"]["code"] == "keeps_cache"
+    });
     daemon.stop();
 }
 

@@ -19,7 +19,7 @@ const BOOT: Duration = Duration::from_secs(180);
 /// The time limit for one command in the guest.
 const WORK: Duration = Duration::from_secs(180);
 /// The size of the disk that the guest can read. It contains only zeros.
-const DISK_MIB: u64 = 600;
+const DISK_MIB: u64 = 1100;
 
 /// Guests run one after the other, because two in software emulation would slow each other down.
 static ALONE: Mutex<()> = Mutex::new(());

@@ -93,6 +93,7 @@ pub(super) fn memory(
         touched: trace_reading(Mib::gib(u64::from(ENDLESS)), now),
         peak: None,
         spike: None,
+        cache_misses: None,
         huge_pages_free: Mib::ZERO,
         bound_free: None,
         pinned: false,

@@ -6,11 +6,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    Amount, ChangeResult, LearnedState, Lever, Moment, Outcome, Reason, Resource, Size, VmId,
-    VmView,
+    Amount, ChangeResult, LearnedState, Lever, Moment, Outcome, Resource, Size, VmId, VmView,
 };
 
 mod hand_hold;
+mod refusals;
 mod resource;
 mod transfer;
 
@@ -118,27 +118,6 @@ impl Learned {
     pub(super) fn interrupt(&mut self, vm: VmId, resource: Resource) {
         if let Some(vm) = self.vms.get_mut(&vm) {
             vm.resource(resource).reset_readings();
-        }
-    }
-
-    /// Stores whether the node refused a growth (`reason`), or granted only a part of it (`is_cut`).
-    pub(super) fn note_room(
-        &mut self,
-        vm: VmId,
-        resource: Resource,
-        reason: &Reason,
-        is_cut: bool,
-        now: Moment,
-    ) {
-        let Some(vm) = self.vms.get_mut(&vm) else {
-            return;
-        };
-        let refused = &mut vm.resource(resource).refused;
-        match reason {
-            Reason::HostFull { .. } => *refused = Some(now),
-            _ if is_cut => *refused = Some(now),
-            Reason::WaitsForRoom { .. } => {}
-            _ => *refused = None,
         }
     }
 
@@ -258,6 +237,7 @@ impl Learned {
             for resource in [&mut vm.cpu, &mut vm.memory] {
                 later(&mut resource.last_change);
                 later(&mut resource.refused);
+                later(&mut resource.keep_cache_until);
                 resource.changes.iter_mut().for_each(|at| *at += minutes);
             }
             for hold in vm.holds.values_mut() {

@@ -43,6 +43,9 @@ pub(in crate::decide) struct ResourceLearned {
     /// The last shrink that was undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::decide) undone: Option<Moment>,
+    /// The end of the time in which the guest keeps its page cache. `None` for CPU.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::decide) keep_cache_until: Option<Moment>,
     /// The killed programs of the guest. `None` for CPU.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::decide) kills: Option<Kills>,
@@ -137,6 +140,7 @@ impl ResourceLearned {
         self.forget_policies();
         self.reset_readings();
         self.watched = Watched::default();
+        self.keep_cache_until = None;
     }
 
     pub(in crate::decide) fn forget_policies(&mut self) {

@@ -1,6 +1,6 @@
 use super::*;
 use crate::model::fixture::{NOW, vm};
-use crate::model::{ByHand, Caps, Change, Reading, SizeOption, VmName};
+use crate::model::{ByHand, Caps, Change, Reading, Reason, SizeOption, VmName};
 
 const DAY: Duration = Duration::from_secs(86_400);
 

@@ -24,6 +24,7 @@ fn answers(base: u64, modules: u64, silence: Option<u64>) -> Answers {
             actual: Mib(base + modules),
             max_mem: None,
         })),
+        disk_reads: None,
         guest_stats: Ok(Some(GuestStats {
             last_update,
             total: Some(Mib(base + modules)),

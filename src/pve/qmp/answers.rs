@@ -14,18 +14,25 @@ pub type Answer<T> = Result<T, String>;
 /// The reason if the timeout ended before a query was answered.
 const LATE: &str = "no answer in time";
 
-/// The queries of one connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Questions {
-    /// All queries.
-    All,
-    /// All queries except that for the vCPUs, whose threads can be counted without QEMU.
-    WithoutVcpus {
-        /// The last answer of the same QEMU process about its memory. The memory is queried again only if
-        /// `max_mem` of the balloon, which includes the modules (pve-qemu: virtio-balloon-improve-query-balloon.patch),
-        /// differs from this total.
-        memory: Option<MemorySize>,
-    },
+/// The optional queries of one connection.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Questions {
+    /// Whether to query the vCPUs. Their threads can usually be counted without QEMU.
+    pub vcpus: bool,
+    /// Whether to query the reads from the disks.
+    pub disk_reads: bool,
+    /// The last answer of the same QEMU process about its memory. The memory is queried again only if `max_mem` of the
+    /// balloon, which includes the modules (pve-qemu: virtio-balloon-improve-query-balloon.patch), differs from this total.
+    pub memory: Option<MemorySize>,
+}
+
+impl Questions {
+    /// The queries for all sizes of the VM.
+    pub const SIZES: Self = Self {
+        vcpus: true,
+        disk_reads: false,
+        memory: None,
+    };
 }
 
 /// The answers of one connection to QEMU's monitor. Each answer can fail on its own.
@@ -41,10 +48,12 @@ pub struct Answers {
     pub guest_stats: Answer<Option<GuestStats>>,
     /// The memory that QEMU gives the guest.
     pub memory: Answer<MemorySize>,
+    /// The bytes that the guest has read from its disks; `None` if they were not queried, or the query failed.
+    pub disk_reads: Option<u64>,
 }
 
 impl Answers {
-    /// Whether the timeout ended before [`Questions::All`] were answered. The query for the vCPUs is the last.
+    /// Whether the timeout ended before [`Questions::SIZES`] were answered. The query for the vCPUs is the last.
     pub fn are_cut_off(&self) -> bool {
         self.vcpus.as_ref().is_err_and(|why| why == LATE)
     }
@@ -59,6 +68,7 @@ impl Answers {
             balloon: Err(late()),
             guest_stats: Err(late()),
             memory: Err(late()),
+            disk_reads: None,
         }
     }
 
@@ -165,15 +175,20 @@ pub(super) async fn collect(
     let balloon: Answer<Option<Balloon>> =
         unless_no_device(visit.run_query("query-balloon", None).await);
     let total = balloon.as_ref().ok().and_then(|it| it.as_ref()?.max_mem);
-    let memory = match questions {
-        Questions::WithoutVcpus { memory: Some(last) } if total == Some(last.total()) => Ok(last),
+    let memory = match questions.memory {
+        Some(last) if total == Some(last.total()) => Ok(last),
         _ => parse_answer(visit.run_query("query-memory-size-summary", None).await),
     };
-    let vcpus = match questions {
-        Questions::All => parse_answer(visit.run_query("query-cpus-fast", None).await),
-        Questions::WithoutVcpus { .. } => Err("QEMU was not asked for its vCPUs".to_owned()),
+    let vcpus = match questions.vcpus {
+        true => parse_answer(visit.run_query("query-cpus-fast", None).await),
+        false => Err("QEMU was not asked for its vCPUs".to_owned()),
+    };
+    let disk_reads = match questions.disk_reads {
+        true => parse_answer(visit.run_query("query-blockstats", None).await).ok(),
+        false => None,
     };
     Answers {
+        disk_reads: disk_reads.map(|disks: Vec<Disk>| bytes_read(&disks)),
         status: parse_answer(status),
         vcpus,
         balloon,
@@ -228,6 +243,23 @@ fn unless_no_device<T: DeserializeOwned>(
         }
         answer => parse_answer(answer).map(Some),
     }
+}
+
+/// One entry of `query-blockstats`.
+#[derive(Deserialize)]
+struct Disk {
+    stats: DiskCounters,
+}
+
+#[derive(Deserialize)]
+struct DiskCounters {
+    rd_bytes: u64,
+}
+
+/// The sum that Proxmox VE shows as `diskread` (QemuServer.pm: vmstatus).
+fn bytes_read(disks: &[Disk]) -> u64 {
+    let counters = disks.iter().map(|disk| disk.stats.rd_bytes);
+    counters.fold(0, u64::saturating_add)
 }
 
 /// The format of `guest-stats`.

@@ -128,12 +128,7 @@ async fn a_recorded_guest_reports_everything() {
 #[tokio::test]
 async fn a_question_that_is_not_put_costs_nothing() {
     let monitor = monitor(&greeting(), recorded_101());
-    let answers = query_monitor_for(
-        Questions::WithoutVcpus { memory: None },
-        &monitor.socket,
-        LONG,
-    )
-    .await;
+    let answers = query_monitor_for(Questions::default(), &monitor.socket, LONG).await;
     assert!(answers.unwrap().memory.is_ok());
     let asked = monitor.asked.await.unwrap();
     assert!(!asked.contains(&"query-cpus-fast".to_owned()), "{asked:?}");
@@ -146,8 +141,11 @@ async fn the_memory_is_queried_again_only_if_the_balloon_reports_another_total()
         let monitor = monitor(&greeting(), recorded_101());
         let base = Mib(1024);
         let memory = Some(MemorySize { base, plugged });
-        let answers =
-            query_monitor_for(Questions::WithoutVcpus { memory }, &monitor.socket, LONG).await;
+        let questions = Questions {
+            memory,
+            ..Questions::default()
+        };
+        let answers = query_monitor_for(questions, &monitor.socket, LONG).await;
         assert_eq!(answers.unwrap().memory.unwrap().plugged, Mib(1024));
         let asked = monitor.asked.await.unwrap();
         let query = "query-memory-size-summary".to_owned();

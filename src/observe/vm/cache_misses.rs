@@ -1,0 +1,128 @@
+//! Measures how much a guest reads from its disks while its page cache cannot grow.
+//!
+//! The statistics of a guest do not show whether its cache is too small: `read()` causes no page fault. QEMU counts the
+//! reads for every kind of storage, and without those of a backup.
+
+use std::time::Duration;
+
+use crate::model::{Mib, Moment};
+use crate::pve::qmp::{Answers, GuestStats};
+
+/// The time after a reading of the counter from which on the next query includes it. pvestatd reads it every 10 s, too.
+const DUE_AFTER: Duration = Duration::from_secs(10);
+/// A reading that is older than this says nothing about the present.
+const OLDEST: Duration = Duration::from_secs(60);
+/// Linux keeps about 1 % of its memory free. With less than a 32nd, or less than this, new data displaces the cache.
+const LITTLE_FREE: Mib = Mib(256);
+
+/// The readings of one guest since its cache is full.
+#[derive(Debug, Default)]
+pub(super) struct CacheMisses {
+    /// The memory of the guest at the last answer.
+    size: Mib,
+    /// The last value of the counter in bytes, and its time.
+    last: Option<(Moment, u64)>,
+    /// The reads per second in the last two intervals.
+    rates: [Option<Mib>; 2],
+    /// Whether the next query must include the counter.
+    pub(super) is_due: bool,
+}
+
+impl CacheMisses {
+    /// Adds the answers that QEMU gave at `now`.
+    pub(super) fn record(&mut self, now: Moment, answers: &Answers) {
+        let (Ok(Some(balloon)), Ok(Some(stats))) = (&answers.balloon, &answers.guest_stats) else {
+            return;
+        };
+        let is_full = is_cache_full(stats);
+        let is_old = self.last.is_some_and(|(at, _)| now.since(at) > OLDEST);
+        if !is_full || is_old || balloon.actual > self.size {
+            *self = Self::default();
+        }
+        self.size = balloon.actual;
+
+        if let Some(bytes) = answers.disk_reads.filter(|_| is_full) {
+            let rate = self.last.replace((now, bytes)).and_then(|(then, before)| {
+                // The counter falls if a disk is removed.
+                let read = bytes.checked_sub(before)?;
+                read.checked_div(now.since(then).as_secs())
+            });
+            self.rates = [self.rates[1], rate.map(Mib::from_bytes)];
+        }
+        self.is_due = is_full && self.last.is_none_or(|(at, _)| now.since(at) >= DUE_AFTER);
+    }
+
+    /// The amount that the guest has read each second in both of the last two intervals.
+    pub(super) fn per_second(&self) -> Option<Mib> {
+        Some(self.rates[0]?.min(self.rates[1]?))
+    }
+}
+
+/// Whether the page cache occupies all memory that programs do not use.
+fn is_cache_full(stats: &GuestStats) -> bool {
+    let sizes = stats.free.zip(stats.total);
+    sizes.is_some_and(|(free, total)| free < LITTLE_FREE.max(Mib(total.0 / 32)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pve::qmp::Balloon;
+
+    /// The result for a guest that is queried every 5 s until the second `end`, and the number of readings of the counter.
+    /// `guest` gives the size, the free memory and the counter at a second, in MiB.
+    fn measured(end: u64, guest: impl Fn(u64) -> [u64; 3]) -> (Option<Mib>, u32) {
+        let (mut misses, mut readings) = (CacheMisses::default(), 0);
+        for second in (0..=end).step_by(5) {
+            let [actual, free, read] = guest(second).map(Mib);
+            let stats = GuestStats {
+                total: Some(actual),
+                free: Some(free),
+                ..GuestStats::default()
+            };
+            let answers = Answers {
+                balloon: Ok(Some(Balloon {
+                    actual,
+                    max_mem: None,
+                })),
+                guest_stats: Ok(Some(stats)),
+                disk_reads: misses.is_due.then_some(read.0 << 20),
+                ..Answers::timed_out()
+            };
+            readings += u32::from(misses.is_due);
+            misses.record(Moment::default() + Duration::from_secs(second), &answers);
+        }
+        (misses.per_second(), readings)
+    }
+
+    #[test]
+    fn reads_count_after_half_a_minute_with_a_full_cache() {
+        for (size, free) in [(1024, 80), (65_536, 700)] {
+            let guest = |second| [size, free, 40 * second];
+            assert_eq!(measured(30, guest), (None, 2));
+            assert_eq!(measured(35, guest), (Some(Mib(40)), 3));
+        }
+    }
+
+    #[test]
+    fn the_disks_of_a_guest_with_free_memory_are_not_queried() {
+        assert_eq!(measured(300, |second| [4096, 400, 40 * second]), (None, 0));
+    }
+
+    #[test]
+    fn one_burst_of_reads_does_not_count() {
+        let guest = |second| [4096, 80, if second < 25 { 0 } else { 5000 }];
+        assert_eq!(measured(35, guest).0, Some(Mib::ZERO));
+    }
+
+    #[test]
+    fn a_growth_and_a_removed_disk_start_the_measurement_again_but_a_shrink_does_not() {
+        let resized = |to| move |second| [if second < 60 { 4096 } else { to }, 80, 40 * second];
+        assert_eq!(measured(80, resized(6144)).0, None);
+        assert_eq!(measured(80, resized(3072)).0, Some(Mib(40)));
+        assert_eq!(
+            measured(80, |second| [4096, 80, 40 * (second % 60)]).0,
+            None
+        );
+    }
+}
