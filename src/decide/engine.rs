@@ -14,7 +14,7 @@ use super::gates::{self, LOW_READINGS};
 use super::learned::Learned;
 use super::levers::{self, Levers, UsableLever};
 use super::node_room::NodeRoom;
-use super::page_cache::room_for_cache;
+use super::page_cache::{grant_caches, room_for_cache};
 use super::proposal::{self, Proposal};
 use super::range::{Range, as_configured};
 use super::reclaim::reclaim;
@@ -34,6 +34,7 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
     // Grant: divide the room of the node.
     proposal::share_out(&mut proposals, &mut room);
     reclaim(&mut proposals, &room);
+    grant_caches(&mut proposals, &room);
     for proposal in &proposals {
         let (verdict, is_cut) = (&proposal.verdict, proposal.is_cut());
         learned.note_room(verdict.vm, verdict.resource, &verdict.reason, is_cut, now);
@@ -81,7 +82,7 @@ fn judge(
     room: &NodeRoom,
     now: Moment,
 ) -> Vec<Proposal> {
-    let room_for_cache = room_for_cache(snapshot, room, learned, now);
+    let room_for_cache = room_for_cache(room, learned, now);
     let mut proposals = Vec::with_capacity(snapshot.vms.len() * Resource::ALL.len());
     for vm in snapshot.vms.values() {
         let held =
@@ -136,7 +137,7 @@ pub(super) struct Evaluation<'a> {
     pub(super) longest_gap: Duration,
     pub(super) host: &'a HostLimits,
     /// See [`room_for_cache`].
-    pub(super) room_for_cache: Size,
+    pub(super) room_for_cache: Option<Size>,
 }
 
 impl Evaluation<'_> {

@@ -136,7 +136,7 @@ impl Evaluation<'_> {
     }
 
     /// The reason why the VM's budget forbids a growth; `None` if it is not used up, or if the sums are unknown.
-    fn used_up_budget(&self, vm: &VmView, resource: Resource) -> Option<Reason> {
+    pub(super) fn used_up_budget(&self, vm: &VmView, resource: Resource) -> Option<Reason> {
         let budgets = &self.vm_settings().budget;
         let budget = match resource {
             Resource::Cpu => budgets.cpu,
@@ -191,7 +191,7 @@ impl Evaluation<'_> {
     }
 
     /// Limits a growth to `to`, so that another node can still run the VM.
-    fn limit_to_failover_fit(
+    pub(super) fn limit_to_failover_fit(
         &self,
         vm: &VmView,
         lever: &UsableLever,
@@ -293,6 +293,7 @@ fn reason_to_keep(vm: &VmView, lever: &UsableLever, range: &Range, answer: Polic
             | Reason::AskedByProgram { .. }
             | Reason::Hinted { .. }
             | Reason::KeepsCache { .. }
+            | Reason::NoRoomForCache
             | Reason::InPlaceOfProgram { .. }),
         ) => reason,
         (Reason::Fits, _) => usage::one_busy_thread(vm, lever)

@@ -104,11 +104,12 @@ impl NodeRoom {
         room.map_or(Mib::ZERO, |room| Mib::from_f64(room.promised.0))
     }
 
-    /// The free memory beyond twice the hysteresis, so that memory that a VM gave up for another one is not spare. Zero if
-    /// the room is unknown.
-    pub(super) fn spare_memory(&self) -> Size {
-        let room = self.memory.as_ref();
-        room.map_or(Size::ZERO, |room| room.left - room.hysteresis * 2.0)
+    /// The free memory beyond twice the hysteresis, so that memory that a VM gave up for another one is not spare. `None` if
+    /// the node uses more than its limits allow. An unknown room has no spare memory.
+    pub(super) fn spare_memory(&self) -> Option<Size> {
+        self.memory.as_ref().map_or(Some(Size::ZERO), |room| {
+            (room.left >= Size::ZERO).then(|| (room.left - room.hysteresis * 2.0).max(Size::ZERO))
+        })
     }
 
     fn room(&self, resource: Resource) -> &Result<Room, Missing> {

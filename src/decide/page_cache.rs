@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::model::{Amount, Mib, Moment, Reason, Resource, Size, Snapshot, VmView};
+use crate::model::{Amount, Mib, Moment, Reason, Resource, Size, VmView};
 
 use super::answer::PolicyAnswer;
 use super::engine::Evaluation;
@@ -14,6 +14,7 @@ use super::learned::Learned;
 use super::levers::UsableLever;
 use super::node_room::NodeRoom;
 use super::policy::SHORTAGE_FACTOR;
+use super::proposal::Proposal;
 use super::range::is_moved_by_proxmox;
 
 /// The reads per second from which on a full cache is too small: 256 pages of a database, which keep a hard disk busy.
@@ -25,29 +26,37 @@ const KEPT_AFTER_SHRINK: Duration = Duration::from_secs(24 * 3600);
 const AFTER_SHRINK: Duration = Duration::from_secs(3600);
 /// Less room than this is not worth a change.
 const LEAST_ROOM: Mib = Mib(256);
+/// The memory that a cache leaves free on the NUMA nodes to which its VM is bound, as on a large node.
+const NUMA_RESERVE: Mib = Mib::gib(2);
 
 /// The reads per second of a guest whose cache is too small.
 fn many_misses(vm: &VmView) -> Option<Mib> {
     vm.memory.cache_misses.filter(|reads| *reads >= MANY_MISSES)
 }
 
-/// The most that the cache of one guest may grow in this tick: an equal part of the spare memory of the node. The node has
-/// no spare memory while a guest waits for room.
-pub(super) fn room_for_cache(
-    snapshot: &Snapshot,
-    room: &NodeRoom,
-    learned: &Learned,
-    now: Moment,
-) -> Size {
-    let guests = snapshot.vms.values().filter_map(many_misses).count();
-    if guests == 0 || learned.has_refused_memory(now) {
-        return Size::ZERO;
-    }
-    let part = room.spare_memory() * (guests as f64).recip();
-    if part < LEAST_ROOM.into() {
-        Size::ZERO
-    } else {
-        part
+/// The memory of the node by which caches may grow. `None` if the node is above its limits or a guest waits for room: no
+/// guest keeps its cache then.
+pub(super) fn room_for_cache(room: &NodeRoom, learned: &Learned, now: Moment) -> Option<Size> {
+    room.spare_memory()
+        .filter(|_| !learned.has_refused_memory(now))
+}
+
+/// Grants the growths of caches from the `room` that the needs have left, the highest priority first.
+pub(super) fn grant_caches(proposals: &mut [Proposal], room: &NodeRoom) {
+    let waits = |p: &Proposal| p.verdict.resource == Resource::Memory && p.refused.is_some();
+    let spare = room.spare_memory().filter(|_| !proposals.iter().any(waits));
+    let mut spare = spare.unwrap_or_default();
+    let mut caches: Vec<&mut Proposal> =
+        proposals.iter_mut().filter(|p| p.is_for_cache()).collect();
+    caches.sort_by_key(|p| std::cmp::Reverse(p.priority));
+    for cache in caches {
+        if cache.allocation_delta() <= spare {
+            spare -= cache.allocation_delta();
+        } else {
+            // The next tick asks for the room that is left then.
+            (cache.target, cache.verdict.target) = (None, None);
+            cache.verdict.reason = Reason::NoRoomForCache;
+        }
     }
 }
 
@@ -67,32 +76,33 @@ impl Evaluation<'_> {
         learned: &mut Learned,
         answer: &mut PolicyAnswer,
     ) {
-        let Some(until) = self.keep_cache_until(vm, learned) else {
+        let until = self.keep_cache_until(vm, learned);
+        let Some(until) = until.filter(|_| self.used_up_budget(vm, Resource::Memory).is_none())
+        else {
             return;
         };
         let has = lever.allocation;
         let most = Size::from(size_without_agent(vm).min(self.limits(vm, lever).memory_max));
+        let most = lever.stops.stop_at_most(most.min(lever.ceiling));
 
         // A growth would end auto-ballooning, which gives the guest the spare memory of the node anyway.
-        let misses = many_misses(vm).filter(|_| !is_moved_by_proxmox(vm));
-        let limit = lever
-            .stops
-            .stop_at_most(most.min(has + self.room_for_cache));
-        let grown = lever.stops.stop_at_least(has * SHORTAGE_FACTOR).min(limit);
-        let (size, reason) = match misses.filter(|_| lever.grows_to(grown)) {
-            Some(reads) => {
-                let reads = Amount::Memory(reads);
-                (grown, Reason::CacheTooSmall { reads })
-            }
-            None => (has.min(most), Reason::KeepsCache { until }),
-        };
+        let misses = many_misses(vm).filter(|_| lever.grows_to(most) && !is_moved_by_proxmox(vm));
+        if misses.is_some() && answer.reason == Reason::Fits {
+            answer.reason = Reason::NoRoomForCache;
+        }
         // A growth for the need keeps its own size and reason.
-        if answer.wanted < size && answer.wanted <= has {
-            answer.wanted = size;
-            // A shrink to the owner's size keeps the reason of the policy.
-            if size >= has {
-                answer.reason = reason;
-            }
+        if self.room_for_cache.is_none() || answer.wanted > has {
+            return;
+        }
+        if let Some(reads) = misses.map(Amount::Memory) {
+            (answer.wanted, answer.reason) = match self.size_for_cache(vm, lever, most) {
+                Some(size) => (size, Reason::CacheTooSmall { reads }),
+                None => (has, Reason::NoRoomForCache),
+            };
+        } else if has > most {
+            answer.wanted = answer.wanted.max(most);
+        } else if answer.wanted < has {
+            (answer.wanted, answer.reason) = (has, Reason::KeepsCache { until });
         }
 
         let outlook = answer.outlook.as_mut();
@@ -103,6 +113,20 @@ impl Evaluation<'_> {
                 shrink.to = lever.amount(most.max(shrink.to.into()));
             }
         }
+    }
+
+    /// The next size of a guest whose cache is too small, up to `most`; `None` if there is no room for it.
+    fn size_for_cache(&self, vm: &VmView, lever: &UsableLever, most: Size) -> Option<Size> {
+        let mut room = self.room_for_cache?;
+        if let Some(free) = &vm.memory.bound_free {
+            room = room.min(free.get()?.saturating_sub(NUMA_RESERVE).into());
+        }
+        let (has, stops) = (lever.allocation, &lever.stops);
+        let size = stops
+            .stop_at_least(has * SHORTAGE_FACTOR)
+            .min(stops.stop_at_most(has + room));
+        let size = self.limit_to_failover_fit(vm, lever, size.min(most)).ok()?;
+        (size >= most.min(has + LEAST_ROOM.into())).then_some(size)
     }
 
     /// Adds the reads of this tick. Returns the end of the time in which the guest keeps its cache.

@@ -75,6 +75,11 @@ impl Proposal {
         self.refused.is_some() && self.allocation_delta() > Size::ZERO
     }
 
+    /// Whether the growth is for the page cache, which is served after all needs.
+    pub(super) fn is_for_cache(&self) -> bool {
+        matches!(self.verdict.reason, Reason::CacheTooSmall { .. })
+    }
+
     /// The amount that the VM can still give up for others in this tick.
     pub(super) fn reclaimable_amount(&self) -> Size {
         self.reclaimable.as_ref().map_or(Size::ZERO, |spare| {
@@ -115,7 +120,7 @@ pub(super) fn share_out(proposals: &mut [Proposal], room: &mut NodeRoom) {
         let mut served: Vec<&mut Proposal> = proposals
             .iter_mut()
             .filter(|p| {
-                let asks = p.allocation_delta() > p.own_room;
+                let asks = p.allocation_delta() > p.own_room && !p.is_for_cache();
                 p.priority == priority && p.verdict.resource == resource && asks
             })
             .collect();

@@ -51,9 +51,11 @@ impl Evaluation<'_> {
             enough = enough.max(lever.stops.stop_at_least(floor.into()));
         }
 
-        // The cool-down prevents flapping, and a further shrink is no flapping.
+        // The cool-down prevents flapping, and a further shrink is no flapping. A cache does not grow into the freed room.
         let state = learned.resource(vm.id, resource);
-        let cooldown = match state.last_shrink == state.last_change {
+        let cannot_flap =
+            state.last_shrink == state.last_change || state.keep_cache_until.is_some();
+        let cooldown = match cannot_flap {
             true => settings.cooldown.down.min(BETWEEN_STEPS),
             false => settings.cooldown.down,
         };

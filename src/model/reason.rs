@@ -297,6 +297,8 @@ pub enum Reason {
         /// The end of that time.
         until: Moment,
     },
+    /// The page cache of the guest is too small, and there is no spare memory for it.
+    NoRoomForCache,
     /// The container has no CPU limit: it can already use all of its CPUs.
     Unlimited,
     /// The mode of the guest leaves the change to an admin.

@@ -139,9 +139,12 @@ impl Reason {
             }
             Self::KeepsCache { until } => {
                 return format!(
-                    "the need grows, another guest waits for room, or the guest reads little from its disks for {}",
+                    "the guest needs more memory or cache, the node is full, or the guest reads little from its disks for {}",
                     remaining(*until, now)
                 );
+            }
+            Self::NoRoomForCache => {
+                "the need grows, or memory is spare on the node, on the NUMA nodes of the VM and for its failover"
             }
             Self::Unlimited => {
                 "a limit is set (`pct set VMID --cpulimit N`), or cpu.method is cpulimit"

@@ -237,10 +237,13 @@ impl Reason {
                 until(*end)
             ),
             Self::KeepsCache { until: end } => format!(
-                "the guest recently read much from its disks with a full page cache; the VM keeps its memory {}, unless \
-                 another guest needs it",
+                "the guest recently read heavily from its disks with a full page cache; the VM keeps its memory {}, unless \
+                 the node is full",
                 until(*end)
             ),
+            Self::NoRoomForCache => {
+                "the guest reads heavily from its disks, but there is no spare memory for a larger page cache".to_owned()
+            }
             Self::Unlimited => "no CPU limit is set: the container may use all of its CPUs".to_owned(),
             Self::NotAutomatic { mode, to, why } => {
                 format!("mode {mode}: {to} recommended; {}", why.sentence(now))
@@ -318,6 +321,7 @@ impl Reason {
             Self::KeepsMargin { .. } => (Tone::Calm, "keeps margin"),
             Self::MemoryInUse { .. } => (Tone::Calm, "memory in use"),
             Self::KeepsCache { .. } => (Tone::Calm, "keeps cache"),
+            Self::NoRoomForCache => (Tone::Waits, "no room for cache"),
             Self::Unlimited => (Tone::Calm, "no limit"),
             Self::NotAutomatic { .. } => (Tone::Waits, "waits for apply"),
 

@@ -102,3 +102,13 @@ fn a_vm_grows_while_its_resource_use_is_unknown() {
     story.snapshot.spent.clear();
     assert_eq!(story.step().changes.len(), 2);
 }
+
+#[test]
+fn a_used_up_budget_keeps_no_page_cache() {
+    for (hours, is_for_cache) in [(3, true), (2, false)] {
+        let mut story = with_budget(per_day(hours));
+        *story.vm(101) = super::page_cache::reading(101, 4);
+        let reason = story.reason(101, Resource::Memory);
+        assert_eq!(reason != Reason::Fits, is_for_cache, "{reason:?}");
+    }
+}

@@ -112,3 +112,11 @@ fn unknown_room_is_no_room_but_takes_nothing_away() {
     let taken: usize = (0..1500).map(|_| story.step().changes.len()).sum();
     assert!(taken > 0, "it may still shrink");
 }
+
+#[test]
+fn a_page_cache_that_fits_no_other_node_is_not_reported_as_a_need() {
+    let mut story = busy_beside([other("pve2", 2, Mib::gib(6))]);
+    *story.vm(101) = super::page_cache::reading(101, 4);
+    story.vm(101).fails_over = true;
+    assert_eq!(story.reason(101, Resource::Memory), Reason::NoRoomForCache);
+}

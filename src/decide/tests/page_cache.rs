@@ -4,8 +4,8 @@ use super::room::{holding, leave, nearly_full};
 use super::*;
 use crate::model::PolicyKind;
 
-/// A VM with `has` GiB that needs 1000 MiB and reads much from its disks. Its owner configured 8 GiB.
-fn reading(id: u32, has: u64) -> VmView {
+/// A VM with `has` GiB that needs 1000 MiB and reads heavily from its disks. Its owner configured 8 GiB.
+pub(super) fn reading(id: u32, has: u64) -> VmView {
     let mut vm = holding(id, Mib::gib(has), 1000);
     (vm.owner_settings.memory, vm.owner_settings.balloon) = (Mib::gib(8), None);
     vm.memory.cache_misses = Some(Mib(40));
@@ -69,23 +69,61 @@ fn a_cache_stays_for_three_hours_after_its_reads_and_for_a_day_if_a_shrink_cause
 }
 
 #[test]
-fn caches_share_the_spare_memory_and_take_none_from_other_guests() {
+fn caches_get_only_spare_memory_and_take_none_from_other_guests() {
     let calm = holding(103, Mib::gib(10), 1000);
     let mut story = nearly_full([reading(101, 4), reading(102, 4), calm], Mib::gib(2));
     assert_eq!(sizes(&mut story, 30), NO_CHANGE);
-    leave(&mut story, 4100);
+    assert_eq!(story.reason(101, Resource::Memory), Reason::NoRoomForCache);
+    leave(&mut story, 5000);
     let changes = story.step().changes;
     let grown = changes
         .iter()
         .filter(|change| change.lever == Lever::Balloon);
     let grown: Vec<f64> = grown.map(|change| change.to.value()).collect();
-    assert_eq!(grown, [5120.0, 5120.0]);
+    assert_eq!(grown, [6144.0]);
 }
 
 #[test]
-fn a_cache_gives_way_to_the_need_of_another_guest() {
-    let mut story = nearly_full([reading(101, 6)], Mib::ZERO);
+fn a_need_is_served_before_a_cache_of_the_same_tick() {
+    let needy = holding(102, Mib::gib(8), 8190);
+    let mut story = nearly_full([reading(101, 4), needy], Mib(5000));
+    let changes = story.step().changes;
+    let changes: Vec<_> = changes.iter().map(|c| (c.vm.get(), c.to.value())).collect();
+    assert_eq!(changes, [(102, 12_288.0)]);
+}
+
+#[test]
+fn a_cache_leaves_a_reserve_on_the_numa_nodes_of_its_vm() {
+    let mut story = Story::with_vms([reading(101, 4)]);
+    story.vm(101).memory.bound_free = Some(Reading::known(Mib(2200), NOW, Source::Proc));
+    assert_eq!(story.reason(101, Resource::Memory), Reason::NoRoomForCache);
+}
+
+#[test]
+fn a_node_above_its_limits_keeps_no_cache() {
+    let mut story = Story::with_vms([reading(101, 8)]);
     assert_eq!(sizes(&mut story, 240), NO_CHANGE);
+    story.snapshot.host.memory_available =
+        Reading::known(Mib::gib(1), story.snapshot.at, Source::Proc);
+    assert_eq!(sizes(&mut story, 1).first(), Some(&6144.0));
+}
+
+#[test]
+fn a_cache_that_has_just_grown_gives_way_to_the_need_of_another_guest() {
+    let mut story = nearly_full([reading(101, 6)], Mib(100));
+    story
+        .settings
+        .profiles
+        .get_mut("default")
+        .unwrap()
+        .cooldown
+        .down = Duration::from_secs(300);
+    assert_eq!(sizes(&mut story, 240), NO_CHANGE);
+    leave(&mut story, 5000);
+    assert_eq!(sizes(&mut story, 1), [8192.0]);
+
+    story.vm(101).memory.resident = Reading::known(Mib::gib(8), story.snapshot.at, Source::Cgroup);
+    leave(&mut story, 10);
     let needy = holding(102, Mib::gib(2), 1900);
     story.snapshot.vms.insert(needy.id, needy);
     story.snapshot = later(story.snapshot, TICK);

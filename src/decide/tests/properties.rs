@@ -48,6 +48,7 @@ prop_compose! {
                 from: Amount::vcpus(vcpus),
                 to: Amount::Cpu(Cores::milli(to as u32)),
             }],
+            6..=8 => (vm.memory.cache_misses, vm.owner_settings.balloon) = (Some(Mib(40)), None),
             _ => {}
         }
         vm

@@ -1,7 +1,7 @@
 //! Measures how much a guest reads from its disks while its page cache cannot grow.
 //!
 //! The statistics of a guest do not show whether its cache is too small: `read()` causes no page fault. QEMU counts the
-//! reads for every kind of storage, and without those of a backup.
+//! reads for every kind of storage.
 
 use std::time::Duration;
 
@@ -10,8 +10,6 @@ use crate::pve::qmp::{Answers, GuestStats};
 
 /// The time after a reading of the counter from which on the next query includes it. pvestatd reads it every 10 s, too.
 const DUE_AFTER: Duration = Duration::from_secs(10);
-/// A reading that is older than this says nothing about the present.
-const OLDEST: Duration = Duration::from_secs(60);
 /// Linux keeps about 1 % of its memory free. With less than a 32nd, or less than this, new data displaces the cache.
 const LITTLE_FREE: Mib = Mib(256);
 
@@ -35,8 +33,8 @@ impl CacheMisses {
             return;
         };
         let is_full = is_cache_full(stats);
-        let is_old = self.last.is_some_and(|(at, _)| now.since(at) > OLDEST);
-        if !is_full || is_old || balloon.actual > self.size {
+        let has_failed = self.is_due && answers.disk_reads.is_none();
+        if !is_full || has_failed || balloon.actual > self.size {
             *self = Self::default();
         }
         self.size = balloon.actual;
@@ -72,8 +70,16 @@ mod tests {
     /// The result for a guest that is queried every 5 s until the second `end`, and the number of readings of the counter.
     /// `guest` gives the size, the free memory and the counter at a second, in MiB.
     fn measured(end: u64, guest: impl Fn(u64) -> [u64; 3]) -> (Option<Mib>, u32) {
+        measured_every(5, end, guest)
+    }
+
+    fn measured_every(
+        seconds: usize,
+        end: u64,
+        guest: impl Fn(u64) -> [u64; 3],
+    ) -> (Option<Mib>, u32) {
         let (mut misses, mut readings) = (CacheMisses::default(), 0);
-        for second in (0..=end).step_by(5) {
+        for second in (0..=end).step_by(seconds) {
             let [actual, free, read] = guest(second).map(Mib);
             let stats = GuestStats {
                 total: Some(actual),
@@ -101,6 +107,7 @@ mod tests {
             let guest = |second| [size, free, 40 * second];
             assert_eq!(measured(30, guest), (None, 2));
             assert_eq!(measured(35, guest), (Some(Mib(40)), 3));
+            assert_eq!(measured_every(300, 1500, guest), (Some(Mib(40)), 3));
         }
     }
 
