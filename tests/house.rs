@@ -69,12 +69,12 @@ fn every_arrow_between_rooms_is_in_the_table() {
 }
 
 #[test]
-fn the_table_has_no_circle() {
-    // Rooms are listed so that each imports only rooms above it: then there can be no circle.
+fn the_table_has_no_cycle() {
+    // Rooms are listed so that each imports only rooms above it: then there can be no cycle.
     for (index, (room, imports)) in ARROWS.iter().enumerate() {
         for import in *imports {
             let above = ARROWS[..index].iter().any(|(name, _)| name == import);
-            assert!(above, "{room} imports {import}, which stands below it");
+            assert!(above, "{room} imports {import}, which is listed below it");
         }
     }
 }

@@ -12,7 +12,7 @@ use vm_autoscale::model::Resource;
 
 use super::rules::{Rule, View};
 
-const LOOK_MS: i64 = 1000;
+const TICK_MS: i64 = 1000;
 
 /// The settings of a simulation.
 #[derive(Debug, Clone, Copy)]
@@ -63,7 +63,7 @@ pub(crate) fn simulate(demand: &Demand, setup: Setup, rule: &mut dyn Rule) -> Si
             valid_until = answer.valid_until;
         }
         before = now;
-        now += LOOK_MS;
+        now += TICK_MS;
         // Usage under another allocation does not predict the usage under this one.
         if in_flight.is_none() && past == held && valid_until > now {
             let constant = match setup.resource {
@@ -71,7 +71,7 @@ pub(crate) fn simulate(demand: &Demand, setup: Setup, rule: &mut dyn Rule) -> Si
                 Resource::Memory => meter.constant_until(now) - 1,
             };
             let last = valid_until.min(constant).min(demand.end());
-            now += (last - now).max(0) / LOOK_MS * LOOK_MS;
+            now += (last - now).max(0) / TICK_MS * TICK_MS;
         }
     }
     allocations

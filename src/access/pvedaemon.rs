@@ -85,7 +85,7 @@ impl PveDaemon {
                 .header(HOST, "127.0.0.1:85")
                 .header("PVEClientIP", from)
                 .body(Full::new(Bytes::from(body)))
-                .map_err(|_| "the credential fits into no header".to_owned())?;
+                .map_err(|_| "the credential is not a valid HTTP header value".to_owned())?;
             match &self.socket {
                 Some(socket) => exchange(UnixStream::connect(socket).await, request).await,
                 None => exchange(TcpStream::connect(("127.0.0.1", 85)).await, request).await,
@@ -130,7 +130,7 @@ mod tests {
     use crate::access::Access;
 
     #[tokio::test(start_paused = true)]
-    async fn a_full_queue_is_no_silence_of_proxmox_ve() {
+    async fn a_full_queue_does_not_count_as_an_outage_of_proxmox_ve() {
         let access = Access::new(PveDaemon::new(None));
         let all = u32::try_from(AT_A_TIME).unwrap();
         let _all = access.pve.slots.acquire_many(all).await.unwrap();

@@ -296,7 +296,7 @@ impl Shared {
         if known.node == self.sources.node {
             return Ok(known);
         }
-        let why = format!("VM {vm} is on node {}: give the command there", known.node);
+        let why = format!("VM {vm} is on node {}: run the command there", known.node);
         Err(Problem::new(ProblemCode::Conflict, why))
     }
 

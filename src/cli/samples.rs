@@ -271,7 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_a_known_growth_nothing_is_said_about_the_time_of_the_maximum() {
+    fn without_a_known_growth_no_date_for_the_maximum_is_shown() {
         let maximum = |growth_per_month| {
             let trend = Trend {
                 unit: "cores".into(),

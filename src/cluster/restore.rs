@@ -278,14 +278,14 @@ mod tests {
     }
 
     #[test]
-    fn a_balloon_above_the_memory_of_today_is_clamped_and_said() {
+    fn a_balloon_above_the_memory_of_today_is_clamped_and_reported() {
         let (steps, kept) = commands("memory: 8192\nballoon: 6144\n", "memory: 4096\n", None);
         assert_eq!(steps, ["qm set 101 --balloon 4096"]);
         assert!(kept.contains("set to 4 GiB, the present memory"));
     }
 
     #[test]
-    fn more_vcpus_than_the_cores_of_today_are_clamped_and_said() {
+    fn more_vcpus_than_the_cores_of_today_are_clamped_and_reported() {
         let (steps, warnings) = commands("cores: 8\nvcpus: 6\n", "cores: 4\nvcpus: 1\n", None);
         assert_eq!(steps, ["qm set 101 --vcpus 4"]);
         assert!(warnings.contains("4 instead of 6"), "{warnings}");

@@ -199,7 +199,7 @@ fn warning_rules(resolved: &Resolved) -> [WarningRule; 7] {
         (
             cpu.method == CpuMethod::Vcpus && (part(cpu.min) || part(cpu.max)),
             &["cpu.min", "cpu.max", "cpu.method"],
-            "a VM cannot have a part of a vCPU",
+            "a VM cannot have a fraction of a vCPU",
             "write whole numbers, or use the method cpulimit",
         ),
         (

@@ -29,7 +29,7 @@ use crate::record::HourlyWarnings;
 /// The interval at which all values are written. After three weeks they take 13 KB per VM.
 const ALL_EVERY: Duration = Duration::from_secs(4 * 3600);
 /// The interval at which the values of all VMs without the state of their policies are appended.
-const REST_EVERY: Duration = Duration::from_secs(15 * 60);
+const APPEND_ALL_EVERY: Duration = Duration::from_secs(15 * 60);
 /// The shortest interval at which modified values are appended.
 const CHANGES_EVERY: Duration = Duration::from_secs(5);
 /// The time limit for the disk when the agent stops.
@@ -48,7 +48,7 @@ pub(super) struct Store {
     /// The time of the last decision in the full file. Lines of the log with an earlier time are not read.
     all_decided: Moment,
     /// The time at which the values of all VMs were last marked as modified.
-    rest_written: Instant,
+    all_appended: Instant,
     changes_written: Option<Instant>,
     /// VMs that did not exist at that time.
     absent: BTreeSet<VmId>,
@@ -102,7 +102,7 @@ impl Store {
             changed: BTreeSet::new(),
             all_written: Instant::now(),
             all_decided: learned.decided(),
-            rest_written: Instant::now(),
+            all_appended: Instant::now(),
             changes_written: None,
             absent: BTreeSet::new(),
         };
@@ -127,11 +127,11 @@ impl Store {
         let Ok(place) = tasks.try_reserve() else {
             return;
         };
-        if self.rest_written.elapsed() >= REST_EVERY {
+        if self.all_appended.elapsed() >= APPEND_ALL_EVERY {
             let absent = learned.vms().filter(|vm| !exists(*vm)).collect();
             let before = std::mem::replace(&mut self.absent, absent);
             learned.retain(|vm| !(before.contains(&vm) && self.absent.contains(&vm)));
-            self.rest_written = Instant::now();
+            self.all_appended = Instant::now();
             self.changed.extend(learned.vms());
         }
         let clock_was_set_back = learned.decided() < self.all_decided;
@@ -302,7 +302,7 @@ mod tests {
         learned.resume(vm(101), VmLearned::default());
         learned.resume(vm(102), VmLearned::default());
         for left in [2, 1] {
-            tokio::time::sleep(REST_EVERY).await;
+            tokio::time::sleep(APPEND_ALL_EVERY).await;
             store.write_due(&mut learned, |vm| vm.get() == 101);
             assert_eq!(learned.vms().count(), left);
         }
@@ -360,7 +360,7 @@ mod tests {
         let rest: usize = lines
             .map(|line| serde_json::to_vec(&line).unwrap().len())
             .sum();
-        let bytes = all * a_day(ALL_EVERY) + rest * (a_day(REST_EVERY) + CHANGES_A_DAY);
+        let bytes = all * a_day(ALL_EVERY) + rest * (a_day(APPEND_ALL_EVERY) + CHANGES_A_DAY);
         println!("{all} bytes in all, {rest} without policies, {bytes} a day");
         assert!(all > 1_000_000, "{all} bytes: the peaks are missing");
         assert!(bytes <= 20_000_000, "{bytes} bytes");

@@ -191,7 +191,7 @@ fn a_calm_vm_comes_down_to_its_recent_peak_after_two_low_readings() {
 }
 
 #[test]
-fn a_reading_that_is_looked_at_twice_is_one_reading() {
+fn a_reading_that_is_evaluated_twice_counts_once() {
     let mut story = Story::with_vms([calm_on_eight_vcpus()]);
     let read = until_first_low_reading(&mut story);
     story.vm(101).cpu.usage = read;

@@ -95,7 +95,9 @@ impl Server {
         if protocol == "udp" {
             let failed = |e: std::io::Error| e.to_string();
             let mut addresses = lookup_host(self.address()).await.map_err(failed)?;
-            let to = addresses.next().ok_or("its name has no address")?;
+            let to = addresses
+                .next()
+                .ok_or("its host name resolves to no address")?;
             let any = if to.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" };
             let socket = UdpSocket::bind(any).await.map_err(failed)?;
             socket.connect(to).await.map_err(failed)?;

@@ -266,11 +266,11 @@ async fn body(mut response: Response) -> (String, bool) {
 impl Answered {
     /// The meaning of an answer without success.
     fn failure(&self) -> Answer {
-        let said = match line(&self.body, QUOTE) {
+        let quote = match line(&self.body, QUOTE) {
             quote if quote.is_empty() => String::new(),
             quote => format!(": {quote}"),
         };
-        let why = format!("answered {}{said}", self.status);
+        let why = format!("answered {}{quote}", self.status);
         match self.status.as_u16() {
             300..=399 => Answer::refused(self.redirected()),
             // The token or the address is wrong, for every message.

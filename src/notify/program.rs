@@ -22,22 +22,22 @@ pub(super) async fn feed(
 ) -> Result<(), Answer> {
     let finished = command::feed(program, args, input, limit).await;
     let name = program.display();
-    let said = match line(&finished.stderr, QUOTE) {
-        said if said.is_empty() => String::new(),
-        said => format!(": {said}"),
+    let quote = match line(&finished.stderr, QUOTE) {
+        quote if quote.is_empty() => String::new(),
+        quote => format!(": {quote}"),
     };
     // The way in which the program ended decides whether the message is sent again.
     Err(match finished.ended {
         Ended::Exited(0) => return Ok(()),
         Ended::Exited(TEMPORARY) => Answer::retry(
-            format!("{name} requested another attempt later{said}"),
+            format!("{name} requested another attempt later{quote}"),
             false,
         ),
         Ended::Exited(code) => Answer::Rejected {
-            why: format!("{name} ended with exit code {code}{said}"),
+            why: format!("{name} ended with exit code {code}{quote}"),
         },
         Ended::Signalled(signal) => {
-            Answer::retry(format!("{name} was ended by signal {signal}{said}"), true)
+            Answer::retry(format!("{name} was ended by signal {signal}{quote}"), true)
         }
         Ended::TimedOut => {
             let limit = span(limit);

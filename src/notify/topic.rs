@@ -97,7 +97,7 @@ mod tests {
     use crate::model::{Resource, Severity, Topic};
     use crate::notify::testing::{degraded, refused, vcpus, wants_more};
 
-    fn meaning(why: &str) -> DedupKey {
+    fn key_with_reason(why: &str) -> DedupKey {
         DedupKey::for_event(&refused(101, why))
     }
 
@@ -166,11 +166,14 @@ mod tests {
 
     #[test]
     fn the_key_ignores_figures_in_texts_but_not_sizes() {
-        assert_eq!(meaning("3.1 cores in use"), meaning("2.7 cores in use"));
+        assert_eq!(
+            key_with_reason("3.1 cores in use"),
+            key_with_reason("2.7 cores in use")
+        );
         let size = |to| DedupKey::for_event(&vcpus(to, Some(to), Outcome::Applied));
         assert_ne!(size(2), size(4));
         let other_vm = DedupKey::for_event(&refused(102, "3.1 cores in use"));
-        assert_ne!(meaning("3.1 cores in use"), other_vm);
+        assert_ne!(key_with_reason("3.1 cores in use"), other_vm);
     }
 
     #[test]

@@ -9,10 +9,10 @@ pub const NOTHING_TO_SET: &str = "there was nothing to set";
 /// The result of a `resume` that changed nothing.
 pub const NOT_PAUSED: &str = "was not paused";
 /// The result of a command that was still waiting when the agent stopped.
-pub const NOT_STARTED: &str = "the agent stopped before the command began; give the command again";
+pub const NOT_STARTED: &str = "the agent stopped before the command began; run the command again";
 /// The result of a command whose end the agent did not see.
 pub const INTERRUPTED: &str =
-    "the agent ended while the command ran; the command can have taken effect";
+    "the agent ended while the command ran; the command may have taken effect";
 
 /// The state of a release during its first attempt.
 pub const RELEASE_RUNS: &str = "the guest's settings are being restored";

@@ -29,7 +29,7 @@ const GRACE: Duration = Duration::from_secs(2);
 
 /// The time for which output is still read after the command has ended, if a remaining child process keeps the pipe
 /// open.
-const REST: Duration = Duration::from_millis(200);
+const DRAIN_WITHIN: Duration = Duration::from_millis(200);
 
 /// The way in which a command ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -190,17 +190,17 @@ async fn wait(
             }
         };
         if !read {
-            let _ = timeout(REST, &mut reading).await;
+            let _ = timeout(DRAIN_WITHIN, &mut reading).await;
         }
         status
     };
 
     match timeout(limit, to_the_end).await {
         Ok(Ok(status)) => ended(status),
-        Ok(Err(error)) => Ended::SpawnFailed(format!("its end could not be seen: {error}")),
+        Ok(Err(error)) => Ended::SpawnFailed(format!("waiting for the process failed: {error}")),
         Err(_) => {
             kill_group(child).await;
-            let _ = timeout(REST, &mut reading).await;
+            let _ = timeout(DRAIN_WITHIN, &mut reading).await;
             Ended::TimedOut
         }
     }

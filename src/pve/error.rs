@@ -61,7 +61,7 @@ pub enum Cause {
     },
     /// The numbers of vCPUs in QEMU and in the configuration differ. Proxmox VE plugs no vCPU until they agree.
     #[error(
-        "QEMU runs another number of vCPUs than the configuration says; set vcpus to the number that QEMU runs, or \
+        "the number of vCPUs in QEMU differs from the configuration; set vcpus to the number that QEMU runs, or \
          power-cycle the VM"
     )]
     VcpuMismatch,

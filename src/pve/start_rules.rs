@@ -127,7 +127,7 @@ fn cpu_hotplug(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
     }
     match config.machine_version() {
         Some(version) if version < CPU_HOTPLUG_SINCE => {
-            unknown("PVE plugs no vCPUs one by one into a machine type before 2.7")
+            unknown("PVE does not plug single vCPUs into a machine type before 2.7")
         }
         _ => None,
     }
@@ -193,7 +193,7 @@ fn memory_hotplug(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
     }
     match node.address_bits {
         None => {
-            unknown("the address bits of the node's CPUs are not known, and they bound the memory")
+            unknown("the address bits of the node's CPUs are not known, and they limit the memory")
         }
         Some(_) => None,
     }
@@ -232,7 +232,7 @@ fn ladder(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
     match ladder.at_least(config.memory) {
         Some(size) if size == config.memory => None,
         Some(size) => refused(format!(
-            "with memory hotplug PVE starts no VM of {}; the next size is {size}",
+            "with memory hotplug PVE does not start a VM of {}; the next size is {size}",
             config.memory
         )),
         None => refused(format!(

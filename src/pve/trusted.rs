@@ -30,7 +30,7 @@ pub(super) fn trusted(program: &Path) -> Result<PathBuf, String> {
         }
         if meta.uid() != 0 && meta.uid() != own {
             return Err(format!(
-                "{} belongs to another user than root",
+                "{} belongs to a user other than root",
                 path.display()
             ));
         }

@@ -102,7 +102,10 @@ async fn keep_current(
                     return;
                 }
             }
-            Err(e) => tracing::warn!("{}; the former one stays in use", unusable(&new, &e)),
+            Err(e) => tracing::warn!(
+                "{}; the previous certificate stays in use",
+                unusable(&new, &e)
+            ),
         }
 
         // Remember an unusable certificate too, so that it causes only one warning.

@@ -16,7 +16,7 @@ pub(crate) const COOL_DOWN: Duration = Duration::from_secs(60);
 const DELIVERED_WITHIN_MS: u64 = 5_000 + 2_000 + 3_000;
 /// The maximum age of the last check before a change when `qm` is called: one second for a stale attribute, two for
 /// delivery, and the time in between.
-const LAST_LOOK_MS: u64 = 5_000;
+const LAST_CHECK_MS: u64 = 5_000;
 
 impl World {
     pub(crate) fn violation(&mut self, text: String) {
@@ -27,7 +27,7 @@ impl World {
     /// An agent that has called `qm` must have had reason to believe that the change was allowed.
     pub(crate) fn blame_hasty_calls(&mut self, node: usize, vm: u32) {
         let (now, name) = (self.now_ms, NODES[node]);
-        if !self.fs.is_quorate(node) && now > self.quorum_seen_ms[node] + LAST_LOOK_MS {
+        if !self.fs.is_quorate(node) && now > self.quorum_seen_ms[node] + LAST_CHECK_MS {
             self.violation(format!(
                 "{name} called qm for VM {vm} long after it had lost quorum"
             ));
@@ -36,12 +36,15 @@ impl World {
             return;
         };
         let text = self.text(node, &config(node, vm));
-        if text.is_some_and(|text| text.contains("lock:")) && now > guest.locked_ms + LAST_LOOK_MS {
+        if text.is_some_and(|text| text.contains("lock:")) && now > guest.locked_ms + LAST_CHECK_MS
+        {
             self.violation(format!(
                 "{name} called qm for VM {vm} long after it was locked"
             ));
         }
-        if guest.on != Some(node) && now > guest.since_ms + LAST_LOOK_MS && self.fs.is_quorate(node)
+        if guest.on != Some(node)
+            && now > guest.since_ms + LAST_CHECK_MS
+            && self.fs.is_quorate(node)
         {
             self.violation(format!(
                 "{name} called qm for VM {vm} long after it had left"

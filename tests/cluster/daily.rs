@@ -89,7 +89,7 @@ fn one_agent_sends_the_daily_report_and_none_does_during_the_first_day() {
     let changes = days.world.borrow().changes as usize;
     days.until(25 * HOUR);
     let [(_, _, day)] = &days.reported[..] else {
-        panic!("one of three tells: {:?}", days.reported);
+        panic!("one of three agents reports: {:?}", days.reported);
     };
     assert_eq!((day.nodes, day.agents, day.vms), (3, 3, 3));
     assert_eq!((day.faults, &day.attention), (0, &Vec::new()));
@@ -110,7 +110,7 @@ fn an_agent_that_is_silent_for_hours_is_reported_by_another_one() {
     days.world.borrow_mut().fate[2].dead = true;
     days.until(25 * HOUR);
     let [(_, by, day)] = &days.reported[..] else {
-        panic!("one of two tells: {:?}", days.reported);
+        panic!("one of two agents reports: {:?}", days.reported);
     };
     assert_ne!(*by, 2);
     assert_eq!((day.nodes, day.agents, day.faults), (3, 2, 1));

@@ -8,7 +8,7 @@ use crate::cluster_fs::{Change, Errno};
 use crate::world::World;
 
 /// A read that finds nothing is repeated this many times, as in the product.
-const LOOKS: u32 = 10;
+const READ_TRIES: u32 = 10;
 
 /// The shared files as `node` sees them.
 #[derive(Debug, Clone, Copy)]
@@ -98,7 +98,7 @@ impl SharedFiles for Handle<'_> {
     }
 
     fn read_settled(&self, path: &str) -> Result<Option<String>, FilesError> {
-        for _ in 1..LOOKS {
+        for _ in 1..READ_TRIES {
             if let Some(text) = self.read(path)? {
                 return Ok(Some(text));
             }

@@ -114,7 +114,7 @@ pub(crate) struct World {
     pub(crate) writes: u64,
     pub(crate) violations: Vec<String>,
     pub(crate) changes: u64,
-    /// Times that `qm` refused, since things had changed between the last look and the call.
+    /// Times that `qm` refused, since things had changed between the last check and the call.
     pub(crate) refused: u64,
     pub(crate) completed_moves: u64,
 }

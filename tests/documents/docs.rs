@@ -185,7 +185,7 @@ fn every_snake_case_word_on_a_page_is_in_the_code() {
     }
 }
 
-/// The example of a policy program, which stands on the page of the policies word for word.
+/// The example of a policy program, which the page of the policies quotes verbatim.
 fn policy_program() -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/policy.py");
     fs::read_to_string(path).unwrap()

@@ -22,7 +22,7 @@ fn manage_opts_in_and_leaves_the_other_tags_alone() {
     let node = Node::with([Vm::new(101).tags("prod;web"), Vm::new(102).tags("")]);
     node.write_config(&format!("{QUICK}  database: {{priority: 200}}\n"));
     let daemon = node.daemon();
-    daemon.eventually("it decides", |state| state["vms"].is_array());
+    daemon.eventually("the agent decides", |state| state["vms"].is_array());
     let run = node.agent(["manage", "101"]).succeeded();
     assert!(run.stdout.contains("with the profile default"), "{run:?}");
     assert_eq!(tags(&node, 101), "autoscale;prod;web");
@@ -83,7 +83,9 @@ fn pools_names_ranges_and_tags_select_and_exclude() {
         "{QUICK}select: {{vms: [pool:prod, \"name:web-*\", 201-202], exclude: [tag:legacy, 203]}}\n"
     ));
     let daemon = node.daemon();
-    eventually("it manages those", || managed(&daemon) == [101, 102, 201]);
+    eventually("the agent manages those", || {
+        managed(&daemon) == [101, 102, 201]
+    });
     // Removing a tag does not release a VM that the file selects.
     let refused = node.agent(["release", "102"]);
     assert_eq!(refused.code, Some(1));
@@ -111,7 +113,7 @@ fn only_registered_tags_opt_in_where_no_others_are_trusted() {
     assert!(!node.agent(["doctor"]).stdout.contains("can opt the VM in"));
     node.write_config(&format!("{QUICK}select: {{trust_tags: registered}}\n"));
     let daemon = node.daemon();
-    daemon.eventually("it decides", |state| state["vms"].is_array());
+    daemon.eventually("the agent decides", |state| state["vms"].is_array());
     assert!(managed(&daemon).is_empty());
     let line = "pvesh set /cluster/options --registered-tags 'autoscale'";
     let doctor = node.agent(["doctor"]);

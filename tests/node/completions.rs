@@ -48,7 +48,7 @@ fn completes_everything(shell: &str) {
     let node = Node::with([Vm::new(101).name("web"), Vm::new(205).name("db")]);
     node.write_config(CONFIG);
     let daemon = node.daemon();
-    daemon.eventually("it has both VMs", |state| {
+    daemon.eventually("the agent has both VMs", |state| {
         state["vms"].as_array().is_some_and(|vms| vms.len() == 2)
     });
     let terminal = Terminal::open(shell, (200, 60));

@@ -28,7 +28,7 @@ fn a_program_killed_after_a_shrink_gets_its_memory_back_for_a_day() {
     history_says(&node, 200, "the kernel killed a process");
     // The container needs little again. The ten minutes after a shortage have long passed.
     node.load_ct(200, |load| load.memory_mib = Curve::Constant(600.0));
-    eventually("it keeps its memory for a day", || {
+    eventually("the guest keeps its memory for a day", || {
         let explained = node.agent(["explain", "200"]).stdout;
         code(&daemon, 200, "memory") == "memory_in_use" && explained.contains("for 24 h")
     });
@@ -128,7 +128,7 @@ fn a_release_takes_no_memory_that_the_container_uses() {
     let node = Node::with_containers([Ct::new(200).uses(0.2, 300.0)]);
     node.write_config(&memory("{min: 3584MiB, max: 8GiB}"));
     let daemon = node.daemon();
-    eventually("it has its minimum", || {
+    eventually("the guest has its minimum", || {
         node.ct_conf(200).contains("memory: 3584\n")
     });
     // Files that are read again and again.

@@ -63,7 +63,7 @@ fn a_vm_of_high_availability_grows_only_as_far_as_another_node_could_take_it() {
         is: smaller(false, 8 * 1024),
     };
     node.control(&off);
-    eventually("it is given all", || node.vm(101).vcpus_online == 8);
+    eventually("the VM has all vCPUs", || node.vm(101).vcpus_online == 8);
     assert!(daemon.stop().success());
 }
 
@@ -89,7 +89,7 @@ fn memory_grows_only_as_far_as_another_node_has_room_and_shrinks_for_nothing() {
     };
     node.set_load(101, |load| load.memory_mib = Curve::Ramp(rise));
     // 16 GiB of which 7 are used: to 90 % there are 7.4 GiB, and 7 above the reserve.
-    eventually("it has what would fit there", || {
+    eventually("the guest has what would fit there", || {
         node.vm(101).balloon_mib == 7 * 1024
     });
     let why = "pve2 has room for 7 GiB";
@@ -126,6 +126,6 @@ fn an_online_node_that_reports_nothing_is_no_room() {
     assert_eq!(node.vm(101).vcpus, 1);
     node.write_config("check_interval: 1s\nhost: {failover_fit: off}\n");
     daemon.signal(Signal::SIGHUP);
-    eventually("it is given all", || node.vm(101).vcpus_online == 8);
+    eventually("the VM has all vCPUs", || node.vm(101).vcpus_online == 8);
     assert!(daemon.stop().success());
 }

@@ -103,7 +103,7 @@ fn a_vm_whose_tag_was_removed_by_hand_is_named_by_doctor_and_released() {
         before,
     } = Scaled::new();
     node.set_conf(101, "tags", None);
-    daemon.eventually("it is not managed", |state| {
+    daemon.eventually("the guest is not managed", |state| {
         state["vms"].as_array().is_some_and(Vec::is_empty)
     });
     let doctor = node.agent(["doctor"]);
@@ -149,7 +149,7 @@ fn a_node_that_was_reinstalled_finds_the_shared_settings_again() {
     ];
     let (node, before) = Scaled::new().without_agent(&own);
     let daemon = node.daemon();
-    daemon.eventually("it goes on with the VM", |state| {
+    daemon.eventually("the agent still manages the VM", |state| {
         state["vms"][0]["vmid"] == 101
     });
     puts_right(&node, "release 101", &before);
@@ -166,7 +166,9 @@ fn after_the_only_node_is_reinstalled_the_notes_of_restored_vms_supply_the_basel
     ];
     let (node, before) = Scaled::new().without_agent(&all);
     let daemon = node.daemon();
-    daemon.eventually("it manages the VM", |state| state["vms"][0]["vmid"] == 101);
+    daemon.eventually("the agent manages the VM", |state| {
+        state["vms"][0]["vmid"] == 101
+    });
     puts_right(&node, "release --all", &before);
 }
 
@@ -248,7 +250,7 @@ fn an_agent_that_finds_a_clone_without_notes_takes_the_settings_of_its_source_fo
     node.write_config("profiles: {default: {mode: observe}}\n");
     let daemon = node.daemon();
     let text = "as VM 101, from which it was cloned";
-    eventually("it tells the origin", || daemon.log().contains(text));
+    eventually("the log names the origin", || daemon.log().contains(text));
     let facts: Value =
         serde_json::from_str(&node.read("etc/pve/vm-autoscale/vms/102.json")).unwrap();
     let baseline = &facts["baseline"];
@@ -266,7 +268,7 @@ fn a_release_names_the_line_that_qm_would_delete_and_ends_when_it_is_corrected()
     let offline = node.agent(["release", "101", "--offline"]);
     assert_eq!(offline.code, Some(1), "{offline:?}");
     let daemon = node.daemon();
-    daemon.eventually("it reads the line", |state| {
+    daemon.eventually("the agent reads the line", |state| {
         state["vms"][0]["cpu"]["reason"]["code"] == "unreadable"
     });
     let explain = node.agent(["explain", "101"]);

@@ -68,7 +68,7 @@ fn a_used_up_budget_stops_growth_until_the_next_day() {
         ),
         ("status", "budget"),
     ] {
-        eventually(&format!("{command} tells it"), || {
+        eventually(&format!("{command} shows it"), || {
             node.agent(command.split(' ')).stdout.contains(text)
         });
     }

@@ -118,7 +118,7 @@ fn guests_of_pve_8_and_pve_9_grow_alike() {
         let node = Node::with([vm]);
         node.write_config(&format!("{QUICK}{MORE_MEMORY}"));
         let daemon = node.daemon();
-        eventually("it has CPUs and memory", || {
+        eventually("the guest has CPUs and memory", || {
             let vm = node.vm(101);
             vm.vcpus == 4 && vm.memory_mib > 2048
         });
@@ -144,7 +144,7 @@ fn a_guest_that_does_not_online_modules_is_found_out() {
 }
 
 #[test]
-fn a_guest_that_does_not_online_vcpus_is_said_so_and_given_no_more() {
+fn a_guest_that_does_not_online_vcpus_is_reported_and_given_no_more() {
     let vm = Vm::new(101)
         .cores(8)
         .vcpus(1)
@@ -159,7 +159,7 @@ fn a_guest_that_does_not_online_vcpus_is_said_so_and_given_no_more() {
             .is_some_and(|why| why.contains("the guest uses 1"))
     });
     let plugged = node.vm(101).vcpus;
-    eventually("it is given no more", || {
+    eventually("the guest is given no more", || {
         code(&daemon, 101, "cpu") == "guest_ignores"
             && why(&daemon, 101, "cpu").contains("does not bring hot-plugged vCPUs online")
     });
@@ -178,7 +178,7 @@ fn one_saturated_thread_gets_no_more_than_two_vcpus_and_the_reason_says_why() {
     let node = Node::with([vm]);
     node.write_config(QUICK);
     let daemon = node.daemon();
-    eventually("the reason says so", || {
+    eventually("the reason names the cause", || {
         code(&daemon, 101, "cpu") == "one_thread"
     });
     assert_eq!(node.vm(101).vcpus, 2);
@@ -201,7 +201,9 @@ fn linux_without_hotplug_is_moved_by_quota_and_balloon() {
         node.vm(101).cpu_limit.is_none_or(|limit| limit >= 3.0)
     });
     eventually("the balloon follows", || node.vm(101).balloon_mib > 3500);
-    eventually("it runs with what it needs", || node.vm(101).cpu_used > 2.8);
+    eventually("the guest runs with what it needs", || {
+        node.vm(101).cpu_used > 2.8
+    });
     daemon.stop();
     assert_eq!(node.vm(101).vcpus, 4);
 }
@@ -310,7 +312,7 @@ fn a_configuration_that_disagrees_with_qemu_is_reported_and_not_acted_on() {
     // As after a guest that gave a module back too late (recorded in 21-divergence-after-resume.txt).
     node.set_conf(101, "memory", Some("3072"));
     let daemon = node.daemon();
-    eventually("the reason says so", || {
+    eventually("the reason names the cause", || {
         let state = daemon.state().unwrap_or_default();
         state["vms"][0]["can"]["disagreements"][0]
             .as_str()
@@ -365,7 +367,7 @@ fn a_refused_unplug_leaves_no_pending_value() {
     node.speed(50.0);
     node.write_config(UNPLUGS);
     let daemon = node.daemon();
-    eventually("it was refused", || {
+    eventually("the change was refused", || {
         let outcome = resource_state(&daemon, 101, "memory")["last"]["outcome"].clone();
         outcome["pending"].is_string() || outcome["refused"].is_string()
     });
@@ -384,7 +386,7 @@ fn a_vm_gets_no_more_vcpus_than_the_cpus_to_which_it_is_bound() {
     let node = Node::with([vm]);
     node.write_config(QUICK);
     let daemon = node.daemon();
-    eventually("it wants more than they are", || {
+    eventually("the VM is at its ceiling", || {
         code(&daemon, 101, "cpu") == "at_ceiling"
     });
     assert_eq!(node.vm(101).vcpus, 4);

@@ -31,7 +31,7 @@ fn the_clusters_settings_are_followed_by_themselves_and_a_faulty_file_changes_no
         let why = state["agent"]["config_rejected"].as_str();
         why.unwrap_or_default().to_owned()
     };
-    eventually("status tells it", || rejected().contains("max_cpu"));
+    eventually("status shows the fault", || rejected().contains("max_cpu"));
     assert_eq!(
         std::fs::read_to_string(&good).unwrap(),
         kept,
@@ -44,7 +44,7 @@ fn the_clusters_settings_are_followed_by_themselves_and_a_faulty_file_changes_no
         "{check:?}"
     );
     node.write(FILE, "host: {max_cpu: 60%}\n");
-    eventually("it is put right without a reload", || rejected().is_empty());
+    eventually("the fault ends without a reload", || rejected().is_empty());
     eventually("and kept", || {
         std::fs::read_to_string(&good).is_ok_and(|now| now != kept)
     });
@@ -65,7 +65,7 @@ fn the_agent_on_duty_sends_the_daily_report_once() {
     assert!(std::fs::read_to_string(&mark).unwrap().contains("pve1"));
     assert!(daemon.stop().success());
     let again = node.daemon();
-    eventually("it is up again", || {
+    eventually("the agent is up again", || {
         again.log().matches(" started; ").count() == 2
     });
     assert!(again.stop().success());

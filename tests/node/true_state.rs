@@ -41,10 +41,12 @@ fn a_daemon_that_is_dead_or_hangs_is_reported_first_and_exits_with_3() {
         assert!(line.contains("the agent does not run"), "{line}");
     }
     let daemon = node.daemon();
-    daemon.eventually("it has the VM", |state| state["vms"][0]["vmid"] == 101);
+    daemon.eventually("the agent has the VM", |state| {
+        state["vms"][0]["vmid"] == 101
+    });
     assert_eq!(node.agent(["status"]).code, Some(0));
     daemon.signal(Signal::SIGSTOP);
-    eventually("it is seen to hang", || {
+    eventually("status reports the hang", || {
         first_lines(&node)
             .iter()
             .all(|(code, line)| *code == Some(3) && line.contains("The agent hangs"))
@@ -55,7 +57,9 @@ fn a_daemon_that_is_dead_or_hangs_is_reported_first_and_exits_with_3() {
         assert!(run.stderr.contains("systemctl restart"), "{run:?}");
     }
     daemon.signal(Signal::SIGCONT);
-    eventually("it goes on", || node.agent(["status"]).code == Some(0));
+    eventually("the agent continues", || {
+        node.agent(["status"]).code == Some(0)
+    });
     daemon.crash();
     for (code, line) in first_lines(&node) {
         assert_eq!(code, Some(3), "{line}");
@@ -80,7 +84,7 @@ fn a_vm_that_is_starved_at_its_maximum_is_reported_under_both_policies() {
     node.write_config(&format!("{QUICK}  steps: {{policy: threshold}}\n"));
     let daemon = node.daemon();
     for vm in ["101", "102"] {
-        eventually("it says what the VM wants", || {
+        eventually("explain shows what the VM wants", || {
             let run = node.agent(["explain", vm]);
             run.code == Some(3) && run.stdout.contains("at maximum, wants about")
         });
@@ -116,7 +120,7 @@ fn the_last_change_shows_after_a_restart() {
     std::fs::remove_file(node.path("run/vm-autoscale/state.json")).unwrap();
     node.set_load(101, |load| load.cpu = 0.1.into());
     let daemon = node.daemon();
-    daemon.eventually("it is still known", |state| {
+    daemon.eventually("the outcome is still known", |state| {
         state["vms"][0]["cpu"]["outcome"] == "applied"
     });
 }

@@ -200,7 +200,7 @@ fn a_container_that_waits_for_memory_grows_within_a_second(stage: &mut Stage) {
     for ct in WAITING {
         stage.serial.run(&format!("reaction {ct} >/tmp/reaction &"));
         stage.reads(ct, 400);
-        stage.eventually("it has room for the files", |s| s.limit(ct) > 420);
+        stage.eventually("the guest has room for the files", |s| s.limit(ct) > 420);
         assert_eq!(stage.oom_kills(ct), 0, "{}", stage.log());
         stage.eventually("the wait is measured", |s| {
             !s.serial.run("cat /tmp/reaction").is_empty()

@@ -275,7 +275,7 @@ fn page_cache_is_no_need_but_a_full_tmpfs_is_and_is_never_squeezed() {
     eventually("a full tmpfs is need", || {
         need(&daemon).is_some_and(|mib| mib > 900.0)
     });
-    eventually("it is given room", || actual(&node) > 1400);
+    eventually("the guest is given room", || actual(&node) > 1400);
     // Ticks go by; nothing of it is taken away.
     for _ in 0..20 {
         assert!(guest.meminfo("MemAvailable") > 100);

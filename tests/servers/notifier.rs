@@ -124,7 +124,7 @@ async fn the_heartbeat_beats_only_while_all_is_well() {
     let notifier = Notifier::start(&settings, spool.path(), around());
     for beats in 1..=3 {
         notifier.healthy();
-        eventually("it beats", || server.record().len() == beats).await;
+        eventually("a heartbeat arrives", || server.record().len() == beats).await;
     }
     notifier.stop(super::PATIENCE).await;
     let first = &server.record()[0];

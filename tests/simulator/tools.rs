@@ -221,11 +221,13 @@ fn a_command_that_hangs_ends_with_its_node_however_that_ends() {
         .spawn()
         .unwrap();
     let begun = node.path("var/lib/pve-sim/faults.log");
-    eventually("it hangs", || begun.exists());
+    eventually("the command hangs", || begun.exists());
     assert!(hanging.try_wait().unwrap().is_none());
     // By SIGKILL.
     drop(node);
-    eventually("it has ended", || hanging.try_wait().unwrap().is_some());
+    eventually("the command has ended", || {
+        hanging.try_wait().unwrap().is_some()
+    });
 }
 
 #[test]
@@ -234,7 +236,7 @@ fn a_reboot_by_pve_makes_pending_values_active() {
     set(&node, "--cores 8").succeeded();
     node.qm(["reboot", "101"]).succeeded();
     assert_eq!(pending(&node), "");
-    eventually("it has 8 cores", || {
+    eventually("the guest has 8 cores", || {
         node.running_vm(101).is_some_and(|vm| vm.vcpus_max == 8)
     });
 }

@@ -12,7 +12,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use super::scenario::RealSpec;
-use super::{LOOK_AGAIN, pause};
+use super::{POLL_INTERVAL, pause};
 
 /// The time limit for the boot, which is slow in software emulation on a busy machine.
 const BOOT: Duration = Duration::from_secs(180);
@@ -144,7 +144,7 @@ impl Serial {
                 Ok(stream) => break stream,
                 Err(error) => assert!(Instant::now() < until, "{}: {error}", socket.display()),
             }
-            pause(LOOK_AGAIN);
+            pause(POLL_INTERVAL);
         };
         stream.set_read_timeout(Some(BOOT)).unwrap();
         let mut serial = Self {

@@ -62,7 +62,7 @@ pub(crate) use vm::Vm;
 /// The longest time that a test waits for a condition. It is long, because a busy machine is not a fault.
 const PATIENCE: Duration = Duration::from_secs(180);
 /// The time between two checks of a condition.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Settings for tests that are not about the default waiting times: the agent decides every second, shrinks VMs without
 /// a watch time, does not hold values that were set by hand, and has short cool-downs. The section of the default
@@ -99,7 +99,7 @@ pub(crate) fn eventually_within(time_limit: Duration, what: &str, mut is_so: imp
             Instant::now() < until,
             "did not happen within {time_limit:?}: {what}"
         );
-        pause(LOOK_AGAIN);
+        pause(POLL_INTERVAL);
     }
 }
 

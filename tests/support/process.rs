@@ -11,7 +11,7 @@ use std::time::Instant;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, Uid};
 
-use super::{LOOK_AGAIN, PATIENCE, eventually, pause};
+use super::{PATIENCE, POLL_INTERVAL, eventually, pause};
 
 /// The result of a command.
 #[derive(Debug, Clone)]
@@ -69,7 +69,7 @@ fn wait(child: &mut Child) -> Option<ExitStatus> {
         if let Some(status) = child.try_wait().unwrap() {
             return Some(status);
         }
-        pause(LOOK_AGAIN);
+        pause(POLL_INTERVAL);
     }
     child.kill().ok();
     child.wait().ok();

@@ -9,7 +9,7 @@ use std::time::Instant;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::{LOOK_AGAIN, PATIENCE, pause};
+use super::{PATIENCE, POLL_INTERVAL, pause};
 
 /// A directory for the root of a node, in memory because a node replaces hundreds of files a second. When it is dropped,
 /// all processes end that have its path in their command line, and then it is removed. Otherwise a late write of an
@@ -35,7 +35,7 @@ impl Drop for Scratch {
     fn drop(&mut self) {
         let until = Instant::now() + PATIENCE;
         while end_processes_that_name(self.path()) && Instant::now() < until {
-            pause(LOOK_AGAIN);
+            pause(POLL_INTERVAL);
         }
         // Files cannot be deleted from read-only directories.
         make_deletable(&self.path().join("etc/pve"));

@@ -62,7 +62,7 @@ pub(super) async fn open(place: &Place) -> Result<SslStream<TcpStream>, String> 
     match shown.is_some() && certificates.iter().any(is_known) {
         true => Ok(stream),
         false => Err(format!(
-            "{address}:{WEB_PORT} has another certificate than the node in /etc/pve"
+            "{address}:{WEB_PORT} presents another certificate, not that of the node in /etc/pve"
         )),
     }
 }

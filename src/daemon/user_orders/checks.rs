@@ -19,7 +19,7 @@ pub(super) fn on_other_node(layout: &Layout, node: &NodeName, vm: VmId) -> Optio
 }
 
 fn is_on(node: &NodeName, vm: VmId) -> Problem {
-    let why = format!("VM {vm} is on node {node}: give the command there");
+    let why = format!("VM {vm} is on node {node}: run the command there");
     Problem::new(ProblemCode::Conflict, why)
 }
 

@@ -160,12 +160,12 @@ fn vcpus_are_not_taken_where_the_nodes_cpu_is_used_up() {
         };
         story.snapshot.host.unselected = Reading::known(others, NOW, Source::ConfigFile);
         let mut gave = 0;
-        for look in 0..160 {
+        for tick in 0..160 {
             // The VM used 7 of its 8 vCPUs at first, so its peak window keeps all of them during the test.
-            story.vm(102).cpu.usage = cpu_usage(if look < 20 { 7.0 } else { 4.5 });
+            story.vm(102).cpu.usage = cpu_usage(if tick < 20 { 7.0 } else { 4.5 });
             story.snapshot = later(story.snapshot.clone(), TICK);
             // The node is full in the first tick, so the request of VM 101 is refused.
-            let used = if look == 0 { used.max(14.0) } else { used };
+            let used = if tick == 0 { used.max(14.0) } else { used };
             let at = story.snapshot.at;
             story.snapshot.host.cpu_used = Reading::known(Cores::from_f64(used), at, Source::Proc);
             let plan = story.tick();

@@ -115,7 +115,7 @@ fn modules_are_unplugged_only_when_switched_on_several_in_a_call() {
 }
 
 #[test]
-fn a_vcpu_that_the_guest_ignores_is_said_and_not_added_to() {
+fn a_vcpu_that_the_guest_ignores_is_reported_and_no_more_are_added() {
     let mut vm = vm(101);
     vm.cpu.vcpus = Reading::known(4, NOW, Source::Qemu);
     vm.cpu.idle = 3;

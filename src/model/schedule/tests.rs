@@ -220,7 +220,7 @@ proptest! {
         let now = monday + Duration::from_secs(u64::from(minute) * 60);
         let zone = vienna();
         prop_assert_eq!(zone.minute_of_week(now), minute);
-        let said = window.in_week().iter().any(|(opens, closes)| (*opens..*closes).contains(&minute));
-        prop_assert_eq!(window.open_until(now, &zone).is_some(), said);
+        let expected = window.in_week().iter().any(|(opens, closes)| (*opens..*closes).contains(&minute));
+        prop_assert_eq!(window.open_until(now, &zone).is_some(), expected);
     }
 }

@@ -110,7 +110,7 @@ fn each_kind_of_vm_gets_the_expected_advice() {
         let silent = set.is_empty() && !config.starts_with("template");
         assert!(
             !silent || !advice.not_advised.is_empty(),
-            "{config}: nothing is said"
+            "{config}: nothing is reported"
         );
         assert!(advice.lines.iter().all(|line| !line.why.is_empty()));
     }

@@ -83,25 +83,25 @@ fn a_config_that_comes_back_while_it_is_looked_for_was_never_gone() {
         error: io::Error::from_raw_os_error(nix::libc::ENOENT),
     };
     // Recorded in pmxcfs-rename-race.txt: the file is missing five times in a row, then exists.
-    let (mut looks, mut pauses) = (0, 0);
+    let (mut reads, mut pauses) = (0, 0);
     let read = || {
-        looks += 1;
-        if looks <= 5 {
+        reads += 1;
+        if reads <= 5 {
             Err(missing())
         } else {
             Ok("cores: 2")
         }
     };
     let text = read_with_retries(read, || pauses += 1).unwrap();
-    assert_eq!((text, looks, pauses), (Some("cores: 2"), 6, 5));
+    assert_eq!((text, reads, pauses), (Some("cores: 2"), 6, 5));
 
-    let mut looks = 0;
+    let mut reads = 0;
     let never = || {
-        looks += 1;
+        reads += 1;
         Err::<&str, _>(missing())
     };
     assert_eq!(read_with_retries(never, || ()).unwrap(), None);
-    assert_eq!(looks, CONFIG_TRIES);
+    assert_eq!(reads, CONFIG_TRIES);
 }
 
 #[test]

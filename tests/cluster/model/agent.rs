@@ -199,7 +199,7 @@ impl Phase {
                 sight,
                 answers,
             } => round(mind, sight, answers, around),
-            Self::Decided { mind, from, to, .. } if around.mutation == Mutation::SkipsLastLook => {
+            Self::Decided { mind, from, to, .. } if around.mutation == Mutation::SkipsLastCheck => {
                 let blame = blame(around);
                 (Self::Calling { mind, from, to }, blame)
             }

@@ -68,7 +68,7 @@ impl Broken {
 enum Mutation {
     None,
     /// Acts on a decision without looking again.
-    SkipsLastLook,
+    SkipsLastCheck,
     IgnoresLock,
     IgnoresQuorum,
     /// Does not begin cool-downs anew when it takes a VM over.
@@ -197,7 +197,7 @@ fn every_fault_of_the_protocol_has_a_counter_example() {
         at_most: None,
     };
     let table = [
-        (Mutation::SkipsLastLook, &PARTITION, Broken::WithoutQuorum),
+        (Mutation::SkipsLastCheck, &PARTITION, Broken::WithoutQuorum),
         (Mutation::IgnoresLock, &short, Broken::UnderLock),
         (Mutation::IgnoresQuorum, &PARTITION, Broken::WithoutQuorum),
         (Mutation::ForgetsCoolDown, &short, Broken::TwoAgents),

@@ -192,7 +192,7 @@ fn all_is_well_again(stage: &Stage) {
         eventually("its node's agent has it", || {
             stage.facts(vm).unwrap()["owner"] == NODES[node]
         });
-        eventually("it has what it needs", || stage.vcpus(node, vm) >= 3);
+        eventually("the guest has what it needs", || stage.vcpus(node, vm) >= 3);
         let facts = stage.facts(vm).unwrap();
         assert_eq!(
             facts["baseline"]["vcpus"], 1,

@@ -28,7 +28,7 @@ fn a_container_is_taken_over_where_it_is_restarted_and_released_there() {
     eventually("its agent grows it", || {
         quota(0).is_some_and(|quota| quota >= 3.0)
     });
-    eventually("and tells the others", || {
+    eventually("the agent writes the shared data", || {
         stage
             .facts(200)
             .is_some_and(|facts| !facts["changes"]["cpu"].is_null())
@@ -44,7 +44,7 @@ fn a_container_is_taken_over_where_it_is_restarted_and_released_there() {
     });
     assert_eq!(stage.facts(200).unwrap()["owner"], "pve1");
     ha_state(&stage, "started");
-    eventually("it is taken over", || {
+    eventually("the guest has a new owner", || {
         stage.facts(200).unwrap()["owner"] == "pve2"
     });
     assert_eq!(

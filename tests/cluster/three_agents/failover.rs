@@ -24,7 +24,9 @@ fn a_vm_whose_node_died_is_taken_over_where_it_was_started_again() {
     ha_state(&stage, "started");
     stage.start_all();
     eventually("its agent grows it", || stage.vcpus(2, 103) > 1);
-    eventually("and tells the others", || stage.facts(103).is_some());
+    eventually("the agent writes the shared data", || {
+        stage.facts(103).is_some()
+    });
     let before = stage.facts(103).unwrap();
 
     stage.power_off(2);
@@ -38,10 +40,10 @@ fn a_vm_whose_node_died_is_taken_over_where_it_was_started_again() {
     });
     assert_eq!(stage.facts(103).unwrap()["owner"], "pve3");
     ha_state(&stage, "started");
-    eventually("it is taken over", || {
+    eventually("the guest has a new owner", || {
         stage.facts(103).unwrap()["owner"] == "pve1"
     });
-    eventually("it grows", || stage.vcpus(0, 103) >= 10);
+    eventually("the guest grows", || stage.vcpus(0, 103) >= 10);
     let after = stage.facts(103).unwrap();
     for option in ["vcpus", "cpulimit", "balloon", "shares"] {
         assert_eq!(after["baseline"][option], before["baseline"][option]);

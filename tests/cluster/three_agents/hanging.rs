@@ -25,10 +25,12 @@ fn an_agent_whose_etc_pve_hangs_goes_on_deciding_to_do_nothing() {
     stage.set_load(0, 101, 10.0);
     stage.set_load(2, 103, 10.0);
     let no_answer = "has not answered for";
-    eventually("it says so", || stage.log(2).contains(no_answer));
+    eventually("the log has the fault", || stage.log(2).contains(no_answer));
     let mut decided = stage.decided_at_ms(2);
     for _ in 0..3 {
-        eventually("it decides again", || stage.decided_at_ms(2) > decided);
+        eventually("the agent decides again", || {
+            stage.decided_at_ms(2) > decided
+        });
         let next = stage.decided_at_ms(2);
         let later = next - decided;
         // Each tick would take longer than the last one if the waits added up.
@@ -37,7 +39,7 @@ fn an_agent_whose_etc_pve_hangs_goes_on_deciding_to_do_nothing() {
     }
     eventually("the others go on", || stage.vcpus(0, 101) >= 10);
     let had = stage.vcpus(2, 103);
-    eventually("it looks on for longer than it would have waited", || {
+    eventually("the agent decides for longer than a cool-down", || {
         stage.decided_at_ms(2) > hung + 2 * COOLDOWN_MS
     });
     let why = stage.why(2, 103);
@@ -48,7 +50,7 @@ fn an_agent_whose_etc_pve_hangs_goes_on_deciding_to_do_nothing() {
     assert_eq!(stage.log(2).matches(no_answer).count(), 1);
 
     stage.served.hang(2, Hang::None);
-    eventually("it goes on", || stage.vcpus(2, 103) > had);
+    eventually("the VM grows again", || stage.vcpus(2, 103) > had);
     eventually("all see the same", || stage.is_in_order());
     assert_eq!(stage.log(2).matches(no_answer).count(), 1);
 }
@@ -62,11 +64,11 @@ fn an_agent_that_cannot_read_the_settings_of_the_cluster_changes_nothing_until_i
         .served
         .hang(0, Hang::Opening(SETTINGS_FILE.to_owned()));
     stage.start_all();
-    eventually("it holds back", || {
+    eventually("the agent is paused", || {
         stage.why(0, 101).contains("paused the agent")
     });
     let begun = stage.decided_at_ms(0);
-    eventually("it goes on looking", || {
+    eventually("the agent keeps deciding", || {
         stage.decided_at_ms(0) > begun + 3_000
     });
     assert!(
@@ -77,7 +79,7 @@ fn an_agent_that_cannot_read_the_settings_of_the_cluster_changes_nothing_until_i
     assert_eq!(stage.sets(101), []);
 
     stage.served.hang(0, Hang::None);
-    eventually("it reads them and grows the VM", || {
+    eventually("the agent reads them and grows the VM", || {
         stage.vcpus(0, 101) >= 3
     });
     assert!(stage.log(0).contains("config.yaml"));
@@ -85,7 +87,7 @@ fn an_agent_that_cannot_read_the_settings_of_the_cluster_changes_nothing_until_i
 
 #[test]
 #[ignore = "needs /dev/fuse and the right to mount"]
-fn a_look_at_the_settings_that_hangs_holds_up_nothing_else() {
+fn a_hanging_read_of_the_settings_delays_nothing_else() {
     let stage = Stage::with([vec![busy(101, 3.0)], vec![], vec![]]);
     stage.start_all();
     eventually("its VM grows", || stage.vcpus(0, 101) > 1);
@@ -93,18 +95,20 @@ fn a_look_at_the_settings_that_hangs_holds_up_nothing_else() {
         .served
         .hang(0, Hang::Opening(SETTINGS_FILE.to_owned()));
     // The agent reads the file every 30 s.
-    eventually("it looks at the file", || stage.served.is_waited_for(0));
+    eventually("the agent reads the file", || stage.served.is_waited_for(0));
     let had = stage.vcpus(0, 101);
     stage.set_load(0, 101, 12.0);
     eventually("its VM grows on", || stage.vcpus(0, 101) > had);
     let between = stage.decided_at_ms(0);
-    eventually("it decides as often", || stage.decided_at_ms(0) > between);
+    eventually("the agent decides as often", || {
+        stage.decided_at_ms(0) > between
+    });
     assert!(stage.served.is_waited_for(0));
 
     stage.change_settings(|text| text.replace("max: 16", "max: 12"));
     let before = stage.log(0);
     stage.served.hang(0, Hang::None);
-    eventually("it takes the new settings", || {
+    eventually("the agent takes the new settings", || {
         let log = stage.log(0);
         log[before.len()..].contains(SETTINGS_FILE)
     });

@@ -65,7 +65,7 @@ fn after_a_migration_and_a_kill_the_ledgers_are_exact_to_a_second() {
     let file = |node: usize| stage.node(node).path(&format!("{STATE_DIR}/truth.json"));
     let histories = [0, 1].map(|node| follow(file(node), Arc::clone(&end)));
     stage.start_all();
-    eventually("it grows", || stage.vcpus(0, VM) > 1);
+    eventually("the guest grows", || stage.vcpus(0, VM) > 1);
     eventually("and leaves it alone then", || stage.has_settled(0, VM));
     stage.migrate(VM, 1);
     stage.set_load(1, VM, 4.0);
@@ -73,7 +73,7 @@ fn after_a_migration_and_a_kill_the_ledgers_are_exact_to_a_second() {
         stage.facts(VM).unwrap()["owner"] == "pve2"
     });
     let has = stage.vcpus(1, VM);
-    eventually("it grows there", || stage.vcpus(1, VM) > has);
+    eventually("the guest grows there", || stage.vcpus(1, VM) > has);
     // The agent writes the arrival of a VM after a minute at the latest.
     let written = || !segments(&stage, 1).is_empty();
     eventually_within(Duration::from_secs(180), "its ledger is written", written);

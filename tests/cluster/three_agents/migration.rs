@@ -30,10 +30,10 @@ fn a_vm_that_migrates_is_taken_over_with_all_that_is_known_of_it() {
         assert_eq!(taken[kept], before[kept], "{kept}");
     }
     let has = stage.vcpus(1, 101);
-    eventually("it waits for the cool-down", || {
+    eventually("the guest waits for the cool-down", || {
         stage.why(1, 101).contains("cool")
     });
-    eventually("it grows there", || stage.vcpus(1, 101) > has);
+    eventually("the guest grows there", || stage.vcpus(1, 101) > has);
     let first = stage.sets(101)[by_pve1];
     assert_eq!(first.node, 1);
     let waited = first.at_ms - milliseconds(taken["written"].as_str().unwrap());

@@ -15,7 +15,9 @@ fn the_agent_of_a_node_that_is_cut_off_changes_nothing_and_goes_on_when_it_is_ba
     stage.start_all();
     for (node, vm) in [101, 102, 103].into_iter().enumerate() {
         eventually("each agent grows its VM", || stage.vcpus(node, vm) > 1);
-        eventually("and tells the others", || stage.facts(vm).is_some());
+        eventually("the agent writes the shared data", || {
+            stage.facts(vm).is_some()
+        });
     }
 
     stage.served.rewire(|fs| fs.set_partition(2, 1));
@@ -23,14 +25,14 @@ fn the_agent_of_a_node_that_is_cut_off_changes_nothing_and_goes_on_when_it_is_ba
     stage.set_load(0, 101, 10.0);
     stage.set_load(2, 103, 10.0);
     let no_quorum = "the cluster has no quorum";
-    eventually("it says so", || stage.log(2).contains(no_quorum));
+    eventually("the log has the fault", || stage.log(2).contains(no_quorum));
     eventually("its VM is left alone", || stage.why(2, 103) == no_quorum);
     let pause = stage.node(2).agent(["pause", "--cluster"]);
     assert_eq!(pause.code, Some(1), "nobody would hear of it: {pause:?}");
     eventually("the others go on", || stage.vcpus(0, 101) >= 10);
     let had = stage.vcpus(2, 103);
     let long = cut_off + BELIEVED_MS + 2 * COOLDOWN_MS;
-    eventually("it looks on for longer than it would have waited", || {
+    eventually("the agent decides for longer than a cool-down", || {
         stage.decided_at_ms(2) > long
     });
     let of_103 = stage.sets(103);
@@ -46,7 +48,7 @@ fn the_agent_of_a_node_that_is_cut_off_changes_nothing_and_goes_on_when_it_is_ba
     assert!((0..2).all(|node| !stage.log(node).contains(no_quorum)));
 
     stage.served.rewire(|fs| fs.set_partition(2, 0));
-    eventually("it goes on", || stage.vcpus(2, 103) > had);
+    eventually("the VM grows again", || stage.vcpus(2, 103) > had);
     eventually("all see the same", || stage.is_in_order());
     assert_eq!(quorum_reports(&stage.log(2), no_quorum), 1);
 }

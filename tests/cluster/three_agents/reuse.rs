@@ -15,7 +15,7 @@ fn a_new_vm_under_an_old_number_inherits_nothing() {
     let stage = Stage::with([vec![old], vec![], vec![]]);
     stage.start_all();
     eventually("its agent grows it", || stage.vcpus(0, 101) > 1);
-    eventually("and tells the others", || {
+    eventually("the agent writes the shared data", || {
         stage
             .facts(101)
             .is_some_and(|facts| !facts["learned"].is_null())
@@ -28,7 +28,9 @@ fn a_new_vm_under_an_old_number_inherits_nothing() {
         1,
         &with_identity(new, "66666666-7777-4888-9999-000000000000"),
     );
-    eventually("it grows on its own node", || stage.vcpus(1, 101) >= 10);
+    eventually("the guest grows on its own node", || {
+        stage.vcpus(1, 101) >= 10
+    });
     eventually("the agent reports it", || {
         stage.facts(101).unwrap()["changes"]["cpu"]["node"] == "pve2"
     });

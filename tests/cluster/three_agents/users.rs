@@ -52,7 +52,7 @@ fn a_hint_and_a_limit_are_valid_on_the_node_to_which_the_vm_migrates() {
         .node(1)
         .agent(["hint", "101", "--withdraw"])
         .succeeded();
-    eventually("it is withdrawn there", || {
+    eventually("the hint is withdrawn there", || {
         known(&stage, 1, 101)["hints"].is_null()
     });
 

@@ -42,7 +42,7 @@ fn by_trying_all(demand: &Demand, prices: Prices) -> f64 {
 
 proptest! {
     #[test]
-    fn no_course_is_cheaper_than_the_oracles(
+    fn no_sequence_of_sizes_is_cheaper_than_the_oracles(
         values in proptest::collection::vec(0.0..4.0_f64, 1..8),
         change in 0.0..0.05_f64,
     ) {

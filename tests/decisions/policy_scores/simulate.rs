@@ -53,10 +53,10 @@ fn an_answer_is_live_after_the_time_of_the_lever() {
     );
 }
 
-/// A rule that is asked at every look.
-struct EveryLook<R>(R);
+/// A rule that is asked at every tick.
+struct EveryTick<R>(R);
 
-impl<R: Rule> Rule for EveryLook<R> {
+impl<R: Rule> Rule for EveryTick<R> {
     fn want(&mut self, view: &View<'_>) -> Answer {
         Answer {
             valid_until: view.now,
@@ -66,7 +66,7 @@ impl<R: Rule> Rule for EveryLook<R> {
 }
 
 #[test]
-fn looks_at_which_nothing_changes_can_be_left_out() {
+fn ticks_at_which_nothing_changes_can_be_skipped() {
     let loads = [0.2, 0.9, 0.4, 0.41, 0.05, 1.1, 0.6, 0.1];
     for resource in [Resource::Cpu, Resource::Memory] {
         let setup = setup(resource);
@@ -75,11 +75,11 @@ fn looks_at_which_nothing_changes_can_be_left_out() {
             .collect();
         let demand = steps(&points, 997);
         let quick = simulate(&demand, setup, &mut Hpa::default());
-        let slow = simulate(&demand, setup, &mut EveryLook(Hpa::default()));
+        let slow = simulate(&demand, setup, &mut EveryTick(Hpa::default()));
         assert_eq!(quick, slow);
         assert!(quick.len() > 10, "{quick:?}");
         let quick = simulate(&demand, setup, &mut Vpa::default());
-        let slow = simulate(&demand, setup, &mut EveryLook(Vpa::default()));
+        let slow = simulate(&demand, setup, &mut EveryTick(Vpa::default()));
         assert_eq!(quick, slow);
     }
 }

@@ -81,7 +81,9 @@ fn without_quorum_nothing_is_changed_and_it_goes_on_by_itself() {
     node.write_config(QUICK);
     node.control(&Command::Quorum { quorate: false });
     let daemon = node.daemon();
-    eventually("it says so", || daemon.log().contains("no quorum"));
+    eventually("the log has the fault", || {
+        daemon.log().contains("no quorum")
+    });
     eventually("VM 101 waits", || code(&daemon, 101, "cpu") == "no_quorum");
     assert_eq!(node.vm(101).vcpus, 1);
     node.control(&Command::Quorum { quorate: true });
@@ -140,7 +142,7 @@ fn a_cool_down_survives_a_crash() {
         .unwrap() as u32;
     daemon.crash();
     let daemon = node.daemon();
-    eventually("it cools down still", || {
+    eventually("the cool-down continues", || {
         code(&daemon, 101, "cpu") == "cooling_down"
     });
     assert_eq!(node.vm(101).vcpus, vcpus, "and has not grown further");
@@ -155,7 +157,7 @@ fn a_damaged_memory_is_set_aside_and_named() {
         "{\"version\":1,\"vms\":{\"10",
     );
     let daemon = node.daemon();
-    eventually("it starts", || daemon.log().contains("started"));
+    eventually("the agent starts", || daemon.log().contains("started"));
     let log = log_of(&node, daemon);
     assert!(log.contains("memory.json.damaged"), "{log}");
     assert!(
@@ -169,7 +171,7 @@ fn a_history_that_cannot_be_written_is_counted() {
     let node = Node::with([Vm::new(101)]);
     node.write_config(QUICK);
     node.write("var/lib/vm-autoscale/history.db/in-the-way", "");
-    node.daemon().eventually("it is counted", |state| {
+    node.daemon().eventually("the failure is counted", |state| {
         let why = &state["agent"]["figures"]["failures"]["disk"]["why"];
         why.as_str().is_some_and(|why| why.contains("history.db"))
     });

@@ -87,7 +87,7 @@ fn a_broken_file_on_reload_keeps_the_old_settings_and_at_start_is_exit_78() {
     daemon.signal(Signal::SIGHUP);
     eventually("the agent reports it", || daemon.log().contains("rejected"));
     eventually("the agent goes on", || node.vm(101).vcpus == 4);
-    daemon.eventually("status tells it", |state| {
+    daemon.eventually("status shows the fault", |state| {
         let why = state["agent"]["config_rejected"].as_str();
         why.is_some_and(|why| why.contains("check_interval"))
     });
@@ -167,7 +167,7 @@ fn a_stop_waits_for_the_running_change() {
         code(&daemon, 101, "cpu") == "in_progress"
     });
     let log = log_of(&node, daemon);
-    eventually("the truth says so", || node.vm(101).vcpus > 1);
+    eventually("the simulated VM has grown", || node.vm(101).vcpus > 1);
     let (applied, stopped) = (log.find("applied in"), log.find("stopped: SIGTERM"));
     assert!(applied.is_some() && applied < stopped, "{log}");
 }
@@ -219,7 +219,7 @@ fn in_recommend_mode_a_change_waits_for_the_admin_who_applies_it() {
     let recommend = "check_interval: 1s\nprofiles:\n  default:\n    mode: recommend\n";
     node.write_config(&format!("{recommend}{AT_LEAST_4}"));
     let daemon = node.daemon();
-    eventually("it recommends", || {
+    eventually("the agent recommends", || {
         resource_state(&daemon, 101, "cpu")["recommended"].is_number()
     });
     assert_eq!(node.vm(101).vcpus, 1);

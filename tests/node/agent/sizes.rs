@@ -16,7 +16,7 @@ fn a_saturated_vm_gets_eight_cores_in_two_changes() {
     node.write_config(QUICK);
     let daemon = node.daemon();
     eventually("VM 101 has 8 vCPUs", || node.vm(101).vcpus == 8);
-    eventually("the state says so", || {
+    eventually("the state has the new size", || {
         resource_state(&daemon, 101, "cpu")["allocation"] == 8.0
     });
     let log = log_of(&node, daemon);
@@ -61,7 +61,7 @@ fn a_window_of_the_schedule_holds_while_it_is_open() {
     assert_eq!(node.vm(101).vcpus, 1);
     let daemon = node.daemon();
     eventually("the minimum of the window", || node.vm(101).vcpus == 4);
-    eventually("the state says so", || {
+    eventually("the state has the new size", || {
         resource_state(&daemon, 101, "cpu")["min"] == 4.0 && code(&daemon, 101, "cpu") == "at_min"
     });
     let window = daemon.state().unwrap()["vms"][0]["windows"][0].clone();
@@ -124,7 +124,7 @@ fn a_vm_above_its_new_maximum_is_named_and_comes_down_only_as_its_need_falls() {
     decides(&daemon, 8);
     assert!(node.vm(101).vcpus >= 6, "it keeps what it uses");
     node.set_load(101, |load| load.cpu = Curve::Constant(1.0));
-    eventually("it comes down", || node.vm(101).vcpus <= 4);
+    eventually("the VM shrinks", || node.vm(101).vcpus <= 4);
 }
 
 #[test]

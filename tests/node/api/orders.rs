@@ -26,7 +26,7 @@ fn pause_and_resume_show_in_status_at_once_and_name_their_actor() {
     decided(&daemon);
     node.agent(["pause", "--reason", "storage\nis moved"])
         .succeeded();
-    eventually("status tells it", || {
+    eventually("status shows the pause", || {
         let paused = node.agent(["status"]);
         paused.code == Some(3) && paused.stdout.contains("Paused by root@pam on pve1")
     });
@@ -46,7 +46,7 @@ fn pause_and_resume_show_in_status_at_once_and_name_their_actor() {
     assert_eq!(node.vm(101).vcpus, 1);
     let resumed = node.agent(["resume"]).succeeded().stdout;
     assert!(resumed.contains("this node is resumed"), "{resumed}");
-    eventually("status tells it no more", || {
+    eventually("status shows no pause", || {
         let resumed = node.agent(["status"]);
         resumed.code == Some(0) && !resumed.stdout.contains("Paused")
     });
@@ -155,7 +155,7 @@ fn apply_makes_only_the_change_that_the_caller_expects() {
     daemon.says("VM 101 (vm101): apply by root@pam: vCPUs 1 → ");
     // The change is the agent's own: the agent does not report it as a manual change later.
     let state = daemon.state().unwrap();
-    daemon.eventually("it decides again", |now| now["at"] != state["at"]);
+    daemon.eventually("the agent decides again", |now| now["at"] != state["at"]);
     assert!(!daemon.log().contains("by hand"), "{}", daemon.log());
 }
 
@@ -196,7 +196,7 @@ fn a_client_that_leaves_loses_the_answer_and_not_the_change() {
             || node.vm(101).vcpus > 1
     });
     drop(stream);
-    eventually("it is made", || node.vm(101).vcpus > 1);
+    eventually("the change is made", || node.vm(101).vcpus > 1);
     eventually("and recorded", || {
         daemon.log().contains("apply by root@pam: vCPUs 1 → ")
     });

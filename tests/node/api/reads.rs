@@ -17,7 +17,9 @@ fn with_samples() -> (Node, Daemon) {
     let two_ticks = |daemon: &Daemon| {
         decided(daemon);
         let at = daemon.state().unwrap()["at"].clone();
-        eventually("it decides again", || daemon.state().unwrap()["at"] != at);
+        eventually("the agent decides again", || {
+            daemon.state().unwrap()["at"] != at
+        });
     };
     two_ticks(&first);
     assert!(first.stop().success());

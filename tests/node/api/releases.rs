@@ -35,7 +35,7 @@ fn a_locked_vm_waits_visibly_and_is_released_when_the_lock_goes_also_after_a_res
     assert_eq!(waits.code, Some(3), "{waits:?}");
     assert!(waits.stderr.contains("locked (backup)"), "{waits:?}");
     assert!(waits.stderr.contains("--cancel"), "{waits:?}");
-    eventually("status tells it", || {
+    eventually("status shows the release", || {
         let status = node.agent(["status"]);
         let line = "VM 101 is being released by root@pam";
         status.code == Some(3) && status.stdout.contains(line)
@@ -66,9 +66,11 @@ fn a_locked_vm_waits_visibly_and_is_released_when_the_lock_goes_also_after_a_res
         state["releases"][0]["vmid"] == 101
     });
     lock(&node, false);
-    eventually("it is released", || !node.conf(101).contains("autoscale"));
+    eventually("the guest is released", || {
+        !node.conf(101).contains("autoscale")
+    });
     eventually("its vCPUs are back", || node.vm(101).vcpus == 1);
-    daemon.eventually("it is not managed", |state| {
+    daemon.eventually("the guest is not managed", |state| {
         state["vms"].as_array().is_some_and(Vec::is_empty) && state["releases"].is_null()
     });
     eventually("its hint is withdrawn", || {
@@ -140,7 +142,9 @@ fn a_qm_that_is_killed_half_way_is_tried_again() {
 fn without_quorum_a_release_starts_no_command_and_survives_a_restart() {
     let (node, daemon) = grown();
     node.control(&Command::Quorum { quorate: false });
-    eventually("the agent says so", || daemon.log().contains("no quorum"));
+    eventually("the log has the lost quorum", || {
+        daemon.log().contains("no quorum")
+    });
     let begun = node.commands().len();
     let waits = node.agent(["release", "101"]);
     assert_eq!(waits.code, Some(3), "{waits:?}");
@@ -149,7 +153,9 @@ fn without_quorum_a_release_starts_no_command_and_survives_a_restart() {
     daemon.crash();
     let _daemon = node.daemon();
     node.control(&Command::Quorum { quorate: true });
-    eventually("it is released", || !node.conf(101).contains("autoscale"));
+    eventually("the guest is released", || {
+        !node.conf(101).contains("autoscale")
+    });
     eventually("its vCPUs are back", || node.vm(101).vcpus == 1);
 }
 

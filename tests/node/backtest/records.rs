@@ -80,15 +80,15 @@ fn a_backtest_replays_the_records_of_proxmox_ve_and_reports_their_gaps() {
 }
 
 #[test]
-fn a_maximum_that_the_vm_cannot_have_while_it_runs_is_said() {
-    for (max, said) in [(8, false), (12, true)] {
+fn a_maximum_that_the_vm_cannot_have_while_it_runs_is_reported() {
+    for (max, expected) in [(8, false), (12, true)] {
         let node = node();
         node.write_config(&format!("profiles:\n  default:\n    cpu: {{max: {max}}}\n"));
         record(&node);
         let text = backtest(&node, &["--vm", "101"]).stdout;
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
         let note = "101 web: the backtest uses up to 12 cores, as configured; the VM itself can have 8 (sockets × cores)";
-        assert_eq!(text.contains(note), said, "{text}");
+        assert_eq!(text.contains(note), expected, "{text}");
     }
 }
 
@@ -238,8 +238,8 @@ fn memory_above_all_that_the_vm_has_is_the_nodes_view_and_left_out() {
     assert_eq!(report["vms"][0]["memory"], serde_json::json!([]));
     assert!(report["vms"][0]["summary"].get("memory").is_none());
     let notes = report["notes"].to_string();
-    let said = "101 web: memory is left out: the record exceeds 100 % of the VM's memory";
-    assert!(notes.contains(said), "{notes}");
+    let expected = "101 web: memory is left out: the record exceeds 100 % of the VM's memory";
+    assert!(notes.contains(expected), "{notes}");
     // The backtest of the CPU still runs.
     assert!((report["vms"][0]["summary"]["hours"].as_f64().unwrap() - 2.0).abs() < 1e-6);
 }
@@ -278,7 +278,7 @@ fn records_are_read_four_at_a_time() {
 }
 
 #[test]
-fn where_a_vm_used_all_that_it_had_its_need_is_said_to_be_unknown() {
+fn where_a_vm_used_all_that_it_had_its_need_is_reported_as_unknown() {
     let node = node();
     record_of(&node, 101, |minute| if minute < 30 { 0.995 } else { 0.3 });
     let text = backtest(&node, &["--vm", "101"]).stdout;

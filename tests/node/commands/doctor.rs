@@ -11,7 +11,9 @@ fn doctor_finds_a_prepared_vm_well_and_says_what_each_lever_does() {
     assert_eq!(silent.code, Some(3), "{silent:?}");
     assert!(silent.stdout.contains("FAIL") && silent.stdout.contains("the agent does not run"));
     let daemon = node.daemon();
-    daemon.eventually("it has decided", |state| state["vms"][0]["vmid"] == 101);
+    daemon.eventually("the agent has decided", |state| {
+        state["vms"][0]["vmid"] == 101
+    });
     let run = node.agent(["doctor"]);
     assert_eq!(run.code, Some(0), "{run:?}");
     for text in [

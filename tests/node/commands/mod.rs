@@ -26,8 +26,8 @@ fn a_vm_that_does_not_exist_is_one_error_for_every_command_of_one_vm() {
     for command in commands.split(", ") {
         let run = node.agent(command.split_whitespace());
         assert_eq!((run.code, run.stdout.as_str()), (Some(1), ""), "{command}");
-        let said = "vm-autoscale: there is no VM or container 999 in this cluster; `qm list` and `pct list` show those of this node\n";
-        assert_eq!(run.stderr, said, "{command}");
+        let expected = "vm-autoscale: there is no VM or container 999 in this cluster; `qm list` and `pct list` show those of this node\n";
+        assert_eq!(run.stderr, expected, "{command}");
     }
 }
 
@@ -47,7 +47,7 @@ fn no_json_object_has_a_key_twice() {
     let node = Node::with([Vm::new(101), Vm::new(102).without_hotplug()]);
     node.write_config(QUICK);
     let daemon = node.daemon();
-    daemon.eventually("it has both VMs", |state| {
+    daemon.eventually("the agent has both VMs", |state| {
         state["vms"].as_array().is_some_and(|vms| vms.len() == 2)
     });
     for command in [
@@ -86,7 +86,7 @@ fn printing_ends_when_the_reader_has_gone() {
     let node = Node::with([Vm::new(101)]);
     node.write_config(QUICK);
     let daemon = node.daemon();
-    daemon.eventually("it has the VM", has_a_vm);
+    daemon.eventually("the agent has the VM", has_a_vm);
     for command in [
         "status --watch",
         "status",
@@ -114,7 +114,7 @@ fn has_a_vm(state: &serde_json::Value) -> bool {
 /// A daemon that starts and stops, both of which are events.
 fn run_once(node: &Node) {
     let daemon = node.daemon();
-    daemon.eventually("it has the VM", has_a_vm);
+    daemon.eventually("the agent has the VM", has_a_vm);
     daemon.stop();
 }
 

@@ -35,7 +35,7 @@ fn prepare_shows_first_then_sets_and_a_power_cycle_does_the_rest() {
         run.stdout
     );
     node.qm(["reboot", "101"]).succeeded();
-    eventually("it runs again", || node.running_vm(101).is_some());
+    eventually("the guest runs again", || node.running_vm(101).is_some());
     let vm = node.vm(101);
     assert_eq!((vm.vcpus, vm.vcpus_max, vm.memory_mib), (2, 8, 2048));
     history_says(&node, 101, "prepare by root@pam: qm set 101 --hotplug");
@@ -113,14 +113,14 @@ fn release_puts_everything_back_and_the_vm_is_left_alone() {
     );
     assert!(!node.path("etc/pve/vm-autoscale/vms/101.json").exists());
     eventually("its vCPUs are back", || node.vm(101).vcpus == 1);
-    daemon.eventually("it is not managed", |state| {
+    daemon.eventually("the guest is not managed", |state| {
         state["vms"].as_array().is_some_and(Vec::is_empty)
     });
     history_says(&node, 101, "no longer managed; settings now: ");
     history_says(&node, 101, "release by root@pam: ");
     daemon.says("release by root@pam: ");
     node.qm(["set", "101", "--tags", "autoscale"]).succeeded();
-    eventually("a tag opts in anew", || node.vm(101).vcpus >= 4);
+    eventually("a tag opts in again", || node.vm(101).vcpus >= 4);
 }
 
 #[test]
@@ -138,13 +138,13 @@ fn a_guest_that_gives_no_vcpu_back_is_released_and_has_its_own_after_a_power_cyc
     let conf = node.conf(101);
     assert!(!conf.contains("\ntags:"), "{conf}");
     assert!(!node.path("etc/pve/vm-autoscale/vms/101.json").exists());
-    daemon.eventually("it is not managed", |state| {
+    daemon.eventually("the guest is not managed", |state| {
         state["vms"].as_array().is_some_and(Vec::is_empty)
     });
     let doctor = node.agent(["doctor"]).stdout;
     assert!(!doctor.contains("an agent set"), "{doctor}");
     node.qm(["reboot", "101"]).succeeded();
-    eventually("it has its own vCPUs", || {
+    eventually("the guest has its own vCPUs", || {
         node.running_vm(101).is_some_and(|vm| vm.vcpus == 2)
     });
 }

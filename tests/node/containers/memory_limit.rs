@@ -118,10 +118,10 @@ fn killed_in_a_shrink() -> Node {
 #[test]
 fn a_release_without_the_agent_leaves_no_limit_behind() {
     let node = killed_in_a_shrink();
-    eventually("it is released", || {
+    eventually("the guest is released", || {
         node.agent(["release", "200", "--offline"]).code == Some(0)
     });
-    eventually("it has its soft limit", || {
+    eventually("the guest has its soft limit", || {
         node.ct(200).soft_mib == Some(4064.0)
     });
 }

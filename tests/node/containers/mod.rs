@@ -233,7 +233,7 @@ fn a_limit_that_was_raised_by_hand_is_not_lowered_for_an_hour() {
          policy: threshold\n    threshold: {stabilization: {down: 0s}}\n    memory: {min: 512MiB}\n",
     );
     let daemon = node.daemon();
-    eventually("it is lowered when nobody objects", || {
+    eventually("the memory limit is lowered", || {
         node.ct(200).memory_mib < 2048.0
     });
     node.pct(["set", "200", "--memory", "3000"]).succeeded();

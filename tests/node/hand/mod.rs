@@ -54,7 +54,7 @@ pub(crate) fn applied(daemon: &Daemon, vm: u32, resource: &str) {
 pub(crate) fn decides(daemon: &Daemon, times: u32) {
     for _ in 0..times {
         let before = daemon.state().unwrap_or_default()["at"].clone();
-        daemon.eventually("it decides", |state| state["at"] != before);
+        daemon.eventually("the agent decides", |state| state["at"] != before);
     }
 }
 
@@ -216,7 +216,7 @@ fn all_vms_of_a_node_are_released_by_one_command() {
     // An order from another node of the cluster.
     node.set_conf(103, "tags", Some("web;autoscale"));
     node.write("etc/pve/vm-autoscale/releases/103.json", order);
-    eventually("it is carried out", || {
+    eventually("the tag is removed", || {
         node.conf(103).contains("tags: web\n")
     });
     eventually("and removed", || {

@@ -48,7 +48,9 @@ fn many_events_at_once_are_few_requests_and_times_are_by_the_nodes_clock() {
         browser.run(decided) == ""
     });
     browser.run("look(false)");
-    eventually("it is up to date again", || browser.run(decided) != "");
+    eventually("the page is up to date again", || {
+        browser.run(decided) != ""
+    });
 }
 
 #[test]
@@ -120,7 +122,7 @@ fn a_page_that_wakes_up_listens_anew_and_a_slow_agent_is_not_called_silent() {
 
 #[test]
 #[ignore = "needs chromium-driver"]
-fn a_configuration_that_is_not_saved_survives_a_look_at_another_view() {
+fn a_configuration_that_is_not_saved_survives_a_switch_to_another_view() {
     let site = Site::with(QUICK, &[]);
     let browser = Browser::open(1280, false);
     browser.go_as(ROOT, &format!("{}#/config", site.url()));

@@ -24,7 +24,7 @@ const BEFORE: f64 = 2.0;
 const PER_SECOND: usize = 4;
 /// The number of cores on the vertical axis.
 const CORES: usize = 8;
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The VM for the rise.
 pub(crate) fn scenario() -> (u32, VmSpec) {
@@ -57,7 +57,7 @@ pub(crate) async fn show(stage: &mut Stage, screen: &mut Screen) -> Result<()> {
     let mut vcpus = None;
     let mut began = false;
     loop {
-        sleep(LOOK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
         if let Some(failure) = stage.failure() {
             bail!("{failure}");
         }

@@ -18,7 +18,7 @@ use super::monitor::{self, Failure};
 use super::scenario::MonitorState;
 
 /// The interval at which a hanging monitor checks whether it still hangs, and at which events are sent.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Listens on `path` for the VM `id` until the handle is aborted. The caller must remove the socket file.
 pub(crate) fn serve(node: &Rc<Shared>, id: u32, path: &Path) -> Result<AbortHandle> {
@@ -50,7 +50,7 @@ async fn converse(node: &Shared, id: u32, stream: UnixStream) -> std::io::Result
     loop {
         let request = tokio::select! {
             request = requests.next() => request?,
-            () = sleep(LOOK_AGAIN) => {
+            () = sleep(POLL_INTERVAL) => {
                 if negotiated {
                     send_events(node, id, &mut write).await?;
                 }
@@ -111,7 +111,7 @@ impl Requests {
 async fn until_it_answers(node: &Shared, id: u32) {
     let hangs = || node.with_vm(id, |vm, _| vm.monitor == MonitorState::Hangs);
     while hangs() == Some(true) {
-        sleep(LOOK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

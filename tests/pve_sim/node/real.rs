@@ -31,7 +31,7 @@ pub(crate) struct RealVm {
     started: u64,
     /// The CPU time at the last reading in seconds, and the time of the reading.
     used_s: f64,
-    looked_at: f64,
+    sampled_at: f64,
     /// The CPU usage since the reading before, in cores.
     pub(crate) cpu_used: f64,
     /// The memory of the process in bytes.
@@ -64,7 +64,7 @@ impl RealVm {
             child,
             started: ((up - age) * HZ) as u64,
             used_s: 0.0,
-            looked_at: up,
+            sampled_at: up,
             cpu_used: 0.0,
             resident: 0,
         };
@@ -176,10 +176,10 @@ impl RealVm {
         let number = |field: usize| field_of(stat, field).and_then(|text| text.parse::<u64>().ok());
         let ticks = |field| number(field).unwrap_or(0) as f64;
         let used_s = (ticks(14) + ticks(15)) / HZ;
-        if up > self.looked_at {
-            self.cpu_used = (used_s - self.used_s) / (up - self.looked_at);
+        if up > self.sampled_at {
+            self.cpu_used = (used_s - self.used_s) / (up - self.sampled_at);
         }
-        (self.used_s, self.looked_at) = (used_s, up);
+        (self.used_s, self.sampled_at) = (used_s, up);
         self.resident = number(24).unwrap_or(0) * 4096;
         let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
         let peak = peak_of(&status).unwrap_or(self.resident);

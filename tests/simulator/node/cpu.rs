@@ -72,13 +72,15 @@ fn cpu_stats<const N: usize>(node: &Node, vm: u32, keys: [&str; N]) -> [u64; N] 
 #[test]
 fn a_cpulimit_is_obeyed_and_throttling_is_counted() {
     let node = Node::with([Vm::new(101).vcpus(4).cpu(3.0)]);
-    eventually("it uses what it wants", || node.vm(101).cpu_used > 2.9);
+    eventually("the guest uses what it wants", || {
+        node.vm(101).cpu_used > 2.9
+    });
     assert_eq!(cpu_stat(&node, 101, "throttled_usec"), 0);
     node.write(
         "sys/fs/cgroup/qemu.slice/101.scope/cpu.max",
         "150000 100000\n",
     );
-    eventually("it is held at 1.5 cores", || {
+    eventually("the guest is held at 1.5 cores", || {
         let vm = node.vm(101);
         vm.cpu_limit == Some(1.5) && vm.cpu_used < 1.5
     });

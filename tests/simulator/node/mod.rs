@@ -70,8 +70,8 @@ fn a_guest_with_swap_swaps_instead() {
         .guest(|guest| guest.swap_mib = 4096);
     let node = Node::with([vm]);
     node.set_load(101, |load| load.memory_mib = 900.0.into());
-    eventually("it swaps", || node.vm(101).swapped_mib > 0.0);
-    eventually("its statistics tell", || {
+    eventually("the guest swaps", || node.vm(101).swapped_mib > 0.0);
+    eventually("the statistics show the swapping", || {
         let stats = node.monitor(101).get("qom-get", guest_stats());
         stats["stats"]["stat-swap-in"].as_u64() > Some(0)
             && stats["stats"]["stat-major-faults"].as_u64() > Some(0)
@@ -184,9 +184,9 @@ fn a_power_cycle_makes_pending_values_active() {
     node.qm(["set", "101", "--cores", "8"]).succeeded();
     assert_eq!(node.vm(101).vcpus_max, 4);
     node.qm(["stop", "101"]).succeeded();
-    eventually("it is off", || node.running_vm(101).is_none());
+    eventually("the guest is off", || node.running_vm(101).is_none());
     node.qm(["start", "101"]).succeeded();
-    eventually("it has the new ceiling", || {
+    eventually("the guest has the new ceiling", || {
         node.running_vm(101).is_some_and(|vm| vm.vcpus_max == 8)
     });
 }
@@ -215,7 +215,7 @@ fn a_command_that_cannot_be_carried_out_is_set_aside_with_the_reason() {
         ("b", "unknown variant `dance`"),
     ] {
         let rejected = format!("{control}/{name}.rejected");
-        eventually("it is set aside", || node.path(&rejected).exists());
+        eventually("the file is set aside", || node.path(&rejected).exists());
         assert!(node.read(&rejected).contains(reason), "{name}");
     }
     assert!(node.vm(101).executing);
