@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{Amount, GuestKind, Mib, NodeName, VmId};
 
-/// The reason why a change was not applied as requested. Each `String` is an error from outside.
+/// The reason why a change was not applied as requested. Each `String` quotes an error of a program or of another room.
 ///
 /// The JSON form is the sentence, which is read back as [`Self::Text`]. So two causes with the same sentence are equal.
 #[derive(Debug, Clone, Serialize, Deserialize)]

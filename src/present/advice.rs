@@ -1,6 +1,6 @@
 //! The advice that a message gives for an [`Event`].
 
-use crate::model::{Event, EventKind, Outcome};
+use crate::model::{Event, EventKind, GuestKind, Outcome};
 
 /// The recommended action for an event.
 pub fn advice(event: &Event) -> String {
@@ -10,6 +10,7 @@ pub fn advice(event: &Event) -> String {
         EventKind::Changed(done) => match &done.outcome {
             Outcome::Applied => format!("no action is needed; `vm-autoscale explain {vm}` shows the decision."),
             Outcome::Partial(_) => format!("`vm-autoscale doctor {vm}` shows why the change is incomplete."),
+            Outcome::Pending(_) if done.change.lever.guest() == GuestKind::Lxc => "restart the container.".to_owned(),
             Outcome::Pending(_) => format!(
                 "shut the VM down and start it again; `vm-autoscale prepare {vm}` shows settings that allow such a change \
                  without a power cycle."
@@ -19,8 +20,9 @@ pub fn advice(event: &Event) -> String {
             }
             Outcome::Undone(_) => "the agent reclaims no more memory of this container for a day.".to_owned(),
             Outcome::Unknown(_) => {
-                let program = done.change.lever.guest().program();
-                format!("check the VM: `{program} status {vm} --verbose`, `vm-autoscale explain {vm}`.")
+                let kind = done.change.lever.guest();
+                let program = kind.program();
+                kind.reword(&format!("check the VM: `{program} status {vm} --verbose`, `vm-autoscale explain {vm}`."))
             }
         },
         EventKind::WantsMore { .. } | EventKind::ProgramKilled { .. } => {
