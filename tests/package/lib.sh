@@ -46,20 +46,18 @@ in_root() {
 
 systemd_pid=
 
-# Runs a command with this Debian's control group in $group: two Debians are booted at a time, and each has its own.
+# Runs a script with this Debian's control group in $group: two Debians are booted at a time, and each has its own.
+# The mount ends with its namespace, so that no failure leaves the mount behind for the next story.
 with_group() {
   mkdir -p "$work/groups"
-  mount -t cgroup2 cgroup2 "$work/groups"
-  group=$work/groups/vm-autoscale-$SUITE
-  "$@"
-  umount "$work/groups"
+  group=$work/groups/vm-autoscale-$SUITE unshare --mount sh -ec 'mount -t cgroup2 cgroup2 "${group%/*}"; '"$1"
 }
 
-enter_group() { mkdir -p "$group" && echo "$BASHPID" >"$group/cgroup.procs"; }
-remove_group() { [ ! -d "$group" ] || find "$group" -depth -type d -exec rmdir {} + 2>/dev/null || true; }
+enter_group() { with_group 'mkdir -p "$group"; echo '"$BASHPID"' >"$group/cgroup.procs"'; }
+remove_group() { with_group 'find "$group" -depth -type d -exec rmdir {} + 2>/dev/null || true'; }
 
 boot_systemd() {
-  (with_group enter_group; exec setsid unshare --mount --pid --fork --uts --ipc --cgroup --kill-child=KILL bash -c '
+  (enter_group; exec setsid unshare --mount --pid --fork --uts --ipc --cgroup --kill-child=KILL bash -c '
     root=$1
     mount --make-rprivate /
     mount --bind "$root" "$root"
@@ -94,7 +92,7 @@ stop_systemd() {
   if [ -n "$systemd_pid" ]; then
     kill -KILL "$systemd_pid" 2>/dev/null || true
     wait "$boot" 2>/dev/null || true
-    with_group remove_group
+    remove_group
     systemd_pid=
   fi
 }
