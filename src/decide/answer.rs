@@ -1,23 +1,20 @@
 //! The size that a VM should have: the answer of its policy, and what applies to every policy.
 
-use crate::model::{
-    Hint, Limits, Missing, Moment, Outlook, PolicyKind, ProgramQuestion, Reason, Resource, Size,
-    VmView,
-};
+use crate::model::{Hint, Limits, Moment, Outlook, Reason, Size, VmView};
 
 use super::engine::Evaluation;
 use super::gates::least_free;
-use super::learned::Learned;
-use super::levers::{Levers, UsableLever};
-use super::policy::{Observation, Policy, Want, program};
-use super::range::{Range, as_configured, is_moved_by_proxmox};
+use super::learn::Measured;
+use super::learned::ResourceLearned;
+use super::levers::UsableLever;
+use super::range::{Range, is_moved_by_proxmox};
 use super::usage::{self, Usage};
 
 /// The size that a VM should have, by its policy and by what applies to every policy, and the measurements behind it.
 pub(super) struct PolicyAnswer {
     /// The wanted size; the present size if nothing is to change.
     pub(super) wanted: Size,
-    /// See [`Want::enough`].
+    /// See [`super::policy::Want::enough`].
     pub(super) enough: Size,
     /// The need, as the policy measures it.
     pub(super) need: Size,
@@ -25,8 +22,6 @@ pub(super) struct PolicyAnswer {
     pub(super) reason: Reason,
     /// The next steps of the policy.
     pub(super) outlook: Option<Outlook>,
-    /// The next question to the VM's policy program.
-    pub(super) question: Option<ProgramQuestion>,
     /// Whether the guest shows a shortage: throttled CPU, swap-in, failed allocations.
     pub(super) short: bool,
     /// The size that would end the shortage, if the VM is short.
@@ -36,36 +31,24 @@ pub(super) struct PolicyAnswer {
 }
 
 impl Evaluation<'_> {
-    /// Asks the policy for the size of the VM, and raises it where the policy does not decide: to the measured memory need,
-    /// after a kill or a start, for a hint, and for the page cache. An error says which reading is missing.
-    pub(super) fn ask_policy(
+    /// Raises the size that the policy wants where the policy does not decide: to the measured memory need, after a kill
+    /// or a start, for a hint, and for the page cache.
+    pub(super) fn complete_answer(
         &self,
         vm: &VmView,
-        levers: &Levers,
-        learned: &mut Learned,
-    ) -> Result<PolicyAnswer, Missing> {
-        let lever = levers.first();
+        lever: &UsableLever,
+        measured: Measured,
+        state: &ResourceLearned,
+    ) -> PolicyAnswer {
         let resource = lever.lever.resource();
-        let widest = as_configured(self.widest, self.vm_settings(), vm, lever);
-        let range = Range::within_limits(&widest, lever, levers.ceiling());
-        let state = learned.resource(vm.id, resource);
-        let mut usage = usage::measure(vm, resource, self.now, self.oldest, state.undone)?;
-        // The policy takes a kill for a shortage. Only a measured shortage overrides cool-downs and budgets.
-        let short = usage.short;
-        if resource == Resource::Memory {
-            let kills = state.kills.get_or_insert_default();
-            usage.short |= kills.record(self.now, &usage, lever.allocation, range.top);
-        }
-        let after_kill = state.kills.and_then(|kills| kills.wanted_size());
-        let (want, question) = self.run_policy(vm, levers, &range, &usage, learned);
+        let (usage, range, want) = (measured.usage, measured.range, measured.want);
         let mut answer = PolicyAnswer {
             wanted: want.amount,
             enough: want.enough,
             need: want.need,
             reason: want.reason,
             outlook: want.outlook,
-            question,
-            short,
+            short: measured.short,
             ends_shortage: usage::ends_shortage(vm, &usage, resource, lever.allocation),
             read: usage.read,
         };
@@ -80,7 +63,7 @@ impl Evaluation<'_> {
         }
 
         // The growth after a kill outlasts the shortage, which ends with the killed program.
-        if let Some(size) = after_kill {
+        if let Some(size) = state.kills.and_then(|kills| kills.wanted_size()) {
             answer.wanted = answer.wanted.max(size);
             let (need, counted) = (lever.amount(answer.need), usage.killed.is_some());
             answer.reason = Reason::ProgramKilled { need, counted };
@@ -100,62 +83,12 @@ impl Evaluation<'_> {
             answer.wanted = answer.wanted.max(range.top.min(limits.memory_min.into()));
         }
 
-        let last_change = learned.resource(vm.id, resource).last_change;
-        self.follow_start(vm, lever, (last_change, range.top), &mut answer);
+        self.follow_start(vm, lever, (state.last_change, range.top), &mut answer);
         self.follow_hint(vm, lever, &mut answer);
-        if resource == Resource::Memory {
-            self.follow_cache(vm, lever, learned, &mut answer);
+        if let Some(until) = state.keep_cache_until {
+            self.follow_cache(vm, lever, until, &mut answer);
         }
-        Ok(answer)
-    }
-
-    /// Gives the measurements to the policy of the VM. Returns its answer, and the next question to the policy program if
-    /// the VM has one.
-    fn run_policy(
-        &self,
-        vm: &VmView,
-        levers: &Levers,
-        range: &Range,
-        usage: &Usage,
-        learned: &mut Learned,
-    ) -> (Want, Option<ProgramQuestion>) {
-        let lever = levers.first();
-        let resource = lever.lever.resource();
-        let observation = Observation {
-            kind: vm.kind(),
-            now: self.now,
-            second_of_week: self.second_of_week,
-            longest_gap: self.longest_gap,
-            resource,
-            usage: &usage.samples,
-            allocation: lever.allocation,
-            short: usage.short,
-            waiting: usage.waiting,
-            more_can_wait: usage.more_can_wait,
-            throttled: usage.throttled,
-            min: range.bottom,
-            max: range.top,
-            grain: lever.finest_step(),
-            overhead: lever.overhead(),
-            settings: self.rule(resource),
-        };
-
-        // A built-in policy runs even for a VM with a policy program: its answer is the fallback.
-        let policy = learned
-            .resource(vm.id, resource)
-            .policy(self.vm_settings().policy);
-        let want = policy.want(&observation);
-        if self.vm_settings().policy != PolicyKind::Command {
-            return (want, None);
-        }
-
-        // The program decides within the limits of this moment, not within the widest ones.
-        let range = Range::within_limits(&self.limits(vm, lever), lever, levers.ceiling());
-        let limits = (range.bottom, range.top);
-        let question = program::question(vm, self.vm_settings(), &observation, limits);
-        let answer = vm.answers.get(&resource);
-        let want = program::answered(answer, &observation, self.oldest, want);
-        (want, Some(question))
+        answer
     }
 
     /// Raises the size that the policy wants, and the size that is enough, to the strongest hint. Policies do not learn

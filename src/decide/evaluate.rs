@@ -15,35 +15,37 @@ use super::levers::{Levers, UsableLever};
 use super::range::Range;
 use super::usage;
 
+/// The stop of the lever for the wanted size. A VM above its maximum shrinks only as far as its need allows.
+pub(super) fn wanted_stop(
+    vm: &VmView,
+    lever: &UsableLever,
+    range: &Range,
+    answer: &PolicyAnswer,
+) -> Size {
+    let (has, to) = (lever.allocation, range.stop_for(lever, answer.wanted));
+    if to >= has {
+        return to;
+    }
+    let need = usage::measured(vm, lever.lever.resource()).max(answer.need);
+    to.max(lever.stops.stop_at_least(need).min(has))
+}
+
 impl Evaluation<'_> {
-    /// Returns the target and its reason, or the reason for no change.
+    /// Evaluates a change to the stop `to`. Returns the target and its reason, or the reason for no change.
     pub(super) fn evaluate_change(
         &self,
         vm: &VmView,
         lever: &UsableLever,
         range: &Range,
+        to: Size,
         mut answer: PolicyAnswer,
-        learned: &mut Learned,
+        learned: &Learned,
     ) -> Result<(Size, Reason), Reason> {
         let resource = lever.lever.resource();
-        let has = lever.allocation;
-        let to = range.stop_for(lever, answer.wanted);
-        // A VM above its maximum shrinks only as far as its need allows.
-        let to = if to < has {
-            let need = usage::measured(vm, resource).max(answer.need);
-            to.max(lever.stops.stop_at_least(need).min(has))
-        } else {
-            to
-        };
-
-        // Count before any return, so that a reading that is not low resets the count.
-        let shrinks = lever.shrinks_to(to);
-        let state = learned.resource(vm.id, resource);
-        state.low.count(shrinks.then_some(answer.read));
         if lever.grows_to(to) {
             return self.evaluate_growth(vm, lever, range, to, answer, learned);
         }
-        if !shrinks {
+        if !lever.shrinks_to(to) {
             // The need can keep a VM above its maximum.
             if to > range.top {
                 answer.wanted = to;
@@ -62,7 +64,8 @@ impl Evaluation<'_> {
             });
         }
         self.check_obstacles(vm, lever, false, learned)?;
-        if learned.resource(vm.id, resource).low.readings < LOW_READINGS {
+        let low = learned.state(vm.id, resource).low;
+        if low.after(Some(answer.read)).readings < LOW_READINGS {
             return Err(Reason::FirstLowReading);
         }
         let to = self.shrink(vm, lever, to, self.vm_settings().cooldown.down, learned)?;
@@ -78,7 +81,7 @@ impl Evaluation<'_> {
         range: &Range,
         to: Size,
         answer: PolicyAnswer,
-        learned: &mut Learned,
+        learned: &Learned,
     ) -> Result<(Size, Reason), Reason> {
         let resource = lever.lever.resource();
         // The limits do not override a value that an admin set by hand recently.
@@ -111,7 +114,7 @@ impl Evaluation<'_> {
         verdict: &Verdict,
         outlook: Option<Outlook>,
         levers: &Levers,
-        learned: &mut Learned,
+        learned: &Learned,
     ) -> Option<Outlook> {
         let mut outlook = outlook?;
         let lever = levers.first();
@@ -152,7 +155,7 @@ impl Evaluation<'_> {
         lever: &UsableLever,
         to: Size,
         at_once: bool,
-        learned: &mut Learned,
+        learned: &Learned,
     ) -> Result<Size, Reason> {
         if let Some(reason) = &lever.no_grow {
             return Err(reason.clone());
@@ -176,9 +179,9 @@ impl Evaluation<'_> {
         lever: &UsableLever,
         grows: bool,
         cooldown: Duration,
-        learned: &mut Learned,
+        learned: &Learned,
     ) -> Result<(), Reason> {
-        let state = learned.resource(vm.id, lever.lever.resource());
+        let state = learned.state(vm.id, lever.lever.resource());
         if let Some(until) = state.cooldown_end(cooldown, self.now) {
             return Err(Reason::CoolingDown { until });
         }
@@ -244,7 +247,7 @@ impl Evaluation<'_> {
         lever: &UsableLever,
         to: Size,
         cooldown: Duration,
-        learned: &mut Learned,
+        learned: &Learned,
     ) -> Result<Size, Reason> {
         let resource = lever.lever.resource();
 

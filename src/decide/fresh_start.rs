@@ -20,13 +20,13 @@ impl Evaluation<'_> {
         &self,
         vm: &VmView,
         resource: Resource,
-        learned: &mut Learned,
+        learned: &Learned,
     ) -> Option<Moment> {
         let first = self.vm_settings().watch_first;
         let after_start = (vm.uptime.get())
             .map(|uptime| self.now - uptime + first.min(STARTS))
             .filter(|end| *end > self.now);
-        let state = learned.resource(vm.id, resource);
+        let state = learned.state(vm.id, resource);
         state.watch_end(first, self.now).max(after_start)
     }
 

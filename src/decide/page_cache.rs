@@ -10,7 +10,7 @@ use crate::model::{Amount, Mib, Moment, Reason, Resource, Size, VmView};
 
 use super::answer::PolicyAnswer;
 use super::engine::Evaluation;
-use super::learned::Learned;
+use super::learned::{Learned, ResourceLearned};
 use super::levers::UsableLever;
 use super::node_room::NodeRoom;
 use super::policy::SHORTAGE_FACTOR;
@@ -32,6 +32,21 @@ const NUMA_RESERVE: Mib = Mib::gib(2);
 /// The reads per second of a guest whose cache is too small.
 fn many_misses(vm: &VmView) -> Option<Mib> {
     vm.memory.cache_misses.filter(|reads| *reads >= MANY_MISSES)
+}
+
+/// Adds the reads of this tick to the time in which the guest keeps its cache.
+pub(super) fn record_cache_misses(vm: &VmView, state: &mut ResourceLearned, now: Moment) {
+    let was_shrunk = state
+        .last_shrink
+        .is_some_and(|at| at <= now && now.since(at) <= AFTER_SHRINK);
+    let kept = if was_shrunk { KEPT_AFTER_SHRINK } else { KEPT };
+    let until = state
+        .keep_cache_until
+        .max(many_misses(vm).map(|_| now + kept));
+    // An end beyond the longest time comes from a wrong clock.
+    state.keep_cache_until = until
+        .filter(|until| *until > now)
+        .map(|until| until.min(now + KEPT_AFTER_SHRINK));
 }
 
 /// The memory of the node by which caches may grow. `None` if the node is above its limits or a guest waits for room: no
@@ -68,19 +83,17 @@ fn size_without_agent(vm: &VmView) -> Mib {
 }
 
 impl Evaluation<'_> {
-    /// Raises the wanted memory for a guest whose cache is too small, or was so recently.
+    /// Raises the wanted memory for a guest whose cache is too small, or was so recently and is kept until `until`.
     pub(super) fn follow_cache(
         &self,
         vm: &VmView,
         lever: &UsableLever,
-        learned: &mut Learned,
+        until: Moment,
         answer: &mut PolicyAnswer,
     ) {
-        let until = self.keep_cache_until(vm, learned);
-        let Some(until) = until.filter(|_| self.used_up_budget(vm, Resource::Memory).is_none())
-        else {
+        if self.used_up_budget(vm, Resource::Memory).is_some() {
             return;
-        };
+        }
         let has = lever.allocation;
         let most = Size::from(size_without_agent(vm).min(self.limits(vm, lever).memory_max));
         let most = lever.stops.stop_at_most(most.min(lever.ceiling));
@@ -127,22 +140,5 @@ impl Evaluation<'_> {
             .min(stops.stop_at_most(has + room));
         let size = self.limit_to_failover_fit(vm, lever, size.min(most)).ok()?;
         (size >= most.min(has + LEAST_ROOM.into())).then_some(size)
-    }
-
-    /// Adds the reads of this tick. Returns the end of the time in which the guest keeps its cache.
-    fn keep_cache_until(&self, vm: &VmView, learned: &mut Learned) -> Option<Moment> {
-        let (now, state) = (self.now, learned.resource(vm.id, Resource::Memory));
-        let was_shrunk = state
-            .last_shrink
-            .is_some_and(|at| at <= now && now.since(at) <= AFTER_SHRINK);
-        let kept = if was_shrunk { KEPT_AFTER_SHRINK } else { KEPT };
-        let until = state
-            .keep_cache_until
-            .max(many_misses(vm).map(|_| now + kept));
-        // An end beyond the longest time comes from a wrong clock.
-        state.keep_cache_until = until
-            .filter(|until| *until > now)
-            .map(|until| until.min(now + KEPT_AFTER_SHRINK));
-        state.keep_cache_until
     }
 }

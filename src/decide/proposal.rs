@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::model::{
-    Allow, Amount, Change, Cores, GrowthLimit, GuestKind, ProgramQuestion, Reading, Reason,
+    Allow, Amount, Change, Cores, GrowthLimit, GuestKind, Moment, ProgramQuestion, Reading, Reason,
     Resource, Size, Verdict, VmId, VmView,
 };
 
@@ -30,6 +30,10 @@ pub(super) struct Proposal {
     pub(super) own_room: Size,
     /// The allocation that the VM can give up if others need it.
     pub(super) reclaimable: Option<Reclaimable>,
+    /// The time of the reading, if the VM would shrink by it.
+    pub(super) low_reading: Option<Moment>,
+    /// The time of the reading, if the VM could give way by it.
+    pub(super) calm_reading: Option<Moment>,
     /// The next question to the VM's policy program.
     pub(super) question: Option<ProgramQuestion>,
 }
@@ -66,6 +70,8 @@ impl Proposal {
             refused: None,
             own_room: Size::ZERO,
             reclaimable: None,
+            low_reading: None,
+            calm_reading: None,
             question: None,
         }
     }

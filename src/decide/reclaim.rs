@@ -34,7 +34,7 @@ impl Evaluation<'_> {
         lever: &UsableLever,
         range: &Range,
         enough: Size,
-        learned: &mut Learned,
+        learned: &Learned,
     ) -> Option<Reclaimable> {
         let (settings, resource) = (self.vm_settings(), lever.lever.resource());
         let mut enough = range.stop_for(lever, enough);
@@ -52,7 +52,7 @@ impl Evaluation<'_> {
         }
 
         // The cool-down prevents flapping, and a further shrink is no flapping. A cache does not grow into the freed room.
-        let state = learned.resource(vm.id, resource);
+        let state = learned.state(vm.id, resource);
         let cannot_flap =
             state.last_shrink == state.last_change || state.keep_cache_until.is_some();
         let cooldown = match cannot_flap {

@@ -244,6 +244,18 @@ fn a_reading_that_is_missing_begins_the_row_anew() {
 }
 
 #[test]
+fn an_unreadable_configuration_begins_the_row_anew() {
+    let mut story = Story::with_vms([calm_on_eight_vcpus()]);
+    until_first_low_reading(&mut story);
+    let readable = story.vm(101).clone();
+    story.vm(101).tags.clear();
+    story.vm(101).unreadable = Some("EIO".to_owned());
+    assert_eq!(story.tick().changes, []);
+    *story.vm(101) = readable;
+    assert_eq!(story.reason(101, Resource::Cpu), Reason::FirstLowReading);
+}
+
+#[test]
 fn memory_never_shrinks_below_what_the_guest_needs() {
     let mut story = Story::with_vms([vm(101)]);
     story.vm(101).memory.balloon.actual = Reading::known(Mib::gib(16), NOW, Source::Qemu);

@@ -61,7 +61,7 @@ impl Learned {
         };
         let state = self.vms.entry(vm.id).or_default();
         state.holds.insert(lever, held);
-        let resource = state.resource(resource);
+        let resource = state.state_mut(resource);
         resource.last_change = Some(now);
         resource.reset_readings();
     }

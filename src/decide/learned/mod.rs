@@ -1,6 +1,7 @@
 //! The state that decisions keep between ticks and restarts: cool-downs, low readings, failures, policies.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -10,15 +11,13 @@ use crate::model::{
 };
 
 mod hand_hold;
-mod refusals;
+mod proposals;
 mod resource;
 mod transfer;
 
 pub(in crate::decide) use hand_hold::HandHold;
-pub(in crate::decide) use resource::Capped;
+pub(in crate::decide) use resource::{Capped, ResourceLearned};
 pub use transfer::LEARNED_MAX;
-
-use resource::ResourceLearned;
 
 /// The version of the stored form. The agent sets a file of another version aside and starts without learned state.
 const STORED_VERSION: u32 = 1;
@@ -96,9 +95,19 @@ impl Learned {
         self.version == STORED_VERSION
     }
 
-    /// The state of one resource of one VM.
-    pub(super) fn resource(&mut self, vm: VmId, resource: Resource) -> &mut ResourceLearned {
-        self.vms.entry(vm).or_default().resource(resource)
+    /// The state of one resource of one VM; empty if nothing was learned.
+    pub(super) fn state(&self, vm: VmId, resource: Resource) -> &ResourceLearned {
+        static EMPTY: LazyLock<ResourceLearned> = LazyLock::new(ResourceLearned::default);
+        match (self.vms.get(&vm), resource) {
+            (Some(vm), Resource::Cpu) => &vm.cpu,
+            (Some(vm), Resource::Memory) => &vm.memory,
+            (None, _) => &EMPTY,
+        }
+    }
+
+    /// The state of one resource of one VM, for an update.
+    pub(super) fn state_mut(&mut self, vm: VmId, resource: Resource) -> &mut ResourceLearned {
+        self.vms.entry(vm).or_default().state_mut(resource)
     }
 
     /// Observes `vm` anew if it has another UUID: Proxmox VE gives the number of a deleted guest to the next one. Holds
@@ -111,13 +120,6 @@ impl Learned {
         if std::mem::replace(&mut known.uuid, vm.uuid.clone()).is_some() {
             known.cpu.observe_anew();
             known.memory.observe_anew();
-        }
-    }
-
-    /// Resets the consecutive readings of a resource that cannot be read now.
-    pub(super) fn interrupt(&mut self, vm: VmId, resource: Resource) {
-        if let Some(vm) = self.vms.get_mut(&vm) {
-            vm.resource(resource).reset_readings();
         }
     }
 
@@ -142,7 +144,7 @@ impl Learned {
         if matches!(done.outcome, Outcome::Skipped(_)) {
             return None;
         }
-        self.resource(change.vm, change.lever.resource())
+        self.state_mut(change.vm, change.lever.resource())
             .record_change(done);
         if matches!(done.outcome, Outcome::Undone(_)) {
             self.vms.entry(change.vm).or_default().keep_memory_until =
@@ -193,7 +195,7 @@ impl Learned {
 
     /// Starts the cool-down of `resource` at `at`, unless a later change is known.
     pub fn start_cool_down(&mut self, vm: VmId, resource: Resource, at: Moment) {
-        let resource = self.resource(vm, resource);
+        let resource = self.state_mut(vm, resource);
         resource.last_change = resource.last_change.max(Some(at));
     }
 
@@ -327,7 +329,7 @@ impl Learned {
         resource: Resource,
         peaks: impl Iterator<Item = (u32, Size)>,
     ) {
-        let state = self.vms.get_mut(&vm).map(|vm| vm.resource(resource));
+        let state = self.vms.get_mut(&vm).map(|vm| vm.state_mut(resource));
         if let Some(policy) = state.and_then(|state| state.policy.as_mut()) {
             policy.learn_peaks(peaks);
         }
@@ -345,7 +347,7 @@ pub(super) fn position(vm: &VmView, lever: Lever) -> Option<Amount> {
 }
 
 impl VmLearned {
-    fn resource(&mut self, resource: Resource) -> &mut ResourceLearned {
+    fn state_mut(&mut self, resource: Resource) -> &mut ResourceLearned {
         match resource {
             Resource::Cpu => &mut self.cpu,
             Resource::Memory => &mut self.memory,

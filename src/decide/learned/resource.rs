@@ -77,14 +77,16 @@ pub(in crate::decide) struct ConsecutiveReadings {
 }
 
 impl ConsecutiveReadings {
-    /// Counts a reading that was made at `read`. `None` resets the count.
-    pub(in crate::decide) fn count(&mut self, read: Option<Moment>) {
-        if read.is_none() {
-            self.readings = 0;
-        } else if read != self.last {
-            self.readings = self.readings.saturating_add(1);
+    /// The count after a reading that was made at `read`. `None` resets the count.
+    pub(in crate::decide) fn after(self, read: Option<Moment>) -> Self {
+        let readings = match read {
+            None => 0,
+            Some(_) => self.readings.saturating_add(u32::from(read != self.last)),
+        };
+        Self {
+            readings,
+            last: read,
         }
-        self.last = read;
     }
 }
 
@@ -122,7 +124,7 @@ impl ResourceLearned {
         (watched < first).then(|| now + (first - watched))
     }
 
-    /// Resets the consecutive readings after a reading failed or a change was made.
+    /// Resets the consecutive readings after a change.
     pub(in crate::decide) fn reset_readings(&mut self) {
         (self.low, self.calm) = (
             ConsecutiveReadings::default(),

@@ -26,7 +26,7 @@ fn holds_last_a_day_from(start: Moment, advance: Duration) {
     };
     learned.hold(&vm, &edit, DAY, NOW);
     learned.keep_memory(vm.id, NOW + DAY);
-    learned.resource(vm.id, Resource::Cpu).count_change(NOW);
+    learned.state_mut(vm.id, Resource::Cpu).count_change(NOW);
     let caps = Caps {
         per_hour: None,
         per_day: Some(1),
@@ -42,7 +42,9 @@ fn holds_last_a_day_from(start: Moment, advance: Duration) {
             holds
         );
         assert_eq!(learned.keep_memory_until(vm.id, now).is_some(), holds);
-        let capped = learned.resource(vm.id, Resource::Cpu).capped(&caps, 1, now);
+        let capped = learned
+            .state_mut(vm.id, Resource::Cpu)
+            .capped(&caps, 1, now);
         assert_eq!(capped.is_some(), holds);
     }
 }

@@ -1,0 +1,145 @@
+//! The second stage of a decision: the proposal for one resource of one VM. This stage only reads the learned state.
+
+use crate::model::{Amount, Cores, CpuMethod, Limits, Mode, Reason, Resource, Size, VmView};
+
+use super::answer::PolicyAnswer;
+use super::engine::Evaluation;
+use super::evaluate::wanted_stop;
+use super::gates::LOW_READINGS;
+use super::learn::Findings;
+use super::learned::Learned;
+use super::levers::Levers;
+use super::proposal::Proposal;
+use super::range::Range;
+use super::usage;
+
+impl Evaluation<'_> {
+    /// The proposal for the `findings` of [`Self::learn`].
+    pub(super) fn judge(
+        &self,
+        vm: &VmView,
+        resource: Resource,
+        findings: Result<Findings, Reason>,
+        learned: &Learned,
+    ) -> Proposal {
+        let Findings { levers, measured } = match findings {
+            Ok(findings) => findings,
+            Err(reason) => {
+                let reason = self.starved(vm, resource, &reason).unwrap_or(reason);
+                return Proposal::without_change(vm, resource, reason);
+            }
+        };
+
+        // Fill in the lever and the limits first, so that the verdict has them even if a reading is missing.
+        let mut proposal = Proposal::without_change(vm, resource, Reason::Fits);
+        proposal.verdict.lever = Some(levers.first().lever);
+        proposal.priority = self.vm_settings().priority;
+        if resource == Resource::Memory {
+            proposal.own_room = vm.memory.huge_pages_free.into();
+        }
+        let limits = self.limits(vm, levers.first());
+        let limits = Range::within_limits(&limits, levers.first(), levers.ceiling());
+        proposal.verdict.min = Some(resource.amount(limits.bottom));
+        proposal.verdict.max = Some(resource.amount(limits.top));
+
+        let mut measured = match measured {
+            Ok(measured) => measured,
+            Err(why) => {
+                proposal.verdict.reason = Reason::Unmeasured { why };
+                return proposal;
+            }
+        };
+        proposal.question = measured.question.take();
+        let state = learned.state(vm.id, resource);
+        if let Some(policy) = &state.policy
+            && self.rule(resource).predict
+        {
+            proposal.verdict.peaks = policy.peaks(resource);
+        }
+        let answer = self.complete_answer(vm, levers.first(), measured, state);
+        self.settle(proposal, vm, levers, answer, learned)
+    }
+
+    /// The reason for a VM without a lever for CPU that uses all the cores that it may have.
+    fn starved(&self, vm: &VmView, resource: Resource, why: &Reason) -> Option<Reason> {
+        let has_no_lever = matches!(why, Reason::Fixed { .. } | Reason::NoLever { .. });
+        let is_scaled =
+            resource == Resource::Cpu && self.vm_settings().cpu.method != CpuMethod::Off;
+        if !has_no_lever || !is_scaled {
+            return None;
+        }
+        let has = Cores::whole(vm.cpu.vcpus.get()?);
+        let max = Limits::new(self.vm_settings(), &vm.owner_settings).cpu_max;
+        let usage = usage::measure(vm, resource, self.now, self.oldest, None).ok()?;
+        let wants = usage::ends_shortage(vm, &usage, resource, has.into())?;
+        (has >= max).then(|| Reason::AtMax {
+            max: Amount::Cpu(max),
+            wants: Amount::vcpus(wants.0.ceil() as u32),
+        })
+    }
+
+    /// Turns the answer of the policy into a target, or into the reason for no change.
+    fn settle(
+        &self,
+        mut proposal: Proposal,
+        vm: &VmView,
+        levers: Levers,
+        mut answer: PolicyAnswer,
+        learned: &Learned,
+    ) -> Proposal {
+        let resource = proposal.verdict.resource;
+        let outlook = answer.outlook.take();
+        proposal.verdict.outlook = self.outlook(vm, &proposal.verdict, outlook, &levers, learned);
+        let state = learned.state(vm.id, resource);
+        proposal.was_refused = state.was_refused(self.now);
+
+        // A VM that wants to grow has nothing to spare for others.
+        let enough = if answer.wanted > levers.first().allocation {
+            Size::INFINITE
+        } else {
+            answer.enough
+        };
+        let (short, read, ends_shortage) = (answer.short, answer.read, answer.ends_shortage);
+        proposal.starved = ends_shortage.is_some();
+
+        // Choose the lever. A permitted change is a target in mode `auto`, and a recommendation otherwise.
+        let lever = levers.lever_towards(answer.wanted);
+        proposal.verdict.lever = Some(lever.lever);
+        proposal.verdict.wanted = Some(lever.amount(answer.wanted));
+        let range = Range::within_limits(&self.limits(vm, &lever), &lever, lever.ceiling);
+        let to = wanted_stop(vm, &lever, &range, &answer);
+        proposal.low_reading = lever.shrinks_to(to).then_some(read);
+        let mut reclaimable = None;
+        match self.evaluate_change(vm, &lever, &range, to, answer, learned) {
+            Ok((to, reason)) if self.vm_settings().mode == Mode::Auto => {
+                proposal.urgent = short || matches!(reason, Reason::OutsideLimits { .. });
+                proposal.target = Some((lever.clone(), to));
+                proposal.verdict.reason = reason;
+            }
+            Ok((to, why)) => {
+                let (mode, to) = (self.vm_settings().mode, lever.amount(to));
+                let why = Box::new(why);
+                proposal.verdict.recommended = Some(to);
+                proposal.verdict.reason = Reason::NotAutomatic { mode, to, why };
+            }
+            Err(reason) => {
+                proposal.verdict.reason = match ends_shortage {
+                    // A policy never wants more than the maximum, so a shortage at the maximum is reported here.
+                    Some(size) if reason == Reason::Fits && lever.allocation >= range.top => {
+                        proposal.verdict.wanted = Some(lever.amount(size));
+                        let beyond = size.max(range.top + lever.grain().min(range.top));
+                        range.reason_to_stay(&lever, beyond)
+                    }
+                    _ => reason,
+                };
+                reclaimable = self.reclaimable(vm, &lever, &range, enough, learned);
+            }
+        }
+
+        // Other VMs can reclaim the spare amount only after consecutive readings have shown it.
+        proposal.calm_reading = reclaimable.as_ref().map(|_| read);
+        let calm = state.calm.after(proposal.calm_reading);
+        proposal.reclaimable = reclaimable.filter(|_| calm.readings >= LOW_READINGS);
+        proposal
+    }
+}

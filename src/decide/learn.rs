@@ -1,0 +1,160 @@
+//! The first stage of a decision: adds the measurements of a tick to the learned state, and runs the policy.
+
+use crate::model::{
+    HeldByHand, Missing, Moment, PolicyKind, ProgramQuestion, Reason, Resource, Selection,
+    Settings, Snapshot, VmView,
+};
+
+use super::engine::Evaluation;
+use super::gates;
+use super::learned::{Learned, ResourceLearned};
+use super::levers::{self, Levers};
+use super::page_cache::record_cache_misses;
+use super::policy::{Observation, Policy, Want, program};
+use super::range::{Range, as_configured};
+use super::usage::{self, Usage};
+
+/// The result of this stage for a resource that has a lever.
+pub(super) struct Findings {
+    pub(super) levers: Levers,
+    /// An error says which reading is missing.
+    pub(super) measured: Result<Measured, Missing>,
+}
+
+/// The measurements of one resource, and the size that the policy wants for them.
+pub(super) struct Measured {
+    /// The usage as the policy saw it: a killed program counts as a shortage.
+    pub(super) usage: Usage,
+    /// Whether a shortage was measured. Only such a shortage overrides cool-downs and budgets.
+    pub(super) short: bool,
+    /// The widest range of all schedule windows.
+    pub(super) range: Range,
+    pub(super) want: Want,
+    /// The next question to the VM's policy program.
+    pub(super) question: Option<ProgramQuestion>,
+}
+
+/// Holds the levers that an admin moved by hand. Returns each edit once, when its value has settled.
+pub(super) fn hold_levers_moved_by_hand(
+    snapshot: &Snapshot,
+    learned: &mut Learned,
+    settings: &Settings,
+    now: Moment,
+) -> Vec<HeldByHand> {
+    let mut settled = Vec::new();
+    for change in &snapshot.cluster.by_hand {
+        let Some(vm) = snapshot.vms.get(&change.vm) else {
+            continue;
+        };
+        if let Selection::Managed(own) = settings.selection(&vm.candidate()) {
+            let hold = own.at(now, &settings.zone).settings.hand_hold;
+            learned.hold(vm, change, hold, now);
+            let change = *change;
+            settled.extend(change.settled.then_some(HeldByHand { change, hold }));
+        }
+    }
+    settled
+}
+
+impl Evaluation<'_> {
+    /// Adds the measurements of one resource to `learned`. An error says why the resource has no lever.
+    pub(super) fn learn(
+        &self,
+        vm: &VmView,
+        resource: Resource,
+        learned: &mut Learned,
+    ) -> Result<Findings, Reason> {
+        let levers = self.levers(vm, resource)?;
+        learned.track_identity(vm);
+        if let Some(Reason::MemoryInUse { until }) = &levers.first().no_shrink {
+            learned.keep_memory(vm.id, *until);
+        }
+        let state = learned.state_mut(vm.id, resource);
+        let measured = self.record_usage(vm, &levers, state);
+        Ok(Findings { levers, measured })
+    }
+
+    /// The levers that can be moved now. An error says why there are none.
+    fn levers(&self, vm: &VmView, resource: Resource) -> Result<Levers, Reason> {
+        match gates::unmanageable(vm, self.snapshot) {
+            Some(reason) => Err(reason),
+            None => levers::usable(resource, vm, self.vm_settings(), self.now, self.oldest),
+        }
+    }
+
+    /// Gives the usage to the policy, and to the rules for kills and for the page cache.
+    fn record_usage(
+        &self,
+        vm: &VmView,
+        levers: &Levers,
+        state: &mut ResourceLearned,
+    ) -> Result<Measured, Missing> {
+        let lever = levers.first();
+        let resource = lever.lever.resource();
+        let widest = as_configured(self.widest, self.vm_settings(), vm, lever);
+        let range = Range::within_limits(&widest, lever, levers.ceiling());
+        let mut usage = usage::measure(vm, resource, self.now, self.oldest, state.undone)?;
+        state.watch(self.now, self.longest_gap);
+        let short = usage.short;
+        if resource == Resource::Memory {
+            let kills = state.kills.get_or_insert_default();
+            usage.short |= kills.record(self.now, &usage, lever.allocation, range.top);
+            record_cache_misses(vm, state, self.now);
+        }
+        let (want, question) = self.run_policy(vm, levers, &range, &usage, state);
+        Ok(Measured {
+            usage,
+            short,
+            range,
+            want,
+            question,
+        })
+    }
+
+    /// Gives the measurements to the policy of the VM. Returns its answer, and the next question to the policy program if
+    /// the VM has one.
+    fn run_policy(
+        &self,
+        vm: &VmView,
+        levers: &Levers,
+        range: &Range,
+        usage: &Usage,
+        state: &mut ResourceLearned,
+    ) -> (Want, Option<ProgramQuestion>) {
+        let lever = levers.first();
+        let resource = lever.lever.resource();
+        let observation = Observation {
+            kind: vm.kind(),
+            now: self.now,
+            second_of_week: self.second_of_week,
+            longest_gap: self.longest_gap,
+            resource,
+            usage: &usage.samples,
+            allocation: lever.allocation,
+            short: usage.short,
+            waiting: usage.waiting,
+            more_can_wait: usage.more_can_wait,
+            throttled: usage.throttled,
+            min: range.bottom,
+            max: range.top,
+            grain: lever.finest_step(),
+            overhead: lever.overhead(),
+            settings: self.rule(resource),
+        };
+
+        // A built-in policy runs even for a VM with a policy program: its answer is the fallback.
+        let policy = state.policy(self.vm_settings().policy);
+        let want = policy.want(&observation);
+        if self.vm_settings().policy != PolicyKind::Command {
+            return (want, None);
+        }
+
+        // The program decides within the limits of this moment, not within the widest ones.
+        let range = Range::within_limits(&self.limits(vm, lever), lever, levers.ceiling());
+        let limits = (range.bottom, range.top);
+        let question = program::question(vm, self.vm_settings(), &observation, limits);
+        let answer = vm.answers.get(&resource);
+        let want = program::answered(answer, &observation, self.oldest, want);
+        (want, Some(question))
+    }
+}
