@@ -34,7 +34,7 @@ impl CommandResult {
             Err(SetError::Command(error)) => error,
         };
         match error.cause {
-            Cause::TimedOut | Cause::Killed(_) => {
+            Cause::TimedOut | Cause::Killed(_) | Cause::StatusLost(_) => {
                 Self::Interrupted(OutcomeCause::from_error(error))
             }
             // These errors are expected if the situation changed after the last check. The next tick decides again.
@@ -264,15 +264,29 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_change_that_met_a_lock_is_skipped_and_decided_again() {
+    /// The outcome of a growth that had no effect, and whose command failed with `cause`.
+    fn after_failure(cause: Cause) -> Outcome {
         let ran = CommandResult::from_set(Err(SetError::Command(CommandError {
             command: "qm set 101 --vcpus 4".to_owned(),
-            cause: Cause::LockTimeout,
+            cause,
             elapsed: std::time::Duration::from_secs(10),
         })));
-        let outcome = judge(&vcpus(1, 4), &ran, &seen(1), &GuestReaction::UsesAll, false);
+        judge(&vcpus(1, 4), &ran, &seen(1), &GuestReaction::UsesAll, false)
+    }
+
+    #[test]
+    fn a_change_that_met_a_lock_is_skipped_and_decided_again() {
+        let outcome = after_failure(Cause::LockTimeout);
         assert!(matches!(outcome, Outcome::Skipped(_)), "{outcome:?}");
+    }
+
+    #[test]
+    fn a_command_without_an_exit_code_can_still_take_effect() {
+        let lost = Cause::StatusLost("ECHILD".to_owned());
+        for cause in [Cause::TimedOut, Cause::Killed(9), lost] {
+            let outcome = after_failure(cause);
+            assert!(matches!(outcome, Outcome::Unknown(_)), "{outcome:?}");
+        }
     }
 
     #[test]

@@ -44,6 +44,9 @@ pub(super) async fn feed(
             let why = format!("{name} did not end within {limit} and was stopped");
             Answer::retry(why, true)
         }
+        Ended::WaitFailed(error) => {
+            Answer::retry(format!("the exit status of {name} is lost: {error}"), true)
+        }
         Ended::SpawnFailed(error) => Answer::refused(format!("cannot start {name}: {error}")),
     })
 }

@@ -42,6 +42,8 @@ pub enum Ended {
     TimedOut,
     /// The command could not be started, for this reason.
     SpawnFailed(String),
+    /// The command was started, but the kernel did not return its exit status. Its effects are unknown.
+    WaitFailed(String),
 }
 
 /// The result of a command that has ended.
@@ -197,7 +199,7 @@ async fn wait(
 
     match timeout(limit, to_the_end).await {
         Ok(Ok(status)) => ended(status),
-        Ok(Err(error)) => Ended::SpawnFailed(format!("waiting for the process failed: {error}")),
+        Ok(Err(error)) => Ended::WaitFailed(error.to_string()),
         Err(_) => {
             kill_group(child).await;
             let _ = timeout(DRAIN_WITHIN, &mut reading).await;

@@ -77,6 +77,9 @@ pub enum Cause {
     /// The command did not end within its timeout and was killed. Its effects are unknown.
     #[error("the command did not end in time and was killed; its effects are unknown")]
     TimedOut,
+    /// The kernel did not return the exit status of the command. Its effects are unknown.
+    #[error("the exit status of the command is lost ({0}); its effects are unknown")]
+    StatusLost(String),
     /// The command could not be started.
     #[error("the command could not be started: {0}")]
     NotStarted(String),
@@ -113,6 +116,7 @@ pub fn check(done: Finished) -> Result<Finished, CommandError> {
         Ended::Exited(code) => cause_of(&done.stderr, *code),
         Ended::Signalled(signal) => Cause::Killed(*signal),
         Ended::TimedOut => Cause::TimedOut,
+        Ended::WaitFailed(why) => Cause::StatusLost(sanitize(why, WORDS_MAX)),
         Ended::SpawnFailed(why) => Cause::NotStarted(sanitize(why, WORDS_MAX)),
     };
     Err(failed(&done, cause))

@@ -238,6 +238,10 @@ fn a_command_that_did_not_end_by_itself_has_an_unknown_outcome() {
     };
     assert_eq!(ended(Ended::TimedOut), Cause::TimedOut);
     assert_eq!(ended(Ended::Signalled(15)), Cause::Killed(15));
+    assert_eq!(
+        ended(Ended::WaitFailed("x".to_owned())),
+        Cause::StatusLost("x".to_owned())
+    );
     assert!(matches!(
         ended(Ended::SpawnFailed("x".to_owned())),
         Cause::NotStarted(_)
