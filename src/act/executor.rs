@@ -284,13 +284,14 @@ impl Executor {
         );
         let clearance = blocking(move || {
             let _lock = files.lock_shared_data();
-            if let Ok(None) = pause::for_node(&layout.pause_file()) {
-                let clearance = cluster::authorize(&files, &node, vm, Moment::now());
-                return clearance.map(Some).map_err(|e| e.to_string());
-            }
-            Ok(None)
+            Ok(match pause::for_node(&layout.pause_file()) {
+                Ok(None) => cluster::authorize(&files, &node, vm, Moment::now())
+                    .map_err(OutcomeCause::from_error),
+                Ok(Some(_)) => Err(OutcomeCause::Paused),
+                Err(error) => Err(OutcomeCause::PauseUnknown(error.to_string())),
+            })
         });
-        let clearance = clearance.await?.ok_or(OutcomeCause::Paused)?;
+        let clearance = clearance.await??;
         if let Some(baseline) = clearance.taken_over {
             let _ = reports.send(Report::TakenOver {
                 vm,

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::access::Denied;
 use crate::history::HistoryError;
 use crate::model::{
-    Allow, ChangeResult, GuestKind, Hint, Moment, NodeName, Pause, Setting, Start, UserLimits, VmId,
+    Allow, ChangeResult, GuestKind, Hint, Moment, NodeName, Pause, ReleaseWarning, Setting, Start,
+    UserLimits, VmId,
 };
 
 /// The result of a command. The API sends it with status 200, and [`Answer::Waiting`] with 202.
@@ -140,6 +141,14 @@ pub struct Released {
     pub commands: Vec<String>,
     /// The settings that are not restored, or that wait for a power cycle, one sentence each.
     pub attention: Vec<String>,
+}
+
+impl Released {
+    /// Adds the sentences of `warnings` to [`Self::attention`].
+    pub fn warn(&mut self, warnings: impl IntoIterator<Item = ReleaseWarning>) {
+        self.attention
+            .extend(warnings.into_iter().map(|warning| warning.to_string()));
+    }
 }
 
 /// A stored order to release a VM.

@@ -6,6 +6,7 @@ use super::output::OutputFormat;
 use super::status::{inactivity_reason, is_at_limit, notices, read_state, warn_if_inactive};
 use super::{CommandResult, Failure, agent, etc_pve, manage, print_stderr, show, words};
 use crate::model::{Actor, Amount, Event, EventKind, Moment, Outlook, Reading, VmId, sanitize};
+use crate::observe::AUTO_BALLOONING;
 use crate::paths::Layout;
 use crate::present::{adaptive_rule, span, sufficient_sizes};
 use crate::record::{ResourceState, State, VmState, history};
@@ -88,9 +89,7 @@ pub(super) fn text(state: &State, vm: &VmState, changes: &[Event], now: Moment) 
         lines.extend(resource_lines(vm.vmid, resource, now));
     }
     if vm.auto_ballooning {
-        let why =
-            "Proxmox VE also changes the balloon (shares is not 0), until the agent changes it";
-        lines.push(format!("  note       {why}"));
+        lines.push(format!("  note       {AUTO_BALLOONING}"));
     }
     lines.push(String::new());
     lines.push(gates(state));

@@ -2,7 +2,7 @@
 //!
 //! A gap of milliseconds remains. `qm` covers it: it refuses to change a VM on another node or with a lock.
 
-use crate::model::{Moment, NodeName, VmId};
+use crate::model::{Moment, NodeName, OutcomeCause, VmId};
 use crate::pve::{VmConfig, read_notes};
 
 use super::baseline::Baseline;
@@ -46,7 +46,7 @@ pub enum Denied {
     #[error("the guest's HA state is {0}")]
     Ha(String),
     /// The VM is no longer on this node.
-    #[error("the guest's configuration is no longer under node {0}")]
+    #[error("{}", OutcomeCause::LeftNode(.0.clone()))]
     Moved(NodeName),
     /// The VM is locked.
     #[error("the guest's configuration is locked ({0})")]

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::model::{GuestKind, Mib, OwnerSettings, SizeOption, VmId};
+use crate::model::{GuestKind, Mib, OutcomeCause, OwnerSettings, ReleaseWarning, SizeOption, VmId};
 use crate::pve::VmConfig;
 
 /// One step: options to set, or one option to delete.
@@ -105,7 +105,7 @@ pub fn steps(
     config: &VmConfig,
     baseline: &OwnerSettings,
     floor: Option<Mib>,
-) -> (Vec<Step>, Vec<String>) {
+) -> (Vec<Step>, Vec<ReleaseWarning>) {
     if config.container.is_some() {
         return container_steps(vm, config, baseline, floor, None);
     }
@@ -131,16 +131,11 @@ pub fn steps(
     let too_small = takes_memory(config, baseline) && balloon < floor;
     let mut warnings = Vec::new();
     if too_small {
-        warnings.extend(balloon.zip(floor).map(|(size, floor)| {
-            let again = kept_memory_remedy(vm);
-            format!("balloon is not restored to {size}: the guest needs {floor} now; {again}")
-        }));
+        let needed = |(owner, needs)| ReleaseWarning::BalloonNeeded { vm, owner, needs };
+        warnings.extend(balloon.zip(floor).map(needed));
     } else {
         if balloon != baseline.balloon {
-            let memory = config.memory;
-            warnings.push(format!(
-                "balloon is set to {memory}, the present memory: the earlier value was larger"
-            ));
+            warnings.push(ReleaseWarning::BalloonLimited(config.memory));
         }
         step("balloon", mib(balloon), mib(config.balloon));
     }
@@ -149,10 +144,8 @@ pub fn steps(
     // Proxmox VE refuses more vCPUs than sockets × cores.
     let most = config.max_vcpus();
     let vcpus = baseline.vcpus.map(|vcpus| vcpus.min(most));
-    if let Some(was) = baseline.vcpus.filter(|was| *was > most) {
-        warnings.push(format!(
-            "vcpus is set to {most} instead of {was}: the VM now has only {most} (sockets × cores)"
-        ));
+    if let Some(owner) = baseline.vcpus.filter(|owner| *owner > most) {
+        warnings.push(ReleaseWarning::VcpusLimited { owner, most });
     }
     step("vcpus", text(vcpus), text(config.vcpus));
     (steps, warnings)
@@ -173,17 +166,12 @@ pub fn memory_step(config: &VmConfig, baseline: &OwnerSettings) -> Option<Step> 
     (memory != config.memory).then(|| Step::Set(vec![("memory".to_owned(), memory.0.to_string())]))
 }
 
-/// The remedy for memory that `vm` keeps after its release.
-pub fn kept_memory_remedy(vm: VmId) -> String {
-    format!("run `vm-autoscale release {vm}` again when the guest needs less")
-}
-
 /// The steps for a VM that does not run, with its `memory`, and warnings as with [`steps`].
 pub fn steps_of_stopped(
     vm: VmId,
     config: &VmConfig,
     baseline: &OwnerSettings,
-) -> (Vec<Step>, Vec<String>) {
+) -> (Vec<Step>, Vec<ReleaseWarning>) {
     let mut then = config.clone();
     then.memory = baseline.memory;
     let (mut steps, warnings) = steps(vm, &then, baseline, None);
@@ -204,18 +192,19 @@ pub fn container_steps(
     baseline: &OwnerSettings,
     floor: Option<Mib>,
     limit: Option<Mib>,
-) -> (Vec<Step>, Vec<String>) {
+) -> (Vec<Step>, Vec<ReleaseWarning>) {
     let (mut steps, mut warnings) = (Vec::new(), Vec::new());
     let set = |option: &str, value: String| Step::Set(vec![(option.to_owned(), value)]);
     // A memory limit below the need would make the kernel kill programs.
     let has = limit.unwrap_or(config.memory);
     if config.memory != baseline.memory || has != baseline.memory {
         match floor.filter(|floor| baseline.memory < has.min(*floor)) {
-            Some(floor) => warnings.push(format!(
-                "memory stays at {has} instead of {}: the container needs {floor} now; {}",
-                baseline.memory,
-                kept_memory_remedy(vm)
-            )),
+            Some(floor) => warnings.push(ReleaseWarning::LimitKept {
+                vm,
+                has: Some(has),
+                owner: baseline.memory,
+                why: OutcomeCause::MemoryNeeded(floor),
+            }),
             None => steps.push(set("memory", baseline.memory.0.to_string())),
         }
     }
@@ -241,6 +230,7 @@ mod tests {
         let vm = "101".parse().unwrap();
         let (steps, warnings) = steps(vm, &VmConfig::parse(is), &baseline, floor);
         let command = |step: &Step| step.command(GuestKind::Qemu, vm);
+        let warnings: Vec<_> = warnings.iter().map(ToString::to_string).collect();
         (steps.iter().map(command).collect(), warnings.join("; "))
     }
 

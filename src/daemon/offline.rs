@@ -11,7 +11,7 @@ use crate::cluster::{self, Mounted, SharedSettings, Sources, VmFacts};
 use crate::config::LoadError;
 use crate::model::{
     Actor, Command, CommandRecord, Event, EventKind, GuestKind, Moment, NodeName, PauseScope,
-    Selection, Settings, VmId, VmName, VmRef,
+    ReleaseWarning, Selection, Settings, VmId, VmName, VmRef,
 };
 use crate::notify;
 use crate::paths::Layout;
@@ -67,16 +67,13 @@ pub async fn resume(layout: &Layout, scope: PauseScope) -> Result<Resumed, Daemo
 
 /// The settings for a release. If the node's own file has faults, returns the settings without this file, and a
 /// warning.
-fn settings_for_release(layout: &Layout) -> Result<(Settings, Option<String>), LoadError> {
+fn settings_for_release(layout: &Layout) -> Result<(Settings, Option<ReleaseWarning>), LoadError> {
     if let Ok(loaded) = cluster::read_active_settings::<notify::Settings>(layout) {
         return Ok((loaded.settings, None));
     }
     let (file, shared) = (layout.config_file(), SharedSettings::now(layout));
     let rest = cluster::active_settings_with::<notify::Settings>(layout, b"", &file, &shared)?;
-    let why = format!(
-        "{} cannot be used (see `vm-autoscale check-config`): the release does not remove a tag that only this file selects",
-        file.display()
-    );
+    let why = ReleaseWarning::FaultyConfiguration(file);
     Ok((rest.loaded.settings, Some(why)))
 }
 
@@ -135,8 +132,8 @@ pub async fn release(layout: &Layout, vm: VmId) -> Result<Released, DaemonError>
 
     let finished = release::attempt(&executor, layout, &node, &settings, vm).await;
     let finished = finished.map(|mut finished| {
-        finished.released.attention.extend(again);
-        finished.released.attention.extend(faulty);
+        finished.released.warn(again);
+        finished.released.warn(faulty);
         finished
     });
     record_release(layout, &node, about, finished)

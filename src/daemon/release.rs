@@ -11,7 +11,8 @@ use crate::cluster::restore::{
 };
 use crate::decide::{least_memory, memory_margin};
 use crate::model::{
-    Candidate, GuestKind, NodeName, OwnerSettings, Power, Settings, SizeOption, VmId, VmSettings,
+    Candidate, GuestKind, NodeName, OutcomeCause, OwnerSettings, Power, ReleaseWarning, Settings,
+    SizeOption, VmId, VmSettings,
 };
 use crate::observe::{container_power, inspect};
 use crate::paths::Layout;
@@ -39,13 +40,10 @@ pub(super) fn refusal(settings: &Settings, vm: &Candidate<'_>) -> Option<String>
 }
 
 /// The warning that the configuration file manages `vm` again after its release, if it does.
-pub(super) fn managed_again(settings: &Settings, vm: &Candidate<'_>) -> Option<String> {
+pub(super) fn managed_again(settings: &Settings, vm: &Candidate<'_>) -> Option<ReleaseWarning> {
     refusal(settings, vm)?;
     let entry = settings.select.listed(vm)?;
-    Some(format!(
-        "the agent will manage the guest again when the service starts, because select.vms has {entry}: remove that \
-         entry, or add the guest to select.exclude"
-    ))
+    Some(ReleaseWarning::StillSelected(entry.to_string()))
 }
 
 /// The reason why there is nothing to release, if so: the VM is not on this node, or it did not opt in and no agent
@@ -69,17 +67,11 @@ pub(super) async fn nothing_to_release(
         return Ok(None);
     }
     let larger = executor.larger_by_notes(vm).await?;
-    let larger = larger.map_or(String::new(), |command| format!("; {}", by_notes(&command)));
+    let larger = larger.map(ReleaseWarning::LargerInNotes);
+    let larger = larger.map_or(String::new(), |warning| format!("; {warning}"));
     let kind = config.kind();
     let why = format!("{kind} {vm} is not managed, and no agent has changed it{larger}");
     Ok(Some(why))
-}
-
-/// The sentence about notes with larger sizes of the owner. `command` restores these sizes.
-fn by_notes(command: &str) -> String {
-    format!(
-        "the notes of the guest record larger original sizes; if they are right, run `{command}`"
-    )
 }
 
 /// The reason why there is nothing left to release, if the VM is no longer on this node.
@@ -121,8 +113,8 @@ pub(super) async fn attempt(
         GuestKind::Qemu => machine(executor, layout, node, settings, vm).await?,
         GuestKind::Lxc => container(executor, layout, settings, vm, &config).await?,
     };
-    let larger = larger.map(|command| by_notes(&command));
-    finished.released.attention.extend(larger);
+    let larger = larger.map(ReleaseWarning::LargerInNotes);
+    finished.released.warn(larger);
     Ok(finished)
 }
 
@@ -169,18 +161,12 @@ async fn machine(
         released
             .commands
             .extend(steps.iter().map(|step| step.command(KIND, vm)));
-        released.attention.extend(kept);
-        released.attention.extend(refused);
-        let waits = |option: &String| {
-            format!(
-                "{option} waits for a power cycle (qm reboot {vm}; a reboot inside the guest is not enough)"
-            )
-        };
-        released.attention.extend(pending.iter().map(waits));
+        released.warn(kept);
+        released.warn(refused);
+        let waits = |option| ReleaseWarning::Pending(vm, option);
+        released.warn(pending.into_iter().map(waits));
         if found.running {
-            released
-                .attention
-                .extend(kept_modules(vm, &found.config, own));
+            released.warn(kept_modules(vm, &found.config, own));
         }
     }
 
@@ -188,13 +174,13 @@ async fn machine(
 }
 
 /// The warning about a running VM that has more memory than in the settings `own` of its owner.
-fn kept_modules(vm: VmId, config: &VmConfig, own: &OwnerSettings) -> Option<String> {
+fn kept_modules(vm: VmId, config: &VmConfig, own: &OwnerSettings) -> Option<ReleaseWarning> {
     let step = memory_step(config, own).filter(|_| own.memory < config.memory)?;
-    let (has, had, command) = (config.memory, own.memory, step.command(GuestKind::Qemu, vm));
-    Some(format!(
-        "memory stays at {has} (it was {had}): a release unplugs no modules of a running VM; after a \
-         shutdown: {command}"
-    ))
+    Some(ReleaseWarning::ModulesKept {
+        has: config.memory,
+        owner: own.memory,
+        command: step.command(GuestKind::Qemu, vm),
+    })
 }
 
 /// Plugs the modules that the agent has unplugged. The release goes on without them if that fails.
@@ -209,30 +195,27 @@ async fn plug_again(
         return;
     };
     let (command, had) = (step.command(kind, vmid), own.memory);
-    let mut why = "another value waits for a power cycle".to_owned();
-    if !config
-        .pending
-        .iter()
-        .any(|option| option == SizeOption::Memory.name())
-    {
-        let refused = executor
-            .make(kind, vmid, &[step])
-            .await
-            .unwrap_or_else(|why| vec![why]);
-        why = refused
-            .into_iter()
-            .next()
-            .unwrap_or_else(|| "the change waits for a power cycle".to_owned());
-    }
+    let is_memory = |option: &String| option == SizeOption::Memory.name();
+    let why = if config.pending.iter().any(is_memory) {
+        OutcomeCause::OtherValuePending
+    } else {
+        match executor.make(kind, vmid, &[step]).await.as_deref() {
+            Ok([]) => OutcomeCause::WaitsForPowerCycle,
+            Ok([refused, ..]) => refused.to_string().into(),
+            Err(why) => why.clone().into(),
+        }
+    };
     match executor.config(vmid).await {
         Ok(now) if now.memory == had => released.commands.push(command),
         _ => {
             // The release limits the balloon to the present memory, and then deletes the owner's value.
             let balloon = own.balloon.filter(|size| *size > config.memory);
             let balloon = balloon.map_or(String::new(), |size| format!(" --balloon {}", size.0));
-            released.attention.push(format!(
-                "memory is not restored to {had}: {why}; to try again: {command}{balloon}"
-            ));
+            released.warn([ReleaseWarning::ModulesMissing {
+                owner: had,
+                why,
+                command: command + &balloon,
+            }]);
         }
     }
 }
@@ -295,7 +278,7 @@ async fn container(
         vmid: vm,
         kind: KIND,
         commands: back.iter().map(|step| step.command(KIND, vm)).collect(),
-        attention,
+        attention: attention.iter().map(ToString::to_string).collect(),
     };
     finish(executor, settings, released, facts.is_some()).await
 }

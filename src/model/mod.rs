@@ -35,6 +35,7 @@ mod program;
 mod quantity;
 mod reading;
 mod reason;
+mod release_warning;
 mod schedule;
 pub(crate) mod seconds;
 mod select;
@@ -79,6 +80,7 @@ pub use program::{Argv, ProgramAnswer, ProgramQuestion, command_line};
 pub use quantity::{Cores, Mib, Percent, QuantityError, Ratio};
 pub use reading::{Reading, Source};
 pub use reason::Reason;
+pub use release_warning::ReleaseWarning;
 pub use schedule::{CurrentSettings, Days, Overrides, TimeOfDay, Window, Zone};
 pub use select::{Candidate, Membership, Select, TrustTags, VmPattern};
 pub use settings::{

@@ -30,6 +30,8 @@ pub enum OutcomeCause {
     },
     /// The node is paused.
     Paused,
+    /// The agent cannot read whether the node is paused.
+    PauseUnknown(String),
     /// The cluster has no quorum.
     NoQuorum,
     /// The configuration of the guest is no longer on this node.
@@ -50,6 +52,8 @@ pub enum OutcomeCause {
     Unfinished(Box<Self>),
     /// Proxmox VE keeps the value for the next power cycle.
     WaitsForPowerCycle,
+    /// The option already has a value that waits for a power cycle.
+    OtherValuePending,
     /// The agent reverted the pending value.
     Reverted,
     /// The command that reverts the pending value failed.
@@ -109,6 +113,8 @@ pub enum OutcomeCause {
     NotWatched(Box<Self>),
     /// The container uses this much memory, which is too much for the new limit.
     MemoryInUse(Mib),
+    /// The container needs this much memory, which is more than the new limit.
+    MemoryNeeded(Mib),
     /// The kernel killed a process of the container.
     ProcessKilled,
     /// Processes of the container waited for memory.

@@ -26,6 +26,10 @@ const TRIES: u32 = 10;
 /// The pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(200);
 
+/// The remark about a VM with auto-ballooning.
+pub const AUTO_BALLOONING: &str =
+    "Proxmox VE also changes the balloon (shares is not 0), until the agent changes it";
+
 /// The result of an inspection.
 #[derive(Debug, Clone, Serialize)]
 pub struct Inspection {
@@ -122,10 +126,7 @@ pub async fn inspect(
 /// The remarks about a VM. `automatic`: Proxmox VE also changes its balloon.
 fn hints(answers: Option<&Answers>, automatic: bool) -> Vec<String> {
     let stats = answers.and_then(|answers| answers.guest_stats.as_ref().ok()?.as_ref());
-    let automatic = automatic.then(|| {
-        "Proxmox VE also changes the balloon (shares is not 0), until the agent changes it"
-            .to_owned()
-    });
+    let automatic = automatic.then(|| AUTO_BALLOONING.to_owned());
     let cache = stats.and_then(own_cache);
     cache.into_iter().chain(automatic).collect()
 }

@@ -24,7 +24,7 @@ mod workers;
 pub use assemble::{Added, Readings};
 pub(crate) use blocking_worker::BlockingWorker;
 pub use container::container_power;
-pub use inspect::{Inspection, inspect};
+pub use inspect::{AUTO_BALLOONING, Inspection, inspect};
 pub use observer::Observer;
 pub use unreadable_items::unreadable_items;
 pub use workers::HANGING_READINGS;

@@ -278,6 +278,25 @@ mod tests {
     }
 
     #[test]
+    fn the_advice_about_a_container_names_no_vm() {
+        let why = || "EIO".to_owned().into();
+        for (outcome, advice) in [
+            (Outcome::Pending(why()), "restart the container."),
+            (
+                Outcome::Unknown(why()),
+                "check the container: `pct status 101",
+            ),
+        ] {
+            let mut event = event(outcome, Reading::unknown(""));
+            if let EventKind::Changed(done) = &mut event.kind {
+                done.change.lever = Lever::Cores;
+            }
+            let text = crate::present::advice(&event);
+            assert!(text.starts_with(advice), "{text}");
+        }
+    }
+
+    #[test]
     fn a_record_names_the_actor_the_reason_and_the_outcome() {
         let record = |order, outcome, detail: &str| CommandRecord {
             id: 1,

@@ -1,4 +1,4 @@
-//! The texts of reasons, changes, outcomes and events. No other room has sentences for them.
+//! The texts of reasons, changes, outcomes, events and release warnings. No other room has sentences for them.
 
 mod advice;
 mod capability;
@@ -11,6 +11,7 @@ mod next_change;
 mod outcome_cause;
 mod problem;
 mod reason;
+mod release_warning;
 mod rule;
 mod text;
 

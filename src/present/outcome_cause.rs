@@ -15,6 +15,7 @@ impl fmt::Display for OutcomeCause {
             Self::Expired { seconds } => write!(f, "the change was decided more than {seconds} s ago, so the need may be different now; apply the change again"),
             Self::NoSlot { seconds } => write!(f, "the agent was changing other VMs for {seconds} s; try again"),
             Self::Paused => f.write_str("this node was paused"),
+            Self::PauseUnknown(why) => write!(f, "the agent cannot read whether this node is paused: {why}"),
             Self::NoQuorum => f.write_str("the cluster has no quorum"),
             Self::LeftNode(node) => write!(f, "the guest's configuration is no longer under node {node}"),
 
@@ -23,6 +24,7 @@ impl fmt::Display for OutcomeCause {
             Self::NoEffect(kind) => write!(f, "{} reported success, but the value did not change", kind.program()),
             Self::Unfinished(why) => write!(f, "{why}; the change can still take effect"),
             Self::WaitsForPowerCycle => f.write_str("the value waits for the next power cycle"),
+            Self::OtherValuePending => f.write_str("another value waits for a power cycle"),
             Self::Reverted => f.write_str("reverted the pending value"),
             Self::RevertFailed(pending, why) => write!(f, "cannot revert the pending value ({why}); run: {}", revert(pending)),
             Self::RevertNotStarted(pending, why) => write!(f, "the pending value was not reverted ({why}); run: {}", revert(pending)),
@@ -46,6 +48,7 @@ impl fmt::Display for OutcomeCause {
             Self::LimitNotSet(why) => write!(f, "the container's memory limit cannot be set: {why}"),
             Self::NotWatched(why) => write!(f, "the agent cannot watch the container: {why}"),
             Self::MemoryInUse(used) => write!(f, "the kernel cannot free enough memory: {used} are in use"),
+            Self::MemoryNeeded(need) => write!(f, "the container needs {need} now"),
             Self::ProcessKilled => f.write_str("the kernel killed a process of the container because of a lack of memory"),
             Self::Stalled => f.write_str("processes of the container waited for memory"),
             Self::CacheReadAgain => f.write_str("processes of the container read file cache again that the kernel had just dropped"),

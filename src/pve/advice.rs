@@ -10,7 +10,7 @@ use super::capability::TargetSize;
 use super::config_file::{Hotplug, VmConfig};
 use super::ladder::Ladder;
 use super::start_rules::{Obstacle, StartNode, obstacles};
-use crate::model::{Setting, Start};
+use crate::model::{CapabilityCause, Setting, Start};
 
 /// The nodes on which a VM may start.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -282,7 +282,7 @@ fn vcpu_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> Step {
         return Ok(step);
     }
     if !config.is_x86() {
-        return Err("PVE plugs vCPUs on x86_64 only".to_owned());
+        return Err(CapabilityCause::VcpusNeedX86.to_string());
     }
     let Some(cpus) = places.cpus() else {
         return Err("the VM may start on a node whose number of CPUs is not known".to_owned());

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::config_file::{Hotplug, Hugepages, VmConfig};
 use super::ladder::Ladder;
-use crate::model::Mib;
+use crate::model::{CapabilityCause, Mib};
 
 /// The first machine version into which vCPUs can be plugged (QemuServer.pm:3385).
 pub(super) const CPU_HOTPLUG_SINCE: (u32, u32) = (2, 7);
@@ -118,7 +118,7 @@ fn cpu_hotplug(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
         return None;
     }
     if !config.is_x86() {
-        let why = "PVE plugs vCPUs on x86_64 only";
+        let why = CapabilityCause::VcpusNeedX86.to_string();
         return if config.plugged_vcpus() > 1 {
             refused(why)
         } else {

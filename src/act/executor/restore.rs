@@ -11,10 +11,11 @@ use crate::act::blocking::blocking;
 use crate::act::guest::POLL_INTERVAL;
 use crate::act::judge::CommandResult;
 use crate::act::lxc::Group;
-use crate::cluster::restore::{Step, kept_memory_remedy};
+use crate::cluster::restore::Step;
 use crate::cluster::{VmFacts, end_release, larger_by_notes, remove_user_settings, text_of};
 use crate::model::{
-    Change, GuestKind, Mib, Moment, Outcome, OutcomeCause, PendingOption, SizeOption, VmId,
+    Change, GuestKind, Mib, Moment, Outcome, OutcomeCause, PendingOption, ReleaseWarning,
+    SizeOption, VmId,
 };
 use crate::pve::pmxcfs;
 
@@ -110,7 +111,7 @@ impl Executor {
         kind: GuestKind,
         vm: VmId,
         steps: &[Step],
-    ) -> Result<Vec<String>, String> {
+    ) -> Result<Vec<ReleaseWarning>, String> {
         let setter = self.setter(kind);
         let (mut refused, mut failed) = (Vec::new(), Vec::new());
         if !steps.is_empty() {
@@ -125,7 +126,7 @@ impl Executor {
                 match self.restore_memory(vm, memory).await? {
                     CommandResult::Returned => {}
                     CommandResult::Undone(why) => {
-                        refused.push(self.memory_stays(vm, memory, &why).await)
+                        refused.push(self.memory_stays(vm, memory, why).await)
                     }
                     CommandResult::Overtaken => failed.push(OutcomeCause::Edited.into()),
                     CommandResult::Failed(why)
@@ -148,9 +149,10 @@ impl Executor {
                 continue;
             };
             match error.refusal() {
-                Some(why) => {
-                    refused.push(format!("PVE refuses `{}`: {why}", step.command(kind, vm)))
-                }
+                Some(why) => refused.push(ReleaseWarning::Refused {
+                    command: step.command(kind, vm),
+                    why: why.to_owned(),
+                }),
                 None if error.is_by_guest() && self.has_pending_option(vm, step).await => {}
                 None => failed.push(error.to_string()),
             }
@@ -182,11 +184,13 @@ impl Executor {
     }
 
     /// The warning that the container `vm` keeps more memory than the `owner` gave it.
-    async fn memory_stays(&self, vm: VmId, owner: Mib, why: &OutcomeCause) -> String {
-        let again = kept_memory_remedy(vm);
-        match Group::new(&self.layout, vm).memory_limit().await {
-            Ok(Some(has)) => format!("memory stays at {has} instead of {owner}: {why}; {again}"),
-            _ => format!("memory is not restored to {owner}: {why}; {again}"),
+    async fn memory_stays(&self, vm: VmId, owner: Mib, why: OutcomeCause) -> ReleaseWarning {
+        let limit = Group::new(&self.layout, vm).memory_limit().await;
+        ReleaseWarning::LimitKept {
+            vm,
+            has: limit.ok().flatten(),
+            owner,
+            why,
         }
     }
 
