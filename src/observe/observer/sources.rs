@@ -131,14 +131,9 @@ impl Observer {
     pub(super) async fn ask_monitors(&mut self, questions: Vec<Question>) {
         for (vm, answers) in self.monitors.query_due(&self.layout, questions).await {
             let point = self.clock.now();
-            let failure = match &answers {
-                Ok(answers) => answers
-                    .memory
-                    .as_ref()
-                    .err()
-                    .filter(|_| answers.lack_memory()),
-                Err(why) => Some(why),
-            };
+            let failure = answers
+                .as_ref()
+                .map_or_else(Some, |answers| answers.failure());
             self.failures
                 .extend(failure.map(|why| (Boundary::Monitors, why.clone())));
             if let Some(watched) = self.watched.get_mut(&vm) {

@@ -10,7 +10,9 @@ use crate::pve::qmp::{Answers, GuestStats};
 
 /// The time after a reading of the counter from which on the next query includes it. pvestatd reads it every 10 s, too.
 const DUE_AFTER: Duration = Duration::from_secs(10);
-/// Linux keeps about 1 % of its memory free. With less than a 32nd, or less than this, new data displaces the cache.
+/// With less free memory than this, or than a 32nd, new data displaces the cache. Linux reclaims until its high watermark
+/// is free: one and a half times `min_free_kbytes` (usually 66 MiB), or that value plus 0.2 % of the memory
+/// (mm/page_alloc.c: __setup_per_zone_wmarks). `lowmem_reserve_ratio` adds at most a 256th for each lower zone.
 const LITTLE_FREE: Mib = Mib(256);
 
 /// The readings of one guest since its cache is full.
@@ -33,13 +35,15 @@ impl CacheMisses {
             return;
         };
         let is_full = is_cache_full(stats);
-        let has_failed = self.is_due && answers.disk_reads.is_none();
+        let has_failed = self.is_due && !matches!(answers.disk_reads, Some(Ok(_)));
         if !is_full || has_failed || balloon.actual > self.size {
             *self = Self::default();
         }
         self.size = balloon.actual;
 
-        if let Some(bytes) = answers.disk_reads.filter(|_| is_full) {
+        if let Some(Ok(bytes)) = answers.disk_reads
+            && is_full
+        {
             let rate = self.last.replace((now, bytes)).and_then(|(then, before)| {
                 // The counter falls if a disk is removed.
                 let read = bytes.checked_sub(before)?;
@@ -92,7 +96,7 @@ mod tests {
                     max_mem: None,
                 })),
                 guest_stats: Ok(Some(stats)),
-                disk_reads: misses.is_due.then_some(read.0 << 20),
+                disk_reads: misses.is_due.then_some(Ok(read.0 << 20)),
                 ..Answers::timed_out()
             };
             readings += u32::from(misses.is_due);

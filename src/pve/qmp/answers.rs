@@ -48,8 +48,8 @@ pub struct Answers {
     pub guest_stats: Answer<Option<GuestStats>>,
     /// The memory that QEMU gives the guest.
     pub memory: Answer<MemorySize>,
-    /// The bytes that the guest has read from its disks; `None` if they were not queried, or the query failed.
-    pub disk_reads: Option<u64>,
+    /// The bytes that the guest has read from its disks; `None` if they were not queried.
+    pub disk_reads: Option<Answer<u64>>,
 }
 
 impl Answers {
@@ -75,6 +75,12 @@ impl Answers {
     /// Whether the timeout ended before all queries about memory were answered.
     pub fn lack_memory(&self) -> bool {
         self.memory.as_ref().is_err_and(|why| why == LATE)
+    }
+
+    /// The error that counts as a failure of the monitor: a timeout before the memory was read, or unknown disk reads.
+    pub fn failure(&self) -> Option<&String> {
+        let late = self.memory.as_ref().err().filter(|_| self.lack_memory());
+        late.or_else(|| self.disk_reads.as_ref()?.as_ref().err())
     }
 }
 
@@ -183,12 +189,19 @@ pub(super) async fn collect(
         true => parse_answer(visit.run_query("query-cpus-fast", None).await),
         false => Err("QEMU was not asked for its vCPUs".to_owned()),
     };
-    let disk_reads = match questions.disk_reads {
-        true => parse_answer(visit.run_query("query-blockstats", None).await).ok(),
+    let disks: Option<Answer<Vec<Disk>>> = match questions.disk_reads {
+        true => Some(parse_answer(
+            visit.run_query("query-blockstats", None).await,
+        )),
         false => None,
     };
     Answers {
-        disk_reads: disk_reads.map(|disks: Vec<Disk>| bytes_read(&disks)),
+        disk_reads: disks.map(|disks| {
+            disks
+                .as_deref()
+                .map(bytes_read)
+                .map_err(|why| format!("query-blockstats: {why}"))
+        }),
         status: parse_answer(status),
         vcpus,
         balloon,

@@ -293,3 +293,35 @@ async fn an_answer_to_another_question_ends_the_visit() {
     let answers = query_monitor(&monitor.socket, LONG).await.unwrap();
     assert!(answers.status.is_ok() && answers.guest_stats.is_err() && answers.balloon.is_err());
 }
+
+#[tokio::test]
+async fn disk_reads_are_the_sum_of_all_disks_and_their_failure_keeps_the_other_answers() {
+    let ask = async |body: Value| {
+        let mut script = recorded_101();
+        script.push(answer(&body));
+        let questions = Questions {
+            disk_reads: true,
+            ..Questions::SIZES
+        };
+        let monitor = monitor(&greeting(), script);
+        query_monitor_for(questions, &monitor.socket, LONG)
+            .await
+            .unwrap()
+    };
+    // `parent` is the file below the disk, whose counters must not be added.
+    let disk =
+        |bytes: u64| json!({"stats": {"rd_bytes": bytes}, "parent": {"stats": {"rd_bytes": 7}}});
+    let answers = ask(json!({"return": [disk(512), disk(4096)]})).await;
+    assert_eq!(
+        (&answers.disk_reads, answers.failure()),
+        (&Some(Ok(4608)), None)
+    );
+
+    let answers = ask(json!({"error": {"class": "GenericError", "desc": "no disks"}})).await;
+    let failure = answers.failure().unwrap();
+    assert!(
+        failure.starts_with("query-blockstats") && failure.ends_with("no disks"),
+        "{failure}"
+    );
+    assert!(answers.guest_stats.is_ok() && answers.memory.is_ok());
+}
