@@ -75,13 +75,6 @@ pub(super) fn grant_caches(proposals: &mut [Proposal], room: &NodeRoom) {
     }
 }
 
-/// The memory that the guest can have without the agent. With `shares: 0`, Proxmox VE never raises the balloon.
-fn size_without_agent(vm: &VmView) -> Mib {
-    let own = &vm.owner_settings;
-    let fixed = own.balloon.filter(|_| own.shares == Some(0));
-    fixed.unwrap_or(own.memory)
-}
-
 impl Evaluation<'_> {
     /// Raises the wanted memory for a guest whose cache is too small, or was so recently and is kept until `until`.
     pub(super) fn follow_cache(
@@ -95,7 +88,8 @@ impl Evaluation<'_> {
             return;
         }
         let has = lever.allocation;
-        let most = Size::from(size_without_agent(vm).min(self.limits(vm, lever).memory_max));
+        let owners = vm.owner_settings.most_memory();
+        let most = Size::from(owners.min(self.limits(vm, lever).memory_max));
         let most = lever.stops.stop_at_most(most.min(lever.ceiling));
 
         // A growth would end auto-ballooning, which gives the guest the spare memory of the node anyway.

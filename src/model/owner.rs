@@ -134,6 +134,13 @@ pub struct OwnerSettings {
 }
 
 impl OwnerSettings {
+    /// The most memory that the guest gets without the agent. With `shares: 0`, Proxmox VE never raises the balloon;
+    /// `balloon: 0` means that the VM has none.
+    pub fn most_memory(&self) -> Mib {
+        let is_fixed = |balloon: &Mib| self.shares == Some(0) && *balloon > Mib::ZERO;
+        self.balloon.filter(is_fixed).unwrap_or(self.memory)
+    }
+
     /// The options that `release` restores, in this order. `memory` of a VM is restored only while it is stopped,
     /// because the guest can refuse to release modules.
     pub fn restorable(&self) -> &'static [SizeOption] {

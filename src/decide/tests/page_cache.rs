@@ -130,3 +130,11 @@ fn a_cache_that_has_just_grown_gives_way_to_the_need_of_another_guest() {
     let reason = story.reason(101, Resource::Memory);
     assert!(matches!(reason, Reason::GivesWay { .. }), "{reason:?}");
 }
+
+#[test]
+fn a_balloon_of_zero_is_no_limit_for_the_cache() {
+    let mut vm = reading(101, 4);
+    (vm.owner_settings.balloon, vm.owner_settings.shares) = (Some(Mib::ZERO), Some(0));
+    let mut story = Story::with_vms([vm]);
+    assert_eq!(sizes(&mut story, 10).last(), Some(&8192.0));
+}
