@@ -8,7 +8,7 @@ use super::{CommandResult, Failure, agent, etc_pve, manage, print_stderr, show, 
 use crate::model::{Actor, Amount, Event, EventKind, Moment, Outlook, Reading, VmId, sanitize};
 use crate::observe::AUTO_BALLOONING;
 use crate::paths::Layout;
-use crate::present::{adaptive_rule, span, sufficient_sizes};
+use crate::present::{adaptive_rule, cache_rule, span, sufficient_sizes};
 use crate::record::{ResourceState, State, VmState, history};
 
 #[derive(Debug, clap::Args)]
@@ -178,7 +178,10 @@ fn resource_lines(vm: VmId, state: &ResourceState, now: Moment) -> Vec<String> {
     lines.push(format!("  decision   {decision}"));
     lines.push(format!("  acts when  {}", words::acts_when(vm, state, now)));
     let outlook = state.outlook.as_ref();
-    if let Some((window, patience)) = outlook.and_then(|next| next.window.zip(next.patience)) {
+    if let Some(rule) = cache_rule(&state.reason) {
+        lines.push(format!("  rule       {rule}"));
+    } else if let Some((window, patience)) = outlook.and_then(|next| next.window.zip(next.patience))
+    {
         let rule = adaptive_rule(state.resource, window, patience);
         lines.push(format!("  rule       {rule}"));
     }

@@ -1,6 +1,6 @@
 //! The size that a VM should have: the answer of its policy, and what applies to every policy.
 
-use crate::model::{Hint, Limits, Moment, Outlook, Reason, Size, VmView};
+use crate::model::{Hint, Limits, Moment, Outlook, Reason, Resource, Size, VmView};
 
 use super::engine::Evaluation;
 use super::gates::least_free;
@@ -85,7 +85,7 @@ impl Evaluation<'_> {
 
         self.follow_start(vm, lever, (state.last_change, range.top), &mut answer);
         self.follow_hint(vm, lever, &mut answer);
-        if let Some(until) = state.keep_cache_until {
+        if let (Resource::Memory, Some(until)) = (resource, state.keep_cache_until) {
             self.follow_cache(vm, lever, until, &mut answer);
         }
         answer

@@ -23,5 +23,5 @@ pub use problem::{
     silent_pve_api, unchanged, verdict_problem,
 };
 pub use reason::Tone;
-pub use rule::adaptive_rule;
+pub use rule::{adaptive_rule, cache_rule};
 pub use text::{counted, span};

@@ -1,9 +1,10 @@
-//! The rules of the policy `adaptive`, in three sentences each. docs/policies.md has the details.
+//! The rules of the policy `adaptive`, in three sentences each, and the rule for the page cache.
+//! docs/policies.md has the details.
 
 use std::time::Duration;
 
 use super::text::span;
-use crate::model::Resource;
+use crate::model::{Reason, Resource};
 
 /// The rule for `resource` of a VM that keeps its peaks for `window` and has the setting `patience`.
 pub fn adaptive_rule(resource: Resource, window: Duration, patience: Duration) -> String {
@@ -33,4 +34,17 @@ pub fn adaptive_rule(resource: Resource, window: Duration, patience: Duration) -
          more again, this window is {extension} longer for a day.",
         span(window)
     )
+}
+
+/// The rule for the page cache, if it is behind `reason`. The rule applies with every policy.
+pub fn cache_rule(reason: &Reason) -> Option<&'static str> {
+    match reason {
+        Reason::NotAutomatic { why, .. } => cache_rule(why),
+        Reason::CacheTooSmall { .. } | Reason::KeepsCache { .. } | Reason::NoRoomForCache => Some(
+            "If the guest keeps reading from disk with a full page cache, the VM grows by half, up to its owner's size. \
+             The VM keeps this memory for three hours after the last such reads, or for a day if they came within an \
+             hour after a shrink. The cache gets only spare memory of the node.",
+        ),
+        _ => None,
+    }
 }

@@ -58,6 +58,11 @@ fn a_cache_stays_for_three_hours_after_its_reads_and_for_a_day_if_a_shrink_cause
     story.vm(101).memory.cache_misses = Some(Mib(1));
     let reason = story.reason(101, Resource::Memory);
     assert!(matches!(reason, Reason::KeepsCache { .. }), "{reason:?}");
+    let rule = crate::present::cache_rule(&reason).unwrap();
+    assert!(
+        rule.contains("for three hours") && rule.contains("for a day"),
+        "{rule}"
+    );
     assert_eq!(sizes(&mut story, 179), NO_CHANGE);
     assert_ne!(sizes(&mut story, 2), NO_CHANGE);
 
