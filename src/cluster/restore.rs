@@ -157,7 +157,10 @@ pub fn takes_memory(config: &VmConfig, baseline: &OwnerSettings) -> bool {
         return baseline.memory < config.memory;
     }
     let has = config.balloon.unwrap_or(config.memory);
-    baseline.shares == Some(0) && baseline.balloon.is_some_and(|size| size < has)
+    baseline.shares == Some(0)
+        && baseline
+            .balloon
+            .is_some_and(|size| Mib::ZERO < size && size < has)
 }
 
 /// The step that restores the `memory` of a VM. A running guest can refuse to release modules.
@@ -232,6 +235,14 @@ mod tests {
         let command = |step: &Step| step.command(GuestKind::Qemu, vm);
         let warnings: Vec<_> = warnings.iter().map(ToString::to_string).collect();
         (steps.iter().map(command).collect(), warnings.join("; "))
+    }
+
+    #[test]
+    fn a_balloon_of_zero_is_restored_whatever_the_guest_needs() {
+        let config = |balloon| format!("memory: 4096\nballoon: {balloon}\nshares: 0\n");
+        let (steps, kept) = commands(&config(0), &config(3072), Some(Mib(2500)));
+        assert_eq!(steps, ["qm set 101 --balloon 0"]);
+        assert_eq!(kept, "");
     }
 
     #[test]
