@@ -170,7 +170,7 @@ impl Access {
         answer
     }
 
-    /// Checks that the owner of `credential`, at the address `from`, has the permission `right`. `anew`: do not use a
+    /// Checks that the owner of `credential`, at the address `from`, has the permission `right`. `skip_cache`: do not use a
     /// remembered grant.
     ///
     /// # Errors
@@ -180,11 +180,11 @@ impl Access {
         credential: &Credential,
         from: &str,
         right: &Right,
-        anew: bool,
+        skip_cache: bool,
     ) -> Result<(), Denied> {
         let query = format!("access/permissions?path={}", right.path);
         let has = self
-            .cached_or_fetched(credential, from, query, anew, |body| {
+            .cached_or_fetched(credential, from, query, skip_cache, |body| {
                 privileges(body, &right.path)
             })
             .await?;
@@ -259,14 +259,14 @@ impl Access {
         credential: &Credential,
         from: &str,
         query: String,
-        anew: bool,
+        skip_cache: bool,
         read: impl FnOnce(&[u8]) -> Option<BTreeSet<String>>,
     ) -> Answer {
-        // The cache holds a hash, never the credential. `anew` bypasses a cached grant, but not a cached refusal.
+        // The cache holds a hash, never the credential. `skip_cache` bypasses a cached grant, but not a cached refusal.
         let question = (Sha256::digest(credential.text()).into(), query);
         if let Some(answer) = self
             .cached_answer(&question)
-            .filter(|answer| !anew || answer.is_err())
+            .filter(|answer| !skip_cache || answer.is_err())
         {
             return answer;
         }

@@ -288,7 +288,10 @@ impl Executor {
                 Ok(None) => cluster::authorize(&files, &node, vm, Moment::now())
                     .map_err(OutcomeCause::from_error),
                 Ok(Some(_)) => Err(OutcomeCause::Paused),
-                Err(error) => Err(OutcomeCause::PauseUnknown(error.to_string())),
+                Err(error) => Err(OutcomeCause::PauseUnknown(
+                    layout.pause_file(),
+                    error.to_string(),
+                )),
             })
         });
         let clearance = clearance.await??;

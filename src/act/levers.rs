@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use crate::model::{
-    Amount, Change, Cores, Lever, Mib, Moment, Outcome, QEMU_THREADS, Reading, Source, VmId,
+    Amount, CapabilityCause, Change, Cores, Lever, Mib, Moment, Outcome, QEMU_THREADS, Reading,
+    Source, VmId,
 };
 use crate::paths::Layout;
 use crate::pve::cgroup::Cgroup;
@@ -165,7 +166,7 @@ pub(super) async fn read(layout: &Layout, vm: VmId, lever: Lever) -> Reading<Amo
             .map(|v| Amount::Cpu(Cores::whole(v.len() as u32))),
         Lever::Balloon => match answers.balloon {
             Ok(Some(balloon)) => Ok(Amount::Memory(balloon.actual)),
-            Ok(None) => Err("there is no balloon device".to_owned()),
+            Ok(None) => Err(CapabilityCause::NoBalloonDevice.to_string()),
             Err(why) => Err(why),
         },
         Lever::Dimm => answers.memory.map(|memory| Amount::Memory(memory.total())),

@@ -5,7 +5,9 @@ use std::io;
 use super::output::OutputFormat;
 use super::status::{inactivity_reason, is_at_limit, notices, read_state, warn_if_inactive};
 use super::{CommandResult, Failure, agent, etc_pve, manage, print_stderr, show, words};
-use crate::model::{Actor, Amount, Event, EventKind, Moment, Outlook, Reading, VmId, sanitize};
+use crate::model::{
+    Actor, Amount, Event, EventKind, Moment, Outlook, Reading, Reason, VmId, sanitize,
+};
 use crate::observe::AUTO_BALLOONING;
 use crate::paths::Layout;
 use crate::present::{adaptive_rule, cache_rule, span, sufficient_sizes};
@@ -204,7 +206,7 @@ fn limits(wanted: Option<Amount>, min: Amount, max: Amount) -> String {
 fn gates(state: &State) -> String {
     let quorum = match &state.quorate {
         Reading::Known { value: true, .. } => "the cluster is quorate".to_owned(),
-        Reading::Known { value: false, .. } => "the cluster has no quorum".to_owned(),
+        Reading::Known { value: false, .. } => Reason::NoQuorum.to_string(),
         Reading::Unknown(why) => format!("quorum unknown ({why})"),
     };
     let pause = match &state.pause {

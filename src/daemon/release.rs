@@ -6,6 +6,7 @@
 
 use crate::act::Executor;
 use crate::api::Released;
+use crate::cluster::Denied;
 use crate::cluster::restore::{
     Step, container_steps, memory_step, steps, steps_of_stopped, takes_memory,
 };
@@ -102,7 +103,7 @@ pub(super) async fn attempt(
 ) -> Result<Finished, String> {
     let config = executor.config(vm).await?;
     if let Some(lock) = &config.lock {
-        return Err(format!("the guest's configuration is locked ({lock})"));
+        return Err(Denied::Locked(lock.clone()).to_string());
     }
     if let Some(fault) = config.fault(vm) {
         return Err(fault);

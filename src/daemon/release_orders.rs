@@ -16,7 +16,8 @@ use crate::api::{Answer, Problem, ProblemCode, ReleaseOrdered, Request, Waiting}
 use crate::cluster::{self, Mounted, ReleaseOrder};
 use crate::host::Threads;
 use crate::model::{
-    Actor, Command, CommandOutcome, CommandRecord, EventKind, Moment, Reading, VmId, sanitize,
+    Actor, Command, CommandOutcome, CommandRecord, EventKind, Moment, Reading, Reason, VmId,
+    sanitize,
 };
 use crate::paths::Layout;
 use crate::present::detail;
@@ -160,7 +161,7 @@ impl Agent {
     pub(super) fn not_quorate(&self) -> Option<String> {
         match &self.shown.state()?.quorate {
             Reading::Known { value: true, .. } => None,
-            Reading::Known { value: false, .. } => Some("the cluster has no quorum".to_owned()),
+            Reading::Known { value: false, .. } => Some(Reason::NoQuorum.to_string()),
             Reading::Unknown(why) => Some(format!("/etc/pve: {why}")),
         }
     }

@@ -30,9 +30,9 @@ pub(super) struct Proposal {
     pub(super) own_room: Size,
     /// The allocation that the VM can give up if others need it.
     pub(super) reclaimable: Option<Reclaimable>,
-    /// The time of the reading, if the VM would shrink by it.
+    /// The time of the reading, if this reading calls for a shrink.
     pub(super) low_reading: Option<Moment>,
-    /// The time of the reading, if the VM could give way by it.
+    /// The time of the reading, if this reading lets the VM give way.
     pub(super) calm_reading: Option<Moment>,
     /// The next question to the VM's policy program.
     pub(super) question: Option<ProgramQuestion>,

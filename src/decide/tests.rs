@@ -232,7 +232,7 @@ fn vcpus_that_leave_one_by_one_and_come_back_are_one_regret() {
 }
 
 #[test]
-fn a_reading_that_is_missing_begins_the_row_anew() {
+fn a_reading_that_is_missing_resets_the_count_of_low_readings() {
     let mut story = Story::with_vms([calm_on_eight_vcpus()]);
     let read = until_first_low_reading(&mut story);
     story.vm(101).cpu.usage = Reading::unknown("gone");
@@ -244,7 +244,7 @@ fn a_reading_that_is_missing_begins_the_row_anew() {
 }
 
 #[test]
-fn an_unreadable_configuration_begins_the_row_anew() {
+fn an_unreadable_configuration_resets_the_count_of_low_readings() {
     let mut story = Story::with_vms([calm_on_eight_vcpus()]);
     until_first_low_reading(&mut story);
     let readable = story.vm(101).clone();

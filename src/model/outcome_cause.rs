@@ -30,8 +30,8 @@ pub enum OutcomeCause {
     },
     /// The node is paused.
     Paused,
-    /// The agent cannot read whether the node is paused.
-    PauseUnknown(String),
+    /// The agent cannot read this file, which says whether the node is paused.
+    PauseUnknown(PathBuf, String),
     /// The cluster has no quorum.
     NoQuorum,
     /// The configuration of the guest is no longer on this node.

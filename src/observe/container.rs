@@ -301,7 +301,7 @@ pub fn container_power(layout: &Layout, vm: VmId, group: &ContainerCgroup) -> Po
         Ok(ContainerRunState::Runs) => Power::Running,
         Ok(ContainerRunState::Frozen) => Power::Suspended("frozen".to_owned()),
         Ok(ContainerRunState::Stopped) if is_started(layout, vm) => Power::Unknown(format!(
-            "the container runs outside of the control group lxc/{vm}, as after an upgrade from PVE 6: restart the container"
+            "the container runs outside of the control group lxc/{vm}, as after an upgrade from Proxmox VE 6: restart the container"
         )),
         Ok(ContainerRunState::Stopped) => Power::Stopped,
         Err(e) => Power::Unknown(e.to_string()),

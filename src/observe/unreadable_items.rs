@@ -59,7 +59,7 @@ fn unreadable_config(layout: &Layout, node: &NodeName, vm: VmId) -> Option<Strin
             let config = VmConfig::parse(&text);
             let problem = config.size_problem.as_ref()?;
             Some(format!(
-                "VM {vm} (not managed): {problem}; PVE ignores the line at the next start, and {COUNTS} until it is corrected"
+                "VM {vm} (not managed): {problem}; Proxmox VE ignores the line at the next start, and {COUNTS} until it is corrected"
             ))
         }
         // The VM was deleted meanwhile.

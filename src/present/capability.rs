@@ -33,7 +33,7 @@ impl fmt::Display for CapabilityCause {
             Self::NotRunning => f.write_str("the VM does not run"),
             Self::NotRead => f.write_str("the container was not read yet"),
             Self::OnlyForVms => f.write_str("containers do not support this lever"),
-            Self::VcpusNeedX86 => f.write_str("PVE plugs vCPUs on x86_64 only"),
+            Self::VcpusNeedX86 => f.write_str("Proxmox VE plugs vCPUs on x86_64 only"),
             Self::NoCpuHotplug => f.write_str("the VM was started without CPU hotplug"),
             Self::OneCore => f.write_str("the VM has only one core"),
             Self::BalloonOff => f.write_str("the VM has no balloon device (balloon: 0)"),

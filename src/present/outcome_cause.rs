@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::model::{OutcomeCause, PendingOption};
+use crate::model::{OutcomeCause, PendingOption, Reason};
 
 impl fmt::Display for OutcomeCause {
     // One line for each cause keeps the table readable.
@@ -15,8 +15,8 @@ impl fmt::Display for OutcomeCause {
             Self::Expired { seconds } => write!(f, "the change was decided more than {seconds} s ago, so the need may be different now; apply the change again"),
             Self::NoSlot { seconds } => write!(f, "the agent was changing other VMs for {seconds} s; try again"),
             Self::Paused => f.write_str("this node was paused"),
-            Self::PauseUnknown(why) => write!(f, "the agent cannot read whether this node is paused: {why}"),
-            Self::NoQuorum => f.write_str("the cluster has no quorum"),
+            Self::PauseUnknown(file, why) => write!(f, "this node may be paused, because {} cannot be read: {why}", file.display()),
+            Self::NoQuorum => Reason::NoQuorum.fmt(f),
             Self::LeftNode(node) => write!(f, "the guest's configuration is no longer under node {node}"),
 
             Self::NotReadBack(why) => write!(f, "the value cannot be read back: {why}"),

@@ -16,7 +16,7 @@ impl fmt::Display for ReleaseWarning {
             Self::LimitKept { vm, has: None, owner, why } => write!(f, "memory is not restored to {owner}: {why}; {}", release_again(*vm)),
             Self::ModulesKept { has, owner, command } => write!(f, "memory stays at {has} (it was {owner}): a release unplugs no modules of a running VM; after a shutdown: {command}"),
             Self::ModulesMissing { owner, why, command } => write!(f, "memory is not restored to {owner}: {why}; to try again: {command}"),
-            Self::Refused { command, why } => write!(f, "PVE refuses `{command}`: {why}"),
+            Self::Refused { command, why } => write!(f, "Proxmox VE refuses `{command}`: {why}"),
             Self::Pending(vm, option) => write!(f, "{option} waits for a power cycle (qm reboot {vm}; a reboot inside the guest is not enough)"),
             Self::LargerInNotes(command) => write!(f, "the notes of the guest record larger original sizes; if they are right, run `{command}`"),
             Self::StillSelected(entry) => write!(f, "the agent will manage the guest again when the service starts, because select.vms has {entry}: remove that entry, or add the guest to select.exclude"),

@@ -346,7 +346,7 @@ fn module_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> Step
         step.push(line(
             "numa",
             1,
-            "PVE plugs modules into a NUMA topology only",
+            "Proxmox VE plugs modules into a NUMA topology only",
         ));
     }
     let ladder = Ladder::for_config(config, places.here.address_bits);

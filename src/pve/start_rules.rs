@@ -127,7 +127,7 @@ fn cpu_hotplug(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
     }
     match config.machine_version() {
         Some(version) if version < CPU_HOTPLUG_SINCE => {
-            unknown("PVE does not plug single vCPUs into a machine type before 2.7")
+            unknown("Proxmox VE does not plug single vCPUs into a machine type before 2.7")
         }
         _ => None,
     }
@@ -232,7 +232,7 @@ fn ladder(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
     match ladder.at_least(config.memory) {
         Some(size) if size == config.memory => None,
         Some(size) => refused(format!(
-            "with memory hotplug PVE does not start a VM of {}; the next size is {size}",
+            "with memory hotplug Proxmox VE does not start a VM of {}; the next size is {size}",
             config.memory
         )),
         None => refused(format!(

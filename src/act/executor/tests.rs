@@ -14,6 +14,17 @@ fn executor(root: &std::path::Path) -> Executor {
     Executor::new(layout, "pve1".parse().unwrap(), qm)
 }
 
+fn two_vcpus_less() -> Change {
+    Change {
+        vm: "101".parse().unwrap(),
+        name: VmName::default(),
+        lever: Lever::Vcpus,
+        from: Amount::Cpu(Cores::whole(4)),
+        to: Amount::Cpu(Cores::whole(2)),
+        reason: Reason::Fits,
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn an_order_waits_for_a_slot_as_every_change_does() {
     let root = tempfile::tempdir().unwrap();
@@ -36,16 +47,8 @@ async fn a_change_that_waited_for_long_is_not_made_any_more() {
     let root = tempfile::tempdir().unwrap();
     let executor = executor(root.path());
     let taken: Vec<Slot> = std::iter::from_fn(|| executor.free_slot(false)).collect();
-    let change = Change {
-        vm: "101".parse().unwrap(),
-        name: VmName::default(),
-        lever: Lever::Vcpus,
-        from: Amount::Cpu(Cores::whole(4)),
-        to: Amount::Cpu(Cores::whole(2)),
-        reason: Reason::Fits,
-    };
     let (reports, mut reported) = mpsc::unbounded_channel();
-    let made = executor.carry_out(None, vec![change], &[], reports);
+    let made = executor.carry_out(None, vec![two_vcpus_less()], &[], reports);
     let frees = async {
         sleep(SHRINKS_EXPIRE_AFTER + Duration::from_secs(1)).await;
         drop(taken);
@@ -74,4 +77,21 @@ async fn modules_are_skipped_and_not_refused_while_qemu_does_not_answer() {
     let (executor, config) = (executor(root.path()), VmConfig::parse("memory: 2048\n"));
     let agreed = executor.qemu.reconcile(&change, &config).await;
     assert!(matches!(agreed, Err(Outcome::Skipped(_))), "{agreed:?}");
+}
+
+#[tokio::test]
+async fn an_unreadable_pause_stops_a_change_and_is_named() {
+    let root = tempfile::tempdir().unwrap();
+    let executor = executor(root.path());
+    let file = executor.layout.pause_file();
+    std::fs::create_dir_all(&file).unwrap();
+    let (reports, _reported) = mpsc::unbounded_channel();
+    let why = executor
+        .prepare(&two_vcpus_less(), &reports)
+        .await
+        .unwrap_err();
+    assert!(
+        matches!(&why, OutcomeCause::PauseUnknown(named, _) if *named == file),
+        "{why}"
+    );
 }

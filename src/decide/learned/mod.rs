@@ -118,8 +118,8 @@ impl Learned {
             return;
         }
         if std::mem::replace(&mut known.uuid, vm.uuid.clone()).is_some() {
-            known.cpu.observe_anew();
-            known.memory.observe_anew();
+            known.cpu.forget_measurements();
+            known.memory.forget_measurements();
         }
     }
 

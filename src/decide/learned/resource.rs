@@ -138,7 +138,7 @@ impl ResourceLearned {
     }
 
     /// Removes all that was learned from measurements.
-    pub(super) fn observe_anew(&mut self) {
+    pub(super) fn forget_measurements(&mut self) {
         self.forget_policies();
         self.reset_readings();
         self.watched = Watched::default();

@@ -135,7 +135,7 @@ impl Observer {
                 .as_ref()
                 .map_or_else(Some, |answers| answers.failure());
             self.failures
-                .extend(failure.map(|why| (Boundary::Monitors, why.clone())));
+                .extend(failure.map(|why| (Boundary::Monitors, format!("VM {vm}: {why}"))));
             if let Some(watched) = self.watched.get_mut(&vm) {
                 watched.answered(point, answers);
             }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::Watched;
 use crate::host::nodes;
-use crate::model::{MemoryNeed, MemoryView, Mib, Reading, Source};
+use crate::model::{CapabilityCause, MemoryNeed, MemoryView, Mib, Reading, Source};
 use crate::observe::clock::TimePoint;
 use crate::observe::guest;
 use crate::observe::reader::{ProcessNumbers, SlowValues};
@@ -92,10 +92,10 @@ impl Watched {
         };
         let balloon = answers
             .balloon
-            .and_then(|b| b.ok_or_else(|| "there is no balloon device".to_owned()));
+            .and_then(|b| b.ok_or_else(|| CapabilityCause::NoBalloonDevice.to_string()));
         let stats = answers
             .guest_stats
-            .and_then(|s| s.ok_or_else(|| "there is no balloon device".to_owned()));
+            .and_then(|s| s.ok_or_else(|| CapabilityCause::NoBalloonDevice.to_string()));
         let modules = answers.memory.as_ref().ok().copied();
         memory.ceiling = known(answers.memory.map(MemorySize::total));
         memory.killed = stats.as_ref().ok().and_then(|stats| stats.oom_kills);
