@@ -124,7 +124,8 @@ impl CpuRule {
         let size = match waited {
             Some(need) => with_headroom(observation, need),
             None => {
-                let last = self.window.last_above(allocation * CLEARLY_MORE);
+                // The last second of a burst shows only a part of its need.
+                let last = self.window.last_above(allocation * CLEARLY_MORE, SAME_RISE);
                 with_headroom(observation, last.unwrap_or_default())
                     .max(allocation * UNKNOWN_NEED_FACTOR)
             }

@@ -139,10 +139,10 @@ impl PeakWindow {
         self.peaks.highest_since(now - span)
     }
 
-    /// The last need above `value` within a day.
-    pub(super) fn last_above(&self, value: Size) -> Option<Size> {
-        let mut peaks = self.peaks.iter().map(|(_, peak)| peak);
-        peaks.rfind(|peak| *peak > value)
+    /// The last need above `value` within a day: the peak of the `span` that ends with the last such sample.
+    pub(super) fn last_above(&self, value: Size, span: Duration) -> Option<Size> {
+        let (at, _) = self.peaks.iter().rfind(|(_, peak)| *peak > value)?;
+        Some(self.peak(at, span))
     }
 
     /// Whether the VM has been observed without a gap for `span`.

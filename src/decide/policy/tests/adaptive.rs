@@ -42,12 +42,15 @@ fn the_throttling_of_the_second_before_a_growth_does_not_lead_to_the_next_one() 
 }
 
 #[test]
-fn a_saturated_vm_grows_to_its_recent_peak_at_once() {
-    let mut vm = calm_vm(Resource::Cpu, 0.3);
-    sizes(&mut vm, 60, |_| 5.5);
-    let down = sizes(&mut vm, 3 * 3600, |_| 0.3);
-    assert_eq!(down.last().map(|(_, size)| *size), Some(1.0), "{down:?}");
-    assert_eq!(sizes(&mut vm, 60, |_| 5.5), [(0, 1.0), (1, 7.0)]);
+fn a_saturated_vm_grows_to_its_recent_peak_at_once_however_that_peak_ended() {
+    for last_second in [0.3, 1.5, 2.9, 4.5] {
+        let mut vm = calm_vm(Resource::Cpu, 0.3);
+        sizes(&mut vm, 60, |_| 5.5);
+        vm.live(last_second);
+        let down = sizes(&mut vm, 3 * 3600, |_| 0.3);
+        assert_eq!(down.last().map(|(_, size)| *size), Some(1.0), "{down:?}");
+        assert_eq!(sizes(&mut vm, 60, |_| 5.5), [(0, 1.0), (1, 7.0)]);
+    }
 }
 
 #[test]
