@@ -86,6 +86,18 @@ fn a_change_is_live_after_the_time_that_its_lever_takes() {
 }
 
 #[test]
+fn a_burst_between_two_ticks_lets_the_vm_grow() {
+    let settings = Settings {
+        check_interval: Duration::from_secs(30),
+        ..Settings::default()
+    };
+    let own = own(PolicyKind::Adaptive, CpuMethod::Vcpus, MemoryMethod::Off);
+    let demand = steps(&[(0, 0.3), (62, 3.0), (87, 0.3)], 600);
+    let sizes = replay(Resource::Cpu, &settings, &own).size_history(&demand);
+    assert_eq!(sizes, [(0, 1.0), (92_000, 4.0)]);
+}
+
+#[test]
 fn the_daemons_cool_downs_hold() {
     let settings = Settings {
         check_interval: Duration::from_secs(1),

@@ -57,48 +57,46 @@ impl CpuRule {
             after_growth: Duration::ZERO,
         };
         let (most, full) = self.measure(observation);
-        self.window.record(observation, most, self.is_full());
-        let need = within(mean(observation.usage), observation.max);
-        let grows = self.is_full() && observation.allocation < observation.max;
-        let waited = self
-            .need_with_waiting(observation)
-            .filter(|_| self.is_full());
+        let is_full = full.is_some();
+        self.window.record(observation, most, is_full);
+        let waited = self.need_with_waiting(observation).filter(|_| is_full);
+        let grow = |used| {
+            (
+                self.when_full(observation, waited),
+                full_use(observation, used),
+            )
+        };
         let now = Demand {
-            need,
-            grow: grows.then(|| {
-                let size = self.when_full(observation, waited);
-                (size, full_use(observation, full))
-            }),
-            is_full: self.is_full(),
+            need: within(mean(observation.usage), observation.max),
+            grow: full
+                .filter(|_| observation.allocation < observation.max)
+                .map(grow),
+            is_full,
             waited,
             grows: (observation.allocation * FULL, FULL_FOR),
         };
         self.window.want(observation, &rule, now)
     }
 
-    /// Whether the VM has used all its cores for long enough. A sample can be some milliseconds shorter than a second.
-    fn is_full(&self) -> bool {
-        self.full_for >= FULL_FOR.mul_f64(FULL)
-    }
-
-    /// Adds the samples. Returns the highest need within the allocation, and the mean usage since the VM began to use its
-    /// whole allocation.
-    fn measure(&mut self, observation: &Observation<'_>) -> (Size, Size) {
+    /// Adds the samples. Returns the highest need within the allocation and, if the VM used its whole allocation for long
+    /// enough at any time in this tick, the mean usage of that time.
+    fn measure(&mut self, observation: &Observation<'_>) -> (Size, Option<Size>) {
         // Usage above the allocation comes from clock errors or from QEMU's own threads. It is not a need of the guest.
         let most_possible = observation
             .allocation
             .max(self.allocation)
             .min(observation.max);
-        // After a change, the VM was throttled by its old limit.
-        let throttled = observation.short && observation.allocation == self.allocation;
-        if observation.allocation != self.allocation {
+        // After a change, the throttling and the bursts that have ended can belong to the old size.
+        let is_changed = observation.allocation != self.allocation;
+        let throttled = observation.short && !is_changed;
+        if is_changed {
             self.full_for = Duration::ZERO;
             self.allocation = observation.allocation;
             self.changed = Some(observation.now);
         }
         let waiting = Size::from(observation.waiting.unwrap_or_default());
         let mut most = Size::ZERO;
-        let mut full_from = 0;
+        let (mut full_from, mut full) = (0, None);
         for (index, sample) in observation.usage.iter().enumerate() {
             // Growth and shrinking use the same measure, so that no shrink ends at a size that is full.
             let mut need = within(sample.value + waiting, most_possible);
@@ -112,9 +110,14 @@ impl CpuRule {
                 self.full_for = Duration::ZERO;
                 full_from = index + 1;
             }
+            // A sample can be some milliseconds shorter than a second.
+            if self.full_for >= FULL_FOR.mul_f64(FULL) {
+                full = observation.usage.get(full_from..=index);
+            } else if is_changed {
+                full = None;
+            }
         }
-        let full = observation.usage.get(full_from..).unwrap_or_default();
-        (most, within(mean(full), observation.max))
+        (most, full.map(|full| within(mean(full), observation.max)))
     }
 
     /// The size for a VM that uses its whole allocation. If the waiting time of its vCPUs does not show the need, the
