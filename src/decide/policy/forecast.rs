@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{Days, KnownPeak, Moment, Reason, Resource, Size};
 
-use super::{Observation, Want, size, with_headroom, within};
+use super::memory::tight_from;
+use super::{FULL, Observation, Want, size, with_headroom, within};
 
 const QUARTER: u32 = 15 * 60;
 const QUARTERS: u32 = 96;
@@ -74,7 +75,7 @@ impl Forecast {
         let Some(expected) = self.expected(expecting) else {
             return want;
         };
-        let amount = within(with_headroom(observation, expected), observation.max);
+        let amount = within(size_for(observation, expected), observation.max);
         // Between the growth and the peak, the rule keeps the size only because its shrink is not due yet.
         let is_ready = want.reason == Reason::Fits
             && amount > want.enough
@@ -160,6 +161,20 @@ impl Forecast {
             })
         };
         self.quarters.keys().filter_map(rise).take(LISTED).collect()
+    }
+}
+
+/// The size for the `expected` need. The VM grows only if this need would make it grow anyway, and its memory by at least
+/// the reserve. Otherwise a slow rise would cause a small growth in every quarter.
+fn size_for(observation: &Observation<'_>, expected: Size) -> Size {
+    let (has, size) = (observation.allocation, with_headroom(observation, expected));
+    let grows_at = match observation.resource {
+        Resource::Cpu => (has - observation.overhead) * FULL,
+        Resource::Memory => tight_from(observation),
+    };
+    match expected < grows_at {
+        true => size.min(has),
+        false => size.max(has + (has - grows_at)),
     }
 }
 

@@ -24,3 +24,28 @@ fn a_peak_at_midnight_and_a_peak_after_no_usage_are_listed() {
     let times: Vec<String> = peaks.map(|peak| peak.at).collect();
     assert_eq!(times, ["00:00", "09:00"]);
 }
+
+#[test]
+fn an_expected_slow_rise_causes_no_small_growths() {
+    for (resource, start, grain, least) in [
+        (Resource::Cpu, 2.0, 0.1, 0.5),
+        (Resource::Memory, 2048.0, 64.0, 512.0),
+    ] {
+        // The need triples in the course of each day.
+        let need = |quarter: u32| start * (1.0 + f64::from(quarter % 96) / 48.0);
+        let mut vm = Vm::new(PolicyKind::Adaptive, resource);
+        (vm.now, vm.interval) = (Moment::default(), Duration::from_secs(60));
+        (vm.allocation, vm.limits.2, vm.settings.predict) = (start * 1.25, grain, true);
+        vm.policy
+            .learn_peaks((0..3 * 96).map(|quarter| (quarter * 900, Size(need(quarter)))));
+        for minute in 1..24 * 60 {
+            let (had, need) = (vm.allocation, need(minute / 15));
+            let has = vm.live(need);
+            assert!(need < had, "{need} of {had}");
+            assert!(
+                has == had || has >= had + least || has == vm.limits.1,
+                "{had} → {has}"
+            );
+        }
+    }
+}
