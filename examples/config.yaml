@@ -90,13 +90,14 @@ profiles:
 
     # The minimum time between two changes of a resource of a VM, 0s to 24h.
     cooldown:
-      # Before the VM grows again.
+      # Before the VM grows again, unless it is short of memory, throttled by its CPU limit or below its minimum.
       up: 1s
       # Before the VM shrinks, after a change in either direction. On a full node, a shrink can follow a shrink after 10s.
       down: 5m
 
     # The maximum number of changes of a resource of a VM: 2 to 96, or unlimited. The last change is reserved for
-    # growth. The limit does not apply to a guest that is short of memory or below its minimum.
+    # growth. The limit does not apply to the growth of a guest that is short of memory, throttled by its CPU limit or
+    # below its minimum.
     changes:
       # In any hour.
       per_hour: unlimited

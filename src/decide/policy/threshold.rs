@@ -108,7 +108,7 @@ impl Threshold {
         let high = observation.allocation * (settings.high.fraction() * (1.0 + tolerance));
         let low = observation.allocation * (settings.low.fraction() * (1.0 - tolerance));
         let (high, measured) = match resource {
-            Resource::Cpu => (high, CPU_MEAN),
+            Resource::Cpu => (high.min(observation.allocation * FULL), CPU_MEAN),
             Resource::Memory => (high.min(tight_from(observation)), Duration::ZERO),
         };
         let (lower, upper) = self.usages.bounds(observation, None);
@@ -160,9 +160,12 @@ impl Threshold {
         };
         let least = -highest(&mut self.smallest, -right, damping.up);
         let most = highest(&mut self.largest, right, damping.down);
-        // After a start or a gap, the window is not filled yet.
-        let is_filled = self.usages.observed_for(now, damping.down);
-        (least, if is_filled { most } else { observation.max })
+        // After a start or a gap, the windows are not filled yet.
+        let if_filled = |window, size| self.usages.observed_for(now, window).then_some(size);
+        (
+            if_filled(damping.up, least).unwrap_or(observation.min),
+            if_filled(damping.down, most).unwrap_or(observation.max),
+        )
     }
 
     /// The size at which the usage of the last ten minutes stays below `high`. The present size if the VM is short or
@@ -205,10 +208,13 @@ fn by_thresholds(observation: &Observation<'_>, usage: Size, share: f64) -> (Siz
     let size = observation.allocation - observation.overhead;
     let needed = with_headroom(observation, usage);
     let above = share > high.fraction() * (1.0 + tolerance);
-    if above || observation.short {
+    // With its tolerance, the threshold can be above 100 %.
+    let is_saturated = observation.resource == Resource::Cpu && share >= FULL;
+    if above || is_saturated || observation.short {
         let reason = match observation.resource.amount(usage) {
             _ if above => Reason::AboveThreshold { usage: shown, high },
             need @ Amount::Memory(_) => Reason::ShortOfMemory { need },
+            usage @ Amount::Cpu(_) if is_saturated => Reason::Saturated { usage },
             usage @ Amount::Cpu(_) => Reason::Throttled {
                 usage,
                 held_back: observation.throttled.unwrap_or_default(),
@@ -222,11 +228,12 @@ fn by_thresholds(observation: &Observation<'_>, usage: Size, share: f64) -> (Siz
         let gone = 1.0 - share / low.fraction();
         let less = size - step(observation.resource) * steps(&TIERS_DOWN, gone);
         // At a size with a usage above `high`, the VM would grow again.
-        let less = raised_to(
-            observation.resource,
-            less,
-            needed.max(usage / high.fraction()),
-        );
+        let needed = needed.max(usage / high.fraction());
+        // The minimum can be less than a whole step away.
+        if less.max(needed) <= observation.min {
+            return (observation.min, reason);
+        }
+        let less = raised_to(observation.resource, less, needed);
         let shrinks = less < size - step(observation.resource) * 0.5;
         match shrinks {
             true => (less, reason),

@@ -105,3 +105,17 @@ fn without_windows_both_ways_are_taken_at_once() {
         assert_eq!(wants, expected, "at {second} s");
     }
 }
+
+#[test]
+fn a_full_vm_grows_with_any_tolerance() {
+    let mut policy = Threshold::default();
+    assert_eq!(ask_with(&mut policy, &damping(30, 0, 0), 5, 4.0, 4.0), 8.0);
+}
+
+#[test]
+fn the_window_for_a_growth_also_applies_after_a_start_of_the_agent() {
+    let (settings, mut policy) = (damping(0, 60, 300), Threshold::default());
+    for (second, expected) in [(0, 4.0), (55, 4.0), (60, 5.0)] {
+        assert_eq!(ask_with(&mut policy, &settings, second, 3.3, 4.0), expected);
+    }
+}
