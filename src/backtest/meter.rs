@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::trace::{Demand, Piece};
+use crate::model::Cores;
 
 /// The usage in a time span, in cores or mebibytes.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -21,6 +22,8 @@ pub struct Meter<'a> {
     samples: Vec<Usage>,
     /// The part of the measured time in which the VM used its whole allocation.
     full_ms: i64,
+    /// The need above the allocation in that time, in core-milliseconds.
+    unmet: f64,
 }
 
 impl<'a> Meter<'a> {
@@ -31,6 +34,7 @@ impl<'a> Meter<'a> {
             at: 0,
             samples: Vec::new(),
             full_ms: 0,
+            unmet: 0.0,
         }
     }
 
@@ -41,17 +45,28 @@ impl<'a> Meter<'a> {
 
     /// The share of that time in which the VM used its whole allocation, 0 to 1.
     pub(super) fn full_share(&self) -> f64 {
+        self.per_millisecond(self.full_ms as f64)
+    }
+
+    /// The mean need above the allocation in that time. Under a CPU limit, the threads of a VM wait for this much.
+    pub(super) fn mean_unmet(&self) -> Cores {
+        Cores::from_f64(self.per_millisecond(self.unmet))
+    }
+
+    fn per_millisecond(&self, sum: f64) -> f64 {
         let span: Duration = self.samples.iter().map(|sample| sample.span).sum();
-        if span.is_zero() {
-            return 0.0;
-        }
-        self.full_ms as f64 / span.as_millis() as f64
+        sum / span.as_millis().max(1) as f64
+    }
+
+    /// Forgets the time in which the VM was full. The daemon does not count throttling under an earlier limit either.
+    pub(super) fn forget_throttling(&mut self) {
+        self.full_ms = 0;
     }
 
     /// Starts a new measurement.
     pub fn clear(&mut self) {
         self.samples.clear();
-        self.full_ms = 0;
+        (self.full_ms, self.unmet) = (0, 0.0);
     }
 
     /// The end of the constant usage after `from`: for CPU the last time with the same reading, for memory the first
@@ -138,6 +153,7 @@ impl<'a> Meter<'a> {
     fn count_full(&mut self, wanted: f64, held: f64, ms: i64) {
         if wanted >= held - 1e-9 {
             self.full_ms += ms;
+            self.unmet += (wanted - held).max(0.0) * ms as f64;
         }
     }
 }

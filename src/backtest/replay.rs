@@ -284,6 +284,7 @@ impl Run<'_> {
         if let Some((change, live)) = self.in_flight.take_if(|(_, live)| *live <= now) {
             if resource == Resource::Cpu {
                 self.meter.cpu(last_tick, live, self.held);
+                self.meter.forget_throttling();
             }
             measured = live;
             let done = self.stage.apply(change, self.moment(live));

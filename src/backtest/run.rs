@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::model::{GuestKind, Resource, Settings, VmSettings};
+use crate::model::{Budgets, GuestKind, Resource, Settings, VmSettings};
 
 use super::bill::{Bill, Grid, SizeHistory};
 use super::limits;
@@ -62,6 +62,11 @@ fn take<'a>(next: &AtomicUsize, histories: &'a [History]) -> Option<(usize, &'a 
 }
 
 impl History {
+    /// Whether the VM has a budget, which the simulation ignores.
+    pub(crate) fn has_budget(&self) -> bool {
+        self.own.budget != Budgets::default()
+    }
+
     /// The history of `trace` with the settings `own` and the ceilings of the trace.
     pub(crate) fn new(trace: Trace, own: &VmSettings) -> Self {
         let own = limits::up_to(trace.max_cores, trace.max_memory, own);

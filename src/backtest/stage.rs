@@ -240,7 +240,10 @@ impl Stage {
                         .lever
                         .is_some_and(Lever::limits_cpu_time)
                         .then(|| Percent::from_fraction(meter.full_share()));
-                    vm.cpu.usage = cpu_usage(meter.samples(), throttled, now);
+                    // The kernel reports the waiting time of each thread only for the vCPUs of a VM.
+                    let waiting = (throttled.is_some() && vm.kind() == GuestKind::Qemu)
+                        .then(|| meter.mean_unmet());
+                    vm.cpu.usage = cpu_usage(meter.samples(), throttled, waiting, now);
                 }
                 Resource::Memory => {
                     vm.memory.need = memory_need(vm.kind(), meter.samples(), held, now);

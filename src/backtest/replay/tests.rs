@@ -98,6 +98,25 @@ fn a_burst_between_two_ticks_lets_the_vm_grow() {
 }
 
 #[test]
+fn an_idle_vm_returns_to_a_minimum_of_half_a_core() {
+    for policy in [PolicyKind::Adaptive, PolicyKind::Threshold] {
+        let mut own = own(policy, CpuMethod::Cpulimit, MemoryMethod::Off);
+        own.cpu.min = Some(Cores::milli(500));
+        let demand = steps(&[(0, 0.05), (60, 8.0), (600, 0.05)], 20_000);
+        let sizes = replay(Resource::Cpu, &Settings::default(), &own).size_history(&demand);
+        assert!(matches!(sizes[..], [_, _, .., (_, 0.5)]), "{sizes:?}");
+    }
+}
+
+#[test]
+fn a_cpu_limit_grows_by_the_waiting_time_as_in_the_daemon() {
+    let own = own(PolicyKind::Adaptive, CpuMethod::Cpulimit, MemoryMethod::Off);
+    let demand = steps(&[(0, 0.3), (60, 1.5)], 600);
+    let sizes = replay(Resource::Cpu, &Settings::default(), &own).size_history(&demand);
+    assert_eq!(sizes, [(0, 1.0), (62_000, 2.1)]);
+}
+
+#[test]
 fn the_daemons_cool_downs_hold() {
     let settings = Settings {
         check_interval: Duration::from_secs(1),

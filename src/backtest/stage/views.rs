@@ -107,6 +107,7 @@ pub(super) fn memory(
 pub(super) fn cpu_usage(
     usage: &[Usage],
     throttled: Option<Percent>,
+    waiting: Option<Cores>,
     now: Moment,
 ) -> Reading<CpuUsage> {
     if usage.is_empty() {
@@ -125,7 +126,7 @@ pub(super) fn cpu_usage(
         mean: Cores::from_f64(used / span.as_secs_f64()),
         samples: usage.iter().map(sample).collect(),
         throttled,
-        waiting: None,
+        waiting,
         more_can_wait: false,
         busiest_vcpu: None,
     };

@@ -70,7 +70,12 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         check_writable(file).map_err(|e| fault(file, e))?;
     }
     let settings = settings(args, layout)?;
-    let sources = sources::read(args, layout, &settings)?;
+    let mut sources = sources::read(args, layout, &settings)?;
+    if sources.histories.iter().any(run::History::has_budget) {
+        let note =
+            "The simulation ignores `budget`: a real VM stops growing when its budget is used up.";
+        sources.notes.push(note.to_owned());
+    }
     let progress = progress::Progress::new(sources.histories.len(), "VM");
     let reports = run::run(&sources.histories, &settings, |done| progress.show(done));
     progress.end();

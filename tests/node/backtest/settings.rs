@@ -125,3 +125,19 @@ fn a_profile_that_does_not_exist_is_named_with_those_that_do() {
     let recorded = backtest(&node, &["--vm", "101", "--profile", "large"]);
     assert_eq!(recorded.code, Some(2), "{recorded:?}");
 }
+
+#[test]
+fn a_note_says_that_a_budget_is_not_simulated() {
+    let node = node();
+    let file = trace(&node, "office.csv", OFFICE);
+    for (profile, has_note) in [("{}", false), ("{budget: {cpu: {per_day: 2}}}", true)] {
+        let config = trace(
+            &node,
+            "try.yaml",
+            &format!("profiles: {{default: {profile}}}"),
+        );
+        let run = backtest(&node, &["--config", &config, "--trace", &file]);
+        assert_eq!(run.code, Some(0), "{run:?}");
+        assert_eq!(run.stdout.contains("ignores `budget`"), has_note, "{run:?}");
+    }
+}
