@@ -96,8 +96,8 @@ profiles:
       down: 5m
 
     # The maximum number of changes of a resource of a VM: 2 to 96, or unlimited. The last change is reserved for
-    # growth. The limit does not apply to the growth of a guest that is short of memory, throttled by its CPU limit or
-    # below its minimum.
+    # growth, and gives the VM at least its original size. The limit does not apply to the growth of a guest that is
+    # short of memory, throttled by its CPU limit or below its minimum.
     changes:
       # In any hour.
       per_hour: unlimited

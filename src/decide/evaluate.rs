@@ -95,6 +95,11 @@ impl Evaluation<'_> {
         let is_critical = resource == Resource::Memory && answer.short;
         let used_up = self.used_up_budget(vm, resource);
         let (to, wanted) = match used_up.filter(|_| !is_critical) {
+            // A VM that cannot grow again must not stay smaller than it was without the agent.
+            None if !answer.short && self.is_last_change(vm, resource, learned) => {
+                let owners = lever.lever.size_at_start(&vm.owner_settings).min(range.top);
+                (to.max(lever.stops.stop_at_most(owners)), answer.wanted)
+            }
             None => (to, answer.wanted),
             Some(reason) if !lever.grows_to(range.bottom) => return Err(reason),
             Some(_) => (range.bottom, range.bottom),
@@ -105,6 +110,14 @@ impl Evaluation<'_> {
         let to = self.grow(vm, lever, to, at_once, learned)?;
         let reason = enters.unwrap_or(answer.reason);
         Ok((to, range.reason_for_less(lever, wanted, reason)))
+    }
+
+    /// Whether a cap on changes allows no further change after this one.
+    fn is_last_change(&self, vm: &VmView, resource: Resource, learned: &Learned) -> bool {
+        let state = learned.state(vm.id, resource);
+        state
+            .capped(&self.vm_settings().changes, 2, self.now)
+            .is_some()
     }
 
     /// The next steps of the policy, as far as the limits, the lever and `watch_first` allow them.
