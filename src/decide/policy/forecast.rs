@@ -25,6 +25,8 @@ const DAYS: usize = 3;
 const LEAD: u32 = 120;
 /// The increase from one quarter to the next that begins a peak in [`Forecast::peaks`].
 const RISE: f64 = 1.1;
+/// The smallest shrink to an expected need, as a share of the allocation. It reverses a growth by the built-in CPU headroom.
+const LEAST_SHRINK: f64 = 0.2;
 /// The largest number of listed peaks.
 const LISTED: usize = 20;
 
@@ -57,7 +59,8 @@ impl Forecast {
     /// Stores the need, and raises `want` if more is expected now or within [`LEAD`].
     pub(super) fn adjust(&mut self, observation: &Observation<'_>, mut want: Want) -> Want {
         let needs = observation.usage.iter().map(|sample| sample.value);
-        let need = within(needs.fold(Size::ZERO, Size::max), observation.max);
+        let waiting = Size::from(observation.waiting.unwrap_or_default());
+        let need = within(needs.fold(want.need + waiting, Size::max), observation.max);
         self.learn(observation.now, quarter(observation.second_of_week), need);
         if !observation.settings.predict {
             return want;
@@ -83,7 +86,7 @@ impl Forecast {
         if amount <= want.amount && !is_ready {
             return want;
         }
-        want.amount = want.amount.max(amount);
+        want.amount = without_small_shrink(observation, want.amount.max(amount));
         want.enough = amount;
         want.reason = Reason::PeakAhead {
             expected: observation.resource.amount(expected),
@@ -176,6 +179,14 @@ fn size_for(observation: &Observation<'_>, expected: Size) -> Size {
         true => size.min(has),
         false => size.max(has + (has - grows_at)),
     }
+}
+
+/// `size`, or the present size if the shrink would be small. Otherwise an idle VM would follow a falling forecast in every
+/// quarter.
+fn without_small_shrink(observation: &Observation<'_>, size: Size) -> Size {
+    let has = observation.allocation;
+    let is_small = size + observation.overhead > has * (1.0 - LEAST_SHRINK);
+    if is_small { size.max(has) } else { size }
 }
 
 /// The start of a quarter as text: `09:00`.
