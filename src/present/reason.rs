@@ -69,7 +69,7 @@ impl Reason {
                 format!("uses {usage}, and its CPU limit throttles it {held_back} of the time")
             }
             Self::WaitsForCpu { usage, waiting } => {
-                format!("uses {usage}, and its vCPUs wait for {waiting} more from the node")
+                format!("uses {usage}, and its vCPUs wait for {waiting} more")
             }
             Self::ProgramKilled { need, counted: true } => {
                 format!("needs {need} now: the kernel has killed a program because memory ran out")

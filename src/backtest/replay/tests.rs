@@ -1,3 +1,4 @@
+mod rules;
 mod skipping;
 
 use std::time::Duration;
@@ -83,37 +84,6 @@ fn a_change_is_live_after_the_time_that_its_lever_takes() {
         assert_eq!(grown.0 % 5_000, seconds * 1000, "{allocations:?}");
         assert_eq!(replay.until_live(), Duration::from_secs(seconds as u64));
     }
-}
-
-#[test]
-fn a_burst_between_two_ticks_lets_the_vm_grow() {
-    let settings = Settings {
-        check_interval: Duration::from_secs(30),
-        ..Settings::default()
-    };
-    let own = own(PolicyKind::Adaptive, CpuMethod::Vcpus, MemoryMethod::Off);
-    let demand = steps(&[(0, 0.3), (62, 3.0), (87, 0.3)], 600);
-    let sizes = replay(Resource::Cpu, &settings, &own).size_history(&demand);
-    assert_eq!(sizes, [(0, 1.0), (92_000, 4.0)]);
-}
-
-#[test]
-fn an_idle_vm_returns_to_a_minimum_of_half_a_core() {
-    for policy in [PolicyKind::Adaptive, PolicyKind::Threshold] {
-        let mut own = own(policy, CpuMethod::Cpulimit, MemoryMethod::Off);
-        own.cpu.min = Some(Cores::milli(500));
-        let demand = steps(&[(0, 0.05), (60, 8.0), (600, 0.05)], 20_000);
-        let sizes = replay(Resource::Cpu, &Settings::default(), &own).size_history(&demand);
-        assert!(matches!(sizes[..], [_, _, .., (_, 0.5)]), "{sizes:?}");
-    }
-}
-
-#[test]
-fn a_cpu_limit_grows_by_the_waiting_time_as_in_the_daemon() {
-    let own = own(PolicyKind::Adaptive, CpuMethod::Cpulimit, MemoryMethod::Off);
-    let demand = steps(&[(0, 0.3), (60, 1.5)], 600);
-    let sizes = replay(Resource::Cpu, &Settings::default(), &own).size_history(&demand);
-    assert_eq!(sizes, [(0, 1.0), (62_000, 2.1)]);
 }
 
 #[test]

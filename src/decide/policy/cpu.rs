@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::{Amount, Cores, Moment, Reason, Size};
 
 use super::window::{Demand, PeakWindow, Rule};
-use super::{FULL, Observation, Want, mean, with_headroom, within};
+use super::{FULL, Observation, Sample, Want, length, mean, with_headroom, within};
 
 /// The time of full usage before a growth. On the traces of `benches/policy_scores.rs`, VMs with bursts are short of
 /// CPU for two thirds of the time that they would be with a value of 1.5 s.
@@ -59,7 +59,7 @@ impl CpuRule {
         let (most, full) = self.measure(observation);
         let is_full = full.is_some();
         self.window.record(observation, most, is_full);
-        let waited = self.need_with_waiting(observation).filter(|_| is_full);
+        let waited = full.and_then(|_| self.need_with_waiting(observation));
         let grow = |used| {
             (
                 self.when_full(observation, waited),
@@ -95,11 +95,14 @@ impl CpuRule {
             self.changed = Some(observation.now);
         }
         let waiting = Size::from(observation.waiting.unwrap_or_default());
+        // The waiting time is a mean of the tick. It must not be added to the higher usage after a growth.
+        let mean_need = is_changed.then(|| mean(observation.usage) + waiting);
         let mut most = Size::ZERO;
         let (mut full_from, mut full) = (0, None);
         for (index, sample) in observation.usage.iter().enumerate() {
             // Growth and shrinking use the same measure, so that no shrink ends at a size that is full.
-            let mut need = within(sample.value + waiting, most_possible);
+            let need = mean_need.map_or(sample.value + waiting, |mean| mean.max(sample.value));
+            let mut need = within(need, most_possible);
             if throttled {
                 need = need.max(observation.allocation.min(most_possible));
             }
@@ -147,10 +150,14 @@ impl CpuRule {
     /// wait for a CPU limit.
     fn need_with_waiting(&self, observation: &Observation<'_>) -> Option<Size> {
         let waiting = observation.waiting.filter(|_| !observation.more_can_wait)?;
+        let (allocation, samples) = (observation.allocation, samples_with_waiting(observation));
+        let waiting = Size::from(waiting)
+            * length(observation.usage)
+                .div_duration_f64(length(&samples))
+                .max(1.0);
         // A busy node reads the counters late, so the usage can seem larger than the allocation. This excess does not show
         // how much more the VM needs.
-        let used = within(mean(observation.usage), observation.allocation);
-        let (allocation, waiting) = (observation.allocation, Size::from(waiting));
+        let used = within(mean(&samples), allocation);
         // A very short wait can be noise, so it decides only the first growth of a rise.
         let is_first = waiting > Size::ZERO && !self.was_just_changed(observation.now);
         let waits_for_limit =
@@ -158,6 +165,19 @@ impl CpuRule {
         let is_measured = waits_for_limit || used + waiting > allocation * CLEARLY_MORE;
         is_measured.then(|| allocation.max(used + waiting))
     }
+}
+
+/// The samples in which the threads waited. Threads wait for a CPU limit only while the usage is at that limit.
+fn samples_with_waiting(observation: &Observation<'_>) -> Vec<Sample> {
+    let is_throttled = observation
+        .throttled
+        .is_some_and(|share| share.fraction() > 0.0);
+    let at_limit = |sample: &Sample| sample.value * CLEARLY_MORE >= observation.allocation;
+    let mut samples = observation.usage.to_vec();
+    if is_throttled && samples.iter().any(at_limit) {
+        samples.retain(at_limit);
+    }
+    samples
 }
 
 /// The reason for the growth of a VM that uses its whole allocation, with the mean usage of that time.

@@ -231,9 +231,14 @@ fn within(value: Size, most: Size) -> Size {
     }
 }
 
+/// The time that the samples cover.
+fn length(samples: &[Sample]) -> Duration {
+    samples.iter().map(|sample| sample.span).sum()
+}
+
 /// The mean of the samples, weighted by their length. Samples without length have equal weight.
 pub(crate) fn mean(samples: &[Sample]) -> Size {
-    let total: f64 = samples.iter().map(|s| s.span.as_secs_f64()).sum();
+    let total = length(samples).as_secs_f64();
     let share = |sample: &Sample| {
         if total > 0.0 {
             sample.span.as_secs_f64() / total

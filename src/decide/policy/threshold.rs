@@ -15,7 +15,7 @@ use crate::model::{Amount, Cores, Mib, Moment, Outlook, Percent, Reason, Resourc
 use super::memory::tight_from;
 use super::peaks::Peaks;
 use super::window::PeakWindow;
-use super::{ENOUGH_WINDOW, FULL, Observation, Policy, Sample, Want, mean, with_headroom};
+use super::{ENOUGH_WINDOW, FULL, Observation, Policy, Sample, Want, length, mean, with_headroom};
 
 /// The memory step, as in the predecessor. The CPU step is one core.
 const MEMORY_STEP: Mib = Mib(512);
@@ -108,7 +108,10 @@ impl Threshold {
         let high = observation.allocation * (settings.high.fraction() * (1.0 + tolerance));
         let low = observation.allocation * (settings.low.fraction() * (1.0 - tolerance));
         let (high, measured) = match resource {
-            Resource::Cpu => (high.min(observation.allocation * FULL), CPU_MEAN),
+            Resource::Cpu => (
+                high.min(observation.allocation * FULL),
+                CPU_MEAN.max(length(observation.usage)),
+            ),
             Resource::Memory => (high.min(tight_from(observation)), Duration::ZERO),
         };
         let (lower, upper) = self.usages.bounds(observation, None);
@@ -138,9 +141,8 @@ impl Threshold {
             *allocation = observation.allocation;
             *samples = without_first(observation.usage, MIXED);
         }
-        let seconds: f64 = samples.iter().map(|sample| sample.span.as_secs_f64()).sum();
         // Samples are rarely exactly one second long.
-        let used = if seconds >= 0.9 * CPU_MEAN.as_secs_f64() {
+        let used = if length(samples) >= CPU_MEAN.mul_f64(0.9) {
             Some(mean(samples))
         } else {
             observation.short.then(|| mean(observation.usage))
@@ -237,6 +239,8 @@ fn by_thresholds(observation: &Observation<'_>, usage: Size, share: f64) -> (Siz
         let shrinks = less < size - step(observation.resource) * 0.5;
         match shrinks {
             true => (less, reason),
+            // A CPU limit of about one core has no whole step left.
+            false if needed <= size * 0.5 => (needed, reason),
             false => (observation.allocation, reason),
         }
     } else {
