@@ -103,7 +103,9 @@ impl Evaluation<'_> {
         proposal.starved = ends_shortage.is_some();
 
         // Choose the lever. A permitted change is a target in mode `auto`, and a recommendation otherwise.
-        let lever = levers.lever_towards(answer.wanted);
+        // The policy knows only the lowest minimum of the schedule, and the present one can need the second lever.
+        let min = proposal.verdict.min.map_or(Size::ZERO, Size::from);
+        let lever = levers.lever_towards(answer.wanted.max(min));
         proposal.verdict.lever = Some(lever.lever);
         proposal.verdict.wanted = Some(lever.amount(answer.wanted));
         let range = Range::within_limits(&self.limits(vm, &lever), &lever, lever.ceiling);

@@ -9,7 +9,7 @@ fn memory(mib: u64) -> Amount {
 }
 
 /// A VM whose balloon is at its ceiling of 4 GiB. Its modules can reach 32 GiB, and the settings allow 16 GiB.
-fn hungry(need: u64) -> VmView {
+pub(super) fn hungry(need: u64) -> VmView {
     let mut vm = with_modules(vm(101), 32 * 1024);
     vm.memory.configured = Mib(4096);
     vm.memory.ceiling = Reading::known(Mib(4096), NOW, Source::Qemu);

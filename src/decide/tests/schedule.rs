@@ -186,3 +186,19 @@ fn the_outlook_promises_no_size_below_the_minimum_of_an_open_window() {
         assert_eq!(outlook.shrink.map(|shrink| shrink.to), expected);
     }
 }
+
+#[test]
+fn a_minimum_above_the_ceiling_of_the_balloon_plugs_modules() {
+    let mut story = story(Overrides {
+        memory_min: Some(Mib::gib(8)),
+        ..Overrides::default()
+    });
+    *story.vm(101) = super::levers::hungry(2000);
+    assert_eq!(story.step().changes, []);
+    pass(&mut story, HOUR);
+    let change = story.tick().changes.remove(0);
+    assert_eq!(
+        (change.lever, change.to),
+        (Lever::Dimm, Amount::Memory(Mib::gib(8)))
+    );
+}
