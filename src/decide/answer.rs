@@ -55,7 +55,11 @@ impl Evaluation<'_> {
 
         // No policy may leave a guest less memory than its need plus a free reserve.
         let least = Size::from(usage.least);
-        if answer.wanted < least {
+        // A program does not know the reserve, so its shrink can end just above it.
+        let is_program = matches!(answer.reason, Reason::AskedByProgram { .. });
+        let is_close =
+            is_program && answer.wanted < least_after_shrink(vm, &usage).min(lever.allocation);
+        if answer.wanted < least || (is_close && resource == Resource::Memory) {
             (answer.wanted, answer.enough) = (size_with_reserve(vm, &usage, lever, &range), least);
             answer.reason = Reason::NeedsMore {
                 need: lever.amount(answer.need),
@@ -121,17 +125,23 @@ impl Evaluation<'_> {
     }
 }
 
+/// The need plus one and a half reserves. With less, the next small rise of the need would undo a shrink.
+fn least_after_shrink(vm: &VmView, usage: &Usage) -> Size {
+    Size::from(usage.least) + Size::from(least_free(vm.kind(), usage.least)) * 0.5
+}
+
 /// The size for a guest whose policy wants less than its need plus the reserve. A change is at least as large as the
 /// reserve; otherwise the VM would follow its need in the smallest steps of the lever.
 fn size_with_reserve(vm: &VmView, usage: &Usage, lever: &UsableLever, range: &Range) -> Size {
     let (least, has) = (Size::from(usage.least), lever.allocation);
     let step = Size::from(least_free(vm.kind(), usage.least));
+    let shrunk = least_after_shrink(vm, usage);
     let size = if has < least {
         has + step
-    } else if has < least + step {
+    } else if has < shrunk + step {
         has
     } else {
-        least
+        shrunk
     };
     size.min(range.top).max(least)
 }

@@ -173,3 +173,28 @@ fn the_reserve_of_a_small_guest_grows_in_whole_steps() {
         assert_eq!(sizes, [2048.0, 2560.0, 3072.0], "{policy:?}");
     }
 }
+
+#[test]
+fn a_program_that_wants_about_the_reserve_does_not_make_a_noisy_guest_flap() {
+    for wants in [1024, 1536] {
+        let mut story = story(PolicyKind::Command, |own| {
+            own.memory.min = Some(Mib::gib(1))
+        });
+        let tick = |tick: u64| {
+            let (amount, asked) = (Amount::Memory(Mib(wants)), story.snapshot.at);
+            let vm = story.vm(101);
+            vm.answers = [(Resource::Memory, ProgramAnswer::Wants { amount, asked })].into();
+            vm.memory.need = memory_need(950 + tick / 7 % 2 * 150);
+            new_size(&mut story, Resource::Memory)
+        };
+        let sizes: Vec<f64> = (0..2000).filter_map(tick).collect();
+        assert!(
+            sizes.last().is_some_and(|last| *last <= 2304.0),
+            "{sizes:?}"
+        );
+        assert!(
+            sizes.is_sorted_by(|before, after| before > after),
+            "{sizes:?}"
+        );
+    }
+}
