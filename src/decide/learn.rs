@@ -138,6 +138,7 @@ impl Evaluation<'_> {
             min: range.bottom,
             max: range.top,
             grain: lever.finest_step(),
+            step_down: lever.least_step_down(),
             overhead: lever.overhead(),
             settings: self.rule(resource),
         };

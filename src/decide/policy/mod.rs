@@ -74,6 +74,8 @@ pub struct Observation<'a> {
     pub max: Size,
     /// The smallest step of the lever.
     pub grain: Size,
+    /// The next step down of the lever. A large VM has large memory modules.
+    pub step_down: Size,
     /// The amount that the lever adds to a wanted size. It is a part of the allocation, but no excess.
     pub overhead: Size,
     /// The settings of this resource.

@@ -126,6 +126,7 @@ mod tests {
             min: Size(1.0),
             max: Size(16.0),
             grain: Size(1.0),
+            step_down: Size(1.0),
             settings: &rule,
         };
         let adaptive = Want {

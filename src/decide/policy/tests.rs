@@ -100,6 +100,7 @@ impl Vm {
             min: Size(min),
             max: Size(max),
             grain: Size(grain),
+            step_down: Size(grain),
             settings: &self.settings,
         })
     }

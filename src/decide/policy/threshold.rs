@@ -15,7 +15,10 @@ use crate::model::{Amount, Cores, Mib, Moment, Outlook, Percent, Reason, Resourc
 use super::memory::tight_from;
 use super::peaks::Peaks;
 use super::window::PeakWindow;
-use super::{ENOUGH_WINDOW, FULL, Observation, Policy, Sample, Want, length, mean, with_headroom};
+use super::{
+    ENOUGH_WINDOW, FULL, Observation, Policy, Sample, Want, length, mean, with_headroom,
+    with_margin,
+};
 
 /// The memory step, as in the predecessor. The CPU step is one core.
 const MEMORY_STEP: Mib = Mib(512);
@@ -107,18 +110,29 @@ impl Threshold {
         let tolerance = settings.damping.tolerance.fraction();
         let high = observation.allocation * (settings.high.fraction() * (1.0 + tolerance));
         let low = observation.allocation * (settings.low.fraction() * (1.0 - tolerance));
-        let (high, measured) = match resource {
+        let up = settings.damping.up;
+        let (high, grows_after) = match resource {
             Resource::Cpu => (
                 high.min(observation.allocation * FULL),
-                CPU_MEAN.max(length(observation.usage)),
+                up.max(CPU_MEAN).max(length(observation.usage)),
             ),
-            Resource::Memory => (high.min(tight_from(observation)), Duration::ZERO),
+            // The reserve applies at once.
+            Resource::Memory if tight_from(observation) <= high => {
+                (tight_from(observation), Duration::ZERO)
+            }
+            Resource::Memory => (high, up),
+        };
+        // The next smaller size must still have room for the margin.
+        let smaller = (observation.allocation - step(resource)).max(observation.min);
+        let low = match resource {
+            Resource::Cpu => low,
+            Resource::Memory => low.min(smaller - with_margin(Size::ZERO)),
         };
         let (lower, upper) = self.usages.bounds(observation, None);
         Outlook {
             grows_at: Some(resource.amount(high)),
-            grows_after: settings.damping.up.max(measured),
-            shrinks_below: Some(resource.amount(low)),
+            grows_after,
+            shrinks_below: (low > Size::ZERO).then(|| resource.amount(low)),
             window: None,
             patience: None,
             shrink: None,
@@ -208,7 +222,8 @@ fn by_thresholds(observation: &Observation<'_>, usage: Size, share: f64) -> (Siz
     let shown = Percent::from_fraction(share);
     let tolerance = observation.settings.damping.tolerance.fraction();
     let size = observation.allocation - observation.overhead;
-    let needed = with_headroom(observation, usage);
+    // At a size with a usage above `high`, the VM would grow again.
+    let needed = with_headroom(observation, usage).max(usage / high.fraction());
     let above = share > high.fraction() * (1.0 + tolerance);
     // With its tolerance, the threshold can be above 100 %.
     let is_saturated = observation.resource == Resource::Cpu && share >= FULL;
@@ -228,9 +243,8 @@ fn by_thresholds(observation: &Observation<'_>, usage: Size, share: f64) -> (Siz
     } else if share < low.fraction() * (1.0 - tolerance) {
         let reason = Reason::BelowThreshold { usage: shown, low };
         let gone = 1.0 - share / low.fraction();
-        let less = size - step(observation.resource) * steps(&TIERS_DOWN, gone);
-        // At a size with a usage above `high`, the VM would grow again.
-        let needed = needed.max(usage / high.fraction());
+        let down = step(observation.resource) * steps(&TIERS_DOWN, gone);
+        let less = size - down.max(observation.step_down);
         // The minimum can be less than a whole step away.
         if less.max(needed) <= observation.min {
             return (observation.min, reason);

@@ -75,6 +75,7 @@ fn observation<'a>(
         min: Size(1.0),
         max: Size(16.0),
         grain: Size(1.0),
+        step_down: Size(1.0),
         settings,
     }
 }

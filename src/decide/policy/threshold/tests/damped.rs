@@ -119,3 +119,44 @@ fn the_window_for_a_growth_also_applies_after_a_start_of_the_agent() {
         assert_eq!(ask_with(&mut policy, &settings, second, 3.3, 4.0), expected);
     }
 }
+
+/// The answer for a guest that uses `used` of `has` MiB and has modules of 2 GiB.
+fn for_memory(settings: &ResourceSettings, used: f64, has: f64) -> Want {
+    let at = Moment::default();
+    let usage = [Sample {
+        at,
+        span: Duration::ZERO,
+        value: Size(used),
+    }];
+    Threshold::default().want(&Observation {
+        resource: Resource::Memory,
+        min: Size(128.0),
+        max: Size(1e6),
+        step_down: Size(2048.0),
+        ..observation(settings, at, &usage, has)
+    })
+}
+
+#[test]
+fn a_large_guest_gets_below_high_in_one_growth_and_shrinks_by_a_whole_module() {
+    let settings = ResourceSettings {
+        headroom: Percent::whole(15),
+        ..damping(0, 0, 0)
+    };
+    assert!(for_memory(&settings, 120_000.0, 131_072.0).amount >= Size(150_000.0));
+    assert_eq!(
+        for_memory(&settings, 2000.0, 66_560.0).amount,
+        Size(64_512.0)
+    );
+}
+
+#[test]
+fn the_outlook_of_a_small_guest_follows_the_reserve() {
+    let outlook = for_memory(&damping(0, 600, 0), 50.0, 1024.0)
+        .outlook
+        .unwrap();
+    assert_eq!(
+        (outlook.grows_after, outlook.shrinks_below),
+        (Duration::ZERO, None)
+    );
+}
