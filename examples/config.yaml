@@ -7,7 +7,9 @@
 # Check a file with:  vm-autoscale check-config FILE
 # Show the settings of a VM and the origin of each: vm-autoscale check-config --vm 101
 
-# The time between two decisions, 1s to 1h. Usage is always measured every second, so that no burst is missed.
+# The time between two decisions, 1s to 1h. CPU usage is always measured every second, so that no burst is missed. The
+# memory of a VM is read between two decisions only if less than 1 GiB was available: a long interval misses peaks of
+# memory. A shortage of memory and the end of a change cause an earlier decision.
 check_interval: 1s
 
 # The managed VMs. The agent never changes other VMs.

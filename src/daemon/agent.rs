@@ -256,6 +256,7 @@ impl Agent {
         }
         self.publish(&snapshot, &plan);
         self.commands.need_decision = false;
+        self.changes.has_unread_memory = false;
         if self.server.is_some() {
             let state = self.shown.feed().borrow().clone();
             let settings = &self.config.settings.metrics;

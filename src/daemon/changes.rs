@@ -29,6 +29,9 @@ pub(super) struct Changes {
     begun: BTreeMap<VmId, Instant>,
     /// Whether an urgent change of the last plan was postponed. `None` if no change was postponed.
     postponed: Option<bool>,
+    /// Whether a guest was changed since the last tick. The agent then does not know whether the guest is short of
+    /// memory, so the next tick must not wait for the check interval.
+    pub(super) has_unread_memory: bool,
 }
 
 impl Default for Changes {
@@ -38,6 +41,7 @@ impl Default for Changes {
             running_changes: BTreeMap::new(),
             begun: BTreeMap::new(),
             postponed: None,
+            has_unread_memory: false,
         }
     }
 }
@@ -161,6 +165,7 @@ impl Agent {
     fn finish_change(&mut self, done: ChangeResult) {
         let (vm, lever) = (done.change.vm, done.change.lever);
         self.changes.end(&done);
+        self.changes.has_unread_memory |= done.outcome.moved();
         self.observer.changed(vm);
         let backoff_until = self.learned.record_outcome(&done);
         self.store.note_change(vm);

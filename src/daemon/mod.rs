@@ -164,7 +164,9 @@ async fn serve(agent: &mut Agent, signals: &mut Signals) -> &'static str {
             at = beat.tick() => {
                 agent.follow_cluster().await;
                 answer_at = Some(at + SHORTEST_SAMPLE);
-                let is_awaited = agent.has_slot_again() || agent.commands.need_decision;
+                let is_awaited = agent.has_slot_again()
+                    || agent.commands.need_decision
+                    || agent.changes.has_unread_memory;
                 if at >= next_tick || is_awaited || agent.sample().await {
                     agent.tick(next_tick).await;
                     agent.begin_waiting();

@@ -46,3 +46,14 @@ fn a_vm_that_is_excluded_between_the_decision_and_the_command_is_not_changed() {
     daemon.says("skipped: the settings of the agent were changed after the decision");
     assert_eq!(node.vm(101).vcpus, 1);
 }
+
+#[test]
+fn a_decision_follows_a_change_whatever_the_check_interval_is() {
+    let node = Node::with([Vm::new(101).cores(8).vcpus(1).cpu(0.2)]);
+    node.write_config("check_interval: 1h\nprofiles: {default: {cpu: {min: 2}}}\n");
+    let daemon = node.daemon();
+    daemon.says("vCPUs 1 → 2");
+    daemon.eventually("the agent has judged the new size", |state| {
+        state["vms"][0]["cpu"]["reason"]["code"] == "fits"
+    });
+}
