@@ -31,10 +31,15 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The time limit for the balloon and the statistics to settle. Statistics come every 2 s.
 const STATISTICS_SETTLE: Duration = Duration::from_secs(6);
 
+/// Statistics that lack at most this much of QEMU's memory cannot hide a module: the smallest module has 512 MiB, and
+/// the guest brings it online in blocks of 128 MiB. The guest's kernel always reserves a part.
+const MOST_UNREPORTED: Mib = Mib(384);
+
 /// The memory of the guest before a growth by memory modules.
 ///
-/// If the balloon moved recently (`balloon_moved`), the statistics can be older than its position, so newer ones are
-/// awaited.
+/// The statistics can be older than the position of the balloon. The agent waits for newer ones if it has moved the
+/// balloon recently (`balloon_moved`), or if they do not match QEMU's memory: pvestatd and admins move the balloon too.
+/// Otherwise the agent does not wait, because the guest needs the memory.
 pub(super) async fn memory_before_growth(
     layout: &Layout,
     change: &Change,
@@ -43,13 +48,12 @@ pub(super) async fn memory_before_growth(
     if change.lever != Lever::Dimm || !change.grows() {
         return None;
     }
-    if balloon_moved {
-        return settled_memory(layout, change.vm).await.ok();
+    let reading = read_memory(layout, change.vm).await.ok()?;
+    let expected = reading.plugged.saturating_sub(MOST_UNREPORTED)..=reading.plugged;
+    if !balloon_moved && expected.contains(&reading.online) {
+        return Some(reading.online);
     }
-    read_memory(layout, change.vm)
-        .await
-        .ok()
-        .map(|reading| reading.online)
+    settled_memory(layout, change.vm).await.ok()
 }
 
 /// Whether the guest uses the result of `change`. `before` is the result of [`memory_before_growth`].
@@ -135,6 +139,8 @@ fn module(now: Result<Mib, OutcomeCause>, before: Option<Mib>, plugged: Mib) -> 
 /// One reading of the guest's memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct MemoryReading {
+    /// All memory that QEMU has.
+    plugged: Mib,
     /// All memory that the guest has brought online, including the balloon, minus the part that the kernel reserves.
     online: Mib,
     /// The size of the balloon.
@@ -146,13 +152,14 @@ struct MemoryReading {
 async fn read_memory(layout: &Layout, vm: VmId) -> Result<MemoryReading, OutcomeCause> {
     let answers = qmp::query_monitor(&layout.qmp_socket(vm), qmp::BORROW).await;
     let answers = answers.map_err(|e| e.to_string())?;
-    let inflated = match (answers.memory?, answers.balloon?) {
-        (memory, Some(balloon)) => memory.total().saturating_sub(balloon.actual),
-        (_, None) => Mib(0),
-    };
+    let plugged = answers.memory?.total();
+    let inflated = answers
+        .balloon?
+        .map_or(Mib(0), |balloon| plugged.saturating_sub(balloon.actual));
     let stats = answers.guest_stats?;
     match stats.and_then(|stats| Some((stats.total?, stats.last_update?))) {
         Some((total, updated)) => Ok(MemoryReading {
+            plugged,
             online: Mib(total.0 + inflated.0),
             inflated,
             updated,

@@ -43,7 +43,8 @@ impl Qemu {
         // A panic of another thread leaves the times valid.
         let mut balloons = self.balloons.lock().unwrap_or_else(PoisonError::into_inner);
         balloons.retain(|_, asked| asked.elapsed() < BALLOON_MOVES);
-        if change.lever == Lever::Balloon {
+        // A shrink by modules can lower `balloon` in the same command.
+        if change.lever == Lever::Balloon || (change.lever == Lever::Dimm && !change.grows()) {
             balloons.insert(change.vm, Instant::now());
         }
         balloons.contains_key(&change.vm)

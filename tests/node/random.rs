@@ -9,6 +9,8 @@
     reason = "what fails here fails the test"
 )]
 
+mod modules;
+
 use crate::support;
 
 use std::collections::BTreeMap;
@@ -24,7 +26,7 @@ use support::truth::{Truth, VmTruth};
 use support::{Node, Vm, eventually_within, pause};
 use vm_autoscale::act::{Executor, Report};
 use vm_autoscale::model::{
-    Amount, Change, ChangeResult, Cores, Lever, Mib, Outcome, OutcomeCause, Reason, VmName,
+    Amount, Change, ChangeResult, Cores, Lever, Mib, Outcome, Reason, VmName,
 };
 use vm_autoscale::paths::Layout;
 use vm_autoscale::pve::{CommandLimits, Qm};
@@ -180,13 +182,15 @@ fn read_truths(root: &Path, ended: &AtomicBool, record: &Mutex<Record>) {
     }
 }
 
+fn runtime() -> tokio::runtime::Runtime {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_all().build().unwrap()
+}
+
 /// Changes one VM again and again until all changes are made.
 fn worker(root: PathBuf, vm: u32, seed: u64, made: &AtomicUsize, record: &Mutex<Record>) {
     let mut dice = Rng::with_seed(seed);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = runtime();
     let layout = Layout::new(&root);
     let limits = CommandLimits {
         attempts: 1,
@@ -283,60 +287,6 @@ fn not_one_of_500_random_changes_is_called_applied_that_qemu_or_the_guest_contra
     ended.store(true, Ordering::SeqCst);
     reader.join().unwrap();
     judge(&record.lock().unwrap(), seed);
-}
-
-/// A guest's total rises by what its balloon gives back, too: a module that it ignores must not be credited with that.
-#[test]
-fn a_module_is_not_taken_for_used_because_the_balloon_gave_memory_back() {
-    let vm = Vm::new(101)
-        .memory(4096)
-        .balloon(4096)
-        .set("shares", 0)
-        .guest(|guest| guest.onlines_memory = false);
-    let node = Node::with([vm]);
-    let layout = Layout::new(node.root());
-    let qm = Qm::new(&layout, CommandLimits::default());
-    let executor = Executor::new(layout, "pve1".parse().unwrap(), qm);
-    let step = |lever, from, to| Change {
-        vm: 101.try_into().unwrap(),
-        name: VmName::new("web"),
-        lever,
-        from: Amount::Memory(Mib(from)),
-        to: Amount::Memory(Mib(to)),
-        reason: Reason::Fits,
-    };
-    let (sender, mut reports) = tokio::sync::mpsc::unbounded_channel();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
-    runtime.block_on(executor.carry_out(
-        None,
-        vec![
-            step(Lever::Balloon, 4096, 2048),
-            step(Lever::Balloon, 2048, 4096),
-            step(Lever::Dimm, 4096, 5120),
-        ],
-        &["autoscale".into()],
-        sender,
-    ));
-    let mut outcomes = Vec::new();
-    while let Ok(report) = reports.try_recv() {
-        if let Report::Done(done) = report {
-            outcomes.push(done.outcome);
-        }
-    }
-    let [down, up, module] = &outcomes[..] else {
-        panic!("{outcomes:?}");
-    };
-    assert_eq!((down, up), (&Outcome::Applied, &Outcome::Applied));
-    assert!(
-        matches!(
-            module,
-            Outcome::Partial(OutcomeCause::MemoryOffline { online: Mib(0), .. })
-        ),
-        "{module}"
-    );
 }
 
 /// Each claim is compared with the state at its time: the truths that the node wrote from then on, until the node had

@@ -1,0 +1,98 @@
+//! Cases that the random changes found: the guest's statistics are older than the position of its balloon.
+
+use vm_autoscale::model::OutcomeCause;
+use vm_autoscale::pve::qmp;
+
+use super::*;
+
+/// A node with one VM of 4 GiB, whose balloon follows `qm set`.
+fn node_with_modules(onlines_memory: bool) -> Node {
+    let vm = Vm::new(101).memory(4096).balloon(4096).set("shares", 0);
+    Node::with([vm.guest(|guest| guest.onlines_memory = onlines_memory)])
+}
+
+/// Makes changes of memory (lever, from and to in MiB) with a new executor, which knows of no earlier change.
+fn change_memory(node: &Node, steps: &[(Lever, u64, u64)]) -> Vec<Outcome> {
+    let layout = Layout::new(node.root());
+    let qm = Qm::new(&layout, CommandLimits::default());
+    let executor = Executor::new(layout, "pve1".parse().unwrap(), qm);
+    let changes = steps.iter().map(|&(lever, from, to)| Change {
+        vm: 101.try_into().unwrap(),
+        name: VmName::new("web"),
+        lever,
+        from: Amount::Memory(Mib(from)),
+        to: Amount::Memory(Mib(to)),
+        reason: Reason::Fits,
+    });
+    let (sender, mut reports) = tokio::sync::mpsc::unbounded_channel();
+    runtime().block_on(executor.carry_out(None, changes.collect(), &["autoscale".into()], sender));
+    let mut outcomes = Vec::new();
+    while let Ok(report) = reports.try_recv() {
+        if let Report::Done(done) = report {
+            outcomes.push(done.outcome);
+        }
+    }
+    outcomes
+}
+
+/// Returns right after the guest has sent statistics, so the next ones come in 2 s.
+fn await_statistics(node: &Node) {
+    let (socket, runtime) = (
+        Layout::new(node.root()).qmp_socket(101.try_into().unwrap()),
+        runtime(),
+    );
+    let sent = || {
+        let answers = runtime.block_on(qmp::query_monitor(&socket, Duration::from_secs(10)));
+        answers.unwrap().guest_stats.unwrap()?.last_update
+    };
+    let last = sent();
+    eventually_within(
+        Duration::from_secs(30),
+        "the guest sends statistics",
+        || sent() > last,
+    );
+}
+
+/// The outcome of 1 GiB of modules that the guest ignores.
+fn ignored() -> Outcome {
+    Outcome::Partial(OutcomeCause::MemoryOffline {
+        plugged: Mib(1024),
+        online: Mib(0),
+    })
+}
+
+/// A guest's total rises by what its balloon gives back, too: a module that it ignores must not be credited with that.
+#[test]
+fn a_module_is_not_taken_for_used_because_the_balloon_gave_memory_back() {
+    let steps = [
+        (Lever::Balloon, 4096, 2048),
+        (Lever::Balloon, 2048, 4096),
+        (Lever::Dimm, 4096, 5120),
+    ];
+    let outcomes = change_memory(&node_with_modules(false), &steps);
+    assert_eq!(outcomes, [Outcome::Applied, Outcome::Applied, ignored()]);
+}
+
+/// pvestatd, an admin or an earlier process of the agent can move the balloon.
+#[test]
+fn a_module_is_not_taken_for_used_because_another_program_moved_the_balloon() {
+    let node = node_with_modules(false);
+    change_memory(&node, &[(Lever::Balloon, 4096, 3072)]);
+    await_statistics(&node);
+    change_memory(&node, &[(Lever::Balloon, 3072, 4096)]);
+    assert_eq!(
+        change_memory(&node, &[(Lever::Dimm, 4096, 5120)]),
+        [ignored()]
+    );
+}
+
+#[test]
+fn a_module_is_not_taken_for_ignored_because_another_program_inflated_the_balloon() {
+    let node = node_with_modules(true);
+    await_statistics(&node);
+    change_memory(&node, &[(Lever::Balloon, 4096, 3072)]);
+    assert_eq!(
+        change_memory(&node, &[(Lever::Dimm, 4096, 5120)]),
+        [Outcome::Applied]
+    );
+}
