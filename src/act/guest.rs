@@ -31,9 +31,12 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The time limit for the balloon and the statistics to settle. Statistics come every 2 s.
 const STATISTICS_SETTLE: Duration = Duration::from_secs(6);
 
-/// Statistics that lack at most this much of QEMU's memory cannot hide a module: the smallest module has 512 MiB, and
-/// the guest brings it online in blocks of 128 MiB. The guest's kernel always reserves a part.
-const MOST_UNREPORTED: Mib = Mib(384);
+/// Linux brings memory online in blocks of this size.
+const BLOCK: Mib = Mib(128);
+
+/// Statistics that lack at most this much of QEMU's memory cannot hide a module: the smallest one has four blocks. The
+/// kernel of the recorded guest reserves 116 MiB.
+const MOST_UNREPORTED: Mib = Mib(3 * BLOCK.0);
 
 /// The memory of the guest before a growth by memory modules.
 ///
@@ -48,12 +51,10 @@ pub(super) async fn memory_before_growth(
     if change.lever != Lever::Dimm || !change.grows() {
         return None;
     }
-    let reading = read_memory(layout, change.vm).await.ok()?;
-    let expected = reading.plugged.saturating_sub(MOST_UNREPORTED)..=reading.plugged;
-    if !balloon_moved && expected.contains(&reading.online) {
-        return Some(reading.online);
+    match read_memory(layout, change.vm).await {
+        Ok(reading) if !balloon_moved && reading.matches_qemu() => Some(reading.online),
+        _ => settled_memory(layout, change.vm).await.ok(),
     }
-    settled_memory(layout, change.vm).await.ok()
 }
 
 /// Whether the guest uses the result of `change`. `before` is the result of [`memory_before_growth`].
@@ -126,8 +127,8 @@ fn module(now: Result<Mib, OutcomeCause>, before: Option<Mib>, plugged: Mib) -> 
         (_, None) => return GuestReaction::Unreported(OutcomeCause::NoMemoryBefore),
     };
     let used = now.saturating_sub(before);
-    // The guest brings blocks of 128 MiB online one by one. At nine tenths all of them are online.
-    if used.0 * 10 >= plugged.0 * 9 {
+    // A difference of less than a block is no offline memory: pvestatd moves the balloon by 100 MiB at a time.
+    if plugged.saturating_sub(used) < BLOCK.max(Mib(plugged.0 / 10)) {
         return GuestReaction::UsesAll;
     }
     GuestReaction::UsesPart(OutcomeCause::MemoryOffline {
@@ -147,6 +148,13 @@ struct MemoryReading {
     inflated: Mib,
     /// The time of the guest's statistics.
     updated: Moment,
+}
+
+impl MemoryReading {
+    /// Whether the guest reports about as much memory as QEMU has.
+    fn matches_qemu(&self) -> bool {
+        (self.plugged.saturating_sub(MOST_UNREPORTED)..=self.plugged).contains(&self.online)
+    }
 }
 
 async fn read_memory(layout: &Layout, vm: VmId) -> Result<MemoryReading, OutcomeCause> {
@@ -175,14 +183,18 @@ async fn settled_memory(layout: &Layout, vm: VmId) -> Result<Mib, OutcomeCause> 
     let mut first = read_memory(layout, vm).await?;
     loop {
         sleep(POLL_INTERVAL).await;
-        let next = read_memory(layout, vm).await?;
-        if next.inflated != first.inflated {
-            first = next;
-        } else if next.updated > first.updated {
-            return Ok(next.online);
-        }
+        let why = match read_memory(layout, vm).await {
+            Ok(next) if next.inflated != first.inflated => {
+                first = next;
+                OutcomeCause::Unsettled
+            }
+            Ok(next) if next.updated > first.updated => return Ok(next.online),
+            Ok(_) => OutcomeCause::Unsettled,
+            // The monitor serves one client at a time, so the next reading can succeed.
+            Err(why) => why,
+        };
         if Instant::now() >= deadline {
-            return Err(OutcomeCause::Unsettled);
+            return Err(why);
         }
     }
 }
@@ -190,6 +202,15 @@ async fn settled_memory(layout: &Layout, vm: VmId) -> Result<Mib, OutcomeCause> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_step_of_pvestatd_is_no_offline_block() {
+        let is_used = |rise| {
+            module(Ok(Mib(2000) + rise), Some(Mib(2000)), Mib(512)) == GuestReaction::UsesAll
+        };
+        assert!(is_used(Mib(412)));
+        assert!(!is_used(MOST_UNREPORTED));
+    }
 
     #[test]
     fn a_module_counts_when_the_guests_own_total_rose_by_it() {
