@@ -145,6 +145,8 @@ fn agrees(change: &Change, before: &VmTruth, now: &VmTruth) -> bool {
         }
         // PVE keeps whole percents. A limit for all vCPUs leaves room for QEMU's threads, and at the top there is none.
         Lever::Cpulimit => match now.cpu_limit {
+            // The configuration can have fewer vCPUs than QEMU, so any growth can include that room.
+            Some(limit) if grows && (to..to + 0.222).contains(&limit) => true,
             Some(limit) => (limit - to).abs() < 0.022 || (to >= f64::from(now.vcpus) && limit > to),
             None => to >= f64::from(now.vcpus),
         },
@@ -202,6 +204,9 @@ fn worker(root: PathBuf, vm: u32, seed: u64, made: &AtomicUsize, record: &Mutex<
         Qm::new(&layout, limits),
     );
     while made.fetch_add(1, Ordering::SeqCst) < CHANGES {
+        // A late answer to the last change could move the lever between an outcome and the next truth.
+        let is_calm = || truth(&root).vms[&vm].open_requests == 0;
+        eventually_within(Duration::from_secs(60), "the guest answers", is_calm);
         let before = truth(&root).vms.remove(&vm).unwrap();
         let change = change(&mut dice, vm, &before);
         let (sender, mut reports) = tokio::sync::mpsc::unbounded_channel();

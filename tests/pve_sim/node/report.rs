@@ -144,6 +144,7 @@ fn vm_truth(vm: &Vm) -> VmTruth {
             .collect(),
         balloon_mib: machine.actual() / MIB,
         balloon_target_mib: machine.ram().saturating_sub(wanted) / MIB,
+        open_requests: machine.requests.len(),
         memory_used_mib: vm.guest.anonymous + vm.guest.shared,
         total_mib: memory.total,
         available_mib: memory.available,
