@@ -23,7 +23,7 @@ pub(super) trait Actuator {
     /// a wrong effect. The change is skipped if that is unknown.
     async fn reconcile(&self, change: &Change, config: &VmConfig) -> Result<(), Outcome>;
 
-    /// Reads the state of the guest immediately before `change`.
+    /// Reads the state of the guest before `change`.
     async fn read_before_change(&self, change: &Change) -> Self::Before;
 
     /// Makes `change`. The result is only the result of the command; the caller must read the value back.

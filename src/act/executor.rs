@@ -24,7 +24,7 @@ use crate::pve::{CommandLimits, Qm, VmConfig, pmxcfs};
 use super::actuator::Actuator;
 use super::blocking::{FILES_LIMIT, blocking};
 use super::guest::{self, GuestReaction, POLL_INTERVAL};
-use super::judge::{CommandResult, judge};
+use super::judge::{CommandResult, check_direction, judge};
 use super::levers;
 use super::lxc::Lxc;
 use super::qemu::Qemu;
@@ -237,6 +237,7 @@ impl Executor {
             // Without a back-off, each decision would start the failing command again.
             SetError::Command(error) => Outcome::Refused(OutcomeCause::from_error(error)),
         })?;
+        let before = actuator.read_before_change(change).await;
 
         // The tags select the VM and its profile. They are checked before `prepare`, which would store a new baseline
         // for a VM that was just released.
@@ -245,7 +246,7 @@ impl Executor {
         }
         let config = self.prepare(change, reports).await;
         let config = config.map_err(Outcome::Skipped)?;
-        // The check of the lines can take a second.
+        // The check of the lines and the wait for the guest's statistics can take seconds.
         if !config
             .owner_settings()
             .has_sizes_of(&decided_with.owner_settings())
@@ -253,7 +254,8 @@ impl Executor {
             return Err(Outcome::Skipped(OutcomeCause::Edited));
         }
         actuator.reconcile(change, &config).await?;
-        let before = actuator.read_before_change(change).await;
+        let position = actuator.read(change.vm, change.lever).await;
+        check_direction(change, &position).map_err(Outcome::Skipped)?;
         // The checks above can be slow, for example while `qm config` waits.
         decision.check(change).map_err(Outcome::Skipped)?;
         let mut ran = actuator.set(change, &config).await;

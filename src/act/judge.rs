@@ -19,8 +19,8 @@ pub(super) enum CommandResult {
     Declined(OutcomeCause),
     /// The command was killed or did not finish. It may have made a part of the change.
     Interrupted(OutcomeCause),
-    /// No command ran, because an admin has set another value in the meantime.
-    Overtaken,
+    /// The agent has set nothing: no command ran, or Proxmox VE declined the command before its first write.
+    NothingSet(OutcomeCause),
     /// The guest needed the memory, or the agent could not rule that out. The guest got the memory back.
     Undone(OutcomeCause),
 }
@@ -60,7 +60,7 @@ pub(super) fn judge(
     pending: bool,
 ) -> Outcome {
     // In these cases the agent has not set the value that was read back.
-    if let CommandResult::Undone(_) | CommandResult::Overtaken = ran {
+    if let CommandResult::Undone(_) | CommandResult::NothingSet(_) = ran {
         return without_effect(change, ran);
     }
     let value = match seen {
@@ -102,14 +102,31 @@ pub(super) fn judge(
     without_effect(change, ran)
 }
 
+/// Refuses a `change` whose lever has moved beyond the target since the decision. A growth would then take resources
+/// from the guest. `seen` is the present position.
+pub(super) fn check_direction(change: &Change, seen: &Reading<Amount>) -> Result<(), OutcomeCause> {
+    let Some(&position) = seen.value() else {
+        return Ok(());
+    };
+    let (from, to) = (change.from.value(), change.to.value());
+    let is_beyond = (position.value() - to) * (to - from).signum() > tolerance(change);
+    // The check of the guest needs the exact size of the new modules.
+    let has_other_modules = change.lever == Lever::Dimm && position != change.from;
+    match is_beyond || has_other_modules {
+        true => Err(OutcomeCause::MovedMeanwhile(position)),
+        false => Ok(()),
+    }
+}
+
 /// The outcome of a change that did not move the value towards the target.
 fn without_effect(change: &Change, ran: &CommandResult) -> Outcome {
     match ran {
-        CommandResult::Overtaken => Outcome::Skipped(OutcomeCause::Edited),
         CommandResult::Interrupted(why) => {
             Outcome::Unknown(OutcomeCause::Unfinished(Box::new(why.clone())))
         }
-        CommandResult::Declined(why) => Outcome::Skipped(why.clone()),
+        CommandResult::Declined(why) | CommandResult::NothingSet(why) => {
+            Outcome::Skipped(why.clone())
+        }
         CommandResult::Failed(why) => Outcome::Refused(why.clone()),
         CommandResult::Undone(why) => Outcome::Undone(why.clone()),
         CommandResult::Returned => Outcome::Refused(OutcomeCause::NoEffect(change.lever.guest())),
@@ -129,7 +146,7 @@ fn tolerance(change: &Change) -> f64 {
 /// The observation, followed by the error of the command, if any.
 fn with_error(ran: &CommandResult, seen: OutcomeCause) -> OutcomeCause {
     match ran {
-        CommandResult::Returned | CommandResult::Overtaken => seen,
+        CommandResult::Returned | CommandResult::NothingSet(_) => seen,
         CommandResult::Failed(why)
         | CommandResult::Declined(why)
         | CommandResult::Interrupted(why)
@@ -166,7 +183,7 @@ mod tests {
 
     #[test]
     fn a_size_that_a_person_has_set_is_no_progress_of_a_change_that_did_not_run() {
-        let edited = CommandResult::Overtaken;
+        let edited = CommandResult::NothingSet(OutcomeCause::Edited);
         for cores in [1, 2, 3] {
             let guest = &GuestReaction::UsesAll;
             let outcome = judge(&vcpus(4, 2), &edited, &seen(cores), guest, false);

@@ -146,7 +146,7 @@ impl Lxc {
         // An admin can have set another size while the soft limit was watched.
         match group.memory_limit().await {
             Ok(Some(limit)) if limit == from => {}
-            Ok(_) => return CommandResult::Overtaken,
+            Ok(_) => return CommandResult::NothingSet(OutcomeCause::Edited),
             Err(e) => return unreadable(&e),
         }
         let ran = self.set_memory(vm, to).await;

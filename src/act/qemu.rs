@@ -106,15 +106,23 @@ impl Actuator for Qemu {
         CommandResult::from_set(self.setter.set(change.vm, &options).await)
     }
 
-    /// Nothing to correct: only `qm` changes a VM, so the value that is read back shows whether it worked.
+    /// `qm` writes a value as pending before it changes QEMU. So a declined command that wrote nothing did not move the
+    /// lever, but pvestatd or an admin can have moved it.
     fn confirm(
         &self,
         _change: &Change,
         ran: CommandResult,
-        _before: &VmConfig,
-        _after: &VmConfig,
+        before: &VmConfig,
+        after: &VmConfig,
     ) -> CommandResult {
-        ran
+        let is_unwritten = after.pending == before.pending
+            && after
+                .owner_settings()
+                .has_sizes_of(&before.owner_settings());
+        match ran {
+            CommandResult::Declined(why) if is_unwritten => CommandResult::NothingSet(why),
+            ran => ran,
+        }
     }
 
     fn settle_time(&self, lever: Lever) -> Duration {

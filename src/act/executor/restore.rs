@@ -128,7 +128,7 @@ impl Executor {
                     CommandResult::Undone(why) => {
                         refused.push(self.memory_stays(vm, memory, why).await)
                     }
-                    CommandResult::Overtaken => failed.push(OutcomeCause::Edited.into()),
+                    CommandResult::NothingSet(why) => failed.push(why.into()),
                     CommandResult::Failed(why)
                     | CommandResult::Declined(why)
                     | CommandResult::Interrupted(why) => failed.push(why.into()),

@@ -95,3 +95,20 @@ async fn an_unreadable_pause_stops_a_change_and_is_named() {
         "{why}"
     );
 }
+
+#[test]
+fn a_declined_command_gets_credit_only_if_it_has_written_something() {
+    let root = tempfile::tempdir().unwrap();
+    let (qemu, change) = (executor(root.path()).qemu, two_vcpus_less());
+    let before = VmConfig::parse("vcpus: 4\n");
+    let seen = Reading::known(change.to, Moment::default(), crate::model::Source::Qemu);
+    for (after, word) in [
+        ("vcpus: 4\n", "skipped"),
+        ("vcpus: 4\n[PENDING]\nvcpus: 2\n", "applied"),
+    ] {
+        let declined = CommandResult::Declined(OutcomeCause::NoQuorum);
+        let ran = qemu.confirm(&change, declined, &before, &VmConfig::parse(after));
+        let outcome = judge(&change, &ran, &seen, &GuestReaction::UsesAll, false);
+        assert_eq!(outcome.word(), word);
+    }
+}

@@ -1,4 +1,4 @@
-//! Cases that the random changes found: the guest's statistics are older than the position of its balloon.
+//! Changes of memory with outdated inputs: the guest's statistics or the decision are older than QEMU's state.
 
 use vm_autoscale::model::OutcomeCause;
 use vm_autoscale::pve::qmp;
@@ -95,4 +95,17 @@ fn a_module_is_not_taken_for_ignored_because_another_program_inflated_the_balloo
         change_memory(&node, &[(Lever::Dimm, 4096, 5120)]),
         [Outcome::Applied]
     );
+}
+
+#[test]
+fn a_growth_takes_no_memory_from_a_vm_that_an_admin_has_enlarged_meanwhile() {
+    let node = node_with_modules(true);
+    let skipped = Outcome::Skipped(OutcomeCause::MovedMeanwhile(Amount::Memory(Mib(4096))));
+    for lever in [Lever::Balloon, Lever::Dimm] {
+        assert_eq!(
+            change_memory(&node, &[(lever, 2048, 3072)]).first(),
+            Some(&skipped)
+        );
+    }
+    assert!(!node.commands().concat().contains(&"set".to_owned()));
 }
