@@ -94,7 +94,7 @@ pub(super) fn read_state(layout: &Layout) -> Result<State, Failure> {
         Ok(mut state) => {
             // Without a daemon, only the file shows a `pause --offline`.
             if !state.has_process()
-                && let Ok(Some(pause)) = pause::for_node(&layout.pause_file())
+                && let Some(pause) = pause::effective_for_node(&layout.pause_file())
             {
                 state.pause = Some(pause);
             }

@@ -74,6 +74,14 @@ pub fn for_node(path: &Path) -> io::Result<Option<Pause>> {
     }
 }
 
+/// The pause that applies to this node: a file `path` that cannot be read also counts as a pause.
+pub fn effective_for_node(path: &Path) -> Option<Pause> {
+    for_node(path).unwrap_or_else(|e| {
+        let by = format!("the unreadable file {} ({e})", path.display());
+        Some(Pause::new(&by, Moment::default(), "", false))
+    })
+}
+
 /// Pauses this node.
 ///
 /// # Errors

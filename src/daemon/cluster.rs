@@ -279,25 +279,13 @@ impl Worker {
             self.member.note_edit(vm, learned);
         }
         let _lock = self.files.lock_shared_data();
-        let pause = self.pause_of_node();
+        let pause = pause::effective_for_node(&self.pause_file);
         round.report.paused = pause.as_ref().map(|pause| pause.by.clone());
         let node = self.member.node();
         let is_here = |vm| round.vms.get(&vm).is_some_and(|vm| vm.owner == *node);
         self.users.refresh(is_here);
         self.spent.refresh();
         (self.member.round(&self.files.for_one_pass(), round), pause)
-    }
-
-    /// The pause of this node. An unreadable file also counts as a pause.
-    fn pause_of_node(&self) -> Option<Pause> {
-        match pause::for_node(&self.pause_file) {
-            Ok(pause) => pause,
-            Err(e) => {
-                let path = self.pause_file.display();
-                let by = format!("the unreadable file {path} ({e})");
-                Some(Pause::new(&by, Moment::default(), "", false))
-            }
-        }
     }
 }
 
