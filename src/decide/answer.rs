@@ -115,7 +115,7 @@ impl Evaluation<'_> {
         answer.reason = Reason::Hinted {
             at_least: hint.at_least,
             until: hint.until,
-            by: Some(hint.by.to_string()),
+            by: hint.by.to_string(),
             why: hint.reason.clone(),
         };
         let outlook = answer.outlook.as_mut();

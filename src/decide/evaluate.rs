@@ -94,30 +94,34 @@ impl Evaluation<'_> {
         // because the guest would otherwise kill programs.
         let is_critical = resource == Resource::Memory && answer.short;
         let used_up = self.used_up_budget(vm, resource);
+        let has_budget = used_up.is_none();
         let (to, wanted) = match used_up.filter(|_| !is_critical) {
-            // A VM that cannot grow again must not stay smaller than it was without the agent.
-            None if !answer.short && self.is_last_change(vm, resource, learned) => {
-                let owners = lever.lever.size_at_start(&vm.owner_settings).min(range.top);
-                (to.max(lever.stops.stop_at_most(owners)), answer.wanted)
-            }
             None => (to, answer.wanted),
             Some(reason) if !lever.grows_to(range.bottom) => return Err(reason),
             Some(_) => (range.bottom, range.bottom),
         };
+        // A VM that cannot grow again must not stay smaller than it was without the agent.
+        let caps = &self.vm_settings().changes;
+        let last = learned.state(vm.id, resource).capped(caps, 2, self.now);
+        let last = last.filter(|_| has_budget && !answer.short);
+        let owners = lever.lever.size_at_start(&vm.owner_settings).min(range.top);
+        let least = last
+            .as_ref()
+            .map_or(to, |_| lever.stops.stop_at_most(owners));
+
         // A VM below its minimum does not wait for the cool-down.
         let enters = range.reason_to_enter(lever, &self.current);
         let at_once = answer.short || enters.is_some();
-        let to = self.grow(vm, lever, to, at_once, learned)?;
-        let reason = enters.unwrap_or(answer.reason);
-        Ok((to, range.reason_for_less(lever, wanted, reason)))
-    }
-
-    /// Whether a cap on changes allows no further change after this one.
-    fn is_last_change(&self, vm: &VmView, resource: Resource, learned: &Learned) -> bool {
-        let state = learned.state(vm.id, resource);
-        state
-            .capped(&self.vm_settings().changes, 2, self.now)
-            .is_some()
+        let grown = self.grow(vm, lever, to.max(least), at_once, learned)?;
+        let why = enters.unwrap_or(answer.reason);
+        let reason = match last {
+            Some(Capped { per, .. }) if grown > to => Reason::LastChange {
+                why: Box::new(why),
+                per,
+            },
+            _ => range.reason_for_less(lever, wanted, why),
+        };
+        Ok((grown, reason))
     }
 
     /// The next steps of the policy, as far as the limits, the lever and `watch_first` allow them.

@@ -49,11 +49,6 @@ impl Evaluation<'_> {
             return;
         }
         (answer.wanted, answer.enough) = (own, own);
-        answer.reason = Reason::Hinted {
-            at_least: lever.amount(own),
-            until: started + STARTS,
-            by: None,
-            why: String::new(),
-        };
+        answer.reason = Reason::JustStarted;
     }
 }

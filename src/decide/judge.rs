@@ -105,10 +105,12 @@ impl Evaluation<'_> {
         // Choose the lever. A permitted change is a target in mode `auto`, and a recommendation otherwise.
         // The policy knows only the lowest minimum of the schedule, and the present one can need the second lever.
         let min = proposal.verdict.min.map_or(Size::ZERO, Size::from);
+        let highest = levers.ceiling();
         let lever = levers.lever_towards(answer.wanted.max(min));
         proposal.verdict.lever = Some(lever.lever);
         proposal.verdict.wanted = Some(lever.amount(answer.wanted));
-        let range = Range::within_limits(&self.limits(vm, &lever), &lever, lever.ceiling);
+        let mut range = Range::within_limits(&self.limits(vm, &lever), &lever, lever.ceiling);
+        range.has_next_lever = highest > lever.ceiling;
         let to = wanted_stop(vm, &lever, &range, &answer);
         proposal.low_reading = lever.shrinks_to(to).then_some(read);
         let mut reclaimable = None;

@@ -12,6 +12,8 @@ pub(super) struct Range {
     pub(super) top: Size,
     /// Whether `top` is the maximum of the admin; otherwise it is the ceiling of QEMU.
     by_max: bool,
+    /// Whether a second lever continues above the ceiling of this one.
+    pub(super) has_next_lever: bool,
 }
 
 /// The limits for a VM as its owner configured it. The built-in minimum does not raise the owner's CPU limit. It does
@@ -56,6 +58,7 @@ impl Range {
             bottom: lever.stops.stop_at_least(min).min(top),
             top,
             by_max: most <= ceiling,
+            has_next_lever: false,
         }
     }
 
@@ -96,7 +99,9 @@ impl Range {
     ) -> Reason {
         let by = match self.reason_to_stay(lever, wanted) {
             Reason::AtMax { max, .. } => GrowthLimit::Maximum(max),
-            Reason::AtCeiling { ceiling, .. } => GrowthLimit::Ceiling(ceiling),
+            Reason::AtCeiling { ceiling, .. } if !self.has_next_lever => {
+                GrowthLimit::Ceiling(ceiling)
+            }
             _ => return reason,
         };
         let wanted = lever.amount(wanted);

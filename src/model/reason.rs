@@ -48,6 +48,15 @@ pub enum Reason {
         #[serde(default)]
         counted: bool,
     },
+    /// The VM gets the size that its owner configured, because a cap on changes allows no further growth.
+    LastChange {
+        /// The reason of the policy.
+        why: Box<Reason>,
+        /// The period of the cap.
+        per: Per,
+    },
+    /// The VM was started with a reduced size, and gets the size that its owner configured.
+    JustStarted,
     /// The guest gets less than the policy wants.
     CutShort {
         /// The reason of the policy.
@@ -86,15 +95,15 @@ pub enum Reason {
         /// The size.
         wants: Amount,
     },
-    /// A hint announces a higher need, or the VM was just started and gets the size that its owner configured.
+    /// A hint announces a higher need.
     Hinted {
         /// The least size.
         at_least: Amount,
         /// The end of the hint.
         until: Moment,
-        /// The user or program that gave the hint; `None` after a start.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        by: Option<String>,
+        /// The user or program that gave the hint.
+        #[serde(default)]
+        by: String,
         /// The expected event; may be empty.
         #[serde(default)]
         why: String,

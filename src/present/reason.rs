@@ -29,6 +29,8 @@ macro_rules! just_changed {
             | Reason::WaitsForCpu { .. }
             | Reason::ProgramKilled { .. }
             | Reason::CutShort { .. }
+            | Reason::LastChange { .. }
+            | Reason::JustStarted
             | Reason::ShortOfMemory { .. }
             | Reason::CacheTooSmall { .. }
             | Reason::AboveThreshold { .. }
@@ -81,6 +83,11 @@ impl Reason {
             Self::CacheTooSmall { reads } => {
                 format!("the guest reads {reads} a second from its disks while its page cache is full")
             }
+            Self::LastChange { why, per } => format!(
+                "{}; the VM returns to its original size, because changes.per_{per} allows no further growth",
+                why.sentence(now)
+            ),
+            Self::JustStarted => "the VM was just started, so it returns to its original size".to_owned(),
             Self::CutShort { why, wanted, by } => {
                 let asks = match why.as_ref() {
                     // This reason names the size itself.
@@ -105,11 +112,7 @@ impl Reason {
                 by,
                 why,
             } => {
-                let (by, why) = match by {
-                    Some(by) => (by.as_str(), why.as_str()),
-                    None => ("the VM's own configuration", "the VM was just started"),
-                };
-                let why = match why {
+                let why = match why.as_str() {
                     "" => String::new(),
                     why => format!(" ({why})"),
                 };

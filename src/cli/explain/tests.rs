@@ -144,3 +144,21 @@ fn the_next_growth_and_the_next_shrink_are_explained() {
     let rule = text.lines().find(|line| line.starts_with("  rule "));
     assert!(rule.unwrap().contains("last 90 min"), "{text}");
 }
+
+#[test]
+fn a_growth_for_the_page_cache_is_explained_by_its_rule_also_at_a_limit() {
+    let mut state = state();
+    let most = Resource::Memory.amount(4096.0);
+    state.vms[1].memory.reason = Reason::CutShort {
+        why: Box::new(Reason::CacheTooSmall {
+            reads: Resource::Memory.amount(8.0),
+        }),
+        wanted: Resource::Memory.amount(6144.0),
+        by: crate::model::GrowthLimit::Maximum(most),
+    };
+    let text = text(&state, &state.vms[1], &[], NOW);
+    assert!(
+        text.contains("rule       If the guest keeps reading"),
+        "{text}"
+    );
+}

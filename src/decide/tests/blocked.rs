@@ -334,3 +334,25 @@ fn a_shrink_leaves_the_last_change_to_a_growth_and_shortage_waits_for_no_cap() {
         assert_eq!(story.step().changes.len(), 1, "short with a need of {need}");
     }
 }
+
+#[test]
+fn the_last_allowed_growth_restores_the_owners_memory_and_names_the_cap() {
+    let mut tight = vm(101);
+    tight.memory.need = memory_need(3700);
+    let owners = Amount::Memory(tight.owner_settings.memory);
+    tight.owner_settings.balloon = None;
+    let mut story = Story::with_vms([tight]);
+    let own = story.settings.profiles.get_mut("default").unwrap();
+    own.changes.per_day = Some(2);
+    let first = story.step().changes.remove(0);
+    story.vm(101).memory.need = memory_need(first.to.value() as u64 - 400);
+    story.snapshot = later(story.snapshot.clone(), TICK);
+    let last = story.step().changes.remove(0);
+    assert_eq!(last.to, owners, "{last}");
+    assert!(
+        last.reason
+            .to_string()
+            .ends_with("because changes.per_day allows no further growth"),
+        "{last}"
+    );
+}

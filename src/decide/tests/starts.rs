@@ -28,9 +28,7 @@ fn a_vm_that_is_started_with_a_reduced_size_gets_its_own_back_first() {
     }
     let text = story.reason(101, Resource::Cpu).to_string();
     assert!(
-        text.starts_with(
-            "the VM's own configuration asks for at least 8 cores (the VM was just started)"
-        ),
+        text.starts_with("the VM was just started, so it returns to its original size"),
         "{text}"
     );
     let given: Vec<Amount> = story
@@ -45,14 +43,14 @@ fn a_vm_that_is_started_with_a_reduced_size_gets_its_own_back_first() {
     assert!(story.step().changes.is_empty());
     assert!(!matches!(
         story.reason(101, Resource::Cpu),
-        Reason::Hinted { .. }
+        Reason::JustStarted
     ));
 }
 
 #[test]
 fn a_vm_that_was_not_changed_before_its_start_is_left_as_its_owner_started_it() {
     let reason = just_started().reason(101, Resource::Cpu);
-    assert!(!matches!(reason, Reason::Hinted { .. }), "{reason:?}");
+    assert!(!matches!(reason, Reason::JustStarted), "{reason:?}");
 }
 
 /// A container with 16 GiB, of which it needs 600 MiB, and that used all of them at the time `at`.

@@ -49,3 +49,17 @@ fn an_expected_slow_rise_causes_no_small_growths() {
         }
     }
 }
+
+#[test]
+fn a_daily_peak_includes_the_time_that_the_vcpus_waited() {
+    let mut vm = Vm::new(PolicyKind::Adaptive, Resource::Cpu);
+    (vm.now, vm.interval) = (Moment::default(), Duration::from_secs(60));
+    vm.settings.predict = true;
+    // The usage is constant, so only the waiting time can make a peak.
+    for minute in 1..8 * 24 * 60 {
+        vm.waiting = Some(if minute / 60 % 24 == 9 { 4.0 } else { 0.0 });
+        vm.tick(1.0, false);
+    }
+    let peaks = vm.policy.peaks(Resource::Cpu);
+    assert_eq!(peaks.first().map(|peak| peak.at.as_str()), Some("09:00"));
+}
