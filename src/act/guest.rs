@@ -38,21 +38,23 @@ const BLOCK: Mib = Mib(128);
 /// kernel of the recorded guest reserves 116 MiB.
 const MOST_UNREPORTED: Mib = Mib(3 * BLOCK.0);
 
-/// The memory of the guest before a growth by memory modules.
-///
-/// The statistics can be older than the position of the balloon. The agent waits for newer ones if it has moved the
-/// balloon recently (`balloon_moved`), or if they do not match QEMU's memory: pvestatd and admins move the balloon too.
-/// Otherwise the agent does not wait, because the guest needs the memory.
+/// The guest's memory from its last statistics, if they match QEMU's memory. Otherwise they are probably older than a
+/// move of the balloon by pvestatd or an admin.
+pub(super) async fn plausible_memory(layout: &Layout, vm: VmId) -> Option<MemoryReading> {
+    let reading = read_memory(layout, vm).await.ok()?;
+    let expected = reading.plugged.saturating_sub(MOST_UNREPORTED)..=reading.plugged;
+    expected.contains(&reading.online).then_some(reading)
+}
+
+/// The online memory of the guest before `change` plugs modules. The guest needs these modules, so the agent waits for new
+/// statistics only if there is no `known` reading with the present modules.
 pub(super) async fn memory_before_growth(
     layout: &Layout,
     change: &Change,
-    balloon_moved: bool,
+    known: Option<MemoryReading>,
 ) -> Option<Mib> {
-    if change.lever != Lever::Dimm || !change.grows() {
-        return None;
-    }
-    match read_memory(layout, change.vm).await {
-        Ok(reading) if !balloon_moved && reading.matches_qemu() => Some(reading.online),
+    match known {
+        Some(known) if Amount::Memory(known.plugged) == change.from => Some(known.online),
         _ => settled_memory(layout, change.vm).await.ok(),
     }
 }
@@ -139,7 +141,7 @@ fn module(now: Result<Mib, OutcomeCause>, before: Option<Mib>, plugged: Mib) -> 
 
 /// One reading of the guest's memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct MemoryReading {
+pub(super) struct MemoryReading {
     /// All memory that QEMU has.
     plugged: Mib,
     /// All memory that the guest has brought online, including the balloon, minus the part that the kernel reserves.
@@ -148,13 +150,6 @@ struct MemoryReading {
     inflated: Mib,
     /// The time of the guest's statistics.
     updated: Moment,
-}
-
-impl MemoryReading {
-    /// Whether the guest reports about as much memory as QEMU has.
-    fn matches_qemu(&self) -> bool {
-        (self.plugged.saturating_sub(MOST_UNREPORTED)..=self.plugged).contains(&self.online)
-    }
 }
 
 async fn read_memory(layout: &Layout, vm: VmId) -> Result<MemoryReading, OutcomeCause> {

@@ -1,17 +1,19 @@
 //! VMs: changes sizes with `qm set` and reads them back from QEMU, the control group and the guest.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::model::{Amount, Change, GuestKind, Lever, Mib, Outcome, OutcomeCause, Reading, VmId};
+use crate::model::{
+    Amount, Change, GuestKind, Lever, Mib, Outcome, OutcomeCause, Reading, Resource, VmId,
+};
 use crate::paths::Layout;
 use crate::pve::VmConfig;
 
 use super::actuator::Actuator;
-use super::guest::{self, GuestReaction};
+use super::guest::{self, GuestReaction, MemoryReading};
 use super::judge::CommandResult;
 use super::levers;
 use super::setter::Setter;
@@ -19,13 +21,21 @@ use super::setter::Setter;
 /// The time for which a balloon can still move after a change. The guest's statistics lag by another 2 s.
 const BALLOON_MOVES: Duration = Duration::from_secs(60);
 
+/// A change that can still move the balloon of a VM.
+#[derive(Debug, Clone, Copy)]
+struct BalloonMove {
+    at: Instant,
+    /// The guest's memory before the balloon began to move. The balloon does not change which memory is online.
+    before: Option<MemoryReading>,
+}
+
 /// Changes the levers of VMs.
 #[derive(Debug, Clone)]
 pub(super) struct Qemu {
     layout: Layout,
     setter: Setter,
-    /// The time of the last change of each balloon.
-    balloons: Arc<Mutex<HashMap<VmId, Instant>>>,
+    /// The last move of each balloon.
+    balloons: Arc<Mutex<HashMap<VmId, BalloonMove>>>,
 }
 
 impl Qemu {
@@ -38,16 +48,12 @@ impl Qemu {
         }
     }
 
-    /// Whether the balloon may have moved recently. If `change` moves the balloon, this is stored.
-    fn balloon_moved(&self, change: &Change) -> bool {
-        // A panic of another thread leaves the times valid.
+    /// The balloons that may still move.
+    fn moving_balloons(&self) -> MutexGuard<'_, HashMap<VmId, BalloonMove>> {
+        // A panic of another thread leaves the entries valid.
         let mut balloons = self.balloons.lock().unwrap_or_else(PoisonError::into_inner);
-        balloons.retain(|_, asked| asked.elapsed() < BALLOON_MOVES);
-        // A shrink by modules can lower `balloon` in the same command.
-        if change.lever == Lever::Balloon || (change.lever == Lever::Dimm && !change.grows()) {
-            balloons.insert(change.vm, Instant::now());
-        }
-        balloons.contains_key(&change.vm)
+        balloons.retain(|_, moved| moved.at.elapsed() < BALLOON_MOVES);
+        balloons
     }
 }
 
@@ -95,7 +101,22 @@ impl Actuator for Qemu {
     }
 
     async fn read_before_change(&self, change: &Change) -> Option<Mib> {
-        guest::memory_before_growth(&self.layout, change, self.balloon_moved(change)).await
+        if change.lever.resource() != Resource::Memory {
+            return None;
+        }
+        let moved = self.moving_balloons().get(&change.vm).copied();
+        let before = match moved {
+            Some(moved) => moved.before,
+            None => guest::plausible_memory(&self.layout, change.vm).await,
+        };
+        if change.lever == Lever::Dimm && change.grows() {
+            return guest::memory_before_growth(&self.layout, change, before).await;
+        }
+        // A shrink by modules can lower `balloon` in the same command.
+        let at = Instant::now();
+        self.moving_balloons()
+            .insert(change.vm, BalloonMove { at, before });
+        None
     }
 
     async fn set(&self, change: &Change, config: &VmConfig) -> CommandResult {
@@ -130,7 +151,12 @@ impl Actuator for Qemu {
     }
 
     async fn guest_reaction(&self, change: &Change, before: &Option<Mib>) -> GuestReaction {
-        guest::guest_reaction(&self.layout, change, *before).await
+        let reaction = guest::guest_reaction(&self.layout, change, *before).await;
+        // The check of new modules has seen the balloon at rest, so the next modules need not wait.
+        if before.is_some() && reaction == GuestReaction::UsesAll {
+            self.moving_balloons().remove(&change.vm);
+        }
+        reaction
     }
 
     fn option(&self, lever: Lever) -> &'static str {

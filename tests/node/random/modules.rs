@@ -12,8 +12,8 @@ fn node_with_modules(onlines_memory: bool) -> Node {
 }
 
 /// Makes changes of memory (lever, from and to in MiB) with a new executor, which knows of no earlier change.
-fn change_memory(node: &Node, steps: &[(Lever, u64, u64)]) -> Vec<Outcome> {
-    let layout = Layout::new(node.root());
+fn change_memory(root: &Path, steps: &[(Lever, u64, u64)]) -> Vec<Outcome> {
+    let layout = Layout::new(root);
     let qm = Qm::new(&layout, CommandLimits::default());
     let executor = Executor::new(layout, "pve1".parse().unwrap(), qm);
     let changes = steps.iter().map(|&(lever, from, to)| Change {
@@ -69,7 +69,7 @@ fn a_module_is_not_taken_for_used_because_the_balloon_gave_memory_back() {
         (Lever::Balloon, 2048, 4096),
         (Lever::Dimm, 4096, 5120),
     ];
-    let outcomes = change_memory(&node_with_modules(false), &steps);
+    let outcomes = change_memory(node_with_modules(false).root(), &steps);
     assert_eq!(outcomes, [Outcome::Applied, Outcome::Applied, ignored()]);
 }
 
@@ -77,11 +77,11 @@ fn a_module_is_not_taken_for_used_because_the_balloon_gave_memory_back() {
 #[test]
 fn a_module_is_not_taken_for_used_because_another_program_moved_the_balloon() {
     let node = node_with_modules(false);
-    change_memory(&node, &[(Lever::Balloon, 4096, 3072)]);
+    change_memory(node.root(), &[(Lever::Balloon, 4096, 3072)]);
     await_statistics(&node);
-    change_memory(&node, &[(Lever::Balloon, 3072, 4096)]);
+    change_memory(node.root(), &[(Lever::Balloon, 3072, 4096)]);
     assert_eq!(
-        change_memory(&node, &[(Lever::Dimm, 4096, 5120)]),
+        change_memory(node.root(), &[(Lever::Dimm, 4096, 5120)]),
         [ignored()]
     );
 }
@@ -90,9 +90,9 @@ fn a_module_is_not_taken_for_used_because_another_program_moved_the_balloon() {
 fn a_module_is_not_taken_for_ignored_because_another_program_inflated_the_balloon() {
     let node = node_with_modules(true);
     await_statistics(&node);
-    change_memory(&node, &[(Lever::Balloon, 4096, 3072)]);
+    change_memory(node.root(), &[(Lever::Balloon, 4096, 3072)]);
     assert_eq!(
-        change_memory(&node, &[(Lever::Dimm, 4096, 5120)]),
+        change_memory(node.root(), &[(Lever::Dimm, 4096, 5120)]),
         [Outcome::Applied]
     );
 }
@@ -103,9 +103,29 @@ fn a_growth_takes_no_memory_from_a_vm_that_an_admin_has_enlarged_meanwhile() {
     let skipped = Outcome::Skipped(OutcomeCause::MovedMeanwhile(Amount::Memory(Mib(4096))));
     for lever in [Lever::Balloon, Lever::Dimm] {
         assert_eq!(
-            change_memory(&node, &[(lever, 2048, 3072)]).first(),
+            change_memory(node.root(), &[(lever, 2048, 3072)]).first(),
             Some(&skipped)
         );
     }
     assert!(!node.commands().concat().contains(&"set".to_owned()));
+}
+
+/// The guest needs the modules at once. This one sends no statistics between the two changes, so a wait would fail.
+#[test]
+fn modules_after_the_balloon_are_compared_with_the_statistics_from_before_both() {
+    let vm = Vm::new(101).memory(4096).balloon(3584).set("shares", 0);
+    let node = Node::with([vm]);
+    await_statistics(&node);
+    node.behave(101, |guest| guest.fresh_statistics = false);
+    let root = node.root().to_owned();
+    let steps = [(Lever::Balloon, 3584, 4096), (Lever::Dimm, 4096, 5120)];
+    let changes = std::thread::spawn(move || change_memory(&root, &steps));
+    support::eventually("the modules are plugged", || {
+        node.vm(101).memory_mib == 5120
+    });
+    node.behave(101, |guest| guest.fresh_statistics = true);
+    assert_eq!(
+        changes.join().unwrap(),
+        [Outcome::Applied, Outcome::Applied]
+    );
 }
