@@ -1,0 +1,200 @@
+use super::*;
+
+const NOW: Moment = Moment::from_millis(1_800_000_000_000);
+
+fn stats(seconds: u64) -> GuestStats {
+    GuestStats {
+        last_update: Some(NOW + Duration::from_secs(seconds)),
+        total: Some(Mib(4000)),
+        free: Some(Mib(300)),
+        available: Some(Mib(1000)),
+        disk_caches: Some(Mib(900)),
+        swap_in: Some(0),
+        major_faults: Some(10),
+        oom_kills: Some(0),
+        alloc_stalls: Some(0),
+        direct_reclaims: Some(0),
+    }
+}
+
+/// The need according to statistics that `change` derived from calm ones two seconds before.
+fn after(change: impl FnOnce(&mut GuestStats)) -> MemoryNeed {
+    let mut tracker = StatsTracker::default();
+    let given = (Mib(4096), None);
+    need(given, &stats(0), NOW, &mut tracker);
+    let mut later = stats(2);
+    change(&mut later);
+    let now = NOW + Duration::from_secs(2);
+    let seen = need(given, &later, now, &mut tracker);
+    // The same statistics give the same result again.
+    assert_eq!(need(given, &later, now, &mut tracker), seen);
+    seen.value().unwrap().clone()
+}
+
+#[test]
+fn page_cache_is_not_need_and_a_calm_guest_has_no_shortage() {
+    let calm = after(|_| {});
+    assert_eq!(
+        (calm.need, calm.pressure, calm.out_of_memory),
+        (Mib(3096), false, false)
+    );
+}
+
+/// The statistics at second `at` of a guest with 500 MiB in use, and with 100 MiB that its kernel does not count.
+fn reported(at: u64, given: u64) -> GuestStats {
+    GuestStats {
+        total: Some(Mib(given - 100)),
+        available: Some(Mib(given - 600)),
+        ..stats(at)
+    }
+}
+
+fn need_at(tracker: &mut StatsTracker, second: u64, has: u64, reported: &GuestStats) -> Mib {
+    let memory = MemorySize {
+        base: Mib(2048),
+        plugged: Mib::ZERO,
+    };
+    let now = NOW + Duration::from_secs(second);
+    let seen = need((Mib(has), Some(memory)), reported, now, tracker);
+    seen.value().unwrap().need
+}
+
+/// The need and the offline memory of a guest with 1 GiB and modules of `plugged` MiB.
+fn with_modules(
+    tracker: &mut StatsTracker,
+    second: u64,
+    plugged: u64,
+    reported: &GuestStats,
+) -> (Option<Mib>, Option<Mib>) {
+    let memory = MemorySize {
+        base: Mib(1024),
+        plugged: Mib(plugged),
+    };
+    let now = NOW + Duration::from_secs(second);
+    let seen = need((memory.total(), Some(memory)), reported, now, tracker);
+    (seen.value().map(|need| need.need), tracker.offline(memory))
+}
+
+#[test]
+fn a_module_that_stays_offline_is_found_and_one_that_came_is_not() {
+    let mut tracker = StatsTracker::default();
+    let mut seen = |second, plugged, reported: &GuestStats| {
+        let (need, offline) = with_modules(&mut tracker, second, plugged, reported);
+        assert_eq!(need, Some(Mib(600)), "at {second} s: a module is no need");
+        offline
+    };
+    assert_eq!(seen(0, 0, &reported(0, 1024)), Some(Mib::ZERO));
+    assert_eq!(seen(2, 0, &reported(2, 1024)), Some(Mib::ZERO));
+    // The guest has sent no statistics since the module was plugged.
+    assert_eq!(seen(3, 512, &reported(2, 1024)), None);
+    assert_eq!(seen(6, 512, &reported(6, 1024)), Some(Mib(512)));
+    assert_eq!(seen(8, 512, &reported(8, 1536)), Some(Mib::ZERO));
+}
+
+#[test]
+fn an_agent_that_was_restarted_finds_the_modules_that_are_offline() {
+    let mut tracker = StatsTracker::default();
+    let first = with_modules(&mut tracker, 1, 3072, &reported(0, 1024));
+    assert_eq!(first, (None, None), "not known yet");
+    let next = with_modules(&mut tracker, 3, 3072, &reported(2, 1024));
+    assert_eq!(next, (Some(Mib(600)), Some(Mib(3072))));
+    let online = with_modules(&mut StatsTracker::default(), 1, 3072, &reported(0, 4096));
+    assert_eq!(online, (Some(Mib(600)), Some(Mib::ZERO)), "known at once");
+}
+
+#[test]
+fn of_a_guest_that_does_not_report_its_total_the_modules_stay_unknown() {
+    let mut tracker = StatsTracker::default();
+    for second in [0, 2, 4] {
+        let silent = GuestStats {
+            total: None,
+            ..reported(second, 1536)
+        };
+        let (need, offline) = with_modules(&mut tracker, second, 512, &silent);
+        assert_eq!((need, offline), (Some(Mib(600)), None));
+    }
+}
+
+#[test]
+fn statistics_from_before_a_balloon_moved_are_not_held_against_its_new_size() {
+    let mut tracker = StatsTracker::default();
+    assert_eq!(need_at(&mut tracker, 0, 2048, &reported(0, 2048)), Mib(600));
+    assert_eq!(need_at(&mut tracker, 3, 2048, &reported(2, 2048)), Mib(600));
+    // The balloon has taken half. The guest still reports the available memory from before.
+    assert_eq!(need_at(&mut tracker, 4, 1024, &reported(2, 2048)), Mib(600));
+    assert_eq!(need_at(&mut tracker, 6, 1024, &reported(6, 1024)), Mib(600));
+    // The balloon returns the memory.
+    assert_eq!(need_at(&mut tracker, 7, 2048, &reported(6, 1024)), Mib(600));
+    assert_eq!(need_at(&mut tracker, 9, 2048, &reported(9, 2048)), Mib(600));
+}
+
+#[test]
+fn a_guest_seen_for_the_first_time_after_its_balloon_moved_needs_no_less_than_its_kernel_counts() {
+    let seen = need_at(&mut StatsTracker::default(), 1, 1024, &reported(0, 2048));
+    assert_eq!(seen, Mib(500));
+}
+
+#[test]
+fn a_driver_that_takes_pages_without_telling_the_kernel_makes_no_need_look_small() {
+    // As on Windows: the total stays the same, and only the available memory decreases.
+    let windows = |at, available| GuestStats {
+        total: Some(Mib(2048)),
+        available: Some(Mib(available)),
+        ..stats(at)
+    };
+    let mut tracker = StatsTracker::default();
+    need_at(&mut tracker, 0, 1024, &windows(0, 424));
+    assert_eq!(need_at(&mut tracker, 3, 1024, &windows(2, 424)), Mib(600));
+    assert!(need_at(&mut tracker, 4, 768, &windows(2, 424)) >= Mib(600));
+    assert!(need_at(&mut tracker, 6, 768, &windows(6, 168)) >= Mib(600));
+    assert_eq!(need_at(&mut tracker, 9, 768, &windows(8, 168)), Mib(600));
+    assert!(need_at(&mut tracker, 10, 1536, &windows(8, 168)) >= Mib(600));
+    assert!(need_at(&mut tracker, 12, 1536, &windows(12, 936)) >= Mib(600));
+}
+
+#[test]
+fn every_sign_of_shortage_is_seen_and_an_oom_kill_is_the_worst() {
+    type Change = fn(&mut GuestStats);
+    let signs: [Change; 4] = [
+        |s| s.swap_in = Some(5 << 20),
+        |s| s.major_faults = Some(1000),
+        |s| s.alloc_stalls = Some(1),
+        |s| s.direct_reclaims = Some(20_000),
+    ];
+    for change in signs {
+        let seen = after(change);
+        assert!(seen.pressure && !seen.out_of_memory);
+    }
+    let killed = after(|s| s.oom_kills = Some(1));
+    assert!(killed.pressure && killed.out_of_memory);
+}
+
+#[test]
+fn missing_guest_counters_mean_no_pressure_and_stale_statistics_mean_an_unknown_need() {
+    let silent = after(|s| (s.oom_kills, s.alloc_stalls, s.swap_in) = (None, None, None));
+    assert!(!silent.pressure);
+    let mut stale = stats(0);
+    stale.last_update = Some(NOW - Duration::from_secs(11));
+    let given = (Mib(4096), None);
+    let seen = need(given, &stale, NOW, &mut StatsTracker::default());
+    assert!(matches!(seen, Reading::Unknown(why) if why.contains("not answered for 11 s")));
+}
+
+#[test]
+fn a_crash_kernel_is_no_offline_module() {
+    let without_320_mib = reported(0, 2048 - 320);
+    let (_, offline) = with_modules(&mut StatsTracker::default(), 1, 1024, &without_320_mib);
+    assert_eq!(offline, Some(Mib::ZERO));
+}
+
+#[test]
+fn a_growth_right_after_the_first_reading_is_no_need() {
+    let before = GuestStats {
+        total: Some(Mib(900)),
+        available: Some(Mib(100)),
+        ..stats(0)
+    };
+    let mut tracker = StatsTracker::default();
+    assert_eq!(need_at(&mut tracker, 0, 1024, &before), Mib(924));
+    assert_eq!(need_at(&mut tracker, 1, 2048, &before), Mib(924));
+}
