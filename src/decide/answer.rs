@@ -24,6 +24,8 @@ pub(super) struct PolicyAnswer {
     pub(super) outlook: Option<Outlook>,
     /// Whether the guest shows a shortage: throttled CPU, swap-in, failed allocations.
     pub(super) short: bool,
+    /// Whether the guest still waits for its growth after a killed program.
+    pub(super) follows_kill: bool,
     /// The size that would end the shortage, if the VM is short.
     pub(super) ends_shortage: Option<Size>,
     /// The time of the measurements.
@@ -49,6 +51,7 @@ impl Evaluation<'_> {
             reason: want.reason,
             outlook: want.outlook,
             short: measured.short,
+            follows_kill: false,
             ends_shortage: usage::ends_shortage(vm, &usage, resource, lever.allocation),
             read: usage.read,
         };
@@ -69,6 +72,7 @@ impl Evaluation<'_> {
         // The growth after a kill outlasts the shortage, which ends with the killed program.
         if let Some(size) = state.kills.and_then(|kills| kills.wanted_size()) {
             answer.wanted = answer.wanted.max(size);
+            answer.follows_kill = true;
             let (need, counted) = (lever.amount(answer.need), usage.killed.is_some());
             answer.reason = Reason::ProgramKilled { need, counted };
         }

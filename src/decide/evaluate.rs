@@ -85,14 +85,15 @@ impl Evaluation<'_> {
     ) -> Result<(Size, Reason), Reason> {
         let resource = lever.lever.resource();
         // The limits do not override a value that an admin set by hand recently.
+        let is_short = answer.short || answer.follows_kill;
         let needless = answer.wanted <= lever.allocation;
-        let forbids = |hold: HandHold| !answer.short && (needless || hold.forbids(true));
+        let forbids = |hold: HandHold| !is_short && (needless || hold.forbids(true));
         if let Some(hold) = learned.hand_hold(vm.id, resource, self.now, forbids) {
             return Err(hold.reason(resource));
         }
         // After its budget is used up, a VM grows only to its minimum. The memory of a guest with a shortage still grows,
         // because the guest would otherwise kill programs.
-        let is_critical = resource == Resource::Memory && answer.short;
+        let is_critical = resource == Resource::Memory && is_short;
         let used_up = self.used_up_budget(vm, resource);
         let has_budget = used_up.is_none();
         let (to, wanted) = match used_up.filter(|_| !is_critical) {

@@ -25,7 +25,7 @@ pub(super) struct Findings {
 pub(super) struct Measured {
     /// The usage as the policy saw it: a killed program counts as a shortage.
     pub(super) usage: Usage,
-    /// Whether a shortage was measured. Only such a shortage overrides cool-downs and budgets.
+    /// Whether a shortage was measured. Only such a shortage overrides cool-downs and caps on changes.
     pub(super) short: bool,
     /// The widest range of all schedule windows.
     pub(super) range: Range,

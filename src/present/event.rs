@@ -75,7 +75,7 @@ impl fmt::Display for EventKind {
                     let hold = span(*hold);
                     write!(
                         f,
-                        "the agent keeps this value for {hold}, unless the VM needs more; "
+                        "the agent does not reverse this change for {hold}, unless the VM is throttled or short of memory; "
                     )?;
                 }
                 write!(f, "`vm-autoscale release` restores {to} from now on")?;

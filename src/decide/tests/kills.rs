@@ -134,3 +134,14 @@ fn a_counted_kill_waits_some_seconds_for_the_confirmation_of_the_node() {
         assert_eq!(growths(story, minutes), expected);
     }
 }
+
+#[test]
+fn a_value_that_was_set_by_hand_does_not_prevent_the_growth_after_a_kill() {
+    for sign in [Sign::Counter, Sign::DropFrom(8000), Sign::Spike(8000)] {
+        let mut story = after(sign, PolicyKind::Adaptive, Mib::gib(8));
+        let own = story.settings.profiles.get_mut("default").unwrap();
+        own.hand_hold = Duration::from_secs(3600);
+        story.by_hand(SizeOption::Balloon, Some(10_240), Some(8192));
+        assert_eq!(growths(story, 1), [12_288.0], "{sign:?}");
+    }
+}

@@ -128,7 +128,7 @@ fn each_edit_is_reported_once_and_release_restores_the_edited_value() {
         let lines = changes_by_hand(&daemon, vm);
         assert_eq!(lines.len(), 1, "{lines:#?}");
         assert!(
-            lines[0].contains(what) && lines[0].contains("keeps this value for"),
+            lines[0].contains(what) && lines[0].contains("does not reverse this change for"),
             "{lines:#?}"
         );
     }
