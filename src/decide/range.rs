@@ -115,8 +115,9 @@ impl Range {
         lever: &UsableLever,
         current: &CurrentSettings<'_>,
     ) -> Option<Reason> {
-        let below = lever.allocation < self.bottom;
-        (below || lever.allocation > self.top).then(|| Reason::OutsideLimits {
+        // A difference of less than a step comes from the rounding of the limits.
+        let below = lever.grows_to(self.bottom);
+        (below || lever.shrinks_to(self.top)).then(|| Reason::OutsideLimits {
             min: lever.amount(self.bottom),
             max: lever.amount(self.top),
             window: current
