@@ -267,7 +267,7 @@ pub struct CpuUsage {
     /// does not report it.
     pub waiting: Option<Cores>,
     /// Whether more threads can have waited than `waiting` says: the kernel only reports the time in which any of them
-    /// did.
+    /// did, or vCPUs were just plugged.
     pub more_can_wait: bool,
     /// The usage of the busiest vCPU as a share of one core; `None` if the threads could not be read.
     pub busiest_vcpu: Option<Percent>,

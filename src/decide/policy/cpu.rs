@@ -158,10 +158,12 @@ impl CpuRule {
         // A busy node reads the counters late, so the usage can seem larger than the allocation. This excess does not show
         // how much more the VM needs.
         let used = within(mean(&samples), allocation);
-        // A very short wait can be noise, so it decides only the first growth of a rise.
-        let is_first = waiting > Size::ZERO && !self.was_just_changed(observation.now);
+        // A need that is just at the CPU limit causes little or no waiting. That can also be noise, so it decides only the
+        // first growth of a rise.
+        let has_limit = observation.short || observation.throttled.is_some();
+        let is_first = has_limit && !self.was_just_changed(observation.now);
         let waits_for_limit =
-            observation.short && (is_first || waiting >= allocation * (1.0 - FULL));
+            is_first || (observation.short && waiting >= allocation * (1.0 - FULL));
         let is_measured = waits_for_limit || used + waiting > allocation * CLEARLY_MORE;
         is_measured.then(|| allocation.max(used + waiting))
     }

@@ -281,3 +281,37 @@ fn a_vm_without_a_lever_that_uses_all_its_cores_is_at_its_maximum() {
         );
     }
 }
+
+#[test]
+fn a_balloon_between_two_steps_is_not_outside_of_its_limits() {
+    let mut story = Story::with_vms([super::room::holding(101, Mib(3000), 2700)]);
+    let own = story.settings.profiles.get_mut("default").unwrap();
+    own.memory.min = Some(Mib(3000));
+    let reason = story.reason(101, Resource::Memory);
+    assert!(matches!(reason, Reason::NeedsMore { .. }), "{reason}");
+}
+
+/// The first change of a VM with `vcpus` that is throttled at a CPU limit of two cores, while no vCPU waits.
+fn growth_at_two_cores(vcpus: u32) -> (Lever, f64) {
+    let (mut full, limit) = (vm(101), Some(Cores::whole(2)));
+    full.owner_settings.cpulimit = limit;
+    full.cpu.limit = Reading::known(limit, NOW, Source::Cgroup);
+    full.cpu.vcpus = Reading::known(vcpus, NOW, Source::Qemu);
+    full.cpu.usage = cpu_usage(1.0);
+    let mut story = Story::with_vms([full]);
+    (0..10).for_each(|_| drop(story.step()));
+    story.vm(101).cpu.usage = cpu_usage(2.0).map(|usage| CpuUsage {
+        throttled: Some(crate::model::Percent::whole(10)),
+        waiting: Some(Cores::ZERO),
+        ..usage
+    });
+    story.snapshot = later(story.snapshot.clone(), TICK);
+    let change = story.tick().changes.remove(0);
+    (change.lever, change.to.value())
+}
+
+#[test]
+fn the_waiting_time_sets_the_size_only_if_the_vm_has_vcpus_beyond_its_limit() {
+    assert_eq!(growth_at_two_cores(8), (Lever::Cpulimit, 2.7));
+    assert_eq!(growth_at_two_cores(2), (Lever::Vcpus, 8.0));
+}

@@ -15,6 +15,8 @@ struct ThreadShares {
     busiest: Option<Percent>,
     /// The mean number of waiting threads; `None` if the kernel does not report it for each thread.
     waiting: Option<Cores>,
+    /// Whether vCPUs came online between the readings. `waiting` then lacks their time.
+    has_new_vcpus: bool,
 }
 
 impl Watched {
@@ -53,7 +55,7 @@ impl Watched {
             Some(usage) => Reading::known(
                 CpuUsage {
                     waiting,
-                    more_can_wait: share.waiting.is_none(),
+                    more_can_wait: share.waiting.is_none() || share.has_new_vcpus,
                     busiest_vcpu: share.busiest,
                     ..usage
                 },
@@ -80,7 +82,11 @@ impl Watched {
             let before = before.get(found.ok()?)?;
             (before.thread_id == now.thread_id).then_some((before, now))
         });
-        let mut shares = ThreadShares::default();
+        let online = |threads: &[VcpuThread]| threads.iter().filter(|t| t.has_run()).count();
+        let mut shares = ThreadShares {
+            has_new_vcpus: online(threads) > online(&before),
+            ..ThreadShares::default()
+        };
         if span <= 0.0 {
             return shares;
         }
