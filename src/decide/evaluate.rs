@@ -104,7 +104,7 @@ impl Evaluation<'_> {
         // A VM that cannot grow again must not stay smaller than it was without the agent.
         let caps = &self.vm_settings().changes;
         let last = learned.state(vm.id, resource).capped(caps, 2, self.now);
-        let last = last.filter(|_| has_budget && !answer.short);
+        let last = last.filter(|_| has_budget && !is_short);
         let owners = lever.lever.size_at_start(&vm.owner_settings).min(range.top);
         let least = last
             .as_ref()
@@ -112,7 +112,7 @@ impl Evaluation<'_> {
 
         // A VM below its minimum does not wait for the cool-down.
         let enters = range.reason_to_enter(lever, &self.current);
-        let at_once = answer.short || enters.is_some();
+        let at_once = is_short || enters.is_some();
         let grown = self.grow(vm, lever, to.max(least), at_once, learned)?;
         let why = enters.unwrap_or(answer.reason);
         let reason = match last {

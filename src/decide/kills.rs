@@ -15,7 +15,7 @@ use crate::model::{Mib, Moment, Size};
 /// killed a program.
 const NEARLY_FULL: f64 = 0.9;
 const KILLED: f64 = 0.15;
-/// The time for which the growth after a kill waits for a cool-down, a lock or room on the node.
+/// The time for which the growth after a kill waits for a lock or room on the node.
 const GROWTH_WAITS: Duration = Duration::from_secs(600);
 /// The time for which a counted kill waits for the confirmation of the node, whose readings are 5 s apart.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(15);
@@ -62,6 +62,11 @@ impl Kills {
             *at <= now && now.since(*at) <= GROWTH_WAITS && allocation < *size * FULL
         });
         killed
+    }
+
+    /// Forgets the previous usage, so that the next one is no drop.
+    pub(super) fn forget_usage(&mut self) {
+        self.before = None;
     }
 
     /// The size for the guest after a recent kill, until the guest has it.

@@ -25,7 +25,7 @@ pub(super) struct Findings {
 pub(super) struct Measured {
     /// The usage as the policy saw it: a killed program counts as a shortage.
     pub(super) usage: Usage,
-    /// Whether a shortage was measured. Only such a shortage overrides cool-downs and caps on changes.
+    /// Whether a shortage was measured. Only such a shortage is urgent when the node has little room.
     pub(super) short: bool,
     /// The widest range of all schedule windows.
     pub(super) range: Range,
@@ -94,6 +94,12 @@ impl Evaluation<'_> {
         let widest = as_configured(self.widest, self.vm_settings(), vm, lever);
         let range = Range::within_limits(&widest, lever, levers.ceiling());
         let mut usage = usage::measure(vm, resource, self.now, self.oldest, state.undone)?;
+        // The usage of a VM also drops when the VM is restarted.
+        let started = vm.uptime.get().map(|uptime| self.now - uptime);
+        let last_measured = state.last_measured();
+        if let Some(kills) = state.kills.as_mut().filter(|_| started > last_measured) {
+            kills.forget_usage();
+        }
         state.watch(self.now, self.longest_gap);
         let short = usage.short;
         if resource == Resource::Memory {

@@ -118,6 +118,11 @@ impl ResourceLearned {
         self.watched.last = Some(now);
     }
 
+    /// The time of the last measurement.
+    pub(in crate::decide) fn last_measured(&self) -> Option<Moment> {
+        self.watched.last
+    }
+
     /// The earliest end of the watch time, if the resource was measured for less than `first`.
     pub(in crate::decide) fn watch_end(&self, first: Duration, now: Moment) -> Option<Moment> {
         let watched = Duration::from_millis(self.watched.ms);

@@ -145,3 +145,30 @@ fn a_value_that_was_set_by_hand_does_not_prevent_the_growth_after_a_kill() {
         assert_eq!(growths(story, 1), [12_288.0], "{sign:?}");
     }
 }
+
+#[test]
+fn a_cap_on_changes_does_not_prevent_the_growth_after_a_kill() {
+    let mut story = Story::with_vms([holding(101, Mib::gib(4), 3700)]);
+    story.vm(101).owner_settings.memory = Mib::gib(4);
+    let own = story.settings.profiles.get_mut("default").unwrap();
+    own.changes.per_hour = Some(2);
+    let mut step = |free: u64| {
+        let has = story.vm(101).memory.balloon.actual.get().unwrap();
+        story.vm(101).memory.need = memory_need(has.0 - free);
+        story.snapshot = later(story.snapshot.clone(), TICK);
+        story.step().changes.len()
+    };
+    assert_eq!([400, 400, 400, 3000].map(&mut step), [1, 1, 0, 1]);
+}
+
+#[test]
+fn the_drop_of_a_restart_is_no_kill() {
+    for (uptime, expected) in [(3600, &[12_288.0][..]), (2, &[])] {
+        let mut story = Story::with_vms([holding(101, Mib::gib(8), 8000)]);
+        story.vm(101).lock = Some("backup".into());
+        story.step();
+        story.vm(101).memory.need = memory_need(800);
+        story.vm(101).uptime = Reading::known(Duration::from_secs(uptime), NOW, Source::Proc);
+        assert_eq!(growths(story, 0), expected, "{uptime}");
+    }
+}
