@@ -114,7 +114,14 @@ impl Agent {
         let urgent = std::mem::take(&mut plan.urgent);
         let is_urgent = |change: &Change| urgent.contains(&(change.vm, change.lever.resource()));
         let mut changes = plan.changes.clone();
-        changes.sort_by_key(|change| !is_urgent(change));
+        // A lack of memory kills programs, while a lack of CPU only slows them down.
+        changes.sort_by_key(
+            |change| match (is_urgent(change), change.lever.resource()) {
+                (true, Resource::Memory) => 0,
+                (true, Resource::Cpu) => 1,
+                (false, _) => 2,
+            },
+        );
         for change in changes {
             if self.commands.work_on(change.vm) {
                 continue;

@@ -26,6 +26,8 @@ pub(super) struct PolicyAnswer {
     pub(super) short: bool,
     /// Whether the guest still waits for its growth after a killed program.
     pub(super) follows_kill: bool,
+    /// Whether the guest has less free memory than the reserve.
+    pub(super) is_tight: bool,
     /// The size that would end the shortage, if the VM is short.
     pub(super) ends_shortage: Option<Size>,
     /// The time of the measurements.
@@ -52,6 +54,7 @@ impl Evaluation<'_> {
             outlook: want.outlook,
             short: measured.short,
             follows_kill: false,
+            is_tight: Size::from(usage.least) > lever.allocation,
             ends_shortage: usage::ends_shortage(vm, &usage, resource, lever.allocation),
             read: usage.read,
         };

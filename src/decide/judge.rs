@@ -91,6 +91,7 @@ impl Evaluation<'_> {
         let outlook = answer.outlook.take();
         proposal.verdict.outlook = self.outlook(vm, &proposal.verdict, outlook, &levers, learned);
         let state = learned.state(vm.id, resource);
+        proposal.last_change = state.last_change;
         proposal.was_refused = state.was_refused(self.now);
 
         // A VM that wants to grow has nothing to spare for others.
@@ -100,7 +101,7 @@ impl Evaluation<'_> {
             answer.enough
         };
         let (short, read, ends_shortage) = (answer.short, answer.read, answer.ends_shortage);
-        proposal.starved = ends_shortage.is_some();
+        proposal.starved = ends_shortage.is_some() || answer.is_tight || answer.follows_kill;
 
         // Choose the lever. A permitted change is a target in mode `auto`, and a recommendation otherwise.
         // The policy knows only the lowest minimum of the schedule, and the present one can need the second lever.

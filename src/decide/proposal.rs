@@ -20,8 +20,10 @@ pub(super) struct Proposal {
     pub(super) priority: u32,
     /// Whether the VM is short of the resource, or below its minimum.
     pub(super) urgent: bool,
-    /// Whether the VM uses its whole allocation, or the guest shows a shortage.
+    /// Whether the VM uses its whole allocation, or the guest shows a shortage or has little free memory.
     pub(super) starved: bool,
+    /// The time of the last change of the resource.
+    pub(super) last_change: Option<Moment>,
     /// Whether the node had no room for the VM recently.
     pub(super) was_refused: bool,
     /// The part of the request for which the node has no room now.
@@ -66,6 +68,7 @@ impl Proposal {
             priority: 0,
             urgent: false,
             starved: false,
+            last_change: None,
             was_refused: false,
             refused: None,
             own_room: Size::ZERO,
@@ -164,13 +167,15 @@ pub(super) fn share_out(proposals: &mut [Proposal], room: &mut NodeRoom) {
     }
 }
 
-/// The changes of the plan: shrinks first, then growths by priority.
+/// The changes of the plan: shrinks first, then growths by priority. Within a priority, the VM that was changed last
+/// comes last, so that no VM takes the slots again and again.
 pub(super) fn changes(proposals: &[Proposal]) -> Vec<Change> {
     let mut moving: Vec<&Proposal> = proposals.iter().filter(|p| p.target.is_some()).collect();
     moving.sort_by_key(|p| {
         (
             p.allocation_delta() > Size::ZERO,
             std::cmp::Reverse(p.priority),
+            p.last_change,
         )
     });
     let change = |p: &Proposal| {
