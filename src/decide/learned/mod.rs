@@ -7,7 +7,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    Amount, ChangeResult, LearnedState, Lever, Moment, Outcome, Resource, Size, VmId, VmView,
+    Amount, ChangeResult, LearnedState, Lever, Moment, Outcome, OutcomeCause, Resource, Size, VmId,
+    VmView,
 };
 
 mod hand_hold;
@@ -159,7 +160,10 @@ impl Learned {
             false => &mut vm.shrinks,
         };
         let failures = failures.entry(change.lever).or_default();
-        if done.outcome == Outcome::Applied {
+        // No module is plugged while one is offline. A back-off would only delay a guest that brings them online late.
+        if let Outcome::Applied | Outcome::Partial(OutcomeCause::MemoryOffline { .. }) =
+            done.outcome
+        {
             *failures = Failures::default();
             return None;
         }

@@ -211,3 +211,22 @@ fn guests_with_little_free_memory_are_urgent_and_take_turns() {
     let order: Vec<u32> = plan.changes.iter().map(|change| change.vm.get()).collect();
     assert_eq!((order, plan.urgent.len()), (vec![102, 101], 2));
 }
+
+#[test]
+fn modules_follow_as_soon_as_late_ones_are_online() {
+    let mut story = Story::with_vms([super::levers::hungry(3700)]);
+    let change = story.tick().changes.remove(0);
+    let (plugged, online) = (Mib(512), Mib::ZERO);
+    story.learned.record_outcome(&ChangeResult {
+        now: Reading::known(change.to, NOW, Source::Qemu),
+        change,
+        outcome: Outcome::Partial(crate::model::OutcomeCause::MemoryOffline { plugged, online }),
+        at: NOW,
+        took: Duration::ZERO,
+    });
+    for (offline, changes) in [(plugged, 0), (Mib::ZERO, 1)] {
+        story.vm(101).memory.offline = Some(offline);
+        story.snapshot = later(story.snapshot.clone(), TICK);
+        assert_eq!(story.tick().changes.len(), changes, "{offline}");
+    }
+}
