@@ -74,7 +74,7 @@ impl MemoryRule {
         };
         let grow = (least > allocation).then(|| {
             let peak = self.window.peak(observation.now, self.window.length(&rule));
-            let ahead = self.rise_reserve(observation.now, need, allocation);
+            let ahead = self.rise_reserve(observation, need, free(need));
             // After a growth by less than the reserve, a slow rise would cause many more.
             let least = (least + ahead).max(allocation + free(need));
             let amount = with_headroom(observation, need.max(peak)).max(least);
@@ -95,14 +95,18 @@ impl MemoryRule {
         self.window.want(observation, &rule, now)
     }
 
-    /// The reserve beyond the least size. For consecutive growths it is 0, 1, 3, 7 … times the margin.
-    fn rise_reserve(&mut self, now: Moment, value: Size, allocation: Size) -> Size {
-        let doublings = match self.rise {
-            Some(rise) if rise.at <= now && now.since(rise.at) <= SAME_RISE => {
-                let grown = u32::from(rise.allocation < allocation);
-                (rise.doublings + grown).min(MAX_DOUBLINGS)
-            }
-            _ => 0,
+    /// The reserve beyond the least size. For consecutive growths it is 0, 1, 3, 7 … times the margin. A growth
+    /// is at least about `free`.
+    fn rise_reserve(&mut self, observation: &Observation<'_>, value: Size, free: Size) -> Size {
+        let (now, has) = (observation.now, observation.allocation);
+        let rise = self
+            .rise
+            .filter(|rise| rise.at <= now && now.since(rise.at) <= SAME_RISE);
+        let (allocation, doublings) = match rise {
+            // A balloon that is still moving, or its last small step, is no further growth.
+            Some(rise) if has < rise.allocation + free * 0.75 => (rise.allocation, rise.doublings),
+            Some(rise) => (has, (rise.doublings + 1).min(MAX_DOUBLINGS)),
+            None => (has, 0),
         };
         self.rise = Some(Rise {
             at: now,

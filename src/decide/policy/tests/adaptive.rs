@@ -278,3 +278,13 @@ fn the_outlook_names_the_peak_that_is_kept_and_the_time_comes() {
     let bounds = [outlook.lower, outlook.upper].map(|size| size.unwrap().value());
     assert_eq!(bounds, [1.0, 4.0], "the last ten minutes, and the day");
 }
+
+#[test]
+fn the_steps_of_a_slow_balloon_are_one_growth() {
+    let mut vm = Vm::new(PolicyKind::Adaptive, Resource::Memory);
+    for step in 0..5 {
+        vm.allocation = 4096.0 + f64::from(step) * 100.0;
+        let wanted = vm.tick(vm.allocation - 400.0, false).amount.0;
+        assert!(wanted <= vm.allocation + 1024.0, "step {step}: {wanted}");
+    }
+}
