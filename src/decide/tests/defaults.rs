@@ -315,3 +315,32 @@ fn the_waiting_time_sets_the_size_only_if_the_vm_has_vcpus_beyond_its_limit() {
     assert_eq!(growth_at_two_cores(8), (Lever::Cpulimit, 2.7));
     assert_eq!(growth_at_two_cores(2), (Lever::Vcpus, 8.0));
 }
+
+#[test]
+fn the_ceiling_of_the_balloon_is_named_only_if_no_modules_follow() {
+    for (method, is_named) in [
+        (crate::model::MemoryMethod::Auto, false),
+        (crate::model::MemoryMethod::Balloon, true),
+    ] {
+        let mut vm = super::levers::hungry(3700);
+        vm.memory.balloon.actual = Reading::known(Mib(3840), NOW, Source::Qemu);
+        let mut story = Story::with_vms([vm]);
+        story
+            .settings
+            .profiles
+            .get_mut("default")
+            .unwrap()
+            .memory
+            .method = method;
+        let change = story.tick().changes.remove(0);
+        assert_eq!(
+            (change.lever, change.to),
+            (Lever::Balloon, Amount::Memory(Mib(4096)))
+        );
+        assert_eq!(
+            change.reason.to_string().contains("ceiling"),
+            is_named,
+            "{change}"
+        );
+    }
+}

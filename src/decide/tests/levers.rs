@@ -42,29 +42,6 @@ fn below_its_ceiling_the_balloon_moves_first() {
 }
 
 #[test]
-fn the_ceiling_of_the_balloon_is_named_only_if_no_modules_follow() {
-    for (method, is_named) in [(MemoryMethod::Auto, false), (MemoryMethod::Balloon, true)] {
-        let mut vm = hungry(3700);
-        vm.memory.balloon.actual = Reading::known(Mib(3840), NOW, Source::Qemu);
-        let mut story = Story::with_vms([vm]);
-        story
-            .settings
-            .profiles
-            .get_mut("default")
-            .unwrap()
-            .memory
-            .method = method;
-        let change = story.tick().changes.remove(0);
-        assert_eq!((change.lever, change.to), (Lever::Balloon, memory(4096)));
-        assert_eq!(
-            change.reason.to_string().contains("ceiling"),
-            is_named,
-            "{change}"
-        );
-    }
-}
-
-#[test]
 fn a_module_adds_to_all_memory_also_while_some_is_in_the_balloon() {
     let mut vm = hungry(3000);
     vm.memory.balloon.actual = Reading::known(Mib(3072), NOW, Source::Qemu);
