@@ -7,8 +7,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    Amount, ChangeResult, LearnedState, Lever, Moment, Outcome, OutcomeCause, Resource, Size, VmId,
-    VmView,
+    Amount, ChangeResult, LearnedState, Lever, Mib, Moment, Outcome, OutcomeCause, Resource, Size,
+    VmId, VmView,
 };
 
 mod hand_hold;
@@ -161,8 +161,10 @@ impl Learned {
         };
         let failures = failures.entry(change.lever).or_default();
         // No module is plugged while one is offline. A back-off would only delay a guest that brings them online late.
-        if let Outcome::Applied | Outcome::Partial(OutcomeCause::MemoryOffline { .. }) =
-            done.outcome
+        if let Outcome::Applied
+        | Outcome::Partial(OutcomeCause::MemoryOffline {
+            online: Mib::ZERO, ..
+        }) = done.outcome
         {
             *failures = Failures::default();
             return None;
