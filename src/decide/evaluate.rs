@@ -104,7 +104,7 @@ impl Evaluation<'_> {
         // A VM that cannot grow again must not stay smaller than it was without the agent.
         let caps = &self.vm_settings().changes;
         let last = learned.state(vm.id, resource).capped(caps, 2, self.now);
-        let last = last.filter(|_| has_budget && !is_short);
+        let last = last.filter(|_| has_budget && !answer.short);
         let owners = lever.lever.size_at_start(&vm.owner_settings).min(range.top);
         let least = last
             .as_ref()

@@ -117,7 +117,7 @@ impl Evaluation<'_> {
         let mut reclaimable = None;
         match self.evaluate_change(vm, &lever, &range, to, answer, learned) {
             Ok((to, reason)) if self.vm_settings().mode == Mode::Auto => {
-                proposal.urgent = short || matches!(reason, Reason::OutsideLimits { .. });
+                proposal.urgent = short || matches!(reason.cause(), Reason::OutsideLimits { .. });
                 proposal.target = Some((lever.clone(), to));
                 proposal.verdict.reason = reason;
             }

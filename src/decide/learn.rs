@@ -94,7 +94,7 @@ impl Evaluation<'_> {
         let widest = as_configured(self.widest, self.vm_settings(), vm, lever);
         let range = Range::within_limits(&widest, lever, levers.ceiling());
         let mut usage = usage::measure(vm, resource, self.now, self.oldest, state.undone)?;
-        // The usage of a VM also drops when the VM is restarted.
+        // The usage of a VM also drops when the VM gets a new QEMU process.
         let started = vm.uptime.get().map(|uptime| self.now - uptime);
         let last_measured = state.last_measured();
         if let Some(kills) = state.kills.as_mut().filter(|_| started > last_measured) {

@@ -86,7 +86,7 @@ impl Proposal {
 
     /// Whether the growth is for the page cache, which is served after all needs.
     pub(super) fn is_for_cache(&self) -> bool {
-        matches!(self.verdict.reason, Reason::CacheTooSmall { .. })
+        matches!(self.verdict.reason.cause(), Reason::CacheTooSmall { .. })
     }
 
     /// The amount that the VM can still give up for others in this tick.

@@ -373,3 +373,13 @@ pub enum Reason {
         by: String,
     },
 }
+
+impl Reason {
+    /// The cause of a change, without the reasons that only adjust its size.
+    pub fn cause(&self) -> &Self {
+        match self {
+            Self::CutShort { why, .. } | Self::LastChange { why, .. } => why.cause(),
+            cause => cause,
+        }
+    }
+}

@@ -84,10 +84,10 @@ impl Reason {
                 format!("the guest reads {reads} a second from its disks while its page cache is full")
             }
             Self::LastChange { why, per } => format!(
-                "{}; the VM returns to its original size, because changes.per_{per} allows no further growth",
+                "{}; the VM grows towards its original size, because changes.per_{per} allows no further growth",
                 why.sentence(now)
             ),
-            Self::JustStarted => "the VM was just started, so it returns to its original size".to_owned(),
+            Self::JustStarted => "the VM was just started, so it grows towards its original size".to_owned(),
             Self::CutShort { why, wanted, by } => {
                 let asks = match why.as_ref() {
                     // This reason names the size itself.

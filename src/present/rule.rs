@@ -38,10 +38,8 @@ pub fn adaptive_rule(resource: Resource, window: Duration, patience: Duration) -
 
 /// The rule for the page cache, if it is behind `reason`. The rule applies with every policy.
 pub fn cache_rule(reason: &Reason) -> Option<&'static str> {
-    match reason {
-        Reason::NotAutomatic { why, .. }
-        | Reason::CutShort { why, .. }
-        | Reason::LastChange { why, .. } => cache_rule(why),
+    match reason.cause() {
+        Reason::NotAutomatic { why, .. } => cache_rule(why),
         Reason::CacheTooSmall { .. } | Reason::KeepsCache { .. } | Reason::NoRoomForCache => Some(
             "If the guest keeps reading from disk with a full page cache, the VM grows by half, up to its owner's size. \
              The VM keeps this memory for three hours after the last such reads, or for a day if they came within an \

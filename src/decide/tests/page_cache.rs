@@ -143,3 +143,14 @@ fn a_balloon_of_zero_is_no_limit_for_the_cache() {
     let mut story = Story::with_vms([vm]);
     assert_eq!(sizes(&mut story, 10).last(), Some(&8192.0));
 }
+
+#[test]
+fn the_last_allowed_growth_of_a_cache_also_gets_only_spare_memory() {
+    let mut story = nearly_full([reading(101, 2)], Mib::gib(8));
+    let own = story.settings.profiles.get_mut("default").unwrap();
+    own.changes.per_day = Some(2);
+    assert_eq!(story.step().changes.len(), 1);
+    leave(&mut story, 1024);
+    assert_eq!(sizes(&mut story, 10), NO_CHANGE);
+    assert_eq!(story.reason(101, Resource::Memory), Reason::NoRoomForCache);
+}
