@@ -130,7 +130,8 @@ fn module(now: Result<Mib, OutcomeCause>, before: Option<Mib>, plugged: Mib) -> 
     };
     let used = now.saturating_sub(before);
     // A difference of less than a block is no offline memory: pvestatd moves the balloon by 100 MiB at a time.
-    if plugged.saturating_sub(used) < BLOCK.max(Mib(plugged.0 / 10)) {
+    // The total of the recorded guest rises by the whole module; a 32nd leaves room for page structures (a 64th).
+    if plugged.saturating_sub(used) < BLOCK.max(Mib(plugged.0 / 32)) {
         return GuestReaction::UsesAll;
     }
     GuestReaction::UsesPart(OutcomeCause::MemoryOffline {
@@ -205,6 +206,12 @@ mod tests {
         };
         assert!(is_used(Mib(412)));
         assert!(!is_used(MOST_UNREPORTED));
+    }
+
+    #[test]
+    fn one_offline_module_of_twelve_makes_a_growth_partial() {
+        let reaction = module(Ok(Mib(2000 + 11 * 512)), Some(Mib(2000)), Mib(12 * 512));
+        assert!(matches!(reaction, GuestReaction::UsesPart(_)));
     }
 
     #[test]

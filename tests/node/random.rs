@@ -154,10 +154,10 @@ fn agrees(change: &Change, before: &VmTruth, now: &VmTruth) -> bool {
         Lever::Balloon => beyond(now.balloon_mib as f64, 2.0),
         Lever::Dimm => {
             let plugged = to - change.from.value();
-            // The memory in the balloon is online too, and the balloon may have moved meanwhile.
-            let online = |vm: &VmTruth| vm.total_mib + (vm.memory_mib - vm.balloon_mib) as f64;
-            beyond(now.memory_mib as f64, 0.0)
-                && (!grows || online(now) - online(before) >= plugged * 0.85)
+            let online = now
+                .modules_online_mib
+                .saturating_sub(before.modules_online_mib);
+            beyond(now.memory_mib as f64, 0.0) && (!grows || online as f64 >= plugged)
         }
     }
 }
@@ -313,7 +313,7 @@ fn judge(record: &Record, seed: u64) {
             truths
                 .into_iter()
                 .any(|now| agrees(&done.change, before, now)),
-            "seed {seed}: VM {vm}: {done}, but {after:?}"
+            "seed {seed}: VM {vm}: {done}, but\nbefore: {before:?}\nafter: {after:?}"
         );
     }
     eprintln!(

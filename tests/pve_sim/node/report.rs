@@ -144,6 +144,9 @@ fn vm_truth(vm: &Vm) -> VmTruth {
             .collect(),
         balloon_mib: machine.actual() / MIB,
         balloon_target_mib: machine.ram().saturating_sub(wanted) / MIB,
+        modules_online_mib: (machine.modules.iter().filter(|module| module.online))
+            .map(|module| module.size / MIB)
+            .sum(),
         open_requests: machine.requests.len(),
         memory_used_mib: vm.guest.anonymous + vm.guest.shared,
         total_mib: memory.total,

@@ -82,6 +82,8 @@ pub(crate) struct VmTruth {
     pub(crate) balloon_mib: u64,
     /// The target for the memory outside of the balloon.
     pub(crate) balloon_target_mib: u64,
+    /// The memory of the modules that the guest has brought online, in MiB.
+    pub(crate) modules_online_mib: u64,
     /// The number of hot-plug requests that the guest has not answered yet.
     pub(crate) open_requests: usize,
     /// The memory that the guest's processes use, including shared memory, in MiB.
