@@ -42,7 +42,7 @@ const MOST_UNREPORTED: Mib = Mib(3 * BLOCK.0);
 /// move of the balloon by pvestatd or an admin.
 pub(super) async fn plausible_memory(layout: &Layout, vm: VmId) -> Option<MemoryReading> {
     let reading = read_memory(layout, vm).await.ok()?;
-    let expected = reading.plugged.saturating_sub(MOST_UNREPORTED)..=reading.plugged;
+    let expected = reading.in_qemu.saturating_sub(MOST_UNREPORTED)..=reading.in_qemu;
     expected.contains(&reading.online).then_some(reading)
 }
 
@@ -54,7 +54,7 @@ pub(super) async fn memory_before_growth(
     known: Option<MemoryReading>,
 ) -> Option<Mib> {
     match known {
-        Some(known) if Amount::Memory(known.plugged) == change.from => Some(known.online),
+        Some(known) if Amount::Memory(known.in_qemu) == change.from => Some(known.online),
         _ => settled_memory(layout, change.vm).await.ok(),
     }
 }
@@ -144,7 +144,7 @@ fn module(now: Result<Mib, OutcomeCause>, before: Option<Mib>, plugged: Mib) -> 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct MemoryReading {
     /// All memory that QEMU has.
-    plugged: Mib,
+    in_qemu: Mib,
     /// All memory that the guest has brought online, including the balloon, minus the part that the kernel reserves.
     online: Mib,
     /// The size of the balloon.
@@ -156,14 +156,14 @@ pub(super) struct MemoryReading {
 async fn read_memory(layout: &Layout, vm: VmId) -> Result<MemoryReading, OutcomeCause> {
     let answers = qmp::query_monitor(&layout.qmp_socket(vm), qmp::BORROW).await;
     let answers = answers.map_err(|e| e.to_string())?;
-    let plugged = answers.memory?.total();
+    let in_qemu = answers.memory?.total();
     let inflated = answers
         .balloon?
-        .map_or(Mib(0), |balloon| plugged.saturating_sub(balloon.actual));
+        .map_or(Mib(0), |balloon| in_qemu.saturating_sub(balloon.actual));
     let stats = answers.guest_stats?;
     match stats.and_then(|stats| Some((stats.total?, stats.last_update?))) {
         Some((total, updated)) => Ok(MemoryReading {
-            plugged,
+            in_qemu,
             online: Mib(total.0 + inflated.0),
             inflated,
             updated,

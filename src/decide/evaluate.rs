@@ -84,8 +84,8 @@ impl Evaluation<'_> {
         learned: &Learned,
     ) -> Result<(Size, Reason), Reason> {
         let resource = lever.lever.resource();
-        // The limits do not override a value that an admin set by hand recently.
         let is_short = answer.short || answer.follows_kill;
+        // The limits do not override a value that an admin set by hand recently.
         let needless = answer.wanted <= lever.allocation;
         let forbids = |hold: HandHold| !is_short && (needless || hold.forbids(true));
         if let Some(hold) = learned.hand_hold(vm.id, resource, self.now, forbids) {

@@ -64,7 +64,7 @@ pub(super) fn measure(
                 // If the VM is throttled in a tenth of the periods or more, the quota limits its usage.
                 short: usage.throttled.is_some_and(|share| share.fraction() >= 0.1),
                 waiting: usage.waiting,
-                more_can_wait: usage.more_can_wait || is_limit_above_vcpus(vm),
+                more_can_wait: usage.more_can_wait || limit_covers_vcpus(vm),
                 throttled: usage.throttled,
                 spike: None,
                 killed: None,
@@ -110,7 +110,7 @@ pub(super) fn measure(
 }
 
 /// Whether the CPU limit covers all plugged vCPUs. The programs then wait inside the guest, where the node cannot see it.
-fn is_limit_above_vcpus(vm: &VmView) -> bool {
+fn limit_covers_vcpus(vm: &VmView) -> bool {
     let both = vm.cpu.limit.get().flatten().zip(vm.cpu.vcpus.get());
     both.is_some_and(|(limit, vcpus)| limit >= Cores::whole(vcpus))
 }

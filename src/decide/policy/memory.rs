@@ -95,8 +95,8 @@ impl MemoryRule {
         self.window.want(observation, &rule, now)
     }
 
-    /// The reserve beyond the least size. For consecutive growths it is 0, 1, 3, 7 … times the margin. A growth
-    /// is at least about `free`.
+    /// The reserve beyond the least size. For consecutive growths it is 0, 1, 3, 7 … times the margin. An increase
+    /// counts as a growth if it is at least three quarters of `free`, the least free memory.
     fn rise_reserve(&mut self, observation: &Observation<'_>, value: Size, free: Size) -> Size {
         let (now, has) = (observation.now, observation.allocation);
         let rise = self
