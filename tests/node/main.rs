@@ -32,6 +32,7 @@ mod output;
 mod page;
 mod prometheus;
 mod random;
+mod server;
 mod sessions;
 mod shared;
 #[path = "../support/mod.rs"]

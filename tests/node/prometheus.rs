@@ -9,43 +9,14 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Child, Command as Process, Stdio};
+use std::process::Command as Process;
 
 use serde_json::Value;
 
+use crate::server::{Server, reserve_port};
 use crate::support::{Node, QUICK, Run, Vm, eventually};
-
-/// A process that ends with the test.
-pub(crate) struct Server(Child);
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-/// Starts a program of Debian, which writes to `log`.
-pub(crate) fn start(program: &str, arguments: &[&str], log: &Path) -> Server {
-    let log = fs::File::create(log).unwrap();
-    let mut process = Process::new("setpriv");
-    process
-        .args(["--pdeathsig=TERM", "--", program])
-        .args(arguments);
-    let process = process
-        .stdin(Stdio::null())
-        .stdout(log.try_clone().unwrap())
-        .stderr(log);
-    Server(process.spawn().unwrap())
-}
-
-pub(crate) fn free_port() -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.local_addr().unwrap().port()
-}
 
 /// A file of examples/.
 pub(crate) fn example(name: &str) -> String {
@@ -100,7 +71,7 @@ fn prometheus_scrapes_with_a_token_alerts_and_answers_every_query_of_the_dashboa
     });
 
     // nginx as in the example, without TLS and on a port of its own. It is one process, because a worker would outlive the test.
-    let (proxy, prometheus) = (free_port(), free_port());
+    let (proxy, prometheus) = (reserve_port(), reserve_port());
     let socket = node.path("run/vm-autoscale/api.sock");
     let server = example("nginx.conf")
         .replace("listen 9808 ssl;", &format!("listen 127.0.0.1:{proxy};"))
@@ -118,11 +89,7 @@ fn prometheus_scrapes_with_a_token_alerts_and_answers_every_query_of_the_dashboa
         temporary.concat()
     );
     fs::write(at("nginx.conf"), nginx).unwrap();
-    let _nginx = start(
-        "/usr/sbin/nginx",
-        &["-c", &at("nginx.conf")],
-        &dir.join("nginx.log"),
-    );
+    let _nginx = Server::start("/usr/sbin/nginx", &["-c", &at("nginx.conf")], proxy, &dir);
 
     // Prometheus as in the examples, but alerts fire at once instead of after a duration.
     fs::write(
@@ -160,11 +127,7 @@ fn prometheus_scrapes_with_a_token_alerts_and_answers_every_query_of_the_dashboa
         format!("--storage.tsdb.path={}", at("data")),
         format!("--web.listen-address=127.0.0.1:{prometheus}"),
     ];
-    let _prometheus = start(
-        "/usr/bin/prometheus",
-        &arguments.each_ref().map(String::as_str),
-        &dir.join("log"),
-    );
+    let _prometheus = Server::start("/usr/bin/prometheus", &arguments, prometheus, &dir);
     eventually("Prometheus has the VM's need", || {
         series(prometheus, "vm_autoscale_cpu_need_cores{id=\"qemu/101\"}") == Some(1)
     });
@@ -210,7 +173,7 @@ fn prometheus_scrapes_with_a_token_alerts_and_answers_every_query_of_the_dashboa
 #[ignore = "needs Debian's victoria-metrics: .ci/run"]
 fn victoria_metrics_accepts_the_data_for_the_datacenters_metric_servers() {
     let node = short_of_cpu("metrics: {pve_servers: true, textfile: true}\n");
-    let port = free_port();
+    let port = reserve_port();
     let server =
         format!("influxdb: victoria\n\tserver 127.0.0.1\n\tport {port}\n\tinfluxdbproto http\n");
     node.write("etc/pve/status.cfg", &server);
@@ -223,11 +186,7 @@ fn victoria_metrics_accepts_the_data_for_the_datacenters_metric_servers() {
         // New samples are visible at once, not after 30 s.
         "-search.latencyOffset=1ms".to_owned(),
     ];
-    let _victoria = start(
-        "/usr/bin/victoria-metrics",
-        &arguments.each_ref().map(String::as_str),
-        &dir.join("log"),
-    );
+    let _victoria = Server::start("/usr/bin/victoria-metrics", &arguments, port, &dir);
     eventually("VictoriaMetrics is up", || series(port, "1") == Some(1));
     let _daemon = node.daemon();
     // The need for memory is known at the first decision. The need for CPU would be sent a minute later.

@@ -4,7 +4,8 @@
 use std::fs;
 
 use super::site::Site;
-use crate::prometheus::{example, free_port, start};
+use crate::prometheus::example;
+use crate::server::{Server, reserve_port};
 use crate::support::scenario::Curve;
 use crate::support::{QUICK, eventually};
 
@@ -51,7 +52,7 @@ fn an_alert_of_a_real_alertmanager_makes_the_vm_grow_and_its_end_withdraws_that(
         )
         .replace("/etc/prometheus/vm-autoscale.token", &at("scrape.token"))
     };
-    let (prometheus, alertmanager) = (free_port(), free_port());
+    let (prometheus, alertmanager) = (reserve_port(), reserve_port());
     let receiver = here(example("alertmanager.yml")).replace("pve1:9808", &page);
     write(
         "alertmanager.yml",
@@ -75,19 +76,11 @@ fn an_alert_of_a_real_alertmanager_makes_the_vm_grow_and_its_end_withdraws_that(
         ]
     };
     let own = options("prometheus", "tsdb.path", prometheus);
-    let _prometheus = start(
-        "/usr/bin/prometheus",
-        &own.each_ref().map(String::as_str),
-        &dir.join("log"),
-    );
+    let _prometheus = Server::start("/usr/bin/prometheus", &own, prometheus, &dir);
     let own = options("alertmanager", "path", alertmanager);
     let mut own = own.each_ref().map(String::as_str).to_vec();
     own.push("--cluster.listen-address=");
-    let _alertmanager = start(
-        "/usr/bin/prometheus-alertmanager",
-        &own,
-        &dir.join("alertmanager.log"),
-    );
+    let _alertmanager = Server::start("/usr/bin/prometheus-alertmanager", &own, alertmanager, &dir);
 
     let agent = site.agent.as_ref().unwrap();
     let is_hinted = |state: &serde_json::Value| state["vms"][0]["hints"].is_array();

@@ -4,16 +4,16 @@ use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 
 use nix::unistd::Uid;
 use serde_json::{Value, json};
 
+use crate::server::{Server, reserve_port};
 use crate::support::{Scratch, eventually};
 
 /// A window. It ends when it is dropped.
 pub(super) struct Browser {
-    driver: Child,
+    _driver: Server,
     port: u16,
     session: String,
     /// The folder for the files that the browser writes.
@@ -24,29 +24,11 @@ impl Browser {
     /// Opens a window of this width, in light or dark colours.
     pub(super) fn open(width: u32, is_dark: bool) -> Self {
         let home = Scratch::new();
-        let log = home.path().join("driver.log");
-        let driver = Command::new("setpriv")
-            .args(["--pdeathsig=KILL", "--", "chromedriver", "--port=0"])
-            .env("HOME", home.path())
-            .env("TMPDIR", home.path())
-            .stdin(Stdio::null())
-            .stdout(fs::File::create(&log).unwrap())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
-        let port = || {
-            let text = fs::read_to_string(&log).unwrap_or_default();
-            text.split("on port ")
-                .last()?
-                .trim()
-                .trim_end_matches('.')
-                .parse()
-                .ok()
-        };
-        eventually("chromedriver listens", || port().is_some());
+        let port = reserve_port();
+        let arguments = [format!("--port={port}")];
         let mut browser = Self {
-            driver,
-            port: port().unwrap(),
+            _driver: Server::start("chromedriver", &arguments, port, home.path()),
+            port,
             session: String::new(),
             _home: home,
         };
@@ -309,7 +291,5 @@ impl Drop for Browser {
         if !std::thread::panicking() {
             self.call("DELETE", "", &json!({}));
         }
-        self.driver.kill().ok();
-        self.driver.wait().ok();
     }
 }
