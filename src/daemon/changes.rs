@@ -105,28 +105,17 @@ impl Changes {
 }
 
 impl Agent {
-    /// Starts the changes of `plan`, beginning with the urgent ones. Starts at most one change per VM, and none for VMs
+    /// Starts the changes of `plan` in their order. Starts at most one change per VM, and none for VMs
     /// on which a command is working.
     ///
     /// There is no queue. If no slot is free for a change, a later tick decides again, based on the need at that time.
     pub(super) fn begin_all(&mut self, plan: &mut Plan) {
         self.changes.postponed = None;
-        let urgent = std::mem::take(&mut plan.urgent);
-        let is_urgent = |change: &Change| urgent.contains(&(change.vm, change.lever.resource()));
-        let mut changes = plan.changes.clone();
-        // A lack of memory kills programs, while a lack of CPU only slows them down.
-        changes.sort_by_key(
-            |change| match (is_urgent(change), change.lever.resource()) {
-                (true, Resource::Memory) => 0,
-                (true, Resource::Cpu) => 1,
-                (false, _) => 2,
-            },
-        );
-        for change in changes {
+        for change in plan.changes.clone() {
             if self.commands.work_on(change.vm) {
                 continue;
             }
-            let urgent = is_urgent(&change);
+            let urgent = plan.is_urgent(&change);
             let why = if self.changes.work_on(change.vm) {
                 Reason::InProgress
             } else if let Some(slot) = self.executor.free_slot(urgent) {
@@ -138,7 +127,6 @@ impl Agent {
             plan.postpone(&change, why);
             self.changes.postponed = self.changes.postponed.max(Some(urgent));
         }
-        plan.urgent = urgent;
     }
 
     /// Whether a slot is free for a change that was not started, so that it can be decided again.

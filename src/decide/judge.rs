@@ -92,6 +92,7 @@ impl Evaluation<'_> {
         proposal.verdict.outlook = self.outlook(vm, &proposal.verdict, outlook, &levers, learned);
         let state = learned.state(vm.id, resource);
         proposal.last_change = state.last_change;
+        proposal.repeated_skip = state.repeated_skip(self.now);
         proposal.was_refused = state.was_refused(self.now);
 
         // A VM that wants to grow has nothing to spare for others.

@@ -24,6 +24,8 @@ pub(super) struct Proposal {
     pub(super) starved: bool,
     /// The time of the last change of the resource.
     pub(super) last_change: Option<Moment>,
+    /// The time of the last attempt, if the changes of the resource are skipped again and again.
+    pub(super) repeated_skip: Option<Moment>,
     /// Whether the node had no room for the VM recently.
     pub(super) was_refused: bool,
     /// The part of the request for which the node has no room now.
@@ -38,6 +40,16 @@ pub(super) struct Proposal {
     pub(super) calm_reading: Option<Moment>,
     /// The next question to the VM's policy program.
     pub(super) question: Option<ProgramQuestion>,
+}
+
+/// The kinds of changes, in the order in which they start. A lack of memory kills programs, while a lack of CPU only
+/// slows them down. A shrink makes room for other growths.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Urgency {
+    LacksMemory,
+    LacksCpu,
+    Shrink,
+    OtherGrowth,
 }
 
 impl Proposal {
@@ -69,6 +81,7 @@ impl Proposal {
             urgent: false,
             starved: false,
             last_change: None,
+            repeated_skip: None,
             was_refused: false,
             refused: None,
             own_room: Size::ZERO,
@@ -94,6 +107,15 @@ impl Proposal {
         self.reclaimable.as_ref().map_or(Size::ZERO, |spare| {
             spare.lever.allocation + self.allocation_delta() - spare.next_size
         })
+    }
+
+    fn urgency(&self) -> Urgency {
+        match self.verdict.resource {
+            _ if self.allocation_delta() <= Size::ZERO => Urgency::Shrink,
+            _ if !self.urgent && !self.starved => Urgency::OtherGrowth,
+            Resource::Memory => Urgency::LacksMemory,
+            Resource::Cpu => Urgency::LacksCpu,
+        }
     }
 
     /// The request for room of the node.
@@ -167,13 +189,14 @@ pub(super) fn share_out(proposals: &mut [Proposal], room: &mut NodeRoom) {
     }
 }
 
-/// The changes of the plan: shrinks first, then growths by priority. Within a priority, the VM that was changed last
-/// comes last, so that no VM takes the slots again and again.
+/// The changes of the plan in the order in which they start: by urgency, then by priority, then the VM whose last
+/// change is the oldest. A change that is skipped again and again comes last, because it would block all behind it.
 pub(super) fn changes(proposals: &[Proposal]) -> Vec<Change> {
     let mut moving: Vec<&Proposal> = proposals.iter().filter(|p| p.target.is_some()).collect();
     moving.sort_by_key(|p| {
         (
-            p.allocation_delta() > Size::ZERO,
+            p.repeated_skip,
+            p.urgency(),
             std::cmp::Reverse(p.priority),
             p.last_change,
         )
@@ -194,10 +217,9 @@ pub(super) fn changes(proposals: &[Proposal]) -> Vec<Change> {
 
 /// The growths of VMs that are short of the resource or below their minimum.
 pub(super) fn urgent(proposals: &[Proposal]) -> BTreeSet<(VmId, Resource)> {
-    let grows = proposals
+    let urgent = proposals
         .iter()
-        .filter(|p| p.allocation_delta() > Size::ZERO);
-    let urgent = grows.filter(|p| p.urgent || p.starved);
+        .filter(|p| p.urgency() <= Urgency::LacksCpu);
     urgent.map(|p| (p.verdict.vm, p.verdict.resource)).collect()
 }
 

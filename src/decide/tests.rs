@@ -18,6 +18,7 @@ mod settling;
 mod starts;
 mod stored;
 mod transfer;
+mod turns;
 
 use crate::model::{
     Amount, ByHand, Capability, Change, ChangeResult, Cores, CpuMethod, CpuUsage, Lever, Mib, Mode,

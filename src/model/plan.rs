@@ -11,14 +11,14 @@ use crate::model::{
 
 use super::{GrowthLimit, KnownPeak, Outlook, ProgramQuestion, Reason, Size};
 
-/// The changes and verdicts of one tick. Shrinks come before growths.
+/// The changes and verdicts of one tick.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Plan {
     /// The time of the decision.
     pub at: Moment,
     /// The changes in the order in which they start.
     pub changes: Vec<Change>,
-    /// The growths of guests that are short. They start first.
+    /// The growths of guests that are short. They can use the reserved slot.
     pub urgent: BTreeSet<(VmId, Resource)>,
     /// The options that people changed by hand, with the time for which the agent keeps them. Each edit appears once.
     pub by_hand: Vec<HeldByHand>,
@@ -32,6 +32,11 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// Whether `change` is the growth of a guest that is short.
+    pub fn is_urgent(&self, change: &Change) -> bool {
+        self.urgent.contains(&(change.vm, change.lever.resource()))
+    }
+
     /// Marks `change` as not started in this tick because of `why`.
     pub fn postpone(&mut self, change: &Change, why: Reason) {
         let place = self.place(change.vm, change.lever.resource());

@@ -143,6 +143,11 @@ impl Learned {
     pub fn record_outcome(&mut self, done: &ChangeResult) -> Option<Moment> {
         let change = &done.change;
         if matches!(done.outcome, Outcome::Skipped(_)) {
+            // A skip must not create a state for a VM that has just left the node.
+            if self.vms.contains_key(&change.vm) {
+                self.state_mut(change.vm, change.lever.resource())
+                    .record_change(done);
+            }
             return None;
         }
         self.state_mut(change.vm, change.lever.resource())

@@ -37,6 +37,9 @@ pub(in crate::decide) struct ResourceLearned {
     /// The last change, in either direction, that had an effect.
     #[serde(default)]
     pub(in crate::decide) last_change: Option<Moment>,
+    /// The number of skipped changes in a row, and the time of the last one.
+    #[serde(skip)]
+    skipped: Option<(u32, Moment)>,
     /// The last shrink that was applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::decide) last_shrink: Option<Moment>,
@@ -57,6 +60,9 @@ pub(in crate::decide) struct ResourceLearned {
 /// After a longer time without a measurement, the watch time starts again: the VM was released or stopped, and can have
 /// other work now.
 const WATCH_VALID: Duration = Duration::from_secs(24 * 3600);
+
+/// The time for which a change comes last after repeated skips. After it, the change gets a turn on a busy node too.
+const LAST_AFTER_SKIPS: Duration = Duration::from_secs(30);
 
 /// The time for which a resource was measured.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
@@ -102,6 +108,13 @@ impl ResourceLearned {
     /// Whether the node had no room recently.
     pub(in crate::decide) fn was_refused(&self, now: Moment) -> bool {
         self.refused.is_some_and(|at| now.since(at) < REFUSED)
+    }
+
+    /// The time of the last skipped change, if it is recent and the change before it was skipped too.
+    pub(in crate::decide) fn repeated_skip(&self, now: Moment) -> Option<Moment> {
+        let (in_a_row, at) = self.skipped?;
+        let distance = now.since(at).max(at.since(now));
+        (in_a_row > 1 && distance < LAST_AFTER_SKIPS).then_some(at)
     }
 
     /// Counts a measurement at `now`. A gap above `longest_gap` does not count as watched.
@@ -173,6 +186,7 @@ impl ResourceLearned {
 
     /// Stores the times that follow from the result of a change.
     pub(super) fn record_change(&mut self, done: &ChangeResult) {
+        let skips = self.skipped.take().map_or(0, |(in_a_row, _)| in_a_row);
         if done.outcome.moved() {
             self.last_change = Some(done.at);
             self.reset_readings();
@@ -180,6 +194,7 @@ impl ResourceLearned {
         }
         match done.outcome {
             Outcome::Applied if !done.change.grows() => self.last_shrink = Some(done.at),
+            Outcome::Skipped(_) => self.skipped = Some((skips.saturating_add(1), done.at)),
             Outcome::Undone(_) => self.undone = Some(done.at),
             _ => {}
         }

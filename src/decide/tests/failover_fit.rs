@@ -47,8 +47,8 @@ fn a_vm_grows_only_to_the_size_that_fits_the_other_node_with_the_most_room() {
         other("pve3", 2, Mib::gib(4)),
     ]);
     let bounded = [
-        (Lever::Vcpus, Amount::vcpus(3)),
         (Lever::Balloon, Amount::Memory(Mib(4352))),
+        (Lever::Vcpus, Amount::vcpus(3)),
     ];
     assert_eq!(targets(&story.tick()), bounded);
 }

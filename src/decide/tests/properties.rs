@@ -213,8 +213,8 @@ fn no_plan_leaves_the_limits_or_the_budget() {
             let (cores, mib) = room(&before, &story.settings.host);
             prop_assert!(cpu <= cores.max(0.0) + 1e-6, "{cpu} cores granted of {cores}");
             prop_assert!(memory <= mib.max(0.0) + 1e-6, "{memory} MiB granted of {mib}");
-            let first_grow = plan.changes.iter().position(Change::grows).unwrap_or(plan.changes.len());
-            prop_assert!(plan.changes[first_grow..].iter().all(Change::grows), "shrinks come first");
+            let rank = |change: &Change| (!plan.is_urgent(change), change.grows());
+            prop_assert!(plan.changes.is_sorted_by_key(rank), "urgent growths come first, then shrinks");
             prop_assert_eq!(plan.verdicts.len(), 2 * before.vms.len());
         }
     });

@@ -200,19 +200,6 @@ fn a_program_that_wants_about_the_reserve_does_not_make_a_noisy_guest_flap() {
 }
 
 #[test]
-fn guests_with_little_free_memory_are_urgent_and_take_turns() {
-    let tight = |id| super::room::holding(id, Mib::gib(4), 3700);
-    let mut story = Story::with_vms([tight(101), tight(102)]);
-    let (first, earlier) = (story.vm(101).id, NOW - Duration::from_secs(60));
-    story
-        .learned
-        .start_cool_down(first, Resource::Memory, earlier);
-    let plan = story.tick();
-    let order: Vec<u32> = plan.changes.iter().map(|change| change.vm.get()).collect();
-    assert_eq!((order, plan.urgent.len()), (vec![102, 101], 2));
-}
-
-#[test]
 fn modules_follow_as_soon_as_late_ones_are_online() {
     let mut story = Story::with_vms([super::levers::hungry(3700)]);
     let change = story.tick().changes.remove(0);

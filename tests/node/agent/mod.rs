@@ -8,6 +8,7 @@ mod program;
 mod room;
 mod sizes;
 mod time_limits;
+mod turns;
 mod waits_for_nothing;
 use crate::support;
 
