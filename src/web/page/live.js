@@ -244,6 +244,8 @@ export function useLive(session) {
         if (Date.now() - fetched > REFRESH) fetchState();
       });
       for (const name of HAPPENS) stream.addEventListener(name, gather);
+      // The stream does not have the events between the last request and its start.
+      stream.onopen = gather;
       stream.onerror = () => {
         // The browser does not reconnect if the response was not an event stream.
         if (stream.readyState == EventSource.CLOSED) retry = setTimeout(listen, REFRESH);
