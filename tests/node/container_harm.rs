@@ -10,14 +10,22 @@ use support::container::Ct;
 use support::scenario::Curve;
 use support::{Daemon, Node, QUICK, eventually, history_says, library};
 
-#[test]
-fn a_program_killed_after_a_shrink_gets_its_memory_back_for_a_day() {
+/// A container whose hard limit was just lowered. The agent watches it for two seconds after `pct` has ended, so `pct`
+/// ends late: a test on a busy machine needs longer.
+fn just_shrunk() -> (Node, Daemon) {
     let node = Node::with_containers([Ct::new(200).set("memory", 4096).uses(0.2, 600.0)]);
     node.write_config(&memory("{min: 512MiB}"));
+    node.faults("- {command: pct, args: --memory, at: end, do: delay, seconds: 5, times: 1}\n");
     let daemon = node.daemon();
     eventually("the hard limit is lower", || {
         node.ct(200).memory_mib < 4096.0
     });
+    (node, daemon)
+}
+
+#[test]
+fn a_program_killed_after_a_shrink_gets_its_memory_back_for_a_day() {
+    let (node, daemon) = just_shrunk();
     node.load_ct(200, |load| load.memory_mib = Curve::Constant(3900.0));
     eventually("the shrink was undone", || {
         guest_state(&daemon, 200)["memory"]["outcome"] == "undone"
@@ -38,12 +46,7 @@ fn a_program_killed_after_a_shrink_gets_its_memory_back_for_a_day() {
 #[test]
 fn a_container_that_cannot_be_watched_after_a_shrink_gets_its_memory_back() {
     const STAT: &str = "sys/fs/cgroup/lxc/200/memory.stat";
-    let node = Node::with_containers([Ct::new(200).set("memory", 4096).uses(0.2, 600.0)]);
-    node.write_config(&memory("{min: 512MiB}"));
-    let daemon = node.daemon();
-    eventually("the hard limit is lower", || {
-        node.ct(200).memory_mib < 4096.0
-    });
+    let (node, daemon) = just_shrunk();
     let files = vec![STAT.into()];
     node.control(&Command::LeaveAlone { files });
     fs::write(node.path(STAT), "nonsense\n").unwrap();

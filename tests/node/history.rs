@@ -11,8 +11,9 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command as Process, Stdio};
 use std::time::Duration;
 
-use crate::support::{Daemon, Node, QUICK, Run, Vm, eventually};
+use crate::support::{Daemon, Node, QUICK, Run, Vm, eventually, pause};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use rusqlite::{Connection, OpenFlags};
 use serde_json::Value;
 use vm_autoscale::history::{FILE, Recorder, Sample};
 use vm_autoscale::model::{EventKind, Mib, Moment, Zone};
@@ -27,6 +28,8 @@ fn after_a_growth() -> Node {
     daemon.eventually("what it needs is seen", |state| {
         state["vms"][0]["cpu"]["need"].as_f64() >= Some(3.0)
     });
+    // The history drops the fraction of a second before a full minute.
+    crate::hand::decides(&daemon, 3);
     assert!(daemon.stop().success());
     node
 }
@@ -77,7 +80,7 @@ fn samples_last_changes_and_daily_peaks_outlive_the_agent() {
         INSERT OR REPLACE INTO quarter (guest, t, cpu_s, cpu, cpu_busy, cpu_peak, cpu_has)
         SELECT 1, t, 900, 900000, 1000, iif(t % 3600 = 0, 3000, 1000), 3600000 FROM past";
     let data = node.path("var/lib/vm-autoscale");
-    let db = rusqlite::Connection::open(data.join(FILE)).unwrap();
+    let db = Connection::open(data.join(FILE)).unwrap();
     db.execute(past, [quarter]).unwrap();
     drop(db);
     fs::remove_file(data.join("memory.json")).unwrap();
@@ -157,7 +160,7 @@ fn another_program_may_read_the_database_while_the_agent_writes() {
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let mut newest_after = |minutes: usize| -> rusqlite::Result<Option<i64>> {
         assert!(lines.nth(minutes).unwrap().is_ok());
-        let db = rusqlite::Connection::open(&path)?;
+        let db = Connection::open(&path)?;
         db.query_row("SELECT max(t) FROM minute", [], |row| row.get(0))
     };
     // A separate thread writes the samples some time after the minute ends.
@@ -175,6 +178,13 @@ fn another_program_may_read_the_database_while_the_agent_writes() {
     }
     child.kill().unwrap();
     child.wait().unwrap();
+}
+
+/// Stops `recorder` and waits for its thread. Virtual time stands still meanwhile, so a busy machine loses no minute.
+pub(crate) fn finish_writing(recorder: &mut Recorder, now: Moment) {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_time().start_paused(true).build().unwrap();
+    runtime.block_on(recorder.stop(now, Mib::gib(1), &Zone::default()));
 }
 
 /// A directory with a small disk of its own, until the test ends.
@@ -211,6 +221,8 @@ fn a_full_disk_is_reported_once_and_no_minute_is_lost_when_there_is_room_again()
             let longest = Duration::from_secs(90);
             events.extend(recorder.record(at(minute), &samples, longest, Mib::gib(1)));
             minute += 1;
+            // The recorder holds 60 minutes. Its thread must not fall behind by as many on a busy machine.
+            pause(Duration::from_millis(150));
             events.len() == count
         });
     };
@@ -225,10 +237,9 @@ fn a_full_disk_is_reported_once_and_no_minute_is_lost_when_there_is_room_again()
         panic!("{events:?}");
     };
     assert!(what == "history" && why.contains("full"), "{why}");
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(recorder.stop(at(minute), Mib::gib(1), &Zone::default()));
+    finish_writing(&mut recorder, at(minute));
     assert_eq!(recorder.dropped(), 0);
-    let db = rusqlite::Connection::open(&path).unwrap();
+    let db = Connection::open(&path).unwrap();
     let query = "SELECT count(DISTINCT t) FROM minute";
     let written: i64 = db.query_row(query, [], |row| row.get(0)).unwrap();
     assert_eq!(written, minute - 1, "a minute ends at the next decision");
@@ -252,7 +263,7 @@ fn kill_while_writing(times: u32) {
         }
         child.kill().unwrap();
         child.wait().unwrap();
-        let db = rusqlite::Connection::open(&path).unwrap();
+        let db = Connection::open(&path).unwrap();
         let found: String = db
             .query_row("PRAGMA quick_check(1)", [], |row| row.get(0))
             .unwrap();
@@ -306,6 +317,11 @@ fn the_documented_query_answers_while_the_agent_writes() {
     let mut lines = BufReader::new(writer.stdout.take().unwrap()).lines();
     // A day and more: the query asks for whole days.
     assert!(lines.nth(3000).unwrap().is_ok());
+    eventually("a day is written", || {
+        assert!(lines.nth(100).unwrap().is_ok());
+        let db = Connection::open_with_flags(&path, OpenFlags::SQLITE_OPEN_READ_ONLY);
+        db.is_ok_and(|db| db.query_row("SELECT 1 FROM day", [], |_| Ok(())).is_ok())
+    });
     let mut process = Process::new("sqlite3");
     process.args(["-readonly", "-bail"]).arg(&path).arg(query);
     let answered = Run::execute(process, "sqlite3").succeeded().stdout;

@@ -321,6 +321,7 @@ it_serves_the_page_once_that_is_enabled_and_goes_on_when_the_page_is_killed() {
   inside apt-get install -qy /packages/new.deb
   same "$(inside systemctl is-enabled "$web_unit" || true) $(inside systemctl is-active "$web_unit" || true)" "disabled inactive"
   inside systemctl enable -q --now "$web_unit"
+  eventually "the journal has the port" journal_has_port
   page | says 'HTTP/1.1 200 OK'
   page api/v1/node | says '"code":"login"'
   agent=$(property MainPID)
@@ -336,6 +337,7 @@ page() {
   printf 'GET /%s HTTP/1.1\r\nHost: pve1\r\nConnection: close\r\n\r\n' "${1:-}" |
     timeout 10 openssl s_client -quiet -connect "127.0.0.1:$port" 2>/dev/null
 }
+journal_has_port() { journal_of "${web_unit%.service}" | grep 'https://127.0.0.1:' >/dev/null; }
 page_is_up() { page | grep 'HTTP/1.1 200 OK' >/dev/null; }
 
 it_gives_the_page_no_right_on_the_node() {

@@ -18,6 +18,7 @@ says what to answer:
 """
 
 import http.server
+import itertools
 import json
 import ssl
 import sys
@@ -42,7 +43,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def answer(self):
         length = int(self.headers.get("Content-Length", "0"))
         body = self.rfile.read(length).decode("utf-8", "replace")
-        record(self.command, self.path, {name.lower(): value for name, value in self.headers.items()}, body)
+        headers = {name.lower(): value for name, value in self.headers.items()}
+        record(self.client_address[2], self.command, self.path, headers, body)
         parts = self.path.strip("/").split("/")
         if self.path == "/gotify/message":
             self.gotify(body)
@@ -106,16 +108,26 @@ class Handler(http.server.BaseHTTPRequestHandler):
         pass
 
 
+class Server(http.server.ThreadingHTTPServer):
+    """Appends a number to the address of each connection, because their threads can record in another order."""
+
+    numbers = itertools.count()
+
+    def get_request(self):
+        connection, address = super().get_request()
+        return connection, (*address, next(self.numbers))
+
+
 LOCK = threading.Lock()
 
 
-def record(method, path, headers, body):
-    line = json.dumps({"method": method, "path": path, "headers": headers, "body": body})
+def record(connection, method, path, headers, body):
+    line = json.dumps({"connection": connection, "method": method, "path": path, "headers": headers, "body": body})
     with LOCK, open(sys.argv[1], "a", encoding="utf-8") as file:
         file.write(line + "\n")
 
 
-server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+server = Server(("127.0.0.1", 0), Handler)
 if len(sys.argv) > 2:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(sys.argv[2], sys.argv[3])

@@ -19,7 +19,7 @@ const EVENTS: u32 = 16;
 
 #[tokio::test]
 #[ignore = "needs python3"]
-async fn killed_at_any_instant_it_loses_nothing_that_won_command() {
+async fn a_kill_at_any_instant_loses_no_queued_event() {
     let server = Server::http();
     let dir = tempfile::tempdir().unwrap();
     // The server is slow, so that many processes die between the request and the answer.
@@ -55,8 +55,10 @@ async fn killed_at_any_instant_it_loses_nothing_that_won_command() {
     }
     send_through(&unlimited(&url), dir.path(), &[]).await;
 
+    let mut requests = server.record();
+    requests.sort_by_key(|request| request["connection"].as_u64());
     let mut seen = BTreeMap::new();
-    for request in server.record() {
+    for request in requests {
         let message: serde_json::Value =
             serde_json::from_str(request["body"].as_str().unwrap()).unwrap();
         assert_eq!(message["dropped"], serde_json::json!({}));

@@ -19,6 +19,8 @@ fn the_agent_of_a_node_that_is_cut_off_changes_nothing_and_goes_on_when_it_is_ba
             stage.facts(vm).is_some()
         });
     }
+    // A change that the partition interrupts would report the lost quorum a second time.
+    eventually("no change is in progress", || stage.has_settled(2, 103));
 
     stage.served.rewire(|fs| fs.set_partition(2, 1));
     let cut_off = now_ms();

@@ -17,7 +17,7 @@ use super::NODES;
 use super::mount::Mount;
 use super::served::{Hang, Served, now_ms};
 use crate::support::container::Ct;
-use crate::support::scenario::{Curve, STATE_DIR};
+use crate::support::scenario::Curve;
 use crate::support::{Daemon, Node, Scratch, Vm, eventually};
 
 /// The settings of the cluster, under /etc/pve.
@@ -230,18 +230,15 @@ impl Stage {
 
     /// Every `qm set` that was begun on `node` so far.
     pub(crate) fn sets_on(&self, node: usize) -> Vec<Set> {
-        let log = self.node(node).path(&format!("{STATE_DIR}/commands.log"));
-        let log = fs::read_to_string(log).unwrap_or_default();
-        let set = |line: &str| {
-            let started: Value = serde_json::from_str(line).unwrap();
-            let argv = &started["argv"];
+        let set = |(at_ms, argv): (u64, Vec<String>)| {
             (argv[0] == "qm" && argv[1] == "set").then(|| Set {
-                at_ms: started["at_ms"].as_u64().unwrap(),
-                vm: argv[2].as_str().unwrap().parse().unwrap(),
+                at_ms,
+                vm: argv[2].parse().unwrap(),
                 node,
             })
         };
-        log.lines().filter_map(set).collect()
+        let commands = self.node(node).commands_with_times();
+        commands.into_iter().filter_map(set).collect()
     }
 }
 

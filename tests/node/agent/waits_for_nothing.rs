@@ -59,10 +59,9 @@ fn a_process_whose_files_hang_costs_its_own_vm_alone() {
     decides_on(&daemon);
     // A read that is only slow is also counted for a moment.
     eventually("both processes are counted, and no other", || {
-        figure(&daemon, "/silent/processes") == 2
+        let screen = node.agent(["status", "--agent"]).succeeded().stdout;
+        screen.contains("the process files of 2 VMs")
     });
-    let screen = node.agent(["status", "--agent"]).succeeded().stdout;
-    assert!(screen.contains("the process files of 2 VMs"), "{screen}");
     assert!(log_of(&node, daemon).contains("stopped: SIGTERM"));
 }
 
@@ -94,7 +93,7 @@ fn four_hanging_commands_keep_no_vm_waiting_and_nothing_old_is_carried_out() {
     node.faults(&hanging.collect::<String>());
     let daemon = node.daemon();
     // A VM that was busy from the start could take the slot for urgent changes before VM 104.
-    eventually("four commands hang", || node.fired().len() >= 4);
+    eventually("four commands hang", || node.fired().lines().count() >= 4);
     for vm in [105, 106] {
         node.set_load(vm, |load| load.cpu = 4.0.into());
     }
@@ -246,7 +245,9 @@ fn the_api_answers_while_the_control_groups_of_changing_containers_hang() {
     node.write_config(QUICK);
     node.faults("- {command: pct, args: set, do: delay, seconds: 5}\n");
     let daemon = node.daemon();
-    eventually("all changes have begun", || node.fired().len() >= 3);
+    eventually("all changes have begun", || {
+        node.fired().lines().count() >= 3
+    });
     let files = containers.map(|id| format!("sys/fs/cgroup/lxc/{id}/cpu.max"));
     let files: Vec<_> = files.map(Into::into).collect();
     node.control(&Command::LeaveAlone {

@@ -114,8 +114,11 @@ fn has_a_vm(state: &serde_json::Value) -> bool {
 /// A daemon that starts and stops, both of which are events.
 fn run_once(node: &Node) {
     let daemon = node.daemon();
-    daemon.eventually("the agent has the VM", has_a_vm);
-    daemon.stop();
+    // The state file of an earlier daemon has the VM too.
+    daemon.eventually("this agent has the VM", |state| {
+        state["agent"]["pid"] == daemon.pid() && has_a_vm(state)
+    });
+    assert!(daemon.stop().success());
 }
 
 /// A JSON document in which no object has a key twice.

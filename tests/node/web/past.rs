@@ -7,7 +7,7 @@ use vm_autoscale::backtest::bill::SizeHistory;
 use vm_autoscale::backtest::replay::Replay;
 use vm_autoscale::backtest::trace::{Demand, Trace};
 use vm_autoscale::history::{FILE, Recorder, Sample};
-use vm_autoscale::model::{Cores, GuestKind, Mib, Moment, Resource, Settings, VmSettings, Zone};
+use vm_autoscale::model::{Cores, GuestKind, Mib, Moment, Resource, Settings, VmSettings};
 
 use crate::support::{Node, Vm};
 
@@ -119,7 +119,6 @@ pub(super) fn write(node: &Node, vms: &[Repeated]) {
     let now = Moment::now().as_millis() / 60_000 * 60_000;
     let begin = now - DAYS * DAY_MS;
     let path = node.path("var/lib/vm-autoscale").join(FILE);
-    let runtime = tokio::runtime::Runtime::new().unwrap();
     for part in 0..DAYS * 1440 / AT_ONCE + 1 {
         let mut recorder = Recorder::start(path.clone()).unwrap();
         for minute in part * AT_ONCE..((part + 1) * AT_ONCE).min(DAYS * 1440) {
@@ -129,7 +128,7 @@ pub(super) fn write(node: &Node, vms: &[Repeated]) {
                 .collect();
             recorder.record(at, &samples, MINUTE * 2, Mib::gib(1));
         }
-        runtime.block_on(recorder.stop(Moment::now(), Mib::gib(1), &Zone::default()));
+        crate::history::finish_writing(&mut recorder, Moment::now());
         assert_eq!(recorder.dropped(), 0);
     }
     let mut events: Vec<(i64, Value)> = (0..DAYS)
