@@ -1,11 +1,12 @@
 //! VMs: changes sizes with `qm set` and reads them back from QEMU, the control group and the guest.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::host::lock;
 use crate::model::{
     Amount, Change, GuestKind, Lever, Mib, Outcome, OutcomeCause, Reading, Resource, VmId,
 };
@@ -51,7 +52,7 @@ impl Qemu {
     /// The balloons that may still move.
     fn moving_balloons(&self) -> MutexGuard<'_, HashMap<VmId, BalloonMove>> {
         // A panic of another thread leaves the entries valid.
-        let mut balloons = self.balloons.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut balloons = lock(&self.balloons);
         balloons.retain(|_, moved| moved.at.elapsed() < BALLOON_MOVES);
         balloons
     }

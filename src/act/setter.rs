@@ -1,9 +1,10 @@
 //! Runs `qm set` after storing the intent, so that the author of each value is known even if a process is killed.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::cluster::{self, Intended, Mounted};
+use crate::host::lock;
 use crate::model::{ByHand, GuestKind, Moment, NodeName, OutcomeCause, PendingOption, VmId};
 use crate::pve::{Cause, CommandError, Qm, VmConfig};
 
@@ -216,11 +217,11 @@ impl Setter {
 
     fn edits_found(&self) -> MutexGuard<'_, Vec<ByHand>> {
         // A panic of another thread leaves the list valid.
-        self.edits.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.edits)
     }
 
     fn checked(&self) -> MutexGuard<'_, HashMap<VmId, Checked>> {
         // As above.
-        self.checked.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.checked)
     }
 }

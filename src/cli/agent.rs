@@ -1,6 +1,6 @@
 //! Sends the requests of commands to the daemon of the node.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use hyper::Method;
@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use super::status::{inactivity_reason, read_state};
 use super::{Failure, blocking};
 use crate::api::{Client, ClientError, Reply};
+use crate::host::lock;
 use crate::model::{GuestKind, Moment, VmId};
 use crate::paths::Layout;
 use crate::record::State;
@@ -25,7 +26,7 @@ const ASK_AGAIN: Duration = Duration::from_secs(5);
 pub(super) fn read<T: DeserializeOwned + Send>(layout: &Layout, path: &str) -> Option<T> {
     /// The end of the last request, if it got no answer.
     static SILENT: Mutex<Option<Instant>> = Mutex::new(None);
-    let mut silent = SILENT.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut silent = lock(&SILENT);
     if silent.is_some_and(|since| since.elapsed() < ASK_AGAIN) {
         return None;
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 
 use nix::errno::Errno;
 use nix::fcntl::AT_FDCWD;
@@ -12,6 +12,7 @@ use nix::sys::stat::{UtimensatFlags, utimensat};
 use nix::sys::time::TimeSpec;
 
 use super::files::{FilesError, SharedFiles, VMS};
+use crate::host::lock;
 use crate::model::VmId;
 use crate::paths::Layout;
 use crate::pve::{PmxcfsError, pmxcfs};
@@ -72,7 +73,7 @@ impl Mounted {
     pub fn lock_shared_data(&self) -> MutexGuard<'static, ()> {
         static TURN: Mutex<()> = Mutex::new(());
         // Files are replaced atomically, so a panic of another thread leaves no partial state.
-        TURN.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&TURN)
     }
 
     fn at(&self, path: &str) -> PathBuf {

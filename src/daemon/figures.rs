@@ -1,13 +1,13 @@
 //! Measures the agent itself: the duration of ticks, the missed ticks, and the failures of its surroundings.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
 use nix::sys::resource::{UsageWho, getrusage};
 use tokio::time::Instant;
 
-use crate::host::CounterFile;
+use crate::host::{CounterFile, lock};
 use crate::model::{
     Ages, Boundary, Failures, Mib, Moment, Power, Snapshot, TICK_LIMITS, TickTimes, VmView,
     sanitize,
@@ -27,7 +27,7 @@ impl FailureLog {
     pub(super) fn count(&self, boundary: Boundary, why: &str) {
         let now = Moment::now();
         // The map is consistent even after a panic.
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = lock(&self.0);
         let failures = all.entry(boundary).or_insert(Failures {
             count: 0,
             last: now,
@@ -40,7 +40,7 @@ impl FailureLog {
 
     /// All failures.
     pub(super) fn all(&self) -> BTreeMap<Boundary, Failures> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = lock(&self.0);
         all.clone()
     }
 }
@@ -105,7 +105,7 @@ pub(super) fn own_use() -> (Duration, Mib) {
     // proc(5): the second number is the resident memory in pages.
     static STATM: LazyLock<Mutex<CounterFile>> =
         LazyLock::new(|| Mutex::new(CounterFile::new("/proc/self/statm".into())));
-    let mut statm = STATM.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut statm = lock(&STATM);
     let pages = statm.read(|text| text.split(' ').nth(1)?.parse::<u64>().ok());
     let bytes = pages.ok().flatten().unwrap_or(0) * procfs::page_size();
     (cpu, Mib::from_bytes(bytes))

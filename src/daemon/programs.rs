@@ -6,10 +6,11 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use crate::host::lock;
 use crate::model::{
     Amount, Argv, Moment, PolicyKind, ProgramAnswer, ProgramQuestion, Resource, Selection,
     Settings, VmId, command_line,
@@ -163,7 +164,7 @@ impl Worker {
     }
 
     fn answers(&self) -> std::sync::MutexGuard<'_, Answers> {
-        self.answers.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.answers)
     }
 
     fn queue_questions(&self, questions: Vec<ProgramQuestion>) {
@@ -202,7 +203,7 @@ impl Conversation {
             let wants = self.answer(question);
             all_answered &= wants.is_ok();
             let answers = self.answers.upgrade()?;
-            let mut answers = answers.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut answers = lock(&answers);
             let about = (question.vm, question.resource);
             let answer = ProgramAnswer::after_answer(answers.get(&about), wants, question.time);
             answers.insert(about, answer);

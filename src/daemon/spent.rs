@@ -3,10 +3,11 @@
 //! An agent has no credential for the API of another one. Therefore each agent adds the use of its VMs to its report in
 //! /etc/pve.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use crate::cluster::{AgentReport, GuestSpent, Mounted};
+use crate::host::lock;
 use crate::model::{Budgets, NodeName, Selection, Settings, VmView};
 use crate::observe::Readings;
 use crate::paths::Layout;
@@ -72,7 +73,7 @@ impl SpentOnOtherNodes {
 
     /// Each change of the data is one assignment, so a panic leaves no partial state.
     fn last_reading(&self) -> MutexGuard<'_, LastReading> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.known)
     }
 }
 

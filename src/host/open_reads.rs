@@ -1,8 +1,10 @@
 //! The reads of files that have not ended, so that a command can name a file that hangs.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
+
+use super::lock;
 
 /// The watched directory. The daemon watches none: its workers have their own time limits.
 static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
@@ -11,7 +13,7 @@ static READS: Mutex<Vec<(PathBuf, Instant)>> = Mutex::new(Vec::new());
 
 fn reads() -> MutexGuard<'static, Vec<(PathBuf, Instant)>> {
     // A panic of another thread leaves the list valid.
-    READS.lock().unwrap_or_else(PoisonError::into_inner)
+    lock(&READS)
 }
 
 /// From now on, [`hanging_read`] knows the reads of this process in `directory`. Only the first call has an effect.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
@@ -18,6 +18,7 @@ use super::spool;
 use super::topic::recovery;
 use super::wording::bounded;
 use super::worker::{Orders, Worker};
+use crate::host::lock;
 use crate::model::{Event, EventKind, Moment};
 use crate::present::counted;
 
@@ -58,7 +59,7 @@ pub(super) struct Post {
 impl Post {
     /// Locks the outbox, also after a panic of another thread: notifications must continue.
     pub(super) fn outbox(&self) -> MutexGuard<'_, Outbox> {
-        self.outbox.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.outbox)
     }
 }
 
@@ -184,7 +185,7 @@ impl Notifier {
 
 impl Shared {
     fn channels(&self) -> MutexGuard<'_, BTreeMap<String, Channel>> {
-        self.channels.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.channels)
     }
 
     fn posts(&self) -> Vec<Arc<Post>> {
@@ -196,10 +197,7 @@ impl Shared {
     }
 
     fn replace_heartbeat(&self, task: Option<JoinHandle<()>>) {
-        let mut heartbeat = self
-            .heartbeat
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut heartbeat = lock(&self.heartbeat);
         if let Some(old) = std::mem::replace(&mut *heartbeat, task) {
             old.abort();
         }

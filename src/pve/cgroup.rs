@@ -4,11 +4,11 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::VmConfig;
-use crate::host::{CounterFile, ReadError, time_stalled};
+use crate::host::{CounterFile, ReadError, lock, time_stalled};
 use crate::model::{Cores, Mib, VmId};
 use crate::paths::Layout;
 
@@ -102,7 +102,7 @@ impl Cgroup {
         parse: impl Fn(&str) -> Option<T>,
     ) -> Result<T, ReadError> {
         // A panic leaves at most a closed file.
-        let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut files = lock(&self.files);
         let file = files.entry(name);
         let file = file.or_insert_with(|| CounterFile::new(self.path.join(name)));
         let value = file.read(parse)?;

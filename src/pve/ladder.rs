@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use super::config_file::{AddressBits, Hugepages, VmConfig};
-use crate::host::ReadError;
 use crate::host::file::read_lines;
+use crate::host::{ReadError, lock};
 use crate::model::Mib;
 use crate::paths::Layout;
 
@@ -82,7 +82,7 @@ impl Ladder {
     pub fn shared_sizes(&self) -> Arc<[Mib]> {
         static LISTS: Mutex<BTreeMap<Ladder, Arc<[Mib]>>> = Mutex::new(BTreeMap::new());
         // The map is consistent even after a panic.
-        let mut lists = LISTS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lists = lock(&LISTS);
         if let Some(list) = lists.get(self) {
             return Arc::clone(list);
         }
