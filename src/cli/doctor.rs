@@ -376,7 +376,7 @@ fn warnings(found: &Inspection) -> Vec<String> {
         CapabilityCause::NoDriver
         | CapabilityCause::DriverSilent { .. }
         | CapabilityCause::NoMemoryStatistics => true,
-        CapabilityCause::Text(error) => error.contains("no answer"),
+        CapabilityCause::Text(error) => error.contains(crate::pve::qmp::LATE),
         _ => false,
     });
     all.extend(unmeasured.map(|why| format!("{why}: the VM's memory cannot be measured")));

@@ -111,8 +111,7 @@ impl Evaluation<'_> {
         let lever = levers.lever_towards(answer.wanted.max(min));
         proposal.verdict.lever = Some(lever.lever);
         proposal.verdict.wanted = Some(lever.amount(answer.wanted));
-        let mut range = Range::within_limits(&self.limits(vm, &lever), &lever, lever.ceiling);
-        range.has_next_lever = highest > lever.ceiling;
+        let range = Range::for_change(&self.limits(vm, &lever), &lever, highest);
         let to = wanted_stop(vm, &lever, &range, &answer);
         proposal.low_reading = lever.shrinks_to(to).then_some(read);
         let mut reclaimable = None;

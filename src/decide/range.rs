@@ -13,7 +13,7 @@ pub(super) struct Range {
     /// Whether `top` is the maximum of the admin; otherwise it is the ceiling of QEMU.
     by_max: bool,
     /// Whether a second lever continues above the ceiling of this one.
-    pub(super) has_next_lever: bool,
+    has_next_lever: bool,
 }
 
 /// The limits for a VM as its owner configured it. The built-in minimum does not raise the owner's CPU limit. It does
@@ -59,6 +59,14 @@ impl Range {
             top,
             by_max: most <= ceiling,
             has_next_lever: false,
+        }
+    }
+
+    /// The range of one change by `lever`. `highest` is the ceiling of all levers of the resource together.
+    pub(super) fn for_change(limits: &Limits, lever: &UsableLever, highest: Size) -> Self {
+        Self {
+            has_next_lever: highest > lever.ceiling,
+            ..Self::within_limits(limits, lever, lever.ceiling)
         }
     }
 

@@ -11,7 +11,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub use answers::{Answer, Answers, Balloon, GuestStats, MemorySize, Questions, Status, Vcpu};
+pub use answers::{
+    Answer, Answers, Balloon, GuestStats, LATE, MemorySize, Questions, Status, Vcpu,
+};
 use session::Session;
 use tokio::net::UnixStream;
 use tokio::time::{Instant, timeout_at};

@@ -173,7 +173,10 @@ impl State {
 
     /// Whether this state belongs to the policy `kind`.
     pub fn is_of(&self, kind: PolicyKind) -> bool {
-        matches!(self, Self::Threshold(_)) == (kind == PolicyKind::Threshold)
+        match kind {
+            PolicyKind::Adaptive | PolicyKind::Command => matches!(self, Self::Adaptive(_)),
+            PolicyKind::Threshold => matches!(self, Self::Threshold(_)),
+        }
     }
 
     /// Reads a stored state. `None` if this version cannot read it; the policy then starts without learned state.

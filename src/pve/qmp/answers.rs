@@ -12,7 +12,7 @@ use crate::model::{Mib, Moment, sanitize};
 pub type Answer<T> = Result<T, String>;
 
 /// The reason if the timeout ended before a query was answered.
-const LATE: &str = "no answer in time";
+pub const LATE: &str = "no answer in time";
 
 /// The optional queries of one connection.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
