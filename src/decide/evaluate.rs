@@ -206,7 +206,7 @@ impl Evaluation<'_> {
         // A shrink must leave one change for a growth, so that a cap never keeps a VM small.
         let wanted = if grows { 1 } else { 2 };
         match state.capped(&self.vm_settings().changes, wanted, self.now) {
-            Some(Capped { most, per, until }) => Err(Reason::EnoughChanges { most, per, until }),
+            Some(Capped { most, per, until }) => Err(Reason::ChangeCapReached { most, per, until }),
             None => Ok(()),
         }
     }
@@ -250,7 +250,7 @@ impl Evaluation<'_> {
             return Err(reason);
         }
         match learned.backs_off_until(vm.id, lever.lever, grows, self.now) {
-            Some(until) => Err(Reason::Resting {
+            Some(until) => Err(Reason::BackingOff {
                 lever: lever.lever,
                 until,
             }),

@@ -104,8 +104,8 @@ impl Proposal {
 
     /// The amount that the VM can still give up for others in this tick.
     pub(super) fn reclaimable_amount(&self) -> Size {
-        self.reclaimable.as_ref().map_or(Size::ZERO, |spare| {
-            spare.lever.allocation + self.allocation_delta() - spare.next_size
+        self.reclaimable.as_ref().map_or(Size::ZERO, |reclaimable| {
+            reclaimable.lever.allocation + self.allocation_delta() - reclaimable.next_size
         })
     }
 

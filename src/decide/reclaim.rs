@@ -70,15 +70,18 @@ impl Evaluation<'_> {
 
 /// The room that the VM of `proposal` can still free, in any number of changes.
 fn room_to_free(proposal: &Proposal, shortage: &Shortage) -> Size {
-    proposal.reclaimable.as_ref().map_or(Size::ZERO, |spare| {
-        let has = spare.lever.allocation + proposal.allocation_delta();
-        match spare.resident.filter(|_| shortage.by_usage) {
-            // Several changes are too many for a small amount of occupied memory.
-            Some(resident) if resident - spare.enough < shortage.hysteresis => Size::ZERO,
-            Some(resident) => has.min(resident) - spare.enough,
-            None => has - spare.enough,
-        }
-    })
+    proposal
+        .reclaimable
+        .as_ref()
+        .map_or(Size::ZERO, |reclaimable| {
+            let has = reclaimable.lever.allocation + proposal.allocation_delta();
+            match reclaimable.resident.filter(|_| shortage.by_usage) {
+                // Several changes are too many for a small amount of occupied memory.
+                Some(resident) if resident - reclaimable.enough < shortage.hysteresis => Size::ZERO,
+                Some(resident) => has.min(resident) - reclaimable.enough,
+                None => has - reclaimable.enough,
+            }
+        })
 }
 
 /// Shrinks VMs with unused allocation in favour of VMs that were refused. A VM never gives way to one of a lower

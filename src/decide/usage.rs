@@ -157,7 +157,7 @@ pub(super) fn unseen_claim(vm: &VmView, lever: &UsableLever) -> Option<Reason> {
     let need =
         need.filter(|need| lever.lever.resource() == Resource::Memory && need.need > most)?;
     let wanted = need.need + gates::memory_margin(need.need);
-    (Size::from(wanted) > lever.allocation).then_some(Reason::Unseen {
+    (Size::from(wanted) > lever.allocation).then_some(Reason::UnconfirmedNeed {
         claims: Amount::Memory(need.need),
         seen: Amount::Memory(seen),
     })
@@ -173,9 +173,9 @@ pub(super) fn measured(vm: &VmView, resource: Resource) -> Size {
 }
 
 /// Usage of this share of the allocation counts as full.
-const ALL: f64 = 0.98;
+const NEARLY_FULL: f64 = 0.98;
 /// The factor for the need of a VM that is short, if the need is not measured.
-const MORE: f64 = 1.25;
+const UNMEASURED_NEED_FACTOR: f64 = 1.25;
 
 /// The size that would end the shortage of a VM with the allocation `has`; `None` if it is not short.
 pub(super) fn ends_shortage(
@@ -185,8 +185,11 @@ pub(super) fn ends_shortage(
     has: Size,
 ) -> Option<Size> {
     let need = measured(vm, resource) + Size::from(usage.waiting.unwrap_or_default());
-    let uses_all = resource == Resource::Cpu && need >= has * ALL;
-    (usage.short || uses_all).then(|| need.max(usage.least.into()).max(has * MORE))
+    let uses_all = resource == Resource::Cpu && need >= has * NEARLY_FULL;
+    (usage.short || uses_all).then(|| {
+        need.max(usage.least.into())
+            .max(has * UNMEASURED_NEED_FACTOR)
+    })
 }
 
 /// The samples with their times; the last one ends now.

@@ -178,7 +178,9 @@ pub enum Reason {
         busiest: Percent,
     },
     /// The guest reports more memory usage than the node can confirm, so it does not grow.
-    Unseen {
+    #[serde(rename = "unseen")]
+    #[strum(serialize = "unseen")]
+    UnconfirmedNeed {
         /// The reported usage.
         claims: Amount,
         /// The confirmed usage.
@@ -215,7 +217,9 @@ pub enum Reason {
         until: Moment,
     },
     /// The cap on changes is reached. A shrink always leaves one change for a growth.
-    EnoughChanges {
+    #[serde(rename = "enough_changes")]
+    #[strum(serialize = "enough_changes")]
+    ChangeCapReached {
         /// The cap.
         most: u32,
         /// The period of the cap.
@@ -285,7 +289,9 @@ pub enum Reason {
         why: FixedBy,
     },
     /// A change in this direction failed, so the agent does not try it again for a while.
-    Resting {
+    #[serde(rename = "resting")]
+    #[strum(serialize = "resting")]
+    BackingOff {
         /// The lever.
         lever: Lever,
         /// The end of the back-off.

@@ -73,7 +73,7 @@ impl Reason {
             }
             Self::FirstLowReading => "the next reading is low as well",
             Self::OneThread { .. } => "more than one thread of the guest has work",
-            Self::Unseen { .. } => {
+            Self::UnconfirmedNeed { .. } => {
                 "the guest writes to the memory that it reports as needed; `memory.min` sets a minimum size for the VM"
             }
             Self::GuestIgnores { .. } => "the guest brings its vCPUs online",
@@ -96,7 +96,7 @@ impl Reason {
             Self::CoolingDown { until } => {
                 return format!("the cool-down ends, in {}", remaining(*until, now));
             }
-            Self::EnoughChanges { until, .. } => {
+            Self::ChangeCapReached { until, .. } => {
                 return format!(
                     "the limits under `changes` allow another change, in {}",
                     remaining(*until, now)
@@ -127,7 +127,7 @@ impl Reason {
             Self::Unmeasured { .. } | Self::Unreadable { .. } => "the values can be read",
             Self::NoLever { .. } => "the obstacle named in the decision is removed",
             Self::Fixed { .. } => "the setting named in the decision is changed",
-            Self::Resting { until, .. } => {
+            Self::BackingOff { until, .. } => {
                 return format!("the lever is tried again, in {}", remaining(*until, now));
             }
             Self::KeepsMargin { .. } => "the guest needs less",

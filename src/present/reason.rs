@@ -161,7 +161,7 @@ impl Reason {
             Self::OneThread { busiest } => format!(
                 "one thread uses {busiest} of a vCPU and the other vCPUs have room: more vCPUs do not help"
             ),
-            Self::Unseen { claims, seen } => format!(
+            Self::UnconfirmedNeed { claims, seen } => format!(
                 "the guest reports a need of {claims}, but has written to {seen} only: the rest may be reserved and not \
                  used, and gives the VM no more"
             ),
@@ -184,7 +184,7 @@ impl Reason {
                 until(*end)
             ),
             Self::CoolingDown { until: end } => format!("cools down {}", until(*end)),
-            Self::EnoughChanges {
+            Self::ChangeCapReached {
                 most,
                 per,
                 until: end,
@@ -231,7 +231,7 @@ impl Reason {
             Self::Unmeasured { why } => format!("not measured: {why}"),
             Self::NoLever { why } => format!("no lever can change the allocation: {why}"),
             Self::Fixed { why } => format!("the size is fixed: {why}"),
-            Self::Resting { lever, until: end } => {
+            Self::BackingOff { lever, until: end } => {
                 format!("a change of {lever} failed and is not tried again {}", until(*end))
             }
             Self::KeepsMargin { floor } => format!("the guest needs at least {floor}"),
@@ -289,7 +289,7 @@ impl Reason {
             Self::AtCeiling { wants, .. } => {
                 return (Tone::Stuck, format!("at ceiling, wants about {wants}"));
             }
-            Self::Unseen { .. } => (Tone::Waits, "need not seen"),
+            Self::UnconfirmedNeed { .. } => (Tone::Waits, "need not seen"),
             Self::FirstLowReading => (Tone::Calm, "low once"),
             Self::OneThread { .. } => (Tone::Waits, "one thread"),
             Self::GuestIgnores { .. } => (Tone::Stuck, "guest ignores"),
@@ -306,7 +306,7 @@ impl Reason {
             Self::CoolingDown { until } => {
                 return (Tone::Waits, format!("cools {}", remaining(*until, now)));
             }
-            Self::EnoughChanges { until, .. } => {
+            Self::ChangeCapReached { until, .. } => {
                 return (Tone::Waits, format!("capped {}", remaining(*until, now)));
             }
             Self::BudgetUsedUp { until, .. } => {
@@ -318,7 +318,7 @@ impl Reason {
             Self::Unmeasured { .. } => (Tone::Stuck, "not measured"),
             Self::NoLever { .. } => (Tone::Stuck, "no lever"),
             Self::Fixed { .. } => (Tone::Calm, "fixed"),
-            Self::Resting { until, .. } => {
+            Self::BackingOff { until, .. } => {
                 return (Tone::Stuck, format!("back-off {}", remaining(*until, now)));
             }
             Self::KeepsMargin { .. } => (Tone::Calm, "keeps margin"),

@@ -66,7 +66,7 @@ impl CpuRule {
                 full_use(observation, used),
             )
         };
-        let now = Demand {
+        let demand = Demand {
             need: within(mean(observation.usage), observation.max),
             grow: full
                 .filter(|_| observation.allocation < observation.max)
@@ -75,7 +75,7 @@ impl CpuRule {
             waited,
             grows: (observation.allocation * FULL, FULL_FOR),
         };
-        self.window.want(observation, &rule, now)
+        self.window.want(observation, &rule, demand)
     }
 
     /// Adds the samples. Returns the highest need within the allocation and, if the VM used its whole allocation for long

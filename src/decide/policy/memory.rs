@@ -74,7 +74,7 @@ impl MemoryRule {
         };
         let grow = (least > allocation).then(|| {
             let peak = self.window.peak(observation.now, self.window.length(&rule));
-            let ahead = self.rise_reserve(observation, need, free(need));
+            let ahead = self.extra_for_rise(observation, need, free(need));
             // After a growth by less than the reserve, a slow rise would cause many more.
             let least = (least + ahead).max(allocation + free(need));
             let amount = with_headroom(observation, need.max(peak)).max(least);
@@ -85,19 +85,19 @@ impl MemoryRule {
             };
             (amount, reason)
         });
-        let now = Demand {
+        let demand = Demand {
             need,
             grow,
             is_full,
             waited: None,
             grows: (tight_from(observation), Duration::ZERO),
         };
-        self.window.want(observation, &rule, now)
+        self.window.want(observation, &rule, demand)
     }
 
-    /// The reserve beyond the least size. For consecutive growths it is 0, 1, 3, 7 … times the margin. An increase
+    /// The memory beyond the least size. For consecutive growths it is 0, 1, 3, 7 … times the reserve. An increase
     /// counts as a growth if it is at least three quarters of `free`, the least free memory.
-    fn rise_reserve(&mut self, observation: &Observation<'_>, value: Size, free: Size) -> Size {
+    fn extra_for_rise(&mut self, observation: &Observation<'_>, value: Size, free: Size) -> Size {
         let (now, has) = (observation.now, observation.allocation);
         let rise = self
             .rise

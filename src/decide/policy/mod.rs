@@ -101,7 +101,7 @@ pub struct Want {
 /// An algorithm, with its learned state for one resource of one VM.
 pub trait Policy {
     /// Adds the measurements and returns the wanted size.
-    fn want(&mut self, seen: &Observation<'_>) -> Want;
+    fn want(&mut self, observation: &Observation<'_>) -> Want;
 }
 
 /// The state of the policy `adaptive`: one rule for each resource, and the daily peaks.

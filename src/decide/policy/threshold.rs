@@ -78,14 +78,14 @@ impl Policy for Threshold {
         let share = usage / observation.allocation.max(Size(f64::EPSILON));
         let is_full = observation.short || share >= FULL;
         self.usages.record(observation, usage, is_full);
-        let (right, reason) = by_thresholds(observation, usage, share);
-        let right = right.clamp(observation.min.min(observation.max), observation.max);
-        let (least, most) = self.stabilize(observation, right);
+        let (wanted, reason) = by_thresholds(observation, usage, share);
+        let wanted = wanted.clamp(observation.min.min(observation.max), observation.max);
+        let (least, most) = self.stabilize(observation, wanted);
         let before = self.at_start_of_period(observation);
-        let amount = match right > observation.allocation {
+        let amount = match wanted > observation.allocation {
             // A VM that is short does not wait for the window. For memory, the rate does not apply either.
-            true if observation.short && observation.resource == Resource::Memory => right,
-            true if observation.short => at_most_up(observation, before, right),
+            true if observation.short && observation.resource == Resource::Memory => wanted,
+            true if observation.short => at_most_up(observation, before, wanted),
             true => at_most_up(observation, before, least).max(observation.allocation),
             false => at_most_down(observation, before, most).min(observation.allocation),
         };
@@ -167,15 +167,15 @@ impl Threshold {
 
     /// Stores the wanted size. Returns the smallest size of the window for growth and the largest size of the window
     /// for shrinking.
-    fn stabilize(&mut self, observation: &Observation<'_>, right: Size) -> (Size, Size) {
+    fn stabilize(&mut self, observation: &Observation<'_>, wanted: Size) -> (Size, Size) {
         let (now, damping) = (observation.now, &observation.settings.damping);
         let highest = |peaks: &mut Peaks, size, window| {
             peaks.keep(now, window);
             peaks.add(now, size, 1.0);
             peaks.highest_since(now - window)
         };
-        let least = -highest(&mut self.smallest, -right, damping.up);
-        let most = highest(&mut self.largest, right, damping.down);
+        let least = -highest(&mut self.smallest, -wanted, damping.up);
+        let most = highest(&mut self.largest, wanted, damping.down);
         // After a start or a gap, the windows are not filled yet.
         let if_filled = |window, size| self.usages.observed_for(now, window).then_some(size);
         (
@@ -237,13 +237,13 @@ fn by_thresholds(observation: &Observation<'_>, usage: Size, share: f64) -> (Siz
                 held_back: observation.throttled.unwrap_or_default(),
             },
         };
-        let gone = (share - high.fraction()) / (1.0 - high.fraction()).max(f64::EPSILON);
-        let more = size + step(observation.resource) * steps(&TIERS_UP, gone);
+        let position = (share - high.fraction()) / (1.0 - high.fraction()).max(f64::EPSILON);
+        let more = size + step(observation.resource) * steps(&TIERS_UP, position);
         (raised_to(observation.resource, more, needed), reason)
     } else if share < low.fraction() * (1.0 - tolerance) {
         let reason = Reason::BelowThreshold { usage: shown, low };
-        let gone = 1.0 - share / low.fraction();
-        let down = step(observation.resource) * steps(&TIERS_DOWN, gone);
+        let position = 1.0 - share / low.fraction();
+        let down = step(observation.resource) * steps(&TIERS_DOWN, position);
         let less = size - down.max(observation.step_down);
         // The minimum can be less than a whole step away.
         if less.max(needed) <= observation.min {
@@ -283,22 +283,22 @@ fn without_first(samples: &[Sample], mut time: Duration) -> Vec<Sample> {
     left.filter(|sample| !sample.span.is_zero()).collect()
 }
 
-/// Limits a growth to `right` by the rate. `before` is the size at the start of the period. One step is always allowed.
-fn at_most_up(observation: &Observation<'_>, before: Size, right: Size) -> Size {
+/// Limits a growth to `wanted` by the rate. `before` is the size at the start of the period. One step is always allowed.
+fn at_most_up(observation: &Observation<'_>, before: Size, wanted: Size) -> Size {
     let Some(share) = observation.settings.damping.rate.up else {
-        return right;
+        return wanted;
     };
     let largest_step = largest_step(observation.resource, before, share);
-    right.min((before - observation.overhead + largest_step).max(observation.allocation))
+    wanted.min((before - observation.overhead + largest_step).max(observation.allocation))
 }
 
-/// Limits a shrink to `right` by the rate. `before` is the size at the start of the period. One step is always allowed.
-fn at_most_down(observation: &Observation<'_>, before: Size, right: Size) -> Size {
+/// Limits a shrink to `wanted` by the rate. `before` is the size at the start of the period. One step is always allowed.
+fn at_most_down(observation: &Observation<'_>, before: Size, wanted: Size) -> Size {
     let Some(share) = observation.settings.damping.rate.down else {
-        return right;
+        return wanted;
     };
     let largest_step = largest_step(observation.resource, before, share);
-    right.max((before - observation.overhead - largest_step).min(observation.allocation))
+    wanted.max((before - observation.overhead - largest_step).min(observation.allocation))
 }
 
 /// The largest change from `before` that a rate of `share` allows, in whole steps.
@@ -322,10 +322,10 @@ fn step(resource: Resource) -> Size {
 }
 
 /// The number of steps for this position between the threshold and the end.
-fn steps(tiers: &[(f64, f64)], gone: f64) -> f64 {
+fn steps(tiers: &[(f64, f64)], position: f64) -> f64 {
     tiers
         .iter()
-        .find(|(from, _)| gone >= *from)
+        .find(|(from, _)| position >= *from)
         .map_or(1.0, |(_, steps)| *steps)
 }
 

@@ -152,13 +152,18 @@ impl PeakWindow {
     }
 
     /// The wanted size: an immediate growth, or the peak of the window if its shrink is due.
-    pub(super) fn want(&mut self, observation: &Observation<'_>, rule: &Rule, now: Demand) -> Want {
+    pub(super) fn want(
+        &mut self,
+        observation: &Observation<'_>,
+        rule: &Rule,
+        demand: Demand,
+    ) -> Want {
         let resource = observation.resource;
-        self.note_regret(observation.now, rule, now.grow.is_some());
+        self.note_regret(observation.now, rule, demand.grow.is_some());
         let shrink = self.next_shrink(observation, rule);
-        let (lower, upper) = self.bounds(observation, now.waited);
+        let (lower, upper) = self.bounds(observation, demand.waited);
         // A growth has priority. Otherwise the VM keeps its size until a shrink is due.
-        let (amount, reason) = now.grow.unwrap_or_else(|| {
+        let (amount, reason) = demand.grow.unwrap_or_else(|| {
             let within = self.length(rule);
             let peak = self.peak(observation.now, within);
             let amount = match &shrink {
@@ -167,12 +172,12 @@ impl PeakWindow {
                 }
                 _ => observation.allocation,
             };
-            let (need, peak) = (resource.amount(now.need), resource.amount(peak));
+            let (need, peak) = (resource.amount(demand.need), resource.amount(peak));
             (amount, Reason::CalmedDown { need, peak, within })
         });
         let amount = within(amount, observation.max).max(observation.min.min(observation.max));
         // The size to which a full node may reduce the VM.
-        let enough_now = if now.is_full || !self.observed_for(observation.now, ENOUGH_WINDOW) {
+        let enough_now = if demand.is_full || !self.observed_for(observation.now, ENOUGH_WINDOW) {
             observation.allocation
         } else {
             with_headroom(observation, self.peak(observation.now, ENOUGH_WINDOW))
@@ -180,15 +185,15 @@ impl PeakWindow {
         Want {
             amount,
             enough: enough_now.min(amount),
-            need: now.need,
+            need: demand.need,
             reason: if amount == observation.allocation {
                 Reason::Fits
             } else {
                 reason
             },
             outlook: Some(Outlook {
-                grows_at: Some(resource.amount(now.grows.0)),
-                grows_after: now.grows.1,
+                grows_at: Some(resource.amount(demand.grows.0)),
+                grows_after: demand.grows.1,
                 shrinks_below: None,
                 window: Some(self.length(rule)),
                 patience: Some(observation.settings.patience),

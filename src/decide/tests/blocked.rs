@@ -162,7 +162,7 @@ fn three_failures_in_a_row_open_the_breaker_and_time_closes_it() {
     assert_eq!(opened.len(), 1, "one notice within five minutes");
     assert!(matches!(
         story.reason(101, Resource::Cpu),
-        Reason::Resting {
+        Reason::BackingOff {
             lever: Lever::Vcpus,
             ..
         }
@@ -309,7 +309,7 @@ fn a_shrink_leaves_the_last_change_to_a_growth_and_shortage_waits_for_no_cap() {
     }
     let reason = story.reason(101, Resource::Cpu);
     assert!(
-        matches!(reason, Reason::EnoughChanges { most: 2, .. }),
+        matches!(reason, Reason::ChangeCapReached { most: 2, .. }),
         "{reason:?}"
     );
     assert!(

@@ -246,7 +246,10 @@ fn a_need_that_the_node_cannot_confirm_grows_no_vm_and_shrinks_no_other_vm() {
         );
     }
     let reason = story.reason(101, Resource::Memory);
-    assert!(matches!(reason, Reason::Unseen { .. }), "{reason:?}");
+    assert!(
+        matches!(reason, Reason::UnconfirmedNeed { .. }),
+        "{reason:?}"
+    );
     // The node now confirms that the guest uses the memory, so the guest grows.
     let at = story.snapshot.at;
     story.vm(101).memory.touched = Reading::known(Mib(4100), at, Source::Cgroup);
