@@ -6,7 +6,7 @@ use crate::model::{Budget, Hours, Per, Spent, Used, UsedSince};
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// A VM that needs more CPU and memory. It has used 2 core-hours and 2 GiB-hours today, and the day ends in an hour.
-fn with_budget(budget: Budget) -> Story {
+pub(super) fn with_budget(budget: Budget) -> Story {
     let mut busy = vm(101);
     busy.cpu.usage = wants_four();
     busy.memory.need = memory_need(3700);
@@ -26,7 +26,7 @@ fn with_budget(budget: Budget) -> Story {
     story
 }
 
-fn per_day(hours: u32) -> Budget {
+pub(super) fn per_day(hours: u32) -> Budget {
     Budget {
         per_day: Some(Hours(hours)),
         per_month: None,

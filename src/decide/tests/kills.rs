@@ -1,5 +1,6 @@
 //! Tests of guests whose kernel kills programs.
 
+use super::budget::{per_day, with_budget};
 use super::room::holding;
 use super::*;
 use crate::model::{Change, PolicyKind};
@@ -142,6 +143,16 @@ fn a_value_that_was_set_by_hand_does_not_prevent_the_growth_after_a_kill() {
         let own = story.settings.profiles.get_mut("default").unwrap();
         own.hand_hold = Duration::from_secs(3600);
         story.by_hand(SizeOption::Balloon, Some(10_240), Some(8192));
+        assert_eq!(growths(story, 1), [12_288.0], "{sign:?}");
+    }
+}
+
+#[test]
+fn a_used_up_budget_does_not_prevent_the_growth_after_a_kill() {
+    for sign in [Sign::Counter, Sign::DropFrom(8000), Sign::Spike(8000)] {
+        let used_up = with_budget(per_day(1));
+        let mut story = after(sign, PolicyKind::Adaptive, Mib::gib(8));
+        (story.settings, story.snapshot.spent) = (used_up.settings, used_up.snapshot.spent);
         assert_eq!(growths(story, 1), [12_288.0], "{sign:?}");
     }
 }

@@ -125,6 +125,20 @@ fn without_an_agent_each_command_says_so_and_offline_does_without() {
 }
 
 #[test]
+fn without_an_agent_status_shows_a_damaged_pause_file_as_a_pause() {
+    let node = Node::with([Vm::new(101)]);
+    let daemon = node.daemon();
+    decided(&daemon);
+    daemon.stop();
+    node.write("var/lib/vm-autoscale/pause.json", "{");
+    let status = node.agent(["status"]).stdout;
+    assert!(
+        status.contains("Paused by") && status.contains("pause.json"),
+        "{status}"
+    );
+}
+
+#[test]
 fn apply_makes_only_the_change_that_the_caller_expects() {
     let node = Node::with([Vm::new(101).cores(8).vcpus(1).cpu(8.0)]);
     node.write_config(RECOMMEND);
