@@ -36,8 +36,8 @@ profiles:
     # observe    only show need and allocation
     mode: auto
 
-    # adaptive   grow to the need at once; shrink to the recent peak. Frequent changes extend the time of that peak
-    # threshold  grow by one step above "high", shrink by one step below "low"
+    # adaptive   grow to the need at once; shrink to the recent peak. After too early a shrink, keep peaks longer
+    # threshold  grow in steps above "high", shrink in steps below "low"
     policy: adaptive
 
     cpu:

@@ -57,7 +57,7 @@ impl fmt::Display for Missing {
                 f.write_str("the guest has not reported yet whether it uses its memory modules")
             }
             Self::Occupied(why) => write!(f, "the memory that the VM occupies: {why}"),
-            Self::MemoryNodes(why) => write!(f, "the memory nodes to which the VM is bound: {why}"),
+            Self::MemoryNodes(why) => write!(f, "the NUMA nodes to which the VM is bound: {why}"),
             Self::NodeCpu(why) => write!(f, "the node's CPU usage: {why}"),
             Self::NodeMemory(why) => write!(f, "the node's memory: {why}"),
             Self::Unselected(why) => {
@@ -87,7 +87,7 @@ impl fmt::Display for LeverObstacle {
                 write!(f, "the guest has not brought {offline} of its plugged memory online")
             }
             Self::OwnedBalloon => f.write_str(
-                "the agent or an admin owns its balloon (shares: 0), which gives memory back instead",
+                "the VM shrinks by its balloon instead, which the agent or an admin controls (shares: 0)",
             ),
             Self::Incapable(cause) => cause.fmt(f),
         }

@@ -8,9 +8,10 @@ impl GuestKind {
         match self {
             Self::Qemu => text.to_owned(),
             Self::Lxc => {
-                let text = text.replace("the VM", "the container");
+                let singular = |part: &str| part.replace("the VM", "the container");
+                let parts: Vec<String> = text.split("the VMs").map(singular).collect();
+                let text = parts.join("the VMs");
                 let of_vms = [
-                    ("the containers", "the VMs"),
                     ("The VM ", "The container "),
                     (
                         "the guest reports a shortage of memory",
@@ -56,6 +57,7 @@ mod tests {
                 "the guest does not execute: QEMU is frozen",
                 "the guest does not execute: frozen",
             ),
+            ("hint: stop the containers", "hint: stop the containers"),
             ("Waits for a power cycle: arch", "Waits for a restart: arch"),
             (
                 "at ceiling; the VM can have 2 cores before a power cycle",

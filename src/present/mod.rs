@@ -1,4 +1,4 @@
-//! The texts of reasons, changes, outcomes, events and release warnings. No other room has sentences for them.
+//! The texts of reasons, changes, outcomes, events and release warnings. They quote the errors of other rooms.
 
 mod advice;
 mod capability;

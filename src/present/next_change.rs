@@ -80,7 +80,7 @@ impl Reason {
 
             // Blocked.
             Self::InProgress => "the current change has ended",
-            Self::WaitsForSlot => "`qm` has made the change of another VM",
+            Self::WaitsForSlot => "the change of another guest has finished",
             Self::Watching { until } => {
                 return format!(
                     "the agent has observed the VM for long enough (watch_first), in {}; a growth does not wait",
@@ -89,7 +89,7 @@ impl Reason {
             }
             Self::HeldByHand { until, .. } => {
                 return format!(
-                    "the guest is short, or the hold after the change by hand ends (hand_hold), in {}",
+                    "the VM is throttled or short of memory, or the hold after the change by hand ends (hand_hold), in {}",
                     remaining(*until, now)
                 );
             }
@@ -113,7 +113,7 @@ impl Reason {
                     "another VM gives {resource} back, or the limits under `host` allow more"
                 );
             }
-            Self::MemoryNodesFull { .. } => "other VMs free memory on these memory nodes",
+            Self::MemoryNodesFull { .. } => "other VMs free memory on these NUMA nodes",
             Self::WaitsForRoom { wanted, .. } => {
                 return format!(
                     "{wanted} are free on the node, or the node has had room for 5 minutes"
@@ -150,7 +150,9 @@ impl Reason {
                 "a limit is set (`pct set VMID --cpulimit N`), or cpu.method is cpulimit"
             }
             Self::NotAutomatic { .. } => {
-                return format!("you run `vm-autoscale apply {vm}`, or its profile has mode: auto");
+                return format!(
+                    "you run `vm-autoscale apply {vm}`, or the VM's profile has mode: auto"
+                );
             }
 
             // The guest must not be changed.

@@ -87,7 +87,7 @@ pub fn verdict_problem(verdict: &Verdict, host: &HostLimits) -> Option<String> {
             "no other node could run the VM at a larger size ({node} has the most room); see host.failover_fit"
         ),
         Reason::MemoryNodesFull { free } => {
-            format!("the memory nodes to which the VM is bound have {free} free")
+            format!("the NUMA nodes to which the VM is bound have {free} free")
         }
         Reason::Unmeasured { why } => unchanged_resource(verdict.resource, why),
         // The built-in setting is no problem.

@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::counted;
 use super::text::{remaining, span};
-use crate::model::{Amount, Moment, Reason};
+use crate::model::{Amount, Moment, NoAnswer, Reason};
 
 /// The urgency of a text, which decides its colour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -162,8 +162,8 @@ impl Reason {
                 "one thread uses {busiest} of a vCPU and the other vCPUs have room: more vCPUs do not help"
             ),
             Self::UnconfirmedNeed { claims, seen } => format!(
-                "the guest reports a need of {claims}, but has written to {seen} only: the rest may be reserved and not \
-                 used, and gives the VM no more"
+                "the guest reports a need of {claims}, but the node sees only {seen} in use; the VM does not grow for \
+                 memory that may only be reserved"
             ),
             Self::GuestIgnores { plugged, running } => format!(
                 "the VM has {plugged} vCPUs but the guest runs on {running}: the guest does not bring hot-plugged vCPUs \
@@ -180,7 +180,7 @@ impl Reason {
                 until(*end)
             ),
             Self::HeldByHand { value, until: end } => format!(
-                "an admin set {value}; the agent keeps that value {}, unless the guest is short",
+                "an admin set {value}; the agent keeps that value {}, unless the VM is throttled or short of memory",
                 until(*end)
             ),
             Self::CoolingDown { until: end } => format!("cools down {}", until(*end)),
@@ -190,7 +190,7 @@ impl Reason {
                 until: end,
             } => {
                 format!(
-                    "the limit of {} per {per} is reached {}",
+                    "the limit of {} per {per} delays this change {}",
                     counted(most, "change"),
                     until(*end)
                 )
@@ -214,7 +214,7 @@ impl Reason {
                 promised_suffix(promised)
             ),
             Self::MemoryNodesFull { free } => format!(
-                "the memory nodes to which the VM is bound have no room for more ({free} free)"
+                "the NUMA nodes to which the VM is bound have no room for more ({free} free)"
             ),
             Self::WaitsForRoom {
                 resource,
@@ -278,6 +278,10 @@ impl Reason {
             Self::Hinted { until, .. } => {
                 return (Tone::Acts, format!("hint {}", remaining(*until, now)));
             }
+            Self::InPlaceOfProgram {
+                why: NoAnswer::NotYet,
+                ..
+            } => (Tone::Waits, "program starts"),
             Self::InPlaceOfProgram { .. } => (Tone::Stuck, "program fails"),
 
             // Nothing to change.
@@ -321,7 +325,7 @@ impl Reason {
             Self::BackingOff { until, .. } => {
                 return (Tone::Stuck, format!("back-off {}", remaining(*until, now)));
             }
-            Self::KeepsMargin { .. } => (Tone::Calm, "keeps margin"),
+            Self::KeepsMargin { .. } => (Tone::Calm, "keeps reserve"),
             Self::MemoryInUse { .. } => (Tone::Calm, "memory in use"),
             Self::KeepsCache { .. } => (Tone::Calm, "keeps cache"),
             Self::NoRoomForCache => (Tone::Waits, "no room for cache"),

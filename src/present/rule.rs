@@ -10,7 +10,8 @@ use crate::model::{Reason, Resource};
 pub fn adaptive_rule(resource: Resource, window: Duration, patience: Duration) -> String {
     let (growth, unit, conditions, extension) = match resource {
         Resource::Cpu => (
-            "At full usage the VM grows to four times its size, or to its last higher need if that is more",
+            "At full usage the VM grows to its need plus headroom if waiting threads show that need, and \
+             otherwise to four times its size or its last higher need, whichever is more",
             "core",
             "",
             "30 minutes",

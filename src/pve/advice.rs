@@ -158,7 +158,7 @@ pub fn advise(config: &VmConfig, places: &StartNodes, wish: TargetSize, levers: 
     if !config.bound_to.is_empty() {
         let nodes: Vec<String> = config.bound_to.iter().map(u64::to_string).collect();
         advice.not_known.push(format!(
-            "whether the memory nodes {} of the host, to which the VM is bound, have enough memory at its next start",
+            "whether the NUMA nodes {} of the host, to which the VM is bound, have enough memory at its next start",
             nodes.join(", ")
         ));
     }

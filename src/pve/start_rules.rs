@@ -268,7 +268,7 @@ fn huge_pages(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
         false => config.memory.to_string(),
     };
     unknown(format!(
-        "each memory node of the host needs enough free huge pages for {needed}"
+        "each NUMA node of the host needs enough free huge pages for {needed}"
     ))
 }
 

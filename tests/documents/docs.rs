@@ -233,7 +233,7 @@ fn the_page_of_the_policies_names_the_built_in_shares() {
     let page = page_of_the_policies();
     let VmSettings { cpu, memory, .. } = VmSettings::default();
     for expected in [
-        format!("`headroom`, default {}", cpu.rule.headroom),
+        format!("`headroom` (default {}", cpu.rule.headroom),
         format!("`headroom` (default {}", memory.rule.headroom),
         format!(
             "`high` ({} of the cores, {} of the memory",

@@ -1,12 +1,12 @@
 //! The rule of `adaptive` for memory.
 //!
-//! A guest always gets its need plus a margin at once. If growths follow each other within a minute, each one adds
-//! twice the reserve of the one before. The guest shrinks to the peak of the last three hours plus headroom when one
+//! A guest always gets its need plus a reserve at once. If growths follow each other within a minute, each one adds
+//! twice as much as the one before. The guest shrinks to the peak of the last three hours plus headroom when one
 //! GiB above that was unused for the time `patience`, but not within three hours after a growth. If the guest needs
 //! more again within this window, the window is an hour longer for a day.
 //!
-//! A shortage of memory stalls or kills programs. So a guest that is short grows by half, and this size counts as a
-//! peak.
+//! A shortage of memory stalls or kills programs. So a guest that is short grows by half; its allocation before
+//! the growth counts as a peak.
 //!
 //! `present/rule.rs` and docs/policies.md state the constants of this rule.
 

@@ -1,6 +1,6 @@
 //! The policies: each algorithm has its own file and implements the trait [`Policy`].
 //!
-//! A policy works with the [`Size`]s of one resource. It does not know limits, holds, the room
+//! A policy works with the [`Size`]s of one resource. It knows the limits and the step, but not holds, the room
 //! of the node or levers; these are applied later.
 
 mod cpu;
@@ -37,7 +37,7 @@ pub struct Sample {
     pub at: Moment,
     /// The length of the span: a second for CPU in the daemon, a step of the trace in `backtest`, zero for memory.
     pub span: Duration,
-    /// The mean of the span. Never above the allocation at that time.
+    /// The mean of the span. Clock errors and QEMU's own threads can raise it above the allocation.
     pub value: Size,
 }
 

@@ -315,7 +315,7 @@ fn a_shrink_leaves_the_last_change_to_a_growth_and_shortage_waits_for_no_cap() {
     assert!(
         reason
             .to_string()
-            .starts_with("the limit of 2 changes per hour is reached until")
+            .starts_with("the limit of 2 changes per hour delays this change until")
     );
     story.vm(101).cpu.usage = cpu_usage(4.0);
     story.snapshot = later(story.snapshot.clone(), TICK);

@@ -214,7 +214,7 @@ fn a_vm_that_is_bound_to_memory_nodes_grows_only_by_their_free_memory() {
     let reason = story.reason(101, Resource::Memory).to_string();
     assert_eq!(
         reason,
-        "the memory nodes to which the VM is bound have no room for more (10 MiB free)"
+        "the NUMA nodes to which the VM is bound have no room for more (10 MiB free)"
     );
     story.vm(101).memory.bound_free = free(128);
     assert_eq!(story.tick().changes[0].to, Amount::Memory(Mib(4096 + 128)));

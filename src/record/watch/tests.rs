@@ -273,7 +273,7 @@ fn full_memory_nodes_are_a_problem_of_the_vm_that_is_bound_to_them() {
     bound.memory.bound_free = Some(Reading::known(Mib(10), Moment::default(), Source::Proc));
     let lines = messages_about(bound, &Settings::default());
     assert_eq!(lines.len(), 1, "{lines:?}");
-    let why = "the limit is 4 GiB: the memory nodes to which the VM is bound have 10 MiB free";
+    let why = "the limit is 4 GiB: the NUMA nodes to which the VM is bound have 10 MiB free";
     assert!(lines[0].ends_with(why), "{lines:?}");
 }
 
