@@ -7,6 +7,7 @@
 
 mod group;
 mod lowered;
+mod turns;
 
 use std::io;
 use std::time::Duration;
@@ -30,6 +31,7 @@ use super::levers;
 use super::setter::Setter;
 pub(super) use group::Group;
 use lowered::restore_soft_limit;
+use turns::MemoryTurns;
 
 /// The time for which a container is watched after each of the two steps of a shrink. The kernel's OOM killer acts
 /// within a second (measured).
@@ -54,12 +56,14 @@ static NOTES: Threads = Threads::new(1, FILES_LIMIT);
 pub(super) struct Lxc {
     layout: Layout,
     pct: Setter,
+    pub(super) turns: MemoryTurns,
 }
 
 impl Lxc {
     /// The containers under `layout`, changed by `pct`.
     pub(super) fn new(layout: Layout, pct: Setter) -> Self {
-        Self { layout, pct }
+        let turns = MemoryTurns::default();
+        Self { layout, pct, turns }
     }
 
     fn group(&self, vm: VmId) -> Group {
@@ -83,6 +87,10 @@ impl Lxc {
     /// memory above the owner's value is removed in small steps, each of which is watched. A step that harms the
     /// container is reverted, and no step follows it.
     pub(super) async fn restore_memory(&self, vm: VmId, to: Mib) -> Option<CommandResult> {
+        let _turn = match self.turns.wait(vm).await {
+            Ok(turn) => turn,
+            Err(why) => return Some(CommandResult::NothingSet(why)),
+        };
         let has = match self.group(vm).memory_limit().await {
             Ok(Some(has)) if has > to => has,
             Ok(Some(_)) => return Some(self.grow(vm, to).await),
@@ -322,10 +330,11 @@ impl Actuator for Lxc {
     async fn set(&self, change: &Change, _config: &VmConfig) -> CommandResult {
         let vm = change.vm;
         match (change.lever, change.from, change.to) {
-            (Lever::Limit, Amount::Memory(from), Amount::Memory(to)) if to < from => {
-                self.shrink(vm, from, to).await
-            }
-            (_, _, Amount::Memory(to)) => self.grow(vm, to).await,
+            (_, from, Amount::Memory(to)) => match (self.turns.wait(vm).await, from) {
+                (Ok(_turn), Amount::Memory(from)) if to < from => self.shrink(vm, from, to).await,
+                (Ok(_turn), _) => self.grow(vm, to).await,
+                (Err(why), _) => CommandResult::NothingSet(why),
+            },
             (Lever::Cores, _, Amount::Cpu(to)) => {
                 CommandResult::from_set(self.pct.set(vm, &[("cores", to.ceil().to_string())]).await)
             }

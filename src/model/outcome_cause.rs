@@ -14,6 +14,8 @@ use crate::model::{Amount, GuestKind, Mib, NodeName, VmId};
 pub enum OutcomeCause {
     /// An edit has overtaken the change.
     Edited,
+    /// An earlier `pct set` of the agent is still setting the container's memory.
+    EarlierCommandRuns,
     /// The lever has moved to this position since the decision.
     MovedMeanwhile(Amount),
     /// The guest has other tags, as after an opt-out, a release or the choice of another profile.

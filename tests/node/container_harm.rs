@@ -3,6 +3,8 @@
 
 use std::fs;
 
+use nix::sys::signal::Signal;
+
 use crate::containers::{code, guest_state, memory};
 use crate::support;
 use support::command::Command;
@@ -169,6 +171,36 @@ fn grow_although_pct_does(fault: &str) {
         node.ct_conf(200).contains("memory: 3072\n")
     });
     assert_ne!(node.fired(), "", "the first `pct` has failed");
+    daemon.stop();
+}
+
+#[test]
+fn a_late_write_of_the_configuration_does_not_undo_the_next_growth() {
+    let node = Node::with_containers([Ct::new(200).uses(0.2, 300.0)]);
+    // The fourth command starts after 35 s, when the back-off of the lever has ended.
+    node.faults(
+        "- {command: pct, args: --memory 4096, do: fail, text: 'CT is locked (backup)', code: 255, times: 3}\n\
+         - {command: pct, args: --memory 4096, do: delay, seconds: 8, times: 1}\n\
+         - {command: pct, args: --memory 6144, do: delay, seconds: 8, times: 1}\n",
+    );
+    let set_min = |gib: u32| node.write_config(&memory(&format!("{{min: {gib}GiB, max: 8GiB}}")));
+    set_min(3);
+    let daemon = node.daemon();
+    daemon.says("applied");
+    set_min(4);
+    daemon.signal(Signal::SIGHUP);
+    eventually("the late write has begun", || {
+        node.fired().lines().count() >= 4
+    });
+
+    set_min(6);
+    daemon.signal(Signal::SIGHUP);
+    eventually("the container has grown", || {
+        node.ct(200).memory_mib >= 6144.0
+    });
+    node.load_ct(200, |load| load.memory_mib = Curve::Constant(4500.0));
+    crate::hand::decides(&daemon, 12);
+    assert_eq!(node.ct(200).oom_kills, 0);
     daemon.stop();
 }
 

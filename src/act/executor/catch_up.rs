@@ -58,7 +58,11 @@ impl Executor {
             let Ok(slot) = self.slots.next_slot().await else {
                 continue;
             };
-            if self.prepare(change, reports).await.is_err() {
+            let Ok(_turn) = self.lxc.turns.wait(vm).await else {
+                continue;
+            };
+            // A change or a release can have set another limit during these waits.
+            if !group.has_limit(size).await || self.prepare(change, reports).await.is_err() {
                 continue;
             }
             let set = slot.hold_during(self.lxc.set_memory(vm, size)).await;

@@ -1,0 +1,57 @@
+//! One task at a time sets the memory of a container.
+//!
+//! `pct set` writes its size into the kernel. So a late write of an earlier size would lower the limit that a growth
+//! has just raised, and the kernel would kill programs.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::timeout;
+
+use crate::host::lock;
+use crate::model::{OutcomeCause, VmId};
+
+/// The longest wait for a turn. An older decision is outdated.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// The locks of the containers whose memory is being set.
+#[derive(Debug, Clone, Default)]
+pub(in crate::act) struct MemoryTurns(Arc<Mutex<HashMap<VmId, Arc<tokio::sync::Mutex<()>>>>>);
+
+impl MemoryTurns {
+    /// Waits until no other task sets the memory of `vm`. The turn ends when the guard is dropped.
+    ///
+    /// # Errors
+    /// The other task did not end in time.
+    pub(in crate::act) async fn wait(&self, vm: VmId) -> Result<OwnedMutexGuard<()>, OutcomeCause> {
+        let turn = {
+            let mut all = lock(&self.0);
+            // A lock that no task holds or awaits is not needed.
+            all.retain(|_, turn| Arc::strong_count(turn) > 1);
+            Arc::clone(all.entry(vm).or_default())
+        };
+        let turn = timeout(PATIENCE, turn.lock_owned()).await;
+        turn.map_err(|_| OutcomeCause::EarlierCommandRuns)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_turn_blocks_only_its_own_container_and_only_until_it_ends() {
+        let turns = MemoryTurns::default();
+        let [one, other] = [200, 201].map(|id| VmId::try_from(id).unwrap());
+        let turn = turns.wait(one).await.unwrap();
+        assert!(turns.wait(other).await.is_ok());
+        assert_eq!(
+            turns.wait(one).await.unwrap_err(),
+            OutcomeCause::EarlierCommandRuns
+        );
+        drop(turn);
+        assert!(turns.wait(one).await.is_ok());
+    }
+}
