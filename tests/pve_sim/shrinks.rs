@@ -23,7 +23,7 @@ struct Tally {
     shrinks: u32,
     applied: u32,
     undone: u32,
-    /// The attempts that the executor skipped because the emulated guest was too slow. They are no shrinks.
+    /// The attempts that the executor did not start because the emulated guest was too slow. They are no shrinks.
     late: u32,
     other: u32,
 }
@@ -83,6 +83,7 @@ async fn shrink(
         let outcome = change(&executor, vm, whole, to).await?;
         match outcome {
             Outcome::Skipped(why) if is_late(&why) => tally.late += 1,
+            Outcome::Refused(why) if is_late_check(&why) => tally.late += 1,
             Outcome::Applied => tally.applied += 1,
             Outcome::Undone(_) => tally.undone += 1,
             other => {
@@ -105,6 +106,12 @@ fn is_late(why: &OutcomeCause) -> bool {
         OutcomeCause::Text(error) => error.contains("did not answer within"),
         _ => false,
     }
+}
+
+/// Whether the `pct config` before a change exceeded its time limit. The executor has set nothing then.
+fn is_late_check(why: &OutcomeCause) -> bool {
+    let why = why.to_string();
+    why.starts_with("pct config") && why.contains("did not end in time")
 }
 
 /// Makes a change as soon as a slot is free. A growth can use the slot for urgent changes.
