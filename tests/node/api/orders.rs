@@ -127,15 +127,13 @@ fn without_an_agent_each_command_says_so_and_offline_does_without() {
 #[test]
 fn without_an_agent_status_shows_a_damaged_pause_file_as_a_pause() {
     let node = Node::with([Vm::new(101)]);
+    node.write_config(QUICK);
     let daemon = node.daemon();
     decided(&daemon);
     daemon.stop();
     node.write("var/lib/vm-autoscale/pause.json", "{");
     let status = node.agent(["status"]).stdout;
-    assert!(
-        status.contains("Paused by") && status.contains("pause.json"),
-        "{status}"
-    );
+    assert!(status.contains("Paused by the file /"), "{status}");
 }
 
 #[test]
