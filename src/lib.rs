@@ -23,7 +23,6 @@ pub mod daemon;
 pub mod decide;
 pub mod history;
 pub mod host;
-pub mod import;
 pub mod metrics;
 pub mod model;
 pub mod notify;

@@ -1,7 +1,9 @@
-//! The executable of the agent and its commands. It passes the command line to the library.
+//! The executable of the agent and its commands. It passes the command line to the library, and adds the importer.
+
+mod import;
 
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    vm_autoscale::cli::main(std::env::args_os())
+    vm_autoscale::cli::main(std::env::args_os(), import::command::run)
 }

@@ -28,7 +28,6 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("record", &["model", "host", "present"]),
     ("history", &["model"]),
     ("notify", &["model", "host", "present", "pve", "config"]),
-    ("import", &["model", "config", "notify"]),
     ("backtest", &["model", "pve", "config", "decide"]),
     ("metrics", &["model", "paths", "host", "record"]),
     ("access", &["model"]),
@@ -45,8 +44,13 @@ const ARROWS: &[(&str, &[&str])] = &[
         "cli",
         &[
             "model", "paths", "host", "present", "pve", "config", "cluster", "observe", "record",
-            "history", "notify", "import", "backtest", "metrics", "api", "daemon", "web",
+            "history", "notify", "backtest", "metrics", "api", "daemon", "web",
         ],
+    ),
+    // A module of the executable.
+    (
+        "import",
+        &["model", "paths", "host", "pve", "config", "notify", "cli"],
     ),
 ];
 
@@ -275,9 +279,10 @@ fn sentences(code: &str) -> Vec<String> {
     found
 }
 
-/// The rooms that `code` names after `crate::`, also in braces.
+/// The rooms that `code` names after `crate::` or the name of the library, also in braces.
 fn arrows(code: &str) -> Vec<String> {
     let mut found = Vec::new();
+    let code = code.replace("vm_autoscale::", "crate::");
     for after in code.split("crate::").skip(1) {
         match after.strip_prefix('{') {
             None => found.extend(word(after)),

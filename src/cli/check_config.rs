@@ -14,7 +14,6 @@ use super::{CommandResult, Exit, ended, etc_pve, limits_in_use, print_stderr};
 use crate::cluster::{self, Mounted, text_digest};
 use crate::config::{self, Effective, Fault, LoadError, Loaded, NoProfile, Scheduled};
 use crate::host::file::read_text;
-use crate::import;
 use crate::model::{Moment, VmId};
 use crate::notify;
 use crate::paths::Layout;
@@ -215,7 +214,7 @@ fn check(
         Err(error) => {
             // For a file of an old tool, the text output recommends the import instead of listing the faults.
             let old = config::contents(file).ok();
-            let old = old.and_then(|bytes| import::tool_of(&bytes));
+            let old = old.and_then(|bytes| config::OldTool::from_bytes(&bytes));
             let of_old_tool = old.map(|tool| {
                 let file = file.display();
                 format!(

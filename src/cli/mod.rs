@@ -12,7 +12,7 @@ mod etc_pve;
 mod explain;
 mod hint;
 mod history;
-mod import_config;
+pub mod import_config;
 mod ledger;
 mod limits;
 mod limits_in_use;
@@ -53,8 +53,10 @@ use crate::model::{Settings, VmId};
 use crate::notify;
 use crate::paths::Layout;
 
+use import_config::Importer;
 use output::OutputFormat;
 use printing::{ended, fail, print, print_stderr, print_wrapped, show, write};
+pub use table::for_terminal;
 
 /// The exit code of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,7 +73,7 @@ pub enum Exit {
 
 impl Exit {
     /// `Attention` instead of `Done` if something `needs_attention`.
-    fn or_attention(self, needs_attention: bool) -> Self {
+    pub fn or_attention(self, needs_attention: bool) -> Self {
         match self {
             Self::Done if needs_attention => Self::Attention,
             exit => exit,
@@ -267,8 +269,8 @@ pub fn command() -> clap::Command {
     Cli::command()
 }
 
-/// Runs the command line `args`, whose first element is the name of the program.
-pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
+/// Runs the command line `args`, whose first element is the name of the program. `importer` runs `import-config`.
+pub fn main(args: impl IntoIterator<Item = OsString>, importer: Importer) -> ExitCode {
     let cli = match Cli::try_parse_from(args) {
         Ok(cli) => cli,
         Err(error) => return usage::print_clap_error(&error),
@@ -313,7 +315,9 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Command::CheckConfig(args) => {
             check_config::command(&args, &layout, cli.output_format).into()
         }
-        Command::ImportConfig(args) => import_config::run(&args, &layout, cli.output_format).into(),
+        Command::ImportConfig(args) => importer(&args, &layout, cli.output_format)
+            .map_err(Failure::from)
+            .into(),
         Command::NotifyTest(args) => notify_test::run(&args, &layout, cli.output_format).into(),
         Command::Completions(args) => completions::run(&args),
         Command::Complete(request) => completions::answer(request),

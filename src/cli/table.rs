@@ -190,7 +190,7 @@ fn indent(line: &str) -> usize {
 }
 
 /// Wraps `text` for the terminal. Without a terminal the lines stay whole, for programs such as `grep`.
-pub(super) fn for_terminal(text: &str) -> String {
+pub fn for_terminal(text: &str) -> String {
     width_of_terminal().map_or_else(|| text.to_owned(), |width| wrapped(text, width))
 }
 

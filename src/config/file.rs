@@ -19,7 +19,7 @@ use crate::model::{PolicyKind, Settings, TrustTags, VmId, VmPattern, VmSettings}
 const PROFILES: usize = 64;
 /// The maximum number of VMs. Each section of a VM is resolved over each profile; the clusters of Proxmox VE are
 /// smaller.
-pub(crate) const MOST_VMS: usize = 4096;
+pub const MOST_VMS: usize = 4096;
 
 /// The content of the file, without defaults.
 #[derive(Debug, Clone)]

@@ -16,7 +16,7 @@ use super::section::Section;
 use crate::model::Settings;
 
 /// The maximum size of a file. A thousand VMs with a section each need a tenth of it.
-pub(crate) const SIZE_MAX: u64 = 1 << 20;
+pub const SIZE_MAX: u64 = 1 << 20;
 
 /// The section `notify`. The room `notify` reads it, in the same run as the rest of the file.
 pub trait NotifySection: Sized {
@@ -88,10 +88,13 @@ pub fn contents(path: &Path) -> Result<Vec<u8>, LoadError> {
 
 /// The text of a file.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Text<'a> {
-    pub(crate) layer: ConfigLayer,
-    pub(crate) file: &'a Path,
-    pub(crate) text: &'a str,
+pub struct Text<'a> {
+    /// Whether the file belongs to the node or to the cluster.
+    pub layer: ConfigLayer,
+    /// The name of the file in messages.
+    pub file: &'a Path,
+    /// The content.
+    pub text: &'a str,
 }
 
 /// Parses the content of a file; `path` is the name of the file in messages.
@@ -174,7 +177,7 @@ fn resolved<N: NotifySection>(texts: &[Text<'_>]) -> Result<Loaded<N>, Invalid> 
 }
 
 /// The fault at the first byte of `bytes` that is not UTF-8.
-pub(crate) fn not_utf8(bytes: &[u8], error: Utf8Error) -> Fault {
+pub fn not_utf8(bytes: &[u8], error: Utf8Error) -> Fault {
     let valid = &bytes[..error.valid_up_to()];
     let line_start = valid.iter().rposition(|b| *b == b'\n').map_or(0, |n| n + 1);
     let line = valid.iter().filter(|b| **b == b'\n').count() + 1;

@@ -13,6 +13,7 @@ mod keys;
 mod ledger;
 mod load;
 mod merge;
+mod old_tool;
 mod parse;
 mod policy;
 mod provenance;
@@ -23,11 +24,11 @@ mod units;
 mod windows;
 
 pub use fault::{ConfigLayer, Fault, Invalid, LoadError, Place, SHOWN, Source};
-pub(crate) use file::MOST_VMS;
-pub use file::known_keys;
+pub use file::{MOST_VMS, known_keys};
 pub use form::{Form, KeySpec, ValueForm};
 pub(crate) use keys::{CORES, MEMORY};
 pub use load::{Loaded, NotifySection, contents, load, read, read_over};
+pub use old_tool::OldTool;
 pub use provenance::{Effective, EffectiveVm, NoProfile, Origin, Provenance, Scheduled};
 pub use resolve::DEFAULT_PROFILE;
 pub use section::{Section, Spanned, SpannedList, ValueOrSection};
@@ -35,8 +36,8 @@ pub(crate) use units::choices;
 pub use units::{Choice, Scalar, Tag};
 
 /// The YAML reader, for the importer of the predecessor's file.
-pub(crate) mod tree {
-    pub(crate) use super::load::{SIZE_MAX, Text, not_utf8};
-    pub(crate) use super::parse::{Entry, Node, Value, tree as read};
-    pub(crate) use super::report::Report;
+pub mod tree {
+    pub use super::load::{SIZE_MAX, Text, not_utf8};
+    pub use super::parse::{Entry, Node, Value, tree as read};
+    pub use super::report::{ReadResult, Report};
 }

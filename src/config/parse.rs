@@ -17,30 +17,37 @@ const MAX_COPIES: usize = 10_000;
 
 /// A value and its place.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Node {
-    pub(crate) place: Place,
+pub struct Node {
+    /// The start of the node.
+    pub place: Place,
     /// The last line of the node.
-    pub(crate) end: usize,
-    pub(crate) value: Value,
+    pub end: usize,
+    /// The content.
+    pub value: Value,
 }
 
 /// The content of a node.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Value {
+pub enum Value {
     /// Nothing, `~` or `null`.
     Null,
     /// Text, quoted or not.
     Scalar(String),
+    /// A sequence.
     List(Vec<Node>),
+    /// A mapping, in the order of the file.
     Map(Vec<Entry>),
 }
 
 /// A key and its value.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Entry {
-    pub(crate) key: String,
-    pub(crate) place: Place,
-    pub(crate) value: Node,
+pub struct Entry {
+    /// The key.
+    pub key: String,
+    /// The start of the key.
+    pub place: Place,
+    /// The value.
+    pub value: Node,
 }
 
 impl Node {
@@ -64,7 +71,7 @@ impl Node {
 
 /// The tree of `text`. An empty text is an empty mapping. `None` after a fault that ends the parsing; `report` has the
 /// fault.
-pub(crate) fn tree(text: &str, layer: ConfigLayer, report: &Report) -> Option<Node> {
+pub fn tree(text: &str, layer: ConfigLayer, report: &Report) -> Option<Node> {
     let mut reader = Reader {
         events: Parser::new_from_str(text),
         report,

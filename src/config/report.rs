@@ -17,7 +17,7 @@ pub(super) const QUOTE: usize = 60;
 const HINTS: usize = 500;
 
 /// The findings about a file.
-pub(crate) struct Report {
+pub struct Report {
     /// Lists all keys of the file.
     schema: fn() -> BTreeMap<String, KeySpec>,
     every_key: OnceCell<BTreeMap<String, KeySpec>>,
@@ -52,15 +52,16 @@ pub(super) struct Unknown {
 }
 
 /// The result of reading a file.
-pub(crate) struct ReadResult {
-    pub(crate) faults: Vec<Fault>,
+pub struct ReadResult {
+    /// The faults, in the order of the lines.
+    pub faults: Vec<Fault>,
     pub(super) warnings: Vec<Fault>,
     pub(super) source: Source,
 }
 
 impl Report {
     /// A report for a file with the keys in `schema`.
-    pub(crate) fn new(schema: fn() -> BTreeMap<String, KeySpec>) -> Self {
+    pub fn new(schema: fn() -> BTreeMap<String, KeySpec>) -> Self {
         Self {
             schema,
             every_key: OnceCell::new(),
@@ -166,7 +167,7 @@ impl Report {
     }
 
     /// All findings, in the order of the lines.
-    pub(crate) fn finish(self, texts: &[Text<'_>]) -> ReadResult {
+    pub fn finish(self, texts: &[Text<'_>]) -> ReadResult {
         let Findings {
             mut faults,
             mut warnings,

@@ -39,7 +39,7 @@ pub struct Section<'a> {
 
 impl<'a> Section<'a> {
     /// The root of the file.
-    pub(crate) fn root(node: &'a Node, report: &'a Report) -> Self {
+    pub fn root(node: &'a Node, report: &'a Report) -> Self {
         let empty = Self {
             entries: &[],
             place: node.place,

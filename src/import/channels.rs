@@ -5,8 +5,8 @@ use super::draft::{OldKey, Value, from, quoted};
 use super::old::{Flag, Number, Words};
 use super::report::LineResult;
 use super::{Options, SecretFile};
-use crate::config::{Section, Spanned};
-use crate::notify::Secret;
+use vm_autoscale::config::{Section, Spanned};
+use vm_autoscale::notify::Secret;
 
 /// The default port of the predecessor for e-mail, always with STARTTLS.
 const SUBMISSION: u16 = 587;

@@ -12,13 +12,13 @@ use super::convert::{Converter, listed, percent, size};
 use super::draft::{Draft, Value, from};
 use super::old::{Number, Words};
 use super::report::{Line, LineResult};
-use crate::config::{Section, Spanned};
-use crate::model::VmId;
+use vm_autoscale::config::{Section, Spanned};
+use vm_autoscale::model::VmId;
 
 /// The section with the rule for all containers.
 pub(super) const DEFAULT: &str = "DEFAULT";
 /// The prefixes of the names of the other sections.
-pub(super) const TIER: &str = "TIER_";
+const TIER: &str = "TIER_";
 const GROUP: &str = "HORIZONTAL_SCALING_GROUP_";
 /// The maximum number of sections.
 const SECTIONS: usize = 256;

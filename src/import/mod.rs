@@ -1,12 +1,15 @@
 //! Converts the configuration of proxmox-vm-autoscale, the predecessor, and of proxmox-lxc-autoscale, with a report
 //! line for each setting.
 //!
-//! Pure: text in, text and report out. `old` parses values of the old tools; `convert`, `machines` and `channels`
-//! convert the keys of the predecessor, `containers` those of the other tool; `draft` is the new file; `report` has the
-//! report lines. The result is checked with the reader of the configuration. A value with a fault is left out and
-//! reported, so the result is always valid.
+//! This module belongs to the executable and uses only the public interface of the library. `command` reads and writes
+//! the files. The rest is pure: text in, text and report out.
+//!
+//! `old` parses values of the old tools; `convert`, `machines` and `channels` convert the keys of the predecessor,
+//! `containers` those of the other tool; `draft` is the new file; `report` has the report lines. The result is checked
+//! with the reader of the configuration. A value with a fault is left out and reported, so the result is always valid.
 
 mod channels;
+pub(crate) mod command;
 mod containers;
 mod convert;
 mod draft;
@@ -16,80 +19,51 @@ mod report;
 
 use std::path::{Path, PathBuf};
 
-use crate::config::{ConfigLayer, Invalid, Section, Source, known_keys, tree};
-use crate::model::VmId;
-use crate::notify::{self, Secret};
+use vm_autoscale::config::{ConfigLayer, Invalid, OldTool, Section, Source, known_keys, tree};
+use vm_autoscale::model::VmId;
+use vm_autoscale::notify::{self, Secret};
 
-pub use report::{Line, LineResult, counts};
-
-/// The required sections of the predecessor's file.
-const REQUIRED_SECTIONS: [&str; 4] = [
-    "scaling_thresholds",
-    "scaling_limits",
-    "proxmox_hosts",
-    "virtual_machines",
-];
-
-/// A tool whose configuration can be converted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display)]
-pub enum OldTool {
-    /// The predecessor.
-    #[strum(serialize = "proxmox-vm-autoscale")]
-    Vms,
-    /// The tool for containers of the same author.
-    #[strum(serialize = "proxmox-lxc-autoscale")]
-    Containers,
-}
-
-impl OldTool {
-    /// The name of the tool's service.
-    pub fn service(self) -> &'static str {
-        match self {
-            Self::Vms => "vm_autoscale",
-            Self::Containers => "lxc_autoscale",
-        }
-    }
-}
+pub(crate) use report::{Line, LineResult, counts};
 
 /// Information that the old file does not have.
 #[derive(Debug, Clone, Default)]
-pub struct Options {
+pub(crate) struct Options {
     /// The names of this node and of the other nodes of its cluster in `proxmox_hosts`. If empty: the host with the
     /// name of this node, or the only host.
-    pub hosts: Vec<String>,
+    pub(crate) hosts: Vec<String>,
     /// The name of this node, if known.
-    pub node: Option<String>,
+    pub(crate) node: Option<String>,
     /// The containers on this node.
-    pub containers: Vec<VmId>,
+    pub(crate) containers: Vec<VmId>,
     /// The folder for files with secrets: an absolute path.
-    pub secrets: PathBuf,
+    pub(crate) secrets: PathBuf,
 }
 
 /// The result of the conversion.
 #[derive(Debug)]
-pub struct Import {
+pub(crate) struct Import {
     /// The tool that the old file belongs to.
-    pub tool: OldTool,
+    pub(crate) tool: OldTool,
     /// The new file. It has no faults.
-    pub text: String,
+    pub(crate) text: String,
     /// The files for its secrets.
-    pub secrets: Vec<SecretFile>,
+    pub(crate) secrets: Vec<SecretFile>,
     /// The report, in the order of the old file.
-    pub lines: Vec<Line>,
+    pub(crate) lines: Vec<Line>,
 }
 
 /// A file for a secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SecretFile {
+pub(crate) struct SecretFile {
     /// The path in the new configuration.
-    pub path: PathBuf,
+    pub(crate) path: PathBuf,
     /// The content.
-    pub secret: Secret,
+    pub(crate) secret: Secret,
 }
 
 /// The reason why the old file cannot be converted.
 #[derive(Debug, thiserror::Error)]
-pub enum ImportError {
+pub(crate) enum ImportError {
     /// The file is not valid YAML.
     #[error(transparent)]
     Unreadable(Invalid),
@@ -101,7 +75,7 @@ pub enum ImportError {
     FirstFormat(PathBuf),
     /// The file is not a configuration of an old tool.
     #[error(
-        "{} is not a file of proxmox-vm-autoscale or proxmox-lxc-autoscale: it has none of the sections {}, DEFAULT", .0.display(), REQUIRED_SECTIONS.join(", ")
+        "{} is not a file of proxmox-vm-autoscale or proxmox-lxc-autoscale: it has none of the sections {}, DEFAULT", .0.display(), OldTool::Vms.sections().join(", ")
     )]
     OtherFormat(PathBuf),
     /// The name of this node in the file is unknown.
@@ -125,19 +99,11 @@ pub enum ImportError {
     TooLarge,
 }
 
-/// The old tool whose configuration is in `bytes`.
-pub fn tool_of(bytes: &[u8]) -> Option<OldTool> {
-    let report = tree::Report::new(known_keys::<notify::Settings>);
-    let text = str::from_utf8(bytes).ok();
-    let tree = text.and_then(|text| tree::read(text, ConfigLayer::Node, &report));
-    tree.and_then(|tree| old::tool(&tree))
-}
-
 /// Converts the file of an old tool. `file` is its name in messages.
 ///
 /// # Errors
 /// The file is not valid YAML or not from an old tool, or the name of this node is unknown.
-pub fn import(bytes: &[u8], file: &Path, options: &Options) -> Result<Import, ImportError> {
+pub(crate) fn import(bytes: &[u8], file: &Path, options: &Options) -> Result<Import, ImportError> {
     let unreadable = |faults| {
         ImportError::Unreadable(Invalid {
             file: file.to_owned(),
@@ -162,7 +128,8 @@ pub fn import(bytes: &[u8], file: &Path, options: &Options) -> Result<Import, Im
     };
 
     // From here on, a faulty key becomes a line of the report and does not stop the import.
-    let tool = old::tool(&tree).ok_or_else(|| ImportError::OtherFormat(file.to_owned()))?;
+    let tool =
+        OldTool::from_tree(&tree).ok_or_else(|| ImportError::OtherFormat(file.to_owned()))?;
     let tree = old::normal(tree);
     let root = Section::root(&tree, &report);
     let (mut draft, mut lines) = match tool {

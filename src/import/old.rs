@@ -1,34 +1,14 @@
 //! Parses values of the old tools: YAML 1.1 as Python reads it, and additional formats.
 
-use super::{OldTool, REQUIRED_SECTIONS, containers};
-use crate::config::Scalar;
-use crate::config::ValueForm;
-use crate::config::tree::{Entry, Node, Value};
-use crate::model::sanitize;
+use super::containers;
+use vm_autoscale::config::Scalar;
+use vm_autoscale::config::ValueForm;
+use vm_autoscale::config::tree::{Entry, Node, Value};
+use vm_autoscale::model::sanitize;
 
 /// The maximum lengths of numbers and texts.
 const NUMBER_LENGTH: usize = 20;
 const TEXT_LENGTH: usize = 1000;
-
-/// Whether the file has a top-level section whose name begins with `name`.
-fn has(root: &Node, name: &str) -> bool {
-    match &root.value {
-        Value::Map(entries) => entries.iter().any(|entry| entry.key.starts_with(name)),
-        _ => false,
-    }
-}
-
-/// The tool that reads the file `root`, if it is an old one.
-pub(super) fn tool(root: &Node) -> Option<OldTool> {
-    let any = |sections: &[&str]| sections.iter().any(|name| has(root, name));
-    if any(&REQUIRED_SECTIONS) {
-        Some(OldTool::Vms)
-    } else if any(&[containers::DEFAULT, containers::TIER]) {
-        Some(OldTool::Containers)
-    } else {
-        None
-    }
-}
 
 /// Normalizes the file: removes keys without a value, turns the lists of hosts and VMs into sections with the numbers
 /// of the items as keys, and turns recipients into a list.

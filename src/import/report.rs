@@ -3,13 +3,13 @@
 use serde::Serialize;
 use strum::VariantArray;
 
-use crate::config::Fault;
+use vm_autoscale::config::Fault;
 
 /// The result for a setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 #[derive(strum::Display, strum::VariantArray)]
-pub enum LineResult {
+pub(crate) enum LineResult {
     /// The new file has the same setting.
     #[strum(serialize = "carried over")]
     Carried,
@@ -31,7 +31,7 @@ pub enum LineResult {
 }
 
 /// The number of lines for each result: `12 carried over, 3 new meaning, 1 left out`.
-pub fn counts(lines: &[Line]) -> String {
+pub(crate) fn counts(lines: &[Line]) -> String {
     let count = |result: &LineResult| lines.iter().filter(|line| line.result == *result).count();
     let counted = LineResult::VARIANTS
         .iter()
@@ -48,19 +48,19 @@ pub fn counts(lines: &[Line]) -> String {
 
 /// A line of the report, without secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Line {
+pub(crate) struct Line {
     /// The line in the old file; `None` for a default of the predecessor.
-    pub line: Option<usize>,
+    pub(crate) line: Option<usize>,
     /// The result.
-    pub result: LineResult,
+    pub(crate) result: LineResult,
     /// The old key, with numbers from 0 for list items. Empty for the whole file.
-    pub old: String,
+    pub(crate) old: String,
     /// The new key, if there is one.
-    pub new: Option<String>,
+    pub(crate) new: Option<String>,
     /// The new value, if it is not secret.
-    pub value: Option<String>,
+    pub(crate) value: Option<String>,
     /// An explanation.
-    pub why: Option<String>,
+    pub(crate) why: Option<String>,
 }
 
 impl Line {
@@ -89,7 +89,7 @@ impl Line {
     }
 
     /// The line as text, without a line break.
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let line = self
             .line
             .map_or_else(String::new, |line| format!("line {line}"));

@@ -22,7 +22,9 @@ use vm_autoscale::model::{
 use vm_autoscale::paths::Layout;
 use vm_autoscale::pve::{VmConfig, dialog};
 use vm_autoscale::record::{State, history};
-use vm_autoscale::{config, import, notify};
+use vm_autoscale::{config, notify};
+
+use crate::importer;
 
 /// A reader under test, by the name of its folder in `tests/data/fuzz`.
 type Target = (&'static str, fn(&[u8]));
@@ -61,13 +63,13 @@ fn read_config(data: &[u8]) {
 
 /// A file of the predecessor. The importer's output must load.
 fn import_config(data: &[u8]) {
-    let options = import::Options {
+    let options = importer::Options {
         hosts: Vec::new(),
         containers: Vec::new(),
         node: Some("pve1".to_owned()),
         secrets: PathBuf::from("/etc/vm-autoscale"),
     };
-    if let Ok(done) = import::import(data, Path::new("old.yaml"), &options) {
+    if let Ok(done) = importer::import(data, Path::new("old.yaml"), &options) {
         let made = config::read::<notify::Settings>(done.text.as_bytes(), Path::new("new.yaml"));
         assert!(made.is_ok(), "{}\n{}", made.unwrap_err(), done.text);
     }

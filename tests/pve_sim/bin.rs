@@ -10,6 +10,8 @@ mod commands;
 mod demo;
 mod event_sender;
 mod faults;
+#[path = "../../src/import/mod.rs"]
+mod importer;
 mod node;
 mod recorder;
 mod shrinks;
@@ -124,7 +126,8 @@ fn as_agent(called_as: &Path) -> ExitCode {
         eprintln!("pve-sim: the agent would outlive the node: {error}");
         return ExitCode::FAILURE;
     }
-    vm_autoscale::cli::main(demo::with_root(&root_of(called_as), env::args_os()))
+    let args = demo::with_root(&root_of(called_as), env::args_os());
+    vm_autoscale::cli::main(args, importer::command::run)
 }
 
 /// Runs the command `load`, which changes the load of a VM.

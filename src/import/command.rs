@@ -1,0 +1,145 @@
+//! `vm-autoscale import-config OLD`: converts the configuration of an old tool, with a report for each line.
+
+use std::io::{self, Write};
+use std::path::Path;
+
+use serde::Serialize;
+
+use super::{Import, Line, LineResult, Options, counts, import};
+use vm_autoscale::cli::import_config::Args;
+use vm_autoscale::cli::output::OutputFormat;
+use vm_autoscale::cli::{Exit, for_terminal};
+use vm_autoscale::config::{self, LoadError};
+use vm_autoscale::host::{WriteOptions, write_whole};
+use vm_autoscale::model::{GuestKind, NodeName, VmId};
+use vm_autoscale::paths::Layout;
+use vm_autoscale::pve::vmlist::{Guest, VmList};
+
+/// The report for programs.
+#[derive(Debug, Serialize)]
+struct Report<'a> {
+    old: &'a Path,
+    output: Option<&'a Path>,
+    secrets: Vec<&'a Path>,
+    secrets_written: bool,
+    lines: &'a [Line],
+}
+
+/// Converts the old file, writes or prints the new one, and prints the report.
+///
+/// # Errors
+/// The old file cannot be read or converted, or a new file cannot be written.
+pub(crate) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> anyhow::Result<Exit> {
+    let import = convert(args, layout)?;
+    write_files(args, &import)?;
+    print_report(args, &import, format)?;
+    let left_out = import
+        .lines
+        .iter()
+        .any(|line| line.result == LineResult::LeftOut);
+    Ok(Exit::Done.or_attention(left_out))
+}
+
+fn convert(args: &Args, layout: &Layout) -> anyhow::Result<Import> {
+    let beside = args.output.as_deref().and_then(Path::parent);
+    let directory = match (&args.secrets, beside) {
+        (Some(directory), _) => directory.clone(),
+        (None, Some(beside)) => Path::new(".").join(beside),
+        (None, None) => layout.config_dir(),
+    };
+    let node = vm_autoscale::pve::node_name(layout).ok();
+    let options = Options {
+        hosts: args.hosts.clone(),
+        containers: node
+            .as_ref()
+            .map_or_else(Vec::new, |node| containers(layout, node)),
+        node: node.map(|node| node.to_string()),
+        secrets: std::path::absolute(directory)?,
+    };
+    let bytes = config::contents(&args.old).map_err(|error| match error {
+        // The usual message advises how to create a file of this program.
+        LoadError::Missing(file) => anyhow::anyhow!("{}: no such file", file.display()),
+        other => other.into(),
+    })?;
+    Ok(import(&bytes, &args.old, &options)?)
+}
+
+/// The containers on `node`; none if the list of guests cannot be read, as on a machine without Proxmox VE.
+fn containers(layout: &Layout, node: &NodeName) -> Vec<VmId> {
+    let guests = VmList::read(layout).map(|list| list.guests);
+    let here = |guest: &Guest| guest.kind == Some(GuestKind::Lxc) && guest.node == *node;
+    let guests = guests.unwrap_or_default().into_iter();
+    guests
+        .filter_map(|(id, guest)| here(&guest).then_some(id))
+        .collect()
+}
+
+/// Writes the files. The secrets come first, so that the configuration never names a missing file.
+fn write_files(args: &Args, import: &Import) -> anyhow::Result<()> {
+    let secrets = import.secrets.iter().filter(|_| args.writes_secrets());
+    let secrets = secrets.map(|file| (file.path.as_path(), file.secret.expose(), 0o600));
+    let output = args
+        .output
+        .iter()
+        .map(|file| (file.as_path(), import.text.as_str(), 0o640));
+    let files: Vec<_> = secrets.chain(output).collect();
+    // Check all files before the first is written, so that a failure writes nothing.
+    if let Some((path, ..)) = files.iter().find(|(path, ..)| !args.force && path.exists()) {
+        anyhow::bail!("{} exists; --force replaces it", path.display());
+    }
+    for (path, content, mode) in files {
+        let how = WriteOptions {
+            mode: Some(mode),
+            to_disk: true,
+            replace: args.force,
+        };
+        write_whole(path, content.as_bytes(), how)
+            .map_err(|error| anyhow::anyhow!("cannot write {}: {error}", path.display()))?;
+    }
+    if args.output.is_none() {
+        anstream::stdout().write_all(import.text.as_bytes())?;
+    }
+    Ok(())
+}
+
+fn print_report(args: &Args, import: &Import, format: OutputFormat) -> io::Result<()> {
+    let report = Report {
+        old: &args.old,
+        output: args.output.as_deref(),
+        secrets: import
+            .secrets
+            .iter()
+            .map(|file| file.path.as_path())
+            .collect(),
+        secrets_written: args.writes_secrets() && !import.secrets.is_empty(),
+        lines: &import.lines,
+    };
+    let mut err = anstream::stderr().lock();
+    format.print(&mut err, &report, |err| {
+        err.write_all(for_terminal(&text(&report, import.tool.service())).as_bytes())
+    })
+}
+
+/// The report as text. `service` is the old agent's.
+fn text(report: &Report<'_>, service: &str) -> String {
+    let mut text: String = report.lines.iter().map(|line| line.text() + "\n").collect();
+    text.push('\n');
+    for path in &report.secrets {
+        let path = path.display();
+        text += &match report.secrets_written {
+            true => format!("Wrote {path}, mode 0600.\n"),
+            false => {
+                format!("{path} (mode 0600) is not written yet: use --output or --secrets.\n")
+            }
+        };
+    }
+    if let Some(output) = report.output {
+        let output = output.display();
+        text += &format!("Wrote {output}. Next: `vm-autoscale check-config {output}`\n");
+    }
+    let (old, counts) = (report.old.display(), counts(report.lines));
+    text + &format!(
+        "Two agents must not scale the same guest. Stop the old agent: `systemctl disable --now {service}`\n\
+         {old}: {counts}.\n"
+    )
+}
