@@ -321,7 +321,7 @@ impl Run<'_> {
         if let Err(why) = &answer {
             self.program = Some(Err(why.clone()));
         }
-        self.stage.answered(answer, question.time);
+        self.stage.answered(question, answer);
     }
 }
 

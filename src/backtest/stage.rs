@@ -8,8 +8,9 @@ use std::time::Duration;
 use crate::model::{
     Amount, Change, ChangeResult, ClusterView, ContainerView, Cores, CpuMethod, GuestKind,
     HostView, Lever, Membership, MemoryMethod, MemoryView, Mib, Mode, Moment, NodeName, Outcome,
-    OwnerSettings, Percent, Power, ProgramAnswer, Reading, Resource, RunningChange, Select,
-    Settings, Snapshot, Source, Unselected, VmId, VmName, VmSettings, VmView,
+    OwnerSettings, Percent, Power, ProgramAnswer, ProgramQuestion, Reading, Resource,
+    RunningChange, Select, Settings, Snapshot, Source, Unselected, VmId, VmName, VmSettings,
+    VmView,
 };
 use crate::pve::levers::lever_state;
 
@@ -184,11 +185,11 @@ impl Stage {
         }
     }
 
-    /// Adds the policy program's answer to a question that was sent at `asked`.
-    pub(super) fn answered(&mut self, wants: Result<Amount, String>, asked: Moment) {
+    /// Adds the policy program's answer to `question`.
+    pub(super) fn answered(&mut self, question: &ProgramQuestion, wants: Result<Amount, String>) {
         if let Some(vm) = self.snapshot.vms.get_mut(&self.id) {
             let before = vm.answers.get(&self.resource);
-            let answer = ProgramAnswer::after_answer(before, wants, asked);
+            let answer = ProgramAnswer::after_question(before, question, wants);
             vm.answers.insert(self.resource, answer);
         }
     }

@@ -205,7 +205,7 @@ impl Conversation {
             let answers = self.answers.upgrade()?;
             let mut answers = lock(&answers);
             let about = (question.vm, question.resource);
-            let answer = ProgramAnswer::after_answer(answers.get(&about), wants, question.time);
+            let answer = ProgramAnswer::after_question(answers.get(&about), question, wants);
             answers.insert(about, answer);
         }
         // A program that fails at one VM only answers the questions about the others after each start.

@@ -22,7 +22,15 @@ pub(super) fn wanted_stop(
     range: &Range,
     answer: &PolicyAnswer,
 ) -> Size {
-    let (has, to) = (lever.allocation, range.stop_for(lever, answer.wanted));
+    let has = lever.allocation;
+    let to = match answer.reason {
+        // The sizes in the question to a program include the overhead of the lever, and so does its answer.
+        Reason::AskedByProgram { .. } => lever
+            .stops
+            .stop_at_least(answer.wanted)
+            .clamp(range.bottom, range.top),
+        _ => range.stop_for(lever, answer.wanted),
+    };
     if to >= has {
         return to;
     }

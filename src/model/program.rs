@@ -59,6 +59,11 @@ pub enum ProgramAnswer {
         /// The time of the question.
         asked: Moment,
     },
+    /// The program answered with the allocation of the question: the VM keeps the size that it has now.
+    Keeps {
+        /// The time of the question.
+        asked: Moment,
+    },
     /// There is no answer.
     Failed {
         /// The problem. The text continues a sentence that begins with the name of the program.
@@ -69,6 +74,20 @@ pub enum ProgramAnswer {
 }
 
 impl ProgramAnswer {
+    /// As [`Self::after_answer`], for `question`. Proxmox VE can move a balloon before the agent uses the answer, so an
+    /// answer that repeats the allocation names no size.
+    pub fn after_question(
+        before: Option<&Self>,
+        question: &ProgramQuestion,
+        wants: Result<Amount, String>,
+    ) -> Self {
+        let asked = question.time;
+        match wants {
+            Ok(amount) if amount == question.allocation => Self::Keeps { asked },
+            wants => Self::after_answer(before, wants, asked),
+        }
+    }
+
     /// The new state after a question that was sent at `asked`: the size that the program wants, or the reason for the
     /// missing answer. `before` is the previous state.
     pub fn after_answer(

@@ -328,7 +328,7 @@ fn report_delay(problem: &Problem) -> Duration {
 fn program_problem(vm: &VmView, settings: &Settings) -> Option<String> {
     let why = vm.answers.values().find_map(|answer| match answer {
         ProgramAnswer::Failed { why, .. } => Some(why),
-        ProgramAnswer::Wants { .. } => None,
+        ProgramAnswer::Wants { .. } | ProgramAnswer::Keeps { .. } => None,
     })?;
     let Selection::Managed(own) = settings.selection(&vm.candidate()) else {
         return None;

@@ -60,7 +60,7 @@ fn only_the_answers_of_a_vms_own_program_count() {
         let answer = vm.answers.get(&Resource::Cpu);
         answer.map(|answer| match answer {
             ProgramAnswer::Wants { amount, .. } => amount.value(),
-            ProgramAnswer::Failed { why, .. } => panic!("{why}"),
+            other => panic!("{other:?}"),
         })
     });
     assert_eq!(answers.collect::<Vec<_>>(), [Some(4.0), Some(6.0), None]);

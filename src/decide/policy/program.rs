@@ -7,7 +7,8 @@
 use std::time::Duration;
 
 use crate::model::{
-    NoAnswer, Outlook, ProgramAnswer, ProgramQuestion, Reason, Resource, Size, VmSettings, VmView,
+    Amount, Moment, NoAnswer, Outlook, ProgramAnswer, ProgramQuestion, Reason, Resource, Size,
+    VmSettings, VmView,
 };
 
 use super::{Observation, Want};
@@ -48,25 +49,18 @@ pub(in crate::decide) fn answered(
     oldest: Duration,
     mut adaptive: Want,
 ) -> Want {
+    let is_fresh = |asked: &Moment| observation.now.since(*asked) <= oldest;
     let (why, since) = match answer {
-        Some(ProgramAnswer::Wants { amount, asked }) if observation.now.since(*asked) <= oldest => {
-            return Want {
-                amount: (*amount).into(),
-                enough: (*amount).into(),
-                need: adaptive.need,
-                reason: Reason::AskedByProgram { wants: *amount },
-                // The next steps of the program are unknown. The measured needs do not depend on the policy.
-                outlook: adaptive.outlook.map(|outlook| Outlook {
-                    grows_at: None,
-                    grows_after: Duration::ZERO,
-                    window: None,
-                    patience: None,
-                    shrink: None,
-                    ..outlook
-                }),
-            };
+        Some(ProgramAnswer::Wants { amount, asked }) if is_fresh(asked) => {
+            return want_of_program(*amount, adaptive);
         }
-        Some(ProgramAnswer::Wants { asked, .. }) => {
+        Some(ProgramAnswer::Keeps { asked }) if is_fresh(asked) => {
+            return want_of_program(
+                observation.resource.amount(observation.allocation),
+                adaptive,
+            );
+        }
+        Some(ProgramAnswer::Wants { asked, .. } | ProgramAnswer::Keeps { asked }) => {
             let seconds = observation.now.since(*asked).as_secs();
             (NoAnswer::Silent { seconds }, *asked)
         }
@@ -99,10 +93,28 @@ pub(in crate::decide) fn answered(
     }
 }
 
+/// The size of the program, with the needs that `adaptive` measured. The next steps of the program are unknown.
+fn want_of_program(wants: Amount, adaptive: Want) -> Want {
+    Want {
+        amount: wants.into(),
+        enough: wants.into(),
+        need: adaptive.need,
+        reason: Reason::AskedByProgram { wants },
+        outlook: adaptive.outlook.map(|outlook| Outlook {
+            grows_at: None,
+            grows_after: Duration::ZERO,
+            window: None,
+            patience: None,
+            shrink: None,
+            ..outlook
+        }),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Amount, GuestKind, Moment, ResourceSettings};
+    use crate::model::{GuestKind, ResourceSettings};
 
     const ASKED: Moment = Moment::from_millis(1_800_000_000_000);
 

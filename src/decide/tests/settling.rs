@@ -217,3 +217,44 @@ fn modules_follow_as_soon_as_late_ones_are_online() {
         assert_eq!(story.tick().changes.len(), changes, "{offline}");
     }
 }
+
+/// Lets the policy program answer the questions of the next decision with `want(allocation)`.
+fn answer_questions(story: &mut Story, want: impl Fn(Amount) -> Amount) {
+    story.snapshot = later(story.snapshot.clone(), Duration::ZERO);
+    for question in story.tick().questions {
+        let answer = ProgramAnswer::after_question(None, &question, Ok(want(question.allocation)));
+        story.vm(101).answers.insert(question.resource, answer);
+    }
+}
+
+#[test]
+fn a_program_gets_the_cpu_limit_that_it_asks_for() {
+    for milli in [2500, 2900, 3200, 4000] {
+        let mut story = story(PolicyKind::Command, |own| {
+            own.cpu.method = CpuMethod::Cpulimit
+        });
+        let vm = story.vm(101);
+        vm.cpu.vcpus = Reading::known(8, NOW, Source::Qemu);
+        vm.cpu.limit = Reading::known(Some(Cores::whole(3)), NOW, Source::Cgroup);
+        let wants = Amount::Cpu(Cores::milli(milli));
+        let tick = |_| {
+            answer_questions(&mut story, |has| match has {
+                Amount::Cpu(_) => wants,
+                Amount::Memory(_) => has,
+            });
+            new_size(&mut story, Resource::Cpu)
+        };
+        let sizes: Vec<f64> = (0..1000).filter_map(tick).collect();
+        assert_eq!(sizes, [wants.value()]);
+    }
+}
+
+#[test]
+fn a_program_that_keeps_the_size_does_not_undo_a_move_of_the_balloon() {
+    let mut story = story(PolicyKind::Command, |_| {});
+    let balloon = |mib| Reading::known(Mib(mib), NOW, Source::Qemu);
+    story.vm(101).memory.balloon.actual = balloon(6144);
+    answer_questions(&mut story, |has| has);
+    story.vm(101).memory.balloon.actual = balloon(6044);
+    assert_eq!(new_size(&mut story, Resource::Memory), None);
+}
