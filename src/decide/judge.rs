@@ -130,7 +130,7 @@ impl Evaluation<'_> {
             Err(reason) => {
                 proposal.verdict.reason = match ends_shortage {
                     // A policy never wants more than the maximum, so a shortage at the maximum is reported here.
-                    Some(size) if reason == Reason::Fits && lever.allocation >= range.top => {
+                    Some(size) if wants_no_change(&reason) && lever.allocation >= range.top => {
                         proposal.verdict.wanted = Some(lever.amount(size));
                         let beyond = size.max(range.top + lever.grain().min(range.top));
                         range.reason_to_stay(&lever, beyond)
@@ -147,4 +147,16 @@ impl Evaluation<'_> {
         proposal.reclaimable = reclaimable.filter(|_| calm.readings >= LOW_READINGS);
         proposal
     }
+}
+
+/// Whether the VM keeps its size because its policy or a hint asks for this size, and not because of an obstacle.
+fn wants_no_change(reason: &Reason) -> bool {
+    matches!(
+        reason,
+        Reason::Fits
+            | Reason::PeakAhead { .. }
+            | Reason::AskedByProgram { .. }
+            | Reason::InPlaceOfProgram { .. }
+            | Reason::Hinted { .. }
+    )
 }

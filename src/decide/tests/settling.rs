@@ -258,3 +258,16 @@ fn a_program_that_keeps_the_size_does_not_undo_a_move_of_the_balloon() {
     story.vm(101).memory.balloon.actual = balloon(6044);
     assert_eq!(new_size(&mut story, Resource::Memory), None);
 }
+
+#[test]
+fn a_shortage_at_the_maximum_is_reported_before_and_after_a_program_answers() {
+    let mut story = story(PolicyKind::Command, |own| {
+        own.cpu.max = Some(Cores::whole(2))
+    });
+    story.vm(101).cpu.usage = cpu_usage(2.0);
+    for _ in 0..2 {
+        let reason = story.reason(101, Resource::Cpu);
+        assert!(matches!(reason, Reason::AtMax { .. }), "{reason}");
+        answer_questions(&mut story, |has| has);
+    }
+}
