@@ -24,6 +24,8 @@ use crate::record::HourlyWarnings;
 const RESTART_AFTER: Duration = Duration::from_secs(30);
 /// The time limit for the end of all programs. A thread that waits for the first answer needs up to 12 s.
 const STOP_WITHIN: Duration = Duration::from_secs(12);
+/// The number of rounds of questions that can wait for a busy program: a minute at the default interval.
+const WAITING_ROUNDS: usize = 60;
 
 type Answers = BTreeMap<(VmId, Resource), ProgramAnswer>;
 
@@ -143,8 +145,7 @@ struct Worker {
 
 impl Worker {
     fn start(program: Argv) -> io::Result<Self> {
-        // At most one round of questions is queued: older questions are outdated by the next round.
-        let (sender, questions) = sync_channel(1);
+        let (sender, questions) = sync_channel(WAITING_ROUNDS);
         let answers = Arc::<Mutex<Answers>>::default();
         let conversation = Conversation {
             program,
@@ -168,7 +169,7 @@ impl Worker {
     }
 
     fn queue_questions(&self, questions: Vec<ProgramQuestion>) {
-        // A program that is still busy with earlier rounds skips this one.
+        // The round is dropped if the queue is full.
         let _ = self.questions.try_send(questions);
     }
 }
@@ -190,6 +191,10 @@ struct Conversation {
 impl Conversation {
     fn run(mut self, rounds: &Receiver<Vec<ProgramQuestion>>) {
         while let Ok(questions) = rounds.recv() {
+            let questions = rounds
+                .try_iter()
+                .take(WAITING_ROUNDS - 1)
+                .fold(questions, merge_rounds);
             if self.round(&questions).is_none() {
                 return;
             }
@@ -246,6 +251,21 @@ impl Conversation {
         };
         dialog.query_program(question)
     }
+}
+
+/// The questions of the `later` round. They also have the CPU usage of the `earlier` one, so that a busy program misses
+/// no peak.
+fn merge_rounds(
+    earlier: Vec<ProgramQuestion>,
+    mut later: Vec<ProgramQuestion>,
+) -> Vec<ProgramQuestion> {
+    let of_cpu = earlier.into_iter().filter(|q| q.resource == Resource::Cpu);
+    let mut used: BTreeMap<_, _> = of_cpu.map(|q| ((q.vm, q.resource), q.used)).collect();
+    for question in &mut later {
+        let before = used.remove(&(question.vm, question.resource));
+        question.used.splice(..0, before.unwrap_or_default());
+    }
+    later
 }
 
 #[cfg(test)]

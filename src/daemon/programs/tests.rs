@@ -89,23 +89,20 @@ fn script(text: &str) -> Argv {
 /// Answers a question with one core.
 const ANSWER: &str = r#"read -r q && id=${q#*:} && echo "{\"id\": ${id%%,*}, \"want\": 1}""#;
 
-#[test]
-fn a_program_that_ends_at_each_second_question_is_one_line_in_the_journal() {
-    let log = NamedTempFile::new().unwrap();
-    let subscriber = tracing_subscriber::fmt()
-        .with_writer(log.reopen().unwrap())
-        .finish();
-    let answers = Arc::<Mutex<Answers>>::default();
-    let mut conversation = Conversation {
-        program: script(ANSWER),
+fn conversation(text: &str, answers: &Arc<Mutex<Answers>>) -> Conversation {
+    Conversation {
+        program: script(text),
         dialog: None,
         failed: None,
         warnings: HourlyWarnings::default(),
         is_reported: false,
         restart_after: Duration::ZERO,
-        answers: Arc::downgrade(&answers),
-    };
-    let questions = [101, 102].map(|vm| ProgramQuestion {
+        answers: Arc::downgrade(answers),
+    }
+}
+
+fn question(vm: u32) -> ProgramQuestion {
+    ProgramQuestion {
         program: Argv::default(),
         vm: id(vm),
         name: VmName::new("web"),
@@ -117,7 +114,40 @@ fn a_program_that_ends_at_each_second_question_is_one_line_in_the_journal() {
         step: Amount::vcpus(1),
         used: vec![Amount::vcpus(1)],
         short: false,
-    });
+    }
+}
+
+#[test]
+fn a_busy_program_gets_one_question_with_the_usage_of_all_waiting_rounds() {
+    let (sender, rounds) = sync_channel(WAITING_ROUNDS);
+    for cores in [1, 7, 2] {
+        let used = vec![Amount::vcpus(cores)];
+        sender
+            .send(vec![ProgramQuestion {
+                used,
+                ..question(101)
+            }])
+            .unwrap();
+    }
+    drop(sender);
+    let (log, answers) = (NamedTempFile::new().unwrap(), Arc::default());
+    let logs = format!(r#"&& echo "$q" >>{} &&"#, log.path().display());
+    let program = format!("while {}; do :; done", ANSWER.replacen("&&", &logs, 1));
+    conversation(&program, &answers).run(&rounds);
+    let questions = std::fs::read_to_string(log.path()).unwrap();
+    assert_eq!(questions.lines().count(), 1, "{questions}");
+    assert!(questions.contains(r#""used":[1.0,7.0,2.0]"#), "{questions}");
+}
+
+#[test]
+fn a_program_that_ends_at_each_second_question_is_one_line_in_the_journal() {
+    let log = NamedTempFile::new().unwrap();
+    let subscriber = tracing_subscriber::fmt()
+        .with_writer(log.reopen().unwrap())
+        .finish();
+    let answers = Arc::<Mutex<Answers>>::default();
+    let mut conversation = conversation(ANSWER, &answers);
+    let questions = [101, 102].map(question);
     tracing::subscriber::with_default(subscriber, || {
         for _ in 0..3 {
             conversation.round(&questions).unwrap();
