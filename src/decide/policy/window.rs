@@ -219,7 +219,9 @@ impl PeakWindow {
     /// The next shrink if the need does not rise. The decision and `explain` both use this time.
     fn next_shrink(&self, observation: &Observation<'_>, rule: &Rule) -> Option<NextShrink> {
         let grown = self.grown.unwrap_or_default();
-        let earliest = (self.observed_since? + rule.window).max(grown + rule.after_growth);
+        // A peak can have ended just before the observation began.
+        let observed = self.leaves_window(self.observed_since? - INSTANT, rule);
+        let earliest = observed.max(grown + rule.after_growth);
         // The excess above each peak begins when the next higher peak leaves the window. The first due excess decides.
         let higher = [None].into_iter().chain(self.peaks.iter().map(Some));
         let due = |((_, peak), higher): ((Moment, Size), Option<(Moment, Size)>)| {

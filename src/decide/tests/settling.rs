@@ -271,3 +271,13 @@ fn a_shortage_at_the_maximum_is_reported_before_and_after_a_program_answers() {
         answer_questions(&mut story, |has| has);
     }
 }
+
+#[test]
+fn after_a_gap_the_vm_is_observed_for_the_window_that_a_regret_lengthened() {
+    let mut story = story(PolicyKind::Adaptive, |_| {});
+    assert_eq!(cpu_sizes(&mut story, 0.3, 70), [1.0]);
+    assert_eq!(cpu_sizes(&mut story, 3.0, 1), [4.0]);
+    story.snapshot = later(story.snapshot.clone(), Duration::from_secs(6 * 3600));
+    assert_eq!(cpu_sizes(&mut story, 0.3, 59), [0.0; 0]);
+    assert_eq!(cpu_sizes(&mut story, 0.3, 2), [1.0]);
+}
