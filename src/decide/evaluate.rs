@@ -133,7 +133,7 @@ impl Evaluation<'_> {
         Ok((grown, reason))
     }
 
-    /// The next steps of the policy, as far as the limits, the lever and `watch_first` allow them.
+    /// The next steps of the policy, as far as the limits, the budget, the lever and `watch_first` allow them.
     pub(super) fn outlook(
         &self,
         vm: &VmView,
@@ -144,7 +144,14 @@ impl Evaluation<'_> {
     ) -> Option<Outlook> {
         let mut outlook = outlook?;
         let lever = levers.first();
-        if verdict.max.is_some_and(|max| !lever.grows_to(max.into())) {
+        let next = levers.lever_for_growth();
+        if verdict.max.is_some_and(|max| !lever.grows_to(max.into()))
+            || next.no_grow.is_some()
+            || learned
+                .backs_off_until(vm.id, next.lever, true, self.now)
+                .is_some()
+            || self.used_up_budget(vm, verdict.resource).is_some()
+        {
             outlook.grows_at = None;
         }
         let min = verdict.min.map_or(Size::ZERO, Size::from);

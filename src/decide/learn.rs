@@ -66,6 +66,9 @@ impl Evaluation<'_> {
     ) -> Result<Findings, Reason> {
         let levers = self.levers(vm, resource)?;
         learned.track_identity(vm);
+        if let Some(uptime) = vm.uptime.get() {
+            learned.forget_failures_before(vm.id, self.now - uptime);
+        }
         if let Some(Reason::MemoryInUse { until }) = &levers.first().no_shrink {
             learned.keep_memory(vm.id, *until);
         }

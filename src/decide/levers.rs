@@ -130,11 +130,19 @@ impl Levers {
 
     /// The lever that moves the VM towards `size`.
     pub(super) fn lever_towards(self, size: Size) -> UsableLever {
-        let at_its_end = self.first.allocation > self.first.ceiling - self.first.grain();
-        match self.beyond {
-            Some(beyond) if at_its_end && size > self.first.allocation => beyond,
-            _ => self.first,
+        match size > self.first.allocation {
+            true => self.lever_for_growth().clone(),
+            false => self.first,
         }
+    }
+
+    /// The lever for the next growth.
+    pub(super) fn lever_for_growth(&self) -> &UsableLever {
+        let at_its_end = self.first.allocation > self.first.ceiling - self.first.grain();
+        self.beyond
+            .as_ref()
+            .filter(|_| at_its_end)
+            .unwrap_or(&self.first)
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tests of decisions over several ticks.
 
+mod backoff;
 mod blocked;
 mod budget;
 mod claims;

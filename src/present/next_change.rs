@@ -207,7 +207,10 @@ pub fn outlook(outlook: &Outlook, allocation: Option<Amount>, now: Moment) -> St
     });
     let all: Vec<String> = [grows, below, shrinks].into_iter().flatten().collect();
     match all.is_empty() {
-        true => "the policy asks for another size, or the limits are changed".to_owned(),
+        true => {
+            "the policy asks for another size, and the limits, the budget and the lever allow it"
+                .to_owned()
+        }
         false => all.join("; "),
     }
 }

@@ -177,9 +177,8 @@ fn grow_although_pct_does(fault: &str) {
 #[test]
 fn a_late_write_of_the_configuration_does_not_undo_the_next_growth() {
     let node = Node::with_containers([Ct::new(200).uses(0.2, 300.0)]);
-    // The fourth command starts after 35 s, when the back-off of the lever has ended.
     node.faults(
-        "- {command: pct, args: --memory 4096, do: fail, text: 'CT is locked (backup)', code: 255, times: 3}\n\
+        "- {command: pct, args: --memory 4096, do: fail, text: 'CT is locked (backup)', code: 255, times: 1}\n\
          - {command: pct, args: --memory 4096, do: delay, seconds: 8, times: 1}\n\
          - {command: pct, args: --memory 6144, do: delay, seconds: 8, times: 1}\n",
     );
@@ -190,7 +189,7 @@ fn a_late_write_of_the_configuration_does_not_undo_the_next_growth() {
     set_min(4);
     daemon.signal(Signal::SIGHUP);
     eventually("the late write has begun", || {
-        node.fired().lines().count() >= 4
+        node.fired().lines().count() >= 2
     });
 
     set_min(6);

@@ -7,15 +7,16 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    Amount, ChangeResult, LearnedState, Lever, Mib, Moment, Outcome, OutcomeCause, Resource, Size,
-    VmId, VmView,
+    Amount, ChangeResult, LearnedState, Lever, Moment, Outcome, Resource, Size, VmId, VmView,
 };
 
+mod backoff;
 mod hand_hold;
 mod proposals;
 mod resource;
 mod transfer;
 
+use backoff::Failures;
 pub(in crate::decide) use hand_hold::HandHold;
 pub(in crate::decide) use resource::{Capped, ResourceLearned};
 pub use transfer::LEARNED_MAX;
@@ -23,15 +24,6 @@ pub use transfer::LEARNED_MAX;
 /// The version of the stored form. The agent sets a file of another version aside and starts without learned state.
 const STORED_VERSION: u32 = 1;
 
-/// The number of consecutive failures after which the agent stops using a lever for a while (back-off).
-const FAILURES_BEFORE_BACKOFF: u32 = 3;
-/// The first back-off. Each further failure doubles it, up to [`LONGEST_BACKOFF`].
-const FIRST_BACKOFF: Duration = Duration::from_secs(5 * 60);
-/// A guest can be repaired at any time, so the agent tries a lever again within the hour.
-const LONGEST_BACKOFF: Duration = Duration::from_secs(60 * 60);
-/// The back-off after a single failure: a guest that could not free a CPU or a memory module will hardly succeed in the
-/// next second.
-const BACKOFF_AFTER_FAILURE: Duration = Duration::from_secs(30);
 /// The time without shrinks after a container needed the memory that was taken from it. It can grow meanwhile.
 const HOLD_AFTER_UNDO: Duration = Duration::from_secs(24 * 3600);
 
@@ -82,14 +74,6 @@ pub struct VmLearned {
     keep_memory_until: Option<Moment>,
 }
 
-/// The consecutive failures of a lever in one direction, and the end of its back-off.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-struct Failures {
-    in_a_row: u32,
-    #[serde(rename = "rest_until")]
-    backoff_until: Option<Moment>,
-}
-
 impl Learned {
     /// Whether this version can read the stored state.
     pub fn is_current(&self) -> bool {
@@ -134,62 +118,36 @@ impl Learned {
     ) -> Option<Moment> {
         let vm = self.vms.get(&vm)?;
         let failures = if grows { &vm.levers } else { &vm.shrinks };
-        let until = failures.get(&lever)?.backoff_until?;
-        // If the clock was set back, the back-off still ends after the longest one.
-        (until > now).then(|| until.min(now + LONGEST_BACKOFF))
+        failures.get(&lever)?.backoff_end(now)
+    }
+
+    /// Forgets the failures of `vm` from before its start or migration at `started`, which can have removed their cause.
+    pub(super) fn forget_failures_before(&mut self, vm: VmId, started: Moment) {
+        if let Some(vm) = self.vms.get_mut(&vm) {
+            for by_lever in [&mut vm.levers, &mut vm.shrinks] {
+                by_lever.retain(|_, failures| !failures.ended_before(started));
+            }
+        }
     }
 
     /// Stores the outcome of a change. Returns the end of the back-off if one starts now.
     pub fn record_outcome(&mut self, done: &ChangeResult) -> Option<Moment> {
         let change = &done.change;
-        if matches!(done.outcome, Outcome::Skipped(_)) {
+        let vm = match done.outcome {
             // A skip must not create a state for a VM that has just left the node.
-            if self.vms.contains_key(&change.vm) {
-                self.state_mut(change.vm, change.lever.resource())
-                    .record_change(done);
+            Outcome::Skipped(_) => self.vms.get_mut(&change.vm)?,
+            _ => self.vms.entry(change.vm).or_default(),
+        };
+        vm.state_mut(change.lever.resource()).record_change(done);
+        match done.outcome {
+            Outcome::Skipped(_) => None,
+            Outcome::Undone(_) => {
+                vm.keep_memory_until = Some(done.at + HOLD_AFTER_UNDO);
+                None
             }
-            return None;
+            _ if change.grows() => vm.levers.entry(change.lever).or_default().record(done),
+            _ => vm.shrinks.entry(change.lever).or_default().record(done),
         }
-        self.state_mut(change.vm, change.lever.resource())
-            .record_change(done);
-        if matches!(done.outcome, Outcome::Undone(_)) {
-            self.vms.entry(change.vm).or_default().keep_memory_until =
-                Some(done.at + HOLD_AFTER_UNDO);
-            return None;
-        }
-
-        // Growths and shrinks of a lever have separate failure counts.
-        let vm = self.vms.entry(change.vm).or_default();
-        let failures = match change.grows() {
-            true => &mut vm.levers,
-            false => &mut vm.shrinks,
-        };
-        let failures = failures.entry(change.lever).or_default();
-        // No module is plugged while one is offline. A back-off would only delay a guest that brings them online late.
-        if let Outcome::Applied
-        | Outcome::Partial(OutcomeCause::MemoryOffline {
-            online: Mib::ZERO, ..
-        }) = done.outcome
-        {
-            *failures = Failures::default();
-            return None;
-        }
-
-        // A failure blocks the lever for a while. Repeated failures start an exponential back-off.
-        failures.in_a_row += 1;
-        // A growth that could not be read back once has probably worked, and the guest can need the next one soon.
-        if failures.in_a_row == 1 && change.grows() && matches!(done.outcome, Outcome::Unknown(_)) {
-            return None;
-        }
-        let over = failures.in_a_row.saturating_sub(FAILURES_BEFORE_BACKOFF);
-        let opens = failures.in_a_row >= FAILURES_BEFORE_BACKOFF;
-        let backoff = if opens {
-            (FIRST_BACKOFF * 2u32.pow(over.min(8))).min(LONGEST_BACKOFF)
-        } else {
-            BACKOFF_AFTER_FAILURE
-        };
-        failures.backoff_until = Some(done.at + backoff);
-        failures.backoff_until.filter(|_| opens)
     }
 
     /// Stores that the container `vm` keeps its memory until `until`, also after a restart of the agent.
@@ -236,7 +194,7 @@ impl Learned {
             }
             vm.keep_memory_until = vm.keep_memory_until.map(|at| at.min(now + HOLD_AFTER_UNDO));
             for failed in vm.levers.values_mut().chain(vm.shrinks.values_mut()) {
-                failed.backoff_until = failed.backoff_until.map(|at| at.min(now + LONGEST_BACKOFF));
+                failed.limit_times(now);
             }
         }
     }
@@ -258,7 +216,7 @@ impl Learned {
             }
             later(&mut vm.keep_memory_until);
             for failures in vm.levers.values_mut().chain(vm.shrinks.values_mut()) {
-                later(&mut failures.backoff_until);
+                failures.postpone(advance);
             }
         }
     }

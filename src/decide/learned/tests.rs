@@ -66,7 +66,7 @@ fn one_growth_that_cannot_be_read_back_does_not_delay_the_next() {
         at: NOW,
         took: Duration::ZERO,
     };
-    for until in [None, Some(NOW + BACKOFF_AFTER_FAILURE)] {
+    for until in [None, Some(NOW + Duration::from_secs(30))] {
         learned.record_outcome(&done);
         assert_eq!(learned.backs_off_until(vm, Lever::Vcpus, true, NOW), until);
     }
