@@ -330,10 +330,16 @@ impl Actuator for Lxc {
     async fn set(&self, change: &Change, _config: &VmConfig) -> CommandResult {
         let vm = change.vm;
         match (change.lever, change.from, change.to) {
-            (_, from, Amount::Memory(to)) => match (self.turns.wait(vm).await, from) {
-                (Ok(_turn), Amount::Memory(from)) if to < from => self.shrink(vm, from, to).await,
-                (Ok(_turn), _) => self.grow(vm, to).await,
-                (Err(why), _) => CommandResult::NothingSet(why),
+            // A shrink does not wait for its turn, because its decision would be outdated by then.
+            (_, Amount::Memory(from), Amount::Memory(to)) if to < from => {
+                match self.turns.take_if_free(vm) {
+                    Ok(_turn) => self.shrink(vm, from, to).await,
+                    Err(why) => CommandResult::NothingSet(why),
+                }
+            }
+            (_, _, Amount::Memory(to)) => match self.turns.wait(vm).await {
+                Ok(_turn) => self.grow(vm, to).await,
+                Err(why) => CommandResult::NothingSet(why),
             },
             (Lever::Cores, _, Amount::Cpu(to)) => {
                 CommandResult::from_set(self.pct.set(vm, &[("cores", to.ceil().to_string())]).await)

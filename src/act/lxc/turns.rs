@@ -13,8 +13,8 @@ use tokio::time::timeout;
 use crate::host::lock;
 use crate::model::{OutcomeCause, VmId};
 
-/// The longest wait for a turn. An older decision is outdated.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// The longest wait for a turn: ten times the usual duration of `pct set`.
+const TURN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The locks of the containers whose memory is being set.
 #[derive(Debug, Clone, Default)]
@@ -26,14 +26,21 @@ impl MemoryTurns {
     /// # Errors
     /// The other task did not end in time.
     pub(in crate::act) async fn wait(&self, vm: VmId) -> Result<OwnedMutexGuard<()>, OutcomeCause> {
-        let turn = {
-            let mut all = lock(&self.0);
-            // A lock that no task holds or awaits is not needed.
-            all.retain(|_, turn| Arc::strong_count(turn) > 1);
-            Arc::clone(all.entry(vm).or_default())
-        };
-        let turn = timeout(PATIENCE, turn.lock_owned()).await;
+        let turn = timeout(TURN_TIMEOUT, self.mutex(vm).lock_owned()).await;
         turn.map_err(|_| OutcomeCause::EarlierCommandRuns)
+    }
+
+    /// As [`Self::wait`], but fails at once if another task has the turn.
+    pub(super) fn take_if_free(&self, vm: VmId) -> Result<OwnedMutexGuard<()>, OutcomeCause> {
+        let turn = self.mutex(vm).try_lock_owned();
+        turn.map_err(|_| OutcomeCause::EarlierCommandRuns)
+    }
+
+    fn mutex(&self, vm: VmId) -> Arc<tokio::sync::Mutex<()>> {
+        let mut all = lock(&self.0);
+        // A lock that no task holds or awaits is not needed.
+        all.retain(|_, turn| Arc::strong_count(turn) > 1);
+        Arc::clone(all.entry(vm).or_default())
     }
 }
 
@@ -51,7 +58,9 @@ mod tests {
             turns.wait(one).await.unwrap_err(),
             OutcomeCause::EarlierCommandRuns
         );
+        assert!(turns.take_if_free(one).is_err());
         drop(turn);
+        assert!(turns.take_if_free(one).is_ok());
         assert!(turns.wait(one).await.is_ok());
     }
 }
