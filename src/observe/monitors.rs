@@ -24,15 +24,15 @@ const CALM: Duration = Duration::from_millis(4500);
 /// The interval while a guest has little memory. Proxmox VE polls guests every 2 s (QemuServer.pm: vm_start_nolock), so
 /// after new statistics the next ones come 2 s later.
 const TIGHT: Duration = Duration::from_millis(1900);
-/// The interval while a guest has little memory and its last statistics were not new.
+/// The interval while a guest is paused, or has little memory and its last statistics were not new.
 const AGAIN: Duration = Duration::from_millis(900);
 /// The longest pause after a monitor did not answer. The first pause is one second, and each further one is twice as
 /// long. A QEMU that was only busy must be queried again soon, because its guest can need memory.
 const LONGEST: Duration = Duration::from_millis(9900);
 
-/// The memory state of the guest, from the last answers of QEMU. It determines when the monitor is queried again.
+/// The state of the guest, from the last answers of QEMU. It determines when the monitor is queried again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum MemoryState {
+pub(super) enum GuestState {
     /// The guest has enough memory.
     Calm,
     /// The guest has little memory.
@@ -40,6 +40,8 @@ pub(super) enum MemoryState {
         /// Whether the last statistics were new.
         has_new_statistics: bool,
     },
+    /// The guest is paused or sleeps. It can be busy as soon as it resumes.
+    Paused,
     /// Nothing is known of this QEMU process.
     Unknown,
 }
@@ -48,7 +50,7 @@ pub(super) enum MemoryState {
 #[derive(Debug)]
 pub(super) struct Question {
     pub(super) vm: VmId,
-    pub(super) memory_state: MemoryState,
+    pub(super) guest_state: GuestState,
     pub(super) questions: Questions,
 }
 
@@ -101,7 +103,7 @@ impl Monitors {
         let (awaited, mut all_ended) = mpsc::channel(1);
         for question in questions {
             let before = self.queries.get(&question.vm).copied();
-            if before.is_some_and(|query| !query.is_due(question.memory_state, now)) {
+            if before.is_some_and(|query| !query.is_due(question.guest_state, now)) {
                 continue;
             }
             let silent = before.map_or(0, |query| query.silent);
@@ -177,22 +179,23 @@ impl Monitors {
 }
 
 impl QueryState {
-    fn is_due(self, memory_state: MemoryState, now: Instant) -> bool {
-        let pause = match (self.silent, memory_state) {
-            (0, MemoryState::Unknown) => Duration::ZERO,
+    fn is_due(self, guest_state: GuestState, now: Instant) -> bool {
+        let pause = match (self.silent, guest_state) {
+            (0, GuestState::Unknown) => Duration::ZERO,
             (
                 0,
-                MemoryState::Tight {
+                GuestState::Tight {
                     has_new_statistics: true,
                 },
             ) => TIGHT,
             (
                 0,
-                MemoryState::Tight {
+                GuestState::Tight {
                     has_new_statistics: false,
-                },
+                }
+                | GuestState::Paused,
             ) => AGAIN,
-            (0, MemoryState::Calm) => CALM - self.early,
+            (0, GuestState::Calm) => CALM - self.early,
             // Slightly less than whole seconds, because ticks are one second apart.
             (silent, _) => {
                 let seconds = 1 << silent.saturating_sub(1).min(8);
@@ -217,20 +220,20 @@ mod tests {
     }
 
     /// The seconds after which a monitor is queried again, if it is checked every second.
-    fn pause(silent: u32, memory_state: MemoryState) -> u64 {
+    fn pause(silent: u32, guest_state: GuestState) -> u64 {
         let queries = queries(silent);
         let due =
-            |second: &u64| queries.is_due(memory_state, queries.at + Duration::from_secs(*second));
+            |second: &u64| queries.is_due(guest_state, queries.at + Duration::from_secs(*second));
         (0..100).find(due).unwrap()
     }
 
     #[test]
     fn a_guest_short_of_memory_is_asked_when_it_has_news_and_a_silent_monitor_ever_more_seldom() {
-        assert_eq!(pause(0, MemoryState::Calm), 5);
+        assert_eq!(pause(0, GuestState::Calm), 5);
         assert_eq!(
             pause(
                 0,
-                MemoryState::Tight {
+                GuestState::Tight {
                     has_new_statistics: true
                 }
             ),
@@ -239,17 +242,18 @@ mod tests {
         assert_eq!(
             pause(
                 0,
-                MemoryState::Tight {
+                GuestState::Tight {
                     has_new_statistics: false
                 }
             ),
             1
         );
-        assert_eq!(pause(0, MemoryState::Unknown), 0);
+        assert_eq!(pause(0, GuestState::Paused), 1);
+        assert_eq!(pause(0, GuestState::Unknown), 0);
         let silent = [1, 2, 3, 4, 5, 6, 99].map(|n| {
             pause(
                 n,
-                MemoryState::Tight {
+                GuestState::Tight {
                     has_new_statistics: false,
                 },
             )
@@ -267,7 +271,7 @@ mod tests {
         let mut monitors = Monitors::new(Handle::current());
         let question = || Question {
             vm,
-            memory_state: MemoryState::Unknown,
+            guest_state: GuestState::Unknown,
             questions: Questions::SIZES,
         };
         let first = monitors.query_due(&layout, vec![question()]).await;

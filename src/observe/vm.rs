@@ -21,7 +21,7 @@ use crate::pve::{GuestResources, Running, TargetSize, VmConfig, capabilities};
 use super::clock::TimePoint;
 use super::guest::{self, StatsTracker};
 use super::meter::{Counters, CpuMeter};
-use super::monitors::{MemoryState, Question};
+use super::monitors::{GuestState, Question};
 use super::reader::{CpuTime, ProcessNumbers};
 
 /// The state of a managed VM of this node. All times are by the agent's own clock ([`TimePoint::own`]).
@@ -101,7 +101,7 @@ impl Watched {
         };
         Question {
             vm,
-            memory_state: self.memory_state(pid),
+            guest_state: self.guest_state(pid),
             questions: Questions {
                 vcpus,
                 disk_reads: self.cache_misses.is_due,
@@ -116,16 +116,17 @@ impl Watched {
         threads.is_some_and(|(_, threads)| !threads.is_empty())
     }
 
-    /// The memory state of the guest, if the process is still `pid`.
-    fn memory_state(&self, pid: u32) -> MemoryState {
+    /// The state of the guest, if the process is still `pid`.
+    fn guest_state(&self, pid: u32) -> GuestState {
         match &self.answers {
             Some((_, Ok(_))) if self.pid == Some(pid) => match self.is_tight() {
-                true => MemoryState::Tight {
+                true => GuestState::Tight {
                     has_new_statistics: self.has_new_statistics,
                 },
-                false => MemoryState::Calm,
+                false if self.is_paused() => GuestState::Paused,
+                false => GuestState::Calm,
             },
-            _ => MemoryState::Unknown,
+            _ => GuestState::Unknown,
         }
     }
 
@@ -295,6 +296,11 @@ impl Watched {
             host_cpus: node.host_cpus,
         };
         capabilities(config, Some(running), wish)
+    }
+
+    /// Whether a person or the guest has stopped the vCPUs. In other states, a task of Proxmox VE can need the monitor.
+    fn is_paused(&self) -> bool {
+        matches!(self.power(), Power::Suspended(state) if state == "paused" || state == "suspended")
     }
 
     fn power(&self) -> Power {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::observe::clock::OwnClock;
-use crate::pve::qmp::{GuestStats, MemorySize};
+use crate::pve::qmp::{GuestStats, MemorySize, Status};
 
 #[test]
 fn statistics_from_the_future_stay_unknown_until_the_guest_reports_again() {
@@ -33,4 +33,27 @@ fn a_visit_of_the_monitor_that_is_cut_off_does_not_make_a_tight_guest_calm() {
     watched.answered(point, Ok(whole));
     watched.answered(point, Ok(Answers::timed_out()));
     assert!(watched.is_tight());
+}
+
+#[test]
+fn the_monitor_of_a_paused_vm_is_queried_often_but_not_during_a_migration() {
+    for (word, expected) in [
+        ("paused", GuestState::Paused),
+        ("inmigrate", GuestState::Calm),
+    ] {
+        let (mut watched, point) = (Watched::default(), OwnClock::start().now());
+        let status = Ok(Status {
+            running: false,
+            word: word.to_owned(),
+        });
+        watched.answered(
+            point,
+            Ok(Answers {
+                status,
+                ..Answers::timed_out()
+            }),
+        );
+        watched.pid = Some(1);
+        assert_eq!(watched.guest_state(1), expected);
+    }
 }
