@@ -60,14 +60,14 @@ pub fn resume_cluster(files: &impl SharedFiles) -> Result<bool, FilesError> {
 /// It is unknown whether there is a pause.
 pub fn for_node(path: &Path) -> io::Result<Option<Pause>> {
     let name = path.display().to_string();
-    let order = |text: &str| Pause {
+    let pause = |text: &str| Pause {
         cluster: false,
         ..parse_pause(text, &name)
     };
     match read_text_up_to(path, FILE_BYTES) {
-        Ok(text) => Ok(Some(order(&text))),
+        Ok(text) => Ok(Some(pause(&text))),
         // A file that is too large also counts as a pause.
-        Err(ReadError::TooLarge { .. }) => Ok(Some(order(""))),
+        Err(ReadError::TooLarge { .. }) => Ok(Some(pause(""))),
         Err(ReadError::Io { error, .. }) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(ReadError::Io { error, .. }) => Err(error),
         Err(e) => Err(io::Error::other(e)),
@@ -78,7 +78,7 @@ pub fn for_node(path: &Path) -> io::Result<Option<Pause>> {
 pub fn effective_for_node(path: &Path) -> Option<Pause> {
     for_node(path).unwrap_or_else(|e| {
         let by = format!("the unreadable file {} ({e})", path.display());
-        Some(Pause::new(&by, Moment::default(), "", false))
+        Some(assumed_pause(&by))
     })
 }
 
@@ -98,10 +98,18 @@ pub fn resume_node(path: &Path) -> io::Result<bool> {
     file_existed(std::fs::remove_file(path))
 }
 
+/// The pause that the agent assumes because of a file. Its `description` is longer than the name of a user.
+fn assumed_pause(description: &str) -> Pause {
+    Pause {
+        by: sanitize(description, REASON_MAX),
+        ..Pause::new("", Moment::default(), "", false)
+    }
+}
+
 fn parse_pause(text: &str, path: &str) -> Pause {
     match serde_json::from_str::<Pause>(text) {
         Ok(pause) => Pause::new(&pause.by, pause.since, &pause.reason, pause.cluster),
-        Err(_) => Pause::new(&format!("the file {path}"), Moment::default(), "", false),
+        Err(_) => assumed_pause(&format!("the file {path}")),
     }
 }
 
@@ -110,17 +118,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_stays_paused_until_the_order_is_taken_back() {
+    fn a_node_stays_paused_until_it_is_resumed() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("pause.json");
         assert_eq!(for_node(&path).unwrap(), None);
-        let order = Pause::new(
+        let pause = Pause::new(
             "root@pam",
             Moment::from_millis(1_800_000_000_000),
             "maintenance\u{1b}[2J",
             false,
         );
-        pause_node(&path, &order).unwrap();
+        pause_node(&path, &pause).unwrap();
         let seen = for_node(&path).unwrap().unwrap();
         assert_eq!(
             (seen.by.as_str(), seen.reason.as_str()),
@@ -129,6 +137,15 @@ mod tests {
         assert!(resume_node(&path).unwrap());
         assert!(!resume_node(&path).unwrap(), "nothing is left to take back");
         assert_eq!(for_node(&path).unwrap(), None);
+    }
+
+    #[test]
+    fn an_unreadable_file_is_named_with_its_whole_error() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let by = effective_for_node(&file.path().join("pause.json"))
+            .unwrap()
+            .by;
+        assert!(by.ends_with("(os error 20))"), "{by}");
     }
 
     #[test]
