@@ -36,7 +36,7 @@ use decision::Decision;
 #[derive(Debug, Clone, PartialEq)]
 pub enum Report {
     /// The owner's settings of a VM were stored for `release`, before its first change.
-    TakenOver {
+    BaselineStored {
         /// The VM.
         vm: VmId,
         /// The owner's settings.
@@ -148,11 +148,11 @@ impl Executor {
                     }
                 },
                 Err(why) => {
-                    let seen = match change.lever.guest() {
+                    let read_back = match change.lever.guest() {
                         GuestKind::Qemu => self.qemu.read(change.vm, change.lever).await,
                         GuestKind::Lxc => self.lxc.read(change.vm, change.lever).await,
                     };
-                    (Outcome::Skipped(why), seen)
+                    (Outcome::Skipped(why), read_back)
                 }
             };
             self.catch_up(&change, &outcome, &reports);
@@ -201,8 +201,8 @@ impl Executor {
             was_written,
         } = made;
         // Read back: first the value of the lever, then whether the guest uses it.
-        let seen = settle(actuator, change).await;
-        let guest = await_guest(actuator, change, &seen, &before).await;
+        let read_back = settle(actuator, change).await;
+        let guest = await_guest(actuator, change, &read_back, &before).await;
         // Proxmox VE can store the option as pending, and an admin can overwrite it meanwhile.
         let option = actuator.option(change.lever);
         let after = self.config(change.vm).await.ok();
@@ -210,16 +210,17 @@ impl Executor {
             after.pending.iter().any(|p| p == option) && !config.pending.iter().any(|p| p == option)
         });
         let is_written = after.is_none_or(|after| levers::is_configured(change, &after));
-        let took_effect = levers::is_at_target(change, &seen) && guest == GuestReaction::UsesAll;
+        let took_effect =
+            levers::is_at_target(change, &read_back) && guest == GuestReaction::UsesAll;
         if was_written && !is_written && !took_effect {
-            return (Outcome::Skipped(OutcomeCause::Edited), seen);
+            return (Outcome::Skipped(OutcomeCause::Edited), read_back);
         }
         // A value that stays pending would take effect at the next start, so it is reverted.
-        let mut outcome = judge(change, &ran, &seen, &guest, pending);
+        let mut outcome = judge(change, &ran, &read_back, &guest, pending);
         if pending {
             self.revert(actuator, change, option, &mut outcome).await;
         }
-        (outcome, seen)
+        (outcome, read_back)
     }
 
     /// Checks the conditions again and runs `qm`. An error says why `qm` was not started.
@@ -297,8 +298,8 @@ impl Executor {
             })
         });
         let clearance = clearance.await??;
-        if let Some(baseline) = clearance.taken_over {
-            let _ = reports.send(Report::TakenOver {
+        if let Some(baseline) = clearance.new_baseline {
+            let _ = reports.send(Report::BaselineStored {
                 vm,
                 baseline: Box::new(baseline),
             });
@@ -353,10 +354,10 @@ impl Executor {
 async fn settle(actuator: &impl Actuator, change: &Change) -> Reading<Amount> {
     let deadline = Instant::now() + actuator.settle_time(change.lever);
     loop {
-        let seen = actuator.read(change.vm, change.lever).await;
-        let settled = levers::is_at_target(change, &seen);
+        let read_back = actuator.read(change.vm, change.lever).await;
+        let settled = levers::is_at_target(change, &read_back);
         if settled || Instant::now() >= deadline {
-            return seen;
+            return read_back;
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -366,13 +367,13 @@ async fn settle(actuator: &impl Actuator, change: &Change) -> Reading<Amount> {
 async fn await_guest<A: Actuator>(
     actuator: &A,
     change: &Change,
-    seen: &Reading<Amount>,
+    read_back: &Reading<Amount>,
     before: &A::Before,
 ) -> GuestReaction {
-    if !levers::is_at_target(change, seen) {
+    if !levers::is_at_target(change, read_back) {
         return GuestReaction::UsesAll;
     }
-    let deadline = Instant::now() + guest::PATIENCE;
+    let deadline = Instant::now() + guest::ONLINE_TIMEOUT;
     loop {
         let guest = actuator.guest_reaction(change, before).await;
         if guest == GuestReaction::UsesAll || Instant::now() >= deadline {

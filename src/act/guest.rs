@@ -23,7 +23,7 @@ pub(super) enum GuestReaction {
 }
 
 /// The time limit for bringing resources online. The guest reports statistics every 2 s.
-pub(super) const PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const ONLINE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The pause between two readings of a value that has not settled.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);

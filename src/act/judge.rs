@@ -48,14 +48,14 @@ impl CommandResult {
     }
 }
 
-/// The outcome of `change`. `seen` is the value that was read back.
+/// The outcome of `change`. `read_back` is the value that was read back.
 ///
 /// `guest` shows whether the guest uses the new resources. `pending` is true if Proxmox VE keeps the value for the next
 /// power cycle.
 pub(super) fn judge(
     change: &Change,
     ran: &CommandResult,
-    seen: &Reading<Amount>,
+    read_back: &Reading<Amount>,
     guest: &GuestReaction,
     pending: bool,
 ) -> Outcome {
@@ -63,7 +63,7 @@ pub(super) fn judge(
     if let CommandResult::Undone(_) | CommandResult::NothingSet(_) = ran {
         return without_effect(change, ran);
     }
-    let value = match seen {
+    let value = match read_back {
         Reading::Known { value, .. } => value.value(),
         Reading::Unknown(why) => {
             return Outcome::Unknown(with_error(ran, OutcomeCause::NotReadBack(why.clone())));
@@ -103,9 +103,12 @@ pub(super) fn judge(
 }
 
 /// Refuses a `change` whose lever has moved beyond the target since the decision. A growth would then take resources
-/// from the guest. `seen` is the present position.
-pub(super) fn check_direction(change: &Change, seen: &Reading<Amount>) -> Result<(), OutcomeCause> {
-    let Some(&position) = seen.value() else {
+/// from the guest. `read_back` is the present position.
+pub(super) fn check_direction(
+    change: &Change,
+    read_back: &Reading<Amount>,
+) -> Result<(), OutcomeCause> {
+    let Some(&position) = read_back.value() else {
         return Ok(());
     };
     let (from, to) = (change.from.value(), change.to.value());
@@ -144,14 +147,14 @@ fn tolerance(change: &Change) -> f64 {
 }
 
 /// The observation, followed by the error of the command, if any.
-fn with_error(ran: &CommandResult, seen: OutcomeCause) -> OutcomeCause {
+fn with_error(ran: &CommandResult, read_back: OutcomeCause) -> OutcomeCause {
     match ran {
-        CommandResult::Returned | CommandResult::NothingSet(_) => seen,
+        CommandResult::Returned | CommandResult::NothingSet(_) => read_back,
         CommandResult::Failed(why)
         | CommandResult::Declined(why)
         | CommandResult::Interrupted(why)
         | CommandResult::Undone(why) => {
-            OutcomeCause::WithError(Box::new(seen), Box::new(why.clone()))
+            OutcomeCause::WithError(Box::new(read_back), Box::new(why.clone()))
         }
     }
 }
@@ -173,7 +176,7 @@ mod tests {
         }
     }
 
-    fn seen(cores: u32) -> Reading<Amount> {
+    fn read_back(cores: u32) -> Reading<Amount> {
         Reading::known(
             Amount::Cpu(Cores::whole(cores)),
             Moment::from_millis(0),
@@ -186,7 +189,7 @@ mod tests {
         let edited = CommandResult::NothingSet(OutcomeCause::Edited);
         for cores in [1, 2, 3] {
             let guest = &GuestReaction::UsesAll;
-            let outcome = judge(&vcpus(4, 2), &edited, &seen(cores), guest, false);
+            let outcome = judge(&vcpus(4, 2), &edited, &read_back(cores), guest, false);
             assert_eq!(outcome, Outcome::Skipped(OutcomeCause::Edited));
         }
     }
@@ -202,58 +205,58 @@ mod tests {
             (
                 vcpus(1, 4),
                 &CommandResult::Returned,
-                seen(4),
+                read_back(4),
                 false,
                 "applied",
             ),
-            (vcpus(1, 4), &failed, seen(4), false, "applied"),
-            (vcpus(1, 4), &hung, seen(4), false, "applied"),
+            (vcpus(1, 4), &failed, read_back(4), false, "applied"),
+            (vcpus(1, 4), &hung, read_back(4), false, "applied"),
             (
                 vcpus(1, 4),
                 &failed,
-                seen(2),
+                read_back(2),
                 false,
                 "partial: reached 2 cores instead of 4 cores (error hotplugging cpu3)",
             ),
             (
                 vcpus(4, 1),
                 &CommandResult::Returned,
-                seen(2),
+                read_back(2),
                 true,
                 "partial: reached 2 cores instead of 1 core",
             ),
             (
                 vcpus(1, 4),
                 &CommandResult::Returned,
-                seen(1),
+                read_back(1),
                 true,
                 "pending: the value waits for the next power cycle",
             ),
             (
                 vcpus(1, 4),
                 &failed,
-                seen(1),
+                read_back(1),
                 false,
                 "refused: error hotplugging cpu3",
             ),
             (
                 vcpus(1, 4),
                 &CommandResult::Returned,
-                seen(1),
+                read_back(1),
                 false,
                 "refused: qm reported success, but the value did not change",
             ),
             (
                 vcpus(1, 4),
                 &hung,
-                seen(1),
+                read_back(1),
                 false,
                 "unknown: qm did not end within 120 s; the change can still take effect",
             ),
             (
                 vcpus(4, 1),
                 &CommandResult::Returned,
-                seen(6),
+                read_back(6),
                 false,
                 "refused: qm reported success, but the value did not change",
             ),
@@ -267,16 +270,16 @@ mod tests {
             (
                 vcpus(1, 4),
                 &moved,
-                seen(1),
+                read_back(1),
                 false,
                 "skipped: the VM has no configuration on this node",
             ),
         ];
-        for (change, ran, seen, pending, expected) in cases {
+        for (change, ran, read_back, pending, expected) in cases {
             assert_eq!(
-                judge(&change, ran, &seen, &GuestReaction::UsesAll, pending).to_string(),
+                judge(&change, ran, &read_back, &GuestReaction::UsesAll, pending).to_string(),
                 expected,
-                "{ran:?} {seen:?}"
+                "{ran:?} {read_back:?}"
             );
         }
     }
@@ -288,7 +291,13 @@ mod tests {
             cause,
             elapsed: std::time::Duration::from_secs(10),
         })));
-        judge(&vcpus(1, 4), &ran, &seen(1), &GuestReaction::UsesAll, false)
+        judge(
+            &vcpus(1, 4),
+            &ran,
+            &read_back(1),
+            &GuestReaction::UsesAll,
+            false,
+        )
     }
 
     #[test]
@@ -312,7 +321,7 @@ mod tests {
             judge(
                 &vcpus(1, 4),
                 &CommandResult::Returned,
-                &seen(4),
+                &read_back(4),
                 &guest,
                 false,
             )

@@ -112,11 +112,11 @@ pub(super) fn is_configured(change: &Change, config: &VmConfig) -> bool {
 }
 
 /// Whether the lever has reached the target of `change`.
-pub(super) fn is_at_target(change: &Change, seen: &Reading<Amount>) -> bool {
+pub(super) fn is_at_target(change: &Change, read_back: &Reading<Amount>) -> bool {
     judge(
         change,
         &CommandResult::Returned,
-        seen,
+        read_back,
         &GuestReaction::UsesAll,
         false,
     ) == Outcome::Applied

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use crate::cluster::{self, Intended, Mounted};
+use crate::cluster::{self, IntentResult, Mounted};
 use crate::host::lock;
 use crate::model::{ByHand, GuestKind, Moment, NodeName, OutcomeCause, PendingOption, VmId};
 use crate::pve::{Cause, CommandError, Qm, VmConfig};
@@ -101,7 +101,8 @@ impl Setter {
 
     async fn configuration(&self, vm: VmId) -> Result<String, String> {
         let (files, node) = (self.files.clone(), self.node.clone());
-        blocking(move || cluster::text_of(&files, &node, vm).map_err(|e| e.to_string())).await
+        blocking(move || cluster::read_config_text(&files, &node, vm).map_err(|e| e.to_string()))
+            .await
     }
 
     /// Sets `options` of `vm` in one call, without a retry, because the decision is valid only now.
@@ -154,7 +155,7 @@ impl Setter {
             let options: Vec<(&str, String)> = words.collect();
             cluster::intend(&files, &node, vm, &options, Moment::now()).map_err(|e| e.to_string())
         });
-        let Intended { edits, notes } = intended.await.map_err(SetError::NotStarted)?;
+        let IntentResult { edits, notes } = intended.await.map_err(SetError::NotStarted)?;
         let edits = edits.into_iter();
         self.edits_found()
             .extend(edits.filter_map(|edit| edit.by_hand(vm, true)));
@@ -169,14 +170,18 @@ impl Setter {
     ///
     /// # Errors
     /// [`SetError`], as for [`Setter::set`].
-    pub(super) async fn order(&self, vm: VmId, options: &[(&str, String)]) -> Result<(), SetError> {
+    pub(super) async fn set_owner_options(
+        &self,
+        vm: VmId,
+        options: &[(&str, String)],
+    ) -> Result<(), SetError> {
         let set = self.qm.set(vm, options).await;
         let (files, node) = (self.files.clone(), self.node.clone());
         let names: Vec<String> = options.iter().map(|(name, _)| (*name).to_owned()).collect();
         let stored = blocking(move || {
             let _lock = files.lock_shared_data();
             let names: Vec<&str> = names.iter().map(String::as_str).collect();
-            cluster::adopt_ordered_values(&files, &node, vm, &names).map_err(|e| e.to_string())
+            cluster::adopt_requested_values(&files, &node, vm, &names).map_err(|e| e.to_string())
         });
         let stored = stored.await;
         set?;

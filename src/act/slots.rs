@@ -18,7 +18,7 @@ const WAITS_AFTER: Duration = Duration::from_secs(10);
 /// The largest number of waiting `qm` processes without a slot. `MemoryHigh` of the unit has room for all processes.
 const WAITING: usize = 4;
 /// The time that a change waits for a slot: longer than a `qm` process keeps one.
-const PATIENCE: Duration = Duration::from_secs(15);
+const SLOT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The slots of one node.
 #[derive(Debug, Clone)]
@@ -60,12 +60,12 @@ impl QmSlots {
     /// # Errors
     /// No slot was free in time.
     pub(super) async fn next_slot(&self) -> Result<Slot, OutcomeCause> {
-        let permit = timeout(PATIENCE, Arc::clone(&self.ordinary).acquire_owned()).await;
+        let permit = timeout(SLOT_TIMEOUT, Arc::clone(&self.ordinary).acquire_owned()).await;
         match permit {
             Ok(Ok(permit)) => Ok(self.slot(permit)),
             // The semaphore is never closed.
             Ok(Err(_)) | Err(_) => Err(OutcomeCause::NoSlot {
-                seconds: PATIENCE.as_secs(),
+                seconds: SLOT_TIMEOUT.as_secs(),
             }),
         }
     }

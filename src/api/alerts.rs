@@ -10,8 +10,8 @@ use serde_json::{Map, Value, json};
 
 use super::answer::{Problem, ProblemCode};
 use super::caller::Caller;
-use super::order::Order;
-use super::respond::{Answered, Shared, data, unavailable};
+use super::command::CommandKind;
+use super::respond::{ApiResponse, Shared, data, unavailable};
 use super::server::Sources;
 use crate::access::Denied;
 use crate::model::{Command, NodeName, VmId, sanitize};
@@ -74,7 +74,7 @@ impl Shared {
         caller: &Caller,
         headers: &HeaderMap,
         body: &[u8],
-    ) -> Result<Answered, Problem> {
+    ) -> Result<ApiResponse, Problem> {
         if let Caller::Nobody = caller {
             return Err(Denied::Login.into());
         }
@@ -86,14 +86,14 @@ impl Shared {
         for alert in read(body)? {
             let followed = async {
                 let command = alert.command()?;
-                let actor = caller.may_order(access, node, &command).await?;
+                let actor = caller.authorize_command(access, node, &command).await?;
                 let vm = command.vm();
                 match vm.and_then(|vm| self.other_node(caller, headers, vm)) {
                     Some(there) => {
                         by_other_node.entry(there).or_default().push(alert.clone());
                         Ok(())
                     }
-                    None => self.order(command, actor, None).await.map(|_| ()),
+                    None => self.submit_command(command, actor, None).await.map(|_| ()),
                 }
             };
             let problem = followed.await.err();
@@ -161,7 +161,7 @@ impl Shared {
 }
 
 /// The response with the results of `all` alerts. If all were refused, the error is this node's `first` problem.
-fn answer_to_sender(all: &[AlertResult], first: Option<Problem>) -> Result<Answered, Problem> {
+fn answer_to_sender(all: &[AlertResult], first: Option<Problem>) -> Result<ApiResponse, Problem> {
     // The collection is `Some` only if no alert was accepted.
     let refused = all.iter().map(|taken| taken.problem.as_deref());
     match refused.collect::<Option<Vec<&str>>>() {
@@ -224,7 +224,7 @@ impl Alert {
             .or_insert(why.map_or("", String::as_str).into());
         fields.insert("name".to_owned(), self.fingerprint().into());
         let body = Value::Object(fields).to_string();
-        let hint = Order::Hint(self.vm()?).read(body.as_bytes())?;
+        let hint = CommandKind::Hint(self.vm()?).read(body.as_bytes())?;
 
         // A resolved alert withdraws its hint, whose name is the fingerprint.
         match hint {

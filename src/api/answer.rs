@@ -34,8 +34,8 @@ pub enum Answer {
         /// The VM.
         vmid: VmId,
     },
-    /// The order to release a VM is stored for the agent of its node.
-    ReleaseOrdered(ReleaseOrdered),
+    /// The request to release a VM is stored for the agent of its node.
+    ReleaseRequested(ReleaseRequested),
     /// Hints were added or withdrawn.
     Hinted(Hinted),
     /// The limits of users were set or removed.
@@ -151,9 +151,9 @@ impl Released {
     }
 }
 
-/// A stored order to release a VM.
+/// A stored request to release a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReleaseOrdered {
+pub struct ReleaseRequested {
     /// The VM.
     pub vmid: VmId,
     /// The node that has the VM now.

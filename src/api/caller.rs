@@ -101,7 +101,7 @@ impl Caller {
 
     /// Checks that the caller has permission for `command`, without remembered grants. Returns the name under which the
     /// command is recorded.
-    pub(super) async fn may_order(
+    pub(super) async fn authorize_command(
         &self,
         access: &Access,
         node: &NodeName,
@@ -191,7 +191,7 @@ fn right_to(command: &Command, node: &NodeName) -> Right {
         Command::Reload => Right::on_node(node, &["Sys.Modify"]),
         // The settings can name programs that run as root.
         Command::Configure { .. } => Right::root_only(),
-        // The agent of the VM's node carries the order out without a check of its own.
+        // The agent of the VM's node carries the request out without a check of its own.
         Command::OrderRelease { .. } => Right::root_only(),
         Command::Apply { vmid, resource, .. }
         | Command::Withdraw { vmid, resource, .. }

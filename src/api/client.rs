@@ -19,7 +19,7 @@ use super::answer::{Problem, Waiting};
 use crate::model::Moment;
 
 /// The time limit for a request. The server answers within 60 s.
-pub(super) const ORDER_WITHIN: Duration = Duration::from_secs(65);
+pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(65);
 /// The header with the time at which the client stops waiting, in milliseconds since 1970. The daemon refuses a command
 /// that it reads later.
 pub(super) const DEADLINE: &str = "x-deadline";
@@ -80,14 +80,14 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError`].
-    pub async fn order<T: DeserializeOwned>(
+    pub async fn request_json<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
         fields: &serde_json::Value,
     ) -> Result<Reply<T>, ClientError> {
-        let answered = timeout(ORDER_WITHIN, self.call(method, path, fields)).await;
-        let (status, body) = answered.map_err(|_| ClientError::Silent(ORDER_WITHIN))??;
+        let answered = timeout(COMMAND_TIMEOUT, self.call(method, path, fields)).await;
+        let (status, body) = answered.map_err(|_| ClientError::Silent(COMMAND_TIMEOUT))??;
         if status == StatusCode::ACCEPTED {
             return Ok(Reply::Waiting(self.data(&body)?));
         }
@@ -106,11 +106,11 @@ impl Client {
     /// [`ClientError`].
     pub async fn text(&self, path: &str) -> Result<String, ClientError> {
         let answered = timeout(
-            ORDER_WITHIN,
+            COMMAND_TIMEOUT,
             self.call(Method::GET, path, &serde_json::Value::Null),
         )
         .await;
-        let (status, body) = answered.map_err(|_| ClientError::Silent(ORDER_WITHIN))??;
+        let (status, body) = answered.map_err(|_| ClientError::Silent(COMMAND_TIMEOUT))??;
         match serde_json::from_slice::<Problem>(&body) {
             Ok(problem) if !status.is_success() => Err(ClientError::Refused(problem)),
             _ if !status.is_success() => Err(self.response_error(format!("status {status}"))),
@@ -136,7 +136,7 @@ impl Client {
             .uri(format!("/api/v1/{path}"))
             .header(HOST, "localhost")
             .header(CONTENT_TYPE, "application/json")
-            .header(DEADLINE, (Moment::now() + ORDER_WITHIN).as_millis())
+            .header(DEADLINE, (Moment::now() + COMMAND_TIMEOUT).as_millis())
             .body(Full::new(Bytes::from(fields.to_string())))
             .map_err(|e| self.response_error(e.to_string()))?;
         let answered = async {

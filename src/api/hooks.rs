@@ -21,7 +21,7 @@ use tokio::time::timeout;
 
 use super::answer::{Problem, ProblemCode};
 use super::repeats::request_key;
-use super::respond::{Answered, Shared, TURN_WITHIN, unavailable};
+use super::respond::{ApiResponse, Shared, TURN_WITHIN, unavailable};
 use crate::model::{Actor, Command, Moment};
 
 /// The largest difference between the timestamp of a request and the time of the node.
@@ -46,7 +46,7 @@ impl Shared {
         name: &str,
         headers: &HeaderMap,
         body: &Bytes,
-    ) -> Result<Answered, Problem> {
+    ) -> Result<ApiResponse, Problem> {
         let now = Moment::now();
         let signature = Signature::read(headers, now)?;
         let hook = self.sources.hooks.borrow().get(name).cloned();
@@ -74,7 +74,7 @@ impl Shared {
             // The other agent checks the signature again.
             let path = format!("/api/v1/hooks/{name}");
             let (status, body) = self.pass(there, path, headers, body.clone()).await?;
-            return Ok(Answered::Json(status, body));
+            return Ok(ApiResponse::Json(status, body));
         }
 
         // The key lets the daemon recognise a replayed request.
@@ -87,7 +87,7 @@ impl Shared {
             reason: String::new(),
             name: String::new(),
         };
-        self.order(command, by, Some(key)).await
+        self.submit_command(command, by, Some(key)).await
     }
 }
 

@@ -8,10 +8,10 @@ mod alerts;
 mod answer;
 mod caller;
 mod client;
+mod command;
 mod fields;
 mod hooks;
 mod openapi;
-mod order;
 mod past;
 mod peers;
 mod repeats;
@@ -24,7 +24,7 @@ mod tenants;
 mod visible;
 
 pub use answer::{
-    Answer, Hinted, LimitsSet, Managed, Paused, Prepared, Problem, ProblemCode, ReleaseOrdered,
+    Answer, Hinted, LimitsSet, Managed, Paused, Prepared, Problem, ProblemCode, ReleaseRequested,
     Released, Reloaded, Resumed, Waiting,
 };
 pub use caller::Session;

@@ -12,7 +12,7 @@ use super::answer::{Problem, ProblemCode};
 use super::caller::Caller;
 use super::fields::{self, Range};
 use super::peers::{Missing, is_part, refusal, take_data};
-use super::respond::{Answered, Shared, data, unavailable};
+use super::respond::{ApiResponse, Shared, data, unavailable};
 use super::routes::Report;
 use crate::history::{Guest, HistoryError, Line, Past, Reader, ledger_csv};
 use crate::model::{Moment, NodeName, VmId};
@@ -42,7 +42,7 @@ impl Shared {
         head: &Parts,
         vm: VmId,
         Range { from, to, step }: Range,
-    ) -> Result<Answered, Problem> {
+    ) -> Result<ApiResponse, Problem> {
         let read = move |reader: Reader| reader.part(vm, from, to, step);
         let (mut series, mut is_known) = self.samples(vm, read).await?;
         // With the same step, the parts have the same time spans.
@@ -71,7 +71,7 @@ impl Shared {
         caller: &Caller,
         head: &Parts,
         vm: VmId,
-    ) -> Result<Answered, Problem> {
+    ) -> Result<ApiResponse, Problem> {
         // Before the first decision the maximum is unknown. The rest of the response does not need it.
         let state = self.state().ok();
         let kind = state.as_ref().and_then(|state| Some(state.vm(vm)?.kind));
@@ -111,7 +111,7 @@ impl Shared {
         head: &Parts,
         vm: VmId,
         only: Option<Guest>,
-    ) -> Result<Answered, Problem> {
+    ) -> Result<ApiResponse, Problem> {
         let query = head.uri.query();
         let mut search = fields::events(query, Some(vm))?;
         search.from = search.from.max(self.events_from(only).await?);
@@ -136,7 +136,7 @@ impl Shared {
         }
         match missing.is_empty() {
             true => data(&all),
-            false => Ok(Answered::Partial(all, missing)),
+            false => Ok(ApiResponse::Partial(all, missing)),
         }
     }
 
@@ -172,7 +172,7 @@ impl Shared {
         head: &Parts,
         vm: Option<VmId>,
         only: Option<Guest>,
-    ) -> Result<Answered, Problem> {
+    ) -> Result<ApiResponse, Problem> {
         let mut ledger = self.ledger(caller, head, vm, only).await?;
         if let Some(missing) = ledger["missing"].get(0) {
             let [node, why] = ["node", "why"].map(|key| missing[key].as_str().unwrap_or_default());
@@ -182,7 +182,7 @@ impl Shared {
         let lines = serde_json::from_value::<Vec<Line>>(ledger["lines"].take());
         let lines = lines.map_err(|e| Problem::new(ProblemCode::Failed, e.to_string()))?;
         let text = ledger_csv(&lines, ledger["currency"].as_str());
-        Ok(Answered::Text(CSV, text))
+        Ok(ApiResponse::Text(CSV, text))
     }
 
     /// Removes the lines and hints that do not belong to `guest` from the ledger of its number.

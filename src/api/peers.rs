@@ -17,10 +17,10 @@ use tokio::time::timeout;
 
 use super::answer::{Problem, ProblemCode};
 use super::caller::Caller;
-use super::client::ORDER_WITHIN;
+use super::client::COMMAND_TIMEOUT;
 use super::fields::VmFilter;
 use super::past::{CSV, CSV_PATHS};
-use super::respond::{Answered, Shared, data, unavailable};
+use super::respond::{ApiResponse, Shared, data, unavailable};
 use super::routes::Route;
 use crate::model::{NodeName, VmId};
 use crate::record::VmState;
@@ -153,19 +153,19 @@ impl Shared {
         route: Route,
         head: &Parts,
         body: Bytes,
-    ) -> Result<Answered, Problem> {
+    ) -> Result<ApiResponse, Problem> {
         let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
         let request = PeerRequest::new(head.method.clone(), path.to_owned(), &head.headers, body);
         // Commands and the checks of `doctor` start processes.
         let within = match route {
-            Route::Order(_) | Route::Report(_) => ORDER_WITHIN,
+            Route::Command(_) | Route::Report(_) => COMMAND_TIMEOUT,
             _ => READ_WITHIN,
         };
         let (status, body) = self.ask_peer(node, request, within).await?;
         let is_csv = status.is_success() && head.uri.path().ends_with(CSV_PATHS);
         Ok(match is_csv {
-            true => Answered::Text(CSV, String::from_utf8_lossy(&body).into_owned()),
-            false => Answered::Json(status, body),
+            true => ApiResponse::Text(CSV, String::from_utf8_lossy(&body).into_owned()),
+            false => ApiResponse::Json(status, body),
         })
     }
 
@@ -181,7 +181,7 @@ impl Shared {
         body: Bytes,
     ) -> Result<(StatusCode, Bytes), Problem> {
         let request = PeerRequest::new(Method::POST, path, headers, body);
-        self.ask_peer(node, request, ORDER_WITHIN).await
+        self.ask_peer(node, request, COMMAND_TIMEOUT).await
     }
 
     async fn ask_peer(
@@ -205,7 +205,7 @@ impl Shared {
         caller: &Caller,
         headers: &HeaderMap,
         query: Option<&str>,
-    ) -> Result<Answered, Problem> {
+    ) -> Result<ApiResponse, Problem> {
         let filter = VmFilter::read(query)?;
         let mut known = self.visible(caller).await?;
         known.retain(|vm| filter.fits(vm));

@@ -23,8 +23,8 @@ use self::reads::LastBody;
 use super::answer::{Answer, Problem, ProblemCode, Waiting};
 use super::caller::Caller;
 use super::client::DEADLINE;
+use super::command::CommandKind;
 use super::fields::{self, Range};
-use super::order::Order;
 use super::peers::Missing;
 use super::repeats::request_key;
 use super::routes::{GuestInPath, Route};
@@ -53,7 +53,7 @@ const STREAMS: usize = 32;
 const REPORTS: usize = 2;
 
 /// A response before its conversion to HTTP.
-pub(super) enum Answered {
+pub(super) enum ApiResponse {
     /// A whole body, of this agent or of another one.
     Json(StatusCode, Bytes),
     /// A list without the part of some nodes.
@@ -117,7 +117,7 @@ impl Shared {
         named: GuestInPath,
         is_root: bool,
         request: hyper::Request<Body>,
-    ) -> Result<Answered, Problem> {
+    ) -> Result<ApiResponse, Problem> {
         let (head, sent) = request.into_parts();
         let (headers, query) = (&head.headers, head.uri.query());
         let Sources { node, access, .. } = &*self.sources;
@@ -133,7 +133,7 @@ impl Shared {
             if route.joins_nodes() {
                 return match self.pass_on(there, route, &head, Bytes::new()).await {
                     // The web service there answers so while its agent does not run.
-                    Ok(Answered::Json(StatusCode::SERVICE_UNAVAILABLE, _)) | Err(_) => {
+                    Ok(ApiResponse::Json(StatusCode::SERVICE_UNAVAILABLE, _)) | Err(_) => {
                         self.respond(route, named, caller, head, sent).await
                     }
                     answer => answer,
@@ -141,8 +141,10 @@ impl Shared {
             }
             // The other node limits the requests of this node as a whole, so only permitted ones go there.
             let sent = body(sent).await?;
-            if let Route::Order(order) = route {
-                let by = caller.may_order(access, node, &order.read(&sent)?).await?;
+            if let Route::Command(order) = route {
+                let by = caller
+                    .authorize_command(access, node, &order.read(&sent)?)
+                    .await?;
                 self.allowances.count_command(&by, Some(vm))?;
             }
             return self.pass_on(there, route, &head, sent).await;
@@ -162,7 +164,7 @@ impl Shared {
         caller: Caller,
         head: Parts,
         sent: Body,
-    ) -> Result<Answered, Problem> {
+    ) -> Result<ApiResponse, Problem> {
         let (headers, query) = (&head.headers, head.uri.query());
         let Sources { node, access, .. } = &*self.sources;
         // A VMID can be reused, so past data are limited to the guest that the caller may see.
@@ -184,7 +186,7 @@ impl Shared {
             Route::AllEvents => self.events_with_texts(&caller, query).await,
             Route::Stream => {
                 caller.visible(access).await?;
-                stream::begin(self, headers, caller).map(Answered::Stream)
+                stream::begin(self, headers, caller).map(ApiResponse::Stream)
             }
             Route::Events(vm) => self.events(&caller, &head, vm, only).await,
             Route::Samples(vm) => {
@@ -205,42 +207,42 @@ impl Shared {
                 self.follow_hook(name, headers, &body(sent).await?).await
             }
             Route::Report(report) => self.visible_report(&caller, report, sent).await,
-            Route::Order(order) => {
+            Route::Command(order) => {
                 if let Caller::Nobody = caller {
                     return Err(Denied::Login.into());
                 }
                 let sent = body(sent).await?;
-                self.follow_order(order, named, &caller, headers, &sent)
+                self.handle_command(order, named, &caller, headers, &sent)
                     .await
             }
         }
     }
 
     /// Renews the ticket of `caller`.
-    async fn renewal(&self, caller: &Caller, sent: Body) -> Result<Answered, Problem> {
+    async fn renewal(&self, caller: &Caller, sent: Body) -> Result<ApiResponse, Problem> {
         fields::no_fields(&body(sent).await?)?;
         let (user, ticket) = caller.renew(&self.sources.access).await?;
-        Ok(Answered::Ticket(json!({ "user": user }), ticket))
+        Ok(ApiResponse::Ticket(json!({ "user": user }), ticket))
     }
 
     /// Reads the command in the body `sent`, checks its deadline and the permission of `caller`, and has it executed.
-    async fn follow_order(
+    async fn handle_command(
         &self,
-        order: Order,
+        order: CommandKind,
         named: GuestInPath,
         caller: &Caller,
         headers: &HeaderMap,
         sent: &[u8],
-    ) -> Result<Answered, Problem> {
+    ) -> Result<ApiResponse, Problem> {
         let Sources { node, access, .. } = &*self.sources;
         let command = order.read(sent)?;
         check_deadline(headers, Moment::now())?;
-        let actor = caller.may_order(access, node, &command).await?;
+        let actor = caller.authorize_command(access, node, &command).await?;
         self.check_kind(named)?;
         let key = headers.get("idempotency-key");
         let key = key.filter(|_| matches!(command, Command::Hint { .. }));
         let key = key.map(|key| request_key(&actor, key.as_bytes(), sent));
-        self.order(command, actor, key).await
+        self.submit_command(command, actor, key).await
     }
 
     pub(super) fn state(&self) -> Result<Arc<State>, Problem> {
@@ -301,12 +303,12 @@ impl Shared {
     }
 
     /// Sends `command` to the daemon and waits for its result. A copy of a hint with the same `key` has no effect.
-    pub(super) async fn order(
+    pub(super) async fn submit_command(
         &self,
         command: Command,
         by: Actor,
         key: Option<RequestKey>,
-    ) -> Result<Answered, Problem> {
+    ) -> Result<ApiResponse, Problem> {
         // The limit on commands and the bounded queue protect the daemon's loop from a flood.
         self.allowances.count_command(&by, command.vm())?;
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
@@ -355,9 +357,9 @@ fn check_deadline(headers: &HeaderMap, now: Moment) -> Result<(), Problem> {
 }
 
 /// The description of the API in the OpenAPI format.
-fn description() -> Result<Answered, Problem> {
+fn description() -> Result<ApiResponse, Problem> {
     openapi::description()
-        .map(|text| Answered::Text("application/json", text))
+        .map(|text| ApiResponse::Text("application/json", text))
         .map_err(|e| Problem::new(ProblemCode::Failed, e.to_string()))
 }
 
@@ -365,12 +367,12 @@ pub(super) fn unavailable(message: &str) -> Problem {
     Problem::new(ProblemCode::Unavailable, message)
 }
 
-pub(super) fn data(data: &impl Serialize) -> Result<Answered, Problem> {
-    Ok(Answered::Json(StatusCode::OK, encode(data)?))
+pub(super) fn data(data: &impl Serialize) -> Result<ApiResponse, Problem> {
+    Ok(ApiResponse::Json(StatusCode::OK, encode(data)?))
 }
 
-fn accepted(waiting: &Waiting) -> Result<Answered, Problem> {
-    Ok(Answered::Json(StatusCode::ACCEPTED, encode(waiting)?))
+fn accepted(waiting: &Waiting) -> Result<ApiResponse, Problem> {
+    Ok(ApiResponse::Json(StatusCode::ACCEPTED, encode(waiting)?))
 }
 
 /// The body of a successful response.

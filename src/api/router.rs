@@ -15,7 +15,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
 
 use super::answer::{Problem, ProblemCode};
-use super::respond::{Answered, Shared};
+use super::respond::{ApiResponse, Shared};
 use super::routes::{ROUTES, RouteTarget};
 use crate::model::{GuestKind, sanitize};
 
@@ -82,7 +82,7 @@ fn endpoint(kind: GuestKind, methods: Methods) -> MethodRouter<Arc<Shared>> {
             let vmid = parameters.iter().find(|(name, _)| *name == "vmid");
             let (route, guest) = target.route(kind, vmid.map_or("", |(_, id)| id))?;
             let answered = shared.answer(route, guest, peer.is_root, request).await;
-            answered.map(Answered::into_response)
+            answered.map(ApiResponse::into_response)
         },
     )
 }
@@ -105,7 +105,7 @@ fn wrong_method(method: &Method, uri: &Uri, methods: &Methods) -> Response {
     ([(ALLOW, allowed.join(", "))], problem).into_response()
 }
 
-impl IntoResponse for Answered {
+impl IntoResponse for ApiResponse {
     fn into_response(self) -> Response {
         match self {
             Self::Json(status, body) => json_response(status, body.into()),

@@ -1,8 +1,8 @@
 //! The routes: the read request or the command for each method and path, and the permission that a read request needs.
 
 use super::answer::Problem;
+use super::command::CommandKind;
 use super::fields::parse_vm;
-use super::order::Order;
 use crate::access::Right;
 use crate::model::{GuestKind, NodeName, PauseScope, Period, VmId};
 
@@ -54,7 +54,7 @@ pub(super) enum Route {
     /// The output of a command of the program.
     Report(Report),
     /// A command; the body has its fields.
-    Order(Order),
+    Command(CommandKind),
 }
 
 /// A command of the program whose output is the response. It reads files that can hang, so it runs in its own process.
@@ -102,8 +102,8 @@ impl Report {
 pub(super) enum RouteTarget {
     Ask(Route),
     AskOfVm(fn(VmId) -> Route),
-    Do(Order),
-    DoWithVm(fn(VmId) -> Order),
+    Do(CommandKind),
+    DoWithVm(fn(VmId) -> CommandKind),
 }
 
 const GET: &str = "GET";
@@ -123,16 +123,16 @@ pub(super) const ROUTES: &[(&str, &str, RouteTarget)] = {
         (GET, "session", Ask(Route::Session)),
         (POST, "session/renew", Ask(Route::Renewal)),
         (GET, "node", Ask(Route::Node)),
-        (POST, "node/pause", Do(Order::Pause(Node))),
-        (POST, "node/resume", Do(Order::Resume(Node))),
-        (POST, "node/reload", Do(Order::Reload)),
+        (POST, "node/pause", Do(CommandKind::Pause(Node))),
+        (POST, "node/resume", Do(CommandKind::Resume(Node))),
+        (POST, "node/reload", Do(CommandKind::Reload)),
         (GET, "cluster", Ask(Route::Report(Report::Cluster))),
         (GET, "cluster/guests", Ask(Route::ClusterGuests)),
-        (POST, "cluster/pause", Do(Order::Pause(Cluster))),
-        (POST, "cluster/resume", Do(Order::Resume(Cluster))),
-        (POST, "cluster/releases", Do(Order::ReleaseInCluster)),
+        (POST, "cluster/pause", Do(CommandKind::Pause(Cluster))),
+        (POST, "cluster/resume", Do(CommandKind::Resume(Cluster))),
+        (POST, "cluster/releases", Do(CommandKind::ReleaseInCluster)),
         (GET, "config", Ask(Route::Report(Report::Config))),
-        (PUT, "config", Do(Order::Configure)),
+        (PUT, "config", Do(CommandKind::Configure)),
         (
             POST,
             "config/check",
@@ -164,36 +164,52 @@ pub(super) const ROUTES: &[(&str, &str, RouteTarget)] = {
             "guests/{kind}/{vmid}/ledger.csv",
             AskOfVm(|vm| Route::LedgerCsv(Some(vm))),
         ),
-        (POST, "guests/{kind}/{vmid}/apply", DoWithVm(Order::Apply)),
-        (POST, "guests/{kind}/{vmid}/manage", DoWithVm(Order::Manage)),
+        (
+            POST,
+            "guests/{kind}/{vmid}/apply",
+            DoWithVm(CommandKind::Apply),
+        ),
+        (
+            POST,
+            "guests/{kind}/{vmid}/manage",
+            DoWithVm(CommandKind::Manage),
+        ),
         (
             POST,
             "guests/{kind}/{vmid}/prepare",
-            DoWithVm(Order::Prepare),
+            DoWithVm(CommandKind::Prepare),
         ),
         (
             POST,
             "guests/{kind}/{vmid}/release",
-            DoWithVm(Order::Release),
+            DoWithVm(CommandKind::Release),
         ),
         (
             DELETE,
             "guests/{kind}/{vmid}/release",
-            DoWithVm(Order::CancelRelease),
+            DoWithVm(CommandKind::CancelRelease),
         ),
         (GET, "guests/{kind}/{vmid}/hints", AskOfVm(Route::Hints)),
-        (POST, "guests/{kind}/{vmid}/hints", DoWithVm(Order::Hint)),
+        (
+            POST,
+            "guests/{kind}/{vmid}/hints",
+            DoWithVm(CommandKind::Hint),
+        ),
         (
             DELETE,
             "guests/{kind}/{vmid}/hints",
-            DoWithVm(Order::Withdraw),
+            DoWithVm(CommandKind::Withdraw),
         ),
         (GET, "guests/{kind}/{vmid}/limits", AskOfVm(Route::Limits)),
-        (PUT, "guests/{kind}/{vmid}/limits", DoWithVm(Order::Limit)),
+        (
+            PUT,
+            "guests/{kind}/{vmid}/limits",
+            DoWithVm(CommandKind::Limit),
+        ),
         (
             DELETE,
             "guests/{kind}/{vmid}/limits",
-            DoWithVm(Order::Unlimit),
+            DoWithVm(CommandKind::Unlimit),
         ),
         (POST, "hints/alertmanager", Ask(Route::Alerts)),
         (POST, "hooks/{hook}", Ask(Route::Hook)),
@@ -220,10 +236,10 @@ impl RouteTarget {
     ) -> Result<(Route, GuestInPath), Problem> {
         match self {
             Self::Ask(route) => Ok((route, None)),
-            Self::Do(order) => Ok((Route::Order(order), None)),
+            Self::Do(command) => Ok((Route::Command(command), None)),
             Self::AskOfVm(route) => parse_vm(vmid).map(|vm| (route(vm), Some((kind, vm)))),
-            Self::DoWithVm(order) => {
-                parse_vm(vmid).map(|vm| (Route::Order(order(vm)), Some((kind, vm))))
+            Self::DoWithVm(command) => {
+                parse_vm(vmid).map(|vm| (Route::Command(command(vm)), Some((kind, vm))))
             }
         }
     }
@@ -258,7 +274,7 @@ impl Route {
             | Self::Stream
             | Self::Alerts
             | Self::Hook
-            | Self::Order(_) => None,
+            | Self::Command(_) => None,
             Self::Guest(vm)
             | Self::Events(vm)
             | Self::Samples(vm)

@@ -56,7 +56,7 @@ content-length: 67\r\n\r\n{\"message\":\"too many connections, try again\",\"cod
 pub struct Request {
     /// The number of the request, unique on the node.
     pub id: u64,
-    /// The ordered command.
+    /// The requested command.
     pub command: Command,
     /// The sender of the command.
     pub by: Actor,

@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use super::status::{inactivity_reason, read_state};
-use super::{Failure, blocking};
+use super::{Failure, block_on};
 use crate::api::{Client, ClientError, Reply};
 use crate::host::lock;
 use crate::model::{GuestKind, Moment, VmId};
@@ -31,10 +31,16 @@ pub(super) fn read<T: DeserializeOwned + Send>(layout: &Layout, path: &str) -> O
         return None;
     }
     let client = Client::new(layout.api_socket());
-    let asked = async { timeout(READ_WITHIN, client.order(Method::GET, path, &Value::Null)).await };
+    let asked = async {
+        timeout(
+            READ_WITHIN,
+            client.request_json(Method::GET, path, &Value::Null),
+        )
+        .await
+    };
     // In a thread of its own, because some commands call this from within a runtime.
     let answer = std::thread::scope(|scope| {
-        let asking = std::thread::Builder::new().spawn_scoped(scope, || blocking(asked).ok()?.ok());
+        let asking = std::thread::Builder::new().spawn_scoped(scope, || block_on(asked).ok()?.ok());
         asking.ok()?.join().ok()?
     });
     *silent = answer.is_none().then(Instant::now);
@@ -56,7 +62,7 @@ pub(super) fn kind(layout: &Layout, vm: VmId) -> GuestKind {
 }
 
 /// Sends a command to the daemon and waits until the command is finished. `fields` without a value are not sent.
-pub(super) fn order<T: DeserializeOwned>(
+pub(super) fn send_command<T: DeserializeOwned>(
     layout: &Layout,
     method: Method,
     path: &str,
@@ -81,7 +87,7 @@ pub(super) fn send<T: DeserializeOwned>(
     if let Value::Object(fields) = &mut fields {
         fields.retain(|_, value| !value.is_null());
     }
-    match blocking(client(layout)?.order(method, path, &fields))? {
+    match block_on(client(layout)?.request_json(method, path, &fields))? {
         Err(error @ ClientError::NoAgent(_)) => Err(Failure::from(format!(
             "{error}; `release`, `pause` and `resume` work without the agent: add --offline"
         ))),

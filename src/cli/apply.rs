@@ -28,7 +28,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     };
     let path = agent::path(layout, vm, "apply");
     let fields = json!({ "resource": args.only });
-    let changes: Vec<ChangeResult> = agent::order(layout, Method::POST, &path, fields)?;
+    let changes: Vec<ChangeResult> = agent::send_command(layout, Method::POST, &path, fields)?;
     let line =
         |done: &ChangeResult| format!("{} {}: {done}\n", done.change.lever.guest(), done.change.vm);
     let shown = show(format, &changes, || changes.iter().map(line).collect());

@@ -126,7 +126,7 @@ fn guest_candidates(layout: &Layout, state: &State) -> Words {
     static THREAD: Threads = Threads::new(1, PATIENCE);
     let answers = etc_pve::answers_within(layout, PATIENCE);
     let layout = layout.clone();
-    let read = || super::blocking(THREAD.run(move || VmList::read(&layout)));
+    let read = || super::block_on(THREAD.run(move || VmList::read(&layout)));
     let Some(Ok(Ok(Ok(list)))) = answers.then(read) else {
         return Vec::new();
     };

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::output::OutputFormat;
 use super::status::{holds, inactivity_reason, read_state};
-use super::{CommandResult, blocking, print_stderr, read_active_settings, rights, show};
+use super::{CommandResult, block_on, print_stderr, read_active_settings, rights, show};
 use crate::cluster::{self, HaStatus, Mounted};
 use crate::daemon::offline;
 use crate::metrics::skipped_servers;
@@ -101,7 +101,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     let settings = settings.unwrap_or_default();
 
     // Check the agent, then the node (unless one VM was requested), then each VM.
-    let report = blocking(async {
+    let report = block_on(async {
         let (mut checks, attention, troubled) = agent(layout, args.vm);
         checks.extend(unread.into_iter().map(failed));
         let mut notes = Vec::new();

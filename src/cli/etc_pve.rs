@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use super::status::read_state;
-use super::{blocking, print_stderr, sleep};
+use super::{block_on, print_stderr, sleep};
 use crate::host::{Threads, hanging_read, watch_reads};
 use crate::model::{GuestKind, VmId};
 use crate::paths::Layout;
@@ -103,7 +103,7 @@ pub(super) fn with_deadline<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, String> {
     static THREADS: Threads = Threads::new(16, AT_WORK);
-    blocking(THREADS.run(work))?.map_err(|e| e.to_string())
+    block_on(THREADS.run(work))?.map_err(|e| e.to_string())
 }
 
 /// The message if the cluster has no guest `vm`. `None` if it has one, or if that cannot be read.

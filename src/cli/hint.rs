@@ -69,7 +69,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
             (Method::POST, fields)
         }
     };
-    let hinted: Hinted = agent::order(layout, method, &path, fields)?;
+    let hinted: Hinted = agent::send_command(layout, method, &path, fields)?;
     let kind = agent::kind(layout, args.vm);
     Ok(show(format, &hinted, || text(kind, &hinted)))
 }

@@ -12,7 +12,7 @@ use super::{CommandResult, agent, show};
 use crate::api::LimitsSet;
 use crate::config::Scalar;
 use crate::model::{
-    AllowedLimits, Amount, AskedLimits, Cores, GuestKind, Mib, Moment, Span, UserLimit, VmId,
+    AllowedLimits, Amount, Cores, GuestKind, Mib, Moment, RequestedLimits, Span, UserLimit, VmId,
 };
 use crate::paths::Layout;
 
@@ -26,10 +26,10 @@ pub(super) struct Args {
     pub(super) vm: VmId,
     /// The minimum and the maximum number of cores: 2..8, or one of them: 2.. or ..8
     #[arg(long, value_name = "MIN..MAX", value_parser = limits::<Cores>)]
-    cpu: Option<AskedLimits<Cores>>,
+    cpu: Option<RequestedLimits<Cores>>,
     /// The minimum and the maximum memory: 4GiB..16GiB, or one of them
     #[arg(long, value_name = "MIN..MAX", value_parser = limits::<Mib>)]
-    memory: Option<AskedLimits<Mib>>,
+    memory: Option<RequestedLimits<Mib>>,
     /// How long the limits are valid: 90m, 12h; without it, until they are removed
     #[arg(long = "for", value_name = "SPAN", value_parser = span_from, requires = "sizes")]
     lasts: Option<Duration>,
@@ -39,7 +39,7 @@ pub(super) struct Args {
 }
 
 /// Reads `MIN..MAX`, `MIN..` or `..MAX`.
-fn limits<T: Scalar>(text: &str) -> Result<AskedLimits<T>, String> {
+fn limits<T: Scalar>(text: &str) -> Result<RequestedLimits<T>, String> {
     let size = |text: &str| match text.trim() {
         "" => Ok(None),
         text => T::read(text)
@@ -50,7 +50,7 @@ fn limits<T: Scalar>(text: &str) -> Result<AskedLimits<T>, String> {
         .split_once("..")
         .ok_or_else(|| "expected MIN..MAX, MIN.. or ..MAX".to_owned())?;
     let (min, max) = (size(min)?, size(max)?);
-    Ok(AskedLimits { min, max })
+    Ok(RequestedLimits { min, max })
 }
 
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
@@ -64,7 +64,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
             (Method::PUT, fields)
         }
     };
-    let limited: LimitsSet = agent::order(layout, method, &path, fields)?;
+    let limited: LimitsSet = agent::send_command(layout, method, &path, fields)?;
     let kind = agent::kind(layout, args.vm);
     Ok(show(format, &limited, || text(kind, &limited)))
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::blocking;
+use super::block_on;
 use super::status::{inactivity_reason, read_state};
 use crate::config::{Fault, Loaded, Origin, Provenance};
 use crate::model::{Amount, Cores, Moment, NodeName, Selection, VmId, VmName, VmSettings};
@@ -52,7 +52,7 @@ pub(super) fn exceeded<N>(layout: &Layout, loaded: &Loaded<N>) -> Vec<Fault> {
     let others = limited.iter().map(|limited| limited.vm);
     let others: Vec<VmId> = others.filter(|vm| !needs.contains_key(vm)).collect();
     if !others.is_empty() {
-        needs.extend(blocking(measure(layout, &node, &others)).unwrap_or_default());
+        needs.extend(block_on(measure(layout, &node, &others)).unwrap_or_default());
     }
     let warnings = limited.iter().flat_map(|vm| vm.warnings(&needs));
     warnings.collect()

@@ -23,7 +23,7 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
     let path = agent::path(layout, args.vm, "manage");
     let fields = json!({ "profile": args.profile });
-    let managed: Managed = agent::order(layout, Method::POST, &path, fields)?;
+    let managed: Managed = agent::send_command(layout, Method::POST, &path, fields)?;
     Ok(show(format, &managed, || text(&managed)))
 }
 

@@ -1,9 +1,9 @@
 //! `vm-autoscale metrics`: prints the metrics for Prometheus.
 
-use super::{CommandResult, agent, blocking, print};
+use super::{CommandResult, agent, block_on, print};
 use crate::paths::Layout;
 
 pub(super) fn run(layout: &Layout) -> CommandResult {
     let client = agent::client(layout)?;
-    Ok(print(&blocking(client.text("metrics"))??))
+    Ok(print(&block_on(client.text("metrics"))??))
 }

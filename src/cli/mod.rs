@@ -326,7 +326,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>, importer: Importer) -> Exi
 }
 
 /// Runs `work` on a runtime of its own and waits for the result.
-fn blocking<T>(work: impl Future<Output = T>) -> Result<T, String> {
+fn block_on<T>(work: impl Future<Output = T>) -> Result<T, String> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

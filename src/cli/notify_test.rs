@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::output::OutputFormat;
-use super::{CommandResult, Exit, blocking, show};
+use super::{CommandResult, Exit, block_on, show};
 use crate::cluster;
 use crate::notify::{self, Answer, NodeContext};
 use crate::paths::Layout;
@@ -31,7 +31,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         return Err(why.into());
     }
     let node = NodeContext::new(crate::pve::node_name(layout)?, layout.root());
-    let answers = blocking(notify::test(&settings, only, &node))??;
+    let answers = block_on(notify::test(&settings, only, &node))??;
     let tested = answers.into_iter();
     let tested: Vec<ChannelResult> = tested
         .map(|(channel, answer)| ChannelResult { channel, answer })

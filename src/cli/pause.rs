@@ -4,7 +4,7 @@ use hyper::Method;
 use serde_json::json;
 
 use super::output::OutputFormat;
-use super::{CommandResult, agent, blocking, logging, show};
+use super::{CommandResult, agent, block_on, logging, show};
 use crate::api::{Paused, Resumed};
 use crate::daemon::offline;
 use crate::model::{Pause, PauseScope};
@@ -42,10 +42,10 @@ pub(super) fn pause(args: &Args, layout: &Layout, format: OutputFormat) -> Comma
     let (scope, reason) = (scope(args.cluster), args.reason.clone());
     let paused: Paused = if args.offline {
         let _log = logging::to_journal(layout);
-        blocking(offline::pause(layout, scope, reason))??
+        block_on(offline::pause(layout, scope, reason))??
     } else {
         let fields = json!({ "reason": reason });
-        agent::order(layout, Method::POST, &format!("{scope}/pause"), fields)?
+        agent::send_command(layout, Method::POST, &format!("{scope}/pause"), fields)?
     };
     Ok(show(format, &paused, || {
         let (what, resume) = names(&paused.pause);
@@ -59,9 +59,9 @@ pub(super) fn resume(args: &ResumeArgs, layout: &Layout, format: OutputFormat) -
     let scope = scope(args.cluster);
     let resumed: Resumed = if args.offline {
         let _log = logging::to_journal(layout);
-        blocking(offline::resume(layout, scope))??
+        block_on(offline::resume(layout, scope))??
     } else {
-        agent::order(layout, Method::POST, &format!("{scope}/resume"), json!({}))?
+        agent::send_command(layout, Method::POST, &format!("{scope}/resume"), json!({}))?
     };
     Ok(show(format, &resumed, || text(&resumed, scope)))
 }

@@ -5,7 +5,7 @@ use hyper::Method;
 use serde_json::json;
 
 use super::output::OutputFormat;
-use super::{CommandResult, agent, blocking, show};
+use super::{CommandResult, agent, block_on, show};
 use crate::api::Prepared;
 use crate::daemon::offline;
 use crate::model::{Start, VmId};
@@ -24,9 +24,9 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
     let path = agent::path(layout, args.vm, "prepare");
     let prepared: Prepared = match args.yes {
-        true => agent::order(layout, Method::POST, &path, json!({}))?,
+        true => agent::send_command(layout, Method::POST, &path, json!({}))?,
         // Showing the settings needs no agent.
-        false => blocking(offline::show_preparation(layout, args.vm))??,
+        false => block_on(offline::show_preparation(layout, args.vm))??,
     };
     let unfinished = !prepared.pending.is_empty() || !(prepared.done || prepared.set.is_empty());
     let attention = unfinished || matches!(prepared.start, Start::Refused | Start::Unknown);

@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 
 use super::output::OutputFormat;
 use super::{
-    CommandResult, Exit, Failure, agent, blocking, etc_pve, logging, print_stderr, print_wrapped,
+    CommandResult, Exit, Failure, agent, block_on, etc_pve, logging, print_stderr, print_wrapped,
     show,
 };
-use crate::api::{ReleaseOrdered, Released, Reply};
+use crate::api::{ReleaseRequested, Released, Reply};
 use crate::daemon::offline;
 use crate::host::NodeMemory;
 use crate::model::{GuestKind, Mib, NodeName, VmId};
@@ -53,12 +53,12 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
 fn release_all(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
     let node = crate::pve::node_name(layout)?;
     let mut exits = Vec::new();
-    // The owner of a VM releases it, so a VM of another node needs an order.
+    // The owner of a VM releases it, so a VM of another node needs a request.
     for (vm, owner) in offline::managed_or_changed(layout)? {
         if owner == node {
             exits.push(Exit::from(release(vm, args.offline, layout, format)));
         } else if args.cluster {
-            exits.push(Exit::from(order(vm, args.offline, layout)));
+            exits.push(Exit::from(request_remote_release(vm, args.offline, layout)));
         }
     }
     // The restored sizes together can exceed the memory of the node.
@@ -106,17 +106,17 @@ fn overfull(layout: &Layout, node: &NodeName) -> Option<String> {
     })
 }
 
-/// Orders the release of a VM from the agent of the VM's node.
-fn order(vm: VmId, offline: bool, layout: &Layout) -> CommandResult {
+/// Requests the release of a VM from the agent of the VM's node.
+fn request_remote_release(vm: VmId, offline: bool, layout: &Layout) -> CommandResult {
     let kind = etc_pve::kind(layout, vm);
-    let ordered: ReleaseOrdered = if offline {
-        blocking(offline::order_release(layout, vm, kind))??
+    let ordered: ReleaseRequested = if offline {
+        block_on(offline::request_release(layout, vm, kind))??
     } else {
         let fields = json!({ "vmid": vm });
-        agent::order(layout, Method::POST, "cluster/releases", fields)?
+        agent::send_command(layout, Method::POST, "cluster/releases", fields)?
     };
     let owner = &ordered.node;
-    // The order is given nevertheless, because the other node can have other settings.
+    // The request is stored nevertheless, because the other node can have other settings.
     if let Some(why) = offline::refusal(layout, owner, vm) {
         return Err(Failure::attention(format!(
             "{kind} {vm}: the agent of node {owner} will refuse the release if that node has the same settings as \
@@ -130,7 +130,7 @@ fn order(vm: VmId, offline: bool, layout: &Layout) -> CommandResult {
 
 fn release(vm: VmId, offline: bool, layout: &Layout, format: OutputFormat) -> CommandResult {
     let released: Released = if offline {
-        let released = blocking(offline::release(layout, vm))?;
+        let released = block_on(offline::release(layout, vm))?;
         released.map_err(|why| etc_pve::kind(layout, vm).reword_about(vm, &why.to_string()))?
     } else {
         match agent::send(
@@ -158,7 +158,7 @@ fn release(vm: VmId, offline: bool, layout: &Layout, format: OutputFormat) -> Co
 }
 
 fn cancel(vm: VmId, layout: &Layout) -> CommandResult {
-    agent::order::<Value>(
+    agent::send_command::<Value>(
         layout,
         Method::DELETE,
         &agent::path(layout, vm, "release"),

@@ -33,7 +33,7 @@ pub(super) fn run(args: Args, layout: &Layout) -> CommandResult {
         // Without systemd, no program waits for this message.
         crate::host::notify_systemd("READY=1");
     };
-    match super::blocking(crate::web::serve(options, ready))?? {}
+    match super::block_on(crate::web::serve(options, ready))?? {}
 }
 
 #[cfg(not(feature = "tls"))]

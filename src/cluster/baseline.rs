@@ -59,13 +59,13 @@ impl Intent {
     fn covers(self, value: SizeValue) -> bool {
         match self.reached {
             true => value == self.from || value == self.to,
-            false => within(value, self.from, self.to),
+            false => is_between(value, self.from, self.to),
         }
     }
 }
 
 /// Whether `value` is one of the bounds or between them, in either order.
-pub(super) fn within(value: SizeValue, one: SizeValue, other: SizeValue) -> bool {
+pub(super) fn is_between(value: SizeValue, one: SizeValue, other: SizeValue) -> bool {
     let [value, one, other] = [value, one, other].map(SizeOption::rank);
     (one.min(other)..=one.max(other)).contains(&value)
 }
@@ -81,7 +81,7 @@ impl Baseline {
     }
 
     /// The baseline of a VM with the owner's settings `own`. All other values in `is` count as set by the agent.
-    pub(super) fn taken_for(own: OwnerSettings, is: &OwnerSettings) -> Self {
+    pub(super) fn from_owner_settings(own: OwnerSettings, is: &OwnerSettings) -> Self {
         let mut baseline = Self::new(own);
         baseline.settle(is, &[], Moment::default());
         baseline
@@ -163,7 +163,7 @@ impl Baseline {
             let value = next.get(option);
             let is_overwritten = options.iter().any(|(name, _)| *name == option.name());
             let reach = self.reach.get(&option);
-            let can_be_agents = reach.is_some_and(|(least, most)| within(value, *least, *most));
+            let can_be_agents = reach.is_some_and(|(least, most)| is_between(value, *least, *most));
             if is_overwritten && value != is.get(option) && !can_be_agents {
                 self.own.set(option, value);
             }
@@ -215,7 +215,7 @@ impl Baseline {
         // Update the intent of each option, or recreate it if it was lost.
         for (option, from, to) in made {
             let [from, to] = [from, to].map(|value| Some(value.round() as u64));
-            // A release or an order can have replaced the value since the change.
+            // A release or a request can have replaced the value since the change.
             let is_replaced = is.is_some_and(|is| self.explains_value(option, is.get(option)));
             let intents = self.intents.get_or_insert_default();
             let in_steps = matches!(option, SizeOption::Vcpus | SizeOption::Memory);
@@ -262,7 +262,7 @@ impl Baseline {
             };
             let mut is_known = to == from || intent.is_some_and(covers);
             if let (true, Some((least, most))) = (was_restored, self.reach.get(&option)) {
-                is_known |= to == self.own.get(option) || within(to, *least, *most);
+                is_known |= to == self.own.get(option) || is_between(to, *least, *most);
             }
             let from = size(option, from, &self.own);
             (!is_known).then_some(Edit {
@@ -312,9 +312,9 @@ impl Baseline {
         }
     }
 
-    /// Adds values that the owner ordered through the agent to the owner's settings: `options` in the configuration
+    /// Adds values that the owner requested through the agent to the owner's settings: `options` in the configuration
     /// `is`.
-    pub(super) fn order(&mut self, is: &OwnerSettings, options: &[&str]) {
+    pub(super) fn adopt_owner_options(&mut self, is: &OwnerSettings, options: &[&str]) {
         // The number of vCPUs must stay the same. If `vcpus` is not set, a larger `cores` would increase it.
         if options.contains(&"cores") && !options.contains(&SizeOption::Vcpus.name()) {
             let all = size(SizeOption::Vcpus, None, &self.own);

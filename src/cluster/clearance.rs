@@ -18,12 +18,12 @@ pub struct Clearance {
     /// The present configuration of the VM.
     pub config: VmConfig,
     /// The owner's settings if this is the first change of the VM. They are already stored for `release`.
-    pub taken_over: Option<Baseline>,
+    pub new_baseline: Option<Baseline>,
 }
 
 /// The result of storing an intent.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Intended {
+pub struct IntentResult {
     /// The options that a person changed since the last comparison. They are part of the baseline now.
     pub edits: Vec<Edit>,
     /// The new notes of the VM if they must change, and the digest of the configuration on which they are based.
@@ -86,7 +86,7 @@ pub fn authorize(
     let facts = VmFacts::read(files, vm)?;
     let (config, text) = free_text(files, node, vm)?;
     let notes = read_notes(&text).unwrap_or_default();
-    let taken_over = match facts {
+    let new_baseline = match facts {
         Some(facts) if !facts.matches_config(&config) => return Err(Denied::Earlier),
         Some(facts) if facts.owner == *node => None,
         Some(facts) => return Err(Denied::NotOwner(facts.owner)),
@@ -97,7 +97,10 @@ pub fn authorize(
             Some(facts.baseline)
         }
     };
-    Ok(Clearance { config, taken_over })
+    Ok(Clearance {
+        config,
+        new_baseline,
+    })
 }
 
 /// Stores that `qm set` is about to run with `options` on `vm`. No change of a VM with shared data starts without this
@@ -111,14 +114,14 @@ pub fn intend(
     vm: VmId,
     options: &[(&str, String)],
     now: Moment,
-) -> Result<Intended, Denied> {
+) -> Result<IntentResult, Denied> {
     let (config, text) = free_text(files, node, vm)?;
     let Some(mut facts) = VmFacts::find(files, node, vm, &text)? else {
-        return Ok(Intended::default());
+        return Ok(IntentResult::default());
     };
     // An admin can release a VM before the agent of this node has taken it over.
     if facts.owner != *node {
-        facts = facts.taken_over(node.clone(), now);
+        facts = facts.with_owner(node.clone(), now);
     }
     let is = config.owner_settings();
     let edits = facts.accept(&text, now);
@@ -131,7 +134,7 @@ pub fn intend(
         let notes = notes::notes(&now, &facts.baseline);
         (notes != now).then(|| (notes, digest(&text)))
     });
-    Ok(Intended { edits, notes })
+    Ok(IntentResult { edits, notes })
 }
 
 /// The digest by which Proxmox VE detects a concurrent change of the configuration (QemuServer.pm: parse_vm_config).
@@ -139,11 +142,11 @@ fn digest(text: &str) -> String {
     sha1_smol::Sha1::from(text).digest().to_string()
 }
 
-/// Adds the values of `options` to the baseline of `vm`, because its owner ordered them through the agent.
+/// Adds the values of `options` to the baseline of `vm`, because its owner requested them through the agent.
 ///
 /// # Errors
 /// The shared data or the configuration cannot be read or written.
-pub fn adopt_ordered_values(
+pub fn adopt_requested_values(
     files: &impl SharedFiles,
     node: &NodeName,
     vm: VmId,
@@ -154,7 +157,9 @@ pub fn adopt_ordered_values(
     let Some(mut facts) = facts.filter(|facts| facts.matches_config(&config)) else {
         return Ok(());
     };
-    facts.baseline.order(&config.owner_settings(), options);
+    facts
+        .baseline
+        .adopt_owner_options(&config.owner_settings(), options);
     Ok(facts.write(files, vm)?)
 }
 
@@ -173,7 +178,7 @@ pub(super) fn free_text(
     node: &NodeName,
     vm: VmId,
 ) -> Result<(VmConfig, String), Denied> {
-    let text = text_of(files, node, vm)?;
+    let text = read_config_text(files, node, vm)?;
     let config = VmConfig::parse(&text);
     if let Some(lock) = config.lock {
         return Err(Denied::Locked(lock));
@@ -188,7 +193,11 @@ pub(super) fn free_text(
 ///
 /// # Errors
 /// The guest is not on `node`, or its configuration cannot be read.
-pub fn text_of(files: &impl SharedFiles, node: &NodeName, vm: VmId) -> Result<String, Denied> {
+pub fn read_config_text(
+    files: &impl SharedFiles,
+    node: &NodeName,
+    vm: VmId,
+) -> Result<String, Denied> {
     // A number belongs to one guest, either a VM or a container.
     let container = container_path(node, vm);
     let text = match files.read(&container)? {

@@ -33,7 +33,7 @@ pub struct Sources(Vec<Source>);
 
 /// The probable origin of a VM whose sizes an agent gave to another VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Copied {
+pub struct CloneOrigin {
     /// The VM that the agent changed.
     pub from: VmId,
     /// The settings of its owner.
@@ -75,7 +75,12 @@ impl Sources {
 
     /// The origin of `vm`, which was created at `created`, if an agent set its present settings `is`. Also `None` if
     /// there are several sources whose owners' settings differ.
-    pub fn origin(&self, vm: VmId, created: Option<u64>, is: &OwnerSettings) -> Option<Copied> {
+    pub fn origin(
+        &self,
+        vm: VmId,
+        created: Option<u64>,
+        is: &OwnerSettings,
+    ) -> Option<CloneOrigin> {
         let related = |source: &&Source| source.vm != vm && created == Some(source.created);
         let mut found = self.0.iter().filter(related).filter_map(|s| s.copied(is));
         let first = found.next()?;
@@ -89,18 +94,18 @@ impl Sources {
         vm: VmId,
         config: &VmConfig,
         now: Moment,
-    ) -> Option<(VmFacts, Copied)> {
+    ) -> Option<(VmFacts, CloneOrigin)> {
         let is = config.owner_settings();
         let origin = self.origin(vm, config.created, &is);
         let copied = origin.filter(|copied| copied.is_certain)?;
         let mut facts = VmFacts::new(node.clone(), config, "", now);
-        facts.baseline = Baseline::taken_for(copied.own, &is);
+        facts.baseline = Baseline::from_owner_settings(copied.own, &is);
         Some((facts, copied))
     }
 }
 
 impl Source {
-    fn copied(&self, is: &OwnerSettings) -> Option<Copied> {
+    fn copied(&self, is: &OwnerSettings) -> Option<CloneOrigin> {
         let own = OwnerSettings {
             max_vcpus: is.max_vcpus,
             ..self.baseline.own
@@ -111,7 +116,7 @@ impl Source {
         let was_set = |option: SizeOption| is.get(option) != own.get(option);
         let by_balloon = was_set(SizeOption::Shares) && was_set(SizeOption::Balloon);
         let is_exact = self.sizes.iter().any(|sizes| sizes.has_sizes_of(is));
-        (is_exact || by_balloon).then_some(Copied {
+        (is_exact || by_balloon).then_some(CloneOrigin {
             from: self.vm,
             own,
             is_certain: is_exact && by_balloon,
@@ -214,7 +219,7 @@ mod tests {
 
     /// The origin of VM 200 with the configuration `copy`. VM 101 has the configuration `source`. Its owner gave it 2
     /// vCPUs and 1 GiB.
-    fn origin(source: &str, copy: &str) -> Option<Copied> {
+    fn origin(source: &str, copy: &str) -> Option<CloneOrigin> {
         let root = tempfile::tempdir().unwrap();
         let layout = Layout::new(root.path());
         let (node, vm): (NodeName, VmId) = ("pve1".parse().unwrap(), "101".parse().unwrap());
@@ -239,8 +244,8 @@ mod tests {
 
     #[test]
     fn a_clone_without_notes_is_recognised_by_the_sizes_of_its_source() {
-        let owned = |copied: Option<Copied>| {
-            let Copied {
+        let owned = |copied: Option<CloneOrigin>| {
+            let CloneOrigin {
                 own, is_certain, ..
             } = copied.unwrap();
             assert_eq!((own.vcpus, own.shares), (Some(2), None));

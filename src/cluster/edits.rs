@@ -56,7 +56,7 @@ pub(super) struct Edits {
     /// The UUID of the VM that is compared.
     uuid: Option<String>,
     /// The settings of a VM without shared data at the last comparison.
-    seen: Option<Baseline>,
+    last_settings: Option<Baseline>,
     /// The settings that a person is changing, and the time since their last change.
     changing: Option<(OwnerSettings, Duration)>,
 }
@@ -74,12 +74,12 @@ impl Edits {
 
     /// Begins the comparison of a copy, whose notes tell the settings of its owner.
     pub(super) fn begin_with(&mut self, copy: Baseline) {
-        self.seen = Some(copy);
+        self.last_settings = Some(copy);
     }
 
     /// Whether the settings of a VM without shared data were compared before.
     pub(super) fn has_begun(&self) -> bool {
-        self.seen.is_some()
+        self.last_settings.is_some()
     }
 }
 
@@ -87,8 +87,11 @@ impl OwnedVm {
     /// The owner's settings, if the VM has values that an agent set: those of a copy also before its first change.
     pub(super) fn owners_settings(&self) -> Option<OwnerSettings> {
         let copy = || {
-            let seen = self.edits.seen.as_ref()?;
-            seen.agent_values().next().map(|_| seen.own)
+            let last_settings = self.edits.last_settings.as_ref()?;
+            last_settings
+                .agent_values()
+                .next()
+                .map(|_| last_settings.own)
         };
         let known = self.facts.as_ref().map(|facts| facts.baseline.own);
         known.or_else(copy)
@@ -106,7 +109,10 @@ impl OwnedVm {
         self.report_earlier_edit(vm, view);
         let known = match &self.facts {
             Some(facts) => &facts.baseline,
-            None => self.edits.seen.get_or_insert_with(|| Baseline::new(*is)),
+            None => self
+                .edits
+                .last_settings
+                .get_or_insert_with(|| Baseline::new(*is)),
         };
         if known.is_settled(is) {
             self.edits.changing = None;
@@ -121,10 +127,14 @@ impl OwnedVm {
             .facts
             .as_mut()
             .is_some_and(|facts| facts.was_restored(&config, &text));
-        let Edits { seen, changing, .. } = &mut self.edits;
-        let baseline = match (&mut self.facts, seen) {
+        let Edits {
+            last_settings,
+            changing,
+            ..
+        } = &mut self.edits;
+        let baseline = match (&mut self.facts, last_settings) {
             (Some(facts), _) => &mut facts.baseline,
-            (None, seen) => seen.get_or_insert_with(|| Baseline::new(is)),
+            (None, last_settings) => last_settings.get_or_insert_with(|| Baseline::new(is)),
         };
 
         // Report changes of the agent that wait for a power cycle. While there are any, edits are not evaluated.
@@ -174,17 +184,20 @@ impl OwnedVm {
 impl OwnedVm {
     /// Reports an edit that was not final when the agent took the VM over. It is already part of the baseline.
     fn report_earlier_edit(&mut self, vm: VmId, view: &mut View) {
-        let (Some(facts), Some(seen)) = (&self.facts, &self.edits.seen) else {
+        let (Some(facts), Some(last_settings)) = (&self.facts, &self.edits.last_settings) else {
             return;
         };
         if let Some((edited, _)) = self.edits.changing.take() {
             let own = &facts.baseline.own;
             let is_it = |edit: &Edit| own.get(edit.option) == edit.to;
-            let edits = seen.edits(&edited, false).into_iter().filter(is_it);
+            let edits = last_settings
+                .edits(&edited, false)
+                .into_iter()
+                .filter(is_it);
             view.by_hand
                 .extend(edits.filter_map(|edit| edit.by_hand(vm, true)));
         }
-        self.edits.seen = None;
+        self.edits.last_settings = None;
     }
 }
 

@@ -269,7 +269,7 @@ impl VmFacts {
     }
 
     /// The same data after `node` took the VM over at `now`.
-    pub fn taken_over(self, node: NodeName, now: Moment) -> Self {
+    pub fn with_owner(self, node: NodeName, now: Moment) -> Self {
         Self {
             owner: node,
             term: self.term.saturating_add(1),

@@ -17,7 +17,7 @@ use super::files::{
     FilesError, NODES, SHARED, SharedFiles, USERS, VMS, facts_path, read_list, report_path,
 };
 use super::lock::Lock;
-use super::orders;
+use super::release_requests;
 use super::report::AgentReport;
 use super::user_settings::remove_user_settings;
 
@@ -48,7 +48,7 @@ pub(super) struct Janitor {
 struct Leftover {
     /// VMs with shared data but without a configuration on any node.
     vms: BTreeSet<VmId>,
-    /// VMs with settings of users or an order to release them, but without a configuration on any node.
+    /// VMs with settings of users or a request to release them, but without a configuration on any node.
     users: BTreeSet<VmId>,
     /// Temporary files of interrupted writers.
     litter: BTreeSet<String>,
@@ -104,7 +104,7 @@ impl Janitor {
         self.seen = found;
         for vm in &leftover.users {
             remove_user_settings(files, *vm)?;
-            orders::end_release(files, *vm)?;
+            release_requests::end_release(files, *vm)?;
         }
         let mut removed = remove(files, &leftover.vms, |owner| owner == node)?;
 
@@ -129,7 +129,7 @@ impl Leftover {
             // A VM with an unreadable entry still exists.
             vms: ids.filter(|vm| !vms.has(*vm)).collect(),
             users: (files.guests(USERS)?.into_iter())
-                .chain(files.guests(&orders::directory())?)
+                .chain(files.guests(&release_requests::directory())?)
                 .filter(|vm| !vms.has(*vm))
                 .collect(),
             litter: BTreeSet::new(),

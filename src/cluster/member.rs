@@ -14,7 +14,7 @@ use crate::model::{
 };
 use crate::pve::VmConfig;
 
-use super::clearance::{Denied, free_config, text_of};
+use super::clearance::{Denied, free_config, read_config_text};
 use super::edits::Edits;
 use super::facts::{LastChange, VmFacts};
 use super::files::{FilesError, SharedFiles};
@@ -22,7 +22,7 @@ use super::ha::HaStatus;
 use super::janitor::{Clock, Janitor};
 use super::report::{AgentReport, Reporter};
 use super::round::{Note, Round, View};
-use super::{orders, pause};
+use super::{pause, release_requests};
 
 /// The time between two readings of the shared data of an own VM. A delayed write of the previous owner can overwrite
 /// them once; this restores them.
@@ -109,7 +109,7 @@ impl Member {
         };
         // Nothing may fail after the claims, because they report an arrival only once.
         if round.quorate {
-            view.release_orders = orders::for_node(files, &self.node)?;
+            view.release_requests = release_requests::for_node(files, &self.node)?;
         }
 
         // Forget the VMs that have left. Store changes before the claims, because an unstored change holds its VM.
@@ -296,14 +296,14 @@ impl Member {
                 return Ok(());
             }
             free_config(files, &self.node, vm)?;
-            facts = facts.taken_over(self.node.clone(), clock.now);
+            facts = facts.with_owner(self.node.clone(), clock.now);
         }
 
         if let Some(unstored) = self.unstored.get(&vm) {
             if unstored.done.is_empty() {
                 facts.record_learned(unstored.learned.as_ref(), clock.now);
             }
-            let is = match text_of(files, &self.node, vm) {
+            let is = match read_config_text(files, &self.node, vm) {
                 Err(Denied::Moved(_)) => None,
                 text => Some(VmConfig::parse(&text?).owner_settings()),
             };

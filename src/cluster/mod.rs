@@ -16,9 +16,9 @@ mod lock;
 mod member;
 mod mounted;
 mod notes;
-mod orders;
 mod overview;
 pub mod pause;
+mod release_requests;
 mod report;
 pub mod restore;
 mod round;
@@ -27,9 +27,9 @@ mod user_settings;
 
 pub use baseline::Baseline;
 pub use clearance::{
-    Clearance, Denied, Intended, adopt_ordered_values, authorize, intend, text_of,
+    Clearance, Denied, IntentResult, adopt_requested_values, authorize, intend, read_config_text,
 };
-pub use copies::{Copied, Sources};
+pub use copies::{CloneOrigin, Sources};
 pub use edits::Edit;
 pub use facts::{FactsError, LastChange, VmFacts};
 pub use files::{CONFIG, FilesError, SharedFiles, config_path, facts_path, report_path};
@@ -38,8 +38,8 @@ pub use lock::Lock;
 pub use member::Member;
 pub use mounted::Mounted;
 pub use notes::larger_by_notes;
-pub use orders::{ReleaseOrder, end_release, order_release};
 pub use overview::{NodeOverview, Overview, VmOverview};
+pub use release_requests::{ReleaseRequest, end_release, request_release};
 pub use report::{AgentReport, GuestSpent, Load, LoadSum, REPORT_EVERY, digest};
 pub use round::{Arrival, Note, Round, View};
 pub use settings::{

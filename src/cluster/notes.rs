@@ -7,7 +7,7 @@
 use crate::model::{OwnerSettings, SizeOption, SizeValue, VmId};
 use crate::pve::{VmConfig, read_notes};
 
-use super::baseline::{Baseline, within};
+use super::baseline::{Baseline, is_between};
 use super::restore::{Step, command};
 
 const BEGIN: &str = "<!-- vm-autoscale, own settings:";
@@ -94,7 +94,8 @@ fn owners_values(is: OwnerSettings, notes: &str) -> Vec<(SizeOption, SizeValue, 
         values(set).any(|(set, [new, before])| {
             // Proxmox VE makes these changes in steps.
             let in_steps = matches!(option, SizeOption::Vcpus | SizeOption::Memory);
-            set == option && (has == new || has == before || in_steps && within(has, new, before))
+            set == option
+                && (has == new || has == before || in_steps && is_between(has, new, before))
         })
     };
     let is_of_kind = |option| option == SizeOption::Memory || is.restorable().contains(&option);
@@ -125,7 +126,7 @@ pub(super) fn baseline_of_copy(config: &VmConfig, notes: &str) -> Baseline {
             settings.set(option, None);
         }
     }
-    Baseline::taken_for(settings, &is)
+    Baseline::from_owner_settings(settings, &is)
 }
 
 /// The command that restores the owner's sizes according to the notes of the guest `vm`, if they are larger than the
@@ -155,7 +156,7 @@ mod tests {
 
     /// The baseline of a VM whose owner wrote `own`, and which the agent has changed to `is`.
     fn baseline(own: &str, is: &str) -> Baseline {
-        Baseline::taken_for(config(own).owner_settings(), &config(is).owner_settings())
+        Baseline::from_owner_settings(config(own).owner_settings(), &config(is).owner_settings())
     }
 
     #[test]
@@ -209,7 +210,10 @@ mod tests {
     fn a_copy_knows_the_memory_that_its_source_had_without_modules() {
         let own = VmConfig::parse("cores: 8\nmemory: 2048\n").owner_settings();
         let is = config("");
-        let line = notes("", &Baseline::taken_for(own, &is.owner_settings()));
+        let line = notes(
+            "",
+            &Baseline::from_owner_settings(own, &is.owner_settings()),
+        );
         assert_eq!(baseline_of_copy(&is, &line).own, own, "{line}");
     }
 
@@ -230,7 +234,7 @@ mod tests {
     fn a_copy_of_a_reduced_container_is_not_enlarged_by_its_notes_and_an_admin_hears_of_them() {
         let config = |text: &str| VmConfig::parse(&format!("rootfs: x\n{text}"));
         let [own, is] = ["memory: 4096\ncores: 4\n", "memory: 3328\ncores: 2\n"].map(config);
-        let reduced = Baseline::taken_for(own.owner_settings(), &is.owner_settings());
+        let reduced = Baseline::from_owner_settings(own.owner_settings(), &is.owner_settings());
         let line = notes("", &reduced).replace(':', "%3A");
         let copy = |sizes: &str| format!("#{line}\nrootfs: x\n{sizes}");
         let text = copy("memory: 3328\ncores: 2\n");

@@ -8,11 +8,11 @@ use crate::model::{
     OwnerSettings, Pause, Resource, SizeOption, VmId, VmPresence,
 };
 
-use super::copies::Copied;
+use super::copies::CloneOrigin;
 use super::facts::VmFacts;
 use super::files::FilesError;
 use super::ha::HaStatus;
-use super::orders::ReleaseOrder;
+use super::release_requests::ReleaseRequest;
 use super::report::AgentReport;
 
 /// A change that took effect, and the learned state after it.
@@ -70,14 +70,14 @@ pub struct View {
     pub cool_downs: Vec<(VmId, Resource, Moment)>,
     /// Options of interrupted changes that wait for a power cycle. They must be reverted.
     pub left_pending: Vec<(VmId, SizeOption)>,
-    /// Orders to release VMs of this node.
-    pub release_orders: Vec<(VmId, ReleaseOrder)>,
+    /// Requests to release VMs of this node.
+    pub release_requests: Vec<(VmId, ReleaseRequest)>,
     /// The state of high availability.
     pub ha: HaStatus,
     /// VMs that have come to this node.
     pub arrivals: Vec<Arrival>,
     /// Copies of managed VMs without the notes of their source, with their origin.
-    pub copies: Vec<(VmId, Copied)>,
+    pub copies: Vec<(VmId, CloneOrigin)>,
     /// VMs with the number of an earlier VM, whose data were removed.
     pub replaced: Vec<VmId>,
     /// Deleted VMs whose data were removed.

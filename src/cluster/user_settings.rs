@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use crate::model::{NodeName, UserSettings, VmId};
 use crate::pve::VmConfig;
 
-use super::clearance::{Denied, text_of};
+use super::clearance::{Denied, read_config_text};
 use super::files::{FilesError, SharedFiles, USERS};
 
 fn path(vm: VmId) -> String {
@@ -49,7 +49,7 @@ pub fn change_user_settings<E: From<Denied>>(
     vm: VmId,
     change: impl FnOnce(&mut UserSettings) -> Result<(), E>,
 ) -> Result<UserSettings, E> {
-    let uuid = VmConfig::parse(&text_of(files, node, vm)?).uuid;
+    let uuid = VmConfig::parse(&read_config_text(files, node, vm)?).uuid;
     let before = read(files, vm).map_err(Denied::from)?;
     let mut settings = match before.matches_uuid(uuid.as_deref()) {
         true => before.clone(),

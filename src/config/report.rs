@@ -187,7 +187,7 @@ impl Report {
             let all: Vec<&str> = lines(text.text).collect();
             let findings = faults.iter_mut().chain(&mut warnings);
             for finding in findings.filter(|finding| finding.place.layer == text.layer) {
-                finding.place = within(&all, finding.place);
+                finding.place = clamp_to_last_line(&all, finding.place);
             }
         }
         faults.sort_by_key(|fault| fault.place);
@@ -279,7 +279,7 @@ pub(super) fn path_of(pattern: &str, key: &str) -> String {
 }
 
 /// Moves a place behind the end of the text to the last line.
-fn within(lines: &[&str], place: Place) -> Place {
+fn clamp_to_last_line(lines: &[&str], place: Place) -> Place {
     if place.line <= lines.len().max(1) {
         return place;
     }

@@ -34,7 +34,7 @@ pub struct Section<'a> {
     pattern: String,
     secret: bool,
     report: &'a Report,
-    asked: Vec<&'static str>,
+    queried_keys: Vec<&'static str>,
 }
 
 impl<'a> Section<'a> {
@@ -47,7 +47,7 @@ impl<'a> Section<'a> {
             pattern: String::new(),
             secret: false,
             report,
-            asked: Vec::new(),
+            queried_keys: Vec::new(),
         };
         empty.with_entries_of(Some(node))
     }
@@ -283,14 +283,14 @@ impl<'a> Section<'a> {
 
     /// Reports all keys that were not read as unknown.
     pub fn finish(self) {
-        let unknown = |entry: &&Entry| !self.asked.contains(&entry.key.as_str());
+        let unknown = |entry: &&Entry| !self.queried_keys.contains(&entry.key.as_str());
         for entry in self.entries.iter().filter(unknown) {
             self.report.unknown(Unknown {
                 place: entry.place,
                 path: self.path.clone(),
                 pattern: self.pattern.clone(),
                 key: entry.key.clone(),
-                siblings: self.asked.clone(),
+                siblings: self.queried_keys.clone(),
                 secret: self.secret,
             });
         }
@@ -303,7 +303,7 @@ impl<'a> Section<'a> {
         expects: impl FnOnce() -> String,
         form: impl FnOnce() -> Form,
     ) -> Option<&'a Node> {
-        self.asked.push(key);
+        self.queried_keys.push(key);
         let spec = || KeySpec {
             expects: expects(),
             form: form(),
@@ -326,7 +326,7 @@ impl<'a> Section<'a> {
             pattern: path_of(&self.pattern, placeholder),
             secret: self.secret,
             report: self.report,
-            asked: Vec::new(),
+            queried_keys: Vec::new(),
         };
         empty.with_entries_of(node)
     }

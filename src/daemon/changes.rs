@@ -146,9 +146,9 @@ impl Agent {
 
     pub(super) fn take_report(&mut self, report: Report) {
         match report {
-            Report::TakenOver { vm, baseline } => {
+            Report::BaselineStored { vm, baseline } => {
                 let what = baseline.to_string();
-                self.record_event(Some(vm), EventKind::TakenOver { what });
+                self.record_event(Some(vm), EventKind::BaselineStored { what });
             }
             Report::Done(done) => {
                 self.finish_change(ChangeResult::clone(&done));

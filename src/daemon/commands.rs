@@ -1,6 +1,6 @@
 //! The queue of commands: new ones from the API, and unfinished ones.
 
-mod orders;
+mod dispatch;
 mod records;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,7 +38,7 @@ pub(super) enum Ended {
     UserSettings(VmId, Request, Result<bool, Problem>),
     /// The settings of the cluster were replaced.
     Configured(Request),
-    /// The configuration was read again, with the command that ordered this, if any.
+    /// The configuration was read again, with the command that requested this, if any.
     Reread(Box<Reread>, Option<Request>),
 }
 

@@ -49,7 +49,7 @@ impl Agent {
             let (view, found) = within(&self.tick_runtime, round).await;
             learn_from_cluster(&mut self.learned, &view, &self.node, readings.at);
             self.revert_pending(&view);
-            self.take_orders(&view.release_orders);
+            self.take_orders(&view.release_requests);
             self.record_cluster_findings(view);
             findings = found;
             findings.by_hand.extend(self.executor.take_edits());
@@ -126,14 +126,16 @@ impl Agent {
         }
         for (vm, copied) in view.copies {
             let what = detail::cloned(&copied.own, copied.from);
-            self.record_event(Some(vm), EventKind::TakenOver { what });
+            self.record_event(Some(vm), EventKind::BaselineStored { what });
         }
         for vm in view.replaced {
             // The last changes belong to the earlier VM.
             self.last.retain(|(of, _), _| *of != vm);
             let kind = self.observer.vm_ref(vm).kind;
-            let text = "this is not the VM that had this number before; the shared data of the earlier VM were removed";
-            tracing::info!(VMID = vm.get(), "{kind} {vm}: {}", kind.reword(text));
+            tracing::info!(
+                VMID = vm.get(),
+                "{kind} {vm}: the VMID was reused; the agent removed the shared data of the earlier guest"
+            );
         }
         for vm in view.cleared {
             tracing::info!(

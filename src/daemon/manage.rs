@@ -54,7 +54,9 @@ pub(super) async fn manage(
 
     let step = Step::Set(vec![("tags".to_owned(), tags.join(";"))]);
     let command = step.command(config.kind(), vm);
-    let set = executor.order(config.kind(), vm, &step.words()).await;
+    let set = executor
+        .set_owner_options(config.kind(), vm, &step.words())
+        .await;
     set.map_err(|e| Problem::new(ProblemCode::Failed, e.to_string()))?;
     Ok(Managed {
         vmid: vm,

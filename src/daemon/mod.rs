@@ -24,14 +24,14 @@ mod prepare;
 mod programs;
 mod publish;
 mod release;
-mod release_orders;
+mod release_requests;
 mod releases;
 mod reports;
 mod runtimes;
 mod spent;
 mod startup;
 mod store;
-mod user_orders;
+mod user_commands;
 mod users;
 
 use std::time::Duration;

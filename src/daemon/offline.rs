@@ -2,10 +2,10 @@
 //! writes.
 
 use super::commands::{command_event, outcome};
-use super::{DaemonError, instance, pausing, prepare, release, release_orders, releases};
+use super::{DaemonError, instance, pausing, prepare, release, release_requests, releases};
 use crate::act::Executor;
 use crate::api::{
-    Answer, Paused, Prepared, Problem, ProblemCode, ReleaseOrdered, Released, Resumed,
+    Answer, Paused, Prepared, Problem, ProblemCode, ReleaseRequested, Released, Resumed,
 };
 use crate::cluster::{self, Mounted, SharedSettings, Sources, VmFacts};
 use crate::config::LoadError;
@@ -150,7 +150,7 @@ fn record_release(
     let order = Command::Release { vmid: vm };
     match finished {
         Ok(finished) => {
-            // Remove a stored order, so that the daemon does not repeat the release at its next start.
+            // Remove a stored request, so that the daemon does not repeat the release at its next start.
             let file = layout.releases_dir().join(format!("{vm}.json"));
             releases::forget(&file)
                 .map_err(|e| DaemonError::Node(format!("{}: {e}", file.display())))?;
@@ -170,18 +170,18 @@ fn record_release(
     }
 }
 
-/// Orders the agent of another node to release its guest `vm` of this `kind`.
+/// Asks the agent of another node to release its guest `vm` of this `kind`.
 ///
 /// # Errors
-/// A daemon runs, or the order cannot be written.
-pub async fn order_release(
+/// A daemon runs, or the request cannot be written.
+pub async fn request_release(
     layout: &Layout,
     vm: VmId,
     kind: GuestKind,
-) -> Result<ReleaseOrdered, DaemonError> {
+) -> Result<ReleaseRequested, DaemonError> {
     let _lock = instance::lock(layout)?;
     let node = node(layout)?;
-    let ordered = release_orders::store_release_order(layout.clone(), vm, Actor::Root).await;
+    let ordered = release_requests::store_release_request(layout.clone(), vm, Actor::Root).await;
     let about = VmRef {
         id: vm,
         name: VmName::default(),
@@ -189,7 +189,7 @@ pub async fn order_release(
         kind,
     };
     let order = Command::OrderRelease { vmid: vm };
-    let answer = ordered.clone().map(Answer::ReleaseOrdered);
+    let answer = ordered.clone().map(Answer::ReleaseRequested);
     record(layout, &node, Some(about), order, &answer);
     ordered.map_err(|problem| DaemonError::Node(kind.reword_about(vm, &problem.message)))
 }

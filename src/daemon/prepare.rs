@@ -52,7 +52,9 @@ pub(super) async fn prepare(
         let options: Vec<_> = options
             .map(|s| (s.option.as_str(), s.value.clone()))
             .collect();
-        let set = executor.order(GuestKind::Qemu, vm, &options).await;
+        let set = executor
+            .set_owner_options(GuestKind::Qemu, vm, &options)
+            .await;
         set.map_err(|e| e.to_string())?;
         prepared.done = true;
         prepared.pending = inspect(layout, node, vm, &own, fails_over).await?.pending;

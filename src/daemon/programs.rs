@@ -70,7 +70,7 @@ impl Programs {
     /// answer.
     pub(super) fn are_busy(&self) -> bool {
         let mut workers = self.workers.values();
-        workers.any(|worker| worker.answers().len() < worker.asked)
+        workers.any(|worker| worker.answers().len() < worker.question_count)
     }
 
     /// Whether any program is in use.
@@ -128,7 +128,7 @@ impl Programs {
                     }
                 },
             };
-            worker.asked = questions.len();
+            worker.question_count = questions.len();
             worker.queue_questions(questions);
         }
     }
@@ -138,7 +138,7 @@ impl Programs {
 struct Worker {
     questions: SyncSender<Vec<ProgramQuestion>>,
     /// The number of questions in the last round.
-    asked: usize,
+    question_count: usize,
     answers: Arc<Mutex<Answers>>,
     thread: JoinHandle<()>,
 }
@@ -158,7 +158,7 @@ impl Worker {
         };
         Ok(Self {
             questions: sender,
-            asked: 0,
+            question_count: 0,
             answers,
             thread: thread::Builder::new().spawn(move || conversation.run(&questions))?,
         })

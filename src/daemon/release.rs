@@ -111,7 +111,7 @@ pub(super) async fn attempt(
     executor.revert_interrupted(vm).await?;
     let larger = executor.larger_by_notes(vm).await?;
     let mut finished = match config.kind() {
-        GuestKind::Qemu => machine(executor, layout, node, settings, vm).await?,
+        GuestKind::Qemu => release_vm(executor, layout, node, settings, vm).await?,
         GuestKind::Lxc => container(executor, layout, settings, vm, &config).await?,
     };
     let larger = larger.map(ReleaseWarning::LargerInNotes);
@@ -120,7 +120,7 @@ pub(super) async fn attempt(
 }
 
 /// Tries to release the VM `vm`.
-async fn machine(
+async fn release_vm(
     executor: &Executor,
     layout: &Layout,
     node: &NodeName,

@@ -28,21 +28,21 @@ const UNLISTED: Duration = Duration::from_secs(30);
 /// The channel for the response to a command.
 pub(super) type Reply = oneshot::Sender<Result<Answer, Problem>>;
 
-/// An ordered release, as stored in its file.
+/// A requested release, as stored in its file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Ordered {
+pub(super) struct StoredRelease {
     /// The number of the command.
     pub(super) id: u64,
     /// The sender of the command.
     pub(super) by: Actor,
-    /// The time of the order.
+    /// The time of the request.
     pub(super) since: Moment,
 }
 
 /// An unfinished release.
 #[derive(Debug)]
 pub(super) struct Release {
-    pub(super) ordered: Ordered,
+    pub(super) stored: StoredRelease,
     /// The reason why the last attempt failed; empty until the first one has ended.
     pub(super) why: String,
     /// The reasons of the last hour.
@@ -63,7 +63,7 @@ pub(super) struct Release {
 pub(super) struct Releases {
     directory: PathBuf,
     open: BTreeMap<VmId, Release>,
-    /// The orders of other nodes, by VM and time of the order, with the time at which a round last listed them.
+    /// The requests of other nodes, by VM and time of the request, with the time at which a round last listed them.
     taken: BTreeMap<(VmId, Moment), Instant>,
 }
 
@@ -75,9 +75,9 @@ impl Releases {
             let vm = path
                 .file_stem()
                 .and_then(|name| name.to_str()?.parse().ok());
-            match (vm, host::load(&path, |_: &Ordered| true)) {
-                (Some(vm), Ok(Loaded::Value(ordered))) => {
-                    open.insert(vm, Release::new(ordered, None));
+            match (vm, host::load(&path, |_: &StoredRelease| true)) {
+                (Some(vm), Ok(Loaded::Value(stored))) => {
+                    open.insert(vm, Release::new(stored, None));
                 }
                 (_, Ok(Loaded::Missing)) => {}
                 (_, Ok(Loaded::SetAside(aside, why))) => tracing::warn!(
@@ -109,14 +109,14 @@ impl Releases {
         self.open.contains_key(&vm)
     }
 
-    /// Whether the order that another node gave for `vm` at `since` was taken before. From now on, it counts as taken.
-    pub(super) fn was_taken(&mut self, vm: VmId, since: Moment) -> bool {
+    /// Whether the request that another node made for `vm` at `since` was accepted before. From now on, it is.
+    pub(super) fn mark_accepted(&mut self, vm: VmId, since: Moment) -> bool {
         self.taken.retain(|_, listed| listed.elapsed() < UNLISTED);
         self.taken.insert((vm, since), Instant::now()).is_some()
     }
 
-    /// Forgets the orders for `vm`, which has left the node. If it returns with its order, the release starts again.
-    pub(super) fn forget_orders(&mut self, vm: VmId) {
+    /// Forgets the requests for `vm`, which has left the node. If it returns with its request, the release starts again.
+    pub(super) fn forget_requests(&mut self, vm: VmId) {
         self.taken.retain(|(of, _), _| *of != vm);
     }
 
@@ -140,8 +140,8 @@ impl Releases {
     pub(super) fn all(&self) -> Vec<OpenRelease> {
         let open = self.open.iter().map(|(vm, release)| OpenRelease {
             vmid: *vm,
-            by: release.ordered.by.clone(),
-            since: release.ordered.since,
+            by: release.stored.by.clone(),
+            since: release.stored.since,
             why: release.waits_for().to_owned(),
         });
         open.collect()
@@ -155,9 +155,9 @@ impl Releases {
 
 impl Release {
     /// A release whose first attempt is due at once.
-    pub(super) fn new(ordered: Ordered, reply: Option<Reply>) -> Self {
+    pub(super) fn new(stored: StoredRelease, reply: Option<Reply>) -> Self {
         Self {
-            ordered,
+            stored,
             why: String::new(),
             reasons: HourlyWarnings::default(),
             runs: false,
@@ -168,11 +168,11 @@ impl Release {
         }
     }
 
-    /// Replaces the caller by that of a later order. The next attempt is due at once. Returns the earlier order if its
+    /// Replaces the caller by that of a later request. The next attempt is due at once. Returns the earlier request if its
     /// caller still waits for a response.
-    pub(super) fn order_again(&mut self, request: Request) -> Option<(Ordered, Reply)> {
-        let earlier = self.ordered.clone();
-        self.ordered.by = request.by;
+    pub(super) fn request_again(&mut self, request: Request) -> Option<(StoredRelease, Reply)> {
+        let earlier = self.stored.clone();
+        self.stored.by = request.by;
         self.next = Instant::now();
         Some((earlier, self.reply.replace(request.reply)?))
     }
@@ -198,9 +198,9 @@ impl Release {
     }
 }
 
-/// Stores an ordered release, so that it survives a restart.
-pub(super) fn keep(file: &Path, ordered: &Ordered) -> io::Result<()> {
-    host::save(file, ordered)
+/// Stores a requested release, so that it survives a restart.
+pub(super) fn keep(file: &Path, stored: &StoredRelease) -> io::Result<()> {
+    host::save(file, stored)
 }
 
 /// Removes the file of a finished release.
@@ -238,17 +238,17 @@ mod tests {
     fn a_release_survives_the_process_and_a_damaged_file_is_set_aside() {
         let dir = tempfile::tempdir().unwrap();
         let vm: VmId = "101".parse().unwrap();
-        let ordered = Ordered {
+        let stored = StoredRelease {
             id: 7,
             by: Actor::Root,
             since: Moment::from_millis(1_800_000_000_000),
         };
         let releases = Releases::open(dir.path().join("releases"));
         assert!(!releases.contains(vm));
-        keep(&releases.file(vm), &ordered).unwrap();
+        keep(&releases.file(vm), &stored).unwrap();
         fs::write(dir.path().join("releases/102.json"), "{").unwrap();
         let mut again = Releases::open(dir.path().join("releases"));
-        assert_eq!(again.get_mut(vm).unwrap().ordered, ordered);
+        assert_eq!(again.get_mut(vm).unwrap().stored, stored);
         assert!(!again.contains("102".parse().unwrap()));
         assert!(dir.path().join("releases/102.json.damaged").exists());
         forget(&again.file(vm)).unwrap();
@@ -258,14 +258,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn attempts_have_growing_pauses_and_the_same_failure_is_news_once() {
-        let ordered = Ordered {
+        let stored = StoredRelease {
             id: 7,
             by: Actor::Root,
             since: Moment::from_millis(0),
         };
         let mut releases = Releases::open("/no/such/directory".into());
         let vm: VmId = "101".parse().unwrap();
-        releases.insert(vm, Release::new(ordered, None));
+        releases.insert(vm, Release::new(stored, None));
         assert_eq!(releases.due(Instant::now()), [vm]);
         let release = releases.get_mut(vm).unwrap();
         let locked = || "locked".to_owned();

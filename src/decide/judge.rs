@@ -25,7 +25,9 @@ impl Evaluation<'_> {
         let Findings { levers, measured } = match findings {
             Ok(findings) => findings,
             Err(reason) => {
-                let reason = self.starved(vm, resource, &reason).unwrap_or(reason);
+                let reason = self
+                    .saturated_without_lever(vm, resource, &reason)
+                    .unwrap_or(reason);
                 return Proposal::without_change(vm, resource, reason);
             }
         };
@@ -61,7 +63,12 @@ impl Evaluation<'_> {
     }
 
     /// The reason for a VM without a lever for CPU that uses all the cores that it may have.
-    fn starved(&self, vm: &VmView, resource: Resource, why: &Reason) -> Option<Reason> {
+    fn saturated_without_lever(
+        &self,
+        vm: &VmView,
+        resource: Resource,
+        why: &Reason,
+    ) -> Option<Reason> {
         let has_no_lever = matches!(why, Reason::Fixed { .. } | Reason::NoLever { .. });
         let is_scaled =
             resource == Resource::Cpu && self.vm_settings().cpu.method != CpuMethod::Off;
@@ -142,8 +149,8 @@ impl Evaluation<'_> {
         }
 
         // Other VMs can reclaim the spare amount only after consecutive readings have shown it.
-        proposal.calm_reading = reclaimable.as_ref().map(|_| read);
-        let calm = state.calm.after(proposal.calm_reading);
+        proposal.reclaimable_reading = reclaimable.as_ref().map(|_| read);
+        let calm = state.calm.after(proposal.reclaimable_reading);
         proposal.reclaimable = reclaimable.filter(|_| calm.readings >= LOW_READINGS);
         proposal
     }

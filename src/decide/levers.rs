@@ -155,8 +155,8 @@ pub(super) fn usable(
     oldest: Duration,
 ) -> Result<Levers, Reason> {
     match (vm.kind(), resource) {
-        (GuestKind::Qemu, Resource::Cpu) => cpu(vm, settings, now, oldest),
-        (GuestKind::Qemu, Resource::Memory) => memory(vm, settings, now, oldest),
+        (GuestKind::Qemu, Resource::Cpu) => cpu_levers(vm, settings, now, oldest),
+        (GuestKind::Qemu, Resource::Memory) => memory_levers(vm, settings, now, oldest),
         (GuestKind::Lxc, resource) => {
             let lever = container_lever(resource, vm, settings)?;
             let usable = usable_lever(vm, lever, now, oldest)?;
@@ -208,14 +208,14 @@ fn usable_lever(
     let Some(state) = vm.lever(lever) else {
         return Err(Reason::from(LeverObstacle::Absent(lever)));
     };
-    let usable = measured(state, now, oldest)?;
+    let usable = measured_lever(state, now, oldest)?;
     match state.capability.obstacle() {
         Some(why) => Err(Reason::from(LeverObstacle::Incapable(why.clone()))),
         None => Ok(usable),
     }
 }
 
-fn cpu(
+fn cpu_levers(
     vm: &VmView,
     settings: &VmSettings,
     now: Moment,
@@ -265,7 +265,7 @@ fn within_quota(mut lever: UsableLever, vm: &VmView) -> UsableLever {
     lever
 }
 
-fn memory(
+fn memory_levers(
     vm: &VmView,
     settings: &VmSettings,
     now: Moment,
@@ -296,7 +296,11 @@ fn memory(
 }
 
 /// The lever with its measured sizes. An error names the reading that is unknown or too old.
-fn measured(state: &LeverState, now: Moment, oldest: Duration) -> Result<UsableLever, Reason> {
+fn measured_lever(
+    state: &LeverState,
+    now: Moment,
+    oldest: Duration,
+) -> Result<UsableLever, Reason> {
     let size = |reading: &Reading<Amount>| match fresh_value(reading, now, oldest) {
         Ok(amount) => Ok(Size::from(amount)),
         Err(why) => Err(Reason::Unmeasured { why }),

@@ -65,8 +65,8 @@ impl NodeRoom {
     /// it is subtracted here. Running growths and the memory of VMs that are not selected are subtracted too.
     pub(super) fn new(snapshot: &Snapshot, limits: &HostLimits) -> Self {
         Self {
-            cpu: cpu(snapshot, limits),
-            memory: memory(snapshot, limits),
+            cpu: cpu_room(snapshot, limits),
+            memory: memory_room(snapshot, limits),
         }
     }
 
@@ -254,7 +254,7 @@ fn divide(left: &mut Size, requests: &[Request]) -> Vec<Size> {
 }
 
 /// Computes the CPU room from the usage of the node and, if `cpu_overcommit` is set, from the allocated vCPUs.
-fn cpu(snapshot: &Snapshot, limits: &HostLimits) -> Result<Room, Missing> {
+fn cpu_room(snapshot: &Snapshot, limits: &HostLimits) -> Result<Room, Missing> {
     let host = &snapshot.host;
     let whole = Size::from(host.cpus);
     let vms = || running(snapshot);
@@ -266,7 +266,7 @@ fn cpu(snapshot: &Snapshot, limits: &HostLimits) -> Result<Room, Missing> {
     let usage_room = limits.max_cpu.share_of(whole) - used - pending_growth;
     let (overcommit_room, allocated) = match limits.cpu_overcommit {
         Some(ratio) => {
-            let allocated: Cores = vms().map(cores).sum();
+            let allocated: Cores = vms().map(allocated_cores).sum();
             let allocated = Size::from(allocated + unselected(host)?.cores) + pending_growth;
             (ratio.times(whole) - allocated, allocated)
         }
@@ -290,7 +290,7 @@ fn cpu(snapshot: &Snapshot, limits: &HostLimits) -> Result<Room, Missing> {
 }
 
 /// Computes the memory room from the available memory and, if `memory_overcommit` is set, from the promised memory.
-fn memory(snapshot: &Snapshot, limits: &HostLimits) -> Result<Room, Missing> {
+fn memory_room(snapshot: &Snapshot, limits: &HostLimits) -> Result<Room, Missing> {
     let host = &snapshot.host;
     let available = match &host.memory_available {
         Reading::Known { value, .. } => Size::from(*value),
@@ -335,7 +335,7 @@ fn running(snapshot: &Snapshot) -> impl Iterator<Item = &VmView> {
 
 /// The cores that are allocated to a VM, from its configuration if QEMU does not report them. A VM with an unreadable
 /// configuration counts with the VMs that are not selected.
-fn cores(vm: &VmView) -> Cores {
+fn allocated_cores(vm: &VmView) -> Cores {
     // Containers share the CPUs of the node: no CPU is allocated to them.
     if vm.unreadable.is_some() || vm.container.is_some() {
         return Cores::ZERO;

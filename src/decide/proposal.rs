@@ -37,7 +37,7 @@ pub(super) struct Proposal {
     /// The time of the reading, if this reading calls for a shrink.
     pub(super) low_reading: Option<Moment>,
     /// The time of the reading, if this reading lets the VM give way.
-    pub(super) calm_reading: Option<Moment>,
+    pub(super) reclaimable_reading: Option<Moment>,
     /// The next question to the VM's policy program.
     pub(super) question: Option<ProgramQuestion>,
 }
@@ -87,7 +87,7 @@ impl Proposal {
             own_room: Size::ZERO,
             reclaimable: None,
             low_reading: None,
-            calm_reading: None,
+            reclaimable_reading: None,
             question: None,
         }
     }

@@ -60,7 +60,7 @@ pub(super) fn measure(
             let usage = gates::fresh_value(&vm.cpu.usage, now, oldest)?;
             Ok(Usage {
                 samples: samples(&usage, now),
-                read: read(&vm.cpu.usage, now),
+                read: reading_time(&vm.cpu.usage, now),
                 // If the VM is throttled in a tenth of the periods or more, the quota limits its usage.
                 short: usage.throttled.is_some_and(|share| share.fraction() >= 0.1),
                 waiting: usage.waiting,
@@ -93,7 +93,7 @@ pub(super) fn measure(
             let was_full = believed == claim && has_used_all(vm, most);
             Ok(Usage {
                 samples: vec![sample],
-                read: read(&vm.memory.need, now),
+                read: reading_time(&vm.memory.need, now),
                 short: gates::is_short(&need) && was_full,
                 was_full,
                 waiting: None,
@@ -164,7 +164,7 @@ pub(super) fn unseen_claim(vm: &VmView, lever: &UsableLever) -> Option<Reason> {
 }
 
 /// The present usage of `resource`; zero if it is unknown.
-pub(super) fn measured(vm: &VmView, resource: Resource) -> Size {
+pub(super) fn current_usage(vm: &VmView, resource: Resource) -> Size {
     let (usage, need) = (vm.cpu.usage.value(), vm.memory.need.value());
     match resource {
         Resource::Cpu => usage.map_or(Size::ZERO, |usage| usage.mean.into()),
@@ -184,7 +184,7 @@ pub(super) fn ends_shortage(
     resource: Resource,
     has: Size,
 ) -> Option<Size> {
-    let need = measured(vm, resource) + Size::from(usage.waiting.unwrap_or_default());
+    let need = current_usage(vm, resource) + Size::from(usage.waiting.unwrap_or_default());
     let uses_all = resource == Resource::Cpu && need >= has * NEARLY_FULL;
     (usage.short || uses_all).then(|| {
         need.max(usage.least.into())
@@ -210,7 +210,7 @@ fn samples(usage: &CpuUsage, now: Moment) -> Vec<Sample> {
 }
 
 /// The time of a reading; `now` if it failed.
-fn read<T>(reading: &Reading<T>, now: Moment) -> Moment {
+fn reading_time<T>(reading: &Reading<T>, now: Moment) -> Moment {
     match reading {
         Reading::Known { at, .. } => *at,
         Reading::Unknown(_) => now,

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Amount, AskedLimits, Cores, Mib, Moment, Resource, VmId, sanitize};
+use super::{Amount, Cores, Mib, Moment, RequestedLimits, Resource, VmId, sanitize};
 
 /// The longest reason that a user can give with a command, in characters.
 pub const REASON_MAX: usize = 200;
 
-/// The user or program that gave an order.
+/// The user or program that sent a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
 pub enum Actor {
@@ -135,7 +135,7 @@ pub enum Command {
         /// The VM.
         vmid: VmId,
     },
-    /// Order the agent of a VM's node to release the VM. The order waits for an agent that does not run.
+    /// Ask the agent of a VM's node to release the VM. The request waits for an agent that does not run.
     OrderRelease {
         /// The VM, on any node.
         vmid: VmId,
@@ -173,10 +173,10 @@ pub enum Command {
         vmid: VmId,
         /// The limits in cores.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        cpu: Option<AskedLimits<Cores>>,
+        cpu: Option<RequestedLimits<Cores>>,
         /// The limits in MiB.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        memory: Option<AskedLimits<Mib>>,
+        memory: Option<RequestedLimits<Mib>>,
         /// The end of the limits; `None` if they have no end.
         until: Option<Moment>,
     },

@@ -95,7 +95,8 @@ pub enum EventKind {
         why: String,
     },
     /// The agent manages settings of the guest from now on. It keeps their values for `release`.
-    TakenOver {
+    #[serde(rename = "taken_over")]
+    BaselineStored {
         /// The settings and their previous values: `shares (unset), balloon 2 GiB`.
         what: String,
     },
@@ -191,9 +192,9 @@ impl Event {
                 | Outcome::Undone(_) => Severity::Warning,
                 Outcome::Unknown(_) => Severity::Error,
             },
-            EventKind::TakenOver { .. } | EventKind::ByHand { .. } | EventKind::Released { .. } => {
-                Severity::Notice
-            }
+            EventKind::BaselineStored { .. }
+            | EventKind::ByHand { .. }
+            | EventKind::Released { .. } => Severity::Notice,
             EventKind::Recovered { .. } => Severity::Notice,
             EventKind::Command(record) => match record.outcome {
                 CommandOutcome::Done => Severity::Notice,
@@ -232,7 +233,7 @@ impl EventKind {
             Self::HostLimit { .. } => Topic::HostLimit,
             Self::ProgramKilled { .. } => Topic::ProgramKilled,
             Self::BreakerOpened { .. } => Topic::BreakerOpened,
-            Self::TakenOver { .. } | Self::ByHand { .. } => Topic::TakenOver,
+            Self::BaselineStored { .. } | Self::ByHand { .. } => Topic::TakenOver,
             Self::Released { .. } => Topic::Released,
             Self::Command(_) => Topic::Command,
             Self::ConfigLoaded { .. } => Topic::ConfigLoaded,

@@ -95,5 +95,5 @@ pub use snapshot::{
 };
 pub use topic::Topic;
 pub use user_settings::{
-    Allow, AllowedLimits, AskedLimits, Span, UserLimit, UserLimits, UserSettings,
+    Allow, AllowedLimits, RequestedLimits, Span, UserLimit, UserLimits, UserSettings,
 };

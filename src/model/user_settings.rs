@@ -53,7 +53,7 @@ impl Allow {
 /// The limits that a user requests; `None` keeps the limit of the configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct AskedLimits<T> {
+pub struct RequestedLimits<T> {
     /// The minimum.
     pub min: Option<T>,
     /// The maximum.

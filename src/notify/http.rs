@@ -137,7 +137,7 @@ pub(super) fn header_value(name: &str, value: &str) -> Result<HeaderValue, Answe
 }
 
 /// An answer: the status and the beginning of the body.
-pub(super) struct Answered {
+pub(super) struct HttpReply {
     pub(super) status: StatusCode,
     pub(super) body: String,
     /// Whether the body is complete.
@@ -152,7 +152,7 @@ pub(super) async fn exchange(
     url: Url,
     secrets: &Secrets<'_>,
     request: impl FnOnce(Client, Url) -> RequestBuilder,
-) -> Result<Answered, Answer> {
+) -> Result<HttpReply, Answer> {
     let client = client(settings, &url).await?;
     let response = request(client, url).send().await.map_err(|error| {
         let wrong = error.is_builder();
@@ -171,7 +171,7 @@ pub(super) async fn exchange(
     let location = header(LOCATION).and_then(|text| response.url().join(text).ok());
     let status = response.status();
     let (body, whole) = body(response).await;
-    let answered = Answered {
+    let answered = HttpReply {
         status,
         body: secrets.redact(&body),
         whole,
@@ -263,7 +263,7 @@ async fn body(mut response: Response) -> (String, bool) {
     (String::from_utf8_lossy(&bytes).into_owned(), whole)
 }
 
-impl Answered {
+impl HttpReply {
     /// The meaning of an answer without success.
     fn failure(&self) -> Answer {
         let quote = match line(&self.body, QUOTE) {

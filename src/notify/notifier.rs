@@ -17,7 +17,7 @@ use super::settings::{ChannelSettings, Settings};
 use super::spool;
 use super::topic::recovery;
 use super::wording::bounded;
-use super::worker::{Orders, Worker};
+use super::worker::{Worker, WorkerControl};
 use crate::host::lock;
 use crate::model::{Event, EventKind, Moment};
 use crate::present::counted;
@@ -40,10 +40,10 @@ pub(super) struct Shared {
     heartbeat: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// A configured channel with its task. The task ends when `orders` is dropped.
+/// A configured channel with its task. The task ends when `control` is dropped.
 struct Channel {
     post: Arc<Post>,
-    orders: watch::Sender<Orders>,
+    control: watch::Sender<WorkerControl>,
     /// `None` while the agent stops.
     task: Option<JoinHandle<()>>,
 }
@@ -118,8 +118,8 @@ impl Notifier {
                 Some(known) => {
                     known.post.outbox().queue.change(rules, Instant::now());
                     known
-                        .orders
-                        .send_modify(|orders| orders.settings = channel.clone());
+                        .control
+                        .send_modify(|control| control.settings = channel.clone());
                 }
                 None => {
                     channels.insert(name.clone(), self.open(name, channel, rules));
@@ -143,13 +143,17 @@ impl Notifier {
             outbox: Mutex::new(outbox),
             wake: Notify::new(),
         });
-        let (orders, received) = watch::channel(Orders {
+        let (control, received) = watch::channel(WorkerControl {
             settings: settings.clone(),
             finish: false,
         });
         let worker = Worker::new(Arc::downgrade(&self.0), Arc::clone(&post));
         let task = Some(tokio::spawn(worker.run(received)));
-        Channel { post, orders, task }
+        Channel {
+            post,
+            control,
+            task,
+        }
     }
 
     /// Sends the waiting events, with one attempt for each channel, until `deadline`. Important events that were not
@@ -162,7 +166,7 @@ impl Notifier {
         let finish = spawn_blocking(move || {
             let mut tasks = Vec::new();
             for (name, channel) in shared.channels().iter_mut() {
-                channel.orders.send_modify(|orders| orders.finish = true);
+                channel.control.send_modify(|control| control.finish = true);
                 tasks.extend(channel.task.take().map(|task| (name.clone(), task)));
             }
             tasks

@@ -34,7 +34,7 @@ impl DedupKey {
             // The guest decides how many kills it reports.
             EventKind::ProgramKilled { .. } => String::new(),
             EventKind::BreakerOpened { lever, .. } => lever.to_string(),
-            EventKind::TakenOver { what }
+            EventKind::BaselineStored { what }
             | EventKind::Released { what }
             | EventKind::ConfigLoaded { what }
             | EventKind::Degraded { what, .. }

@@ -16,9 +16,9 @@ use super::settings::ChannelSettings;
 use crate::model::{EventKind, Problem};
 use crate::present::{counted, span};
 
-/// The orders for a worker.
+/// The settings of a worker, and whether it must end.
 #[derive(Debug, Clone)]
-pub(super) struct Orders {
+pub(super) struct WorkerControl {
     /// The settings of the channel.
     pub(super) settings: ChannelSettings,
     /// Whether to send all waiting events with one attempt, and end.
@@ -43,9 +43,9 @@ impl Worker {
     }
 
     /// Runs until the channel or the notifier is removed.
-    pub(super) async fn run(mut self, mut received: watch::Receiver<Orders>) {
+    pub(super) async fn run(mut self, mut received: watch::Receiver<WorkerControl>) {
         while received.has_changed().is_ok() {
-            let Orders { settings, finish } = received.borrow_and_update().clone();
+            let WorkerControl { settings, finish } = received.borrow_and_update().clone();
             let next = self.on_disk(move |post, now| {
                 let mut outbox = post.outbox();
                 if finish {

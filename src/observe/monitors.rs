@@ -20,12 +20,12 @@ const AT_A_TIME: usize = 16;
 /// The time that a tick waits for all answers. Later answers are used in the next tick.
 const WITHIN: Duration = Duration::from_millis(250);
 /// The interval while a guest has enough memory: five ticks, which is half of the largest age of a reading.
-const CALM: Duration = Duration::from_millis(4500);
+const NORMAL_INTERVAL: Duration = Duration::from_millis(4500);
 /// The interval while a guest has little memory. Proxmox VE polls guests every 2 s (QemuServer.pm: vm_start_nolock), so
 /// after new statistics the next ones come 2 s later.
-const TIGHT: Duration = Duration::from_millis(1900);
+const LOW_MEMORY_INTERVAL: Duration = Duration::from_millis(1900);
 /// The interval while a guest is paused, or has little memory and its last statistics were not new.
-const AGAIN: Duration = Duration::from_millis(900);
+const SHORT_INTERVAL: Duration = Duration::from_millis(900);
 /// The longest pause after a monitor did not answer. The first pause is one second, and each further one is twice as
 /// long. A QEMU that was only busy must be queried again soon, because its guest can need memory.
 const LONGEST: Duration = Duration::from_millis(9900);
@@ -187,15 +187,15 @@ impl QueryState {
                 GuestState::Tight {
                     has_new_statistics: true,
                 },
-            ) => TIGHT,
+            ) => LOW_MEMORY_INTERVAL,
             (
                 0,
                 GuestState::Tight {
                     has_new_statistics: false,
                 }
                 | GuestState::Paused,
-            ) => AGAIN,
-            (0, GuestState::Calm) => CALM - self.early,
+            ) => SHORT_INTERVAL,
+            (0, GuestState::Calm) => NORMAL_INTERVAL - self.early,
             // Slightly less than whole seconds, because ticks are one second apart.
             (silent, _) => {
                 let seconds = 1 << silent.saturating_sub(1).min(8);

@@ -68,7 +68,7 @@ pub struct Observer {
     background: Handle,
     pvesh: Pvesh,
     fallback: Option<JoinHandle<Result<Vec<GuestResources>, String>>>,
-    fallback_asked: Option<Instant>,
+    fallback_started_at: Option<Instant>,
 }
 
 impl Observer {
@@ -96,7 +96,7 @@ impl Observer {
             background: Handle::current(),
             pvesh: Pvesh::new(&layout, CommandLimits::default()),
             fallback: None,
-            fallback_asked: None,
+            fallback_started_at: None,
             layout: Arc::new(layout),
             node,
         }

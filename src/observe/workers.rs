@@ -36,7 +36,7 @@ type Queue<K, W, I> = Mutex<VecDeque<(K, W, I)>>;
 #[derive(Debug)]
 struct Round<K, W, R> {
     done: Mutex<Vec<(K, W, R)>>,
-    left: AtomicUsize,
+    unfinished: AtomicUsize,
     ended: Notify,
 }
 
@@ -75,14 +75,14 @@ where
         self.busy.extend(queue.iter().map(|(key, ..)| *key));
         let round = Arc::new(Round {
             done: Mutex::new(Vec::with_capacity(queue.len())),
-            left: AtomicUsize::new(queue.len()),
+            unfinished: AtomicUsize::new(queue.len()),
             ended: Notify::new(),
         });
         let queue = Arc::new(Mutex::new(queue));
         finish(&round, &queue, &Arc::new(work), most).await;
         // Items that no thread has started are tried again in the next call.
         for (key, worker, _) in lock(&queue).drain(..) {
-            round.left.fetch_sub(1, Ordering::AcqRel);
+            round.unfinished.fetch_sub(1, Ordering::AcqRel);
             self.busy.remove(&key);
             self.idle.insert(key, worker);
         }
@@ -92,7 +92,7 @@ where
             self.idle.insert(key, worker);
             results.insert(key, result);
         }
-        if round.left.load(Ordering::Acquire) > 0 || !lock(&round.done).is_empty() {
+        if round.unfinished.load(Ordering::Acquire) > 0 || !lock(&round.done).is_empty() {
             self.late.push(round);
         }
         results
@@ -107,7 +107,7 @@ where
     fn take_back_late(&mut self) {
         let (idle, busy) = (&mut self.idle, &mut self.busy);
         self.late.retain(|round| {
-            let all_came = round.left.load(Ordering::Acquire) == 0;
+            let all_came = round.unfinished.load(Ordering::Acquire) == 0;
             for (key, worker, _) in std::mem::take(&mut *lock(&round.done)) {
                 busy.remove(&key);
                 idle.insert(key, worker);
@@ -131,9 +131,9 @@ async fn finish<K, W, R, I>(
 {
     let (mut threads, mut before) = (0, usize::MAX);
     loop {
-        let left = round.left.load(Ordering::Acquire);
-        let hangs = left == before;
-        if left == 0 || most == 0 || (hangs && (threads >= most || lock(queue).is_empty())) {
+        let unfinished = round.unfinished.load(Ordering::Acquire);
+        let hangs = unfinished == before;
+        if unfinished == 0 || most == 0 || (hangs && (threads >= most || lock(queue).is_empty())) {
             return;
         }
         // One thread processes all items. While all threads hang, their number doubles, so that many hanging items
@@ -146,7 +146,7 @@ async fn finish<K, W, R, I>(
             }
             threads += more;
         }
-        before = left;
+        before = unfinished;
         // The number of remaining items shows whether the round ended or the time is over.
         let _ = timeout(HANGS, round.ended.notified()).await;
     }
@@ -163,7 +163,7 @@ fn work_off<K: Copy, W, R, I>(
         };
         let result = work(key, &mut worker, item);
         lock(&round.done).push((key, worker, result));
-        if round.left.fetch_sub(1, Ordering::AcqRel) == 1 {
+        if round.unfinished.fetch_sub(1, Ordering::AcqRel) == 1 {
             round.ended.notify_one();
         }
     }

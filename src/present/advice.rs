@@ -45,7 +45,7 @@ pub fn advice(event: &Event) -> String {
         EventKind::Stopped { .. } => {
             "the agent changes no VM until it runs again: `systemctl start vm-autoscale`.".to_owned()
         }
-        EventKind::TakenOver { .. }
+        EventKind::BaselineStored { .. }
         | EventKind::ByHand { .. }
         | EventKind::Released { .. }
         | EventKind::Command(_)

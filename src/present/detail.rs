@@ -38,7 +38,7 @@ pub fn applied(changes: &[ChangeResult]) -> String {
 }
 
 /// The result of a `release` that was passed on to the agent of `node`.
-pub fn release_ordered(node: &NodeName) -> String {
+pub fn release_requested(node: &NodeName) -> String {
     format!("for the agent of node {node}")
 }
 

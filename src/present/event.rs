@@ -56,7 +56,7 @@ impl fmt::Display for EventKind {
             }
 
             // The owner's settings.
-            Self::TakenOver { what } => {
+            Self::BaselineStored { what } => {
                 write!(
                     f,
                     "first change; settings before: {what}; `vm-autoscale release` restores them"

@@ -20,7 +20,7 @@ pub const SHRINK_SHARE: f64 = 0.1;
 /// The smallest `memory` that Proxmox VE accepts (Config.pm: $confdesc).
 const LEAST_MEMORY: Mib = Mib(16);
 /// The time without a shrink after the kernel had to reclaim memory that the container uses.
-const CALM: Duration = Duration::from_secs(600);
+const HOLD_AFTER_RECLAIM: Duration = Duration::from_secs(600);
 
 /// The capabilities of a running container's levers on a node with this number of CPUs and this memory. `cpus` is the
 /// number of CPUs on which the container runs, if known.
@@ -155,7 +155,7 @@ fn no_shrink(vm: &VmView, now: Moment) -> Option<Reason> {
         let why = LeverObstacle::Incapable(why.clone());
         return Some(Reason::NoLever { why });
     }
-    let until = container.squeezed? + CALM;
+    let until = container.squeezed? + HOLD_AFTER_RECLAIM;
     (until > now).then_some(Reason::MemoryInUse { until })
 }
 

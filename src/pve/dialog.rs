@@ -172,7 +172,7 @@ fn pass_on(stderr: impl Read, mut log: impl FnMut(&str)) {
         if lines <= LINES_A_MINUTE {
             log(&sanitize(String::from_utf8_lossy(&line).trim_end(), 500));
         } else if lines == LINES_A_MINUTE + 1 {
-            log("writes more; the rest of this minute is left out");
+            log("too many lines; the agent drops the further lines of this minute");
         }
     }
 }

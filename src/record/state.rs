@@ -75,9 +75,9 @@ pub struct LastingProblem {
 pub struct OpenRelease {
     /// The VM.
     pub vmid: VmId,
-    /// The user that ordered the release.
+    /// The user that requested the release.
     pub by: Actor,
-    /// The time of the order.
+    /// The time of the request.
     pub since: Moment,
     /// The reason why the release is not finished.
     pub why: String,

@@ -19,7 +19,7 @@ const SUSTAINED: Duration = Duration::from_secs(60);
 const UNMEASURED: Duration = Duration::from_secs(20);
 /// If a problem returns within this time after its end, it counts as recurring. A recurring problem ends only after it
 /// was absent for as long.
-const CALM: Duration = Duration::from_secs(3600);
+const RECURRENCE_WINDOW: Duration = Duration::from_secs(3600);
 /// The age at which a skipped change is no longer wanted. The change is decided again in each tick, so an older one is
 /// obsolete.
 const SKIP_VALID: Duration = Duration::from_secs(30);
@@ -33,9 +33,9 @@ struct Ongoing {
     vm: Option<VmRef>,
     since: Moment,
     /// The time at which the problem was last found.
-    seen: Moment,
+    last_found: Moment,
     reported: bool,
-    /// Whether the problem returned less than [`CALM`] after its end.
+    /// Whether the problem returned less than [`RECURRENCE_WINDOW`] after its end.
     returned: bool,
     kind: EventKind,
 }
@@ -93,12 +93,12 @@ impl Watch {
             let problem = self.problems.entry(what).or_insert_with(|| Ongoing {
                 vm,
                 since: now,
-                seen: now,
+                last_found: now,
                 reported: false,
                 returned,
                 kind: kind.clone(),
             });
-            (problem.kind, problem.seen) = (kind, now);
+            (problem.kind, problem.last_found) = (kind, now);
             if !problem.reported && now.since(problem.since) >= delay {
                 problem.reported = true;
                 events.push(event(problem.vm.clone(), problem.kind.clone()));
@@ -122,7 +122,7 @@ impl Watch {
         let ongoing = self
             .problems
             .values_mut()
-            .flat_map(|p| [&mut p.since, &mut p.seen]);
+            .flat_map(|p| [&mut p.since, &mut p.last_found]);
         let skipped = self.skipped.values_mut().map(|(_, at)| at);
         ongoing.chain(skipped).chain(self.ended.values_mut())
     }
@@ -176,11 +176,12 @@ impl Watch {
         plan: &Plan,
     ) -> Vec<(Option<VmRef>, EventKind)> {
         let (now, mut events) = (snapshot.at, Vec::new());
-        self.ended.retain(|_, at| now.since(*at) < CALM);
+        self.ended
+            .retain(|_, at| now.since(*at) < RECURRENCE_WINDOW);
         let ended = &mut self.ended;
         self.problems.retain(|what, problem| {
-            let absent = now.since(problem.seen);
-            let damped = problem.reported && problem.returned && absent < CALM;
+            let absent = now.since(problem.last_found);
+            let damped = problem.reported && problem.returned && absent < RECURRENCE_WINDOW;
             // A single contrary reading, such as a second of less load, does not end a shortage.
             let interrupted = absent < report_delay(what) / 6;
             if found.contains_key(what) || damped || interrupted {
@@ -197,7 +198,7 @@ impl Watch {
                 ended.insert(what.clone(), now);
                 let kind = EventKind::Recovered {
                     what: what.to_string(),
-                    after: problem.seen.since(problem.since),
+                    after: problem.last_found.since(problem.since),
                     why,
                 };
                 events.push((problem.vm.clone(), kind));

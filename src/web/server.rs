@@ -26,7 +26,7 @@ use tokio_openssl::SslStream;
 use super::certificate::{self, Current};
 use super::page::Page;
 use super::pass::{ResponseBody, pass_on};
-use super::visitors::{CHANGE, Visitors};
+use super::visitors::{CHANGE_COST, Visitors};
 
 /// The time limit for the TLS handshake.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
@@ -204,7 +204,7 @@ async fn answer(
     let cost = if request.method().is_safe() {
         1.0
     } else {
-        CHANGE
+        CHANGE_COST
     };
     if !shared.visitors.may_ask(from, cost) {
         // Alertmanager repeats a request only after a status of 500 or higher (alertmanager: notify/util.go:

@@ -8,12 +8,12 @@ use tokio::time::Instant;
 
 /// The largest number of connections, in total and per address. A browser opens six.
 const CONNECTIONS: usize = 256;
-const OF_ONE: usize = 32;
+const CONNECTIONS_PER_CLIENT: usize = 32;
 /// The number of requests that an address may send at once, and the number per second after that.
 const BURST: f64 = 60.0;
-const A_SECOND: f64 = 20.0;
+const REQUESTS_PER_SECOND: f64 = 20.0;
 /// The cost of a request that changes something, in requests.
-pub(super) const CHANGE: f64 = 10.0;
+pub(super) const CHANGE_COST: f64 = 10.0;
 /// The number of addresses above which addresses without a connection are deleted.
 const REMEMBERED: usize = 4096;
 
@@ -24,14 +24,14 @@ pub(super) struct Visitors(Mutex<HashMap<IpAddr, Visitor>>);
 struct Visitor {
     connections: usize,
     /// The number of remaining requests at the time `at`.
-    left: f64,
+    remaining_requests: f64,
     at: Instant,
 }
 
 impl Visitor {
     fn remaining_at(&self, now: Instant) -> f64 {
-        let more = now.saturating_duration_since(self.at).as_secs_f64() * A_SECOND;
-        (self.left + more).min(BURST)
+        let more = now.saturating_duration_since(self.at).as_secs_f64() * REQUESTS_PER_SECOND;
+        (self.remaining_requests + more).min(BURST)
     }
 }
 
@@ -55,7 +55,7 @@ impl Visitors {
             return None;
         }
         let one = entry(&mut all, from, now);
-        if one.connections >= OF_ONE && !is_proxy {
+        if one.connections >= CONNECTIONS_PER_CLIENT && !is_proxy {
             return None;
         }
         one.connections += 1;
@@ -70,11 +70,11 @@ impl Visitors {
         let now = Instant::now();
         let mut all = self.all();
         let one = entry(&mut all, group(from), now);
-        one.left = one.remaining_at(now);
+        one.remaining_requests = one.remaining_at(now);
         one.at = now;
-        let may = one.left >= cost;
+        let may = one.remaining_requests >= cost;
         if may {
-            one.left -= cost;
+            one.remaining_requests -= cost;
         }
         may
     }
@@ -88,7 +88,7 @@ impl Visitors {
 fn entry(all: &mut HashMap<IpAddr, Visitor>, from: IpAddr, now: Instant) -> &mut Visitor {
     all.entry(from).or_insert(Visitor {
         connections: 0,
-        left: BURST,
+        remaining_requests: BURST,
         at: now,
     })
 }
@@ -124,8 +124,10 @@ mod tests {
     fn one_address_cannot_take_every_connection() {
         let visitors = Arc::new(Visitors::default());
         let enter = |from: &str| visitors.enter(address(from), false);
-        let mut visits: Vec<Visit> = (0..OF_ONE).filter_map(|_| enter("192.0.2.1")).collect();
-        assert_eq!(visits.len(), OF_ONE);
+        let mut visits: Vec<Visit> = (0..CONNECTIONS_PER_CLIENT)
+            .filter_map(|_| enter("192.0.2.1"))
+            .collect();
+        assert_eq!(visits.len(), CONNECTIONS_PER_CLIENT);
         assert!(enter("192.0.2.1").is_none());
         assert!(enter("192.0.2.2").is_some());
         visits.pop();
@@ -133,7 +135,11 @@ mod tests {
         let of_customer: Vec<Visit> = (0..50)
             .filter_map(|i| enter(&format!("2001:db8::{i}")))
             .collect();
-        assert_eq!(of_customer.len(), OF_ONE, "addresses of one network");
+        assert_eq!(
+            of_customer.len(),
+            CONNECTIONS_PER_CLIENT,
+            "addresses of one network"
+        );
         let through_proxy = (0..50).filter_map(|_| visitors.enter(address("192.0.2.9"), true));
         assert_eq!(through_proxy.collect::<Vec<_>>().len(), 50);
     }
@@ -144,9 +150,9 @@ mod tests {
         let ask = |from: &str, cost| visitors.may_ask(address(from), cost);
         let reads = (0..200).filter(|_| ask("192.0.2.1", 1.0)).count();
         assert_eq!(reads, 60);
-        assert!(!ask("192.0.2.1", CHANGE));
-        assert!(ask("192.0.2.2", CHANGE), "others are not affected");
-        let changes = (0..50).filter(|_| ask("192.0.2.3", CHANGE)).count();
+        assert!(!ask("192.0.2.1", CHANGE_COST));
+        assert!(ask("192.0.2.2", CHANGE_COST), "others are not affected");
+        let changes = (0..50).filter(|_| ask("192.0.2.3", CHANGE_COST)).count();
         assert_eq!(changes, 6);
     }
 }

@@ -12,7 +12,9 @@ use crate::act::guest::POLL_INTERVAL;
 use crate::act::judge::CommandResult;
 use crate::act::lxc::Group;
 use crate::cluster::restore::Step;
-use crate::cluster::{VmFacts, end_release, larger_by_notes, remove_user_settings, text_of};
+use crate::cluster::{
+    VmFacts, end_release, larger_by_notes, read_config_text, remove_user_settings,
+};
 use crate::model::{
     Change, GuestKind, Mib, Moment, Outcome, OutcomeCause, PendingOption, ReleaseWarning,
     SizeOption, VmId,
@@ -27,7 +29,7 @@ impl Executor {
     ///
     /// # Errors
     /// No slot was free, `qm` failed or changed nothing, or the baseline could not be written.
-    pub async fn order(
+    pub async fn set_owner_options(
         &self,
         kind: GuestKind,
         vm: VmId,
@@ -42,7 +44,7 @@ impl Executor {
                 .map_err(OutcomeCause::from_error)?;
             let before = self.config(vm).await?;
             setter
-                .order(vm, options)
+                .set_owner_options(vm, options)
                 .await
                 .map_err(OutcomeCause::from_error)?;
             let after = self.config(vm).await?;
@@ -244,7 +246,7 @@ impl Executor {
     pub async fn larger_by_notes(&self, vm: VmId) -> Result<Option<String>, String> {
         let (files, node) = (self.files.clone(), self.node.clone());
         blocking(move || {
-            let text = text_of(&files, &node, vm).map_err(|e| e.to_string())?;
+            let text = read_config_text(&files, &node, vm).map_err(|e| e.to_string())?;
             let facts = VmFacts::read(&files, vm).map_err(|e| e.to_string())?;
             Ok(match facts {
                 Some(_) => None,
@@ -284,7 +286,7 @@ impl Executor {
         self.pct.forget_checks(&exists);
     }
 
-    /// Removes the shared data of `vm`, the hints and limits that users set, and an order to release it: they must not
+    /// Removes the shared data of `vm`, the hints and limits that users set, and a request to release it: they must not
     /// apply if the VM opts in again.
     ///
     /// # Errors

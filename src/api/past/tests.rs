@@ -99,9 +99,9 @@ fn asked(id: u32, route: &str, hop: Option<&str>) -> (Caller, Parts) {
     (Caller::User(token, "192.0.2.1".to_owned()), head)
 }
 
-fn json_in(answered: Result<Answered, Problem>) -> Result<Value, Problem> {
+fn json_in(answered: Result<ApiResponse, Problem>) -> Result<Value, Problem> {
     match answered? {
-        Answered::Json(_, body) => Ok(take_data(&mut serde_json::from_slice(&body).unwrap())),
+        ApiResponse::Json(_, body) => Ok(take_data(&mut serde_json::from_slice(&body).unwrap())),
         _ => panic!("no JSON"),
     }
 }
@@ -147,7 +147,7 @@ async fn the_trends_and_events_of_a_moved_vm_are_those_of_all_nodes() {
 
     let (caller, head) = asked(101, "events?last=5", None);
     let events = shared.events(&caller, &head, vm(101), None).await;
-    let Ok(Answered::Partial(events, missing)) = events else {
+    let Ok(ApiResponse::Partial(events, missing)) = events else {
         panic!("no node is missing");
     };
     assert_eq!((events.len(), &events[0]["node"]), (1, &json!("pve2")));

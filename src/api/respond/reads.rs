@@ -12,7 +12,7 @@ use hyper::header::{ACCEPT, HeaderMap};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::{Answered, Shared, TURN_WITHIN, body, data, encode, unavailable};
+use super::{ApiResponse, Shared, TURN_WITHIN, body, data, encode, unavailable};
 use crate::access::Right;
 use crate::api::answer::{Hinted, LimitsSet, Problem, ProblemCode};
 use crate::api::caller::Caller;
@@ -40,7 +40,7 @@ impl<P: PartialEq> LastBody<P> {
         state: &Arc<State>,
         part: P,
         encode: impl FnOnce(&P) -> Result<Bytes, Problem>,
-    ) -> Result<Answered, Problem> {
+    ) -> Result<ApiResponse, Problem> {
         // A panic leaves the earlier body, which is valid.
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let state = Arc::downgrade(state);
@@ -48,13 +48,13 @@ impl<P: PartialEq> LastBody<P> {
             let body = encode(&part)?;
             *last = (state, part, body);
         }
-        Ok(Answered::Json(StatusCode::OK, last.2.clone()))
+        Ok(ApiResponse::Json(StatusCode::OK, last.2.clone()))
     }
 }
 
 impl Shared {
     /// The time of the last decision. An error says that it is too long ago.
-    pub(super) fn health(&self) -> Result<Answered, Problem> {
+    pub(super) fn health(&self) -> Result<ApiResponse, Problem> {
         let state = self.state()?;
         if state.is_old(Moment::now()) {
             return Err(unavailable("the agent has made no decision for too long"));
@@ -63,20 +63,24 @@ impl Shared {
     }
 
     /// The whole state, without the VMs that the caller has no permission to see.
-    pub(super) async fn node_state(&self, caller: &Caller) -> Result<Answered, Problem> {
-        let seen = caller.visible(&self.sources.access).await?;
+    pub(super) async fn node_state(&self, caller: &Caller) -> Result<ApiResponse, Problem> {
+        let visible = caller.visible(&self.sources.access).await?;
         let state = self.state()?;
-        self.last_state.answer(&state, seen, |seen| {
+        self.last_state.answer(&state, visible, |visible| {
             let mut state = Arc::clone(&state);
-            if let Some(seen) = seen {
-                visible::limit_state(Arc::make_mut(&mut state), seen);
+            if let Some(visible) = visible {
+                visible::limit_state(Arc::make_mut(&mut state), visible);
             }
             encode(&state)
         })
     }
 
     /// The data that `explain` shows, with the changes of the guest `only`. Without the history, it still has the state.
-    pub(super) async fn guest(&self, vm: VmId, only: Option<Guest>) -> Result<Answered, Problem> {
+    pub(super) async fn guest(
+        &self,
+        vm: VmId,
+        only: Option<Guest>,
+    ) -> Result<ApiResponse, Problem> {
         let guest = self.guest_state(vm)?;
         let is_change = |kind: &EventKind| matches!(kind, EventKind::Changed(_));
         let read =
@@ -96,11 +100,15 @@ impl Shared {
         caller: &Caller,
         headers: &HeaderMap,
         query: Option<&str>,
-    ) -> Result<Answered, Problem> {
+    ) -> Result<ApiResponse, Problem> {
         let filter = VmFilter::read(query)?;
-        let seen = caller.visible(&self.sources.access).await?;
+        let visible = caller.visible(&self.sources.access).await?;
         let state = self.state()?;
-        let is_visible = |vm: &VmState| seen.as_ref().is_none_or(|seen| seen.contains(&vm.vmid));
+        let is_visible = |vm: &VmState| {
+            visible
+                .as_ref()
+                .is_none_or(|visible| visible.contains(&vm.vmid))
+        };
         // Another agent requests only the VMs of this node.
         let is_asked = |vm: &VmState| !peers::is_part(headers) || vm.node == self.sources.node;
         let vms = state
@@ -113,20 +121,20 @@ impl Shared {
     }
 
     /// The recommendations for the guests that `caller` may see.
-    pub(super) async fn recommendations(&self, caller: &Caller) -> Result<Answered, Problem> {
+    pub(super) async fn recommendations(&self, caller: &Caller) -> Result<ApiResponse, Problem> {
         let vms = self.visible(caller).await?;
         let all = vms.iter().flat_map(VmState::recommendations);
         data(&all.collect::<Vec<Recommendation>>())
     }
 
     /// The hints of a guest of this node.
-    pub(super) fn hints(&self, vm: VmId) -> Result<Answered, Problem> {
+    pub(super) fn hints(&self, vm: VmId) -> Result<ApiResponse, Problem> {
         let hints = self.own_guest(vm)?.hints;
         data(&Hinted { vmid: vm, hints })
     }
 
     /// The limits that users set for a guest of this node, and their allowed range.
-    pub(super) fn limits(&self, vm: VmId) -> Result<Answered, Problem> {
+    pub(super) fn limits(&self, vm: VmId) -> Result<ApiResponse, Problem> {
         let VmState { limits, allow, .. } = self.own_guest(vm)?;
         data(&LimitsSet {
             vmid: vm,
@@ -140,7 +148,7 @@ impl Shared {
         &self,
         caller: &Caller,
         query: Option<&str>,
-    ) -> Result<Answered, Problem> {
+    ) -> Result<ApiResponse, Problem> {
         let events = self
             .all_events(caller, fields::events(query, None)?)
             .await?;
@@ -154,7 +162,7 @@ impl Shared {
         caller: &Caller,
         report: Report,
         sent: Body,
-    ) -> Result<Answered, Problem> {
+    ) -> Result<ApiResponse, Problem> {
         if report == Report::CheckConfig {
             let text = fields::text(&body(sent).await?)?;
             return data(&self.report(report, text).await?);
@@ -186,12 +194,12 @@ impl Shared {
             let events = self.read(read).await?;
             let vms = events.iter().flat_map(|event| &event.vm).map(|vm| vm.id);
             let vms: BTreeSet<VmId> = vms.collect();
-            let Some(seen) = self.visible_guests(caller, vms.clone()).await? else {
+            let Some(visible) = self.visible_guests(caller, vms.clone()).await? else {
                 return Ok(events);
             };
             // The next search skips the hidden VMs, so that earlier events replace theirs.
             let hidden = search.hidden.len();
-            search.hidden.extend(vms.difference(&seen));
+            search.hidden.extend(vms.difference(&visible));
             if search.hidden.len() == hidden {
                 return Ok(events);
             }
@@ -234,7 +242,7 @@ impl Shared {
     }
 
     /// The metrics, in the format that the client prefers.
-    pub(super) async fn metrics(&self, headers: &HeaderMap) -> Result<Answered, Problem> {
+    pub(super) async fn metrics(&self, headers: &HeaderMap) -> Result<ApiResponse, Problem> {
         let state = self.state()?;
         let counts = Arc::clone(&self.counts);
         // The lock is not held while the disk is read. After a panic, the earlier counts are valid.
@@ -252,8 +260,8 @@ impl Shared {
         let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok());
         let is_open = accept.is_some_and(|accept| accept.contains("application/openmetrics-text"));
         Ok(match is_open {
-            true => Answered::Text(metrics::OPEN_METRICS, text),
-            false => Answered::Text(metrics::PLAIN, metrics::to_prometheus_text(&text)),
+            true => ApiResponse::Text(metrics::OPEN_METRICS, text),
+            false => ApiResponse::Text(metrics::PLAIN, metrics::to_prometheus_text(&text)),
         })
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use super::super::blocking;
+use super::super::block_on;
 use super::super::etc_pve::unknown;
 use super::Args;
 use super::progress::Progress;
@@ -58,7 +58,7 @@ pub(super) fn read(args: &Args, layout: &Layout, settings: &Settings) -> Result<
     }
 
     let progress = Progress::new(vms.len(), "record");
-    let records = blocking(fetch(&vms, layout, args.timeframe, &progress))?;
+    let records = block_on(fetch(&vms, layout, args.timeframe, &progress))?;
     progress.end();
     let mut sources = Sources {
         histories: Vec::new(),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::VmFindings;
 use crate::cli::manage::unknown_profile;
 use crate::cluster::restore::{command, steps, steps_of_stopped};
-use crate::cluster::{Copied, Mounted, Sources, VmFacts, larger_by_notes};
+use crate::cluster::{CloneOrigin, Mounted, Sources, VmFacts, larger_by_notes};
 use crate::host::Threads;
 use crate::model::{GuestKind, Moment, NodeName, OwnerSettings, Settings, VmId};
 use crate::paths::Layout;
@@ -182,7 +182,7 @@ struct Copy {
 
 /// The origin of `vm`, if its owner's settings `own` were set by an agent in another VM.
 fn copy(sources: &Sources, vm: VmId, config: &VmConfig, own: &OwnerSettings) -> Option<Copy> {
-    let Copied {
+    let CloneOrigin {
         from,
         own,
         is_certain,

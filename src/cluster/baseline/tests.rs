@@ -153,10 +153,10 @@ fn with_more_cores_by_order_the_owner_keeps_the_vcpus_of_before() {
     let mut baseline = Baseline::new(settings(""));
     baseline.intend(&settings(""), &set(&[("vcpus", "2")]), NOW);
     baseline.settle(&settings("vcpus: 2\n"), &[], NOW);
-    baseline.order(&settings("vcpus: 2\n"), &["cores", "hotplug"]);
+    baseline.adopt_owner_options(&settings("vcpus: 2\n"), &["cores", "hotplug"]);
     assert_eq!(baseline.own.vcpus, Some(8));
-    // If the order contains `vcpus`, this value counts.
-    baseline.order(&settings("vcpus: 2\n"), &["cores", "vcpus"]);
+    // If the request contains `vcpus`, this value counts.
+    baseline.adopt_owner_options(&settings("vcpus: 2\n"), &["cores", "vcpus"]);
     assert_eq!(baseline.own.vcpus, Some(2));
 }
 

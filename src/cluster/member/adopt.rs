@@ -40,7 +40,7 @@ impl Member {
                 if let Some(known) = known {
                     facts.merge_lost_changes(&known);
                 }
-                let facts = facts.taken_over(self.node.clone(), clock.now);
+                let facts = facts.with_owner(self.node.clone(), clock.now);
                 // The list of VMs can be slightly outdated, so the configuration is checked.
                 free_config(files, &self.node, vm)?;
                 facts.write(files, vm)?;

@@ -70,7 +70,7 @@ impl Agent {
         if let (Command::Release { vmid } | Command::CancelRelease { vmid }, true) =
             (&order, outcome != CommandOutcome::Waiting)
         {
-            self.end_order(*vmid);
+            self.end_release_request(*vmid);
         }
         self.record(CommandRecord {
             id,
@@ -148,7 +148,7 @@ pub(in crate::daemon) fn outcome(result: &Result<Answer, Problem>) -> (CommandOu
             None => detail::NOTHING_TO_SET.to_owned(),
         }),
         Ok(Answer::Released(released)) => done(released.commands.join("; ")),
-        Ok(Answer::ReleaseOrdered(order)) => done(detail::release_ordered(&order.node)),
+        Ok(Answer::ReleaseRequested(order)) => done(detail::release_requested(&order.node)),
         Ok(Answer::Hinted(hinted)) => done(detail::hints(&hinted.hints)),
         Ok(Answer::Limited(limited)) => done(limited.limits.to_string()),
         Ok(Answer::Resumed(resumed)) if !resumed.was_paused => done(detail::NOT_PAUSED.to_owned()),

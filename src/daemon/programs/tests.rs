@@ -19,7 +19,7 @@ fn worker(answers: &[(u32, u32)]) -> Worker {
     };
     Worker {
         questions: sync_channel(1).0,
-        asked: answers.len(),
+        question_count: answers.len(),
         answers: Arc::new(Mutex::new(answers.iter().map(answer).collect())),
         thread: std::thread::spawn(|| {}),
     }

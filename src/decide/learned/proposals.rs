@@ -14,7 +14,7 @@ impl Learned {
         };
         let state = vm.state_mut(verdict.resource);
         state.low = state.low.after(proposal.low_reading);
-        state.calm = state.calm.after(proposal.calm_reading);
+        state.calm = state.calm.after(proposal.reclaimable_reading);
         let refused = &mut state.refused;
         match verdict.reason {
             Reason::HostFull { .. } => *refused = Some(now),

@@ -173,7 +173,7 @@ impl ResourceLearned {
 
     /// The state of the policy `kind`; a new one if there is none.
     pub(in crate::decide) fn policy(&mut self, kind: PolicyKind) -> &mut policy::State {
-        let is_it = |state: &policy::State| state.is_of(kind);
+        let is_it = |state: &policy::State| state.belongs_to_policy(kind);
         if !self.policy.as_ref().is_some_and(is_it) {
             std::mem::swap(&mut self.policy, &mut self.parked);
             if !self.policy.as_ref().is_some_and(is_it) {

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::{Amount, Cores, Moment, Reason, Size};
 
 use super::window::{Demand, PeakWindow, Rule};
-use super::{FULL, Observation, Sample, Want, length, mean, with_headroom, within};
+use super::{FULL, Observation, Sample, Want, clamp_size, length, mean, with_headroom};
 
 /// The time of full usage before a growth. On the traces of `benches/policy_scores.rs`, VMs with bursts are short of
 /// CPU for two thirds of the time that they would be with a value of 1.5 s.
@@ -68,7 +68,7 @@ impl CpuRule {
             )
         };
         let demand = Demand {
-            need: within(mean(observation.usage), observation.max),
+            need: clamp_size(mean(observation.usage), observation.max),
             grow: full
                 .filter(|_| observation.allocation < observation.max)
                 .map(grow),
@@ -103,7 +103,7 @@ impl CpuRule {
         for (index, sample) in observation.usage.iter().enumerate() {
             // Growth and shrinking use the same measure, so that no shrink ends at a size that is full.
             let need = mean_need.map_or(sample.value + waiting, |mean| mean.max(sample.value));
-            let mut need = within(need, most_possible);
+            let mut need = clamp_size(need, most_possible);
             if throttled {
                 need = need.max(observation.allocation.min(most_possible));
             }
@@ -121,7 +121,10 @@ impl CpuRule {
                 full = None;
             }
         }
-        (most, full.map(|full| within(mean(full), observation.max)))
+        (
+            most,
+            full.map(|full| clamp_size(mean(full), observation.max)),
+        )
     }
 
     /// The size for a VM that uses its whole allocation. If the waiting time of its vCPUs does not show the need, the
@@ -158,7 +161,7 @@ impl CpuRule {
                 .max(1.0);
         // A busy node reads the counters late, so the usage can seem larger than the allocation. This excess does not show
         // how much more the VM needs.
-        let used = within(mean(&samples), allocation);
+        let used = clamp_size(mean(&samples), allocation);
         // A need that is just at the CPU limit causes little or no waiting. That can also be noise, so it decides only the
         // first growth of a rise.
         let has_limit = observation.short || observation.throttled.is_some();

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::{Days, KnownPeak, Moment, Reason, Resource, Size};
 
 use super::memory::tight_from;
-use super::{FULL, Observation, Want, size, with_headroom, within};
+use super::{FULL, Observation, Want, clamp_size, size, with_headroom};
 
 const QUARTER: u32 = 15 * 60;
 const QUARTERS: u32 = 96;
@@ -60,7 +60,7 @@ impl Forecast {
     pub(super) fn adjust(&mut self, observation: &Observation<'_>, mut want: Want) -> Want {
         let needs = observation.usage.iter().map(|sample| sample.value);
         let waiting = Size::from(observation.waiting.unwrap_or_default());
-        let need = within(needs.fold(want.need + waiting, Size::max), observation.max);
+        let need = clamp_size(needs.fold(want.need + waiting, Size::max), observation.max);
         self.learn(observation.now, quarter(observation.second_of_week), need);
         if !observation.settings.predict {
             return want;
@@ -78,7 +78,7 @@ impl Forecast {
         let Some(expected) = self.expected(expecting) else {
             return want;
         };
-        let amount = within(size_for(observation, expected), observation.max);
+        let amount = clamp_size(size_for(observation, expected), observation.max);
         // Between the growth and the peak, the rule keeps the size only because its shrink is not due yet.
         let is_ready = want.reason == Reason::Fits
             && amount > want.enough

@@ -18,7 +18,7 @@ use crate::decide::gates::{least_free, memory_margin};
 use crate::model::{Mib, Moment, Reason, Size};
 
 use super::window::{Demand, PeakWindow, Rule};
-use super::{FULL, Observation, SHORTAGE_FACTOR, Want, with_headroom, within};
+use super::{FULL, Observation, SHORTAGE_FACTOR, Want, clamp_size, with_headroom};
 
 /// Growths within this time belong to the same rise.
 const SAME_RISE: Duration = Duration::from_secs(60);
@@ -51,7 +51,7 @@ impl MemoryRule {
     pub(super) fn want(&mut self, observation: &Observation<'_>) -> Want {
         let allocation = observation.allocation;
         let last = observation.usage.last().map(|sample| sample.value);
-        let need = within(last.unwrap_or_default(), observation.max);
+        let need = clamp_size(last.unwrap_or_default(), observation.max);
         let free = |need: Size| Size::from(least_free(observation.kind, Mib::from_f64(need.0)));
         let rule = Rule {
             window: WINDOW,
@@ -65,7 +65,7 @@ impl MemoryRule {
         // The real need is unknown in these cases: it was more than the allocation.
         let is_full = observation.short || need >= allocation * FULL;
         let known = if is_full { need.max(allocation) } else { need };
-        let known = within(known, observation.max);
+        let known = clamp_size(known, observation.max);
         self.window.record(observation, known, is_full);
         let least = if is_full {
             (need + free(need)).max(known * SHORTAGE_FACTOR)

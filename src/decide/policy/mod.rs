@@ -172,7 +172,7 @@ impl State {
     }
 
     /// Whether this state belongs to the policy `kind`.
-    pub fn is_of(&self, kind: PolicyKind) -> bool {
+    pub fn belongs_to_policy(&self, kind: PolicyKind) -> bool {
         match kind {
             PolicyKind::Adaptive | PolicyKind::Command => matches!(self, Self::Adaptive(_)),
             PolicyKind::Threshold => matches!(self, Self::Threshold(_)),
@@ -224,11 +224,11 @@ fn size(observation: &Observation<'_>, amount: Size) -> Size {
     };
     // A rounding error must not add a step.
     let steps = ((amount - min) / grain - 1e-9).ceil();
-    within(min + grain * steps, max).max(min.min(max))
+    clamp_size(min + grain * steps, max).max(min.min(max))
 }
 
 /// `value`, limited to 0 … `most`. NaN becomes 0.
-fn within(value: Size, most: Size) -> Size {
+fn clamp_size(value: Size, most: Size) -> Size {
     if value.0.is_nan() {
         Size::ZERO
     } else {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::{Amount, Moment, NextShrink, Outlook, Reason, Size};
 
 use super::peaks::Peaks;
-use super::{ENOUGH_WINDOW, Observation, Want, size, with_headroom, within};
+use super::{ENOUGH_WINDOW, Observation, Want, clamp_size, size, with_headroom};
 
 /// The longest window. Older data is not stored.
 const LONGEST: Duration = Duration::from_secs(24 * 3600);
@@ -175,7 +175,7 @@ impl PeakWindow {
             let (need, peak) = (resource.amount(demand.need), resource.amount(peak));
             (amount, Reason::CalmedDown { need, peak, within })
         });
-        let amount = within(amount, observation.max).max(observation.min.min(observation.max));
+        let amount = clamp_size(amount, observation.max).max(observation.min.min(observation.max));
         // The size to which a full node may reduce the VM.
         let enough_now = if demand.is_full || !self.observed_for(observation.now, ENOUGH_WINDOW) {
             observation.allocation

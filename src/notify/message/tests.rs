@@ -80,7 +80,7 @@ fn each_kind() -> Vec<Event> {
         ),
         event(
             web(),
-            EventKind::TakenOver {
+            EventKind::BaselineStored {
                 what: "shares (unset), balloon 2 GiB".to_owned(),
             },
         ),

@@ -199,12 +199,12 @@ impl Observer {
             vm.owner == self.node && vm.power == Power::Running && blind && started
         };
         let is_due = self
-            .fallback_asked
+            .fallback_started_at
             .is_none_or(|at| at.elapsed() >= FALLBACK_EVERY);
         let watched_for_long = self.clock.elapsed() >= FALLBACK_EVERY;
         if self.fallback.is_none() && is_due && watched_for_long && vms.values().any(blind) {
             let pvesh = self.pvesh.clone();
-            self.fallback_asked = Some(Instant::now());
+            self.fallback_started_at = Some(Instant::now());
             let ask = async move { pvesh.cluster_resources().await.map_err(|e| e.to_string()) };
             self.fallback = Some(self.background.spawn(ask));
         }

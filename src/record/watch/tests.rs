@@ -315,7 +315,7 @@ fn a_clock_that_is_set_back_does_not_delay_a_report() {
         why: Missing::Text("gone".to_owned()),
     });
     assert!(life.live(10, |_| ()).is_empty());
-    life.snapshot.at = life.snapshot.at - CALM;
+    life.snapshot.at = life.snapshot.at - RECURRENCE_WINDOW;
     assert!(!life.live(15, |_| ()).is_empty());
 }
 
@@ -326,8 +326,8 @@ fn a_clock_that_is_set_forward_does_not_hasten_a_report() {
         why: Missing::Text("gone".to_owned()),
     });
     assert!(life.live(10, |_| ()).is_empty());
-    life.snapshot.at = life.snapshot.at + CALM;
-    life.watch.postpone(CALM);
+    life.snapshot.at = life.snapshot.at + RECURRENCE_WINDOW;
+    life.watch.postpone(RECURRENCE_WINDOW);
     assert!(life.live(5, |_| ()).is_empty());
     assert!(!life.live(10, |_| ()).is_empty());
 }

@@ -35,7 +35,7 @@ export function Settings({session}) {
     html`<${Editor} key=${config.digest} config=${config} saved=${saved}
       again=${(saved) => (setSaved(saved), setRound(round + 1))} />`}
     <section class="card">
-      <h2>In force</h2>
+      <h2>Active settings</h2>
       <div class="scroll" tabindex="0" role="region" aria-label="Active settings">
         <table class="numbers settings">
           <thead><tr><th scope="col">Setting</th><th scope="col">Value</th><th scope="col">From</th></tr></thead>

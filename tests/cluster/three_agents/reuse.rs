@@ -43,11 +43,7 @@ fn a_new_vm_under_an_old_number_inherits_nothing() {
     // A running change may not be recorded yet. No change of the former VM is recorded.
     let begun = stage.sets_on(1).len();
     assert!(changes.len() <= begun, "{begun} changes: {facts:#}");
-    assert!(
-        stage
-            .log(1)
-            .contains("this is not the VM that had this number before")
-    );
+    assert!(stage.log(1).contains("the VMID was reused"));
     stage.node(1).agent(["release", "101"]).succeeded();
     assert_eq!(stage.vcpus(1, 101), 3);
 }

@@ -126,7 +126,7 @@ fn a_configuration_that_is_not_saved_survives_a_switch_to_another_view() {
     let site = Site::with(QUICK, &[]);
     let browser = Browser::open(1280, false);
     browser.go_as(ROOT, &format!("{}#/config", site.url()));
-    browser.says("In force");
+    browser.says("Active settings");
     browser.write_into_the_editor("check_interval: 2s\n");
     browser.says("What would change");
     browser.run("location.hash = '#/events'");

@@ -204,7 +204,7 @@ fn root_pauses_the_node_mends_the_configuration_and_sees_the_agent_restart() {
     browser.says("First change; settings before");
 
     browser.go(&format!("{}#/config", site.url()));
-    browser.says("In force");
+    browser.says("Active settings");
     let write = |text: &str| browser.write_into_the_editor(text);
     write("check_intervall: 2s\n");
     browser.says("Line 1");
@@ -294,7 +294,7 @@ fn each_view_fits_each_screen_and_passes_the_accessibility_check() {
             ("ledger", "Save as CSV"),
             ("cluster", "4 cores recommended"),
             ("doctor", "pass"),
-            ("config", "In force"),
+            ("config", "Active settings"),
         ] {
             browser.go(&format!("{}#/{view}", site.url()));
             browser.says(says);
@@ -387,7 +387,7 @@ fn a_week_of_changes_is_drawn_with_their_reasons() {
     shoot(&browser, "vm");
 
     browser.go(&format!("{}#/config", site.url()));
-    browser.says("In force");
+    browser.says("Active settings");
     browser.write_into_the_editor("vms:\n  102: {cpu: {min: 4}, mode: recomend}\n");
     browser.says("Line 2");
     shoot(&browser, "config");

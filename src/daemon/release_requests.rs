@@ -1,4 +1,4 @@
-//! Processes the orders to release a VM and to cancel a release. Attempts run in parallel to the ticks until one
+//! Processes the requests to release a VM and to cancel a release. Attempts run in parallel to the ticks until one
 //! succeeds.
 
 use std::path::PathBuf;
@@ -11,9 +11,9 @@ use super::agent::Agent;
 use super::commands::{DETAIL_MAX, Ended};
 use super::pausing::WITHIN;
 use super::release::{self, Finished};
-use super::releases::{self, Ordered, Release, Reply};
-use crate::api::{Answer, Problem, ProblemCode, ReleaseOrdered, Request, Waiting};
-use crate::cluster::{self, Mounted, ReleaseOrder};
+use super::releases::{self, Release, Reply, StoredRelease};
+use crate::api::{Answer, Problem, ProblemCode, ReleaseRequested, Request, Waiting};
+use crate::cluster::{self, Mounted, ReleaseRequest};
 use crate::host::Threads;
 use crate::model::{
     Actor, Command, CommandOutcome, CommandRecord, EventKind, Moment, Reading, Reason, VmId,
@@ -23,8 +23,8 @@ use crate::paths::Layout;
 use crate::present::detail;
 use crate::pve::VmList;
 
-/// The threads for the orders in /etc/pve, and for those on the disk. They have no time limit: a write that landed after
-/// the end of its release would order the release again.
+/// The threads for the requests in /etc/pve, and for those on the disk. They have no time limit: a write that landed after
+/// the end of its release would request the release again.
 static SHARED: Threads = Threads::new(2, Duration::MAX);
 static DISK: Threads = Threads::new(2, Duration::MAX);
 
@@ -36,8 +36,8 @@ impl Agent {
             return self.command_ended(request, Err(problem));
         }
         if let Some(open) = self.commands.releases.get_mut(vm) {
-            // The release was ordered again: the next attempt starts at once, and the new caller gets its result.
-            if let Some((earlier, reply)) = open.order_again(request) {
+            // The release was requested again: the next attempt starts at once, and the new caller gets its result.
+            if let Some((earlier, reply)) = open.request_again(request) {
                 let waiting = Waiting {
                     id: earlier.id,
                     why: detail::RELEASE_REPLACED.to_owned(),
@@ -46,26 +46,26 @@ impl Agent {
                 self.release_ended(vm, earlier, Some(reply), Ok(Answer::Waiting(waiting)));
             }
         } else {
-            let ordered = Ordered {
+            let stored = StoredRelease {
                 id: request.id,
                 by: request.by,
                 since: Moment::now(),
             };
-            let release = Release::new(ordered, Some(request.reply));
+            let release = Release::new(stored, Some(request.reply));
             self.commands.releases.insert(vm, release);
         }
         self.try_releases();
     }
 
-    /// Starts the releases that were ordered on other nodes. If the file of a finished order still exists, the agent only
+    /// Starts the releases that were requested on other nodes. If the file of a finished request still exists, the agent only
     /// tries again to remove the file.
-    pub(super) fn take_orders(&mut self, orders: &[(VmId, ReleaseOrder)]) {
+    pub(super) fn take_orders(&mut self, orders: &[(VmId, ReleaseRequest)]) {
         for (vm, order) in orders {
             if self.commands.releases.contains(*vm) {
                 continue;
             }
-            if self.commands.releases.was_taken(*vm, order.since) {
-                self.end_order(*vm);
+            if self.commands.releases.mark_accepted(*vm, order.since) {
+                self.end_release_request(*vm);
             } else {
                 let (reply, _) = oneshot::channel();
                 let request = Request {
@@ -81,15 +81,15 @@ impl Agent {
     }
 
     /// Removes the order of another node to release `vm`, if there is one. Only the node of the VM ends an order.
-    pub(super) fn end_order(&mut self, vm: VmId) {
+    pub(super) fn end_release_request(&mut self, vm: VmId) {
         if !self.observer.is_here(vm) {
-            return self.commands.releases.forget_orders(vm);
+            return self.commands.releases.forget_requests(vm);
         }
         let files = Mounted::new(self.layout.clone());
         tokio::spawn(SHARED.run(move || {
-            // If the order cannot be removed, the next round tries again.
+            // If the request cannot be removed, the next round tries again.
             if let Err(why) = cluster::end_release(&files, vm) {
-                tracing::debug!("VM {vm}: the agent cannot remove the release order: {why}");
+                tracing::debug!("VM {vm}: the agent cannot remove the release request: {why}");
             }
         }));
     }
@@ -109,13 +109,13 @@ impl Agent {
             // An interrupted attempt may have completed all steps except the report of its result. So `pointless` is
             // called only for a new release.
             let is_new = release.why.is_empty() && release.reply.is_some();
-            let ordered = release.ordered.clone();
+            let stored = release.stored.clone();
             let (executor, layout) = (self.executor.clone(), self.layout.clone());
             let (node, settings) = (self.node.clone(), self.config.settings.clone());
             self.commands.spawn(async move {
                 // If /etc/pve hangs, an attempt would block a thread forever.
                 if let Some(why) = not_quorate {
-                    return Ended::Attempt(vm, keep(file, ordered).await.and(Err(why)));
+                    return Ended::Attempt(vm, keep(file, stored).await.and(Err(why)));
                 }
                 let pointless = match is_new {
                     true => release::nothing_to_release(&executor, &node, &settings, vm).await,
@@ -123,11 +123,11 @@ impl Agent {
                 };
                 if let Ok(Some(why)) = pointless {
                     if !is_new {
-                        hand_over(&layout, vm, &ordered).await;
+                        hand_over(&layout, vm, &stored).await;
                     }
                     return Ended::Pointless(vm, why);
                 }
-                if let Err(why) = keep(file, ordered).await {
+                if let Err(why) = keep(file, stored).await {
                     return Ended::Attempt(vm, Err(why));
                 }
 
@@ -149,7 +149,7 @@ impl Agent {
             if let Some(release) = self.commands.releases.get_mut(vm)
                 && release.reply.is_some()
             {
-                let kept = keep(file, release.ordered.clone());
+                let kept = keep(file, release.stored.clone());
                 let waits = Err(detail::RELEASE_POSTPONED.to_owned());
                 self.commands
                     .spawn(async move { Ended::Attempt(vm, kept.await.and(waits)) });
@@ -192,7 +192,7 @@ impl Agent {
         self.shown
             .change(|state| state.vms.retain(|state| state.vmid != vm));
         let answer = Answer::Released(finished.released);
-        self.release_ended(vm, release.ordered, release.reply, Ok(answer));
+        self.release_ended(vm, release.stored, release.reply, Ok(answer));
     }
 
     fn release_waits(&mut self, vm: VmId, why: String) {
@@ -204,15 +204,15 @@ impl Agent {
             return self.release_cancelled(vm, Problem::new(ProblemCode::Failed, why));
         }
         let (is_news, pause) = release.failed(why.clone());
-        let ordered = release.ordered.clone();
+        let stored = release.stored.clone();
         let reply = release.reply.take();
         let waiting = Waiting {
-            id: ordered.id,
+            id: stored.id,
             why,
             next_try: Some(Moment::now() + pause),
         };
         if is_news || reply.is_some() {
-            self.release_ended(vm, ordered, reply, Ok(Answer::Waiting(waiting)));
+            self.release_ended(vm, stored, reply, Ok(Answer::Waiting(waiting)));
         }
     }
 
@@ -222,9 +222,9 @@ impl Agent {
         if let Some(release) = self.end_release(vm) {
             let problem = Err(Problem::new(ProblemCode::NotFound, why.clone()));
             match release.reply {
-                Some(_) => self.release_ended(vm, release.ordered, release.reply, problem),
+                Some(_) => self.release_ended(vm, release.stored, release.reply, problem),
                 None => self.record(CommandRecord {
-                    id: release.ordered.id,
+                    id: release.stored.id,
                     by: Actor::Agent,
                     order: Command::CancelRelease { vmid: vm },
                     outcome: CommandOutcome::Done,
@@ -262,7 +262,7 @@ impl Agent {
             return;
         };
         if release.reply.is_some() {
-            self.release_ended(vm, release.ordered, release.reply, Err(problem));
+            self.release_ended(vm, release.stored, release.reply, Err(problem));
         }
         for cancel in release.cancels {
             self.command_ended(cancel, Ok(Answer::ReleaseCancelled { vmid: vm }));
@@ -286,12 +286,12 @@ impl Agent {
     fn release_ended(
         &mut self,
         vm: VmId,
-        ordered: Ordered,
+        stored: StoredRelease,
         reply: Option<Reply>,
         result: Result<Answer, Problem>,
     ) {
         let order = Command::Release { vmid: vm };
-        self.record_command(ordered.id, ordered.by, order, &result);
+        self.record_command(stored.id, stored.by, order, &result);
         if let Some(reply) = reply {
             // The caller may have disconnected.
             let _ = reply.send(result);
@@ -312,40 +312,40 @@ impl Agent {
     }
 }
 
-/// Stores the order in `file`, so that the release continues after a restart.
-async fn keep(file: PathBuf, ordered: Ordered) -> Result<(), String> {
+/// Stores the request in `file`, so that the release continues after a restart.
+async fn keep(file: PathBuf, stored: StoredRelease) -> Result<(), String> {
     let write = move || {
-        releases::keep(&file, &ordered)
+        releases::keep(&file, &stored)
             .map_err(|e| format!("{} cannot be written: {e}", file.display()))
     };
     DISK.run(write).await.map_err(|e| e.to_string())?
 }
 
-/// Stores the order to release `vm` for the agent of the VM's node.
-pub(super) async fn store_release_order(
+/// Stores the request to release `vm` for the agent of the VM's node.
+pub(super) async fn store_release_request(
     layout: Layout,
     vm: VmId,
     by: Actor,
-) -> Result<ReleaseOrdered, Problem> {
+) -> Result<ReleaseRequested, Problem> {
     static THREAD: Threads = Threads::new(1, WITHIN);
     let failed = move |why: String| {
-        let why = format!("the order to release VM {vm} is not confirmed: {why}");
+        let why = format!("the request to release VM {vm} is not confirmed: {why}");
         Problem::new(ProblemCode::Failed, why)
     };
-    let order = ReleaseOrder {
+    let order = ReleaseRequest {
         by,
         since: Moment::now(),
     };
     let write = move || {
         let list = VmList::read(&layout).map_err(|e| failed(e.to_string()))?;
-        // An order without a guest would release the next guest with this VMID.
+        // A request without a guest would release the next guest with this VMID.
         let Some(guest) = list.get(vm) else {
             let why = format!("there is no VM or container {vm} in this cluster");
             return Err(Problem::new(ProblemCode::NotFound, why));
         };
         let files = Mounted::new(layout);
-        cluster::order_release(&files, vm, &order).map_err(|e| failed(e.to_string()))?;
-        Ok(ReleaseOrdered {
+        cluster::request_release(&files, vm, &order).map_err(|e| failed(e.to_string()))?;
+        Ok(ReleaseRequested {
             vmid: vm,
             node: guest.node.clone(),
         })
@@ -354,15 +354,15 @@ pub(super) async fn store_release_order(
 }
 
 /// Passes a release on to the agent of the node to which the VM has moved.
-async fn hand_over(layout: &Layout, vm: VmId, ordered: &Ordered) {
+async fn hand_over(layout: &Layout, vm: VmId, stored: &StoredRelease) {
     let layout = layout.clone();
-    let order = ReleaseOrder {
-        by: ordered.by.clone(),
-        since: ordered.since,
+    let order = ReleaseRequest {
+        by: stored.by.clone(),
+        since: stored.since,
     };
     let write = move || {
         if VmList::read(&layout).is_ok_and(|list| list.has(vm))
-            && let Err(why) = cluster::order_release(&Mounted::new(layout), vm, &order)
+            && let Err(why) = cluster::request_release(&Mounted::new(layout), vm, &order)
         {
             tracing::warn!("VM {vm}: the release could not be handed over to the VM's node: {why}");
         }

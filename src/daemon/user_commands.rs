@@ -8,8 +8,8 @@ use super::pausing::{WITHIN, blocking};
 use crate::api::{Answer, Hinted, LimitsSet, Problem, ProblemCode, Request};
 use crate::host::Threads;
 use crate::model::{
-    Actor, Amount, AskedLimits, Command, Hint, Moment, REASON_MAX, RequestKey, Resource, UserLimit,
-    UserSettings, VmId, sanitize,
+    Actor, Amount, Command, Hint, Moment, REASON_MAX, RequestKey, RequestedLimits, Resource,
+    UserLimit, UserSettings, VmId, sanitize,
 };
 use checks::{check_here, check_hint, check_limits, on_other_node};
 
@@ -24,8 +24,8 @@ impl Agent {
     /// Stores or removes hints or limits. The next decision follows them.
     pub(super) fn change_users(&mut self, vm: VmId, request: Request) {
         let now = Moment::now();
-        if let Err(problem) = self.check_order(vm, &request, now) {
-            return self.refuse_order(vm, request, problem);
+        if let Err(problem) = self.check_command(vm, &request, now) {
+            return self.refuse_command(vm, request, problem);
         }
         let users = self.users.clone();
         let (command, by) = (request.command.clone(), request.by.clone());
@@ -87,7 +87,7 @@ impl Agent {
     }
 
     /// Whether the agent can follow the command.
-    fn check_order(&self, vm: VmId, request: &Request, now: Moment) -> Result<(), Problem> {
+    fn check_command(&self, vm: VmId, request: &Request, now: Moment) -> Result<(), Problem> {
         let is_removal = matches!(
             request.command,
             Command::Withdraw { .. } | Command::Unlimit { .. }
@@ -114,7 +114,7 @@ impl Agent {
     }
 
     /// Answers a command that the agent cannot follow. A VM that it does not know can be on another node.
-    fn refuse_order(&mut self, vm: VmId, request: Request, problem: Problem) {
+    fn refuse_command(&mut self, vm: VmId, request: Request, problem: Problem) {
         if problem.code != ProblemCode::NotFound {
             return self.command_ended(request, Err(problem));
         }
@@ -210,7 +210,7 @@ fn follow(
     Ok(())
 }
 
-fn limit<T>(asked: AskedLimits<T>, until: Option<Moment>, by: &Actor) -> UserLimit<T> {
+fn limit<T>(asked: RequestedLimits<T>, until: Option<Moment>, by: &Actor) -> UserLimit<T> {
     UserLimit {
         min: asked.min,
         max: asked.max,

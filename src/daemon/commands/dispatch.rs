@@ -9,7 +9,7 @@ use crate::daemon::configuration::Reread;
 use crate::daemon::configure::configure;
 use crate::daemon::manage::manage;
 use crate::daemon::prepare::prepare;
-use crate::daemon::{apply, pausing, release_orders};
+use crate::daemon::{apply, pausing, release_requests};
 use crate::host::Threads;
 use crate::model::{Change, ChangeResult, Command, EventKind, VmId};
 use crate::present::detail;
@@ -25,7 +25,7 @@ impl Agent {
     /// Processes an event of the command queue.
     pub(in crate::daemon) fn take_command(&mut self, event: Event) {
         match event {
-            Event::Requested(request) => self.order(request),
+            Event::Requested(request) => self.start_command(request),
             Event::Ended(ended) => {
                 self.commands.running = self.commands.running.saturating_sub(1);
                 match ended {
@@ -65,7 +65,7 @@ impl Agent {
     }
 
     /// Starts a command.
-    fn order(&mut self, request: Request) {
+    fn start_command(&mut self, request: Request) {
         let (layout, node) = (self.layout.clone(), self.node.clone());
         // Commands that write files run as tasks, so that the loop does not wait.
         match request.command.clone() {
@@ -101,8 +101,8 @@ impl Agent {
             Command::CancelRelease { vmid } => self.cancel_release(vmid, request),
             Command::OrderRelease { vmid } => self.commands.spawn(async move {
                 let result =
-                    release_orders::store_release_order(layout, vmid, request.by.clone()).await;
-                Ended::Command(request, result.map(Answer::ReleaseOrdered))
+                    release_requests::store_release_request(layout, vmid, request.by.clone()).await;
+                Ended::Command(request, result.map(Answer::ReleaseRequested))
             }),
             Command::Hint { vmid, .. }
             | Command::Withdraw { vmid, .. }
@@ -118,7 +118,7 @@ impl Agent {
         }
     }
 
-    /// Reads the configuration again, in a thread that may block. `request` is the command that ordered this, if any.
+    /// Reads the configuration again, in a thread that may block. `request` is the command that requested this, if any.
     pub(in crate::daemon) fn reload(&mut self, request: Option<Request>) {
         let read = READS.run(self.config.reading());
         self.commands.spawn(async move {
@@ -184,7 +184,7 @@ impl Agent {
     pub(in crate::daemon) fn begin_waiting(&mut self) {
         if !self.commands.stops {
             for request in std::mem::take(&mut self.commands.waiting) {
-                self.order(request);
+                self.start_command(request);
             }
             self.try_releases();
         }

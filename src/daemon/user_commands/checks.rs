@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::api::{Problem, ProblemCode};
 use crate::model::{
-    Allow, AllowedLimits, Amount, AskedLimits, Cores, LONGEST_HINT, Mib, Moment, NodeName, Reason,
-    Resource, Span, VmId,
+    Allow, AllowedLimits, Amount, Cores, LONGEST_HINT, Mib, Moment, NodeName, Reason,
+    RequestedLimits, Resource, Span, VmId,
 };
 use crate::paths::Layout;
 use crate::pve::VmList;
@@ -84,7 +84,7 @@ pub(super) fn check_hint(
 /// Checks limits for `vm` against the ranges that its profile allows.
 pub(super) fn check_limits(
     vm: VmId,
-    (cpu, memory): (Option<AskedLimits<Cores>>, Option<AskedLimits<Mib>>),
+    (cpu, memory): (Option<RequestedLimits<Cores>>, Option<RequestedLimits<Mib>>),
     until: Option<Moment>,
     state: Option<&State>,
     now: Moment,
@@ -105,7 +105,7 @@ pub(super) fn check_limits(
 
 fn check<T: Copy + Ord + Into<Amount>>(
     vm: VmId,
-    asked: AskedLimits<T>,
+    asked: RequestedLimits<T>,
     allowed: AllowedLimits<T>,
     resource: Resource,
 ) -> Result<(), Problem> {

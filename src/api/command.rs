@@ -8,7 +8,7 @@ use crate::model::{Amount, Command, ExpectedChange, PauseScope, Resource, VmId};
 
 /// A command whose fields are not yet read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Order {
+pub(super) enum CommandKind {
     Pause(PauseScope),
     Resume(PauseScope),
     Reload,
@@ -25,7 +25,7 @@ pub(super) enum Order {
     Unlimit(VmId),
 }
 
-impl Order {
+impl CommandKind {
     /// Reads the fields in `body` and returns the command.
     ///
     /// # Errors
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn an_unknown_field_is_refused_with_the_nearest_name() {
-        let problem = Order::Apply(id(101))
+        let problem = CommandKind::Apply(id(101))
             .read(br#"{"resorce": "cpu"}"#)
             .unwrap_err();
         assert_eq!(problem.code, ProblemCode::BadRequest);
@@ -148,13 +148,13 @@ mod tests {
             problem.errors["resorce"],
             "unknown; the nearest known field is \"resource\""
         );
-        let problem = Order::Reload.read(br#"{"now": true}"#).unwrap_err();
+        let problem = CommandKind::Reload.read(br#"{"now": true}"#).unwrap_err();
         assert!(problem.message.contains("has no fields"), "{problem}");
     }
 
     #[test]
     fn fields_have_their_types_and_an_empty_body_has_none() {
-        let read = |body: &str| Order::Prepare(id(101)).read(body.as_bytes());
+        let read = |body: &str| CommandKind::Prepare(id(101)).read(body.as_bytes());
         let prepare = |dry_run| Command::Prepare {
             vmid: id(101),
             dry_run,

@@ -1,6 +1,6 @@
-//! Orders to release VMs on any node: `/etc/pve/vm-autoscale/releases/<vmid>.json`.
+//! Requests to release VMs on any node: `/etc/pve/vm-autoscale/releases/<vmid>.json`.
 //!
-//! The agent of the VM's node releases the VM and then removes the order. The order waits for an agent that does not
+//! The agent of the VM's node releases the VM and then removes the request. The request waits for an agent that does not
 //! run, and follows a VM that moves.
 
 use serde::{Deserialize, Serialize};
@@ -9,16 +9,16 @@ use crate::model::{Actor, Moment, NodeName, VmId};
 
 use super::files::{FilesError, SHARED, SharedFiles, config_path, container_path};
 
-/// An order to release a VM.
+/// A request to release a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReleaseOrder {
-    /// The user that gave the order.
+pub struct ReleaseRequest {
+    /// The user that made the request.
     pub by: Actor,
-    /// The time of the order.
+    /// The time of the request.
     pub since: Moment,
 }
 
-/// The directory of the orders.
+/// The directory of the requests.
 pub(super) fn directory() -> String {
     format!("{SHARED}/releases")
 }
@@ -27,39 +27,39 @@ fn path(vm: VmId) -> String {
     format!("{}/{vm}.json", directory())
 }
 
-/// Orders the agent of the VM's node to release `vm`.
+/// Asks the agent of the VM's node to release `vm`.
 ///
 /// # Errors
-/// The order cannot be written.
-pub fn order_release(
+/// The request cannot be written.
+pub fn request_release(
     files: &impl SharedFiles,
     vm: VmId,
-    order: &ReleaseOrder,
+    request: &ReleaseRequest,
 ) -> Result<(), FilesError> {
-    let text = serde_json::to_string(order).map_err(|e| FilesError::Failed(e.to_string()))?;
+    let text = serde_json::to_string(request).map_err(|e| FilesError::Failed(e.to_string()))?;
     files.replace(&path(vm), &text)
 }
 
-/// Removes the order for `vm`. Returns whether there was one.
+/// Removes the request for `vm`. Returns whether there was one.
 ///
 /// # Errors
-/// The order cannot be removed and is still valid.
+/// The request cannot be removed and is still valid.
 pub fn end_release(files: &impl SharedFiles, vm: VmId) -> Result<bool, FilesError> {
     match files.read(&path(vm)) {
         Ok(None) => Ok(false),
-        // An unreadable file also counts as an order.
+        // An unreadable file also counts as a request.
         Ok(Some(_)) | Err(_) => files.remove(&path(vm)),
     }
 }
 
-/// The orders for VMs on `node`.
+/// The requests for VMs on `node`.
 pub(super) fn for_node(
     files: &impl SharedFiles,
     node: &NodeName,
-) -> Result<Vec<(VmId, ReleaseOrder)>, FilesError> {
+) -> Result<Vec<(VmId, ReleaseRequest)>, FilesError> {
     let mut orders = Vec::new();
     for vm in files.guests(&directory())? {
-        // The order waits while the configuration is unreadable. The observer reports that.
+        // The request waits while the configuration is unreadable. The observer reports that.
         let exists = |path: &String| matches!(files.read(path), Ok(Some(_)));
         if ![config_path(node, vm), container_path(node, vm)]
             .iter()
@@ -67,13 +67,13 @@ pub(super) fn for_node(
         {
             continue;
         }
-        // An unreadable file also counts as an order.
+        // An unreadable file also counts as a request.
         let text = files.read(&path(vm)).ok().flatten().unwrap_or_default();
-        let order = serde_json::from_str(&text).unwrap_or(ReleaseOrder {
+        let request = serde_json::from_str(&text).unwrap_or(ReleaseRequest {
             by: Actor::Root,
             since: Moment::default(),
         });
-        orders.push((vm, order));
+        orders.push((vm, request));
     }
     Ok(orders)
 }
