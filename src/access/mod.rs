@@ -8,15 +8,15 @@ mod pvedaemon;
 mod senders;
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 
-use crate::model::{NodeName, VmId};
+use crate::model::{NodeName, VmId, lock};
 
 pub use credential::Credential;
 pub use pvedaemon::PveDaemon;
@@ -297,11 +297,6 @@ impl Access {
         let lasts = if answer.is_ok() { YES } else { NO };
         (at.elapsed() < lasts).then(|| answer.clone())
     }
-}
-
-/// Locks a map. Its data is consistent even after a panic, because each change is one call.
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[derive(Deserialize)]

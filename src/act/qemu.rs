@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::host::lock;
 use crate::model::{
-    Amount, Change, GuestKind, Lever, Mib, Outcome, OutcomeCause, Reading, Resource, VmId,
+    Amount, Change, GuestKind, Lever, Mib, Outcome, OutcomeCause, Reading, Resource, VmId, lock,
 };
 use crate::paths::Layout;
 use crate::pve::VmConfig;

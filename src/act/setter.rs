@@ -4,8 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::cluster::{self, IntentResult, Mounted};
-use crate::host::lock;
-use crate::model::{ByHand, GuestKind, Moment, NodeName, OutcomeCause, PendingOption, VmId};
+use crate::model::{ByHand, GuestKind, Moment, NodeName, OutcomeCause, PendingOption, VmId, lock};
 use crate::pve::{Cause, CommandError, Qm, VmConfig};
 
 use super::blocking::blocking;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -14,7 +14,7 @@ use super::respond::Shared;
 use super::server::Sources;
 use crate::access::Right;
 use crate::history::{Guest, HistoryError, LEDGER_FILE, Reader};
-use crate::model::{Actor, Moment, VmId};
+use crate::model::{Actor, Moment, VmId, lock};
 
 /// The largest number of commands of one user for one guest within [`PERIOD`]. Each is an event, and most write to
 /// /etc/pve. At this rate, the 20,000 events of the history last for more than a day.
@@ -92,7 +92,7 @@ impl Allowances {
             return Ok(());
         };
         // Each change of the map is one step, so a panic leaves it valid.
-        let mut all = self.commands.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = lock(&self.commands);
         all.retain(|_, counted| counted.since.elapsed() < PERIOD);
         let counted = all.entry((user.to_owned(), vm)).or_insert(CommandCount {
             since: Instant::now(),
@@ -118,7 +118,7 @@ impl Allowances {
             return Ok(None);
         };
         // As above.
-        let mut all = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = lock(&self.streams);
         all.retain(|stream| Arc::strong_count(stream) > 1);
         if all.iter().filter(|of| ***of == *user).count() == STREAMS {
             let why = format!("{user} has {STREAMS} event streams already: close a page");

@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::model::{Budgets, GuestKind, Resource, Settings, VmSettings};
+use crate::model::{Budgets, GuestKind, Resource, Settings, VmSettings, lock};
 
 use super::bill::{Bill, Grid, SizeHistory};
 use super::limits;
@@ -36,11 +36,7 @@ pub(crate) fn run(
     let work = || {
         while let Some((index, history)) = take(&next, histories) {
             let report = history.run(settings);
-            // A push is complete or absent, also after a panic, so the list is valid.
-            reports
-                .lock()
-                .unwrap_or_else(|e| e.into_inner())
-                .push((index, report));
+            lock(&reports).push((index, report));
             done(through.fetch_add(1, Ordering::Relaxed) + 1);
         }
     };

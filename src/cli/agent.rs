@@ -11,8 +11,7 @@ use tokio::time::timeout;
 use super::status::{inactivity_reason, read_state};
 use super::{Failure, block_on};
 use crate::api::{Client, ClientError, Reply};
-use crate::host::lock;
-use crate::model::{GuestKind, Moment, VmId};
+use crate::model::{GuestKind, Moment, VmId, lock};
 use crate::paths::Layout;
 use crate::record::State;
 

@@ -12,8 +12,7 @@ use nix::sys::stat::{UtimensatFlags, utimensat};
 use nix::sys::time::TimeSpec;
 
 use super::files::{FilesError, SharedFiles, VMS};
-use crate::host::lock;
-use crate::model::VmId;
+use crate::model::{VmId, lock};
 use crate::paths::Layout;
 use crate::pve::{PmxcfsError, pmxcfs};
 

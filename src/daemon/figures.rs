@@ -7,9 +7,9 @@ use std::time::Duration;
 use nix::sys::resource::{UsageWho, getrusage};
 use tokio::time::Instant;
 
-use crate::host::{CounterFile, lock};
+use crate::host::CounterFile;
 use crate::model::{
-    Ages, Boundary, Failures, Mib, Moment, Power, Snapshot, TICK_LIMITS, TickTimes, VmView,
+    Ages, Boundary, Failures, Mib, Moment, Power, Snapshot, TICK_LIMITS, TickTimes, VmView, lock,
     sanitize,
 };
 

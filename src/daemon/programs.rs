@@ -10,10 +10,9 @@ use std::sync::{Arc, Mutex, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::host::lock;
 use crate::model::{
     Amount, Argv, Moment, PolicyKind, ProgramAnswer, ProgramQuestion, Resource, Selection,
-    Settings, VmId, command_line,
+    Settings, VmId, command_line, lock,
 };
 use crate::observe::Readings;
 use crate::present::failed_program;

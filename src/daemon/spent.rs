@@ -7,8 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use crate::cluster::{AgentReport, GuestSpent, Mounted};
-use crate::host::lock;
-use crate::model::{Budgets, NodeName, Selection, Settings, VmView};
+use crate::model::{Budgets, NodeName, Selection, Settings, VmView, lock};
 use crate::observe::Readings;
 use crate::paths::Layout;
 

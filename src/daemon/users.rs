@@ -6,8 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::api::{Problem, ProblemCode};
 use crate::cluster::{Denied, FilesError, Mounted, change_user_settings, read_user_settings};
-use crate::host::lock;
-use crate::model::{Moment, NodeName, UserSettings, VmId};
+use crate::model::{Moment, NodeName, UserSettings, VmId, lock};
 use crate::observe::Readings;
 use crate::paths::Layout;
 use crate::record::HourlyWarnings;

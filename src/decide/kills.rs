@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::gates::memory_margin;
 use super::policy::{FULL, SHORTAGE_FACTOR};
 use super::usage::Usage;
-use crate::model::{Mib, Moment, Size};
+use crate::model::{Moment, Size};
 
 /// If usage was above this share of the allocation, and drops by [`KILLED`] of it between two ticks, the kernel has
 /// killed a program.
@@ -81,7 +81,7 @@ impl Kills {
             return false;
         };
         // A large guest can have gibibytes free at nine tenths of its memory.
-        let reserve = Size::from(memory_margin(Mib::from_f64(held.0)));
+        let reserve = Size::from(memory_margin(held.to_mib()));
         let dropped_from = |peak: Size, free: Size| {
             peak >= (held * NEARLY_FULL).max(held - free) && need <= peak.min(held) - held * KILLED
         };

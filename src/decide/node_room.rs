@@ -101,7 +101,7 @@ impl NodeRoom {
     /// The memory that VMs of the node may use but do not occupy yet.
     pub(super) fn memory_promised(&self) -> Mib {
         let room = self.memory.as_ref();
-        room.map_or(Mib::ZERO, |room| Mib::from_f64(room.promised.0))
+        room.map_or(Mib::ZERO, |room| room.promised.to_mib())
     }
 
     /// The free memory beyond twice the hysteresis, so that memory that a VM gave up for another one is not spare. `None` if

@@ -1,7 +1,7 @@
 //! The allowed range of an allocation: the limits of the admin and of QEMU, in whole steps of the lever.
 
 use crate::model::{
-    CurrentSettings, GrowthLimit, Limits, Mib, Reason, Resource, Size, VmSettings, VmView,
+    CurrentSettings, GrowthLimit, Limits, Reason, Resource, Size, VmSettings, VmView,
 };
 
 use super::levers::UsableLever;
@@ -32,7 +32,7 @@ pub(super) fn as_configured(
         limits.cpu_min = least.min(limits.cpu_max);
     }
     if lever.lever.moves_balloon() && own.memory.min.is_none() && is_moved_by_proxmox(vm) {
-        let has = Mib::from_f64(lever.stops.stop_at_most(lever.allocation).0);
+        let has = lever.stops.stop_at_most(lever.allocation).to_mib();
         limits.memory_min = limits.memory_min.min(has);
     }
     limits

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, channel, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use super::segments::{Page, SpentHere};
 use super::store::{Batch, Guest};
 use crate::model::{
     Cores, EventKind, Mib, Moment, Plan, Power, Problem, Resource, Selection, Settings, Snapshot,
-    Spent, VmId, VmView, Zone, milliseconds,
+    Spent, VmId, VmView, Zone, lock, milliseconds,
 };
 pub use sample::Sample;
 use sample::Sums;
@@ -186,7 +186,7 @@ impl Recorder {
     /// The resource use of each of `vms` on this node in the current day and month, up to five minutes old. A VM that
     /// has moved to another node still has one. Empty while the database cannot be written.
     pub fn spent(&self, vms: &BTreeMap<VmId, VmView>) -> BTreeMap<VmId, Spent> {
-        let spent = self.spent.lock().unwrap_or_else(PoisonError::into_inner);
+        let spent = lock(&self.spent);
         let of = |(id, vm): (&VmId, &VmView)| {
             let (guest, spent) = spent.get(id)?;
             guest.is(&Guest::from(vm)).then_some((*id, *spent))

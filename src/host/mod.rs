@@ -24,4 +24,4 @@ pub use replace::{
     Loaded, WriteOptions, load, replace_file, save, set_aside, write_through, write_whole,
 };
 pub use systemd::notify_systemd;
-pub use threads::{NoAnswer, Threads, lock};
+pub use threads::{NoAnswer, Threads};

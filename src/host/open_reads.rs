@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
-use super::lock;
+use crate::model::lock;
 
 /// The watched directory. The daemon watches none: its workers have their own time limits.
 static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();

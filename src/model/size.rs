@@ -19,6 +19,11 @@ impl Size {
     /// No limit.
     pub const INFINITE: Self = Self(f64::INFINITY);
 
+    /// The size as memory.
+    pub fn to_mib(self) -> Mib {
+        Mib::from_f64(self.0)
+    }
+
     /// The smaller size.
     pub fn min(self, other: Self) -> Self {
         Self(self.0.min(other.0))

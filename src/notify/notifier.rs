@@ -18,8 +18,7 @@ use super::spool;
 use super::topic::recovery;
 use super::wording::bounded;
 use super::worker::{Worker, WorkerControl};
-use crate::host::lock;
-use crate::model::{Event, EventKind, Moment};
+use crate::model::{Event, EventKind, Moment, lock};
 use crate::present::counted;
 
 /// Event numbers for each millisecond. Numbers contain the time, so that they are unique over restarts.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use crate::host::lock;
+use crate::model::lock;
 
 /// The time after which a thread counts as hanging. Reading one VM takes about 50 µs.
 const HANGS: Duration = Duration::from_millis(100);

@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::VmConfig;
-use crate::host::{CounterFile, ReadError, lock, time_stalled};
-use crate::model::{Cores, Mib, VmId};
+use crate::host::{CounterFile, ReadError, time_stalled};
+use crate::model::{Cores, Mib, VmId, lock};
 use crate::paths::Layout;
 
 /// A VM's control group. If the VM does not run, its readings fail with an error for which [`ReadError::is_missing`] is

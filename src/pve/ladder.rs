@@ -6,9 +6,9 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex};
 
 use super::config_file::{AddressBits, Hugepages, VmConfig};
+use crate::host::ReadError;
 use crate::host::file::read_lines;
-use crate::host::{ReadError, lock};
-use crate::model::Mib;
+use crate::model::{Mib, lock};
 use crate::paths::Layout;
 
 /// The memory that is not in modules (Memory.pm: $STATICMEM).

@@ -10,8 +10,7 @@ use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 
-use crate::host::lock;
-use crate::model::{OutcomeCause, VmId};
+use crate::model::{OutcomeCause, VmId, lock};
 
 /// The longest wait for a turn: ten times the usual duration of `pct set`.
 const TURN_TIMEOUT: Duration = Duration::from_secs(10);

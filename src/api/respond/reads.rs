@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
@@ -21,7 +21,7 @@ use crate::api::routes::Report;
 use crate::api::{peers, visible};
 use crate::history::{Guest, HistoryError, Reader};
 use crate::metrics;
-use crate::model::{Event, EventKind, Moment, VmId};
+use crate::model::{Event, EventKind, Moment, VmId, lock};
 use crate::record::history::{self, Search, VmWithChanges};
 use crate::record::{Recommendation, State, VmState};
 
@@ -42,7 +42,7 @@ impl<P: PartialEq> LastBody<P> {
         encode: impl FnOnce(&P) -> Result<Bytes, Problem>,
     ) -> Result<ApiResponse, Problem> {
         // A panic leaves the earlier body, which is valid.
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.0);
         let state = Arc::downgrade(state);
         if !last.0.ptr_eq(&state) || last.1 != part {
             let body = encode(&part)?;
@@ -247,15 +247,14 @@ impl Shared {
         let counts = Arc::clone(&self.counts);
         // The lock is not held while the disk is read. After a panic, the earlier counts are valid.
         let update = move |directory: &Path| {
-            let lock = || counts.lock().unwrap_or_else(PoisonError::into_inner);
-            let mut updated = lock().clone();
+            let mut updated = lock(&counts).clone();
             updated.update(directory);
-            *lock() = updated;
+            *lock(&counts) = updated;
             Ok(())
         };
         // While the disk hangs, the counts of events stand still, and the other metrics show the failure.
         let _ = timeout(COUNTS_WITHIN, self.read(update)).await;
-        let counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let counts = lock(&self.counts);
         let text = metrics::open_metrics(&state, &counts);
         let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok());
         let is_open = accept.is_some_and(|accept| accept.contains("application/openmetrics-text"));

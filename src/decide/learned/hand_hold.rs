@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Amount, ByHand, Moment, Reason, Resource, SizeOption, VmId, VmView};
+use crate::model::{ByHand, Moment, Reason, Resource, Size, SizeOption, VmId, VmView};
 
 use super::{Learned, position};
 
@@ -12,7 +12,7 @@ use super::{Learned, position};
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(in crate::decide) struct HandHold {
     /// The value that the admin set.
-    value: f64,
+    value: Size,
     /// Whether the admin raised the value. `None` for `shares`, which has no direction: then both directions are held.
     up: Option<bool>,
     /// The time at which the agent found the change.
@@ -54,7 +54,7 @@ impl Learned {
         let resource = lever.resource();
         let (from, to) = (SizeOption::rank(change.from), SizeOption::rank(change.to));
         let held = HandHold {
-            value: position(vm, lever).map_or(0.0, Amount::value),
+            value: position(vm, lever).map_or(Size::ZERO, Size::from),
             up: (change.option != SizeOption::Shares).then_some(to > from),
             at: now,
             span_ms: u64::try_from(hold.as_millis()).unwrap_or(u64::MAX),

@@ -52,7 +52,7 @@ impl MemoryRule {
         let allocation = observation.allocation;
         let last = observation.usage.last().map(|sample| sample.value);
         let need = clamp_size(last.unwrap_or_default(), observation.max);
-        let free = |need: Size| Size::from(least_free(observation.kind, Mib::from_f64(need.0)));
+        let free = |need: Size| Size::from(least_free(observation.kind, need.to_mib()));
         let rule = Rule {
             window: WINDOW,
             per_regret: PER_REGRET,
@@ -113,13 +113,13 @@ impl MemoryRule {
             allocation,
             doublings,
         });
-        let margin = Size::from(memory_margin(Mib::from_f64(value.0)));
+        let margin = Size::from(memory_margin(value.to_mib()));
         margin * f64::from(2_u32.pow(doublings) - 1)
     }
 }
 
 /// The need from which on a guest has too little free memory, and grows with every policy.
 pub(super) fn tight_from(observation: &Observation<'_>) -> Size {
-    let has = Mib::from_f64(observation.allocation.0);
+    let has = observation.allocation.to_mib();
     has.saturating_sub(least_free(observation.kind, has)).into()
 }

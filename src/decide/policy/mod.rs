@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::decide::gates::memory_margin;
 use crate::model::{
-    Cores, GuestKind, KnownPeak, Mib, Moment, Outlook, Percent, PolicyKind, Reason, Resource,
+    Cores, GuestKind, KnownPeak, Moment, Outlook, Percent, PolicyKind, Reason, Resource,
     ResourceSettings, Size,
 };
 
@@ -209,7 +209,7 @@ fn with_headroom(observation: &Observation<'_>, need: Size) -> Size {
 
 /// The memory `need` plus the margin that every guest keeps.
 fn with_margin(need: Size) -> Size {
-    need + memory_margin(Mib::from_f64(need.0)).into()
+    need + memory_margin(need.to_mib()).into()
 }
 
 /// The smallest size of the lever that is at least `amount`, within the limits.

@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use crate::history::LEDGER_FILE;
 use crate::history::reader::seconds;
 use crate::history::segments::{Page, SpentHere};
 use crate::history::store::{Batch, Store, StoreError, set_aside};
-use crate::model::{Mib, Moment};
+use crate::model::{Mib, Moment, lock};
 
 /// The largest number of minutes that wait for the thread, and that the thread keeps while it cannot write.
 pub(super) const WAITING: usize = 60;
@@ -162,7 +162,7 @@ impl Writer {
     }
 
     fn set_spent(&self, spent: SpentHere) {
-        *self.spent.lock().unwrap_or_else(PoisonError::into_inner) = spent;
+        *lock(&self.spent) = spent;
     }
 }
 
