@@ -98,6 +98,7 @@ fn a_budget_includes_the_usage_of_the_vm_on_another_node() {
 
 #[test]
 fn the_time_after_a_kill_is_shown_and_not_charged() {
+    crate::support::avoid_end_of_month();
     let node = Node::with([Vm::new(101).name("web").cores(4).vcpus(2).cpu(0.5)]);
     let prices = "ledger: {currency: EUR, prices: {default: {2020-01-01: {core_hour: 3600}}}}\n";
     node.write_config(&format!(

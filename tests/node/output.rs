@@ -34,6 +34,7 @@ fn faults(command: &str, printed: &Value) -> Vec<String> {
 
 #[test]
 fn every_reading_command_prints_what_its_schema_describes() {
+    crate::support::avoid_end_of_month();
     let node = Node::with([
         Vm::new(101).name("web").cores(8).vcpus(1).cpu(6.0),
         Vm::new(102).without_hotplug(),

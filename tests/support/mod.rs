@@ -111,6 +111,19 @@ pub(crate) fn pause(span: Duration) {
     std::thread::sleep(span);
 }
 
+/// Waits for the next month if it begins within five minutes. The command `ledger` shows only the present month.
+pub(crate) fn avoid_end_of_month() {
+    let zone = jiff::tz::TimeZone::system();
+    let month_in = |span| {
+        let millis = (vm_autoscale::model::Moment::now() + span).as_millis();
+        zone.to_datetime(jiff::Timestamp::from_millisecond(millis).unwrap())
+            .month()
+    };
+    while month_in(Duration::ZERO) != month_in(Duration::from_secs(300)) {
+        pause(POLL_INTERVAL);
+    }
+}
+
 /// Waits until the history of the guest `vm` contains `text`. The daemon writes an event after it has answered a command.
 #[track_caller]
 pub(crate) fn history_says(node: &Node, vm: u32, text: &str) {

@@ -60,6 +60,7 @@ fn segments(stage: &Stage, node: usize) -> Vec<(i64, i64, i64)> {
 #[test]
 #[ignore = "needs /dev/fuse and the right to mount"]
 fn after_a_migration_and_a_kill_the_ledgers_are_exact_to_a_second() {
+    crate::support::avoid_end_of_month();
     let stage = Stage::with([vec![busy(VM, 1.0)], Vec::new(), Vec::new()]);
     let end = Arc::new(AtomicBool::new(false));
     let file = |node: usize| stage.node(node).path(&format!("{STATE_DIR}/truth.json"));

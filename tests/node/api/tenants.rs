@@ -27,6 +27,7 @@ fn live(node: &Node, reason: &str) {
 
 #[test]
 fn the_next_owner_of_a_number_sees_nothing_of_the_earlier_vm() {
+    crate::support::avoid_end_of_month();
     let node = Node::with([customer("secret", 1)]);
     node.write_config("");
     live(&node, "secret launch");
