@@ -109,7 +109,7 @@ impl Releases {
         self.open.contains_key(&vm)
     }
 
-    /// Whether the request that another node made for `vm` at `since` was accepted before. From now on, it is.
+    /// Marks the request that another node made for `vm` at `since` as accepted. Returns whether it was marked before.
     pub(super) fn mark_accepted(&mut self, vm: VmId, since: Moment) -> bool {
         self.taken.retain(|_, listed| listed.elapsed() < UNLISTED);
         self.taken.insert((vm, since), Instant::now()).is_some()
