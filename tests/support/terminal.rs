@@ -48,6 +48,10 @@ impl Terminal {
                  function fish_prompt; echo -n '{PROMPT} '; end\nsource {scripts}/vm-autoscale.fish\n"
             ),
         );
+        // Without these directories, fish starts a process that fills them and outlives the shell.
+        for data in [".local/share", ".cache"] {
+            fs::create_dir_all(home.path().join(data).join("fish/generated_completions")).unwrap();
+        }
         let binary = Path::new(env!("CARGO_BIN_EXE_vm-autoscale"));
         let path = format!("{}:/usr/bin:/bin", binary.parent().unwrap().display());
         let terminal = Self { home };
@@ -171,6 +175,12 @@ impl Terminal {
 
 impl Drop for Terminal {
     fn drop(&mut self) {
+        // tmux does not wait for the shell, which writes its history into the home directory when it ends.
+        let shell = self.tmux(&["display-message", "-p", "#{pane_pid}"]);
         self.tmux(&["kill-server"]);
+        let command = format!("/proc/{}/cmdline", shell.trim());
+        eventually("the shell has ended", || {
+            fs::read(&command).unwrap_or_default().is_empty()
+        });
     }
 }
