@@ -134,7 +134,8 @@ fn only_the_marks_of_running_commands_stay() {
     let dir = tempfile::tempdir().unwrap();
     let running = Running::new(&Layout::new(dir.path()));
     let [ended, runs] = ["101", "102"].map(|vm| vm.parse().unwrap());
-    drop(running.marker(ended).unwrap());
+    // Closing is not enough: a process that another test starts shares the open file for a moment.
+    running.marker(ended).unwrap().unlock().unwrap();
     let _held = running.marker(runs).unwrap();
     running.clean_up();
     assert_eq!(running.vms(), [runs].into());

@@ -237,7 +237,9 @@ async fn a_socket_that_is_missing_or_has_no_listener_is_unreachable() {
     let socket = dir.path().join("101.qmp");
     let missing = query_monitor(&socket, LONG).await.unwrap_err();
     assert!(matches!(missing, QmpError::Unreachable { .. }), "{missing}");
-    drop(std::os::unix::net::UnixListener::bind(&socket).unwrap());
+    // The socket never listens: a process that another test starts would keep a closed listener open for a moment.
+    let bound = tokio::net::UnixSocket::new_stream().unwrap();
+    bound.bind(&socket).unwrap();
     let refused = query_monitor(&socket, LONG).await.unwrap_err();
     assert!(matches!(refused, QmpError::Unreachable { .. }), "{refused}");
     assert!(refused.to_string().contains("101.qmp"), "{refused}");
