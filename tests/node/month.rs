@@ -152,6 +152,18 @@ impl Month {
         }
     }
 
+    /// Prints the agent's journal and its explanation of the VM `id`.
+    fn print_agent_view(&self, id: u32) {
+        let explain = self.node.agent_process(["explain", &id.to_string()]);
+        let explain = Run::execute(explain, "vm-autoscale");
+        println!(
+            "{}\n{}{}",
+            self.daemon.log(),
+            explain.stdout,
+            explain.stderr
+        );
+    }
+
     fn start_event(&mut self, event: Event, id: u32) {
         let node = &self.node;
         let _no_command = node.lock_config(id);
@@ -288,6 +300,7 @@ fn live(days: usize, vms: u32) -> Vec<Footprint> {
             println!("seed {seed}, day {day}: {step:?}");
             history.push((ids, month.next_id, step));
             if let Err(violation) = catch_unwind(AssertUnwindSafe(|| month.step(step))) {
+                month.print_agent_view(busy);
                 drop(month);
                 let shortest = shortest_failing(&history);
                 println!("seed {seed}, the shortest history that fails: {shortest:#?}");

@@ -310,7 +310,9 @@ fn random_shrinks_kill_no_process() {
         "pve-sim shrinks --root /node {random} >/tmp/shrinks 2>&1 &"
     ));
     let all = format!("shrinks {}", times as usize * containers.len());
-    eventually_within(Duration::from_secs(900), "all shrinks are done", || {
+    // The limit only ends a test that hangs. In a campaign, the emulated guest shares the machine with many nodes.
+    let time_limit = Duration::from_secs(450) * times;
+    eventually_within(time_limit, "all shrinks are done", || {
         pause(Duration::from_secs(2));
         stage.serial.run("cat /tmp/shrinks").contains(&all)
     });

@@ -39,6 +39,9 @@ const SERVED_WITHIN: Duration = Duration::from_secs(30);
 const WATCHED_FOR: Duration = Duration::from_secs(6);
 /// The time between two steps of a simulated node. Each step writes all files, and many nodes share the machine.
 const UPDATE_MS: u64 = 250;
+/// The time between the starts of two nodes. If a hundred nodes start at once, a slow machine delays the simulated
+/// monitors beyond the 200 ms that the agent waits for them.
+const NODE_START_INTERVAL: Duration = Duration::from_secs(1);
 const CORES: u32 = 4;
 /// The sizes at which each cell begins, and a need that they do not cover.
 const SMALL_MIB: u64 = 2048;
@@ -321,6 +324,7 @@ fn in_parallel(rows: &[String], work: impl Fn(&str) -> Vec<String> + Sync) -> Ro
     let (next, done) = (Mutex::new(rows), Mutex::new(Rows::new()));
     std::thread::scope(|scope| {
         for _ in 0..nodes {
+            pause(NODE_START_INTERVAL);
             scope.spawn(|| {
                 loop {
                     let Some(row) = next.lock().unwrap().next().filter(|_| !time_is_over()) else {
