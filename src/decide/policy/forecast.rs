@@ -20,6 +20,8 @@ const QUARTERS: u32 = 96;
 const DAY: u32 = QUARTER * QUARTERS;
 /// The number of days that must agree.
 const DAYS: usize = 3;
+/// The time without measurements after which the peaks are forgotten. The history is read for the same two weeks.
+const LONGEST_GAP: Duration = Duration::from_secs(14 * DAY as u64);
 /// The time in seconds before a peak at which the VM grows. A change takes one to two seconds for each step, and a
 /// cool-down can delay it by a minute.
 const LEAD: u32 = 120;
@@ -84,6 +86,7 @@ impl Forecast {
             && amount > want.enough
             && size(observation, amount) >= want.amount;
         if amount <= want.amount && !is_ready {
+            want.enough = want.enough.max(amount);
             return want;
         }
         want.amount = without_small_shrink(observation, want.amount.max(amount));
@@ -108,8 +111,12 @@ impl Forecast {
                     since: now,
                     peak: need,
                 });
-                if let Some(ended) = ended {
-                    self.keep(ended.quarter, ended.peak);
+                match ended {
+                    Some(ended) if now.since(ended.since) > LONGEST_GAP => {
+                        self.quarters = Arc::default()
+                    }
+                    Some(ended) => self.keep(ended.quarter, ended.peak),
+                    None => {}
                 }
             }
         }

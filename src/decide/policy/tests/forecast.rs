@@ -63,3 +63,33 @@ fn a_daily_peak_includes_the_time_that_the_vcpus_waited() {
     let peaks = vm.policy.peaks(Resource::Cpu);
     assert_eq!(peaks.first().map(|peak| peak.at.as_str()), Some("09:00"));
 }
+
+/// A VM with 8 GiB that has needed 6000 MiB at 09:00 on the last three days, and 2000 MiB otherwise. It is midnight.
+fn with_morning_peak() -> Vm {
+    let mut vm = Vm::new(PolicyKind::Adaptive, Resource::Memory);
+    (vm.now, vm.interval) = (Moment::default(), Duration::from_secs(60));
+    (vm.allocation, vm.settings.predict) = (8192.0, true);
+    let need = |quarter| Size(if quarter % 96 == 36 { 6000.0 } else { 2000.0 });
+    vm.policy
+        .learn_peaks((0..3 * 96).map(|quarter| (quarter * 900, need(quarter))));
+    vm
+}
+
+#[test]
+fn a_vm_that_has_more_than_its_expected_peak_does_not_give_way_below_that_peak() {
+    let mut vm = with_morning_peak();
+    vm.now = vm.now + Duration::from_secs((8 * 60 + 40) * 60);
+    let enough = Vec::from_iter((41..60).map(|_minute| vm.tick(2000.0, false).enough.0));
+    assert_eq!(enough[16..], [2512.0, 7500.0, 7500.0]);
+}
+
+#[test]
+fn peaks_are_forgotten_after_two_weeks_without_measurements() {
+    for (days, peaks) in [(13, 1), (15, 0)] {
+        let mut vm = with_morning_peak();
+        vm.tick(2000.0, false);
+        vm.now = vm.now + Duration::from_secs(days * 86_400);
+        vm.tick(2000.0, false);
+        assert_eq!(vm.policy.peaks(Resource::Memory).len(), peaks, "{days}");
+    }
+}
