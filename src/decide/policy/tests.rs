@@ -237,3 +237,17 @@ fn calm_vm(resource: Resource, load: f64) -> Vm {
     sizes(&mut vm, 3 * 3600, |_| load);
     vm
 }
+
+#[test]
+fn a_vm_that_gives_way_keeps_the_reserve_and_the_headroom_for_its_recent_peak() {
+    for kind in KINDS {
+        for (headroom, peak, enough) in [(15, 1000.0, 1512.0), (100, 4000.0, 8000.0)] {
+            let mut vm = Vm::new(kind, Resource::Memory);
+            vm.settings.headroom = Percent::whole(headroom);
+            for _ in 0..150 {
+                vm.tick(peak, false);
+            }
+            assert_eq!(vm.tick(500.0, false).enough, Size(enough), "{kind}");
+        }
+    }
+}

@@ -184,7 +184,7 @@ impl Threshold {
         )
     }
 
-    /// The size at which the usage of the last ten minutes stays below `high`. The present size if the VM is short or
+    /// The smallest size for the highest usage of the last ten minutes. The present size if the VM is short or
     /// was measured for less time.
     fn enough_now(&self, observation: &Observation<'_>) -> Size {
         let (now, usages) = (observation.now, &self.usages);
@@ -192,7 +192,7 @@ impl Threshold {
             return observation.allocation;
         }
         let most = usages.peak(now, ENOUGH_WINDOW);
-        (most / observation.settings.high.fraction()).max(observation.min.min(observation.max))
+        least_size(observation, most).max(observation.min.min(observation.max))
     }
 
     /// The size of the VM at the start of the `rate` period, or the oldest known size.
@@ -222,8 +222,7 @@ fn by_thresholds(observation: &Observation<'_>, usage: Size, share: f64) -> (Siz
     let shown = Percent::from_fraction(share);
     let tolerance = observation.settings.damping.tolerance.fraction();
     let size = observation.allocation - observation.overhead;
-    // At a size with a usage above `high`, the VM would grow again.
-    let needed = with_headroom(observation, usage).max(usage / high.fraction());
+    let needed = least_size(observation, usage);
     let above = share > high.fraction() * (1.0 + tolerance);
     // With its tolerance, the threshold can be above 100 %.
     let is_saturated = observation.resource == Resource::Cpu && share >= FULL;
@@ -262,6 +261,11 @@ fn by_thresholds(observation: &Observation<'_>, usage: Size, share: f64) -> (Siz
     }
 }
 
+/// The smallest size at which `usage` leaves the headroom free and is not above `high`.
+fn least_size(observation: &Observation<'_>, usage: Size) -> Size {
+    with_headroom(observation, usage).max(usage / observation.settings.high.fraction())
+}
+
 /// Keeps only the part of `samples` within `time` before `now`.
 fn keep_last(samples: &mut Vec<Sample>, now: Moment, time: Duration) {
     samples.retain_mut(|sample| {
@@ -297,7 +301,7 @@ fn at_most_down(observation: &Observation<'_>, before: Size, wanted: Size) -> Si
     let Some(share) = observation.settings.damping.rate.down else {
         return wanted;
     };
-    let largest_step = largest_step(observation.resource, before, share);
+    let largest_step = largest_step(observation.resource, before, share).max(observation.step_down);
     wanted.max((before - observation.overhead - largest_step).min(observation.allocation))
 }
 

@@ -160,3 +160,9 @@ fn the_outlook_of_a_small_guest_follows_the_reserve() {
         (Duration::ZERO, None)
     );
 }
+
+#[test]
+fn a_rate_below_one_module_allows_one_module() {
+    let want = for_memory(&with_rate_limits(None, Some(2)), 2000.0, 66_560.0);
+    assert_eq!(want.amount, Size(66_560.0 - 2048.0));
+}
