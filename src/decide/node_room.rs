@@ -1,11 +1,12 @@
 //! The room that the node has left for growth. Shrinks do not depend on it.
 
+mod limits;
+
 use crate::model::{
-    Cores, GuestKind, HostLimits, HostView, Lever, Mib, Missing, Power, Reading, Reason, Resource,
-    Size, Snapshot, Unselected, VmView,
+    Amount, Cores, GuestKind, HostLimits, Mib, Missing, Reason, Resource, Size, Snapshot,
 };
 
-use super::learned::position;
+use self::limits::{cpu_room, memory_room};
 
 /// Hysteresis, as a share of the node: a request that was refused recently is granted only when this much is free
 /// beyond its smallest step. Without it, small amounts would be granted, reclaimed and granted again.
@@ -39,8 +40,9 @@ struct Room {
     promised: Size,
     /// The amount that must be free beyond one step before a request that was refused recently is granted.
     hysteresis: Size,
-    /// Whether the room is reserved for a refused request: no request of the same or a lower priority gets any of it.
-    reserved: bool,
+    /// The room that refused requests wait for; zero if none waits. Until it is free, only guests that are short of memory
+    /// and guests of a higher priority get any of it.
+    reserved: Size,
     /// Whether the memory in use limits the room, so that only occupied memory frees any.
     by_usage: bool,
 }
@@ -71,19 +73,16 @@ impl NodeRoom {
     }
 
     /// Divides the room among `requests` of equal priority, in whole steps: each request gets its amount or an equal
-    /// part, whichever is less. An error says why a request gets nothing.
-    pub(super) fn share(
-        &mut self,
-        resource: Resource,
-        requests: &[Request],
-    ) -> Vec<Result<Size, Reason>> {
+    /// part, whichever is less. Guests that are short of memory come first.
+    pub(super) fn share(&mut self, resource: Resource, requests: &[Request]) -> Vec<Grant> {
         let room = match self.room_mut(resource) {
             Ok(room) => room,
             Err(why) => return vec![Err(Reason::Unmeasured { why: why.clone() }); requests.len()],
         };
         match (resource, room.most) {
             (Resource::Cpu, Some(idle)) => room.share_overcommitted_cpu(idle, requests),
-            _ => room.share(resource, requests),
+            (Resource::Cpu, None) => room.share(resource, requests),
+            (Resource::Memory, _) => room.share_memory(requests),
         }
     }
 
@@ -128,60 +127,70 @@ impl NodeRoom {
 }
 
 impl Room {
-    /// See [`NodeRoom::share`].
-    fn share(&mut self, resource: Resource, requests: &[Request]) -> Vec<Result<Size, Reason>> {
-        let left = self.left;
-        // A shortage of CPU only slows a VM down, and each step costs a call of `qm`. So a request for CPU waits for a
-        // larger amount of room.
-        let is_urgent = |r: &Request| r.urgent && resource == Resource::Memory;
-        let must_wait =
-            |r: &Request| r.was_refused && !is_urgent(r) && left < self.required_room(resource, r);
-        self.reserved |= requests.iter().any(must_wait);
-
-        // While the room is reserved, only urgent requests take part in the division.
-        let asked: Vec<Request> = requests
-            .iter()
-            .map(|request| Request {
-                extra: if self.reserved && !is_urgent(request) {
-                    Size::ZERO
-                } else {
-                    request.extra
-                },
-                ..*request
-            })
-            .collect();
-        let granted = divide(&mut self.left, &asked);
-        let outcome = |(granted, request): (Size, &Request)| match granted > Size::ZERO {
-            true => Ok(granted),
-            false => Err(self.refusal(resource, left, request)),
+    /// Divides the room among requests that can wait. All requests for CPU can: a shortage only slows a VM down, and each
+    /// step costs a call of `qm`.
+    fn share(&mut self, resource: Resource, requests: &[Request]) -> Vec<Grant> {
+        let refused = requests.iter().filter(|request| request.was_refused);
+        self.reserved = refused
+            .map(|request| self.required_room(resource, request))
+            .filter(|required| self.left < *required)
+            .fold(self.reserved, Size::max);
+        if self.reserved == Size::ZERO {
+            return self.grant(resource, requests);
+        }
+        let refusal = |request: &Request| match self.left < request.grain {
+            true => self.host_full(resource, request),
+            false => Reason::WaitsForRoom {
+                resource,
+                wanted: resource.amount(self.reserved),
+                free: resource.amount(self.left),
+                promised: self.promised_amount(resource, request),
+            },
         };
-        granted.into_iter().zip(requests).map(outcome).collect()
+        requests.iter().map(refusal).map(Err).collect()
+    }
+
+    /// Divides the room at once, whether it is reserved or not.
+    fn grant(&mut self, resource: Resource, requests: &[Request]) -> Vec<Grant> {
+        let before = self.clone();
+        let granted = divide(&mut self.left, requests);
+        let grant = |(granted, request): (Size, &Request)| match granted > Size::ZERO {
+            true => Ok(granted),
+            false => Err(before.host_full(resource, request)),
+        };
+        granted.into_iter().zip(requests).map(grant).collect()
+    }
+
+    /// Divides the memory among the urgent requests first. If one of them gets nothing, the rest is reserved for it.
+    fn share_memory(&mut self, requests: &[Request]) -> Vec<Grant> {
+        let is_urgent = |request: &Request| request.urgent;
+        let (urgent, others): (Vec<_>, Vec<_>) = requests.iter().copied().partition(is_urgent);
+        let granted = self.grant(Resource::Memory, &urgent);
+        let refused = urgent
+            .iter()
+            .zip(&granted)
+            .filter(|(_, grant)| grant.is_err());
+        self.reserved = refused.fold(self.reserved, |most, (request, _)| most.max(request.grain));
+        let others = self.share(Resource::Memory, &others);
+        merge(requests, is_urgent, [granted, others])
     }
 
     /// Divides the room while `cpu_overcommit` is the tighter limit. This limit does not apply to containers: they share
     /// the part of the `idle` CPU time that the VMs leave.
-    fn share_overcommitted_cpu(
-        &mut self,
-        idle: Size,
-        requests: &[Request],
-    ) -> Vec<Result<Size, Reason>> {
+    fn share_overcommitted_cpu(&mut self, idle: Size, requests: &[Request]) -> Vec<Grant> {
         let is_vm = |request: &Request| request.kind == GuestKind::Qemu;
         let (vms, containers): (Vec<_>, Vec<_>) = requests.iter().copied().partition(is_vm);
         let before = self.left;
-        let mut vms = self.share(Resource::Cpu, &vms).into_iter();
+        let vms = self.share(Resource::Cpu, &vms);
         let mut rest = Self {
             left: idle - (before - self.left),
             promised: Size::ZERO,
-            reserved: false,
+            reserved: Size::ZERO,
             ..*self
         };
-        let mut containers = rest.share(Resource::Cpu, &containers).into_iter();
+        let containers = rest.share(Resource::Cpu, &containers);
         (self.left, self.most) = (self.left.min(rest.left), Some(rest.left));
-        let grant = |request| match is_vm(request) {
-            true => vms.next(),
-            false => containers.next(),
-        };
-        requests.iter().filter_map(grant).collect()
+        merge(requests, is_vm, [vms, containers])
     }
 
     /// The amount that must be free for `request`, which was refused recently.
@@ -193,24 +202,36 @@ impl Room {
         }
     }
 
-    /// The reason for which `request` gets nothing. `left` is the room before the division.
-    fn refusal(&self, resource: Resource, left: Size, request: &Request) -> Reason {
-        let free = resource.amount(left.max(Size::ZERO));
-        let promised = (self.promised >= request.grain).then(|| resource.amount(self.promised));
-        if !self.reserved || left < request.grain {
-            return Reason::HostFull {
-                resource,
-                free,
-                promised,
-            };
-        }
-        Reason::WaitsForRoom {
+    /// The reason for a `request` for which the room is too small.
+    fn host_full(&self, resource: Resource, request: &Request) -> Reason {
+        Reason::HostFull {
             resource,
-            wanted: resource.amount(self.required_room(resource, request)),
-            free,
-            promised,
+            free: resource.amount(self.left.max(Size::ZERO)),
+            promised: self.promised_amount(resource, request),
         }
     }
+
+    /// The promised amount, if it is large enough to matter for `request`.
+    fn promised_amount(&self, resource: Resource, request: &Request) -> Option<Amount> {
+        (self.promised >= request.grain).then(|| resource.amount(self.promised))
+    }
+}
+
+/// The amount that a request gets, or the reason why it gets nothing.
+type Grant = Result<Size, Reason>;
+
+/// Puts the grants of two groups back into the order of `requests`.
+fn merge(
+    requests: &[Request],
+    is_first: impl Fn(&Request) -> bool,
+    groups: [Vec<Grant>; 2],
+) -> Vec<Grant> {
+    let [mut first, mut second] = groups.map(Vec::into_iter);
+    let grant = |request| match is_first(request) {
+        true => first.next(),
+        false => second.next(),
+    };
+    requests.iter().filter_map(grant).collect()
 }
 
 /// The request of one VM for more of a resource.
@@ -251,147 +272,4 @@ fn divide(left: &mut Size, requests: &[Request]) -> Vec<Size> {
         }
     }
     granted
-}
-
-/// Computes the CPU room from the usage of the node and, if `cpu_overcommit` is set, from the allocated vCPUs.
-fn cpu_room(snapshot: &Snapshot, limits: &HostLimits) -> Result<Room, Missing> {
-    let host = &snapshot.host;
-    let whole = Size::from(host.cpus);
-    let vms = || running(snapshot);
-    let pending_growth: Size = vms().map(|vm| pending_growth(vm, Resource::Cpu)).sum();
-    let used = match &host.cpu_used {
-        Reading::Known { value, .. } => Size::from(*value),
-        Reading::Unknown(why) => return Err(Missing::NodeCpu(why.clone())),
-    };
-    let usage_room = limits.max_cpu.share_of(whole) - used - pending_growth;
-    let (overcommit_room, allocated) = match limits.cpu_overcommit {
-        Some(ratio) => {
-            let allocated: Cores = vms().map(allocated_cores).sum();
-            let allocated = Size::from(allocated + unselected(host)?.cores) + pending_growth;
-            (ratio.times(whole) - allocated, allocated)
-        }
-        None => (Size::INFINITE, Size::ZERO),
-    };
-
-    // The tighter of the two limits applies.
-    Ok(Room {
-        promised: if overcommit_room < usage_room {
-            allocated
-        } else {
-            Size::ZERO
-        },
-        left: usage_room.min(overcommit_room),
-        pending_release: vms().map(|vm| pending_release(vm, Resource::Cpu)).sum(),
-        most: (overcommit_room < usage_room).then_some(usage_room),
-        hysteresis: (whole * HYSTERESIS).min(HYSTERESIS_CPU.into()),
-        by_usage: false,
-        reserved: false,
-    })
-}
-
-/// Computes the memory room from the available memory and, if `memory_overcommit` is set, from the promised memory.
-fn memory_room(snapshot: &Snapshot, limits: &HostLimits) -> Result<Room, Missing> {
-    let host = &snapshot.host;
-    let available = match &host.memory_available {
-        Reading::Known { value, .. } => Size::from(*value),
-        Reading::Unknown(why) => return Err(Missing::NodeMemory(why.clone())),
-    };
-    let total = Size::from(host.memory_total);
-    let under_reserve = total - Size::from(limits.reserve_memory);
-    let most = limits.max_memory.share_of(total).min(under_reserve);
-    let used = total - available;
-    let vms = || running(snapshot);
-    let pending_growth: Size = vms().map(|vm| pending_growth(vm, Resource::Memory)).sum();
-    let promised: Size = vms().map(promised).sum();
-    let promised = promised + Size::from(unselected(host)?.untouched);
-    let usage_room = most - used - pending_growth;
-    let overcommit_room = match limits.memory_overcommit {
-        Some(ratio) => ratio.times(most) - used - promised,
-        None => Size::INFINITE,
-    };
-    Ok(Room {
-        left: usage_room.min(overcommit_room),
-        promised,
-        pending_release: vms().map(|vm| pending_release(vm, Resource::Memory)).sum(),
-        most: Some(Size::INFINITE),
-        hysteresis: (total * HYSTERESIS).min(HYSTERESIS_MEMORY.into()),
-        by_usage: usage_room < overcommit_room,
-        reserved: false,
-    })
-}
-
-fn unselected(host: &HostView) -> Result<Unselected, Missing> {
-    match &host.unselected {
-        Reading::Known { value, .. } => Ok(*value),
-        Reading::Unknown(why) => Err(Missing::Unselected(why.clone())),
-    }
-}
-
-/// The VMs that run on this node. A VM with an unknown state counts as running.
-fn running(snapshot: &Snapshot) -> impl Iterator<Item = &VmView> {
-    let runs = |vm: &&VmView| vm.owner == snapshot.node && vm.power != Power::Stopped;
-    snapshot.vms.values().filter(runs)
-}
-
-/// The cores that are allocated to a VM, from its configuration if QEMU does not report them. A VM with an unreadable
-/// configuration counts with the VMs that are not selected.
-fn allocated_cores(vm: &VmView) -> Cores {
-    // Containers share the CPUs of the node: no CPU is allocated to them.
-    if vm.unreadable.is_some() || vm.container.is_some() {
-        return Cores::ZERO;
-    }
-    let vcpus = Cores::whole(vm.cpu.vcpus.get().unwrap_or(vm.cpu.configured));
-    let limit = vm.cpu.limit.get().flatten();
-    limit.map_or(vcpus, |limit| limit.min(vcpus))
-}
-
-/// The memory that a VM may use but does not occupy yet. If a value is unknown, the VM counts with its configured
-/// memory as unoccupied. A VM with an unreadable configuration counts with the VMs that are not selected.
-fn promised(vm: &VmView) -> Size {
-    if let Some(container) = &vm.container {
-        return container.growth_room.into();
-    }
-    let memory = &vm.memory;
-    let modules = remaining_changes(vm, Lever::plugs_modules);
-    let modules: Size = modules.map(|distance| distance.max(Size::ZERO)).sum();
-    if memory.pinned || vm.unreadable.is_some() {
-        return modules;
-    }
-    let has = memory.balloon.actual.get().or(memory.ceiling.get());
-    let has = has.unwrap_or(memory.configured);
-    // The balloon can still move to its configured size, even after the agent stopped waiting for it.
-    let configured = memory.balloon.configured.unwrap_or_default();
-    let will_have = Size::from(has.max(configured.min(memory.configured)));
-    let balloons = vm
-        .running_changes
-        .iter()
-        .filter(|c| c.lever.moves_balloon());
-    let to = balloons.map(|change| Size::from(change.to));
-    let may_use = to.fold(will_have, Size::max);
-    let occupies = Size::from(memory.resident.get().unwrap_or_default());
-    (may_use + modules - occupies).max(Size::ZERO)
-}
-
-/// The amount that the running changes of `resource` still add to `vm`.
-fn pending_growth(vm: &VmView, resource: Resource) -> Size {
-    remaining_changes(vm, |lever| lever.resource() == resource)
-        .map(|distance| distance.max(Size::ZERO))
-        .sum()
-}
-
-/// The amount that the running changes of `resource` still take from `vm`.
-fn pending_release(vm: &VmView, resource: Resource) -> Size {
-    remaining_changes(vm, |lever| lever.resource() == resource)
-        .map(|distance| (-distance).max(Size::ZERO))
-        .sum()
-}
-
-/// The remaining distance of each running change whose lever `counts` accepts; negative for a shrink.
-fn remaining_changes(vm: &VmView, counts: impl Fn(Lever) -> bool) -> impl Iterator<Item = Size> {
-    let changes = vm.running_changes.iter();
-    let changes = changes.filter(move |change| counts(change.lever));
-    changes.map(|change| {
-        let has = position(vm, change.lever).unwrap_or(change.from);
-        Size::from(change.to) - Size::from(has)
-    })
 }

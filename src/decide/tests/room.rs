@@ -289,3 +289,39 @@ fn a_growth_that_the_room_cuts_short_is_one_change_and_not_one_for_each_little_t
     }
     assert!(changes.len() <= 3, "{changes:?}");
 }
+
+/// VM 101 needs more than its 4 GiB, and grows only by modules of 512 MiB.
+fn needing_modules(is_short: bool) -> VmView {
+    let mut vm = crate::model::fixture::with_modules(holding(101, Mib::gib(4), 3700), 8192);
+    vm.memory.balloon.device = false;
+    vm.memory.configured = Mib::gib(4);
+    vm.memory.ceiling = Reading::known(Mib::gib(4), NOW, Source::Qemu);
+    vm.memory.need = vm.memory.need.map(|mut need| {
+        need.pressure = is_short;
+        need
+    });
+    vm
+}
+
+#[test]
+fn a_guest_that_is_short_of_memory_gets_the_room_before_a_guest_that_is_not() {
+    // With 400 MiB no module fits, and the room stays free until one does.
+    for (left, grown) in [(550, vec![101_u32]), (400, vec![])] {
+        let vms = [needing_modules(true), holding(102, Mib::gib(4), 3700)];
+        assert_eq!(granted(&mut nearly_full(vms, Mib(left))), grown, "{left}");
+    }
+}
+
+#[test]
+fn a_vm_that_waits_behind_another_vm_names_the_room_that_the_other_vm_needs() {
+    let mut story = nearly_full([needing_modules(false)], Mib::ZERO);
+    assert!(granted(&mut story).is_empty());
+    let second = holding(102, Mib::gib(4), 3700);
+    story.snapshot.vms.insert(second.id, second);
+    leave(&mut story, 1280);
+    let reason = story.reason(102, Resource::Memory).to_string();
+    assert!(
+        reason.contains("until 1.5 GiB are free (now 1.25 GiB"),
+        "{reason}"
+    );
+}

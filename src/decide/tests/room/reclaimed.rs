@@ -1,7 +1,7 @@
 //! Tests that guests give way only if that frees room, and then quickly.
 
 use super::*;
-use crate::model::{Capabilities, Change, ContainerView, fixture};
+use crate::model::{Capabilities, Change, ContainerView, RunningChange, fixture};
 
 /// VM 102 has 16 GiB, occupies `resident` of them and has needed little for eleven minutes. Now VM 101 needs more.
 fn calm_and_needy(resident: Mib) -> Story {
@@ -89,4 +89,19 @@ fn cpu_overcommit_neither_limits_a_container_nor_takes_from_one() {
         let changed: Vec<u32> = plan.changes.iter().map(|change| change.vm.get()).collect();
         assert_eq!(changed, [201], "{:?}", plan.verdicts);
     }
+}
+
+#[test]
+fn the_running_growth_of_a_container_does_not_count_for_cpu_overcommit() {
+    let (mut busy, mut growing) = (vm(101), container(201, 2, 2.0));
+    busy.cpu.usage = wants_four();
+    growing.running_changes = vec![RunningChange {
+        lever: Lever::Quota,
+        from: Amount::vcpus(2),
+        to: Amount::vcpus(8),
+    }];
+    let mut story = Story::with_vms([busy, growing]);
+    // VMs may have four vCPUs in all.
+    story.settings.host.cpu_overcommit = Some(Ratio::hundredths(25));
+    assert_eq!(granted(&mut story), [101]);
 }
