@@ -298,9 +298,9 @@ impl Watched {
         capabilities(config, Some(running), wish)
     }
 
-    /// Whether a person or the guest has stopped the vCPUs. In other states, a task of Proxmox VE can need the monitor.
     fn is_paused(&self) -> bool {
-        matches!(self.power(), Power::Suspended(state) if state == "paused" || state == "suspended")
+        let status = self.answers().map(|(_, answers)| &answers.status);
+        matches!(status, Ok(Ok(status)) if status.is_paused())
     }
 
     fn power(&self) -> Power {

@@ -159,7 +159,8 @@ fn whole<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
     Ok(fraction(from)?.map(|number| number as u64))
 }
 
-fn word<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+/// Reads a short text, such as a status, and makes it safe to print.
+pub(super) fn word<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
     Ok(sanitize(&String::deserialize(from)?, 40))
 }
 

@@ -7,6 +7,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::session::{Refusal, Session};
 use crate::model::{Mib, Moment, sanitize};
+use crate::pve::pvesh::word;
 
 /// One answer, or the reason why there is none.
 pub type Answer<T> = Result<T, String>;
@@ -92,6 +93,13 @@ pub struct Status {
     /// The state in QEMU: `running`, `paused`, `io-error`, `inmigrate`, …
     #[serde(rename = "status", deserialize_with = "word")]
     pub word: String,
+}
+
+impl Status {
+    /// Whether a person or the guest has stopped the vCPUs. In other states, a task of Proxmox VE can need the monitor.
+    pub fn is_paused(&self) -> bool {
+        matches!(self.word.as_str(), "paused" | "suspended")
+    }
 }
 
 /// One vCPU (`query-cpus-fast`).
@@ -334,10 +342,6 @@ impl From<RawStats> for GuestStats {
             direct_reclaims: stats.stat_direct_reclaims.0,
         }
     }
-}
-
-fn word<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
-    Ok(sanitize(&String::deserialize(from)?, 40))
 }
 
 fn mib<'de, D: Deserializer<'de>>(from: D) -> Result<Mib, D::Error> {
