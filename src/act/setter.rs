@@ -53,7 +53,7 @@ fn add_notes(options: &mut Vec<(&str, String)>, notes: String, digest: String) {
 }
 
 /// The text of a configuration that Proxmox VE has checked or written, and its fault if it has one.
-type Checked = (String, Option<String>);
+type ConfigCheck = (String, Option<String>);
 
 /// Sets options of guests on this node.
 #[derive(Debug, Clone)]
@@ -63,7 +63,7 @@ pub(super) struct Setter {
     qm: Qm,
     /// The edits by people that were found when intents were stored.
     edits: Arc<Mutex<Vec<ByHand>>>,
-    checked: Arc<Mutex<HashMap<VmId, Checked>>>,
+    checked: Arc<Mutex<HashMap<VmId, ConfigCheck>>>,
 }
 
 impl Setter {
@@ -205,7 +205,7 @@ impl Setter {
     /// Forgets the checked configurations and the marker files of the guests that do not exist.
     pub(super) fn forget_checks(&self, exists: impl Fn(VmId) -> bool) {
         for (vm, _) in self.checked().extract_if(|vm, _| !exists(*vm)) {
-            self.qm.forget(vm);
+            self.qm.remove_marker(vm);
         }
     }
 
@@ -224,7 +224,7 @@ impl Setter {
         lock(&self.edits)
     }
 
-    fn checked(&self) -> MutexGuard<'_, HashMap<VmId, Checked>> {
+    fn checked(&self) -> MutexGuard<'_, HashMap<VmId, ConfigCheck>> {
         // As above.
         lock(&self.checked)
     }

@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use super::answer::{Problem, ProblemCode};
 use super::caller::Caller;
 use super::command::CommandKind;
-use super::respond::{ApiResponse, Shared, data, unavailable};
+use super::respond::{ApiResponse, ServerContext, data, unavailable};
 use super::server::Sources;
 use crate::access::Denied;
 use crate::model::{Command, NodeName, VmId, sanitize};
@@ -65,7 +65,7 @@ struct PeerAnswer {
     data: Vec<AlertResult>,
 }
 
-impl Shared {
+impl ServerContext {
     /// Applies each valid alert. Alerts for guests of another node are passed on to the agent there, in one request. If
     /// no alert is valid, returns the first problem. If a service or a node is unavailable, returns an error, so that
     /// the sender repeats the request. An alert that is applied twice is one hint.

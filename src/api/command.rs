@@ -35,28 +35,28 @@ impl CommandKind {
         Ok(match self {
             Self::Pause(scope) => Command::Pause {
                 scope,
-                reason: fields.take("reason")?.unwrap_or_default(),
+                reason: fields.take_optional("reason")?.unwrap_or_default(),
             },
             Self::Resume(scope) => Command::Resume { scope },
             Self::Reload => Command::Reload,
             Self::Configure => Command::Configure {
                 text: fields.required("text")?,
-                digest: fields.take("digest")?,
+                digest: fields.take_optional("digest")?,
             },
             Self::Apply(vmid) => Command::Apply {
                 vmid,
-                resource: fields.take::<Resource>("resource")?,
+                resource: fields.take_optional::<Resource>("resource")?,
                 expect: fields
-                    .take::<Vec<ExpectedChange>>("expect")?
+                    .take_optional::<Vec<ExpectedChange>>("expect")?
                     .unwrap_or_default(),
             },
             Self::Manage(vmid) => Command::Manage {
                 vmid,
-                profile: fields.take("profile")?,
+                profile: fields.take_optional("profile")?,
             },
             Self::Prepare(vmid) => Command::Prepare {
                 vmid,
-                dry_run: fields.take("dry_run")?.unwrap_or(false),
+                dry_run: fields.take_optional("dry_run")?.unwrap_or(false),
             },
             Self::Release(vmid) => Command::Release { vmid },
             Self::CancelRelease(vmid) => Command::CancelRelease { vmid },
@@ -66,14 +66,14 @@ impl CommandKind {
             Self::Hint(vmid) => hint(vmid, &mut fields)?,
             Self::Withdraw(vmid) => Command::Withdraw {
                 vmid,
-                resource: fields.take("resource")?,
-                name: fields.take("name")?,
-                by: fields.take("by")?,
+                resource: fields.take_optional("resource")?,
+                name: fields.take_optional("name")?,
+                by: fields.take_optional("by")?,
             },
             Self::Limit(vmid) => limit(vmid, &mut fields)?,
             Self::Unlimit(vmid) => Command::Unlimit {
                 vmid,
-                resource: fields.take("resource")?,
+                resource: fields.take_optional("resource")?,
             },
         })
     }
@@ -98,8 +98,8 @@ impl CommandKind {
 
 /// Reads a hint for `vmid` from `fields`.
 fn hint(vmid: VmId, fields: &mut Fields) -> Result<Command, Problem> {
-    let cpu = fields.take("cpu")?.map(Amount::Cpu);
-    let memory = fields.take("memory")?.map(Amount::Memory);
+    let cpu = fields.take_optional("cpu")?.map(Amount::Cpu);
+    let memory = fields.take_optional("memory")?.map(Amount::Memory);
     let at_least: Vec<Amount> = cpu.into_iter().chain(memory).collect();
     if at_least.is_empty() {
         let why = "a hint needs the cores (cpu) or the MiB (memory) that the VM will need";
@@ -109,14 +109,17 @@ fn hint(vmid: VmId, fields: &mut Fields) -> Result<Command, Problem> {
         vmid,
         at_least,
         lasts: Duration::from_secs(fields.required("for")?),
-        reason: fields.take("reason")?.unwrap_or_default(),
-        name: fields.take("name")?.unwrap_or_default(),
+        reason: fields.take_optional("reason")?.unwrap_or_default(),
+        name: fields.take_optional("name")?.unwrap_or_default(),
     })
 }
 
 /// Reads the limits for `vmid` from `fields`.
 fn limit(vmid: VmId, fields: &mut Fields) -> Result<Command, Problem> {
-    let (cpu, memory) = (fields.take("cpu")?, fields.take("memory")?);
+    let (cpu, memory) = (
+        fields.take_optional("cpu")?,
+        fields.take_optional("memory")?,
+    );
     if cpu.is_none() && memory.is_none() {
         let why = "the request needs limits for cpu (cores) or memory (MiB)";
         return Err(Problem::field("cpu", why.to_owned()));
@@ -125,7 +128,7 @@ fn limit(vmid: VmId, fields: &mut Fields) -> Result<Command, Problem> {
         vmid,
         cpu,
         memory,
-        until: fields.take("until")?,
+        until: fields.take_optional("until")?,
     })
 }
 

@@ -24,9 +24,9 @@ impl Range {
     /// Reads `from`, `to` and `step` (in seconds) from a query. The default is the last day before `now`.
     pub(super) fn read(query: Option<&str>, now: Moment) -> Result<Self, Problem> {
         let mut fields = Fields::from_query(query, &["from", "to", "step"])?;
-        let to = fields.take("to")?.unwrap_or(now).min(now);
+        let to = fields.take_optional("to")?.unwrap_or(now).min(now);
         let day = Duration::from_secs(86_400);
-        let from = fields.take("from")?.unwrap_or(to - day);
+        let from = fields.take_optional("from")?.unwrap_or(to - day);
         if from >= to {
             let why = "must be before `to`, and `to` must not be in the future";
             return Err(Problem::field("from", why.to_owned()));
@@ -47,8 +47,8 @@ pub(super) fn events(query: Option<&str>, vm: Option<VmId>) -> Result<Search, Pr
     let last = fields.number("last")?.unwrap_or(EVENTS).min(MOST_EVENTS);
     Ok(Search {
         vm,
-        from: fields.take("from")?,
-        to: fields.take("to")?,
+        from: fields.take_optional("from")?,
+        to: fields.take_optional("to")?,
         last: last as usize,
         ..Search::default()
     })
@@ -62,7 +62,7 @@ pub(super) fn parse_vm(id: &str) -> Result<VmId, Problem> {
 
 /// The VM in the field `vmid` of a query, if there is one.
 pub(super) fn vm_of(query: Option<&str>) -> Result<Option<VmId>, Problem> {
-    let vmid = Fields::from_query(query, &["vmid"])?.take::<String>("vmid")?;
+    let vmid = Fields::from_query(query, &["vmid"])?.take_optional::<String>("vmid")?;
     vmid.map(|id| parse_vm(&id)).transpose()
 }
 
@@ -70,8 +70,11 @@ pub(super) fn vm_of(query: Option<&str>) -> Result<Option<VmId>, Problem> {
 /// the present month.
 pub(super) fn period(query: Option<&str>) -> Result<Option<Period>, Problem> {
     let mut fields = Fields::from_query(query, &["month", "from", "to"])?;
-    let month = fields.take::<String>("month")?;
-    let (first, last) = (fields.take::<Date>("from")?, fields.take::<Date>("to")?);
+    let month = fields.take_optional::<String>("month")?;
+    let (first, last) = (
+        fields.take_optional::<Date>("from")?,
+        fields.take_optional::<Date>("to")?,
+    );
     let (name, period) = match (month, first, last) {
         (None, None, None) => return Ok(None),
         (Some(month), None, None) => ("month", Period::month_from(&month)),
@@ -112,7 +115,7 @@ impl VmFilter {
     pub(super) fn read(query: Option<&str>) -> Result<Self, Problem> {
         let mut fields = Fields::from_query(query, &["tag", "state", "q"])?;
         let mut lower = |name| {
-            let text = fields.take::<String>(name)?;
+            let text = fields.take_optional::<String>(name)?;
             Ok::<_, Problem>(text.map(|text| text.to_lowercase()))
         };
         let [tag, state, text] = [lower("tag")?, lower("state")?, lower("q")?];
@@ -176,7 +179,7 @@ impl Fields {
     }
 
     fn number(&mut self, name: &str) -> Result<Option<u64>, Problem> {
-        let text = self.take::<String>(name)?;
+        let text = self.take_optional::<String>(name)?;
         let number = text.map(|text| text.parse());
         number
             .transpose()
@@ -186,11 +189,14 @@ impl Fields {
     /// Reads the required field `name`.
     pub(super) fn required<T: DeserializeOwned>(&mut self, name: &str) -> Result<T, Problem> {
         let missing = || Problem::field(name, "missing".to_owned());
-        self.take(name)?.ok_or_else(missing)
+        self.take_optional(name)?.ok_or_else(missing)
     }
 
     /// Reads the optional field `name`.
-    pub(super) fn take<T: DeserializeOwned>(&mut self, name: &str) -> Result<Option<T>, Problem> {
+    pub(super) fn take_optional<T: DeserializeOwned>(
+        &mut self,
+        name: &str,
+    ) -> Result<Option<T>, Problem> {
         let Some(value) = self.0.remove(name) else {
             return Ok(None);
         };

@@ -21,7 +21,7 @@ use tokio::time::timeout;
 
 use super::answer::{Problem, ProblemCode};
 use super::repeats::request_key;
-use super::respond::{ApiResponse, Shared, TURN_WITHIN, unavailable};
+use super::respond::{ApiResponse, ServerContext, TURN_WITHIN, unavailable};
 use crate::model::{Actor, Command, Moment};
 
 /// The largest difference between the timestamp of a request and the time of the node.
@@ -38,7 +38,7 @@ struct Signature {
     bytes: Vec<u8>,
 }
 
-impl Shared {
+impl ServerContext {
     /// Applies the hook `name` if the request is signed with its secret. A copy of an earlier request changes nothing
     /// and gets the present hints as its response. If the VM is on another node, the agent there gets the request.
     pub(super) async fn follow_hook(

@@ -12,7 +12,7 @@ use super::answer::{Problem, ProblemCode};
 use super::caller::Caller;
 use super::fields::{self, Range};
 use super::peers::{Missing, is_part, refusal, take_data};
-use super::respond::{ApiResponse, Shared, data, unavailable};
+use super::respond::{ApiResponse, ServerContext, data, unavailable};
 use super::routes::Report;
 use crate::history::{Guest, HistoryError, Line, Past, Reader, ledger_csv};
 use crate::model::{Moment, NodeName, VmId};
@@ -34,7 +34,7 @@ pub struct Joined<T> {
     pub missing: Vec<Missing>,
 }
 
-impl Shared {
+impl ServerContext {
     /// The samples of `vm` on all nodes. `head` is the request.
     pub(super) async fn all_samples(
         &self,

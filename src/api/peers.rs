@@ -20,7 +20,7 @@ use super::caller::Caller;
 use super::client::COMMAND_TIMEOUT;
 use super::fields::VmFilter;
 use super::past::{CSV, CSV_PATHS};
-use super::respond::{ApiResponse, Shared, data, unavailable};
+use super::respond::{ApiResponse, ServerContext, data, unavailable};
 use super::routes::Route;
 use crate::model::{NodeName, VmId};
 use crate::record::VmState;
@@ -117,7 +117,7 @@ impl PeerRequest {
     }
 }
 
-impl Shared {
+impl ServerContext {
     /// The other node that answers a request for `vm`. `None` if the guest is here or unknown, if the caller has no
     /// credential, or if another agent has passed the request on.
     pub(super) fn other_node(

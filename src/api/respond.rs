@@ -66,7 +66,7 @@ pub(super) enum ApiResponse {
 }
 
 /// The data that all connections share.
-pub(super) struct Shared {
+pub(super) struct ServerContext {
     commands: mpsc::Sender<Request>,
     pub(super) state: watch::Receiver<Option<Arc<State>>>,
     pub(super) sources: Arc<Sources>,
@@ -87,7 +87,7 @@ pub(super) struct Shared {
     next_id: AtomicU64,
 }
 
-impl Shared {
+impl ServerContext {
     /// Creates the shared data from `sources` and `state`. Also returns the receiver of the requested commands.
     pub(super) fn new(sources: Sources, state: &StateFeed) -> (Self, mpsc::Receiver<Request>) {
         let (commands, requests) = mpsc::channel(QUEUE);

@@ -15,7 +15,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
 
 use super::answer::{Problem, ProblemCode};
-use super::respond::{ApiResponse, Shared};
+use super::respond::{ApiResponse, ServerContext};
 use super::routes::{ROUTES, RouteTarget};
 use crate::model::{GuestKind, sanitize};
 
@@ -36,7 +36,7 @@ pub(super) struct SocketPeer {
 type Methods = Vec<(&'static str, RouteTarget)>;
 
 /// The router for all routes of the API.
-pub(super) fn router(shared: Shared) -> Router {
+pub(super) fn router(shared: ServerContext) -> Router {
     let mut paths: BTreeMap<String, (GuestKind, Methods)> = BTreeMap::new();
     for (method, template, target) in ROUTES {
         for (path, kind) in paths_of(template) {
@@ -65,9 +65,9 @@ fn paths_of(template: &str) -> Vec<(String, GuestKind)> {
 }
 
 /// The handler of one path. It selects the method itself, because axum would run each GET route for HEAD too.
-fn endpoint(kind: GuestKind, methods: Methods) -> MethodRouter<Arc<Shared>> {
+fn endpoint(kind: GuestKind, methods: Methods) -> MethodRouter<Arc<ServerContext>> {
     any(
-        move |State(shared): State<Arc<Shared>>,
+        move |State(shared): State<Arc<ServerContext>>,
               Extension(peer): Extension<SocketPeer>,
               parameters: Result<RawPathParams, RawPathParamsRejection>,
               request: Request| async move {

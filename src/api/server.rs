@@ -28,7 +28,7 @@ use tokio::time::timeout;
 
 use super::answer::{Answer, Problem};
 use super::peers::Peers;
-use super::respond::Shared;
+use super::respond::ServerContext;
 use super::router::{EVENT_STREAM, SocketPeer, router};
 use crate::access::Access;
 use crate::history::LastRead;
@@ -111,7 +111,7 @@ impl Server {
         state: &StateFeed,
     ) -> io::Result<(Self, mpsc::Receiver<Request>)> {
         let listener = listen(path)?;
-        let (shared, requests) = Shared::new(sources, state);
+        let (shared, requests) = ServerContext::new(sources, state);
         let server = Self {
             path: path.to_owned(),
             accepting: tokio::spawn(accept(listener, router(shared))),

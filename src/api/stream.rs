@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::answer::{Problem, ProblemCode};
 use super::caller::Caller;
-use super::respond::{Shared, unavailable};
+use super::respond::{ServerContext, unavailable};
 use crate::model::{Moment, VmId};
 use crate::record::history::{self, Place};
 
@@ -28,7 +28,7 @@ const WAITING: usize = 4;
 /// Starts a stream after the last event that the client received. It has only events that `caller` has permission to
 /// see.
 pub(super) fn begin(
-    shared: &Arc<Shared>,
+    shared: &Arc<ServerContext>,
     headers: &HeaderMap,
     caller: Caller,
 ) -> Result<Channel<Bytes>, Problem> {
@@ -56,7 +56,7 @@ pub(super) fn begin(
 }
 
 async fn run(
-    shared: &Shared,
+    shared: &ServerContext,
     last: Option<Place>,
     caller: &Caller,
     mut out: Sender<Bytes>,
@@ -110,7 +110,7 @@ async fn run(
 
 /// Sends the events in `lines` that `caller` may see. `began` is the start of the stream. `None` ends the stream.
 async fn send_visible(
-    shared: &Shared,
+    shared: &ServerContext,
     caller: &Caller,
     began: Moment,
     lines: Vec<(Place, String)>,
@@ -144,7 +144,7 @@ async fn send_visible(
 }
 
 /// Whether `event` from the history is about the guest that has its number now. `None` if this is unknown.
-async fn is_of_present_guest(shared: &Shared, event: &Value, at: Moment) -> Option<bool> {
+async fn is_of_present_guest(shared: &ServerContext, event: &Value, at: Moment) -> Option<bool> {
     let vm = VmId::deserialize(&event["vm"]["id"]).ok()?;
     // Before the first decision, no guest is known. The client reconnects.
     shared.state().ok()?;

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::answer::{Problem, ProblemCode};
 use super::caller::Caller;
-use super::respond::Shared;
+use super::respond::ServerContext;
 use super::server::Sources;
 use crate::access::Right;
 use crate::history::{Guest, HistoryError, LEDGER_FILE, Reader};
@@ -23,7 +23,7 @@ const PERIOD: Duration = Duration::from_secs(600);
 /// The largest number of event streams of one user. Each open page has one.
 const STREAMS: usize = 8;
 
-impl Shared {
+impl ServerContext {
     /// Whether `caller` may see the node: its events, and the past of guests that are gone.
     pub(super) async fn audits_node(&self, caller: &Caller) -> Result<bool, Problem> {
         let Sources { access, node, .. } = &*self.sources;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::answer::Problem;
 use super::caller::Caller;
-use super::respond::Shared;
+use super::respond::ServerContext;
 use crate::access::Right;
 use crate::history::Money;
 use crate::model::VmId;
@@ -23,7 +23,7 @@ const OPTIONS: [&str; 3] = ["--memory", "--balloon", "--shares"];
 /// The units that mark a number in a finding as a quantity.
 const UNITS: [&str; 6] = ["ms", "s", "min", "h", "MiB", "GiB"];
 
-impl Shared {
+impl ServerContext {
     /// Removes the VMs that the caller has no permission to see from a report.
     pub(super) async fn limit(&self, caller: &Caller, report: &mut Value) -> Result<(), Problem> {
         if let Some(seen) = self.visible_guests(caller, vms_in(report)).await? {

@@ -47,7 +47,7 @@ impl Grid {
     }
 
     /// The sizes of `resource` within the limits of `own`, without its windows.
-    pub(super) fn within(resource: Resource, own: &VmSettings) -> Self {
+    pub(super) fn from_settings(resource: Resource, own: &VmSettings) -> Self {
         Self::between(resource, own, &Limits::new(own, &owner(own)))
     }
 

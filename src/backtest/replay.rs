@@ -78,7 +78,7 @@ impl Replay<'_> {
     /// The size at the start, within the limits at that time.
     pub fn start(&self, demand: &Demand) -> f64 {
         let active = self.own.at(self.begin, &self.settings.zone);
-        Grid::within(self.resource, &active.settings).start(self.resource, demand)
+        Grid::from_settings(self.resource, &active.settings).start(self.resource, demand)
     }
 
     /// The time from a decision until the guest has the new size.

@@ -34,7 +34,7 @@ pub(crate) fn run(
     let through = AtomicUsize::new(0);
     let reports = Mutex::new(Vec::with_capacity(histories.len()));
     let work = || {
-        while let Some((index, history)) = take(&next, histories) {
+        while let Some((index, history)) = next_history(&next, histories) {
             let report = history.run(settings);
             lock(&reports).push((index, report));
             done(through.fetch_add(1, Ordering::Relaxed) + 1);
@@ -52,7 +52,7 @@ pub(crate) fn run(
     reports.into_iter().map(|(_, report)| report).collect()
 }
 
-fn take<'a>(next: &AtomicUsize, histories: &'a [History]) -> Option<(usize, &'a History)> {
+fn next_history<'a>(next: &AtomicUsize, histories: &'a [History]) -> Option<(usize, &'a History)> {
     let index = next.fetch_add(1, Ordering::Relaxed);
     histories.get(index).map(|history| (index, history))
 }
@@ -66,11 +66,11 @@ impl History {
     /// The history of `trace` with the settings `own` and the ceilings of the trace.
     pub(crate) fn new(trace: Trace, own: &VmSettings) -> Self {
         let own = limits::up_to(trace.max_cores, trace.max_memory, own);
-        Self::within(trace, &own)
+        Self::with_settings(trace, &own)
     }
 
     /// The history of `trace` with the settings `own` and their limits.
-    pub(crate) fn within(trace: Trace, own: &VmSettings) -> Self {
+    pub(crate) fn with_settings(trace: Trace, own: &VmSettings) -> Self {
         let own = limits::within_reach(own);
         Self {
             trace,

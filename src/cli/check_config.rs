@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::output::OutputFormat;
 use super::{CommandResult, Exit, ended, etc_pve, limits_in_use, print_stderr};
 use crate::cluster::{self, Mounted, text_digest};
-use crate::config::{self, Effective, Fault, LoadError, Loaded, NoProfile, Scheduled};
+use crate::config::{self, Effective, Fault, LoadError, NoProfile, Scheduled, ValidConfig};
 use crate::host::file::read_text;
 use crate::model::{Moment, VmId};
 use crate::notify;
@@ -129,7 +129,7 @@ pub(super) fn command(args: &CheckConfig, layout: &Layout, format: OutputFormat)
 
     let in_use = layout.config_file();
     let out = &mut anstream::stdout().lock();
-    let in_use_now = |loaded: &Loaded<_>| match answers {
+    let in_use_now = |loaded: &ValidConfig<_>| match answers {
         Ok(()) => {
             // On standard error, so that programs can parse standard output.
             for note in unused::unused(layout, &loaded.settings) {
@@ -189,7 +189,7 @@ fn check(
     args: &CheckConfig,
     in_use: &Path,
     cluster: Option<(&Path, &str)>,
-    more: &dyn Fn(&Loaded<notify::Settings>) -> Vec<Fault>,
+    more: &dyn Fn(&ValidConfig<notify::Settings>) -> Vec<Fault>,
     format: OutputFormat,
     out: &mut dyn Write,
 ) -> Result<CheckResult, CheckError> {
@@ -246,7 +246,7 @@ fn usable(
     args: &CheckConfig,
     file: &Path,
     cluster: Option<(&Path, &str)>,
-    loaded: &Loaded<notify::Settings>,
+    loaded: &ValidConfig<notify::Settings>,
     format: OutputFormat,
     out: &mut dyn Write,
 ) -> Result<CheckResult, CheckError> {
@@ -287,7 +287,7 @@ fn usable(
     Ok(result)
 }
 
-fn profiles(loaded: &Loaded<notify::Settings>) -> String {
+fn profiles(loaded: &ValidConfig<notify::Settings>) -> String {
     let names: Vec<_> = loaded.settings.profiles.keys().cloned().collect();
     names.join(", ")
 }

@@ -27,7 +27,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "CORES", value_parser = cores)]
     cpu: Option<Cores>,
     /// The minimum memory: 12GiB, 512MiB
-    #[arg(long, value_name = "SIZE", value_parser = size)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     memory: Option<Mib>,
     /// How long the hint is valid: 90s, 30m, 2h
     #[arg(long = "for", value_name = "SPAN", value_parser = span_from, default_value = "30m", requires = "least")]
@@ -53,7 +53,7 @@ fn cores(text: &str) -> Result<Cores, String> {
     }
 }
 
-fn size(text: &str) -> Result<Mib, String> {
+fn parse_size(text: &str) -> Result<Mib, String> {
     Mib::read(text).map_err(|hint| hint.unwrap_or_else(Mib::expected))
 }
 

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::block_on;
 use super::status::{inactivity_reason, read_state};
-use crate::config::{Fault, Loaded, Origin, Provenance};
+use crate::config::{Fault, Origin, Provenance, ValidConfig};
 use crate::model::{Amount, Cores, Moment, NodeName, Selection, VmId, VmName, VmSettings};
 use crate::observe::inspect;
 use crate::paths::Layout;
@@ -20,7 +20,7 @@ use crate::pve::{CommandLimits, Datacenter, GuestResources, Pvesh, VmConfig, VmL
 type Needs = BTreeMap<VmId, Vec<Amount>>;
 
 /// A selected VM with at least one configured maximum.
-struct Limited {
+struct VmWithMaximum {
     vm: VmId,
     name: VmName,
     /// Each maximum, with the place that sets it.
@@ -28,7 +28,7 @@ struct Limited {
 }
 
 /// A warning for each maximum that a VM of this node exceeds now. A VM that cannot be read or measured has none.
-pub(super) fn exceeded<N>(layout: &Layout, loaded: &Loaded<N>) -> Vec<Fault> {
+pub(super) fn exceeded<N>(layout: &Layout, loaded: &ValidConfig<N>) -> Vec<Fault> {
     let (Ok(node), Ok(list)) = (crate::pve::node_name(layout), VmList::read(layout)) else {
         return Vec::new();
     };
@@ -45,9 +45,9 @@ pub(super) fn exceeded<N>(layout: &Layout, loaded: &Loaded<N>) -> Vec<Fault> {
         };
         let maximums = maximums(vm, own, &loaded.provenance, now);
         let name = config.name.clone();
-        (!maximums.is_empty()).then_some(Limited { vm, name, maximums })
+        (!maximums.is_empty()).then_some(VmWithMaximum { vm, name, maximums })
     });
-    let limited: Vec<Limited> = limited.collect();
+    let limited: Vec<VmWithMaximum> = limited.collect();
     let mut needs = measured_by_agent(layout, now);
     let others = limited.iter().map(|limited| limited.vm);
     let others: Vec<VmId> = others.filter(|vm| !needs.contains_key(vm)).collect();
@@ -118,7 +118,7 @@ async fn measure(layout: &Layout, node: &NodeName, vms: &[VmId]) -> Needs {
     needs
 }
 
-impl Limited {
+impl VmWithMaximum {
     fn warnings(&self, needs: &Needs) -> Vec<Fault> {
         let needs = needs.get(&self.vm).map(Vec::as_slice).unwrap_or_default();
         let maximums = self.maximums.iter();

@@ -75,7 +75,7 @@ fn watch(
             return Ok(());
         }
         if read_at.elapsed() >= EVERY {
-            top.take(read_state(layout).map_err(|failure| failure.message));
+            top.update_state(read_state(layout).map_err(|failure| failure.message));
             read_at = Instant::now();
         }
         top.read_changes(|vm| explain::changes_of(layout, vm));
@@ -157,7 +157,7 @@ impl Top {
         }
     }
 
-    fn take(&mut self, read: Result<State, String>) {
+    fn update_state(&mut self, read: Result<State, String>) {
         match read {
             Ok(state) => {
                 self.trail.add(&state);

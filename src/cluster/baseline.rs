@@ -264,12 +264,12 @@ impl Baseline {
             if let (true, Some((least, most))) = (was_restored, self.reach.get(&option)) {
                 is_known |= to == self.own.get(option) || is_between(to, *least, *most);
             }
-            let from = size(option, from, &self.own);
+            let from = effective_size(option, from, &self.own);
             (!is_known).then_some(Edit {
                 option,
                 from,
                 to,
-                is_same_size: from == size(option, to, is),
+                is_same_size: from == effective_size(option, to, is),
             })
         };
         SizeOption::ALL.into_iter().filter_map(edit).collect()
@@ -317,7 +317,7 @@ impl Baseline {
     pub(super) fn adopt_owner_options(&mut self, is: &OwnerSettings, options: &[&str]) {
         // The number of vCPUs must stay the same. If `vcpus` is not set, a larger `cores` would increase it.
         if options.contains(&"cores") && !options.contains(&SizeOption::Vcpus.name()) {
-            let all = size(SizeOption::Vcpus, None, &self.own);
+            let all = effective_size(SizeOption::Vcpus, None, &self.own);
             self.own
                 .set(SizeOption::Vcpus, self.own.get(SizeOption::Vcpus).or(all));
         }
@@ -332,7 +332,7 @@ impl Baseline {
 }
 
 /// The size that `value` means in the configuration `of`: without `vcpus`, a VM has all its vCPUs.
-fn size(option: SizeOption, value: SizeValue, of: &OwnerSettings) -> SizeValue {
+fn effective_size(option: SizeOption, value: SizeValue, of: &OwnerSettings) -> SizeValue {
     let all = (option == SizeOption::Vcpus && of.max_vcpus > 0).then_some(of.max_vcpus.into());
     value.or(all)
 }

@@ -86,7 +86,7 @@ impl Member {
     /// # Errors
     /// It is unknown whether changes are allowed, so nothing must be changed.
     pub fn round(&mut self, files: &impl SharedFiles, round: Round) -> Result<View, FilesError> {
-        self.take(round.notes);
+        self.queue_notes(round.notes);
         if self
             .last_round
             .is_some_and(|last| round.at.saturating_sub(last) > GAP)
@@ -139,7 +139,7 @@ impl Member {
     /// # Errors
     /// The shared files cannot be read or written.
     pub fn stop(&mut self, files: &impl SharedFiles, round: Round) -> Result<(), FilesError> {
-        self.take(round.notes);
+        self.queue_notes(round.notes);
         let clock = Clock {
             at: round.at,
             now: round.now,
@@ -165,7 +165,7 @@ impl Member {
     }
 
     /// Queues changes that must be stored.
-    fn take(&mut self, notes: Vec<Note>) {
+    fn queue_notes(&mut self, notes: Vec<Note>) {
         for note in notes {
             let unstored = self.unstored_change(note.done.change.vm);
             let resource = note.done.change.lever.resource();

@@ -8,7 +8,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::config::{self, LoadError, Loaded, NotifySection};
+use crate::config::{self, LoadError, NotifySection, ValidConfig};
 use crate::host::file::read_own;
 use crate::model::{Moment, Pause};
 use crate::paths::Layout;
@@ -29,7 +29,7 @@ pub enum SharedSettings {
 #[derive(Debug)]
 pub struct ActiveSettings<N> {
     /// The settings.
-    pub loaded: Loaded<N>,
+    pub loaded: ValidConfig<N>,
     /// The reason why the present file is not active, if so.
     pub rejected: Option<LoadError>,
     /// A pause, if no valid configuration of the cluster is known.
@@ -61,7 +61,9 @@ pub fn text_digest(text: &str) -> String {
 ///
 /// # Errors
 /// The node's own file cannot be used.
-pub fn read_active_settings<N: NotifySection>(layout: &Layout) -> Result<Loaded<N>, LoadError> {
+pub fn read_active_settings<N: NotifySection>(
+    layout: &Layout,
+) -> Result<ValidConfig<N>, LoadError> {
     active_settings(layout, &SharedSettings::now(layout)).map(|active| active.loaded)
 }
 
@@ -146,7 +148,7 @@ impl SharedSettings {
     ///
     /// # Errors
     /// The copy cannot be written.
-    pub fn keep(&self, layout: &Layout) -> std::io::Result<()> {
+    pub fn write_local_copy(&self, layout: &Layout) -> std::io::Result<()> {
         let Self::Text(text) = self else {
             return Ok(());
         };
@@ -194,7 +196,7 @@ mod tests {
         let good = text("host: {max_cpu: 70%}\n");
         let first = active_settings(&layout, &good).unwrap();
         assert_eq!(first.loaded.settings.host.max_cpu.to_string(), "70 %");
-        good.keep(&layout).unwrap();
+        good.write_local_copy(&layout).unwrap();
         let bad = active_settings(&layout, &text("host: {max_cpu: 700%}\n")).unwrap();
         assert!(matches!(bad.rejected, Some(LoadError::Cluster(_))));
         assert_eq!(bad.loaded.settings, first.loaded.settings);

@@ -110,7 +110,7 @@ impl<S: Default + 'static> Key<S> {
     }
 
     /// A key with values within `range`.
-    fn within<T: KeyValue + PartialOrd>(
+    fn with_range<T: KeyValue + PartialOrd>(
         name: &'static str,
         range: RangeInclusive<T>,
         (get, set): Field<S, T>,
@@ -171,39 +171,40 @@ pub(super) static VM: LazyLock<Vec<Key<VmSettings>>> = LazyLock::new(|| {
         super::policy::key().also_in_windows(),
         Vm::limit("cpu.min", CORES, "1", limit!(cpu.min)).also_in_windows(),
         Vm::limit("cpu.max", CORES, CONFIGURED, limit!(cpu.max)).also_in_windows(),
-        Vm::within("cpu.headroom", SHARE, field!(cpu.rule.headroom)),
-        Vm::within("cpu.high", SHARE, field!(cpu.rule.high)).only_for(Threshold),
-        Vm::within("cpu.low", SHARE, field!(cpu.rule.low)).only_for(Threshold),
-        Vm::within("cpu.patience", PATIENCE, field!(cpu.rule.patience)).only_for(Adaptive),
+        Vm::with_range("cpu.headroom", SHARE, field!(cpu.rule.headroom)),
+        Vm::with_range("cpu.high", SHARE, field!(cpu.rule.high)).only_for(Threshold),
+        Vm::with_range("cpu.low", SHARE, field!(cpu.rule.low)).only_for(Threshold),
+        Vm::with_range("cpu.patience", PATIENCE, field!(cpu.rule.patience)).only_for(Adaptive),
         Vm::any("cpu.predict", field!(cpu.rule.predict)).only_for(Adaptive),
         Vm::any("cpu.method", field!(cpu.method)),
         Vm::limit("memory.min", MEMORY, QUARTER, limit!(memory.min)).also_in_windows(),
         Vm::limit("memory.max", MEMORY, CONFIGURED, limit!(memory.max)).also_in_windows(),
-        Vm::within("memory.headroom", SHARE, field!(memory.rule.headroom)),
-        Vm::within("memory.high", SHARE, field!(memory.rule.high)).only_for(Threshold),
-        Vm::within("memory.low", SHARE, field!(memory.rule.low)).only_for(Threshold),
-        Vm::within("memory.patience", PATIENCE, field!(memory.rule.patience)).only_for(Adaptive),
+        Vm::with_range("memory.headroom", SHARE, field!(memory.rule.headroom)),
+        Vm::with_range("memory.high", SHARE, field!(memory.rule.high)).only_for(Threshold),
+        Vm::with_range("memory.low", SHARE, field!(memory.rule.low)).only_for(Threshold),
+        Vm::with_range("memory.patience", PATIENCE, field!(memory.rule.patience))
+            .only_for(Adaptive),
         Vm::any("memory.predict", field!(memory.rule.predict)).only_for(Adaptive),
         Vm::any("memory.method", field!(memory.method)),
         Vm::any("memory.unplug", field!(memory.unplug)),
-        Vm::within("watch_first", WATCH, field!(watch_first)),
-        Vm::within("hand_hold", WATCH, field!(hand_hold)),
-        Vm::within("cooldown.up", COOLDOWN, field!(cooldown.up)),
-        Vm::within("cooldown.down", COOLDOWN, field!(cooldown.down)),
+        Vm::with_range("watch_first", WATCH, field!(watch_first)),
+        Vm::with_range("hand_hold", WATCH, field!(hand_hold)),
+        Vm::with_range("cooldown.up", COOLDOWN, field!(cooldown.up)),
+        Vm::with_range("cooldown.down", COOLDOWN, field!(cooldown.down)),
         // These settings apply to both resources: `resolve` copies them to the rule for memory.
-        Vm::within(
+        Vm::with_range(
             "threshold.tolerance",
             SHARE,
             field!(cpu.rule.damping.tolerance),
         )
         .only_for(Threshold),
-        Vm::within(
+        Vm::with_range(
             "threshold.stabilization.up",
             STABILIZATION,
             field!(cpu.rule.damping.up),
         )
         .only_for(Threshold),
-        Vm::within(
+        Vm::with_range(
             "threshold.stabilization.down",
             STABILIZATION,
             field!(cpu.rule.damping.down),
@@ -211,7 +212,7 @@ pub(super) static VM: LazyLock<Vec<Key<VmSettings>>> = LazyLock::new(|| {
         .only_for(Threshold),
         Vm::any("threshold.rate.up", field!(cpu.rule.damping.rate.up)).only_for(Threshold),
         Vm::any("threshold.rate.down", field!(cpu.rule.damping.rate.down)).only_for(Threshold),
-        Vm::within(
+        Vm::with_range(
             "threshold.rate.period",
             RATE_PERIOD,
             field!(cpu.rule.damping.rate.period),
@@ -227,7 +228,7 @@ pub(super) static VM: LazyLock<Vec<Key<VmSettings>>> = LazyLock::new(|| {
         Vm::any("allow.cpu.max", field!(allow.cpu.max)),
         Vm::any("allow.memory.min", field!(allow.memory.min)),
         Vm::any("allow.memory.max", field!(allow.memory.max)),
-        Vm::within("priority", PRIORITY, field!(priority)),
+        Vm::with_range("priority", PRIORITY, field!(priority)),
     ]
 });
 
@@ -235,14 +236,14 @@ pub(super) static VM: LazyLock<Vec<Key<VmSettings>>> = LazyLock::new(|| {
 pub(super) static NODE: LazyLock<Vec<Key<Settings>>> = LazyLock::new(|| {
     type Node = Key<Settings>;
     vec![
-        Node::within("check_interval", INTERVAL, field!(check_interval)),
-        Node::within("host.max_cpu", SHARE, field!(host.max_cpu)),
+        Node::with_range("check_interval", INTERVAL, field!(check_interval)),
+        Node::with_range("host.max_cpu", SHARE, field!(host.max_cpu)),
         Node::any("host.cpu_overcommit", field!(host.cpu_overcommit)),
-        Node::within("host.max_memory", SHARE, field!(host.max_memory)),
-        Node::within("host.reserve_memory", RESERVE, field!(host.reserve_memory)),
+        Node::with_range("host.max_memory", SHARE, field!(host.max_memory)),
+        Node::with_range("host.reserve_memory", RESERVE, field!(host.reserve_memory)),
         Node::any("host.memory_overcommit", field!(host.memory_overcommit)),
         Node::any("host.failover_fit", field!(host.failover_fit)),
-        Node::within("history.max_size", HISTORY, field!(history.max_size)),
+        Node::with_range("history.max_size", HISTORY, field!(history.max_size)),
         Node::any("metrics.textfile", field!(metrics.textfile)),
         Node::any("metrics.pve_servers", field!(metrics.pve_servers)),
     ]

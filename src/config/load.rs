@@ -32,7 +32,7 @@ pub trait NotifySection: Sized {
 
 /// A valid configuration.
 #[derive(Debug, Clone)]
-pub struct Loaded<N> {
+pub struct ValidConfig<N> {
     /// The settings, with defaults.
     pub settings: Settings,
     /// The section `notify`.
@@ -49,7 +49,7 @@ pub struct Loaded<N> {
 ///
 /// # Errors
 /// The file is missing, too large, not a regular file or not readable, or it has faults.
-pub fn load<N: NotifySection>(path: &Path) -> Result<Loaded<N>, LoadError> {
+pub fn load<N: NotifySection>(path: &Path) -> Result<ValidConfig<N>, LoadError> {
     read(&contents(path)?, path)
 }
 
@@ -101,7 +101,7 @@ pub struct Text<'a> {
 ///
 /// # Errors
 /// [`LoadError::Invalid`] with all faults.
-pub fn read<N: NotifySection>(bytes: &[u8], path: &Path) -> Result<Loaded<N>, LoadError> {
+pub fn read<N: NotifySection>(bytes: &[u8], path: &Path) -> Result<ValidConfig<N>, LoadError> {
     read_over(bytes, path, None)
 }
 
@@ -114,7 +114,7 @@ pub fn read_over<N: NotifySection>(
     bytes: &[u8],
     path: &Path,
     cluster: Option<(&Path, &str)>,
-) -> Result<Loaded<N>, LoadError> {
+) -> Result<ValidConfig<N>, LoadError> {
     let text = match str::from_utf8(bytes) {
         Ok(text) => text,
         Err(error) => {
@@ -145,7 +145,7 @@ pub fn read_over<N: NotifySection>(
 }
 
 /// The settings of `texts`; the first text overrides the others.
-fn resolved<N: NotifySection>(texts: &[Text<'_>]) -> Result<Loaded<N>, Invalid> {
+fn resolved<N: NotifySection>(texts: &[Text<'_>]) -> Result<ValidConfig<N>, Invalid> {
     let report = Report::new(known_keys::<N>);
     let trees = texts
         .iter()
@@ -158,7 +158,7 @@ fn resolved<N: NotifySection>(texts: &[Text<'_>]) -> Result<Loaded<N>, Invalid> 
     });
     let found = report.finish(texts);
     match resolved {
-        Some(((settings, provenance), notify)) if found.faults.is_empty() => Ok(Loaded {
+        Some(((settings, provenance), notify)) if found.faults.is_empty() => Ok(ValidConfig {
             settings,
             notify,
             warnings: found.warnings,

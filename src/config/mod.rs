@@ -27,7 +27,7 @@ pub use fault::{ConfigLayer, Fault, Invalid, LoadError, Place, SHOWN, Source};
 pub use file::{MOST_VMS, known_keys};
 pub use form::{Form, KeySpec, ValueForm};
 pub(crate) use keys::{CORES, MEMORY};
-pub use load::{Loaded, NotifySection, contents, load, read, read_over};
+pub use load::{NotifySection, ValidConfig, contents, load, read, read_over};
 pub use old_tool::OldTool;
 pub use provenance::{Effective, EffectiveVm, NoProfile, Origin, Provenance, Scheduled};
 pub use resolve::DEFAULT_PROFILE;

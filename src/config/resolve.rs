@@ -27,7 +27,7 @@ pub(super) struct Resolved {
 pub(super) fn settings(file: File, report: &Report) -> (Settings, Provenance) {
     let mut settings = Settings::default();
     let built_in = std::mem::take(&mut settings.select.tags);
-    let mut trace = take(&keys::NODE, &[&file.node], &mut settings);
+    let mut trace = apply_layers(&keys::NODE, &[&file.node], &mut settings);
     // `trace` has the order of the file, in which `select` is between the interval and the limits of the node.
     let host = trace.split_off(1);
     settings.select = select(&file, &mut trace, built_in, settings.select.trust_tags);
@@ -179,13 +179,13 @@ pub(super) fn without_windows(profile: &str, layers: &[&Layer]) -> Resolved {
         ..VmSettings::default()
     };
     let layers: Vec<_> = layers.iter().map(|layer| &layer.values).collect();
-    let trace = take(&keys::VM, &layers, &mut settings);
+    let trace = apply_layers(&keys::VM, &layers, &mut settings);
     settings.memory.rule.damping = settings.cpu.rule.damping;
     Resolved { settings, trace }
 }
 
 /// Sets each key in `settings` from the first layer that has the key. Returns the values with their origins.
-fn take<S: 'static>(
+fn apply_layers<S: 'static>(
     keys: &'static [Key<S>],
     layers: &[&Values<S>],
     settings: &mut S,

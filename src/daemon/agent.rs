@@ -21,7 +21,7 @@ use super::programs::Programs;
 use super::publish::StatePublisher;
 use super::releases::Releases;
 use super::reports::reports;
-use super::runtimes::within;
+use super::runtimes::run_in_runtime;
 use super::spent::SpentOnOtherNodes;
 use super::startup::{from_disk, name_of_node};
 use super::store::Store;
@@ -242,7 +242,7 @@ impl Agent {
     /// Samples the counters that rise between ticks. Returns true if a guest is so short of memory that the agent must
     /// decide before the next regular tick.
     pub(super) async fn sample(&mut self) -> bool {
-        within(&self.tick_runtime, self.observer.sample()).await;
+        run_in_runtime(&self.tick_runtime, self.observer.sample()).await;
         let needs = self.observer.tight_memory().await;
         needs.iter().any(decide::is_tight) || self.observer.has_short_container()
     }
@@ -275,7 +275,7 @@ impl Agent {
             // samples of full usage.
             for _ in 0..2 {
                 tokio::time::sleep(super::SAMPLE_EVERY).await;
-                within(&self.tick_runtime, self.observer.sample()).await;
+                run_in_runtime(&self.tick_runtime, self.observer.sample()).await;
             }
             let (mut snapshot, mut plan) = self.decide().await;
             if self.programs.any_in_use() {
@@ -325,7 +325,7 @@ impl Agent {
     }
 
     /// Processes a report of a change, or an event of the command queue.
-    pub(super) fn take(&mut self, input: Input) {
+    pub(super) fn process_input(&mut self, input: Input) {
         match input {
             Input::Report(report) => self.take_report(report),
             Input::Command(event) => self.take_command(*event),

@@ -207,7 +207,7 @@ impl Agent {
         let commands = |agent: &Self| Some(agent.commands.latest_start()? + time_limit);
         while let Some(until) = self.changes.awaited_until(time_limit).max(commands(self)) {
             match timeout_at(until, self.next_input()).await {
-                Ok(input) => self.take(input),
+                Ok(input) => self.process_input(input),
                 Err(_) => break,
             }
         }

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::configuration::Reread;
-use super::release::Finished;
+use super::release::ReleaseResult;
 use super::releases::Releases;
 use crate::act::Executor;
 use crate::api::{Answer, Problem, Request};
@@ -25,11 +25,11 @@ const REPAIR_AGAIN: Duration = Duration::from_secs(60);
 
 /// The result of work that a command started.
 #[derive(Debug)]
-pub(super) enum Ended {
+pub(super) enum TaskResult {
     /// A command ended.
     Command(Request, Result<Answer, Problem>),
     /// An attempt of a release ended. An error is the condition that the release waits for.
-    Attempt(VmId, Result<Finished, String>),
+    Attempt(VmId, Result<ReleaseResult, String>),
     /// There is nothing to release; with the reason.
     Pointless(VmId, String),
     /// The agent repaired the settings that an interrupted change left, as far as possible. The text is the result.
@@ -60,7 +60,10 @@ pub(super) struct Commands {
     stops: bool,
     /// Whether a `resume` has outdated the last decision. An `apply` then waits for the next one.
     pub(super) need_decision: bool,
-    ended: (mpsc::UnboundedSender<Ended>, mpsc::UnboundedReceiver<Ended>),
+    ended: (
+        mpsc::UnboundedSender<TaskResult>,
+        mpsc::UnboundedReceiver<TaskResult>,
+    ),
     applying: BTreeMap<VmId, Applying>,
     /// VMs whose settings `manage`, `prepare` or a repair is changing.
     preparing: BTreeSet<VmId>,
@@ -81,7 +84,7 @@ pub(super) struct Commands {
 /// An event that wakes the daemon's loop.
 #[derive(Debug)]
 pub(super) enum Event {
-    Ended(Ended),
+    Ended(TaskResult),
     Requested(Request),
 }
 
@@ -165,7 +168,7 @@ impl Commands {
         if !self.work_on(vm) && !is_recent {
             self.repairs.insert(vm, Instant::now());
             self.preparing.insert(vm);
-            self.spawn(async move { Ended::Repair(vm, work.await) });
+            self.spawn(async move { TaskResult::Repair(vm, work.await) });
         }
     }
 
@@ -195,8 +198,8 @@ impl Commands {
         }));
     }
 
-    /// Runs `work` in parallel to the ticks. Its result arrives as [`Event::Ended`].
-    pub(super) fn spawn(&mut self, work: impl Future<Output = Ended> + Send + 'static) {
+    /// Runs `work` in parallel to the ticks. Its result arrives as [`Event::TaskResult`].
+    pub(super) fn spawn(&mut self, work: impl Future<Output = TaskResult> + Send + 'static) {
         self.running += 1;
         self.begun = Instant::now();
         let ended = self.ended.0.clone();

@@ -159,7 +159,7 @@ impl Configuration {
     fn keep_known(&self) {
         let (layout, known) = (self.layout.clone(), self.known.clone());
         spawn_blocking(move || {
-            if let Err(e) = known.keep(&layout) {
+            if let Err(e) = known.write_local_copy(&layout) {
                 let path = layout.last_good_config();
                 tracing::warn!("cannot write {}: {e}", path.display());
             }

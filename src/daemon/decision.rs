@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::agent::Agent;
 use super::cluster::{self, learn_from_cluster};
-use super::runtimes::within;
+use super::runtimes::run_in_runtime;
 use super::spent;
 use crate::cluster::{AgentReport, View};
 use crate::decide;
@@ -23,7 +23,7 @@ impl Agent {
     pub(super) async fn observe(&mut self) -> Readings {
         let settings = &self.config.settings;
         let readings = self.observer.read(settings, &self.changes.running_changes);
-        let readings = within(&self.tick_runtime, readings).await;
+        let readings = run_in_runtime(&self.tick_runtime, readings).await;
         let advance = self.observer.take_clock_advance();
         if !advance.is_zero() {
             self.learned.postpone(advance);
@@ -46,10 +46,10 @@ impl Agent {
             let report = self.own_report();
             let busy = self.commands.busy(&self.executor);
             let round = self.cluster.round(&readings, &busy, report);
-            let (view, found) = within(&self.tick_runtime, round).await;
+            let (view, found) = run_in_runtime(&self.tick_runtime, round).await;
             learn_from_cluster(&mut self.learned, &view, &self.node, readings.at);
             self.revert_pending(&view);
-            self.take_orders(&view.release_requests);
+            self.start_remote_releases(&view.release_requests);
             self.record_cluster_findings(view);
             findings = found;
             findings.by_hand.extend(self.executor.take_edits());

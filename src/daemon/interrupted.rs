@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 
-use crate::host::{self, Loaded};
+use crate::host::{self, LoadResult};
 use crate::model::{Event, EventKind};
 use crate::paths::Layout;
 
@@ -26,9 +26,9 @@ impl RunningCommands {
     /// Reads the entries that an earlier process left. Each stays in the file until [`Self::end`].
     pub(super) fn read_interrupted(&mut self) -> io::Result<Vec<Event>> {
         match host::load(&self.file, |_| true)? {
-            Loaded::Value(entries) => self.entries = entries,
-            Loaded::Missing => {}
-            Loaded::SetAside(aside, why) => {
+            LoadResult::Value(entries) => self.entries = entries,
+            LoadResult::Missing => {}
+            LoadResult::SetAside(aside, why) => {
                 return Err(io::Error::other(format!("{}: {why}", aside.display())));
             }
         }

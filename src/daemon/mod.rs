@@ -187,7 +187,7 @@ async fn serve(agent: &mut Agent, signals: &mut Signals) -> &'static str {
                 agent.begin_waiting();
             }
             // Samples and ticks come first, so that many commands cannot prevent decisions.
-            input = agent.next_input() => agent.take(input),
+            input = agent.next_input() => agent.process_input(input),
         }
     }
 }
@@ -199,7 +199,7 @@ async fn take_waiting_input(agent: &mut Agent) {
     while Instant::now() < until
         && let Ok(input) = timeout(Duration::ZERO, agent.next_input()).await
     {
-        agent.take(input);
+        agent.process_input(input);
     }
 }
 

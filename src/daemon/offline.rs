@@ -144,7 +144,7 @@ fn record_release(
     layout: &Layout,
     node: &NodeName,
     about: VmRef,
-    finished: Result<release::Finished, String>,
+    finished: Result<release::ReleaseResult, String>,
 ) -> Result<Released, DaemonError> {
     let vm = about.id;
     let order = Command::Release { vmid: vm };
@@ -152,7 +152,7 @@ fn record_release(
         Ok(finished) => {
             // Remove a stored request, so that the daemon does not repeat the release at its next start.
             let file = layout.releases_dir().join(format!("{vm}.json"));
-            releases::forget(&file)
+            releases::remove_release_file(&file)
                 .map_err(|e| DaemonError::Node(format!("{}: {e}", file.display())))?;
             if let Some(what) = finished.settings {
                 let released = EventKind::Released { what };

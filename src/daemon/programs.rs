@@ -78,7 +78,7 @@ impl Programs {
     }
 
     /// Stops the programs that are no longer in `settings`.
-    pub(super) fn keep(&mut self, settings: &Settings) {
+    pub(super) fn stop_unused(&mut self, settings: &Settings) {
         let own = settings.vms.values().flat_map(|vm| vm.by_profile.values());
         let all = own.flatten().map(|own| &own.command);
         let profiles = settings.profiles.values().map(|own| &own.command);
@@ -87,7 +87,7 @@ impl Programs {
     }
 
     /// Removes the answers about VMs that no longer exist.
-    pub(super) fn forget(&self, exists: impl Fn(VmId) -> bool) {
+    pub(super) fn retain_vms(&self, exists: impl Fn(VmId) -> bool) {
         for worker in self.workers.values() {
             worker.answers().retain(|(vm, _), _| exists(*vm));
         }

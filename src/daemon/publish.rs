@@ -158,8 +158,8 @@ impl Agent {
             self.last.retain(|(vm, _), _| observer.exists(*vm));
             self.commands.forget_repairs(|vm| observer.exists(vm));
             self.executor.forget_checks(|vm| observer.exists(vm));
-            self.programs.forget(|vm| observer.exists(vm));
-            self.past_peaks.forget(|vm| observer.exists(vm));
+            self.programs.retain_vms(|vm| observer.exists(vm));
+            self.past_peaks.retain_vms(|vm| observer.exists(vm));
             self.store
                 .write_due(&mut self.learned, |vm| observer.exists(vm));
         }

@@ -21,7 +21,7 @@ use crate::pve::{ContainerCgroup, ReadError, VmConfig};
 
 /// A finished release.
 #[derive(Debug)]
-pub(super) struct Finished {
+pub(super) struct ReleaseResult {
     pub(super) released: Released,
     /// The settings that the VM has now, in words. `None` if the agent never changed the VM.
     pub(super) settings: Option<String>,
@@ -100,7 +100,7 @@ pub(super) async fn attempt(
     node: &NodeName,
     settings: &Settings,
     vm: VmId,
-) -> Result<Finished, String> {
+) -> Result<ReleaseResult, String> {
     let config = executor.config(vm).await?;
     if let Some(lock) = &config.lock {
         return Err(Denied::Locked(lock.clone()).to_string());
@@ -126,7 +126,7 @@ async fn release_vm(
     node: &NodeName,
     settings: &Settings,
     vm: VmId,
-) -> Result<Finished, String> {
+) -> Result<ReleaseResult, String> {
     const KIND: GuestKind = GuestKind::Qemu;
     let mut found = inspect(layout, node, vm, &VmSettings::default(), false).await?;
     let mut released = Released {
@@ -227,7 +227,7 @@ async fn finish(
     settings: &Settings,
     mut released: Released,
     was_changed: bool,
-) -> Result<Finished, String> {
+) -> Result<ReleaseResult, String> {
     let Released { vmid, kind, .. } = released;
     // An admin can have edited the tags while the settings were restored.
     let config = executor.config(vmid).await?;
@@ -237,9 +237,9 @@ async fn finish(
             return Err(format!("{refused}; remove the tag yourself"));
         }
     }
-    executor.forget(vmid).await?;
+    executor.delete_vm_data(vmid).await?;
     let settings = was_changed.then(|| config.owner_settings().to_string());
-    Ok(Finished { released, settings })
+    Ok(ReleaseResult { released, settings })
 }
 
 /// Tries to release the container `vm`.
@@ -249,7 +249,7 @@ async fn container(
     settings: &Settings,
     vm: VmId,
     config: &VmConfig,
-) -> Result<Finished, String> {
+) -> Result<ReleaseResult, String> {
     const KIND: GuestKind = GuestKind::Lxc;
 
     // Plan the steps that restore the owner's settings.

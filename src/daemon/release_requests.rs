@@ -8,9 +8,9 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::agent::Agent;
-use super::commands::{DETAIL_MAX, Ended};
+use super::commands::{DETAIL_MAX, TaskResult};
 use super::pausing::WITHIN;
-use super::release::{self, Finished};
+use super::release::{self, ReleaseResult};
 use super::releases::{self, Release, Reply, StoredRelease};
 use crate::api::{Answer, Problem, ProblemCode, ReleaseRequested, Request, Waiting};
 use crate::cluster::{self, Mounted, ReleaseRequest};
@@ -59,7 +59,7 @@ impl Agent {
 
     /// Starts the releases that were requested on other nodes. If the file of a finished request still exists, the agent only
     /// tries again to remove the file.
-    pub(super) fn take_orders(&mut self, orders: &[(VmId, ReleaseRequest)]) {
+    pub(super) fn start_remote_releases(&mut self, orders: &[(VmId, ReleaseRequest)]) {
         for (vm, order) in orders {
             if self.commands.releases.contains(*vm) {
                 continue;
@@ -115,7 +115,10 @@ impl Agent {
             self.commands.spawn(async move {
                 // If /etc/pve hangs, an attempt would block a thread forever.
                 if let Some(why) = not_quorate {
-                    return Ended::Attempt(vm, keep(file, stored).await.and(Err(why)));
+                    return TaskResult::Attempt(
+                        vm,
+                        store_request(file, stored).await.and(Err(why)),
+                    );
                 }
                 let pointless = match is_new {
                     true => release::nothing_to_release(&executor, &node, &settings, vm).await,
@@ -125,10 +128,10 @@ impl Agent {
                     if !is_new {
                         hand_over(&layout, vm, &stored).await;
                     }
-                    return Ended::Pointless(vm, why);
+                    return TaskResult::Pointless(vm, why);
                 }
-                if let Err(why) = keep(file, stored).await {
-                    return Ended::Attempt(vm, Err(why));
+                if let Err(why) = store_request(file, stored).await {
+                    return TaskResult::Attempt(vm, Err(why));
                 }
 
                 // From now on this node keeps the order of another node itself. If that order cannot be removed, it
@@ -136,7 +139,7 @@ impl Agent {
                 let files = Mounted::new(layout.clone());
                 let _ = SHARED.run(move || cluster::end_release(&files, vm)).await;
                 let result = release::attempt(&executor, &layout, &node, &settings, vm).await;
-                Ended::Attempt(vm, result)
+                TaskResult::Attempt(vm, result)
             });
         }
     }
@@ -149,10 +152,10 @@ impl Agent {
             if let Some(release) = self.commands.releases.get_mut(vm)
                 && release.reply.is_some()
             {
-                let kept = keep(file, release.stored.clone());
+                let kept = store_request(file, release.stored.clone());
                 let waits = Err(detail::RELEASE_POSTPONED.to_owned());
                 self.commands
-                    .spawn(async move { Ended::Attempt(vm, kept.await.and(waits)) });
+                    .spawn(async move { TaskResult::Attempt(vm, kept.await.and(waits)) });
             }
         }
     }
@@ -166,7 +169,7 @@ impl Agent {
         }
     }
 
-    pub(super) fn attempt_ended(&mut self, vm: VmId, result: Result<Finished, String>) {
+    pub(super) fn attempt_ended(&mut self, vm: VmId, result: Result<ReleaseResult, String>) {
         self.observer.changed(vm);
         match result {
             Ok(finished) => self.release_finished(vm, finished),
@@ -175,7 +178,7 @@ impl Agent {
         self.show_releases();
     }
 
-    fn release_finished(&mut self, vm: VmId, finished: Finished) {
+    fn release_finished(&mut self, vm: VmId, finished: ReleaseResult) {
         let Some(release) = self.end_release(vm) else {
             return;
         };
@@ -187,7 +190,7 @@ impl Agent {
             self.command_ended(cancel, Err(Problem::new(ProblemCode::Conflict, why)));
         }
         // After another opt-in, the VM is watched first again.
-        self.store.forget(&mut self.learned, vm);
+        self.store.delete_learned(&mut self.learned, vm);
         // The state must not show the VM as managed until the next decision updates it.
         self.shown
             .change(|state| state.vms.retain(|state| state.vmid != vm));
@@ -273,7 +276,7 @@ impl Agent {
     fn end_release(&mut self, vm: VmId) -> Option<Release> {
         let file = self.commands.releases.file(vm);
         tokio::spawn(DISK.run(move || {
-            if let Err(e) = releases::forget(&file) {
+            if let Err(e) = releases::remove_release_file(&file) {
                 tracing::warn!(
                     "{} cannot be removed ({e}): VM {vm} is released again at the next start",
                     file.display()
@@ -313,9 +316,9 @@ impl Agent {
 }
 
 /// Stores the request in `file`, so that the release continues after a restart.
-async fn keep(file: PathBuf, stored: StoredRelease) -> Result<(), String> {
+async fn store_request(file: PathBuf, stored: StoredRelease) -> Result<(), String> {
     let write = move || {
-        releases::keep(&file, &stored)
+        releases::write_release_file(&file, &stored)
             .map_err(|e| format!("{} cannot be written: {e}", file.display()))
     };
     DISK.run(write).await.map_err(|e| e.to_string())?

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::api::{Answer, Problem, Request};
-use crate::host::{self, Loaded};
+use crate::host::{self, LoadResult};
 use crate::model::{Actor, Moment, VmId};
 use crate::present::detail;
 use crate::record::{HourlyWarnings, OpenRelease, without_numbers};
@@ -76,16 +76,16 @@ impl Releases {
                 .file_stem()
                 .and_then(|name| name.to_str()?.parse().ok());
             match (vm, host::load(&path, |_: &StoredRelease| true)) {
-                (Some(vm), Ok(Loaded::Value(stored))) => {
+                (Some(vm), Ok(LoadResult::Value(stored))) => {
                     open.insert(vm, Release::new(stored, None));
                 }
-                (_, Ok(Loaded::Missing)) => {}
-                (_, Ok(Loaded::SetAside(aside, why))) => tracing::warn!(
+                (_, Ok(LoadResult::Missing)) => {}
+                (_, Ok(LoadResult::SetAside(aside, why))) => tracing::warn!(
                     "{} cannot be used ({why}): it was renamed to {}; run `vm-autoscale release` again",
                     path.display(),
                     aside.display()
                 ),
-                (None, Ok(Loaded::Value(_))) => {
+                (None, Ok(LoadResult::Value(_))) => {
                     tracing::warn!("{} is ignored: its name is not a VMID", path.display());
                 }
                 (_, Err(e)) => tracing::warn!(
@@ -199,12 +199,12 @@ impl Release {
 }
 
 /// Stores a requested release, so that it survives a restart.
-pub(super) fn keep(file: &Path, stored: &StoredRelease) -> io::Result<()> {
+pub(super) fn write_release_file(file: &Path, stored: &StoredRelease) -> io::Result<()> {
     host::save(file, stored)
 }
 
 /// Removes the file of a finished release.
-pub(super) fn forget(file: &Path) -> io::Result<()> {
+pub(super) fn remove_release_file(file: &Path) -> io::Result<()> {
     match fs::remove_file(file) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
         _ => Ok(()),
@@ -245,14 +245,14 @@ mod tests {
         };
         let releases = Releases::open(dir.path().join("releases"));
         assert!(!releases.contains(vm));
-        keep(&releases.file(vm), &stored).unwrap();
+        write_release_file(&releases.file(vm), &stored).unwrap();
         fs::write(dir.path().join("releases/102.json"), "{").unwrap();
         let mut again = Releases::open(dir.path().join("releases"));
         assert_eq!(again.get_mut(vm).unwrap().stored, stored);
         assert!(!again.contains("102".parse().unwrap()));
         assert!(dir.path().join("releases/102.json.damaged").exists());
-        forget(&again.file(vm)).unwrap();
-        forget(&again.file(vm)).unwrap();
+        remove_release_file(&again.file(vm)).unwrap();
+        remove_release_file(&again.file(vm)).unwrap();
         assert!(!Releases::open(dir.path().join("releases")).contains(vm));
     }
 

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::api::{Problem, ProblemCode, ReportFuture};
 use crate::paths::Layout;
-use crate::pve::command::{self, Ended, Finished};
+use crate::pve::command::{self, CommandOutput, Termination};
 
 /// The time limit for a report: `doctor` starts `pvesh` twice, which takes seconds on a busy node.
 const WITHIN: Duration = Duration::from_secs(30);
@@ -33,8 +33,8 @@ pub(super) fn reports(
 }
 
 /// The JSON output of the command, whatever its exit code is; otherwise its error text.
-fn parse_output(finished: &Finished) -> Result<Value, Problem> {
-    if let Ended::TimedOut = finished.ended {
+fn parse_output(finished: &CommandOutput) -> Result<Value, Problem> {
+    if let Termination::TimedOut = finished.ended {
         let why = format!("the report was not made within {} s", WITHIN.as_secs());
         return Err(Problem::new(ProblemCode::Unavailable, why));
     }

@@ -34,7 +34,10 @@ pub(super) fn block_on<F: Future>(start: impl FnOnce(Handle) -> F) -> io::Result
         .max_blocking_threads(BACKGROUND_THREADS)
         .enable_all()
         .build()?;
-    let end = ticks.block_on(within(background.handle(), start(ticks.handle().clone())));
+    let end = ticks.block_on(run_in_runtime(
+        background.handle(),
+        start(ticks.handle().clone()),
+    ));
     // A thread that hangs in /etc/pve cannot be ended: do not wait for it.
     background.shutdown_background();
     ticks.shutdown_background();
@@ -42,7 +45,7 @@ pub(super) fn block_on<F: Future>(start: impl FnOnce(Handle) -> F) -> io::Result
 }
 
 /// Runs `future` so that `runtime` gets its timers, tasks and blocking work.
-pub(super) async fn within<F: Future>(runtime: &Handle, future: F) -> F::Output {
+pub(super) async fn run_in_runtime<F: Future>(runtime: &Handle, future: F) -> F::Output {
     let mut future = pin!(future);
     poll_fn(|context| {
         let _entered = runtime.enter();

@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout};
 use super::figures::FailureLog;
 use crate::decide::{Learned, VmLearned};
 use crate::host::file::read_lines;
-use crate::host::{self, Loaded};
+use crate::host::{self, LoadResult};
 use crate::model::{Boundary, Moment, VmId};
 use crate::paths::Layout;
 use crate::record::HourlyWarnings;
@@ -115,7 +115,7 @@ impl Store {
     }
 
     /// Deletes the learned values of `vm`, also on disk.
-    pub(super) fn forget(&mut self, learned: &mut Learned, vm: VmId) {
+    pub(super) fn delete_learned(&mut self, learned: &mut Learned, vm: VmId) {
         learned.retain(|other| other != vm);
         self.changed.insert(vm);
     }
@@ -192,9 +192,9 @@ impl Files {
     fn read_all(&self) -> Learned {
         let path = &self.all;
         let mut learned = match host::load(path, Learned::is_current) {
-            Ok(Loaded::Value(learned)) => learned,
-            Ok(Loaded::Missing) => Learned::default(),
-            Ok(Loaded::SetAside(aside, why)) => {
+            Ok(LoadResult::Value(learned)) => learned,
+            Ok(LoadResult::Missing) => Learned::default(),
+            Ok(LoadResult::SetAside(aside, why)) => {
                 tracing::warn!(
                     "{} cannot be used ({why}): it was renamed to {}, and the agent starts without learned values",
                     path.display(),

@@ -3,7 +3,7 @@
 mod checks;
 
 use super::agent::Agent;
-use super::commands::Ended;
+use super::commands::TaskResult;
 use super::pausing::{WITHIN, blocking};
 use crate::api::{Answer, Hinted, LimitsSet, Problem, ProblemCode, Request};
 use crate::host::Threads;
@@ -45,7 +45,7 @@ impl Agent {
             };
             let unavailable = |why| Problem::new(ProblemCode::Unavailable, why);
             let changed = blocking(&TURN, change).await.map_err(unavailable).flatten();
-            Ended::UserSettings(vm, request, changed)
+            TaskResult::UserSettings(vm, request, changed)
         });
     }
 
@@ -122,7 +122,7 @@ impl Agent {
         self.commands.spawn(async move {
             let other_node = TURN.run(move || on_other_node(&layout, &node, vm)).await;
             let problem = other_node.ok().flatten().unwrap_or(problem);
-            Ended::Command(request, Err(problem))
+            TaskResult::Command(request, Err(problem))
         });
     }
 }

@@ -4,7 +4,7 @@ use crate::model::{Hint, Limits, Moment, Outlook, Reason, Resource, Size, VmView
 
 use super::engine::Evaluation;
 use super::gates::least_free;
-use super::learn::Measured;
+use super::learn::Measurement;
 use super::learned::ResourceLearned;
 use super::levers::UsableLever;
 use super::range::{Range, is_moved_by_proxmox};
@@ -41,7 +41,7 @@ impl Evaluation<'_> {
         &self,
         vm: &VmView,
         lever: &UsableLever,
-        measured: Measured,
+        measured: Measurement,
         state: &ResourceLearned,
     ) -> PolicyAnswer {
         let resource = lever.lever.resource();

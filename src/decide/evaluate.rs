@@ -10,7 +10,7 @@ use super::answer::PolicyAnswer;
 use super::engine::Evaluation;
 use super::failover_fit::{self, LargestFit};
 use super::gates::{self, LOW_READINGS};
-use super::learned::{Capped, HandHold, Learned};
+use super::learned::{HandHold, Learned, ReachedCap};
 use super::levers::{Levers, UsableLever};
 use super::range::Range;
 use super::usage;
@@ -124,7 +124,7 @@ impl Evaluation<'_> {
         let grown = self.grow(vm, lever, to.max(least), at_once, learned)?;
         let why = enters.unwrap_or(answer.reason);
         let reason = match last {
-            Some(Capped { per, .. }) if grown > to => Reason::LastChange {
+            Some(ReachedCap { per, .. }) if grown > to => Reason::LastChange {
                 why: Box::new(why),
                 per,
             },
@@ -221,7 +221,9 @@ impl Evaluation<'_> {
         // A shrink must leave one change for a growth, so that a cap never keeps a VM small.
         let wanted = if grows { 1 } else { 2 };
         match state.capped(&self.vm_settings().changes, wanted, self.now) {
-            Some(Capped { most, per, until }) => Err(Reason::ChangeCapReached { most, per, until }),
+            Some(ReachedCap { most, per, until }) => {
+                Err(Reason::ChangeCapReached { most, per, until })
+            }
             None => Ok(()),
         }
     }

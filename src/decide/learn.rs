@@ -18,11 +18,11 @@ use super::usage::{self, Usage};
 pub(super) struct Findings {
     pub(super) levers: Levers,
     /// An error says which reading is missing.
-    pub(super) measured: Result<Measured, Missing>,
+    pub(super) measured: Result<Measurement, Missing>,
 }
 
 /// The measurements of one resource, and the size that the policy wants for them.
-pub(super) struct Measured {
+pub(super) struct Measurement {
     /// The usage as the policy saw it: a killed program counts as a shortage.
     pub(super) usage: Usage,
     /// Whether a shortage was measured. Only such a shortage is urgent when the node has little room.
@@ -91,7 +91,7 @@ impl Evaluation<'_> {
         vm: &VmView,
         levers: &Levers,
         state: &mut ResourceLearned,
-    ) -> Result<Measured, Missing> {
+    ) -> Result<Measurement, Missing> {
         let lever = levers.first();
         let resource = lever.lever.resource();
         let widest = as_configured(self.widest, self.vm_settings(), vm, lever);
@@ -111,7 +111,7 @@ impl Evaluation<'_> {
             record_cache_misses(vm, state, self.now);
         }
         let (want, question) = self.run_policy(vm, levers, &range, &usage, state);
-        Ok(Measured {
+        Ok(Measurement {
             usage,
             short,
             range,

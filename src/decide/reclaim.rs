@@ -146,7 +146,7 @@ fn give_way(calm: &mut [&mut Proposal], request: &Request, shortage: &mut Shorta
         if left <= Size::ZERO {
             break;
         }
-        shortage.available += take(proposal, left);
+        shortage.available += reclaim_from(proposal, left);
     }
     // The next request must not count on the same room.
     shortage.available -= wanted.min(shortage.available.max(Size::ZERO));
@@ -154,7 +154,7 @@ fn give_way(calm: &mut [&mut Proposal], request: &Request, shortage: &mut Shorta
 }
 
 /// Shrinks a VM by `amount`, or by as much as it can give up. Returns the amount.
-fn take(proposal: &mut Proposal, amount: Size) -> Size {
+fn reclaim_from(proposal: &mut Proposal, amount: Size) -> Size {
     let Some(Reclaimable {
         lever,
         next_size,

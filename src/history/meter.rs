@@ -77,11 +77,11 @@ struct Interval<'a> {
 pub(super) struct Meter {
     last: Option<ClockTimes>,
     running: BTreeMap<VmId, (RunningVm, Segment)>,
-    /// The segments that ended since the last [`Self::take`].
+    /// The segments that ended since the last [`Self::take_changed_segments`].
     ended: Vec<Segment>,
     /// The times of the changes since the last reading, by the monotonic clock.
     changed: BTreeMap<(VmId, Resource), i64>,
-    /// Whether a VM has appeared since the last [`Self::take`].
+    /// Whether a VM has appeared since the last [`Self::take_changed_segments`].
     appeared: bool,
 }
 
@@ -196,21 +196,21 @@ impl Meter {
         self.running.insert(vm, (new, segment));
     }
 
-    /// Whether a segment has begun or ended since the last [`Self::take`].
+    /// Whether a segment has begun or ended since the last [`Self::take_changed_segments`].
     pub(super) fn has_news(&self) -> bool {
         self.appeared || !self.ended.is_empty()
     }
 
     /// The segments that changed since the last call. Those of running VMs are not finished, and the next call returns
     /// them again.
-    pub(super) fn take(&mut self) -> Vec<Segment> {
+    pub(super) fn take_changed_segments(&mut self) -> Vec<Segment> {
         self.appeared = false;
         let mut all = mem::take(&mut self.ended);
         all.extend(self.running.values().map(|(_, segment)| segment.clone()));
         all
     }
 
-    /// Takes segments back that could not be passed on. The next [`Self::take`] returns them again.
+    /// Takes segments back that could not be passed on. The next [`Self::take_changed_segments`] returns them again.
     pub(super) fn put_back(&mut self, segments: Vec<Segment>) {
         let mut all = segments;
         // The segments of running VMs are still here.

@@ -199,7 +199,7 @@ impl Recorder {
         let page = Page {
             now,
             zone: zone.clone(),
-            segments: self.meter.take(),
+            segments: self.meter.take_changed_segments(),
             first: !self.has_charged,
         };
         let Some(entries) = &self.entries else { return };

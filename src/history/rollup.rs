@@ -28,12 +28,12 @@ pub(super) fn roll_up(
     // Delete old minutes once an hour, and old quarters and hours once a day.
     let has_ended = |level: &Level| last.is_some_and(|last| level.start(last) != level.start(t));
     if has_ended(&LEVELS[2]) {
-        forget(tx, &LEVELS[0], t)?;
+        delete_old_rows(tx, &LEVELS[0], t)?;
     }
     let day_ended = has_ended(&LEVELS[3]);
     if day_ended {
-        forget(tx, &LEVELS[1], t)?;
-        forget(tx, &LEVELS[2], t)?;
+        delete_old_rows(tx, &LEVELS[1], t)?;
+        delete_old_rows(tx, &LEVELS[2], t)?;
         limits::thin_out(tx, t)?;
         shrink(tx, most)?;
     }
@@ -113,7 +113,7 @@ fn roll(tx: &Transaction<'_>, level: &Level, start: i64) -> rusqlite::Result<()>
 
 /// Deletes the old rows of `level`. One call deletes at most two days, so that a clock that is wrong for a short time
 /// does not delete the whole history.
-fn forget(tx: &Transaction<'_>, level: &Level, now: i64) -> rusqlite::Result<()> {
+fn delete_old_rows(tx: &Transaction<'_>, level: &Level, now: i64) -> rusqlite::Result<()> {
     let Some(keep) = level.keep else {
         return Ok(());
     };

@@ -95,7 +95,7 @@ pub fn save<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
 
 /// The result of [`load`].
 #[derive(Debug, PartialEq)]
-pub enum Loaded<T> {
+pub enum LoadResult<T> {
     /// The file has a value, and `accept` returned true for it.
     Value(T),
     /// There is no file.
@@ -108,20 +108,20 @@ pub enum Loaded<T> {
 pub fn load<T: DeserializeOwned>(
     path: &Path,
     accept: impl Fn(&T) -> bool,
-) -> io::Result<Loaded<T>> {
+) -> io::Result<LoadResult<T>> {
     let why = match read_own(path) {
         Ok(bytes) => match serde_json::from_slice(&bytes) {
-            Ok(value) if accept(&value) => return Ok(Loaded::Value(value)),
+            Ok(value) if accept(&value) => return Ok(LoadResult::Value(value)),
             Ok(_) => "it was written by another version".to_owned(),
             Err(e) => e.to_string(),
         },
         Err(ReadError::Io { error, .. }) if error.kind() == io::ErrorKind::NotFound => {
-            return Ok(Loaded::Missing);
+            return Ok(LoadResult::Missing);
         }
         Err(ReadError::Io { error, .. }) => return Err(error),
         Err(too_large) => too_large.to_string(),
     };
-    Ok(Loaded::SetAside(set_aside(path)?, why))
+    Ok(LoadResult::SetAside(set_aside(path)?, why))
 }
 
 /// Renames a damaged file to `<name>.damaged`, so that the administrator can examine it. Returns the new path.
@@ -149,11 +149,11 @@ mod tests {
     fn a_damaged_file_is_set_aside_and_named() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("memory.json");
-        assert_eq!(load::<u32>(&path, |_| true).unwrap(), Loaded::Missing);
+        assert_eq!(load::<u32>(&path, |_| true).unwrap(), LoadResult::Missing);
         save(&path, &7).unwrap();
-        assert_eq!(load::<u32>(&path, |_| true).unwrap(), Loaded::Value(7));
+        assert_eq!(load::<u32>(&path, |_| true).unwrap(), LoadResult::Value(7));
         fs::write(&path, "{\"cut of").unwrap();
-        let Loaded::SetAside(aside, why) = load::<u32>(&path, |_| true).unwrap() else {
+        let LoadResult::SetAside(aside, why) = load::<u32>(&path, |_| true).unwrap() else {
             panic!()
         };
         assert!(why.contains("line 1"), "{why}");

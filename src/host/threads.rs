@@ -30,12 +30,12 @@ pub struct Threads {
     free: Semaphore,
     limit: Duration,
     /// The work of [`Self::run_for`] that has started.
-    started: Mutex<Vec<Started>>,
+    started: Mutex<Vec<RunningWork>>,
 }
 
 /// Work for one subject.
 #[derive(Debug)]
-struct Started {
+struct RunningWork {
     /// The hash of the subject.
     subject: u64,
     /// The time of the call.
@@ -83,13 +83,13 @@ impl Threads {
             started.retain(|work| !work.thread.is_finished());
             started
         };
-        let hangs = |work: &Started| work.subject == subject && work.at.elapsed() >= self.limit;
+        let hangs = |work: &RunningWork| work.subject == subject && work.at.elapsed() >= self.limit;
         if running().iter().any(hangs) {
             return Err(NoAnswer::Late(self.limit));
         }
         // The work is noted at its start, because the caller can give up before the time limit.
         let note = |thread| {
-            running().push(Started {
+            running().push(RunningWork {
                 subject,
                 at,
                 thread,

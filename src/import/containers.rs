@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use super::Options;
 use super::channels;
-use super::convert::{Converter, listed, percent, size};
+use super::convert::{Converter, listed, memory_text, percent};
 use super::draft::{Draft, Value, from};
 use super::old::{Number, Words};
 use super::report::{Line, LineResult};
@@ -188,7 +188,7 @@ fn for_all(
     let why = "limits growth only; containers and VMs can still shrink";
     converter.value(reserved.as_ref(), "host.max_cpu", most, Some(why));
     let reserved = section.value::<Number>("reserve_memory_mb");
-    converter.value(reserved.as_ref(), "host.reserve_memory", size, None);
+    converter.value(reserved.as_ref(), "host.reserve_memory", memory_text, None);
     let ignored = section.list::<VmId>("ignore_lxc");
     channels::convert_lxc_channels(&mut section, options, converter);
     without_equivalent(&mut section, &OF_ALL, converter);
@@ -241,7 +241,7 @@ fn rule(section: &mut Section<'_>, owner: &str, converter: &mut Converter) {
         ("memory_lower_threshold", "memory.low", percent, Some(TMPFS)),
         ("min_cores", "cpu.min", cores, None),
         ("max_cores", "cpu.max", cores, None),
-        ("min_memory", "memory.min", size, None),
+        ("min_memory", "memory.min", memory_text, None),
     ];
     for (old, new, text, why) in keys {
         let written = section.value::<Number>(old);

@@ -99,7 +99,7 @@ impl Converter {
             }
             let text = match new {
                 "cpu.min" | "cpu.max" => |number: &Number| number.0.to_string(),
-                _ => size,
+                _ => memory_text,
             };
             self.value(Some(&written), &format!("{owner}.{new}"), text, None);
         }
@@ -129,7 +129,7 @@ pub(super) fn percent(number: &Number) -> String {
 }
 
 /// The old file has mebibytes, as `qm` does.
-pub(super) fn size(number: &Number) -> String {
+pub(super) fn memory_text(number: &Number) -> String {
     match number.0 {
         mib if mib > 0.0 && mib % 1024.0 == 0.0 => format!("{}GiB", mib / 1024.0),
         mib => format!("{mib}MiB"),

@@ -134,9 +134,11 @@ impl ChannelSettings {
     pub(super) async fn send(&self, message: &Message, attempt: Attempt<'_>) -> Answer {
         let limit = self.timeout;
         let sent = match &self.kind {
-            Kind::Gotify(gotify) => within(limit, gotify.send(message, attempt.node)).await,
-            Kind::Webhook(webhook) => within(limit, webhook.send(message, attempt.node)).await,
-            Kind::Smtp(smtp) => within(limit, smtp.send(message, attempt, limit)).await,
+            Kind::Gotify(gotify) => with_timeout(limit, gotify.send(message, attempt.node)).await,
+            Kind::Webhook(webhook) => {
+                with_timeout(limit, webhook.send(message, attempt.node)).await
+            }
+            Kind::Smtp(smtp) => with_timeout(limit, smtp.send(message, attempt, limit)).await,
             // These channels stop their program at the limit, which takes a moment.
             Kind::Pve(pve) => pve.send(message, attempt.node, limit).await,
             Kind::Command(command) => command.send(message, limit).await,
@@ -145,7 +147,7 @@ impl ChannelSettings {
     }
 }
 
-async fn within(
+async fn with_timeout(
     limit: Duration,
     sending: impl Future<Output = Result<(), Answer>>,
 ) -> Result<(), Answer> {

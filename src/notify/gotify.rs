@@ -82,7 +82,7 @@ impl Gotify {
         let url = endpoint(&self.url.0);
         let answered = http::exchange(&self.http, url, &secrets, request).await?;
         // Gotify answers with the stored message. The login page of a proxy would also have the status 200.
-        match serde_json::from_str::<Stored>(&answered.body) {
+        match serde_json::from_str::<MessageIds>(&answered.body) {
             Ok(_) => Ok(()),
             Err(_) if !answered.whole => {
                 let why = "closed the connection during its answer";
@@ -116,7 +116,7 @@ fn priority(severity: Severity) -> u32 {
 
 /// The IDs in the answer of a Gotify server.
 #[derive(Deserialize)]
-struct Stored {
+struct MessageIds {
     #[serde(rename = "id")]
     _id: i64,
     #[serde(rename = "appid")]

@@ -13,7 +13,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::channel::{Answer, NodeContext};
 use super::http::{self, Http};
-use super::notifier::Shared;
+use super::notifier::NotifierContext;
 use super::outage::Outage;
 use super::parse::secret;
 use super::secret::{SecretSource, Secrets};
@@ -60,7 +60,7 @@ impl Heartbeat {
     }
 
     /// Calls the URL at the configured interval, if a tick succeeded since the last call.
-    pub(super) async fn run(self, shared: Weak<Shared>) {
+    pub(super) async fn run(self, shared: Weak<NotifierContext>) {
         let mut ticks = interval(self.every);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut failures, mut outage) = (0_u32, Outage::default());
@@ -118,7 +118,7 @@ impl Heartbeat {
 }
 
 /// Reports the health of the heartbeat through the channels, in a thread that may block: the outboxes write to the disk.
-async fn report(shared: Arc<Shared>, kind: EventKind) {
+async fn report(shared: Arc<NotifierContext>, kind: EventKind) {
     // This fails only after a panic, which was already printed.
     let _ = spawn_blocking(move || shared.report(WHAT, kind)).await;
 }

@@ -25,10 +25,10 @@ use crate::present::counted;
 const PER_MILLISECOND: u64 = 1_000;
 
 /// Sends events through the notification channels.
-pub struct Notifier(Arc<Shared>);
+pub struct Notifier(Arc<NotifierContext>);
 
 /// The data that all channels share.
-pub(super) struct Shared {
+pub(super) struct NotifierContext {
     pub(super) context: NodeContext,
     spool_dir: PathBuf,
     /// The highest event number so far.
@@ -66,7 +66,7 @@ impl Notifier {
     /// Starts one task for each channel, with the events that an earlier run saved in `spool_dir`. Needs a tokio
     /// runtime. If `spool_dir` cannot be written to, a warning is logged and events are kept in memory only.
     pub fn start(settings: &Settings, spool_dir: &Path, context: NodeContext) -> Self {
-        let notifier = Self(Arc::new(Shared {
+        let notifier = Self(Arc::new(NotifierContext {
             context,
             spool_dir: spool_dir.to_owned(),
             last_id: AtomicU64::new(0),
@@ -186,7 +186,7 @@ impl Notifier {
     }
 }
 
-impl Shared {
+impl NotifierContext {
     fn channels(&self) -> MutexGuard<'_, BTreeMap<String, Channel>> {
         lock(&self.channels)
     }

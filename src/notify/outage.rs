@@ -10,13 +10,13 @@ const STABLE: Duration = Duration::from_secs(3600);
 /// The reported failure of one receiver. A receiver that fails and works in turns is reported twice, not at each turn.
 #[derive(Debug, Default)]
 pub(super) struct Outage {
-    open: Option<Open>,
+    open: Option<OpenOutage>,
     /// The time at which the end of the last failure was reported.
     ended: Option<Instant>,
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenOutage {
     since: Instant,
     last_failure: Instant,
     has_returned: bool,
@@ -29,7 +29,7 @@ impl Outage {
             open.last_failure = now;
             return false;
         }
-        self.open = Some(Open {
+        self.open = Some(OpenOutage {
             since,
             last_failure: now,
             has_returned: self.ended.is_some_and(|ended| now < ended + STABLE),
@@ -39,7 +39,8 @@ impl Outage {
 
     /// Notes that the receiver works. Returns the duration of the failure if its end must be reported.
     pub(super) fn note_success(&mut self, now: Instant) -> Option<Duration> {
-        let is_over = |open: &mut Open| !open.has_returned || now >= open.last_failure + STABLE;
+        let is_over =
+            |open: &mut OpenOutage| !open.has_returned || now >= open.last_failure + STABLE;
         let open = self.open.take_if(is_over)?;
         self.ended = Some(now);
         Some(now.saturating_duration_since(open.since))

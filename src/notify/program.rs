@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::channel::Answer;
 use super::wording::line;
 use crate::present::span;
-use crate::pve::command::{self, Ended};
+use crate::pve::command::{self, Termination};
 
 /// `EX_TEMPFAIL` of `sysexits.h`: the program requests another attempt later.
 const TEMPORARY: i32 = 75;
@@ -28,25 +28,25 @@ pub(super) async fn feed(
     };
     // The way in which the program ended decides whether the message is sent again.
     Err(match finished.ended {
-        Ended::Exited(0) => return Ok(()),
-        Ended::Exited(TEMPORARY) => Answer::retry(
+        Termination::Exited(0) => return Ok(()),
+        Termination::Exited(TEMPORARY) => Answer::retry(
             format!("{name} requested another attempt later{quote}"),
             false,
         ),
-        Ended::Exited(code) => Answer::Rejected {
+        Termination::Exited(code) => Answer::Rejected {
             why: format!("{name} ended with exit code {code}{quote}"),
         },
-        Ended::Signalled(signal) => {
+        Termination::Signalled(signal) => {
             Answer::retry(format!("{name} was ended by signal {signal}{quote}"), true)
         }
-        Ended::TimedOut => {
+        Termination::TimedOut => {
             let limit = span(limit);
             let why = format!("{name} did not end within {limit} and was stopped");
             Answer::retry(why, true)
         }
-        Ended::WaitFailed(error) => {
+        Termination::WaitFailed(error) => {
             Answer::retry(format!("the exit status of {name} is lost: {error}"), true)
         }
-        Ended::SpawnFailed(error) => Answer::refused(format!("cannot start {name}: {error}")),
+        Termination::SpawnFailed(error) => Answer::refused(format!("cannot start {name}: {error}")),
     })
 }

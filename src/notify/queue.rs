@@ -34,7 +34,7 @@ const REJECTIONS: u32 = 5;
 const IMPORTANT: Severity = Severity::Warning;
 
 /// The number of events that were dropped, by severity.
-pub(super) type Dropped = BTreeMap<Severity, u32>;
+pub(super) type DropCounts = BTreeMap<Severity, u32>;
 
 /// One waiting event.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -61,7 +61,7 @@ pub(super) struct Batch {
     /// The events, oldest first; at least one.
     pub(super) items: Vec<Item>,
     /// The events that were dropped since the last message.
-    pub(super) dropped: Dropped,
+    pub(super) dropped: DropCounts,
     /// Whether an earlier attempt may have delivered the message.
     pub(super) repeat: bool,
     /// The number of rejections by the server.
@@ -70,7 +70,7 @@ pub(super) struct Batch {
 
 /// The part of a queue that is kept over a restart.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-pub(super) struct Saved {
+pub(super) struct StoredQueue {
     /// The events of the message that was being sent.
     pub(super) sending: Vec<Item>,
     /// Events that wait.
@@ -78,7 +78,7 @@ pub(super) struct Saved {
     /// Problems that were reported and have not ended.
     pub(super) open: BTreeSet<String>,
     /// Dropped events that no message has reported yet.
-    pub(super) dropped: Dropped,
+    pub(super) dropped: DropCounts,
     /// Events that were queued after the other fields were written.
     #[serde(skip)]
     pub(super) since: Vec<Item>,
@@ -129,7 +129,7 @@ pub(super) struct Queue {
     waiting: BTreeMap<(Severity, u64), Item>,
     /// The key in `waiting` of the event with this meaning.
     places: HashMap<DedupKey, (Severity, u64)>,
-    dropped: Dropped,
+    dropped: DropCounts,
     sent: HashMap<DedupKey, Sent>,
     open: BTreeSet<String>,
     gathered: Instant,
@@ -142,7 +142,12 @@ pub(super) struct Queue {
 
 impl Queue {
     /// A queue with the events that an earlier run of the agent saved.
-    pub(super) fn new(rules: Rules, saved: Saved, now: Instant, random: fastrand::Rng) -> Self {
+    pub(super) fn new(
+        rules: Rules,
+        saved: StoredQueue,
+        now: Instant,
+        random: fastrand::Rng,
+    ) -> Self {
         let mut queue = Self {
             rules,
             waiting: BTreeMap::new(),
@@ -174,17 +179,17 @@ impl Queue {
     }
 
     /// The part of the queue that is kept over a restart.
-    pub(super) fn saved(&self) -> Saved {
+    pub(super) fn saved(&self) -> StoredQueue {
         let important = |item: &&Item| item.important;
         let sending = self.outgoing.iter().flat_map(|batch| &batch.items);
-        let mut dropped = Dropped::new();
+        let mut dropped = DropCounts::new();
         let outgoing = self.outgoing.iter().flat_map(|batch| &batch.dropped);
         for (severity, count) in outgoing.chain(&self.dropped) {
             if *severity >= IMPORTANT {
                 *dropped.entry(*severity).or_default() += count;
             }
         }
-        Saved {
+        StoredQueue {
             sending: sending.filter(important).cloned().collect(),
             waiting: self.waiting.values().filter(important).cloned().collect(),
             open: self.open.clone(),
@@ -311,13 +316,13 @@ impl Queue {
             }
             self.tokens -= 1.0;
         }
-        let batch = self.take(now);
+        let batch = self.take_batch(now);
         self.outgoing = Some(batch.clone());
         Next::Send(batch)
     }
 
     /// Takes the oldest event, or all events as a digest.
-    fn take(&mut self, now: Instant) -> Batch {
+    fn take_batch(&mut self, now: Instant) -> Batch {
         let oldest = self.waiting.keys().min_by_key(|(_, id)| *id).copied();
         let mut items: Vec<Item> = match oldest {
             Some(place) if self.waiting.len() <= SINGLY && self.dropped.is_empty() => {

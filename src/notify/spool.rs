@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::queue::{Item, Saved};
+use super::queue::{Item, StoredQueue};
 use crate::host::{self, WriteOptions};
 
 /// A smaller file is not replaced.
@@ -40,7 +40,7 @@ pub(super) struct Spool {
 impl Spool {
     /// The file of `channel` in `dir`, and the events in it. Never fails: without a file, a warning is logged and
     /// events are kept in memory only.
-    pub(super) fn open(dir: &Path, channel: &str) -> (Self, Saved) {
+    pub(super) fn open(dir: &Path, channel: &str) -> (Self, StoredQueue) {
         let path = dir.join(format!("{channel}.jsonl"));
         let mut size = 0;
         // A missing file is normal: no event was waiting.
@@ -49,11 +49,11 @@ impl Spool {
                 size = bytes.len() as u64;
                 parse(&bytes)
             }
-            Err(error) if error.is_missing() => (Saved::default(), false),
+            Err(error) if error.is_missing() => (StoredQueue::default(), false),
             Err(error) => {
                 let path = path.display();
                 tracing::warn!("{path} cannot be read: {error}; its notifications are lost");
-                (Saved::default(), true)
+                (StoredQueue::default(), true)
             }
         };
         // The damaged file is kept for the admin; the next write would replace it.
@@ -87,8 +87,8 @@ impl Spool {
     }
 
     /// Replaces the content of the file by `saved`, or removes the file if `saved` is empty.
-    pub(super) fn replace(&mut self, saved: &Saved) {
-        if *saved == Saved::default() {
+    pub(super) fn replace(&mut self, saved: &StoredQueue) {
+        if *saved == StoredQueue::default() {
             // If the file cannot be removed, its events are sent again after a restart.
             let _ = fs::remove_file(&self.path);
             self.size = 0;
@@ -137,8 +137,8 @@ pub(super) fn remove_others(dir: &Path, exists: impl Fn(&str) -> bool) -> usize 
 
 /// Parses the lines. Returns whether some lines are damaged. A last line without a line break is ignored: the process
 /// died while writing it, before the event was queued.
-fn parse(bytes: &[u8]) -> (Saved, bool) {
-    let (mut saved, mut damaged) = (Saved::default(), false);
+fn parse(bytes: &[u8]) -> (StoredQueue, bool) {
+    let (mut saved, mut damaged) = (StoredQueue::default(), false);
     let end = bytes.iter().rposition(|&byte| byte == b'\n').unwrap_or(0);
     let lines = bytes[..end].split(|&byte| byte == b'\n');
     for line in lines.filter(|line| !line.is_empty()) {

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::channel::{Answer, Attempt};
 use super::message::Message;
-use super::notifier::{Post, Shared};
+use super::notifier::{NotifierContext, Post};
 use super::queue::{Batch, HealthChange, Next};
 use super::settings::ChannelSettings;
 use crate::model::{EventKind, Problem};
@@ -27,14 +27,14 @@ pub(super) struct WorkerControl {
 
 /// The task of one channel.
 pub(super) struct Worker {
-    shared: Weak<Shared>,
+    shared: Weak<NotifierContext>,
     post: Arc<Post>,
     /// The ID of the last message, and the recipients that accepted the message.
     accepted: (String, Vec<String>),
 }
 
 impl Worker {
-    pub(super) fn new(shared: Weak<Shared>, post: Arc<Post>) -> Self {
+    pub(super) fn new(shared: Weak<NotifierContext>, post: Arc<Post>) -> Self {
         Self {
             shared,
             post,
@@ -117,7 +117,7 @@ impl Worker {
     }
 
     /// Reports the health of the channel `name` in the journal and through the other channels.
-    fn announce(name: &str, shared: &Shared, news: HealthChange) {
+    fn announce(name: &str, shared: &NotifierContext, news: HealthChange) {
         let what = Problem::Channel(name.to_owned()).to_string();
         match news {
             HealthChange::Failing(why) => {

@@ -23,12 +23,12 @@ pub struct Readings {
     /// The guests that the configuration selects, on all nodes, without holds.
     pub vms: BTreeMap<VmId, VmView>,
     /// The data that the observer does not read.
-    pub added: Added,
+    pub added: DaemonInputs,
 }
 
 /// The data that the daemon adds to the readings: the settings of users, and the sums of the ledger.
 #[derive(Debug, Default)]
-pub struct Added {
+pub struct DaemonInputs {
     /// See [`Snapshot::hints`].
     pub hints: Vec<Hint>,
     /// See [`Snapshot::limits`].
@@ -107,7 +107,7 @@ impl Readings {
             others: snapshot.cluster.others,
             host: snapshot.host,
             vms: snapshot.vms,
-            added: Added::default(),
+            added: DaemonInputs::default(),
         }
     }
 }

@@ -31,7 +31,7 @@ pub(super) struct Listing {
     /// Whether /etc/pve accepts writes. An error says why this is unknown.
     pub(super) quorate: Result<bool, String>,
     /// All guests of the cluster. An error says why they are unknown.
-    pub(super) vms: Result<Arc<BTreeMap<VmId, Listed>>, String>,
+    pub(super) vms: Result<Arc<BTreeMap<VmId, GuestEntry>>, String>,
     /// The pools and registered tags.
     pub(super) datacenter: Datacenter,
     /// The other online nodes; empty if they are not needed.
@@ -40,7 +40,7 @@ pub(super) struct Listing {
 
 /// One guest with its configuration.
 #[derive(Debug, Clone)]
-pub(super) struct Listed {
+pub(super) struct GuestEntry {
     pub(super) owner: NodeName,
     /// VM or container.
     pub(super) kind: GuestKind,
@@ -50,7 +50,7 @@ pub(super) struct Listed {
     pub(super) last: Option<Arc<VmConfig>>,
 }
 
-impl Listed {
+impl GuestEntry {
     /// The configuration, or the last readable one.
     pub(super) fn last_config(&self) -> Option<&VmConfig> {
         self.config
@@ -68,7 +68,7 @@ pub(super) struct Files {
     /// The change counters of pmxcfs at the last reading.
     counters: Option<Counters>,
     /// The result of the last reading, if it was complete.
-    listed: Option<Arc<BTreeMap<VmId, Listed>>>,
+    listed: Option<Arc<BTreeMap<VmId, GuestEntry>>>,
     /// The configurations with their version in `.vmlist`. Those without a version must be read again.
     known: BTreeMap<VmId, (NodeName, Option<u64>, Arc<VmConfig>)>,
     others: OtherNodes,
@@ -123,7 +123,7 @@ impl Files {
         Ok(())
     }
 
-    fn vms(&mut self) -> Result<Arc<BTreeMap<VmId, Listed>>, String> {
+    fn vms(&mut self) -> Result<Arc<BTreeMap<VmId, GuestEntry>>, String> {
         let now = pmxcfs::counters(&self.layout).map_err(|e| e.to_string())?;
         let before = self.counters.replace(now);
         // In most ticks nothing has changed.
@@ -147,7 +147,7 @@ impl Files {
             let owner = guest.node.clone();
             vms.insert(
                 vm,
-                Listed {
+                GuestEntry {
                     owner,
                     kind: guest.kind.unwrap_or_default(),
                     config,
@@ -159,7 +159,7 @@ impl Files {
         for (vm, (owner, _, config)) in &self.known {
             let why = list.unreadable.get(&vm.to_string());
             if let Some(why) = why {
-                let listed = Listed {
+                let listed = GuestEntry {
                     owner: owner.clone(),
                     kind: config.kind(),
                     config: Err(format!(

@@ -21,7 +21,7 @@ mod unreadable_items;
 mod vm;
 mod workers;
 
-pub use assemble::{Added, Readings};
+pub use assemble::{DaemonInputs, Readings};
 pub(crate) use blocking_worker::BlockingWorker;
 pub use container::container_power;
 pub use inspect::{AUTO_BALLOONING, Inspection, inspect};

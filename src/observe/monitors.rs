@@ -118,7 +118,7 @@ impl Monitors {
     }
 
     /// Removes the VMs for which `runs` is false.
-    pub(super) fn keep(&mut self, runs: impl Fn(VmId) -> bool) {
+    pub(super) fn retain_vms(&mut self, runs: impl Fn(VmId) -> bool) {
         self.queries
             .retain(|vm, query| query.is_running || runs(*vm));
     }

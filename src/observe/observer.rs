@@ -18,16 +18,16 @@ use crate::model::{
 use crate::paths::Layout;
 use crate::pve::{CommandLimits, Datacenter, GuestResources, Pvesh, VmConfig, ladder};
 
-use super::assemble::{Added, Readings};
+use super::assemble::{DaemonInputs, Readings};
 use super::blocking_worker::BlockingWorker;
 use super::clock::{OwnClock, TimePoint};
 use super::container::{ContainerReading, WatchedContainer};
-use super::files::{Files, Listed, Listing, OptionalFiles};
+use super::files::{Files, GuestEntry, Listing, OptionalFiles};
 use super::monitors::{Monitors, Question};
 use super::node::Node;
 use super::other_guests::OtherGuest;
 use super::reader::{Depth, Numbers, Reader};
-use super::vm::{NodeFacts, Subject, Watched};
+use super::vm::{NodeFacts, Subject, VmTracker};
 use super::workers::Workers;
 
 /// The state of the observer between readings.
@@ -42,11 +42,11 @@ pub struct Observer {
     /// The last answer of /etc/pve: its time, whether it accepts writes, and the other nodes.
     answer: Option<(Instant, Reading<bool>, Reading<Vec<OtherNode>>)>,
     /// The guests at the last successful reading of /etc/pve.
-    listed: Arc<BTreeMap<VmId, Listed>>,
+    listed: Arc<BTreeMap<VmId, GuestEntry>>,
     /// The pools and registered tags at that time.
     datacenter: Datacenter,
     /// The managed VMs of this node.
-    watched: BTreeMap<VmId, Watched>,
+    watched: BTreeMap<VmId, VmTracker>,
     /// The managed containers of this node.
     containers: Workers<VmId, WatchedContainer, ContainerReading>,
     container_ids: Vec<VmId>,
@@ -167,7 +167,7 @@ impl Observer {
 
     /// The guest in the form that events use.
     pub fn vm_ref(&self, id: VmId) -> VmRef {
-        let config = self.listed.get(&id).and_then(Listed::last_config);
+        let config = self.listed.get(&id).and_then(GuestEntry::last_config);
         VmRef {
             id,
             name: config.map(|c| c.name.clone()).unwrap_or_default(),
@@ -269,12 +269,12 @@ impl Observer {
             others,
             host,
             vms,
-            added: Added::default(),
+            added: DaemonInputs::default(),
         }
     }
 
     /// The readable configurations of those `guests` that are on this node.
-    fn own_configs(&self, guests: &BTreeMap<VmId, Listed>) -> BTreeMap<VmId, Arc<VmConfig>> {
+    fn own_configs(&self, guests: &BTreeMap<VmId, GuestEntry>) -> BTreeMap<VmId, Arc<VmConfig>> {
         guests
             .iter()
             .filter(|(_, listed)| listed.owner == self.node)
@@ -317,7 +317,7 @@ impl Observer {
     }
 
     /// A guest of which at most the configuration is known.
-    fn view_without_process(&self, vm: VmId, listed: &Listed) -> VmView {
+    fn view_without_process(&self, vm: VmId, listed: &GuestEntry) -> VmView {
         match &listed.config {
             Ok(_) => unknown_power(vm, listed, format!("runs on node {}", listed.owner)),
             Err(why) => VmView {
@@ -329,9 +329,9 @@ impl Observer {
 
     /// The guests that the settings select, on all nodes. A guest of this node whose configuration was never readable
     /// can have opted in, so it is one of them.
-    fn selected_guests(&self, settings: &Settings) -> BTreeMap<VmId, Listed> {
+    fn selected_guests(&self, settings: &Settings) -> BTreeMap<VmId, GuestEntry> {
         let nothing = VmConfig::default();
-        let selected = |vm: VmId, listed: &Listed| {
+        let selected = |vm: VmId, listed: &GuestEntry| {
             let config = listed.last_config();
             let candidate = self.datacenter.candidate(vm, config.unwrap_or(&nothing));
             let can_have_opted_in = config.is_none()
@@ -367,7 +367,7 @@ fn configured_maximum(settings: &Settings, vm: &Candidate<'_>, config: &VmConfig
 }
 
 /// A guest of which at most the configuration is known.
-fn unknown_power(vm: VmId, listed: &Listed, why: String) -> VmView {
+fn unknown_power(vm: VmId, listed: &GuestEntry, why: String) -> VmView {
     let nothing = VmConfig::default();
     let config = listed.last_config().unwrap_or(&nothing);
     VmView {

@@ -13,7 +13,7 @@ use crate::pve::container::ContainerRunState;
 use crate::pve::process::QemuProcess;
 use crate::pve::{ContainerCgroup, VmConfig};
 
-use super::files::Listed;
+use super::files::GuestEntry;
 use super::reader::{FileId, READ_EVERY, file_id};
 
 /// The state of one such guest between readings.
@@ -30,7 +30,7 @@ impl OtherGuest {
         &mut self,
         layout: &Layout,
         vm: VmId,
-        listed: &Listed,
+        listed: &GuestEntry,
         at: Duration,
     ) -> Unselected {
         let pid_file = file_id(&layout.pid_file(vm));
@@ -47,7 +47,7 @@ impl OtherGuest {
 }
 
 /// The most that a guest can use according to its configuration. This counts if its process does not answer.
-pub(super) fn configured_maximum(listed: &Listed) -> Unselected {
+pub(super) fn configured_maximum(listed: &GuestEntry) -> Unselected {
     let config = listed.last_config().cloned().unwrap_or_default();
     Unselected {
         cores: config.cores_given(),
@@ -56,7 +56,7 @@ pub(super) fn configured_maximum(listed: &Listed) -> Unselected {
 }
 
 /// The resources of one guest; zero if it does not run. A guest with an unreadable pid file counts as running.
-fn resources_of(layout: &Layout, vm: VmId, listed: &Listed) -> Unselected {
+fn resources_of(layout: &Layout, vm: VmId, listed: &GuestEntry) -> Unselected {
     if listed.kind == GuestKind::Lxc {
         // Containers share the CPUs of the node, so no CPU is allocated to them.
         let memory = configured_maximum(listed).untouched;
@@ -205,7 +205,7 @@ mod tests {
 
         fn resources(&self, config: Result<&str, &str>, last: Option<&str>) -> (f64, u64) {
             let parse = |text: &str| Arc::new(VmConfig::parse(text));
-            let listed = Listed {
+            let listed = GuestEntry {
                 owner: self.node.clone(),
                 kind: GuestKind::Qemu,
                 config: config.map(parse).map_err(str::to_owned),

@@ -26,7 +26,7 @@ use super::reader::{CpuTime, ProcessNumbers};
 
 /// The state of a managed VM of this node. All times are by the agent's own clock ([`TimePoint::own`]).
 #[derive(Debug, Default)]
-pub(super) struct Watched {
+pub(super) struct VmTracker {
     meter: CpuMeter,
     tracker: StatsTracker,
     peak: memory::Peak,
@@ -72,7 +72,7 @@ pub(super) struct Subject<'a> {
 /// The uptime below which an idle vCPU thread can belong to a guest that is still booting.
 const BOOT: Duration = Duration::from_secs(60);
 
-impl Watched {
+impl VmTracker {
     /// Adds the CPU counters. If the control group is missing, the VM has stopped.
     pub(super) fn sample(&mut self, cpu: &CpuTime) {
         if let Ok(stat) = &cpu.stat {

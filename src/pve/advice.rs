@@ -99,7 +99,7 @@ impl Advice {
         self.lines.iter().map(|line| line.setting.clone()).collect()
     }
 
-    fn take(&mut self, step: Vec<Advised>) {
+    fn add_step(&mut self, step: Vec<Advised>) {
         for line in step {
             match self
                 .lines
@@ -238,7 +238,7 @@ fn attempt(
             .not_advised
             .push(format!("{name}: {}", obstacle.why())),
         None => {
-            advice.take(step);
+            advice.add_step(step);
             *config = next;
         }
     }
@@ -270,7 +270,7 @@ fn repair(advice: &mut Advice, config: &mut VmConfig, places: &StartNodes) {
     let next = config.with(&settings);
     if !step.is_empty() && places.start_obstacles(&next).is_empty() {
         advice.start = Start::NeedsRepair;
-        advice.take(step);
+        advice.add_step(step);
         *config = next;
     }
 }

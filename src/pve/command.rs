@@ -33,7 +33,7 @@ const DRAIN_WITHIN: Duration = Duration::from_millis(200);
 
 /// The way in which a command ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ended {
+pub enum Termination {
     /// The command exited with this code.
     Exited(i32),
     /// Another process ended the command with this signal.
@@ -48,11 +48,11 @@ pub enum Ended {
 
 /// The result of a command that has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Finished {
+pub struct CommandOutput {
     /// The program and its arguments.
     pub argv: Vec<String>,
     /// The way in which the command ended.
-    pub ended: Ended,
+    pub ended: Termination,
     /// The stdout of the command, at most 4 MiB.
     pub stdout: String,
     /// The stderr of the command, at most 64 KiB.
@@ -61,7 +61,7 @@ pub struct Finished {
     pub elapsed: Duration,
 }
 
-impl Finished {
+impl CommandOutput {
     /// The command as typed in a shell: the program's name without its directory, and the arguments.
     pub fn command_line(&self) -> String {
         CommandLine(&self.argv).to_string()
@@ -94,12 +94,12 @@ impl fmt::Display for CommandLine<'_> {
 ///
 /// The caller must await this future to its end. If it is dropped, the command continues, but ends with SIGPIPE at its
 /// next output.
-pub async fn run(program: &Path, args: &[String], limit: Duration) -> Finished {
+pub async fn run(program: &Path, args: &[String], limit: Duration) -> CommandOutput {
     start(program, args, Ok(Stdio::null()), &[], limit).await
 }
 
 /// As [`run`], with `input` as the program's standard input.
-pub async fn feed(program: &Path, args: &[String], input: &[u8], limit: Duration) -> Finished {
+pub async fn feed(program: &Path, args: &[String], input: &[u8], limit: Duration) -> CommandOutput {
     start(program, args, Ok(Stdio::piped()), input, limit).await
 }
 
@@ -110,7 +110,7 @@ pub async fn run_holding(
     args: &[String],
     marker: io::Result<File>,
     limit: Duration,
-) -> Finished {
+) -> CommandOutput {
     start(program, args, marker.map(Stdio::from), &[], limit).await
 }
 
@@ -120,16 +120,16 @@ async fn start(
     stdin: io::Result<Stdio>,
     input: &[u8],
     limit: Duration,
-) -> Finished {
+) -> CommandOutput {
     let started = Instant::now();
     let mut stdout = Capture::new(STDOUT_MAX);
     let mut stderr = Capture::new(STDERR_MAX);
     let ended = match stdin.and_then(|stdin| spawn(program, args, stdin)) {
         Ok(mut child) => wait(&mut child, input, &mut stdout, &mut stderr, limit).await,
-        Err(error) => Ended::SpawnFailed(error.to_string()),
+        Err(error) => Termination::SpawnFailed(error.to_string()),
     };
     let program = program.to_string_lossy().into_owned();
-    Finished {
+    CommandOutput {
         argv: std::iter::once(program)
             .chain(args.iter().cloned())
             .collect(),
@@ -170,7 +170,7 @@ async fn wait(
     stdout: &mut Capture,
     stderr: &mut Capture,
     limit: Duration,
-) -> Ended {
+) -> Termination {
     let (out, err) = (child.stdout.take(), child.stderr.take());
     let stdin = child.stdin.take();
     let writing = async {
@@ -199,20 +199,20 @@ async fn wait(
 
     match timeout(limit, to_the_end).await {
         Ok(Ok(status)) => ended(status),
-        Ok(Err(error)) => Ended::WaitFailed(error.to_string()),
+        Ok(Err(error)) => Termination::WaitFailed(error.to_string()),
         Err(_) => {
             kill_group(child).await;
             let _ = timeout(DRAIN_WITHIN, &mut reading).await;
-            Ended::TimedOut
+            Termination::TimedOut
         }
     }
 }
 
-fn ended(status: std::process::ExitStatus) -> Ended {
+fn ended(status: std::process::ExitStatus) -> Termination {
     use std::os::unix::process::ExitStatusExt;
     match (status.code(), status.signal()) {
-        (Some(code), _) => Ended::Exited(code),
-        (None, signal) => Ended::Signalled(signal.unwrap_or(0)),
+        (Some(code), _) => Termination::Exited(code),
+        (None, signal) => Termination::Signalled(signal.unwrap_or(0)),
     }
 }
 
@@ -270,7 +270,7 @@ mod tests {
     /// Long enough for the shell to start and to print its process ID, also on a busy machine.
     const SHORT: Duration = Duration::from_secs(5);
 
-    async fn sh(script: &str, limit: Duration) -> Finished {
+    async fn sh(script: &str, limit: Duration) -> CommandOutput {
         let args = ["-c".to_owned(), script.to_owned()];
         run(Path::new("/bin/sh"), &args, limit).await
     }
@@ -278,7 +278,7 @@ mod tests {
     #[tokio::test]
     async fn the_exit_code_and_both_outputs_come_back() {
         let done = sh("echo out; echo err >&2; exit 4", LONG).await;
-        assert_eq!(done.ended, Ended::Exited(4));
+        assert_eq!(done.ended, Termination::Exited(4));
         assert_eq!(
             (done.stdout.as_str(), done.stderr.as_str()),
             ("out\n", "err\n")
@@ -290,13 +290,16 @@ mod tests {
     #[tokio::test]
     async fn a_signal_from_elsewhere_is_not_an_exit_code() {
         let done = sh("kill -9 $$", LONG).await;
-        assert_eq!(done.ended, Ended::Signalled(9));
+        assert_eq!(done.ended, Termination::Signalled(9));
     }
 
     #[tokio::test]
     async fn a_program_that_is_not_there_is_named() {
         let done = run(Path::new("/no/such/qm"), &["set".to_owned()], LONG).await;
-        assert!(matches!(done.ended, Ended::SpawnFailed(_)), "{done:?}");
+        assert!(
+            matches!(done.ended, Termination::SpawnFailed(_)),
+            "{done:?}"
+        );
         assert_eq!(done.command_line(), "qm set");
     }
 
@@ -327,7 +330,7 @@ mod tests {
             LONG,
         )
         .await;
-        assert_eq!(done.ended, Ended::Exited(0));
+        assert_eq!(done.ended, Termination::Exited(0));
         assert_eq!(
             (done.stdout.len(), done.stderr.len()),
             (STDOUT_MAX, STDERR_MAX)
@@ -359,21 +362,21 @@ mod tests {
     #[tokio::test]
     async fn a_timeout_ends_the_whole_process_group_and_keeps_its_output() {
         let done = sh("echo $$; sleep 777 & sleep 777", SHORT).await;
-        assert_eq!(done.ended, Ended::TimedOut);
+        assert_eq!(done.ended, Termination::TimedOut);
         all_gone(done.stdout.trim()).await;
     }
 
     #[tokio::test]
     async fn a_command_that_ignores_sigterm_is_killed() {
         let done = sh("trap '' TERM; echo $$; while :; do sleep 1; done", SHORT).await;
-        assert_eq!(done.ended, Ended::TimedOut);
+        assert_eq!(done.ended, Termination::TimedOut);
         all_gone(done.stdout.trim()).await;
     }
 
     #[tokio::test]
     async fn a_process_left_behind_with_the_pipe_delays_nothing() {
         let done = sh("sleep 30 & echo $$", LONG).await;
-        assert_eq!(done.ended, Ended::Exited(0));
+        assert_eq!(done.ended, Termination::Exited(0));
         let leader: i32 = done.stdout.trim().parse().unwrap();
         assert_eq!(alive(done.stdout.trim()).len(), 1);
         killpg(Pid::from_raw(leader), Signal::SIGKILL).unwrap();

@@ -250,7 +250,7 @@ impl VmConfig {
             let understood = match key {
                 "sockets" => value::count(value).map(|n| sockets = Some(n)),
                 "smp" => value::count(value).map(|n| smp = Some(n)),
-                _ => config.take(key, value),
+                _ => config.set_option(key, value),
             };
             if let Err(why) = understood {
                 let got = sanitize(value, 60);
@@ -294,7 +294,7 @@ impl VmConfig {
     }
 
     /// Sets one option of the running configuration. Irrelevant options are ignored, as in Proxmox VE.
-    fn take(&mut self, key: &str, text: &str) -> Result<(), &'static str> {
+    fn set_option(&mut self, key: &str, text: &str) -> Result<(), &'static str> {
         match key {
             "name" => self.name = VmName::new(text),
             "cores" => self.cores = value::count(text)?,
@@ -349,7 +349,7 @@ impl VmConfig {
     pub(super) fn with(&self, settings: &[&Setting]) -> Self {
         let mut config = self.clone();
         for setting in settings {
-            if let Err(why) = config.take(&setting.option, &setting.value) {
+            if let Err(why) = config.set_option(&setting.option, &setting.value) {
                 config.problem(format!("{}: {why}", setting.option), true);
             }
         }

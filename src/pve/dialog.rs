@@ -36,7 +36,7 @@ const GRACE: Duration = Duration::from_secs(1);
 
 /// A question with its number. The answer repeats the number, so that a surplus line never counts as the next answer.
 #[derive(Serialize)]
-struct Numbered<'a> {
+struct NumberedQuestion<'a> {
     id: u64,
     #[serde(flatten)]
     question: &'a ProgramQuestion,
@@ -119,7 +119,7 @@ impl Dialog {
             ANSWER_WITHIN
         };
         let id = self.asked;
-        let mut line = serde_json::to_vec(&Numbered { id, question })
+        let mut line = serde_json::to_vec(&NumberedQuestion { id, question })
             .map_err(|e| format!("cannot be asked: {e}"))?;
         line.push(b'\n');
         (self.stdin.write_all(&line)).map_err(|_| "has ended".to_owned())?;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::command::{Ended, Finished};
+use super::command::{CommandOutput, Termination};
 use crate::model::sanitize;
 
 /// The length limit of the command's error text in a message.
@@ -110,20 +110,20 @@ impl Cause {
 ///
 /// # Errors
 /// When the command did not exit with code 0.
-pub fn check(done: Finished) -> Result<Finished, CommandError> {
+pub fn check(done: CommandOutput) -> Result<CommandOutput, CommandError> {
     let cause = match &done.ended {
-        Ended::Exited(0) => return Ok(done),
-        Ended::Exited(code) => cause_of(&done.stderr, *code),
-        Ended::Signalled(signal) => Cause::Killed(*signal),
-        Ended::TimedOut => Cause::TimedOut,
-        Ended::WaitFailed(why) => Cause::StatusLost(sanitize(why, WORDS_MAX)),
-        Ended::SpawnFailed(why) => Cause::NotStarted(sanitize(why, WORDS_MAX)),
+        Termination::Exited(0) => return Ok(done),
+        Termination::Exited(code) => cause_of(&done.stderr, *code),
+        Termination::Signalled(signal) => Cause::Killed(*signal),
+        Termination::TimedOut => Cause::TimedOut,
+        Termination::WaitFailed(why) => Cause::StatusLost(sanitize(why, WORDS_MAX)),
+        Termination::SpawnFailed(why) => Cause::NotStarted(sanitize(why, WORDS_MAX)),
     };
     Err(failed(&done, cause))
 }
 
 /// Creates the error for the failed command `done` with this `cause`.
-pub fn failed(done: &Finished, cause: Cause) -> CommandError {
+pub fn failed(done: &CommandOutput, cause: Cause) -> CommandError {
     CommandError {
         command: sanitize(&done.command_line(), WORDS_MAX),
         cause,

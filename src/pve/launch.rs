@@ -38,7 +38,10 @@ impl Launch {
                     launch.grows = property(value, "maxmem").is_some();
                 }
                 "object" if property(value, "id").is_some_and(|id| id.starts_with("mem-dimm")) => {
-                    modules = modules + property(value, "size").and_then(size).unwrap_or_default();
+                    modules = modules
+                        + property(value, "size")
+                            .and_then(parse_size)
+                            .unwrap_or_default();
                 }
                 _ => {}
             }
@@ -78,7 +81,7 @@ pub(super) fn keeps_memory(option: &str, value: &str) -> bool {
 fn boot_memory(value: &str) -> Option<Mib> {
     property(value, "size")
         .or_else(|| value.split(',').next())
-        .and_then(size)
+        .and_then(parse_size)
 }
 
 /// The value of `key` in `a=b,c=d`.
@@ -89,7 +92,7 @@ fn property<'a>(text: &'a str, key: &str) -> Option<&'a str> {
 }
 
 /// Parses a size in QEMU's format. Without a suffix, `-m` counts MiB; Proxmox VE uses no suffix other than `M`.
-fn size(text: &str) -> Option<Mib> {
+fn parse_size(text: &str) -> Option<Mib> {
     let (number, factor) = match text.strip_suffix(['G', 'g']) {
         Some(number) => (number, 1024),
         None => (text.trim_end_matches(['M', 'm']), 1),

@@ -42,7 +42,7 @@ impl Default for CommandLimits {
 
 /// The result of a command with exit code 0. This proves nothing: the caller must read the real value back.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Returned {
+pub struct QmOutput {
     /// The stderr of the command, on one line and safe to print; usually empty.
     pub warnings: String,
     /// The number of attempts.
@@ -85,7 +85,7 @@ impl Qm {
         &self,
         vm: VmId,
         options: &[(&str, String)],
-    ) -> Result<Returned, CommandError> {
+    ) -> Result<QmOutput, CommandError> {
         let words = options
             .iter()
             .flat_map(|(option, value)| [format!("--{option}"), value.clone()]);
@@ -101,7 +101,7 @@ impl Qm {
         &self,
         vm: VmId,
         options: &[(&str, String)],
-    ) -> Result<Returned, CommandError> {
+    ) -> Result<QmOutput, CommandError> {
         let mut once = self.clone();
         once.limits.attempts = 1;
         match once.set(vm, options).await {
@@ -139,7 +139,7 @@ impl Qm {
     }
 
     /// Removes the marker file of `vm`, which no longer exists.
-    pub fn forget(&self, vm: VmId) {
+    pub fn remove_marker(&self, vm: VmId) {
         // A file that stays does no harm.
         let _ = fs::remove_file(self.running.0.join(vm.to_string()));
     }
@@ -148,7 +148,7 @@ impl Qm {
     ///
     /// # Errors
     /// As [`Qm::set`].
-    pub async fn revert(&self, vm: VmId, option: &str) -> Result<Returned, CommandError> {
+    pub async fn revert(&self, vm: VmId, option: &str) -> Result<QmOutput, CommandError> {
         self.run(vm, ["--revert".to_owned(), option.to_owned()])
             .await
     }
@@ -157,7 +157,7 @@ impl Qm {
         &self,
         vm: VmId,
         words: impl IntoIterator<Item = String>,
-    ) -> Result<Returned, CommandError> {
+    ) -> Result<QmOutput, CommandError> {
         let mut args = vec!["set".to_owned(), vm.to_string()];
         args.extend(words);
         let mut tries = Tries::new(&self.limits);
@@ -167,7 +167,7 @@ impl Qm {
             match check(done) {
                 Ok(done) => {
                     let lines: Vec<&str> = done.stderr.lines().map(str::trim).collect();
-                    return Ok(Returned {
+                    return Ok(QmOutput {
                         warnings: sanitize(&lines.join("; "), 300),
                         attempts: tries.made,
                     });

@@ -81,7 +81,7 @@ pub enum WebError {
     NoCertificate(String),
 }
 
-struct Shared {
+struct ServerContext {
     options: Options,
     page: Page,
     visitors: Arc<Visitors>,
@@ -100,7 +100,7 @@ pub async fn serve(
     let listener = listen(options.listen).await.map_err(refused)?;
     let address = listener.local_addr().map_err(refused)?;
     let certificate = certificate::follow(options.certificate.clone()).await?;
-    let shared = Arc::new(Shared {
+    let shared = Arc::new(ServerContext {
         options,
         page: Page::new(),
         visitors: Arc::default(),
@@ -153,7 +153,7 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 async fn serve_requests(
     stream: TcpStream,
     peer: IpAddr,
-    shared: &Arc<Shared>,
+    shared: &Arc<ServerContext>,
     certificate: &Current,
 ) -> Result<(), Failure> {
     // Without this, the kernel delays the end of a response by 40 ms.
@@ -195,7 +195,7 @@ async fn serve_requests(
 }
 
 async fn answer(
-    shared: &Shared,
+    shared: &ServerContext,
     peer: IpAddr,
     request: Request<Incoming>,
 ) -> Response<ResponseBody> {
@@ -275,7 +275,7 @@ fn host<T>(request: &Request<T>) -> Option<(&str, &str)> {
 }
 
 /// The URL of the login page of Proxmox VE: the configured one, or else port 8006 of the same host.
-fn login<T>(shared: &Shared, request: &Request<T>) -> String {
+fn login<T>(shared: &ServerContext, request: &Request<T>) -> String {
     let own = || host(request).map(|(_, name)| format!("https://{name}:8006/"));
     shared
         .options

@@ -12,7 +12,7 @@ use vm_autoscale::model::{
     CpuView, Day, HostView, Membership, MemoryView, Mib, Moment, NodeName, Outcome, Power, Reading,
     Resource, Settings, Source, Unselected, VmId, VmView,
 };
-use vm_autoscale::observe::{Added, Readings};
+use vm_autoscale::observe::{DaemonInputs, Readings};
 use vm_autoscale::pve::VmConfig;
 use vm_autoscale::pve::levers::lever_states;
 
@@ -208,7 +208,7 @@ pub(crate) fn readings(
             unselected: Reading::known(Unselected::default(), now, Source::ConfigFile),
         },
         vms,
-        added: Added::default(),
+        added: DaemonInputs::default(),
     }
 }
 

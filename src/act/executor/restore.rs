@@ -291,7 +291,7 @@ impl Executor {
     ///
     /// # Errors
     /// The data could not be removed.
-    pub async fn forget(&self, vm: VmId) -> Result<(), String> {
+    pub async fn delete_vm_data(&self, vm: VmId) -> Result<(), String> {
         let files = self.files.clone();
         blocking(move || {
             let _lock = files.lock_shared_data();

@@ -70,7 +70,7 @@ impl Peers for Others {
 }
 
 /// VM 101 has been on this node for an hour, after an hour on pve2.
-async fn moved() -> ([TempDir; 2], Shared) {
+async fn moved() -> ([TempDir; 2], ServerContext) {
     let [here, there] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     record(there.path(), BEGIN, 1.0).await;
     record(here.path(), BEGIN + HOUR, 2.0).await;
@@ -84,7 +84,7 @@ async fn moved() -> ([TempDir; 2], Shared) {
         peers: Arc::new(Others(there.path().to_owned())),
         report: Box::new(move |_, _| Box::pin(ready(Err(refused())))),
     };
-    let (shared, _) = Shared::new(sources, &StateFeed::default());
+    let (shared, _) = ServerContext::new(sources, &StateFeed::default());
     ([here, there], shared)
 }
 

@@ -12,7 +12,7 @@ use hyper::header::{ACCEPT, HeaderMap};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::{ApiResponse, Shared, TURN_WITHIN, body, data, encode, unavailable};
+use super::{ApiResponse, ServerContext, TURN_WITHIN, body, data, encode, unavailable};
 use crate::access::Right;
 use crate::api::answer::{Hinted, LimitsSet, Problem, ProblemCode};
 use crate::api::caller::Caller;
@@ -52,7 +52,7 @@ impl<P: PartialEq> LastBody<P> {
     }
 }
 
-impl Shared {
+impl ServerContext {
     /// The time of the last decision. An error says that it is too long ago.
     pub(super) fn health(&self) -> Result<ApiResponse, Problem> {
         let state = self.state()?;

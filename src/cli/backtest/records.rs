@@ -292,7 +292,7 @@ fn history(
     let max_memory = knows_memory.then_some(max_memory);
     let trace = recorded::trace(&vm.name, points, max_cores, max_memory)?;
     let history = match vm.own {
-        Some(own) => History::within(trace, &with_methods(own, args)),
+        Some(own) => History::with_settings(trace, &with_methods(own, args)),
         // The VM is not managed yet: its largest allocation so far is the maximum.
         None => History::new(trace, &with_methods(default(settings), args)),
     };

@@ -6,7 +6,7 @@ use anstyle::{AnsiColor, Style};
 
 use super::{CheckConfig, CheckResult, Report, profiles};
 use crate::cli::table::for_terminal;
-use crate::config::{self, Effective, Fault, LoadError, Loaded, Origin, Scheduled, Source};
+use crate::config::{self, Effective, Fault, LoadError, Origin, Scheduled, Source, ValidConfig};
 use crate::model::{Moment, Zone};
 use crate::notify;
 use crate::present::counted;
@@ -55,7 +55,7 @@ pub(super) fn print_findings(
 pub(super) fn print_summary(
     out: &mut dyn Write,
     report: &Report<'_>,
-    loaded: &Loaded<notify::Settings>,
+    loaded: &ValidConfig<notify::Settings>,
 ) -> io::Result<()> {
     let (color, word) = match report.result {
         CheckResult::Valid => (AnsiColor::Green, "valid".to_owned()),
@@ -78,7 +78,7 @@ pub(super) fn print_summary(
 pub(super) fn print_heading(
     out: &mut dyn Write,
     args: &CheckConfig,
-    loaded: &Loaded<notify::Settings>,
+    loaded: &ValidConfig<notify::Settings>,
 ) -> io::Result<()> {
     match args.vm {
         None => {

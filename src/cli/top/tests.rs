@@ -18,7 +18,7 @@ fn after_a_while() -> Top {
         next
     });
     let mut top = Top::new(steps.next().unwrap());
-    steps.for_each(|next| top.take(Ok(next)));
+    steps.for_each(|next| top.update_state(Ok(next)));
     top
 }
 
@@ -134,7 +134,7 @@ fn the_selection_follows_its_vm_when_others_go() {
     press(&mut top, &[KeyCode::Down, KeyCode::Down]);
     let mut fewer = state();
     fewer.vms.remove(0);
-    top.take(Ok(fewer));
+    top.update_state(Ok(fewer));
     assert_eq!(top.state.vms[top.row()].vmid.get(), 103);
 }
 
@@ -150,7 +150,7 @@ fn q_and_control_c_leave_and_c_alone_does_not() {
 #[test]
 fn a_state_that_cannot_be_read_is_reported_and_the_last_one_stays() {
     let mut top = after_a_while();
-    top.take(Err("state.json cannot be read: no".to_owned()));
+    top.update_state(Err("state.json cannot be read: no".to_owned()));
     let text = shown(&mut top, 80, 24);
     assert!(text.contains("state.json cannot be read: no"), "{text}");
     assert!(text.contains("101 web"), "{text}");
@@ -164,7 +164,7 @@ fn the_sparklines_have_the_peak_of_each_minute() {
         let mut next = state();
         next.at = next.at + Duration::from_secs(after);
         next.vms[0].cpu.need = Reading::known(Resource::Cpu.amount(need), next.at, Source::Cgroup);
-        top.take(Ok(next));
+        top.update_state(Ok(next));
     }
     // The first state is of the last second of a minute.
     let needs: Vec<_> = top.trail.needs(vm, Resource::Cpu).collect();

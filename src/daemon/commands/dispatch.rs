@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Applying, Ended, Event};
+use super::{Applying, Event, TaskResult};
 use crate::api::{Answer, Problem, ProblemCode, Reloaded, Request};
 use crate::daemon::agent::Agent;
 use crate::daemon::configuration::Reread;
@@ -29,24 +29,24 @@ impl Agent {
             Event::Ended(ended) => {
                 self.commands.running = self.commands.running.saturating_sub(1);
                 match ended {
-                    Ended::Command(request, result) => self.command_ended(request, result),
-                    Ended::Attempt(vm, result) => self.attempt_ended(vm, result),
-                    Ended::Pointless(vm, why) => self.release_given_up(vm, why),
-                    Ended::Repair(vm, result) => {
+                    TaskResult::Command(request, result) => self.command_ended(request, result),
+                    TaskResult::Attempt(vm, result) => self.attempt_ended(vm, result),
+                    TaskResult::Pointless(vm, why) => self.release_given_up(vm, why),
+                    TaskResult::Repair(vm, result) => {
                         self.log_repair(vm, &result);
                         self.commands.preparing.remove(&vm);
                         self.observer.changed(vm);
                     }
-                    Ended::UserSettings(vm, request, changed) => {
+                    TaskResult::UserSettings(vm, request, changed) => {
                         self.users_changed(vm, request, changed);
                     }
-                    Ended::Configured(request) => {
+                    TaskResult::Configured(request) => {
                         if let Command::Configure { text, .. } = &request.command {
                             self.config.note_written(text.clone());
                         }
                         self.reload(Some(request));
                     }
-                    Ended::Reread(read, request) => self.reloaded(*read, request),
+                    TaskResult::Reread(read, request) => self.reloaded(*read, request),
                 }
             }
         }
@@ -73,12 +73,12 @@ impl Agent {
                 let by = request.by.clone();
                 self.commands.spawn(async move {
                     let result = pausing::begin(layout, node, scope, reason, by).await;
-                    Ended::Command(request, result.map(Answer::Paused))
+                    TaskResult::Command(request, result.map(Answer::Paused))
                 });
             }
             Command::Resume { scope } => self.commands.spawn(async move {
                 let result = pausing::end(layout, scope).await;
-                Ended::Command(request, result.map(Answer::Resumed))
+                TaskResult::Command(request, result.map(Answer::Resumed))
             }),
             Command::Reload => self.reload(Some(request)),
             Command::Configure { text, digest } => self.commands.spawn(async move {
@@ -90,8 +90,8 @@ impl Agent {
                     Problem::new(ProblemCode::Failed, why)
                 };
                 match written.map_err(failed).flatten() {
-                    Ok(()) => Ended::Configured(request),
-                    Err(problem) => Ended::Command(request, Err(problem)),
+                    Ok(()) => TaskResult::Configured(request),
+                    Err(problem) => TaskResult::Command(request, Err(problem)),
                 }
             }),
             Command::Apply { vmid, .. } => self.apply(vmid, request),
@@ -102,7 +102,7 @@ impl Agent {
             Command::OrderRelease { vmid } => self.commands.spawn(async move {
                 let result =
                     release_requests::store_release_request(layout, vmid, request.by.clone()).await;
-                Ended::Command(request, result.map(Answer::ReleaseRequested))
+                TaskResult::Command(request, result.map(Answer::ReleaseRequested))
             }),
             Command::Hint { vmid, .. }
             | Command::Withdraw { vmid, .. }
@@ -124,7 +124,7 @@ impl Agent {
         self.commands.spawn(async move {
             let read = read.await;
             let read = read.unwrap_or_else(|e| Err(format!("cannot read the configuration: {e}")));
-            Ended::Reread(Box::new(read), request)
+            TaskResult::Reread(Box::new(read), request)
         });
     }
 
@@ -135,7 +135,7 @@ impl Agent {
         if self.config.digest != before || self.config.hold.is_some() {
             self.executor.drop_decisions();
         }
-        self.programs.keep(&self.config.settings);
+        self.programs.stop_unused(&self.config.settings);
         self.outlets.reload(&self.config.notify);
         let origin = self.config.origin();
         let event = match entered.clone() {
@@ -246,7 +246,7 @@ impl Agent {
         let datacenter = self.observer.datacenter().clone();
         self.commands.spawn(async move {
             let managed = manage(&executor, &settings, &datacenter, vm, profile.as_deref()).await;
-            Ended::Command(request, managed.map(Answer::Managed))
+            TaskResult::Command(request, managed.map(Answer::Managed))
         });
     }
 
@@ -273,7 +273,7 @@ impl Agent {
             let result = prepared
                 .map(Answer::Prepared)
                 .map_err(|why| Problem::new(ProblemCode::Failed, why));
-            Ended::Command(request, result)
+            TaskResult::Command(request, result)
         });
     }
 }

@@ -181,7 +181,7 @@ fn the_answers_about_a_deleted_vm_are_removed() {
         workers,
         ..Programs::default()
     };
-    programs.forget(|vm| vm == id(102));
+    programs.retain_vms(|vm| vm == id(102));
     let answers = programs.workers[&script("")].answers();
     assert!(answers.keys().eq([&(id(102), Resource::Cpu)]));
 }

@@ -18,7 +18,7 @@ mod transfer;
 
 use backoff::Failures;
 pub(in crate::decide) use hand_hold::HandHold;
-pub(in crate::decide) use resource::{Capped, ResourceLearned};
+pub(in crate::decide) use resource::{ReachedCap, ResourceLearned};
 pub use transfer::LEARNED_MAX;
 
 /// The version of the stored form. The agent sets a file of another version aside and starts without learned state.

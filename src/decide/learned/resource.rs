@@ -33,7 +33,7 @@ pub(in crate::decide) struct ResourceLearned {
     pub(in crate::decide) refused: Option<Moment>,
     /// The total time of measurements, and the last one.
     #[serde(default)]
-    watched: Watched,
+    watched: ObservationTime,
     /// The last change, in either direction, that had an effect.
     #[serde(default)]
     pub(in crate::decide) last_change: Option<Moment>,
@@ -66,7 +66,7 @@ const LAST_AFTER_SKIPS: Duration = Duration::from_secs(30);
 
 /// The time for which a resource was measured.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-struct Watched {
+struct ObservationTime {
     /// The total time in milliseconds.
     ms: u64,
     /// The last measurement.
@@ -98,7 +98,7 @@ impl ConsecutiveReadings {
 
 /// A cap on the number of changes that is reached.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(in crate::decide) struct Capped {
+pub(in crate::decide) struct ReachedCap {
     pub(in crate::decide) most: u32,
     pub(in crate::decide) per: Per,
     pub(in crate::decide) until: Moment,
@@ -159,7 +159,7 @@ impl ResourceLearned {
     pub(super) fn forget_measurements(&mut self) {
         self.forget_policies();
         self.reset_readings();
-        self.watched = Watched::default();
+        self.watched = ObservationTime::default();
         self.keep_cache_until = None;
     }
 
@@ -213,7 +213,7 @@ impl ResourceLearned {
         caps: &Caps,
         wanted: u32,
         now: Moment,
-    ) -> Option<Capped> {
+    ) -> Option<ReachedCap> {
         let minute = now.minute();
         let caps = [
             (caps.per_hour, 60, Per::Hour),
@@ -234,7 +234,7 @@ impl ResourceLearned {
             let age = recent.get(may_be).copied().unwrap_or(0);
             let minutes = u64::try_from(span - age).unwrap_or(0);
             let until = now + Duration::from_secs(minutes * 60);
-            Some(Capped { most, per, until })
+            Some(ReachedCap { most, per, until })
         });
         full.max_by_key(|capped| capped.until)
     }

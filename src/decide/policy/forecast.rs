@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::{Days, KnownPeak, Moment, Reason, Resource, Size};
 
 use super::memory::tight_from;
-use super::{FULL, Observation, Want, clamp_size, size, with_headroom};
+use super::{FULL, Observation, Want, clamp_size, round_up_to_step, with_headroom};
 
 const QUARTER: u32 = 15 * 60;
 const QUARTERS: u32 = 96;
@@ -84,7 +84,7 @@ impl Forecast {
         // Between the growth and the peak, the rule keeps the size only because its shrink is not due yet.
         let is_ready = want.reason == Reason::Fits
             && amount > want.enough
-            && size(observation, amount) >= want.amount;
+            && round_up_to_step(observation, amount) >= want.amount;
         if amount <= want.amount && !is_ready {
             want.enough = want.enough.max(amount);
             return want;
@@ -115,7 +115,7 @@ impl Forecast {
                     Some(ended) if now.since(ended.since) > LONGEST_GAP => {
                         self.quarters = Arc::default()
                     }
-                    Some(ended) => self.keep(ended.quarter, ended.peak),
+                    Some(ended) => self.store_peak(ended.quarter, ended.peak),
                     None => {}
                 }
             }
@@ -123,7 +123,7 @@ impl Forecast {
     }
 
     /// Keeps the peak of a quarter that is over.
-    fn keep(&mut self, quarter: u32, peak: Size) {
+    fn store_peak(&mut self, quarter: u32, peak: Size) {
         let peaks = Arc::make_mut(&mut self.quarters)
             .entry(quarter)
             .or_default();
@@ -142,7 +142,7 @@ impl Forecast {
     /// Stores the peaks of earlier quarters, oldest first, each with the second of the week at its start.
     pub(super) fn learn_past(&mut self, peaks: impl Iterator<Item = (u32, Size)>) {
         for (second_of_week, peak) in peaks {
-            self.keep(quarter(second_of_week), peak);
+            self.store_peak(quarter(second_of_week), peak);
         }
     }
 

@@ -213,7 +213,7 @@ fn with_margin(need: Size) -> Size {
 }
 
 /// The smallest size of the lever that is at least `amount`, within the limits.
-fn size(observation: &Observation<'_>, amount: Size) -> Size {
+fn round_up_to_step(observation: &Observation<'_>, amount: Size) -> Size {
     let Observation {
         min, max, grain, ..
     } = *observation;

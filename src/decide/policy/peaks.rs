@@ -22,7 +22,7 @@ impl Peaks {
     }
 
     /// Removes the peaks that are older than `span`, or in the future because the clock was set back.
-    pub(super) fn keep(&mut self, now: Moment, span: Duration) {
+    pub(super) fn remove_older_than(&mut self, now: Moment, span: Duration) {
         while self.0.pop_back_if(|(at, _)| *at > now).is_some() {}
         while self.0.pop_front_if(|(at, _)| *at < now - span).is_some() {}
     }

@@ -170,7 +170,7 @@ impl Threshold {
     fn stabilize(&mut self, observation: &Observation<'_>, wanted: Size) -> (Size, Size) {
         let (now, damping) = (observation.now, &observation.settings.damping);
         let highest = |peaks: &mut Peaks, size, window| {
-            peaks.keep(now, window);
+            peaks.remove_older_than(now, window);
             peaks.add(now, size, 1.0);
             peaks.highest_since(now - window)
         };

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::{Amount, Moment, NextShrink, Outlook, Reason, Size};
 
 use super::peaks::Peaks;
-use super::{ENOUGH_WINDOW, Observation, Want, clamp_size, size, with_headroom};
+use super::{ENOUGH_WINDOW, Observation, Want, clamp_size, round_up_to_step, with_headroom};
 
 /// The longest window. Older data is not stored.
 const LONGEST: Duration = Duration::from_secs(24 * 3600);
@@ -84,8 +84,8 @@ impl PeakWindow {
         self.allocation = allocation;
         let day_before = now - LONGEST;
         self.regrets.retain(|at| day_before < *at && *at <= now);
-        self.peaks.keep(now, LONGEST);
-        self.full.keep(now, LONGEST);
+        self.peaks.remove_older_than(now, LONGEST);
+        self.full.remove_older_than(now, LONGEST);
         self.peaks.add(now, need, MERGED);
         if is_full {
             let need = self.peaks.highest_since(now).max(allocation);
@@ -250,7 +250,7 @@ impl PeakWindow {
 
 /// The size for a peak: with headroom, in whole steps of the lever.
 fn size_for_peak(observation: &Observation<'_>, peak: Size) -> Size {
-    size(observation, with_headroom(observation, peak))
+    round_up_to_step(observation, with_headroom(observation, peak))
 }
 
 /// The allocation for a peak: its size plus the overhead of the lever, which the minimum already includes.

@@ -87,7 +87,7 @@ impl World {
         let page = Page {
             now: Moment::from_millis(self.wall),
             zone: self.settings.zone.clone(),
-            segments: self.meter.take(),
+            segments: self.meter.take_changed_segments(),
             first: std::mem::take(&mut self.is_first),
         };
         self.store.charge(&page).unwrap()

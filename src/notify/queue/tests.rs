@@ -28,7 +28,12 @@ impl Story {
     fn new(rules: Rules) -> Self {
         let now = Instant::now();
         Self {
-            queue: Queue::new(rules, Saved::default(), now, fastrand::Rng::with_seed(7)),
+            queue: Queue::new(
+                rules,
+                StoredQueue::default(),
+                now,
+                fastrand::Rng::with_seed(7),
+            ),
             now,
             next_id: 1,
             repeated: 0,

@@ -10,7 +10,7 @@ use crate::model::{
 };
 use crate::observe::clock::TimePoint;
 use crate::observe::container::{ContainerReading, HostSize, WatchedContainer};
-use crate::observe::files::{Files, Listed, OptionalFiles};
+use crate::observe::files::{Files, GuestEntry, OptionalFiles};
 use crate::observe::monitors::Question;
 use crate::observe::other_guests::{self, OtherGuest};
 use crate::observe::reader::{Depth, Numbers, Reader};
@@ -91,14 +91,14 @@ impl Observer {
         let is_decided = |vm| own.get(vm).is_some_and(|config| config.problems.is_empty());
         let others = self.listed.iter();
         let others = others.filter(|(vm, listed)| listed.owner == self.node && !is_decided(vm));
-        let others: Vec<(VmId, Listed)> = others.map(|(vm, l)| (*vm, l.clone())).collect();
+        let others: Vec<(VmId, GuestEntry)> = others.map(|(vm, l)| (*vm, l.clone())).collect();
         let (layout, at) = (Arc::clone(&self.layout), self.clock.elapsed());
-        let read = move |vm, guest: &mut OtherGuest, listed: Listed| {
+        let read = move |vm, guest: &mut OtherGuest, listed: GuestEntry| {
             guest.read_resources(&layout, vm, &listed, at)
         };
         let read = self.other_guests.run(others.clone(), read).await;
         let before = std::mem::take(&mut self.other_resources);
-        let resources = |(vm, listed): &(VmId, Listed)| {
+        let resources = |(vm, listed): &(VmId, GuestEntry)| {
             let known = read.get(vm).or_else(|| before.get(vm)).copied();
             (
                 *vm,
@@ -118,7 +118,7 @@ impl Observer {
     /// Queries the monitors of all running VMs that are due.
     pub(super) async fn ask_all(&mut self, numbers: &BTreeMap<VmId, Numbers>) {
         let process = |vm: &VmId| numbers.get(vm)?.process.as_ref().ok()?.as_ref();
-        self.monitors.keep(|vm| process(&vm).is_some());
+        self.monitors.retain_vms(|vm| process(&vm).is_some());
         let mut questions = Vec::new();
         for vm in numbers.keys() {
             let Some(process) = process(vm) else { continue };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::Watched;
+use super::VmTracker;
 use crate::model::{Cores, CpuSample, CpuUsage, CpuView, Percent, Reading, Source};
 use crate::observe::clock::TimePoint;
 use crate::observe::reader::{CpuTime, ProcessNumbers};
@@ -19,7 +19,7 @@ struct ThreadShares {
     has_new_vcpus: bool,
 }
 
-impl Watched {
+impl VmTracker {
     pub(super) fn fill_cpu(
         &mut self,
         point: TimePoint,

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::Watched;
+use super::VmTracker;
 use crate::host::nodes;
 use crate::model::{CapabilityCause, MemoryNeed, MemoryView, Mib, Reading, Source};
 use crate::observe::clock::TimePoint;
@@ -46,7 +46,7 @@ impl Peak {
     }
 }
 
-impl Watched {
+impl VmTracker {
     /// The recent peak of the VM's memory, without the file cache of the node.
     pub(super) fn recent_peak(
         &mut self,

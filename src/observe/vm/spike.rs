@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::Watched;
+use super::VmTracker;
 use crate::model::{MemoryView, Mib};
 use crate::observe::reader::SlowValues;
 use crate::pve::VmConfig;
@@ -84,7 +84,7 @@ impl Spikes {
     }
 }
 
-impl Watched {
+impl VmTracker {
     /// The spike of the VM's memory, as [`MemoryView::spike`] has it.
     pub(super) fn spike(
         &mut self,

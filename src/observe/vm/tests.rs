@@ -6,7 +6,7 @@ use crate::pve::qmp::{GuestStats, MemorySize, Status};
 
 #[test]
 fn statistics_from_the_future_stay_unknown_until_the_guest_reports_again() {
-    let (mut watched, mut point) = (Watched::default(), OwnClock::start().now());
+    let (mut watched, mut point) = (VmTracker::default(), OwnClock::start().now());
     let future = point.now + BOOT;
     assert!(watched.own_time_of(future, point).is_err());
     point.now = future + BOOT;
@@ -29,7 +29,7 @@ fn a_visit_of_the_monitor_that_is_cut_off_does_not_make_a_tight_guest_calm() {
         }),
         ..Answers::timed_out()
     };
-    let (mut watched, point) = (Watched::default(), OwnClock::start().now());
+    let (mut watched, point) = (VmTracker::default(), OwnClock::start().now());
     watched.answered(point, Ok(whole));
     watched.answered(point, Ok(Answers::timed_out()));
     assert!(watched.is_tight());
@@ -41,7 +41,7 @@ fn the_monitor_of_a_paused_vm_is_queried_often_but_not_during_a_migration() {
         ("paused", GuestState::Paused),
         ("inmigrate", GuestState::Calm),
     ] {
-        let (mut watched, point) = (Watched::default(), OwnClock::start().now());
+        let (mut watched, point) = (VmTracker::default(), OwnClock::start().now());
         let status = Ok(Status {
             running: false,
             word: word.to_owned(),

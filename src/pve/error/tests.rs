@@ -9,7 +9,7 @@ fn recordings() -> PathBuf {
 }
 
 /// A recorded command: its command line, exit code, stdout and stderr.
-fn recorded(name: &str) -> Finished {
+fn recorded(name: &str) -> CommandOutput {
     let text = std::fs::read_to_string(recordings().join(name)).unwrap();
     let part = |start: &str, end: &str| {
         let (_, rest) = text.split_once(start).unwrap();
@@ -17,9 +17,9 @@ fn recorded(name: &str) -> Finished {
             .map_or(rest, |(part, _)| part)
             .to_owned()
     };
-    Finished {
+    CommandOutput {
         argv: part("$ ", "\n").split(' ').map(str::to_owned).collect(),
-        ended: Ended::Exited(part("exit code: ", "\n").parse().unwrap()),
+        ended: Termination::Exited(part("exit code: ", "\n").parse().unwrap()),
         stdout: part("--- stdout\n", "--- stderr\n"),
         stderr: part("--- stderr\n", "--- config before"),
         elapsed: Duration::from_millis(1100),
@@ -230,20 +230,20 @@ fn the_message_names_the_command_the_time_and_the_reason_on_one_safe_line() {
 #[test]
 fn a_command_that_did_not_end_by_itself_has_an_unknown_outcome() {
     let ended = |ended| {
-        let done = Finished {
+        let done = CommandOutput {
             ended,
             ..recorded("25-no-such-vm.txt")
         };
         check(done).unwrap_err().cause
     };
-    assert_eq!(ended(Ended::TimedOut), Cause::TimedOut);
-    assert_eq!(ended(Ended::Signalled(15)), Cause::Killed(15));
+    assert_eq!(ended(Termination::TimedOut), Cause::TimedOut);
+    assert_eq!(ended(Termination::Signalled(15)), Cause::Killed(15));
     assert_eq!(
-        ended(Ended::WaitFailed("x".to_owned())),
+        ended(Termination::WaitFailed("x".to_owned())),
         Cause::StatusLost("x".to_owned())
     );
     assert!(matches!(
-        ended(Ended::SpawnFailed("x".to_owned())),
+        ended(Termination::SpawnFailed("x".to_owned())),
         Cause::NotStarted(_)
     ));
 }

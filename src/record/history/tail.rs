@@ -59,7 +59,7 @@ impl FromStr for Place {
 
 /// The result of [`since`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Added {
+pub struct NewEvents {
     /// The events as JSON objects, each with its end position.
     pub lines: Vec<(Place, String)>,
     /// The position for the next call; `None` while there is no history.
@@ -81,13 +81,13 @@ pub fn end(directory: &Path) -> io::Result<Option<Place>> {
 ///
 /// # Errors
 /// When a file exists but cannot be read.
-pub fn since(directory: &Path, place: Option<Place>) -> io::Result<Added> {
+pub fn since(directory: &Path, place: Option<Place>) -> io::Result<NewEvents> {
     let mut files = Vec::new();
     for path in [rotated_file(directory), current_file(directory)] {
         files.extend(open(&path)?);
     }
     let Some((newest, _)) = files.last() else {
-        return Ok(Added {
+        return Ok(NewEvents {
             lines: Vec::new(),
             end: None,
             lost: false,
@@ -132,7 +132,7 @@ pub fn since(directory: &Path, place: Option<Place>) -> io::Result<Added> {
             break;
         }
     }
-    Ok(Added {
+    Ok(NewEvents {
         lines,
         end: Some(at),
         lost,
@@ -173,7 +173,7 @@ mod tests {
         file.write_all(text.as_bytes()).unwrap();
     }
 
-    fn texts(added: &Added) -> Vec<&str> {
+    fn texts(added: &NewEvents) -> Vec<&str> {
         added.lines.iter().map(|(_, text)| text.as_str()).collect()
     }
 

@@ -5,13 +5,13 @@ use vm_autoscale::model::Cores;
 
 use vm_autoscale::cli::check_config::{self, CheckConfig, CheckResult};
 use vm_autoscale::cli::output::OutputFormat;
-use vm_autoscale::config::{self, ConfigLayer, LoadError, Loaded, Origin};
+use vm_autoscale::config::{self, ConfigLayer, LoadError, Origin, ValidConfig};
 use vm_autoscale::notify;
 
 const OWN: &str = "/etc/vm-autoscale/config.yaml";
 const SHARED: &str = "/etc/pve/vm-autoscale/config.yaml";
 
-fn read(own: &str, shared: &str) -> Result<Loaded<notify::Settings>, LoadError> {
+fn read(own: &str, shared: &str) -> Result<ValidConfig<notify::Settings>, LoadError> {
     let shared = Some((Path::new(SHARED), shared));
     config::read_over::<notify::Settings>(own.as_bytes(), Path::new(OWN), shared)
 }

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use crate::importer::{Import, ImportError, LineResult, Options, import};
 use similar::TextDiff;
-use vm_autoscale::config::{self, Loaded};
+use vm_autoscale::config::{self, ValidConfig};
 use vm_autoscale::model::{
     Candidate, Cores, CpuMethod, Mib, Mode, Percent, PolicyKind, Selection, Settings, VmId,
     VmSettings,
@@ -60,7 +60,7 @@ fn settings(name: &str) -> Settings {
     loaded(name).settings
 }
 
-fn loaded(name: &str) -> Loaded<notify::Settings> {
+fn loaded(name: &str) -> ValidConfig<notify::Settings> {
     let import = made(&Path::new(FOLDER).join(name)).unwrap();
     config::read::<notify::Settings>(import.text.as_bytes(), Path::new("new")).unwrap()
 }

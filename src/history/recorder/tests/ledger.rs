@@ -90,7 +90,7 @@ fn the_resource_use_is_unknown_while_the_database_cannot_be_written() {
     let page = Page {
         now: NOW,
         zone,
-        segments: meter.take(),
+        segments: meter.take_changed_segments(),
         first: true,
     };
     let mut writer = Writer::new(path.clone());
