@@ -72,6 +72,8 @@ pub(super) struct WatchedContainer {
     memory: Option<(Duration, ContainerMemory)>,
     /// The signs of shortage between the last two readings.
     signs: ContainerShortageSigns,
+    /// The signs of shortage since the last view.
+    unreported: ContainerShortageSigns,
     /// The total time in which any process waited for a CPU at the last reading, and the time of the reading.
     stalled: Option<(Duration, Duration)>,
     squeezed: Option<Moment>,
@@ -133,7 +135,8 @@ impl WatchedContainer {
             Ok(stat) => {
                 // The CPU time of a container that was started again begins at zero.
                 if stat.usage < self.cpu_time {
-                    self.started = Some(point.own);
+                    // The alarm belonged to the old control group.
+                    (self.started, self.alarm) = (Some(point.own), None);
                 }
                 self.cpu_time = stat.usage;
                 let counters = Counters {
@@ -162,6 +165,8 @@ impl WatchedContainer {
         } else if span >= SHORTEST {
             self.memory = Some((at, memory));
             self.signs = ContainerShortageSigns::between(&before, &memory, span);
+            self.unreported.short |= self.signs.short;
+            self.unreported.out_of_memory |= self.signs.out_of_memory;
         }
         if self.signs.short || self.signs.at_limit {
             self.squeezed = Some(point.now);
@@ -183,10 +188,16 @@ impl WatchedContainer {
         view.power = container_power(layout, vm, &group);
         view.can = Capabilities::none(CapabilityCause::OnlyForVms);
         if view.power != Power::Running {
-            *self = Self::default();
-            if view.power == Power::Stopped {
-                self.cpu_time = Duration::MAX;
-            }
+            // The state is unknown for a moment during a start, which must still be seen afterwards.
+            let (cpu_time, started) = match view.power {
+                Power::Stopped => (Duration::MAX, None),
+                _ => (self.cpu_time, self.started),
+            };
+            *self = Self {
+                cpu_time,
+                started,
+                ..Self::default()
+            };
             return view;
         }
         if self.alarm.is_none() {
@@ -244,12 +255,13 @@ impl WatchedContainer {
         view.memory.killed = memory.value().map(|memory| memory.out_of_memory);
         view.memory.need = memory.map(|memory| {
             let signs = self.compare(memory, point);
+            let earlier = std::mem::take(&mut self.unreported);
             MemoryNeed {
                 need: memory.need(),
                 includes_cache: false,
                 available: None,
-                pressure: signs.short,
-                out_of_memory: signs.out_of_memory,
+                pressure: signs.short || earlier.short,
+                out_of_memory: signs.out_of_memory || earlier.out_of_memory,
             }
         });
     }
@@ -301,7 +313,8 @@ pub fn container_power(layout: &Layout, vm: VmId, group: &ContainerCgroup) -> Po
         Ok(ContainerRunState::Runs) => Power::Running,
         Ok(ContainerRunState::Frozen) => Power::Suspended("frozen".to_owned()),
         Ok(ContainerRunState::Stopped) if is_started(layout, vm) => Power::Unknown(format!(
-            "the container runs outside of the control group lxc/{vm}, as after an upgrade from Proxmox VE 6: restart the container"
+            "the container is starting or stopping, or runs outside of the control group lxc/{vm}, as after an upgrade \
+             from Proxmox VE 6: if this lasts, restart the container"
         )),
         Ok(ContainerRunState::Stopped) => Power::Stopped,
         Err(e) => Power::Unknown(e.to_string()),

@@ -282,10 +282,10 @@ pub fn is_cgroup_v1(layout: &Layout) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    const STAT: &str = "anon 209715200\nfile 157286400\nkernel 10485760\nshmem 104857600\ninactive_file 41943040\n\
+    pub(crate) const STAT: &str = "anon 209715200\nfile 157286400\nkernel 10485760\nshmem 104857600\ninactive_file 41943040\n\
         active_file 10485760\nslab_reclaimable 4194304\nworkingset_refault_anon 2\nworkingset_refault_file 40\n";
 
     fn container(files: &[(&str, &str)]) -> (tempfile::TempDir, ContainerCgroup) {

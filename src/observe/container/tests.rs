@@ -79,3 +79,89 @@ fn a_container_that_was_started_anew_is_not_short() {
     let anew = signs(|m| *m = ContainerMemory::default());
     assert_eq!(anew, ContainerShortageSigns::default());
 }
+
+/// Container 200, whose control group the test writes.
+struct Container {
+    root: tempfile::TempDir,
+    vm: VmId,
+    watched: WatchedContainer,
+    point: TimePoint,
+}
+
+impl Container {
+    fn stopped() -> Self {
+        let container = Self {
+            root: tempfile::tempdir().unwrap(),
+            vm: VmId::try_from(200).unwrap(),
+            watched: WatchedContainer::default(),
+            point: OwnClock::start().now(),
+        };
+        fs::create_dir_all(container.layout().container_group(container.vm)).unwrap();
+        container.write("../../cgroup.controllers", "cpu memory\n");
+        container
+    }
+
+    fn layout(&self) -> Layout {
+        Layout::new(self.root.path())
+    }
+
+    fn write(&self, file: &str, text: &str) {
+        fs::write(self.layout().container_group(self.vm).join(file), text).unwrap();
+    }
+
+    /// Writes the files of a running container in which the kernel has killed `kills` programs.
+    fn run(&self, kills: u32) {
+        self.write("cgroup.events", "populated 1\nfrozen 0\n");
+        self.write("cpu.stat", "usage_usec 5000\n");
+        self.write("memory.stat", crate::pve::container::tests::STAT);
+        self.write("memory.current", "377487360\n");
+        self.write("memory.high", "max\n");
+        self.write("memory.max", "1073741824\n");
+        self.write(
+            "memory.events.local",
+            &format!("high 0\nmax 0\noom {kills}\n"),
+        );
+    }
+
+    /// The view of the container one second later.
+    fn view(&mut self) -> VmView {
+        self.point.at += Duration::from_secs(1);
+        let host = HostSize {
+            alarm: Arc::default(),
+            cpus: 8,
+            memory: Mib::gib(64),
+            swap: Ok(Mib::ZERO),
+        };
+        let (layout, config) = (self.layout(), VmConfig::parse("memory: 1024\n"));
+        let guest = (self.vm, &"pve1".parse().unwrap());
+        self.watched
+            .view(&layout, self.point, guest, &config, &host)
+    }
+}
+
+#[test]
+fn a_start_is_seen_although_the_state_was_unknown_during_it() {
+    let mut container = Container::stopped();
+    assert_eq!(container.view().power, Power::Stopped);
+    container.write("cgroup.events", "");
+    assert!(matches!(container.view().power, Power::Unknown(_)));
+    container.run(0);
+    assert_eq!(container.view().uptime.get(), Some(Duration::ZERO));
+}
+
+#[test]
+fn a_kill_that_a_sample_has_seen_reaches_the_next_decision_once() {
+    let mut container = Container::stopped();
+    container.run(0);
+    container.view();
+    container.run(1);
+    container.point.at += Duration::from_secs(1);
+    let layout = container.layout();
+    container
+        .watched
+        .sample(&layout, container.vm, container.point);
+    for is_reported in [true, false] {
+        let need = container.view().memory.need;
+        assert_eq!(need.value().unwrap().out_of_memory, is_reported);
+    }
+}
