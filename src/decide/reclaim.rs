@@ -146,30 +146,32 @@ fn give_way(calm: &mut [&mut Proposal], request: &Request, shortage: &mut Shorta
         if left <= Size::ZERO {
             break;
         }
-        shortage.available += reclaim_from(proposal, left);
+        shortage.available += reclaim_from(proposal, left, shortage);
     }
     // The next request must not count on the same room.
     shortage.available -= wanted.min(shortage.available.max(Size::ZERO));
     shortage.most -= wanted;
 }
 
-/// Shrinks a VM by `amount`, or by as much as it can give up. Returns the amount.
-fn reclaim_from(proposal: &mut Proposal, amount: Size) -> Size {
+/// Shrinks a VM until `amount` is freed, or as far as one change can. Returns the freed amount.
+fn reclaim_from(proposal: &mut Proposal, amount: Size, shortage: &Shortage) -> Size {
     let Some(Reclaimable {
         lever,
         next_size,
         enough,
-        ..
+        resident,
     }) = proposal.reclaimable.clone()
     else {
         return Size::ZERO;
     };
     let had = lever.allocation + proposal.allocation_delta();
+    let occupied = resident.filter(|_| shortage.by_usage);
+    let had = occupied.map_or(had, |occupied| had.min(occupied));
     let to = lever.stops.stop_at_most(had - amount).max(next_size);
     proposal.verdict.reason = Reason::GivesWay {
         enough: lever.amount(enough),
     };
     proposal.verdict.target = Some(lever.amount(to));
     proposal.target = Some((lever, to));
-    had - to
+    (had - to).max(Size::ZERO)
 }

@@ -112,3 +112,13 @@ fn a_used_up_budget_keeps_no_page_cache() {
         assert_eq!(reason != Reason::Fits, is_for_cache, "{reason:?}");
     }
 }
+
+#[test]
+fn the_outlook_promises_no_cpu_growth_while_the_budget_is_used_up() {
+    for (hours, promises) in [(3, true), (2, false)] {
+        let mut story = with_budget(per_day(hours));
+        story.vm(101).cpu.usage = cpu_usage(1.0);
+        let outlook = story.tick().verdicts.remove(0).outlook.unwrap();
+        assert_eq!(outlook.grows_at.is_some(), promises);
+    }
+}

@@ -50,6 +50,15 @@ fn only_occupied_memory_is_taken_if_the_usage_of_the_node_is_the_limit() {
     }
 }
 
+#[test]
+fn a_vm_gives_up_unoccupied_memory_in_full_steps_on_its_way_to_occupied_memory() {
+    let mut story = calm_and_needy(Mib::gib(8));
+    story.settings.host.memory_overcommit = None;
+    let steps = given_way(&mut story, 60);
+    let frees_room = |step: &Change| step.to.value() < 8192.0;
+    assert_eq!(steps.iter().position(frees_room), Some(2), "{steps:?}");
+}
+
 /// A container with a CPU limit of `limit` cores that uses `used` of them.
 fn container(id: u32, limit: u32, used: f64) -> VmView {
     let mut container = vm(id);
