@@ -58,7 +58,7 @@ pub(super) struct Commands {
     requests: Option<mpsc::Receiver<Request>>,
     /// Whether the daemon is stopping.
     stops: bool,
-    /// Whether a `resume` has outdated the last decision. An `apply` then waits for the next one.
+    /// Whether a `resume` or a reload has outdated the last decision. An `apply` then waits for the next one.
     pub(super) need_decision: bool,
     ended: (
         mpsc::UnboundedSender<TaskResult>,

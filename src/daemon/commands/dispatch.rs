@@ -134,6 +134,7 @@ impl Agent {
         let entered = self.config.enter(read);
         if self.config.digest != before || self.config.hold.is_some() {
             self.executor.drop_decisions();
+            self.commands.need_decision = true;
         }
         self.programs.stop_unused(&self.config.settings);
         self.outlets.reload(&self.config.notify);

@@ -48,7 +48,7 @@ impl Agent {
             _ => None,
         };
         if let Some(pause) = pause {
-            self.commands.need_decision = pause.is_none();
+            self.commands.need_decision |= pause.is_none();
             self.shown.change(|state| state.pause = pause);
         }
         // A dry run changes nothing, so it is not recorded.
