@@ -70,6 +70,9 @@ impl Agent {
                 .load_daily_peaks(learned, &snapshot, zone)
                 .await;
         }
+        let oldest = now - decide::oldest_reading(settings);
+        self.programs
+            .remove_expired_answers(&plan.questions, oldest);
         self.programs
             .send_questions(std::mem::take(&mut plan.questions));
         (snapshot, plan)

@@ -93,6 +93,22 @@ impl Programs {
         }
     }
 
+    /// Removes the sizes that were asked for before `oldest` and are not among the present `questions`. Otherwise the time
+    /// in which a VM was stopped or had another policy would count as silence of its program.
+    pub(super) fn remove_expired_answers(&mut self, questions: &[ProgramQuestion], oldest: Moment) {
+        for (program, worker) in &mut self.workers {
+            let own = questions.iter().filter(|q| q.program == *program);
+            let own: BTreeSet<_> = own.map(|q| (q.vm, q.resource)).collect();
+            worker.question_count = own.len();
+            worker.answers().retain(|about, answer| match answer {
+                ProgramAnswer::Wants { asked, .. } | ProgramAnswer::Keeps { asked } => {
+                    *asked >= oldest || own.contains(about)
+                }
+                ProgramAnswer::Failed { .. } => true,
+            });
+        }
+    }
+
     /// Stops all programs and waits for their end, at most for [`STOP_WITHIN`].
     pub(super) async fn stop(&mut self) {
         let workers = std::mem::take(&mut self.workers).into_values();

@@ -52,7 +52,7 @@ pub(super) fn is_short(need: &MemoryNeed) -> bool {
 }
 
 /// The age at which a reading is too old for a decision.
-pub(super) fn oldest_reading(settings: &Settings) -> Duration {
+pub fn oldest_reading(settings: &Settings) -> Duration {
     // Proxmox VE polls guests for memory statistics every 2 s. A driver that missed five polls does not respond.
     (settings.check_interval * 2).max(Duration::from_secs(10))
 }

@@ -25,5 +25,5 @@ mod tests;
 mod usage;
 
 pub use engine::plan;
-pub use gates::{is_tight, least_memory, memory_margin};
+pub use gates::{is_tight, least_memory, memory_margin, oldest_reading};
 pub use learned::{LEARNED_MAX, Learned, VmLearned};

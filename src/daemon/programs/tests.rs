@@ -185,3 +185,20 @@ fn the_answers_about_a_deleted_vm_are_removed() {
     let answers = programs.workers[&script("")].answers();
     assert!(answers.keys().eq([&(id(102), Resource::Cpu)]));
 }
+
+#[test]
+fn an_old_answer_stays_only_while_the_program_gets_questions_about_the_vm() {
+    let mut programs = Programs {
+        workers: [(Argv::default(), worker(&[(101, 4), (102, 4)]))].into(),
+        ..Programs::default()
+    };
+    for (oldest, kept) in [
+        (NOW, vec![id(101), id(102)]),
+        (NOW + Duration::from_secs(1), vec![id(101)]),
+    ] {
+        programs.remove_expired_answers(&[question(101)], oldest);
+        assert!(!programs.are_busy());
+        let answers = programs.workers[&Argv::default()].answers();
+        assert_eq!(Vec::from_iter(answers.keys().map(|(vm, _)| *vm)), kept);
+    }
+}
