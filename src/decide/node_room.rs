@@ -40,7 +40,7 @@ struct Room {
     promised: Size,
     /// The amount that must be free beyond one step before a request that was refused recently is granted.
     hysteresis: Size,
-    /// The room that refused requests wait for; zero if none waits. Until it is free, only guests that are short of memory
+    /// The room that refused requests wait for; zero if none waits. Until it is free, only urgent requests for memory
     /// and guests of a higher priority get any of it.
     reserved: Size,
     /// Whether the memory in use limits the room, so that only occupied memory frees any.
@@ -73,7 +73,7 @@ impl NodeRoom {
     }
 
     /// Divides the room among `requests` of equal priority, in whole steps: each request gets its amount or an equal
-    /// part, whichever is less. Guests that are short of memory come first.
+    /// part, whichever is less. Urgent requests for memory come first.
     pub(super) fn share(&mut self, resource: Resource, requests: &[Request]) -> Vec<Grant> {
         let room = match self.room_mut(resource) {
             Ok(room) => room,
@@ -161,16 +161,11 @@ impl Room {
         granted.into_iter().zip(requests).map(grant).collect()
     }
 
-    /// Divides the memory among the urgent requests first. If one of them gets nothing, the rest is reserved for it.
+    /// Divides the memory among the urgent requests first. They do not wait for a larger room.
     fn share_memory(&mut self, requests: &[Request]) -> Vec<Grant> {
         let is_urgent = |request: &Request| request.urgent;
         let (urgent, others): (Vec<_>, Vec<_>) = requests.iter().copied().partition(is_urgent);
         let granted = self.grant(Resource::Memory, &urgent);
-        let refused = urgent
-            .iter()
-            .zip(&granted)
-            .filter(|(_, grant)| grant.is_err());
-        self.reserved = refused.fold(self.reserved, |most, (request, _)| most.max(request.grain));
         let others = self.share(Resource::Memory, &others);
         merge(requests, is_urgent, [granted, others])
     }

@@ -153,7 +153,8 @@ fn give_way(calm: &mut [&mut Proposal], request: &Request, shortage: &mut Shorta
     shortage.most -= wanted;
 }
 
-/// Shrinks a VM until `amount` is freed, or as far as one change can. Returns the freed amount.
+/// Shrinks a VM until `amount` is freed, or as far as one change can. Returns the size of the change, also if only
+/// later changes free occupied memory: otherwise all VMs would give way at once.
 fn reclaim_from(proposal: &mut Proposal, amount: Size, shortage: &Shortage) -> Size {
     let Some(Reclaimable {
         lever,
@@ -166,12 +167,15 @@ fn reclaim_from(proposal: &mut Proposal, amount: Size, shortage: &Shortage) -> S
     };
     let had = lever.allocation + proposal.allocation_delta();
     let occupied = resident.filter(|_| shortage.by_usage);
-    let had = occupied.map_or(had, |occupied| had.min(occupied));
-    let to = lever.stops.stop_at_most(had - amount).max(next_size);
+    let frees_below = occupied.map_or(had, |occupied| had.min(occupied));
+    let to = lever
+        .stops
+        .stop_at_most(frees_below - amount)
+        .max(next_size);
     proposal.verdict.reason = Reason::GivesWay {
         enough: lever.amount(enough),
     };
     proposal.verdict.target = Some(lever.amount(to));
     proposal.target = Some((lever, to));
-    (had - to).max(Size::ZERO)
+    had - to
 }

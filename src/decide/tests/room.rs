@@ -305,8 +305,8 @@ fn needing_modules(is_short: bool) -> VmView {
 
 #[test]
 fn a_guest_that_is_short_of_memory_gets_the_room_before_a_guest_that_is_not() {
-    // With 400 MiB no module fits, and the room stays free until one does.
-    for (left, grown) in [(550, vec![101_u32]), (400, vec![])] {
+    // With 400 MiB no module fits, so the other guest may use the room.
+    for (left, grown) in [(550, vec![101_u32]), (400, vec![102])] {
         let vms = [needing_modules(true), holding(102, Mib::gib(4), 3700)];
         assert_eq!(granted(&mut nearly_full(vms, Mib(left))), grown, "{left}");
     }

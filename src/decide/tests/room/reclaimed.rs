@@ -59,6 +59,22 @@ fn a_vm_gives_up_unoccupied_memory_in_full_steps_on_its_way_to_occupied_memory()
     assert_eq!(steps.iter().position(frees_room), Some(2), "{steps:?}");
 }
 
+#[test]
+fn of_two_vms_with_unoccupied_memory_only_one_begins_to_give_way() {
+    let mut story = calm_and_needy(Mib::gib(8));
+    story.settings.host.memory_overcommit = None;
+    let twin = VmView {
+        id: vm(103).id,
+        ..story.vm(102).clone()
+    };
+    story.snapshot.vms.insert(twin.id, twin);
+    for (need, seconds, changes) in [(1400, 660, 0), (1900, 5, 1)] {
+        story.vm(101).memory.need = memory_need(need);
+        story.snapshot = later(story.snapshot, TICK);
+        assert_eq!(given_way(&mut story, seconds).len(), changes);
+    }
+}
+
 /// A container with a CPU limit of `limit` cores that uses `used` of them.
 fn container(id: u32, limit: u32, used: f64) -> VmView {
     let mut container = vm(id);
