@@ -198,7 +198,7 @@ impl Commands {
         }));
     }
 
-    /// Runs `work` in parallel to the ticks. Its result arrives as [`Event::TaskResult`].
+    /// Runs `work` in parallel to the ticks. Its result arrives as [`Event::Ended`].
     pub(super) fn spawn(&mut self, work: impl Future<Output = TaskResult> + Send + 'static) {
         self.running += 1;
         self.begun = Instant::now();

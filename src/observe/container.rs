@@ -200,11 +200,11 @@ impl WatchedContainer {
             };
             return view;
         }
+        self.fill_cpu(&mut view, &group, point, host);
         if self.alarm.is_none() {
             // Without the alarm, the reading of each second detects the same shortage.
             self.alarm = PressureAlarm::set(&group, Arc::clone(&host.alarm)).ok();
         }
-        self.fill_cpu(&mut view, &group, point, host);
         self.fill_memory(&mut view, &group, point);
         view.container = Some(ContainerView {
             squeezed: self.squeezed,
