@@ -255,13 +255,13 @@ impl Agent {
             self.begin_all(&mut plan);
         }
         self.publish(&snapshot, &plan);
-        self.commands.need_decision = false;
         self.changes.has_unread_memory = false;
         if self.server.is_some() {
             let state = self.shown.feed().borrow().clone();
             let settings = &self.config.settings.metrics;
             self.exporter.export(state, settings).await;
         }
+        self.commands.record_decision(plan.recommended);
         self.ticks.record_tick(due, began, self.check_interval());
     }
 

@@ -6,11 +6,16 @@ use crate::api::{Problem, ProblemCode};
 use crate::model::{Change, Command, ExpectedChange};
 use crate::record::State;
 
-/// The recommended changes that `command` selects.
+/// The changes of `planned` that `command` selects. The caller has seen the allocations in `state`, which differ from the
+/// positions of the levers if the guest has memory offline.
 ///
 /// # Errors
 /// The VM is not managed, there is no recommendation, or the recommendation is not the one that the caller expects.
-pub(super) fn recommended(state: &State, command: &Command) -> Result<Vec<Change>, Problem> {
+pub(super) fn recommended(
+    state: &State,
+    planned: &[Change],
+    command: &Command,
+) -> Result<Vec<Change>, Problem> {
     let Command::Apply {
         vmid,
         resource,
@@ -23,14 +28,18 @@ pub(super) fn recommended(state: &State, command: &Command) -> Result<Vec<Change
         let why = format!("VM {vmid} is not managed");
         return Err(Problem::new(ProblemCode::NotFound, why));
     };
-    let changes: Vec<Change> = vm
+    let shown: Vec<Change> = vm
         .recommendations()
         .map(|recommendation| recommendation.change)
         .filter(|change| resource.is_none_or(|only| only == change.lever.resource()))
         .collect();
     if !expect.is_empty() {
-        as_expected(&changes, expect)?;
+        as_expected(&shown, expect)?;
     }
+    let is_shown = |change: &&Change| {
+        change.vm == *vmid && shown.iter().any(|shown| shown.lever == change.lever)
+    };
+    let changes: Vec<Change> = planned.iter().filter(is_shown).cloned().collect();
     if changes.is_empty() {
         let why = format!(
             "nothing is recommended for {} {vmid}; CPU: {}; memory: {}",

@@ -15,11 +15,13 @@ use super::release::ReleaseResult;
 use super::releases::Releases;
 use crate::act::Executor;
 use crate::api::{Answer, Problem, Request};
-use crate::model::{ChangeResult, HandOverGap, Hold, VmId};
+use crate::model::{Change, ChangeResult, HandOverGap, Hold, VmId};
 use crate::record::{HourlyWarnings, OpenRelease};
 
 pub(super) use records::{DETAIL_MAX, command_event, outcome};
 
+/// The age up to which `apply` uses the last decision: two ticks at the default interval.
+const DECISION_VALID: Duration = Duration::from_secs(2);
 /// The pause between two attempts to repair the settings that an interrupted change left.
 const REPAIR_AGAIN: Duration = Duration::from_secs(60);
 
@@ -58,8 +60,12 @@ pub(super) struct Commands {
     requests: Option<mpsc::Receiver<Request>>,
     /// Whether the daemon is stopping.
     stops: bool,
-    /// Whether a `resume` or a reload has outdated the last decision. An `apply` then waits for the next one.
+    /// Whether a command or a reload has outdated the last decision. An `apply` then waits for the next one.
     pub(super) need_decision: bool,
+    /// The end of the last tick.
+    decided_at: Option<Instant>,
+    /// The changes that the last decision leaves to `apply`.
+    recommended: Vec<Change>,
     ended: (
         mpsc::UnboundedSender<TaskResult>,
         mpsc::UnboundedReceiver<TaskResult>,
@@ -94,6 +100,8 @@ impl Commands {
             requests: None,
             stops: false,
             need_decision: false,
+            decided_at: None,
+            recommended: Vec::new(),
             ended: mpsc::unbounded_channel(),
             applying: BTreeMap::new(),
             preparing: BTreeSet::new(),
@@ -196,6 +204,13 @@ impl Commands {
             let why = HandOverGap::EarlierChange;
             (*vm, Hold::HandOver { why })
         }));
+    }
+
+    /// Stores that a tick has ended, and the changes that it recommends.
+    pub(super) fn record_decision(&mut self, recommended: Vec<Change>) {
+        self.need_decision = false;
+        self.decided_at = Some(Instant::now());
+        self.recommended = recommended;
     }
 
     /// Runs `work` in parallel to the ticks. Its result arrives as [`Event::Ended`].

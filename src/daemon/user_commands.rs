@@ -77,6 +77,7 @@ impl Agent {
             }
             _ => Answer::Hinted(Hinted { vmid: vm, hints }),
         };
+        self.commands.need_decision |= changed.is_ok();
         match changed {
             Ok(true) => {
                 // The history already has the first request. The caller may have disconnected.

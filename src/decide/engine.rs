@@ -35,6 +35,9 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
     Plan {
         at: now,
         changes: proposal::changes(&proposals),
+        recommended: (proposals.iter_mut())
+            .filter_map(|p| Some(*p.recommended.take()?))
+            .collect(),
         urgent: proposal::urgent(&proposals),
         by_hand,
         memory_promised: room.memory_promised(),

@@ -128,11 +128,12 @@ impl Evaluation<'_> {
                 proposal.target = Some((lever.clone(), to));
                 proposal.verdict.reason = reason;
             }
-            Ok((to, why)) => {
-                let (mode, to) = (self.vm_settings().mode, lever.amount(to));
+            Ok((size, why)) => {
+                let (mode, to) = (self.vm_settings().mode, lever.amount(size));
                 let why = Box::new(why);
                 proposal.verdict.recommended = Some(to);
                 proposal.verdict.reason = Reason::NotAutomatic { mode, to, why };
+                proposal.recommended = Some(Box::new(proposal.change_to(&lever, size)));
             }
             Err(reason) => {
                 proposal.verdict.reason = match ends_shortage {

@@ -16,6 +16,8 @@ pub(super) struct Proposal {
     pub(super) verdict: Verdict,
     /// The lever to move and the new size, if the VM is to change.
     pub(super) target: Option<(UsableLever, Size)>,
+    /// The change that the mode leaves to an admin.
+    pub(super) recommended: Option<Box<Change>>,
     pub(super) kind: GuestKind,
     pub(super) priority: u32,
     /// Whether the VM is short of the resource, or below its minimum.
@@ -76,6 +78,7 @@ impl Proposal {
         Self {
             verdict,
             target: None,
+            recommended: None,
             kind: vm.kind(),
             priority: 0,
             urgent: false,
@@ -115,6 +118,18 @@ impl Proposal {
             _ if !self.urgent && !self.starved => Urgency::OtherGrowth,
             Resource::Memory => Urgency::LacksMemory,
             Resource::Cpu => Urgency::LacksCpu,
+        }
+    }
+
+    /// The change of `lever` that gives the VM the allocation `to`.
+    pub(super) fn change_to(&self, lever: &UsableLever, to: Size) -> Change {
+        Change {
+            vm: self.verdict.vm,
+            name: self.verdict.name.clone(),
+            lever: lever.lever,
+            from: lever.amount(lever.position),
+            to: lever.amount(lever.position_for(to)),
+            reason: self.verdict.reason.clone(),
         }
     }
 
@@ -203,14 +218,7 @@ pub(super) fn changes(proposals: &[Proposal]) -> Vec<Change> {
     });
     let change = |p: &Proposal| {
         let (lever, to) = p.target.as_ref()?;
-        Some(Change {
-            vm: p.verdict.vm,
-            name: p.verdict.name.clone(),
-            lever: lever.lever,
-            from: lever.amount(lever.position),
-            to: lever.amount(lever.position_for(*to)),
-            reason: p.verdict.reason.clone(),
-        })
+        Some(p.change_to(lever, *to))
     };
     moving.into_iter().filter_map(change).collect()
 }

@@ -18,6 +18,9 @@ pub struct Plan {
     pub at: Moment,
     /// The changes in the order in which they start.
     pub changes: Vec<Change>,
+    /// The changes that wait for `apply`. As in `changes`, the sizes are positions of the lever, not allocations.
+    #[serde(skip)]
+    pub recommended: Vec<Change>,
     /// The growths of guests that are short. They can use the reserved slot.
     pub urgent: BTreeSet<(VmId, Resource)>,
     /// The options that people changed by hand, with the time for which the agent keeps them. Each edit appears once.

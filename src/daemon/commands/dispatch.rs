@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::{Applying, Event, TaskResult};
+use tokio::time::Instant;
+
+use super::{Applying, DECISION_VALID, Event, TaskResult};
 use crate::api::{Answer, Problem, ProblemCode, Reloaded, Request};
 use crate::daemon::agent::Agent;
 use crate::daemon::configuration::Reread;
@@ -154,6 +156,8 @@ impl Agent {
     }
 
     fn apply(&mut self, vm: VmId, request: Request) {
+        let is_old = |at: Instant| at.elapsed() > DECISION_VALID;
+        self.commands.need_decision |= self.commands.decided_at.is_some_and(is_old);
         if self.commands.need_decision {
             return self.commands.waiting.push(request);
         }
@@ -178,7 +182,7 @@ impl Agent {
         let Some(state) = self.shown.state() else {
             return Err(Problem::no_state_yet());
         };
-        apply::recommended(state, command)
+        apply::recommended(state, &self.commands.recommended, command)
     }
 
     /// Starts the commands whose VMs are no longer being changed, and the attempts of releases that are due.

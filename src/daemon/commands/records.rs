@@ -40,6 +40,7 @@ impl Agent {
         {
             self.commands.preparing.remove(&vmid);
             self.observer.changed(vmid);
+            self.commands.need_decision |= result.is_ok();
         }
         let hold = &self.config.hold;
         let pause = match &result {

@@ -57,6 +57,7 @@ impl Life {
             self.snapshot = later(self.snapshot.clone(), TICK);
             each(self);
             let plan = Plan {
+                recommended: Vec::new(),
                 at: self.snapshot.at,
                 changes: Vec::new(),
                 questions: Vec::new(),

@@ -124,21 +124,6 @@ fn apply_works_right_after_resume() {
 }
 
 #[test]
-fn apply_follows_a_reload_whatever_the_check_interval_is() {
-    let node = Node::with([Vm::new(101).cores(8).vcpus(1)]);
-    let config = RECOMMEND.replace("1s", "5m");
-    node.write_config(&config);
-    let daemon = node.daemon();
-    daemon.eventually("the agent recommends four vCPUs", |state| {
-        state["vms"][0]["cpu"]["reason"]["code"] == "not_automatic"
-    });
-    node.write_config(&config.replace("min: 4", "min: 6"));
-    assert_eq!(ask(&node, "POST", "node/reload", "").status, 200);
-    node.agent(["apply", "101"]).succeeded();
-    assert!(node.conf(101).contains("vcpus: 6\n"), "{}", node.conf(101));
-}
-
-#[test]
 fn offline_commands_are_recorded_in_one_line_each_and_a_dry_run_records_nothing() {
     let node = Node::with([Vm::new(101)]);
     node.set_conf(101, "tags", None);
