@@ -155,7 +155,10 @@ impl Proposal {
 
 /// Grants growths from the room of the node: the highest priority first, with equal parts within a priority.
 pub(super) fn share_out(proposals: &mut [Proposal], room: &mut NodeRoom) {
-    let mut priorities: Vec<u32> = proposals.iter().map(|p| p.priority).collect();
+    let growing = proposals
+        .iter()
+        .filter(|p| p.allocation_delta() > Size::ZERO);
+    let mut priorities: Vec<u32> = growing.map(|p| p.priority).collect();
     priorities.sort_unstable_by(|a, b| b.cmp(a));
     priorities.dedup();
     for (priority, resource) in priorities
