@@ -225,7 +225,6 @@ impl Setter {
     }
 
     fn checked(&self) -> MutexGuard<'_, HashMap<VmId, ConfigCheck>> {
-        // As above.
         lock(&self.checked)
     }
 }

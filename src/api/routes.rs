@@ -49,7 +49,7 @@ pub(super) enum Route {
     Hook,
     /// The resource use of all VMs of the node, or of one VM on all nodes.
     Ledger(Option<VmId>),
-    /// The same as comma-separated values.
+    /// The ledger as comma-separated values.
     LedgerCsv(Option<VmId>),
     /// The output of a command of the program.
     Report(Report),

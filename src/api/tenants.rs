@@ -1,4 +1,4 @@
-//! Keeps users apart: none sees the past of an earlier guest with the same number, and none uses up what all share.
+//! Isolates API users: hides the history of an earlier guest with the same VMID, and limits each user's commands and streams.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -117,7 +117,6 @@ impl Allowances {
         let Some(user) = limited_user(by) else {
             return Ok(None);
         };
-        // As above.
         let mut all = lock(&self.streams);
         all.retain(|stream| Arc::strong_count(stream) > 1);
         if all.iter().filter(|of| ***of == *user).count() == STREAMS {

@@ -45,7 +45,7 @@ pub(super) fn unknown_profile(settings: &Settings, tags: &[String]) -> Option<St
     ))
 }
 
-/// The same for the VM `vm`; `None` also if its configuration cannot be read.
+/// The message about a tag of `vm` that names an unknown profile; `None` without such a tag or a readable configuration.
 pub(super) fn unknown_profile_of(layout: &Layout, vm: VmId) -> Option<String> {
     etc_pve::check_answers(layout).ok()?;
     let layout = layout.clone();

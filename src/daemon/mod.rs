@@ -57,7 +57,7 @@ const SHORTEST_SAMPLE: Duration = Duration::from_millis(250);
 /// The time after the start of a change for which a stopping agent waits for its end. A `qm` that runs longer hangs;
 /// the agent reads the result of its change at the next start. `TimeoutStopSec` of the unit is longer.
 const STOP_WITHIN: Duration = Duration::from_secs(20);
-/// The same for a single decision, which can take longer: a little more than the time limit of one `qm set`.
+/// The time for which a run with a single decision waits for its changes: a little more than the time limit of one `qm set`.
 const ONCE_WITHIN: Duration = Duration::from_secs(130);
 
 /// The mode of the daemon.

@@ -98,7 +98,7 @@ fn learn_and_judge(
     proposals
 }
 
-/// Divides the room of the node: needs come first, calm VMs give way to needs without room, and caches get the rest.
+/// Divides the room of the node: needs come first, unused allocation is reclaimed for them, and caches get the rest.
 fn grant(proposals: &mut [Proposal], room: &mut NodeRoom) {
     proposal::share_out(proposals, room);
     reclaim(proposals, room);

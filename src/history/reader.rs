@@ -29,7 +29,7 @@ pub enum HistoryError {
     },
     /// The database has no samples of the VM.
     #[error(
-        "there are no samples of guest {0} on this node: it has not been managed here for a minute yet"
+        "there are no samples of guest {0} on this node: the agent stores the first sample after it has managed the guest for a minute"
     )]
     NoSamples(VmId),
     /// The query is not valid. The text is the reason.

@@ -1,6 +1,6 @@
 //! The database of the ledger: stores segments, and adds up the resource use of each VM in the current day and month.
 //!
-//! It is separate from the samples, so that these can be deleted, or damaged, without the ledger.
+//! The ledger has its own database, so it survives if the samples are deleted or damaged.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -107,7 +107,7 @@ pub async fn test(
 
 fn channel_list(settings: &Settings) -> String {
     match settings.channels.is_empty() {
-        true => "the configuration has none: add one under notify.channels".to_owned(),
+        true => "the configuration has no channels: add one under notify.channels".to_owned(),
         false => {
             let names: Vec<&str> = settings.channels.keys().map(String::as_str).collect();
             format!("there are: {}", names.join(", "))

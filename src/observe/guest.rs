@@ -28,7 +28,7 @@ pub(super) struct StatsTracker {
     /// modules, minus the total of the kernel at the same time. Negative if the balloon driver takes pages that the
     /// kernel still counts.
     uncounted: Option<i64>,
-    /// The same from statistics of unknown age, until `uncounted` is known. The least value counts, because a growth since
+    /// An estimate from statistics of unknown age, used until `uncounted` is known. The least value counts, because a growth since
     /// the statistics adds to it.
     least_uncounted: Option<Mib>,
     /// The memory in modules, and the part of it that the guest has not brought online.

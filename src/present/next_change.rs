@@ -144,7 +144,7 @@ impl Reason {
                 );
             }
             Self::NoRoomForCache => {
-                "the need grows, or memory is spare on the node, on the NUMA nodes of the VM and for its failover"
+                "the need grows, or the node, the VM's NUMA nodes and a failover node all have spare memory"
             }
             Self::Unlimited => {
                 "a limit is set (`pct set VMID --cpulimit N`), or cpu.method is cpulimit"

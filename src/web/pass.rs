@@ -174,7 +174,7 @@ async fn request_for_agent(
     Ok(asked)
 }
 
-/// A response that occupies a place at the agent until it has been sent.
+/// A response body that holds its permit until the body has been sent.
 struct Held {
     body: Incoming,
     _place: OwnedSemaphorePermit,

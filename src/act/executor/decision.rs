@@ -9,7 +9,7 @@ use crate::model::{Change, OutcomeCause};
 
 /// The age at which a shrink is dropped: its need can have grown since the decision.
 pub(super) const SHRINKS_EXPIRE_AFTER: Duration = Duration::from_secs(10);
-/// The same for a growth, which does no harm if it is late. The change before it can take 20 s or more.
+/// The age at which a growth is dropped. A late growth does no harm, and the previous change can take 20 s or more.
 const GROWTHS_EXPIRE_AFTER: Duration = Duration::from_secs(60);
 
 /// The conditions under which changes were decided.

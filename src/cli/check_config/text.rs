@@ -13,7 +13,7 @@ use crate::present::counted;
 
 /// The maximum width of a column.
 const COLUMN: usize = 60;
-/// The same for the column of the values, so that a line fits a terminal of 80 columns. A longer value has a line of its
+/// The largest width of the column of the values, so that a line fits a terminal of 80 columns. A longer value has a line of its
 /// own.
 const VALUES: usize = 16;
 
