@@ -121,14 +121,14 @@ pub enum Denied {
 }
 
 /// The key of a remembered answer: the digest of the credential, and the query. The credential itself is not stored.
-type Question = ([u8; 32], String);
+type CacheKey = ([u8; 32], String);
 type Answer = Result<BTreeSet<String>, Denied>;
 
 /// Sends permission requests to pvedaemon and remembers the answers for a few seconds.
 #[derive(Debug)]
 pub struct Access {
     pve: PveDaemon,
-    answers: Mutex<HashMap<Question, (Instant, Answer)>>,
+    answers: Mutex<HashMap<CacheKey, (Instant, Answer)>>,
     senders: Senders,
     /// The number of consecutive unanswered requests.
     open: AtomicUsize,
@@ -148,7 +148,7 @@ impl Access {
     }
 
     /// The reason why Proxmox VE does not answer; `None` while it answers.
-    pub fn silence(&self) -> watch::Receiver<Option<String>> {
+    pub fn watch_outage(&self) -> watch::Receiver<Option<String>> {
         self.silence.subscribe()
     }
 
@@ -291,7 +291,7 @@ impl Access {
         answer
     }
 
-    fn cached_answer(&self, question: &Question) -> Option<Answer> {
+    fn cached_answer(&self, question: &CacheKey) -> Option<Answer> {
         let answers = lock(&self.answers);
         let (at, answer) = answers.get(question)?;
         let lasts = if answer.is_ok() { YES } else { NO };

@@ -139,6 +139,6 @@ mod tests {
             let seen = access.visible(&credential, "192.0.2.1").await;
             assert_eq!(seen, Err(Denied::Busy));
         }
-        assert_eq!(*access.silence().borrow(), None);
+        assert_eq!(*access.watch_outage().borrow(), None);
     }
 }

@@ -201,7 +201,7 @@ impl Executor {
             was_written,
         } = made;
         // Read back: first the value of the lever, then whether the guest uses it.
-        let read_back = settle(actuator, change).await;
+        let read_back = read_until_target(actuator, change).await;
         let guest = await_guest(actuator, change, &read_back, &before).await;
         // Proxmox VE can store the option as pending, and an admin can overwrite it meanwhile.
         let option = actuator.option(change.lever);
@@ -351,7 +351,7 @@ impl Executor {
 }
 
 /// Reads the value until it reaches the target or the time is over.
-async fn settle(actuator: &impl Actuator, change: &Change) -> Reading<Amount> {
+async fn read_until_target(actuator: &impl Actuator, change: &Change) -> Reading<Amount> {
     let deadline = Instant::now() + actuator.settle_time(change.lever);
     loop {
         let read_back = actuator.read(change.vm, change.lever).await;

@@ -69,12 +69,13 @@ pub(super) async fn guest_reaction(
         _ if !change.grows() => GuestReaction::UsesAll,
         (Lever::Vcpus, _, Amount::Cpu(to)) => {
             let (layout, vm) = (layout.clone(), change.vm);
-            let seen = read_process(vm, move || Ok(vcpus(&layout, vm, to.ceil()))).await;
+            let seen =
+                read_process(vm, move || Ok(reaction_to_vcpus(&layout, vm, to.ceil()))).await;
             seen.unwrap_or_else(|why| GuestReaction::Unreported(why.into()))
         }
         (Lever::Dimm, Amount::Memory(from), Amount::Memory(to)) => {
             let plugged = to.saturating_sub(from);
-            module(settled_memory(layout, change.vm).await, before, plugged)
+            reaction_to_module(settled_memory(layout, change.vm).await, before, plugged)
         }
         _ => GuestReaction::UsesAll,
     }
@@ -102,7 +103,7 @@ pub(super) async fn check_process(layout: &Layout, vm: VmId) -> Result<(), Outco
 }
 
 /// The thread of a vCPU that the guest does not bring online never runs.
-fn vcpus(layout: &Layout, vm: VmId, plugged: u32) -> GuestReaction {
+fn reaction_to_vcpus(layout: &Layout, vm: VmId, plugged: u32) -> GuestReaction {
     let threads = match QemuProcess::find(layout, vm) {
         Ok(Some(process)) => process.vcpu_threads(),
         Ok(None) => return GuestReaction::Unreported(OutcomeCause::ProcessEnded),
@@ -122,7 +123,11 @@ fn vcpus(layout: &Layout, vm: VmId, plugged: u32) -> GuestReaction {
 }
 
 /// After a module is online, the memory of the guest is larger by its size, minus the part that the kernel reserves.
-fn module(now: Result<Mib, OutcomeCause>, before: Option<Mib>, plugged: Mib) -> GuestReaction {
+fn reaction_to_module(
+    now: Result<Mib, OutcomeCause>,
+    before: Option<Mib>,
+    plugged: Mib,
+) -> GuestReaction {
     let (now, before) = match (now, before) {
         (Ok(now), Some(before)) => (now, before),
         (Err(why), _) => return GuestReaction::Unreported(why),
@@ -202,7 +207,8 @@ mod tests {
     #[test]
     fn a_step_of_pvestatd_is_no_offline_block() {
         let is_used = |rise| {
-            module(Ok(Mib(2000) + rise), Some(Mib(2000)), Mib(512)) == GuestReaction::UsesAll
+            reaction_to_module(Ok(Mib(2000) + rise), Some(Mib(2000)), Mib(512))
+                == GuestReaction::UsesAll
         };
         assert!(is_used(Mib(412)));
         assert!(!is_used(MOST_UNREPORTED));
@@ -210,13 +216,13 @@ mod tests {
 
     #[test]
     fn one_offline_module_of_twelve_makes_a_growth_partial() {
-        let reaction = module(Ok(Mib(2000 + 11 * 512)), Some(Mib(2000)), Mib(12 * 512));
+        let reaction = reaction_to_module(Ok(Mib(2000 + 11 * 512)), Some(Mib(2000)), Mib(12 * 512));
         assert!(matches!(reaction, GuestReaction::UsesPart(_)));
     }
 
     #[test]
     fn a_module_counts_when_the_guests_own_total_rose_by_it() {
-        let reaction = |now, before| module(Ok(Mib(now)), before, Mib(1024));
+        let reaction = |now, before| reaction_to_module(Ok(Mib(now)), before, Mib(1024));
         assert_eq!(reaction(3000, Some(Mib(1990))), GuestReaction::UsesAll);
         assert!(matches!(
             reaction(1990, Some(Mib(1990))),
@@ -227,7 +233,7 @@ mod tests {
             GuestReaction::UsesPart(_)
         ));
         assert!(matches!(reaction(3000, None), GuestReaction::Unreported(_)));
-        let gone = module(Err(OutcomeCause::Unsettled), Some(Mib(1)), Mib(1024));
+        let gone = reaction_to_module(Err(OutcomeCause::Unsettled), Some(Mib(1)), Mib(1024));
         assert_eq!(gone, GuestReaction::Unreported(OutcomeCause::Unsettled));
     }
 }

@@ -144,7 +144,9 @@ impl ServerContext {
         };
         let webhook = json!({ "alerts": &alerts }).to_string();
         let path = "/api/v1/hints/alertmanager".to_owned();
-        let (status, body) = self.pass(node, path, headers, webhook.into()).await?;
+        let (status, body) = self
+            .forward_post(node, path, headers, webhook.into())
+            .await?;
         if status.is_success() {
             let parsed = serde_json::from_slice(&body).map(|PeerAnswer { data }| data);
             return parsed.map_err(|e| unavailable(&format!("the answer of the other agent: {e}")));

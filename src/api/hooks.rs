@@ -73,7 +73,9 @@ impl ServerContext {
         if let Some(there) = self.node_of_guest(headers, hook.vm) {
             // The other agent checks the signature again.
             let path = format!("/api/v1/hooks/{name}");
-            let (status, body) = self.pass(there, path, headers, body.clone()).await?;
+            let (status, body) = self
+                .forward_post(there, path, headers, body.clone())
+                .await?;
             return Ok(ApiResponse::Json(status, body));
         }
 

@@ -173,7 +173,7 @@ impl ServerContext {
     ///
     /// # Errors
     /// The agent does not answer.
-    pub(super) async fn pass(
+    pub(super) async fn forward_post(
         &self,
         node: NodeName,
         path: String,

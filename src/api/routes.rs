@@ -76,7 +76,7 @@ pub(super) enum Report {
 
 impl Report {
     /// The arguments of the command.
-    pub(super) fn words(self) -> Vec<String> {
+    pub(super) fn command_arguments(self) -> Vec<String> {
         let words: &[&str] = match self {
             Self::Cluster => &["status", "--cluster"],
             Self::Doctor => &["doctor"],

@@ -16,7 +16,7 @@ use super::answer::{Problem, ProblemCode};
 use super::caller::Caller;
 use super::respond::{ServerContext, unavailable};
 use crate::model::{Moment, VmId};
-use crate::record::history::{self, Place};
+use crate::record::history::{self, EventCursor};
 
 /// The interval of the comments that keep an idle connection alive.
 const ALIVE: Duration = Duration::from_secs(15);
@@ -33,7 +33,10 @@ pub(super) fn begin(
     caller: Caller,
 ) -> Result<Channel<Bytes>, Problem> {
     let last = headers.get("last-event-id").map(|id| {
-        let place = id.to_str().ok().and_then(|id| id.parse::<Place>().ok());
+        let place = id
+            .to_str()
+            .ok()
+            .and_then(|id| id.parse::<EventCursor>().ok());
         place.ok_or_else(|| {
             Problem::new(
                 ProblemCode::BadRequest,
@@ -57,7 +60,7 @@ pub(super) fn begin(
 
 async fn run(
     shared: &ServerContext,
-    last: Option<Place>,
+    last: Option<EventCursor>,
     caller: &Caller,
     mut out: Sender<Bytes>,
 ) -> Option<()> {
@@ -70,7 +73,7 @@ async fn run(
         None => shared.read(history::end).await.ok()?,
     };
     // Each part has an id, because a client that reconnects sends the last one.
-    let id = |at: Option<Place>| at.map_or(String::new(), |at| format!("id: {at}\n"));
+    let id = |at: Option<EventCursor>| at.map_or(String::new(), |at| format!("id: {at}\n"));
     send(&mut out, format!("{}retry: 2000\n\n", id(at))).await?;
 
     let mut decided = None;
@@ -113,7 +116,7 @@ async fn send_visible(
     shared: &ServerContext,
     caller: &Caller,
     began: Moment,
-    lines: Vec<(Place, String)>,
+    lines: Vec<(EventCursor, String)>,
     out: &mut Sender<Bytes>,
 ) -> Option<()> {
     // The permissions are checked for each part; `Access` remembers an answer for 10 s. Without an answer the

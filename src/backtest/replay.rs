@@ -25,9 +25,9 @@ use crate::pve::dialog::Dialog;
 use super::bill::{Grid, SizeHistory};
 use super::lever_times;
 use super::meter::Meter;
-use super::stage::{self, Stage};
+use super::stage::{self, SimulatedNode};
 use super::trace::Demand;
-use calm::Calm;
+use calm::SteadyConditions;
 
 /// The longest time span for one tick. Policies that use the time of day have longer periods.
 const LONGEST_SPAN: Duration = Duration::from_secs(300);
@@ -105,7 +105,7 @@ impl Replay<'_> {
     ) -> (SizeHistory, Option<String>) {
         let settings = stage::settings(self.settings, self.own, self.guest());
         let grid = Grid::within_limits(self.resource, self.own);
-        let Some(stage) = Stage::new(self.guest(), grid, start, self.own) else {
+        let Some(stage) = SimulatedNode::new(self.guest(), grid, start, self.own) else {
             return (SizeHistory::new(), None);
         };
         let held = stage.allocated_size();
@@ -135,7 +135,7 @@ struct Run<'a> {
     replay: &'a Replay<'a>,
     settings: &'a Settings,
     tick: i64,
-    stage: Stage,
+    stage: SimulatedNode,
     demand: &'a Demand,
     meter: Meter<'a>,
     learned: Learned,
@@ -147,7 +147,7 @@ struct Run<'a> {
     /// A change in progress, and the time at which it is effective.
     in_flight: Option<(Change, i64)>,
     /// The conditions under which the VM keeps its size, by the last tick.
-    calm: Option<Calm>,
+    calm: Option<SteadyConditions>,
     /// The end of the current constant usage, and the time from which on ticks can be skipped.
     constant: (i64, i64),
     /// The next time at which a window of the schedule opens or closes, if it was computed.
@@ -301,7 +301,7 @@ impl Run<'_> {
         let at = self.moment(now);
         let snapshot = self.stage.snapshot(at, &self.meter);
         let plan = decide::plan(snapshot, &mut self.learned, self.settings, at);
-        let calm = |verdict| Calm::from_verdict(verdict, self.held, self.replay.begin);
+        let calm = |verdict| SteadyConditions::from_verdict(verdict, self.held, self.replay.begin);
         self.calm = plan.verdicts.iter().find_map(calm);
         for question in &plan.questions {
             self.store_program_answer(question);

@@ -71,14 +71,14 @@ fn id() -> Option<VmId> {
 }
 
 /// The simulated VM and its node.
-pub(super) struct Stage {
+pub(super) struct SimulatedNode {
     snapshot: Snapshot,
     id: VmId,
     resource: Resource,
     lever: Option<Lever>,
 }
 
-impl Stage {
+impl SimulatedNode {
     /// A VM with the settings `own` and the size `start` in `resource`. Never `None`, because [`VM`] is a valid number.
     pub(super) fn new(
         (kind, resource): (GuestKind, Resource),

@@ -25,7 +25,7 @@ use crate::paths::Layout;
 use crate::record::{State, VmState};
 
 use list::{List, SortKey};
-use trail::Trail;
+use trail::NeedHistory;
 
 /// The interval at which the state is read.
 const EVERY: Duration = Duration::from_secs(1);
@@ -95,7 +95,7 @@ struct Top {
     state: State,
     /// The reason why the last read of the state failed, if it did. The screen then shows the previous state.
     trouble: Option<String>,
-    trail: Trail,
+    trail: NeedHistory,
     /// The filter and the order of the list.
     list: List,
     /// The selected VM, which may no longer be in the list.
@@ -142,7 +142,7 @@ type ChangesKey = (VmId, Option<Moment>);
 
 impl Top {
     fn new(state: State) -> Self {
-        let mut trail = Trail::default();
+        let mut trail = NeedHistory::default();
         trail.add(&state);
         Self {
             selected: state.vms.first().map(|vm| vm.vmid),

@@ -83,7 +83,7 @@ impl Baseline {
     /// The baseline of a VM with the owner's settings `own`. All other values in `is` count as set by the agent.
     pub(super) fn from_owner_settings(own: OwnerSettings, is: &OwnerSettings) -> Self {
         let mut baseline = Self::new(own);
-        baseline.settle(is, &[], Moment::default());
+        baseline.accept_configuration(is, &[], Moment::default());
         baseline
     }
 
@@ -110,7 +110,7 @@ impl Baseline {
     pub(super) fn is_settled(&self, is: &OwnerSettings) -> bool {
         let is_known = |option| self.explains_value(option, is.get(option));
         self.intents.is_some()
-            && self.open().next().is_none()
+            && self.unfinished_intents().next().is_none()
             && self.own.max_vcpus == is.max_vcpus
             && SizeOption::ALL.into_iter().all(is_known)
     }
@@ -124,7 +124,7 @@ impl Baseline {
     }
 
     /// The unfinished changes.
-    pub(super) fn open(&self) -> impl Iterator<Item = (SizeOption, Intent)> {
+    pub(super) fn unfinished_intents(&self) -> impl Iterator<Item = (SizeOption, Intent)> {
         let intents = self.intents.iter().flatten();
         intents.filter_map(|(option, intent)| intent.is_open().then_some((*option, *intent)))
     }
@@ -239,7 +239,7 @@ impl Baseline {
         let waits = |(option, intent): &(SizeOption, Intent)| {
             next.get(*option) != is.get(*option) && next.get(*option) == intent.to
         };
-        self.open()
+        self.unfinished_intents()
             .filter(waits)
             .map(|(option, _)| option)
             .collect()
@@ -281,7 +281,7 @@ impl Baseline {
     }
 
     /// Accepts the configuration `is`: the values in `edits` belong to the owner, all others to the agent.
-    pub(super) fn settle(&mut self, is: &OwnerSettings, edits: &[Edit], at: Moment) {
+    pub(super) fn accept_configuration(&mut self, is: &OwnerSettings, edits: &[Edit], at: Moment) {
         for edit in edits {
             self.own.set(edit.option, edit.to);
         }

@@ -84,7 +84,7 @@ pub fn authorize(
 
     // The shared data must belong to this VM, not to an earlier one with its VMID, and must name this node.
     let facts = VmFacts::read(files, vm)?;
-    let (config, text) = free_text(files, node, vm)?;
+    let (config, text) = unlocked_config_with_text(files, node, vm)?;
     let notes = read_notes(&text).unwrap_or_default();
     let new_baseline = match facts {
         Some(facts) if !facts.matches_config(&config) => return Err(Denied::Earlier),
@@ -115,7 +115,7 @@ pub fn intend(
     options: &[(&str, String)],
     now: Moment,
 ) -> Result<IntentResult, Denied> {
-    let (config, text) = free_text(files, node, vm)?;
+    let (config, text) = unlocked_config_with_text(files, node, vm)?;
     let Some(mut facts) = VmFacts::find(files, node, vm, &text)? else {
         return Ok(IntentResult::default());
     };
@@ -152,7 +152,7 @@ pub fn adopt_requested_values(
     vm: VmId,
     options: &[&str],
 ) -> Result<(), Denied> {
-    let config = free_config(files, node, vm)?;
+    let config = unlocked_config(files, node, vm)?;
     let facts = VmFacts::read(files, vm)?;
     let Some(mut facts) = facts.filter(|facts| facts.matches_config(&config)) else {
         return Ok(());
@@ -164,16 +164,16 @@ pub fn adopt_requested_values(
 }
 
 /// The configuration of a VM that is on `node` and not locked.
-pub(super) fn free_config(
+pub(super) fn unlocked_config(
     files: &impl SharedFiles,
     node: &NodeName,
     vm: VmId,
 ) -> Result<VmConfig, Denied> {
-    free_text(files, node, vm).map(|(config, _)| config)
+    unlocked_config_with_text(files, node, vm).map(|(config, _)| config)
 }
 
-/// Like [`free_config`], with the text of the file.
-pub(super) fn free_text(
+/// Like [`unlocked_config`], with the text of the file.
+pub(super) fn unlocked_config_with_text(
     files: &impl SharedFiles,
     node: &NodeName,
     vm: VmId,

@@ -11,7 +11,7 @@ use crate::model::{Moment, NodeName, OwnerSettings, SizeOption, VmId};
 use crate::pve::VmConfig;
 
 use super::baseline::Baseline;
-use super::clearance::{Denied, free_text};
+use super::clearance::{Denied, unlocked_config_with_text};
 use super::facts::{FactsError, VmFacts};
 use super::files::{FilesError, SharedFiles, VMS, config_path};
 use super::member::OwnedVm;
@@ -168,7 +168,7 @@ impl OwnedVm {
             return Ok(());
         }
 
-        let (config, text) = free_text(files, node, vm)?;
+        let (config, text) = unlocked_config_with_text(files, node, vm)?;
         if let Some(facts) = VmFacts::find(files, node, vm, &text)? {
             self.edits.begin_with(facts.baseline);
             return Ok(());

@@ -7,7 +7,7 @@ use crate::model::{ByHand, NodeName, OwnerSettings, SizeOption, SizeValue, VmId}
 use crate::pve::VmConfig;
 
 use super::baseline::Baseline;
-use super::clearance::{Denied, free_text};
+use super::clearance::{Denied, unlocked_config_with_text};
 use super::facts::VmFacts;
 use super::files::SharedFiles;
 use super::janitor::Clock;
@@ -120,7 +120,7 @@ impl OwnedVm {
         }
 
         // Read the configuration before the shared data: an intent is written before the configuration changes.
-        let (config, text) = free_text(files, node, vm)?;
+        let (config, text) = unlocked_config_with_text(files, node, vm)?;
         let is = config.owner_settings();
         self.read_facts(files, (node, vm), &config)?;
         let was_restored = self
@@ -149,7 +149,7 @@ impl OwnedVm {
         let edits = baseline.edits(&is, was_restored);
         let settled = edits.is_empty() || is_stable(changing, is, clock.at);
         if settled {
-            baseline.settle(&is, &edits, clock.now);
+            baseline.accept_configuration(&is, &edits, clock.now);
             if let Some(facts) = &mut self.facts {
                 facts.store_identity(&config);
                 facts.write(files, vm)?;

@@ -121,7 +121,7 @@ impl VmFacts {
     pub fn read(files: &impl SharedFiles, vm: VmId) -> Result<Option<Self>, FactsError> {
         /// The part that all versions of the file have.
         #[derive(Deserialize)]
-        struct Any {
+        struct VersionHeader {
             version: u32,
         }
         let path = facts_path(vm);
@@ -132,7 +132,7 @@ impl VmFacts {
             path: path.clone(),
             why: sanitize(&e.to_string(), 120),
         };
-        let any: Any = serde_json::from_str(&text).map_err(|e| damaged(&e))?;
+        let any: VersionHeader = serde_json::from_str(&text).map_err(|e| damaged(&e))?;
         if any.version > FACTS_VERSION {
             return Err(FactsError::Later { path });
         }
@@ -167,7 +167,7 @@ impl VmFacts {
         let is = config.owner_settings();
         let was_restored = self.was_restored(&config, text);
         let edits = self.baseline.edits(&is, was_restored);
-        self.baseline.settle(&is, &edits, now);
+        self.baseline.accept_configuration(&is, &edits, now);
         self.store_identity(&config);
         edits
     }

@@ -14,14 +14,14 @@ use crate::model::{
 };
 use crate::pve::VmConfig;
 
-use super::clearance::{Denied, free_config, read_config_text};
+use super::clearance::{Denied, read_config_text, unlocked_config};
 use super::edits::Edits;
 use super::facts::{LastChange, VmFacts};
 use super::files::{FilesError, SharedFiles};
 use super::ha::HaStatus;
 use super::janitor::{Clock, Janitor};
 use super::report::{AgentReport, Reporter};
-use super::round::{Note, Round, View};
+use super::round::{AppliedChange, Round, View};
 use super::{pause, release_requests};
 
 /// The time between two readings of the shared data of an own VM. A delayed write of the previous owner can overwrite
@@ -165,7 +165,7 @@ impl Member {
     }
 
     /// Queues changes that must be stored.
-    fn queue_notes(&mut self, notes: Vec<Note>) {
+    fn queue_notes(&mut self, notes: Vec<AppliedChange>) {
         for note in notes {
             let unstored = self.unstored_change(note.done.change.vm);
             let resource = note.done.change.lever.resource();
@@ -295,7 +295,7 @@ impl Member {
             if !here {
                 return Ok(());
             }
-            free_config(files, &self.node, vm)?;
+            unlocked_config(files, &self.node, vm)?;
             facts = facts.with_owner(self.node.clone(), clock.now);
         }
 

@@ -41,7 +41,7 @@ pub use notes::larger_by_notes;
 pub use overview::{NodeOverview, Overview, VmOverview};
 pub use release_requests::{ReleaseRequest, end_release, request_release};
 pub use report::{AgentReport, GuestSpent, Load, LoadSum, REPORT_EVERY, digest};
-pub use round::{Arrival, Note, Round, View};
+pub use round::{AppliedChange, Arrival, Round, View};
 pub use settings::{
     ActiveSettings, SharedSettings, active_settings, active_settings_with, read_active_settings,
     read_settings, text_digest,

@@ -31,7 +31,7 @@ impl Step {
     }
 
     /// The step as arguments of `qm set`.
-    pub fn words(&self) -> Vec<(&str, String)> {
+    pub fn qm_options(&self) -> Vec<(&str, String)> {
         match self {
             Self::Set(options) => {
                 let options = options.iter();

@@ -17,7 +17,7 @@ use super::report::AgentReport;
 
 /// A change that took effect, and the learned state after it.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Note {
+pub struct AppliedChange {
     /// The change.
     pub done: ChangeResult,
     /// The learned state.
@@ -36,7 +36,7 @@ pub struct Round {
     /// The managed VMs of the whole cluster.
     pub vms: BTreeMap<VmId, VmPresence>,
     /// The changes since the last round.
-    pub notes: Vec<Note>,
+    pub notes: Vec<AppliedChange>,
     /// The report of the agent.
     pub report: AgentReport,
 }

@@ -64,7 +64,7 @@ pub fn text_digest(text: &str) -> String {
 pub fn read_active_settings<N: NotifySection>(
     layout: &Layout,
 ) -> Result<ValidConfig<N>, LoadError> {
-    active_settings(layout, &SharedSettings::now(layout)).map(|active| active.loaded)
+    active_settings(layout, &SharedSettings::read_current(layout)).map(|active| active.loaded)
 }
 
 /// Combines the node's own file with the configuration of the cluster, or with its last valid version.
@@ -137,7 +137,7 @@ pub fn active_settings_with<N: NotifySection>(
 
 impl SharedSettings {
     /// Reads the present configuration of the cluster. Blocks.
-    pub fn now(layout: &Layout) -> Self {
+    pub fn read_current(layout: &Layout) -> Self {
         match read_settings(&Mounted::new(layout.clone())) {
             Ok(text) => Self::Text(text),
             Err(why) => Self::Unread(why.to_string()),

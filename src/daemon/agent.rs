@@ -38,7 +38,7 @@ use crate::model::{Change, ChangeResult, Event, EventKind, Moment, NodeName, Res
 use crate::observe::Observer;
 use crate::paths::Layout;
 use crate::pve::{CommandLimits, Qm};
-use crate::record::{self, State, Watch};
+use crate::record::{self, ProblemTracker, State};
 
 /// The number of seconds for which a single decision waits for the policy programs: longer than a program may take to
 /// start.
@@ -73,7 +73,7 @@ pub(super) struct Agent {
     pub(super) changes: Changes,
     /// The last change of each resource.
     pub(super) last: BTreeMap<(VmId, Resource), ChangeResult>,
-    pub(super) watch: Watch,
+    pub(super) watch: ProblemTracker,
     pub(super) cluster: ClusterWorker,
     pub(super) outlets: Outlets,
     /// `None` for a single decision or a dry run.
@@ -129,7 +129,7 @@ impl Agent {
             executor: Executor::new(layout.clone(), node.clone(), qm),
             changes: Changes::default(),
             last,
-            watch: Watch::default(),
+            watch: ProblemTracker::default(),
             cluster: ClusterWorker::new(&layout, &node, users.clone(), spent.clone()),
             outlets: Outlets::new(&layout, options.dry_run, &failures),
             samples: None,
@@ -212,7 +212,7 @@ impl Agent {
         }
         let path = self.layout.api_socket();
         let access = Access::new(PveDaemon::new(self.layout.pvedaemon_socket()));
-        self.pve_silence = Some(access.silence());
+        self.pve_silence = Some(access.watch_outage());
         let sources = Sources {
             node: self.node.clone(),
             access,

@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::agent::Agent;
 use crate::act::{Report, Slot};
-use crate::cluster::Note;
+use crate::cluster::AppliedChange;
 use crate::decide::VmLearned;
 use crate::model::{
     Boundary, Change, ChangeResult, EventKind, Moment, Outcome, Plan, Reading, Reason, Resource,
@@ -182,7 +182,7 @@ impl Agent {
                 samples.changed(vm, lever.resource(), elapsed);
             }
             let done = done.clone();
-            self.cluster.queue_change(Note { done, learned });
+            self.cluster.queue_change(AppliedChange { done, learned });
         }
         if let Outcome::Skipped(why) = &done.outcome {
             // This is expected while a VM moves, is locked or is paused, and the verdict of the next tick has the

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::spent::SpentOnOtherNodes;
 use super::users::Users;
 use crate::cluster::{
-    AgentReport, FilesError, Load, LoadSum, Member, Mounted, Note, Round, View, pause,
+    AgentReport, AppliedChange, FilesError, Load, LoadSum, Member, Mounted, Round, View, pause,
 };
 use crate::decide::Learned;
 use crate::model::{
@@ -103,7 +103,7 @@ pub(super) struct ClusterWorker {
     /// [`LastRound::covered`] for the current round.
     covers: BTreeSet<VmId>,
     /// Changes that were not passed to the worker yet.
-    notes: Vec<Note>,
+    notes: Vec<AppliedChange>,
     /// The learned state after edits by hand that were not passed to the worker yet.
     edits: BTreeMap<VmId, LearnedState>,
     /// The managed VMs at the last round.
@@ -139,7 +139,7 @@ impl ClusterWorker {
     }
 
     /// Queues a change that took effect, so that the next round stores it for the other nodes.
-    pub(super) fn queue_change(&mut self, note: Note) {
+    pub(super) fn queue_change(&mut self, note: AppliedChange) {
         let vm = note.done.change.vm;
         self.covers.remove(&vm);
         if let Some(last) = &mut self.last {
@@ -291,8 +291,8 @@ impl Worker {
 
 /// Takes the changes of the VMs on which no command is working. A release sets the owner's values again: if an earlier change
 /// were stored after that, its value would count as the agent's, and the owner's value as changed by hand.
-fn take_free(notes: &mut Vec<Note>, busy: &BTreeSet<VmId>) -> Vec<Note> {
-    let is_busy = |note: &Note| busy.contains(&note.done.change.vm);
+fn take_free(notes: &mut Vec<AppliedChange>, busy: &BTreeSet<VmId>) -> Vec<AppliedChange> {
+    let is_busy = |note: &AppliedChange| busy.contains(&note.done.change.vm);
     let (later, free) = std::mem::take(notes).into_iter().partition(is_busy);
     *notes = later;
     free

@@ -150,11 +150,11 @@ impl Commands {
 
     /// Whether a command is working on `vm`. The tick then starts no change of the VM.
     pub(super) fn work_on(&self, vm: VmId) -> bool {
-        self.sets(vm) || self.releases.contains(vm)
+        self.is_setting_options(vm) || self.releases.contains(vm)
     }
 
     /// Whether `qm` may be setting options of `vm` now. Changes of the tick and releases do not count.
-    fn sets(&self, vm: VmId) -> bool {
+    fn is_setting_options(&self, vm: VmId) -> bool {
         self.preparing.contains(&vm) || self.still_running.contains(&vm)
     }
 

@@ -80,7 +80,7 @@ impl Configuration {
             hooks: watch::Sender::default(),
         };
         // A rejection is kept in `rejected`.
-        let _ = configuration.enter(Ok(active));
+        let _ = configuration.activate(Ok(active));
         Ok(configuration)
     }
 
@@ -110,7 +110,7 @@ impl Configuration {
 
     /// Returns a function that reads the node's own file again and combines it with the known settings of the cluster.
     /// The function blocks while the disk does not respond.
-    pub(super) fn reading(&self) -> impl FnOnce() -> Reread + Send + 'static {
+    pub(super) fn reread_task(&self) -> impl FnOnce() -> Reread + Send + 'static {
         let (layout, known) = (self.layout.clone(), self.known.clone());
         move || cluster::active_settings(&layout, &known).map_err(|error| error.to_string())
     }
@@ -134,7 +134,7 @@ impl Configuration {
     /// # Errors
     /// The reason why all settings stay active, or why the last valid file of the cluster is used instead of the
     /// present one.
-    pub(super) fn enter(&mut self, read: Reread) -> Result<(), String> {
+    pub(super) fn activate(&mut self, read: Reread) -> Result<(), String> {
         match read {
             Ok(active) => {
                 for warning in &active.loaded.warnings {

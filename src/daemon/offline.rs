@@ -71,7 +71,7 @@ fn settings_for_release(layout: &Layout) -> Result<(Settings, Option<ReleaseWarn
     if let Ok(loaded) = cluster::read_active_settings::<notify::Settings>(layout) {
         return Ok((loaded.settings, None));
     }
-    let (file, shared) = (layout.config_file(), SharedSettings::now(layout));
+    let (file, shared) = (layout.config_file(), SharedSettings::read_current(layout));
     let rest = cluster::active_settings_with::<notify::Settings>(layout, b"", &file, &shared)?;
     let why = ReleaseWarning::FaultyConfiguration(file);
     Ok((rest.loaded.settings, Some(why)))

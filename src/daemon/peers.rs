@@ -30,7 +30,7 @@ pub(super) struct WebPeers {
 
 /// The address of a node, and the certificates in /etc/pve, in PEM.
 #[derive(Debug)]
-struct Place {
+struct PeerEndpoint {
     address: String,
     certificates: Vec<String>,
 }
@@ -53,7 +53,7 @@ impl WebPeers {
     }
 }
 
-impl Place {
+impl PeerEndpoint {
     /// Finds the address and the certificates of `node`. Blocks.
     fn find(layout: &Layout, node: &NodeName) -> Result<Self, String> {
         let members = Members::read(layout).map_err(|e| e.to_string())?;
@@ -83,7 +83,9 @@ impl Peers for WebPeers {
         let peers = self.clone();
         Box::pin(async move {
             let name = node.clone();
-            let place = peers.read(move |layout| Place::find(layout, &name)).await?;
+            let place = peers
+                .read(move |layout| PeerEndpoint::find(layout, &name))
+                .await?;
             request_over_tls(&node, &place, request).await
         })
     }
@@ -92,7 +94,7 @@ impl Peers for WebPeers {
 #[cfg(feature = "tls")]
 async fn request_over_tls(
     node: &NodeName,
-    place: &Place,
+    place: &PeerEndpoint,
     request: PeerRequest,
 ) -> Result<(StatusCode, Bytes), String> {
     let connected = timeout(CONNECT_WITHIN, connection::open(place)).await;
@@ -107,7 +109,7 @@ async fn request_over_tls(
 #[cfg(not(feature = "tls"))]
 async fn request_over_tls(
     _: &NodeName,
-    place: &Place,
+    place: &PeerEndpoint,
     _: PeerRequest,
 ) -> Result<(StatusCode, Bytes), String> {
     Err(format!(

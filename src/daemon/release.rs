@@ -157,7 +157,7 @@ async fn release_vm(
         let is_pending = |option: &&str| found.config.pending.iter().any(|p| p == option);
         let planned = steps.clone();
         steps.retain(|step| !step.options().iter().any(is_pending));
-        let refused = executor.make(KIND, vm, &steps).await?;
+        let refused = executor.run_restore_steps(KIND, vm, &steps).await?;
         let pending = executor.pending(vm, &planned).await?;
         released
             .commands
@@ -200,7 +200,11 @@ async fn plug_again(
     let why = if config.pending.iter().any(is_memory) {
         OutcomeCause::OtherValuePending
     } else {
-        match executor.make(kind, vmid, &[step]).await.as_deref() {
+        match executor
+            .run_restore_steps(kind, vmid, &[step])
+            .await
+            .as_deref()
+        {
             Ok([]) => OutcomeCause::WaitsForPowerCycle,
             Ok([refused, ..]) => refused.to_string().into(),
             Err(why) => why.clone().into(),
@@ -233,7 +237,7 @@ async fn finish(
     let config = executor.config(vmid).await?;
     if let Some(step) = opt_out(&config, settings) {
         released.commands.push(step.command(kind, vmid));
-        if let Some(refused) = executor.make(kind, vmid, &[step]).await?.pop() {
+        if let Some(refused) = executor.run_restore_steps(kind, vmid, &[step]).await?.pop() {
             return Err(format!("{refused}; remove the tag yourself"));
         }
     }
@@ -271,7 +275,7 @@ async fn container(
         (back, attention) = container_steps(vm, config, &facts.baseline.own, floor, limit);
     }
 
-    attention.extend(executor.make(KIND, vm, &back).await?);
+    attention.extend(executor.run_restore_steps(KIND, vm, &back).await?);
     // If the container needs more memory than its owner gave it, it keeps the memory, and `attention` has a warning.
     let memory = executor.config(vm).await?.memory;
     back.retain(|step| step.memory().is_none_or(|restored| restored == memory));

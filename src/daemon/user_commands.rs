@@ -36,7 +36,7 @@ impl Agent {
                 let changed = users.change(vm, now, |settings| {
                     is_copy = is_known(settings, key.as_ref())?;
                     if !is_copy {
-                        follow(settings, command, &by, now)?;
+                        apply_user_command(settings, command, &by, now)?;
                         remember(settings, key, now);
                     }
                     Ok(())
@@ -152,7 +152,7 @@ fn remember(settings: &mut UserSettings, key: Option<RequestKey>, now: Moment) {
 }
 
 /// Applies `command` of the user `by` to `settings`.
-fn follow(
+fn apply_user_command(
     settings: &mut UserSettings,
     command: Command,
     by: &Actor,

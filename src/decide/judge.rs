@@ -59,7 +59,7 @@ impl Evaluation<'_> {
             proposal.verdict.peaks = policy.peaks(resource);
         }
         let answer = self.complete_answer(vm, levers.first(), measured, state);
-        self.settle(proposal, vm, levers, answer, learned)
+        self.proposal_from_answer(proposal, vm, levers, answer, learned)
     }
 
     /// The reason for a VM without a lever for CPU that uses all the cores that it may have.
@@ -86,7 +86,7 @@ impl Evaluation<'_> {
     }
 
     /// Turns the answer of the policy into a target, or into the reason for no change.
-    fn settle(
+    fn proposal_from_answer(
         &self,
         mut proposal: Proposal,
         vm: &VmView,

@@ -258,7 +258,7 @@ fn trend(
         .collect();
 
     // Fit a line through the days, and extrapolate it to the maximum.
-    let line = line(&points);
+    let line = theil_sen_fit(&points);
     let reaches_max = line.zip(max).and_then(|((slope, at), max)| {
         let ahead = (max - at(today as f64)) / slope;
         let is_ahead = slope > 0.0 && ahead <= AHEAD_DAYS;
@@ -275,7 +275,7 @@ fn trend(
 
 /// The line through `points` whose slope is the median of the slopes between all pairs (Theil–Sen estimator). A few
 /// unusual days do not change it. `None` if there are too few points.
-fn line(points: &[(f64, f64)]) -> Option<(f64, impl Fn(f64) -> f64 + Copy)> {
+fn theil_sen_fit(points: &[(f64, f64)]) -> Option<(f64, impl Fn(f64) -> f64 + Copy)> {
     if points.len() < LEAST_DAYS {
         return None;
     }

@@ -18,7 +18,7 @@ use prometheus_client::registry::Registry;
 
 use crate::model::{Event, EventKind};
 use crate::record::State;
-use crate::record::history::{self, Place};
+use crate::record::history::{self, EventCursor};
 
 pub use export::Exporter;
 use families::Families;
@@ -34,7 +34,7 @@ type Changes = BTreeMap<[&'static str; 3], u64>;
 /// Counts the changes since the agent started. The events are read only when the metrics are requested.
 #[derive(Debug, Clone, Default)]
 pub struct Counts {
-    place: Option<Place>,
+    place: Option<EventCursor>,
     changes: Changes,
 }
 

@@ -42,7 +42,7 @@ impl Plan {
 
     /// Marks `change` as not started in this tick because of `why`.
     pub fn postpone(&mut self, change: &Change, why: Reason) {
-        let place = self.place(change.vm, change.lever.resource());
+        let place = self.verdict_index(change.vm, change.lever.resource());
         if let Some(verdict) = place.and_then(|place| self.verdicts.get_mut(place)) {
             verdict.target = None;
             verdict.reason = why;
@@ -51,10 +51,10 @@ impl Plan {
 
     /// The verdict of `resource` of `vm`.
     pub fn verdict(&self, vm: VmId, resource: Resource) -> Option<&Verdict> {
-        self.verdicts.get(self.place(vm, resource)?)
+        self.verdicts.get(self.verdict_index(vm, resource)?)
     }
 
-    fn place(&self, vm: VmId, resource: Resource) -> Option<usize> {
+    fn verdict_index(&self, vm: VmId, resource: Resource) -> Option<usize> {
         let key = |verdict: &Verdict| (verdict.vm, verdict.resource);
         self.verdicts
             .binary_search_by_key(&(vm, resource), key)

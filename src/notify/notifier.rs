@@ -41,21 +41,21 @@ pub(super) struct NotifierContext {
 
 /// A configured channel with its task. The task ends when `control` is dropped.
 struct Channel {
-    post: Arc<Post>,
+    post: Arc<ChannelState>,
     control: watch::Sender<WorkerControl>,
     /// `None` while the agent stops.
     task: Option<JoinHandle<()>>,
 }
 
 /// The data that a channel's task shares with the notifier.
-pub(super) struct Post {
+pub(super) struct ChannelState {
     pub(super) name: String,
     outbox: Mutex<Outbox>,
     /// Wakes the task.
     pub(super) wake: Notify,
 }
 
-impl Post {
+impl ChannelState {
     /// Locks the outbox, also after a panic of another thread: notifications must continue.
     pub(super) fn outbox(&self) -> MutexGuard<'_, Outbox> {
         lock(&self.outbox)
@@ -115,7 +115,7 @@ impl Notifier {
             };
             match channels.get(name) {
                 Some(known) => {
-                    known.post.outbox().queue.change(rules, Instant::now());
+                    known.post.outbox().queue.set_rules(rules, Instant::now());
                     known
                         .control
                         .send_modify(|control| control.settings = channel.clone());
@@ -137,7 +137,7 @@ impl Notifier {
         self.0
             .last_id
             .fetch_max(outbox.queue.last_id(), Ordering::Relaxed);
-        let post = Arc::new(Post {
+        let post = Arc::new(ChannelState {
             name: name.to_owned(),
             outbox: Mutex::new(outbox),
             wake: Notify::new(),
@@ -191,7 +191,7 @@ impl NotifierContext {
         lock(&self.channels)
     }
 
-    fn posts(&self) -> Vec<Arc<Post>> {
+    fn channel_states(&self) -> Vec<Arc<ChannelState>> {
         let channels = self.channels();
         channels
             .values()
@@ -224,7 +224,7 @@ impl NotifierContext {
     fn queue(&self, event: &Event, takes: impl Fn(&str, &Queue) -> bool) {
         let mut numbered = None;
         let now = Instant::now();
-        for post in self.posts() {
+        for post in self.channel_states() {
             let mut outbox = post.outbox();
             if takes(&post.name, &outbox.queue) {
                 let (id, event) = numbered

@@ -52,8 +52,8 @@ impl Outbox {
     }
 
     /// Processes the answer to the last message.
-    pub(super) fn settle(&mut self, answer: &Answer, now: Instant) -> Option<HealthChange> {
-        let news = self.queue.settle(answer, now);
+    pub(super) fn record_answer(&mut self, answer: &Answer, now: Instant) -> Option<HealthChange> {
+        let news = self.queue.record_answer(answer, now);
         if !self.queue.is_sending() {
             self.save();
         }

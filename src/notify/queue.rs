@@ -91,7 +91,7 @@ pub(super) enum Next {
     Idle,
     /// Wait until this time.
     At(Instant),
-    /// Send the batch, and pass the answer to [`Queue::settle`].
+    /// Send the batch, and pass the answer to [`Queue::record_answer`].
     Send(Batch),
 }
 
@@ -199,7 +199,7 @@ impl Queue {
     }
 
     /// Sets new rules after a reload. A failing channel is tried again at once.
-    pub(super) fn change(&mut self, rules: Rules, now: Instant) {
+    pub(super) fn set_rules(&mut self, rules: Rules, now: Instant) {
         self.rules = rules;
         self.health.try_now(now);
     }
@@ -289,7 +289,7 @@ impl Queue {
         }
     }
 
-    /// The action for now. After [`Next::Send`], call [`Self::settle`] before the next call.
+    /// The action for now. After [`Next::Send`], call [`Self::record_answer`] before the next call.
     pub(super) fn next(&mut self, now: Instant) -> Next {
         if self.outgoing.is_none() && self.waiting.is_empty() {
             return Next::Idle;
@@ -357,7 +357,7 @@ impl Queue {
     }
 
     /// Processes the answer to the last batch. Returns a change in the channel's health.
-    pub(super) fn settle(&mut self, answer: &Answer, now: Instant) -> Option<HealthChange> {
+    pub(super) fn record_answer(&mut self, answer: &Answer, now: Instant) -> Option<HealthChange> {
         let batch = self.outgoing.as_mut()?;
         match answer {
             Answer::Delivered => {

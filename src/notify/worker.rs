@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::channel::{Answer, Attempt};
 use super::message::Message;
-use super::notifier::{NotifierContext, Post};
+use super::notifier::{ChannelState, NotifierContext};
 use super::queue::{Batch, HealthChange, Next};
 use super::settings::ChannelSettings;
 use crate::model::{EventKind, Problem};
@@ -28,13 +28,13 @@ pub(super) struct WorkerControl {
 /// The task of one channel.
 pub(super) struct Worker {
     shared: Weak<NotifierContext>,
-    post: Arc<Post>,
+    post: Arc<ChannelState>,
     /// The ID of the last message, and the recipients that accepted the message.
     accepted: (String, Vec<String>),
 }
 
 impl Worker {
-    pub(super) fn new(shared: Weak<NotifierContext>, post: Arc<Post>) -> Self {
+    pub(super) fn new(shared: Weak<NotifierContext>, post: Arc<ChannelState>) -> Self {
         Self {
             shared,
             post,
@@ -99,7 +99,7 @@ impl Worker {
         };
         let is_delivered = answer == Answer::Delivered;
         let settled = self.on_disk(move |post, now| {
-            let news = post.outbox().settle(&answer, now);
+            let news = post.outbox().record_answer(&answer, now);
             if let Some(news) = news {
                 Self::announce(&post.name, &shared, news);
             }
@@ -110,7 +110,7 @@ impl Worker {
     /// Runs `work` in a thread that may block, because the outbox writes to the disk. `None` after a panic.
     async fn on_disk<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Post, Instant) -> T + Send + 'static,
+        work: impl FnOnce(&ChannelState, Instant) -> T + Send + 'static,
     ) -> Option<T> {
         let (post, now) = (Arc::clone(&self.post), Instant::now());
         spawn_blocking(move || work(&post, now)).await.ok()

@@ -117,14 +117,14 @@ pub async fn inspect(
         can,
         advice: advise(&next, &places, wish, levers(own)),
         pending: config.pending.clone(),
-        hints: hints(answers.as_ref(), automatic),
+        hints: balloon_remarks(answers.as_ref(), automatic),
         need: answers.and_then(|answers| need(answers, now)),
         config,
     })
 }
 
 /// The remarks about a VM. `automatic`: Proxmox VE also changes its balloon.
-fn hints(answers: Option<&Answers>, automatic: bool) -> Vec<String> {
+fn balloon_remarks(answers: Option<&Answers>, automatic: bool) -> Vec<String> {
     let stats = answers.and_then(|answers| answers.guest_stats.as_ref().ok()?.as_ref());
     let automatic = automatic.then(|| AUTO_BALLOONING.to_owned());
     let cache = stats.and_then(own_cache);
@@ -157,7 +157,7 @@ fn levers(own: &VmSettings) -> Levers {
 }
 
 /// The nodes on which the guest can start.
-fn places(
+fn start_nodes(
     layout: &Layout,
     cpus: Option<u32>,
     address_bits: Option<u32>,
@@ -221,7 +221,7 @@ impl Files {
             next: VmConfig::at_next_start(&text),
             runs: process.is_some(),
             vcpus: (threads.and_then(Result::ok)).map(|threads| threads.len() as u32),
-            places: places(layout, cpus, host_bits, fails_over)?,
+            places: start_nodes(layout, cpus, host_bits, fails_over)?,
             host_bits,
             config,
         })

@@ -174,7 +174,7 @@ impl SlowValues {
             at,
             limit: cgroup.cpu_limit().map_err(|e| e.to_string()),
             memory: cgroup.memory().map_err(|e| e.to_string()),
-            swapped_or_merged: cgroup.swapped() + process.merged(),
+            swapped_or_merged: cgroup.swapped() + process.ksm_merged_memory(),
             memory_peak: cgroup.memory_peak(),
         }
     }

@@ -57,7 +57,7 @@ pub enum PmxcfsError {
         path: PathBuf,
     },
     /// The write was refused.
-    #[error("cannot write {}: {error}{}", path.display(), hint(error))]
+    #[error("cannot write {}: {error}{}", path.display(), likely_write_failure(error))]
     Write {
         /// The file.
         path: PathBuf,
@@ -67,7 +67,7 @@ pub enum PmxcfsError {
 }
 
 /// The most likely cause of a refused write (pmxcfs: dcdb.c, memdb.c).
-fn hint(error: &io::Error) -> &'static str {
+fn likely_write_failure(error: &io::Error) -> &'static str {
     use nix::errno::Errno;
     match error.raw_os_error().map(Errno::from_raw) {
         Some(Errno::EACCES | Errno::EPERM) => "; the cluster has no quorum",
@@ -134,7 +134,7 @@ pub fn read_vm_config(
         Err(error) if error.is_missing() => read_text(&layout.container_config(node, vm)),
         text => text,
     };
-    settled(layout, read)
+    read_if_exists(layout, read)
 }
 
 /// Reads a file that other processes may replace; `None` if it stays missing. The function blocks for up to 20 ms, so
@@ -143,15 +143,15 @@ pub fn read_vm_config(
 /// # Errors
 /// When the file cannot be read, or /etc/pve is not mounted.
 pub fn read_settled(layout: &Layout, path: &Path) -> Result<Option<String>, PmxcfsError> {
-    settled(layout, || read_text(path))
+    read_if_exists(layout, || read_text(path))
 }
 
 /// Reads until the file exists. A missing file counts only while the file system is mounted.
-fn settled(
+fn read_if_exists(
     layout: &Layout,
     read: impl FnMut() -> Result<String, ReadError>,
 ) -> Result<Option<String>, PmxcfsError> {
-    let text = read_with_retries(read, pause)?;
+    let text = read_with_retries(read, sleep_before_retry)?;
     if text.is_none() {
         check_mounted(layout)?;
     }
@@ -216,7 +216,7 @@ fn read_with_retries<T>(
     clippy::disallowed_methods,
     reason = "file reading runs on a thread for blocking work; the pause is 2 ms"
 )]
-fn pause() {
+fn sleep_before_retry() {
     std::thread::sleep(CONFIG_PAUSE);
 }
 

@@ -43,7 +43,7 @@ impl VcpuFiles {
     /// scheduler statistics; the caller must then list the threads again.
     pub fn read(&mut self) -> Option<Vec<VcpuThread>> {
         let now = |(thread, file): &mut (VcpuThread, CounterFile)| {
-            let (time, waited) = file.read(scheduled).ok()??;
+            let (time, waited) = file.read(parse_schedstat).ok()??;
             Some(VcpuThread {
                 time,
                 waited: Some(waited),
@@ -124,7 +124,7 @@ impl QemuProcess {
     /// The memory of the process that the kernel has merged with equal pages of other processes (KSM) and charges to
     /// only one of them; zero if the kernel does not count it (kernel: Documentation/filesystems/proc.rst:
     /// ksm_merging_pages).
-    pub fn merged(&self) -> Mib {
+    pub fn ksm_merged_memory(&self) -> Mib {
         let path = self
             .proc
             .join(self.pid.to_string())
@@ -201,7 +201,7 @@ fn vcpu_thread(directory: &Path) -> Result<Option<VcpuThread>, ReadError> {
         return Ok(None);
     };
     let schedstat = read_counters(&directory.join("schedstat")).ok();
-    let (time, waited) = match schedstat.as_deref().and_then(scheduled) {
+    let (time, waited) = match schedstat.as_deref().and_then(parse_schedstat) {
         Some((time, waited)) => (time, Some(waited)),
         None => (ticks(Stat::read(&directory.join("stat"))?.used), None),
     };
@@ -216,7 +216,7 @@ fn vcpu_thread(directory: &Path) -> Result<Option<VcpuThread>, ReadError> {
 /// The time for which a thread ran, and the time for which it was ready to run but had no CPU: the first two numbers of
 /// `schedstat`, in nanoseconds (kernel: Documentation/scheduler/sched-stats.rst). Without scheduler statistics, the
 /// file is missing or contains zeroes.
-fn scheduled(text: &str) -> Option<(Duration, Duration)> {
+fn parse_schedstat(text: &str) -> Option<(Duration, Duration)> {
     let mut numbers = text.split_whitespace().map(str::parse::<u64>);
     let (ran, waited) = (numbers.next()?.ok()?, numbers.next()?.ok()?);
     (ran > 0).then(|| (Duration::from_nanos(ran), Duration::from_nanos(waited)))

@@ -14,4 +14,4 @@ pub use state::{
     AgentState, HostState, LastingProblem, OpenRelease, Recommendation, ResourceState,
     STATE_VERSION, State, VmState,
 };
-pub use watch::Watch;
+pub use watch::ProblemTracker;

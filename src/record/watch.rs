@@ -42,7 +42,7 @@ struct Ongoing {
 
 /// The problems that exist now.
 #[derive(Debug, Default)]
-pub struct Watch {
+pub struct ProblemTracker {
     problems: BTreeMap<Problem, Ongoing>,
     /// The end times of problems that were reported.
     ended: BTreeMap<Problem, Moment>,
@@ -56,7 +56,7 @@ pub struct Watch {
     evaluated: Moment,
 }
 
-impl Watch {
+impl ProblemTracker {
     /// Stores that a change of `resource` of `vm` was not made at `at`, because of `why`.
     pub fn note_skipped(&mut self, vm: VmId, resource: Resource, why: &str, at: Moment) {
         self.skipped.insert((vm, resource), (why.to_owned(), at));

@@ -35,7 +35,7 @@ pub(super) type Current = watch::Receiver<SslAcceptor>;
 ///
 /// # Errors
 /// The agent has no usable certificate, or does not answer within a minute.
-pub(super) async fn follow(socket: PathBuf) -> Result<Current, WebError> {
+pub(super) async fn watch_certificate(socket: PathBuf) -> Result<Current, WebError> {
     let pem = ask_at_start(&socket).await?;
     let first = acceptor(&pem).map_err(|e| WebError::NoCertificate(unusable(&pem, &e)))?;
 

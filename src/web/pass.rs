@@ -132,7 +132,7 @@ pub(super) async fn pass_on(
         let whole = whole.map_err(|_| PassError::Silent)??.to_bytes();
         full_body(pack(&whole, Compression::fast()))
     } else {
-        Held {
+        BodyWithPermit {
             body,
             _place: place,
         }
@@ -175,12 +175,12 @@ async fn request_for_agent(
 }
 
 /// A response body that holds its permit until the body has been sent.
-struct Held {
+struct BodyWithPermit {
     body: Incoming,
     _place: OwnedSemaphorePermit,
 }
 
-impl Body for Held {
+impl Body for BodyWithPermit {
     type Data = Bytes;
     type Error = hyper::Error;
 

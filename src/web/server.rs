@@ -99,7 +99,7 @@ pub async fn serve(
     let refused = |e| WebError::Listen(options.listen, e);
     let listener = listen(options.listen).await.map_err(refused)?;
     let address = listener.local_addr().map_err(refused)?;
-    let certificate = certificate::follow(options.certificate.clone()).await?;
+    let certificate = certificate::watch_certificate(options.certificate.clone()).await?;
     let shared = Arc::new(ServerContext {
         options,
         page: Page::new(),

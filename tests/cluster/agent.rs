@@ -4,7 +4,9 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vm_autoscale::cluster::{AgentReport, Member, Note, Round, SharedFiles, authorize, intend};
+use vm_autoscale::cluster::{
+    AgentReport, AppliedChange, Member, Round, SharedFiles, authorize, intend,
+};
 use vm_autoscale::daemon::learn_from_cluster;
 use vm_autoscale::decide::{self, Learned, VmLearned};
 use vm_autoscale::model::{
@@ -37,7 +39,7 @@ pub(crate) struct Agent {
     member: Member,
     pub(crate) learned: Learned,
     started: Moment,
-    notes: Vec<Note>,
+    notes: Vec<AppliedChange>,
     /// The changes that the agent made and verified, by VM.
     pub(crate) verified: BTreeMap<VmId, Verified>,
     pub(crate) settings: Settings,
@@ -152,7 +154,7 @@ impl Agent {
         self.learned.record_outcome(&done);
         if done.outcome.moved() {
             let vm = done.change.vm;
-            self.notes.push(Note {
+            self.notes.push(AppliedChange {
                 done: done.clone(),
                 learned: self.learned.vm_state(vm).and_then(VmLearned::packed),
             });

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vm_autoscale::cluster::{AgentReport, Member, Note, Round, View, authorize, intend};
+use vm_autoscale::cluster::{AgentReport, AppliedChange, Member, Round, View, authorize, intend};
 use vm_autoscale::daemon::learn_from_cluster;
 use vm_autoscale::decide::{Learned, VmLearned};
 use vm_autoscale::model::{
@@ -51,7 +51,7 @@ impl Pair {
     }
 
     /// One round of one agent, ten seconds later, with a change to write down.
-    fn round(&mut self, node: usize, note: Option<Note>) -> View {
+    fn round(&mut self, node: usize, note: Option<AppliedChange>) -> View {
         self.world.borrow_mut().advance(10_000);
         let world = &self.world;
         let text = world.borrow().text(node, &config(node, VM));
@@ -76,7 +76,7 @@ impl Pair {
     }
 
     /// A change by the agent of `node` that was seen to take effect, not written down yet.
-    fn change(&mut self, node: usize, from: u32, to: u32) -> Note {
+    fn change(&mut self, node: usize, from: u32, to: u32) -> AppliedChange {
         let now = self.now(node);
         let world = &self.world;
         authorize(&Handle { world, node }, &name(node), vm(), now).unwrap();
@@ -96,7 +96,7 @@ impl Pair {
             at: now,
             took: Duration::from_secs(1),
         };
-        Note {
+        AppliedChange {
             done,
             learned: None,
         }

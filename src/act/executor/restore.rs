@@ -108,7 +108,7 @@ impl Executor {
     ///
     /// # Errors
     /// The steps that failed for another reason. A retry can help.
-    pub async fn make(
+    pub async fn run_restore_steps(
         &self,
         kind: GuestKind,
         vm: VmId,
@@ -139,7 +139,10 @@ impl Executor {
             }
             let slot = self.slots.next_slot().await?;
             let before = self.config(vm).await?;
-            let Err(error) = slot.hold_during(setter.restore(vm, &step.words())).await else {
+            let Err(error) = slot
+                .hold_during(setter.restore(vm, &step.qm_options()))
+                .await
+            else {
                 // Each step changes a size or the tags, so the configuration shows whether the command worked.
                 let after = self.config(vm).await?;
                 let is_same = after.owner_settings() == before.owner_settings()

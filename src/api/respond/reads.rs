@@ -277,7 +277,7 @@ impl ServerContext {
         }
         let turn = timeout(TURN_WITHIN, self.reports.acquire()).await;
         let _turn = turn.map_err(|_| unavailable("other reports are being made, try again"))?;
-        let made = (self.sources.report)(report.words(), input).await;
+        let made = (self.sources.report)(report.command_arguments(), input).await;
         made.map_err(|problem| match (report, problem.code) {
             // The VM is not on this node.
             (Report::DoctorOf(_), ProblemCode::Failed) => Problem {

@@ -18,7 +18,7 @@ const LARGEST_DROP: f64 = 0.1;
 
 /// The conditions under which a VM keeps its size. Times are in milliseconds since the start of the history.
 #[derive(Debug)]
-pub(super) struct Calm {
+pub(super) struct SteadyConditions {
     resource: Resource,
     /// The usage at which the VM neither grows nor shrinks, in cores or mebibytes.
     usage: Range<f64>,
@@ -28,7 +28,7 @@ pub(super) struct Calm {
     until: i64,
 }
 
-impl Calm {
+impl SteadyConditions {
     /// The conditions in the outlook of `verdict`, for the allocation `held` in a history that starts at `begin`. `None` if
     /// the size does not fit.
     pub(super) fn from_verdict(verdict: &Verdict, held: f64, begin: Moment) -> Option<Self> {

@@ -128,7 +128,7 @@ fn settings(args: &Args, layout: &Layout) -> Result<Settings, LoadError> {
         Err(LoadError::Missing(_)) if args.config.is_none() => Vec::new(),
         own => own?,
     };
-    let known = SharedSettings::now(layout);
+    let known = SharedSettings::read_current(layout);
     let active = cluster::active_settings_with::<notify::Settings>(layout, &own, &file, &known)?;
     // Without Proxmox VE there are no settings of a cluster.
     if let Some(hold) = active.hold

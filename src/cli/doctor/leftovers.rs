@@ -172,7 +172,7 @@ fn abandoned(vm: VmId, runs: bool, config: &VmConfig, own: &OwnerSettings) -> Op
 }
 
 /// A VM with sizes that an agent gave to the VM `from`.
-struct Copy {
+struct ClonedGuest {
     vm: VmId,
     from: VmId,
     is_certain: bool,
@@ -181,13 +181,18 @@ struct Copy {
 }
 
 /// The origin of `vm`, if its owner's settings `own` were set by an agent in another VM.
-fn copy(sources: &Sources, vm: VmId, config: &VmConfig, own: &OwnerSettings) -> Option<Copy> {
+fn copy(
+    sources: &Sources,
+    vm: VmId,
+    config: &VmConfig,
+    own: &OwnerSettings,
+) -> Option<ClonedGuest> {
     let CloneOrigin {
         from,
         own,
         is_certain,
     } = sources.origin(vm, config.created, own)?;
-    Some(Copy {
+    Some(ClonedGuest {
         vm,
         from,
         is_certain,
@@ -195,7 +200,7 @@ fn copy(sources: &Sources, vm: VmId, config: &VmConfig, own: &OwnerSettings) -> 
     })
 }
 
-impl Copy {
+impl ClonedGuest {
     fn warning(&self, runs: bool) -> String {
         let Self { vm, from, line, .. } = self;
         let remedy = remedy(*vm, runs, line);

@@ -6,7 +6,7 @@ use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::Line;
 use ratatui::widgets::{Block, Borders, LineGauge, Paragraph, RenderDirection, Sparkline, Widget};
 
-use super::trail::Trail;
+use super::trail::NeedHistory;
 use super::{Page, Top};
 use crate::cli::table::wrapped;
 use crate::cli::words::{self, Tone};
@@ -175,7 +175,7 @@ fn draw_list(top: &Top, now: Moment, area: Rect, buffer: &mut Buffer) {
     }
 }
 
-fn draw_vm(vm: &VmState, trail: &Trail, now: Moment, area: Rect, buffer: &mut Buffer) {
+fn draw_vm(vm: &VmState, trail: &NeedHistory, now: Moment, area: Rect, buffer: &mut Buffer) {
     for (line, state) in area.rows().zip([&vm.cpu, &vm.memory]) {
         let [_, kind, spark, gauge, sizes, change, next] = columns(line);
         let label = if line.y == area.y { "CPU" } else { "mem" };
@@ -215,7 +215,7 @@ fn sizes_of(state: &ResourceState, width: u16) -> String {
 fn draw_trail(
     vm: &VmState,
     state: &ResourceState,
-    trail: &Trail,
+    trail: &NeedHistory,
     place: Rect,
     buffer: &mut Buffer,
 ) {

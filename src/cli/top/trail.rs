@@ -13,13 +13,13 @@ const KEPT: usize = 40;
 
 /// The largest need of each VM's resources in each minute, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Trail {
+pub(super) struct NeedHistory {
     /// The last minute, counted from 1970.
     minute: i64,
     needs: BTreeMap<(VmId, Resource), VecDeque<Option<f64>>>,
 }
 
-impl Trail {
+impl NeedHistory {
     /// Adds the samples of the minutes before `state`. Without samples the trail begins with `state`.
     pub(super) fn add_samples(&mut self, layout: &Layout, state: &State) {
         let Ok(reader) = Reader::open(&layout.data_dir().join(history::FILE)) else {

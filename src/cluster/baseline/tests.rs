@@ -102,7 +102,7 @@ fn a_quota_that_is_rounded_up_and_a_vcpu_that_is_written_late_are_the_agents() {
 fn after_a_change_only_the_resulting_value_counts_as_set_by_the_agent() {
     let mut baseline = growing();
     let is = settings("vcpus: 5\n");
-    baseline.settle(&is, &[], NOW);
+    baseline.accept_configuration(&is, &[], NOW);
     assert!(baseline.is_settled(&is));
     assert_eq!(baseline.own.vcpus, Some(2));
     assert_eq!(
@@ -117,11 +117,11 @@ fn a_manual_edit_becomes_the_owners_setting_and_the_rest_of_the_baseline_stays()
     let took = set(&[("shares", "0"), ("balloon", "3072")]);
     baseline.intend(&settings("balloon: 1024\nvcpus: 2\n"), &took, NOW);
     let ours = settings("balloon: 3072\nshares: 0\nvcpus: 2\n");
-    baseline.settle(&ours, &[], NOW);
+    baseline.accept_configuration(&ours, &[], NOW);
     let is = settings("balloon: 3072\nshares: 500\nvcpus: 2\n");
     let edits = baseline.edits(&is, false);
     assert_eq!(edits.len(), 1);
-    baseline.settle(&is, &edits, NOW);
+    baseline.accept_configuration(&is, &edits, NOW);
     assert_eq!(
         baseline.own,
         settings("balloon: 1024\nshares: 500\nvcpus: 2\n")
@@ -138,7 +138,7 @@ fn vcpus_are_compared_by_their_number_where_they_were_not_set() {
     let edits = baseline.edits(&prepared, false);
     let change = |edit: &Edit| edit.by_hand("101".parse().unwrap(), true);
     assert_eq!(edits.iter().filter_map(change).count(), 0);
-    baseline.settle(&prepared, &edits, NOW);
+    baseline.accept_configuration(&prepared, &edits, NOW);
     assert!(baseline.is_settled(&prepared));
     assert_eq!(baseline.own.vcpus, Some(2), "it is the owner's");
     // The VM grows from 4 vCPUs to 8, although `vcpus` was not set before.
@@ -152,7 +152,7 @@ fn vcpus_are_compared_by_their_number_where_they_were_not_set() {
 fn with_more_cores_by_order_the_owner_keeps_the_vcpus_of_before() {
     let mut baseline = Baseline::new(settings(""));
     baseline.intend(&settings(""), &set(&[("vcpus", "2")]), NOW);
-    baseline.settle(&settings("vcpus: 2\n"), &[], NOW);
+    baseline.accept_configuration(&settings("vcpus: 2\n"), &[], NOW);
     baseline.adopt_owner_options(&settings("vcpus: 2\n"), &["cores", "hotplug"]);
     assert_eq!(baseline.own.vcpus, Some(8));
     // If the request contains `vcpus`, this value counts.
@@ -163,9 +163,9 @@ fn with_more_cores_by_order_the_owner_keeps_the_vcpus_of_before() {
 #[test]
 fn a_snapshot_or_a_backup_brings_values_of_the_agent_back() {
     let mut baseline = growing();
-    baseline.settle(&settings("vcpus: 6\n"), &[], NOW);
+    baseline.accept_configuration(&settings("vcpus: 6\n"), &[], NOW);
     baseline.intend(&settings("vcpus: 6\n"), &set(&[("vcpus", "3")]), NOW);
-    baseline.settle(&settings("vcpus: 3\n"), &[], NOW);
+    baseline.accept_configuration(&settings("vcpus: 3\n"), &[], NOW);
     let back = |text| baseline.edits(&settings(text), true).len();
     assert_eq!(
         (back("vcpus: 5\n"), back("vcpus: 2\n"), back("vcpus: 8\n")),
@@ -181,7 +181,7 @@ fn a_file_of_an_earlier_version_is_not_taken_for_edits() {
     let is = settings("vcpus: 6\n");
     assert!(!baseline.is_settled(&is));
     assert_eq!(baseline.edits(&is, false), []);
-    baseline.settle(&is, &[], NOW);
+    baseline.accept_configuration(&is, &[], NOW);
     assert!(baseline.is_settled(&is));
     assert_eq!(baseline.own.vcpus, Some(2));
     let text = serde_json::to_string(&baseline).unwrap();

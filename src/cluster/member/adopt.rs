@@ -1,7 +1,7 @@
 //! Reads the shared data of a VM that runs on this node, and makes this agent the owner of the VM.
 
 use super::{Member, OwnedVm};
-use crate::cluster::clearance::{Denied, free_config};
+use crate::cluster::clearance::{Denied, unlocked_config};
 use crate::cluster::facts::VmFacts;
 use crate::cluster::files::SharedFiles;
 use crate::cluster::janitor::Clock;
@@ -42,7 +42,7 @@ impl Member {
                 }
                 let facts = facts.with_owner(self.node.clone(), clock.now);
                 // The list of VMs can be slightly outdated, so the configuration is checked.
-                free_config(files, &self.node, vm)?;
+                unlocked_config(files, &self.node, vm)?;
                 facts.write(files, vm)?;
                 (Some(facts), Some(arrival))
             }
@@ -51,7 +51,7 @@ impl Member {
         // If this agent did not track the VM before, an open intent marks an interrupted change. After a crash, the
         // agent's own disk can also lack its last changes.
         if let (true, Some(facts)) = (is_new, &facts) {
-            let open = facts.baseline.open();
+            let open = facts.baseline.unfinished_intents();
             let open = open.map(|(option, intent)| (vm, option.lever().resource(), intent.at));
             let made = facts.changes.iter().filter(|(_, it)| it.node == self.node);
             let made = made.map(|(resource, change)| (vm, *resource, change.at));
@@ -80,7 +80,7 @@ impl Member {
 
         // Without a `uuid`, a VM cannot be distinguished from an earlier one with the same number: the data are kept.
         if let Some(facts) = read.as_mut().filter(|facts| facts.has_uuid()) {
-            let config = free_config(files, &self.node, vm)?;
+            let config = unlocked_config(files, &self.node, vm)?;
             if facts.matches_config(&config) {
                 was_rolled_back = facts.recognise_rollback(&config);
             } else {

@@ -5,7 +5,7 @@ use crate::model::{
 };
 
 /// A change of `vm` that took effect.
-fn note(vm: &str) -> Note {
+fn note(vm: &str) -> AppliedChange {
     let change = Change {
         vm: vm.parse().unwrap(),
         name: VmName::new("web"),
@@ -21,7 +21,7 @@ fn note(vm: &str) -> Note {
         at: Moment::default(),
         took: Duration::ZERO,
     };
-    Note {
+    AppliedChange {
         done,
         learned: None,
     }
@@ -31,7 +31,7 @@ fn note(vm: &str) -> Note {
 fn a_change_of_a_vm_is_stored_after_the_release_that_began_before() {
     let mut notes = vec![note("101"), note("102")];
     let free = take_free(&mut notes, &["101".parse().unwrap()].into());
-    let vms = |notes: &[Note]| notes.iter().map(|it| it.done.change.vm.get()).sum::<u32>();
+    let vms = |notes: &[AppliedChange]| notes.iter().map(|it| it.done.change.vm.get()).sum::<u32>();
     assert_eq!((vms(&free), vms(&notes)), (102, 101));
     let free = take_free(&mut notes, &BTreeSet::new());
     assert_eq!((vms(&free), notes.len()), (101, 0));

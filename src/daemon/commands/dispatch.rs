@@ -122,7 +122,7 @@ impl Agent {
 
     /// Reads the configuration again, in a thread that may block. `request` is the command that requested this, if any.
     pub(in crate::daemon) fn reload(&mut self, request: Option<Request>) {
-        let read = READS.run(self.config.reading());
+        let read = READS.run(self.config.reread_task());
         self.commands.spawn(async move {
             let read = read.await;
             let read = read.unwrap_or_else(|e| Err(format!("cannot read the configuration: {e}")));
@@ -133,7 +133,7 @@ impl Agent {
     /// Applies the configuration that was read. An invalid configuration changes nothing.
     fn reloaded(&mut self, read: Reread, request: Option<Request>) {
         let before = self.config.digest.clone();
-        let entered = self.config.enter(read);
+        let entered = self.config.activate(read);
         if self.config.digest != before || self.config.hold.is_some() {
             self.executor.drop_decisions();
             self.commands.need_decision = true;
@@ -206,7 +206,7 @@ impl Agent {
 
     /// Whether a change of `vm` is in progress.
     pub(in crate::daemon) fn is_changing(&self, vm: VmId) -> bool {
-        self.changes.work_on(vm) || self.commands.sets(vm)
+        self.changes.work_on(vm) || self.commands.is_setting_options(vm)
     }
 
     /// Checks that nothing is changing or releasing `vm`.

@@ -14,15 +14,15 @@ use openssl::x509::X509;
 use tokio::net::TcpStream;
 use tokio_openssl::SslStream;
 
-use super::{Place, WEB_PORT};
+use super::{PeerEndpoint, WEB_PORT};
 use crate::api::PeerRequest;
 
 /// The largest size of an answer, in bytes: 4 KiB for each of a thousand guests.
 const ANSWER_MAX: usize = 4 << 20;
 
 /// Connects to the web service at `place`. Nothing is sent before the certificate was compared.
-pub(super) async fn open(place: &Place) -> Result<SslStream<TcpStream>, String> {
-    let Place {
+pub(super) async fn open(place: &PeerEndpoint) -> Result<SslStream<TcpStream>, String> {
+    let PeerEndpoint {
         address,
         certificates,
     } = place;

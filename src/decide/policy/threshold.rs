@@ -46,14 +46,14 @@ pub struct Threshold {
     smallest: Peaks,
     /// The recent sizes of the VM, oldest first, each with the last time at which the VM had it.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
-    held: VecDeque<Held>,
+    held: VecDeque<PastSize>,
     /// The highest usages of the last 24 hours.
     usages: PeakWindow,
 }
 
 /// A size that the VM had.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-struct Held {
+struct PastSize {
     until: Moment,
     size: Size,
 }
@@ -207,7 +207,7 @@ impl Threshold {
             .retain(|held| held.until <= now && now.since(held.until) <= rate.period);
         match self.held.back_mut() {
             Some(last) if last.size == size => last.until = now,
-            _ => self.held.push_back(Held { until: now, size }),
+            _ => self.held.push_back(PastSize { until: now, size }),
         }
         if self.held.len() > HELD_MOST {
             self.held.pop_front();

@@ -63,7 +63,7 @@ impl Story {
     }
 
     fn answer(&mut self, answer: &Answer) -> Option<HealthChange> {
-        self.queue.settle(answer, self.now)
+        self.queue.record_answer(answer, self.now)
     }
 
     /// All batches that are sent from now on, with every answer `Delivered`, and their times.

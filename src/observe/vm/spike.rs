@@ -26,7 +26,7 @@ const SMALL_CACHE: Mib = Mib(512);
 
 /// The memory of a VM on the node at one reading.
 #[derive(Debug, Clone, Copy)]
-struct Occupation {
+struct HostMemorySample {
     /// The kernel's peak, with all file cache.
     peak: Mib,
     /// The present file cache of the node for this VM.
@@ -39,7 +39,7 @@ struct Occupation {
     given: Mib,
 }
 
-impl Occupation {
+impl HostMemorySample {
     /// The part of `peak` that the file cache of this reading does not explain.
     fn without_cache(&self, peak: Mib) -> Mib {
         let peak = peak.saturating_sub(self.node_cache);
@@ -54,7 +54,7 @@ impl Occupation {
 /// The last reading, and the last peaks.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Spikes {
-    last: Option<Occupation>,
+    last: Option<HostMemorySample>,
     /// The peak without file cache, and the time of its first reading.
     new_peak: Option<(Mib, Duration)>,
     /// The last spike, and the time at which it was found.
@@ -63,7 +63,7 @@ pub(super) struct Spikes {
 
 impl Spikes {
     /// Adds a reading. Returns a new peak that the guest has freed.
-    fn add(&mut self, at: Duration, now: Occupation) -> Option<Mib> {
+    fn add(&mut self, at: Duration, now: HostMemorySample) -> Option<Mib> {
         let before = self.last.replace(now)?;
         if before.given != now.given {
             // A balloon frees memory too, and a peak of another size says nothing about this one.
@@ -96,7 +96,7 @@ impl VmTracker {
         let memory = slow.memory.as_ref().ok()?;
         let (_, answers) = self.answers().ok()?;
         let guest_cache = answers.guest_stats.as_ref().ok()?.as_ref()?.disk_caches?;
-        let occupation = Occupation {
+        let occupation = HostMemorySample {
             peak: slow.memory_peak?,
             node_cache: memory.cache(config),
             guest_cache,
@@ -117,7 +117,7 @@ mod tests {
         let mut spikes = Spikes::default();
         let add = |(second, reading): (u64, &[u64; 4])| {
             let [peak, cache, occupied, given] = reading.map(Mib);
-            let now = Occupation {
+            let now = HostMemorySample {
                 peak,
                 node_cache: Mib::ZERO,
                 guest_cache: cache,

@@ -177,7 +177,7 @@ pub(super) async fn collect(
     questions: Questions,
     deadline: Instant,
 ) -> Answers {
-    let mut visit = Visit {
+    let mut visit = QueryConnection {
         session,
         deadline,
         over: None,
@@ -219,13 +219,13 @@ pub(super) async fn collect(
 }
 
 /// The state of one connection. After the deadline or a connection error, all further queries fail.
-struct Visit<'a> {
+struct QueryConnection<'a> {
     session: &'a mut Session,
     deadline: Instant,
     over: Option<String>,
 }
 
-impl Visit<'_> {
+impl QueryConnection<'_> {
     async fn run_query(
         &mut self,
         command: &'static str,

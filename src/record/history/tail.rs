@@ -16,7 +16,7 @@ const AT_ONCE: u64 = 1 << 20;
 
 /// The position after an event: the file and the offset. As text, this is the event's ID in the API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place {
+pub struct EventCursor {
     inode: u64,
     /// The time at which the file was created, in milliseconds since 1970, because a new file can get the inode of a
     /// deleted one. Zero if the file system does not store it.
@@ -24,24 +24,24 @@ pub struct Place {
     offset: u64,
 }
 
-impl Place {
+impl EventCursor {
     fn file(&self) -> (u64, u64) {
         (self.inode, self.created)
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for EventCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}-{}", self.inode, self.created, self.offset)
     }
 }
 
-/// The text is not a valid [`Place`].
+/// The text is not a valid [`EventCursor`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not the id of an event")]
 pub struct NoPlace;
 
-impl FromStr for Place {
+impl FromStr for EventCursor {
     type Err = NoPlace;
 
     fn from_str(text: &str) -> Result<Self, NoPlace> {
@@ -61,9 +61,9 @@ impl FromStr for Place {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewEvents {
     /// The events as JSON objects, each with its end position.
-    pub lines: Vec<(Place, String)>,
+    pub lines: Vec<(EventCursor, String)>,
     /// The position for the next call; `None` while there is no history.
-    pub end: Option<Place>,
+    pub end: Option<EventCursor>,
     /// Whether events are missing, because the file of the given position was deleted.
     pub lost: bool,
 }
@@ -72,7 +72,7 @@ pub struct NewEvents {
 ///
 /// # Errors
 /// When the file cannot be opened.
-pub fn end(directory: &Path) -> io::Result<Option<Place>> {
+pub fn end(directory: &Path) -> io::Result<Option<EventCursor>> {
     Ok(open(&current_file(directory))?.map(|(place, _)| place))
 }
 
@@ -81,7 +81,7 @@ pub fn end(directory: &Path) -> io::Result<Option<Place>> {
 ///
 /// # Errors
 /// When a file exists but cannot be read.
-pub fn since(directory: &Path, place: Option<Place>) -> io::Result<NewEvents> {
+pub fn since(directory: &Path, place: Option<EventCursor>) -> io::Result<NewEvents> {
     let mut files = Vec::new();
     for path in [rotated_file(directory), current_file(directory)] {
         files.extend(open(&path)?);
@@ -96,13 +96,14 @@ pub fn since(directory: &Path, place: Option<Place>) -> io::Result<NewEvents> {
 
     // If neither file contains `place` any more, events are lost, and reading continues at the end.
     let newest = *newest;
-    let is_in =
-        |place: &Place, end: &Place| place.file() == end.file() && place.offset <= end.offset;
+    let is_in = |place: &EventCursor, end: &EventCursor| {
+        place.file() == end.file() && place.offset <= end.offset
+    };
     let known = place.filter(|place| files.iter().any(|(end, _)| is_in(place, end)));
     let mut at = match (place, known) {
         (_, Some(known)) => known,
         (Some(_), None) => newest,
-        (None, _) => Place {
+        (None, _) => EventCursor {
             offset: 0,
             ..newest
         },
@@ -113,7 +114,7 @@ pub fn since(directory: &Path, place: Option<Place>) -> io::Result<NewEvents> {
     let first = at.file();
     for (end, file) in files.iter_mut().skip_while(|(end, _)| end.file() != first) {
         if end.file() != at.file() {
-            at = Place { offset: 0, ..*end };
+            at = EventCursor { offset: 0, ..*end };
         }
         let mut bytes = Vec::new();
         file.seek(SeekFrom::Start(at.offset))?;
@@ -140,7 +141,7 @@ pub fn since(directory: &Path, place: Option<Place>) -> io::Result<NewEvents> {
 }
 
 /// Opens the file at `path` and returns its current end; `None` if the file does not exist.
-fn open(path: &Path) -> io::Result<Option<(Place, File)>> {
+fn open(path: &Path) -> io::Result<Option<(EventCursor, File)>> {
     let file = match File::open(path) {
         Ok(file) => file,
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -149,7 +150,7 @@ fn open(path: &Path) -> io::Result<Option<(Place, File)>> {
     let found = file.metadata()?;
     let created = found.created().ok();
     let created = created.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-    let place = Place {
+    let place = EventCursor {
         inode: found.ino(),
         created: created.map_or(0, |since| since.as_millis() as u64),
         offset: found.len(),
@@ -192,7 +193,7 @@ mod tests {
         let second = since(directory, first.end).unwrap();
         assert_eq!(texts(&second), ["3", "4"]);
         // The ID of any event is a valid start position.
-        let id: Place = first.lines[0].0.to_string().parse().unwrap();
+        let id: EventCursor = first.lines[0].0.to_string().parse().unwrap();
         assert_eq!(texts(&since(directory, Some(id)).unwrap()), ["2", "3", "4"]);
         assert_eq!(since(directory, second.end).unwrap().lines, []);
     }
@@ -212,11 +213,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         add(dir.path(), "1\n");
         let now = end(dir.path()).unwrap().unwrap();
-        let gone = Place {
+        let gone = EventCursor {
             inode: now.inode + 1,
             ..now
         };
-        let deleted_with_the_same_inode = Place {
+        let deleted_with_the_same_inode = EventCursor {
             created: now.created + 1,
             offset: 0,
             ..now
@@ -227,7 +228,7 @@ mod tests {
             assert_eq!(added.end, Some(now));
         }
         for bad in ["", "7", "1-2", "a-b-c", "-1-2", "1-2-3-4"] {
-            assert_eq!(bad.parse::<Place>(), Err(NoPlace), "{bad}");
+            assert_eq!(bad.parse::<EventCursor>(), Err(NoPlace), "{bad}");
         }
     }
 }

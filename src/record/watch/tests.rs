@@ -11,7 +11,7 @@ const TICK: Duration = Duration::from_secs(1);
 /// A node with one VM, evaluated once a second.
 struct Life {
     snapshot: Snapshot,
-    watch: Watch,
+    watch: ProblemTracker,
     /// The reason of the VM's verdict for each resource.
     reason: Option<Reason>,
 }
@@ -20,7 +20,7 @@ impl Life {
     fn new() -> Self {
         Self {
             snapshot: node([vm(101)]),
-            watch: Watch::default(),
+            watch: ProblemTracker::default(),
             reason: None,
         }
     }
@@ -240,7 +240,7 @@ fn the_end_of_a_problem_says_that_the_vm_was_stopped_moved_or_released() {
 /// The texts of the events from two minutes of decisions about VM 101.
 fn messages_about(vm: VmView, settings: &Settings) -> Vec<String> {
     let (mut snapshot, mut learned) = (node([vm]), Learned::default());
-    let mut watch = Watch::default();
+    let mut watch = ProblemTracker::default();
     let mut lines = Vec::new();
     for _ in 0..120 {
         snapshot = with_levers(later(snapshot, TICK));

@@ -6,7 +6,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use vm_autoscale::cluster::{AgentReport, Member, Note, Round, authorize, intend};
+use vm_autoscale::cluster::{AgentReport, AppliedChange, Member, Round, authorize, intend};
 use vm_autoscale::daemon::learn_from_cluster;
 use vm_autoscale::decide::{self, Learned, VmLearned};
 use vm_autoscale::model::{Amount, Change, ChangeResult, Outcome, Reading, Settings, Source};
@@ -22,7 +22,7 @@ use crate::agent::{Running, readings, view};
 pub(crate) struct AgentState {
     member: Member,
     pub(crate) learned: Learned,
-    notes: Vec<Note>,
+    notes: Vec<AppliedChange>,
     digest: u64,
 }
 
@@ -51,7 +51,7 @@ impl Write for Digest {
 }
 
 impl AgentState {
-    fn new(member: Member, learned: Learned, notes: Vec<Note>) -> Arc<Self> {
+    fn new(member: Member, learned: Learned, notes: Vec<AppliedChange>) -> Arc<Self> {
         let mut digest = Digest(0xcbf2_9ce4_8422_2325);
         write!(digest, "{member:?}{learned:?}{notes:?}").unwrap();
         Arc::new(Self {
@@ -367,7 +367,7 @@ fn learn(mind: &AgentState, (from, to): (u32, u32), moved: bool, at: u8) -> Phas
     learned.record_outcome(&done);
     if moved {
         let learned = learned.vm_state(vm()).and_then(VmLearned::packed);
-        notes.push(Note { done, learned });
+        notes.push(AppliedChange { done, learned });
     }
     Phase::Idle {
         mind: AgentState::new(mind.member.clone(), learned, notes),
