@@ -188,7 +188,7 @@ impl WatchedContainer {
         view.power = container_power(layout, vm, &group);
         view.can = Capabilities::none(CapabilityCause::OnlyForVms);
         if view.power != Power::Running {
-            // The state is unknown for a moment during a start, which must still be seen afterwards.
+            // The state can be unknown during a start. The kept CPU time lets the next reading detect that start.
             let (cpu_time, started) = match view.power {
                 Power::Stopped => (Duration::MAX, None),
                 _ => (self.cpu_time, self.started),
