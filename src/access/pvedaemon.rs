@@ -107,6 +107,7 @@ async fn exchange(
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
         .await
         .map_err(broken)?;
+    // hyper sends and receives only while `connection` is polled.
     let connection = tokio::spawn(connection);
     let answered = async {
         let response = sender.send_request(request).await.map_err(broken)?;

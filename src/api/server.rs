@@ -204,6 +204,7 @@ async fn serve(stream: UnixStream, router: Router) {
         .max_buf_size(HEADER_MAX)
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service);
+    // The timeout only borrows the connection, so an event stream can continue after the time limit.
     tokio::pin!(served);
     let served = match timeout(CONNECTION_WITHIN, &mut served).await {
         Err(_) if streams.load(Ordering::Relaxed) => served.await,

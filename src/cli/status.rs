@@ -273,6 +273,7 @@ fn narrow_table(state: &State, now: Moment) -> Table {
 }
 
 fn wide_table(state: &State, now: Moment, last_day: &LastDay) -> Table {
+    // The table omits a column of width 0, so the rows need no special case.
     let day = if last_day.is_empty() {
         ("", 0)
     } else {

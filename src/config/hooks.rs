@@ -34,6 +34,7 @@ pub(super) fn read(section: Section<'_>) -> Hooks {
         let lasts = section.get_within("for", LASTS).unwrap_or(LASTS_DEFAULT);
         let sizes = cpu.map(Amount::Cpu).into_iter();
         let at_least: Vec<Amount> = sizes.chain(memory.map(Amount::Memory)).collect();
+        // An invalid size also leaves `at_least` empty, but that size already has its own fault.
         if at_least.is_empty() && !section.is_at_fault() {
             section.fault("cpu", "a hook needs the key cpu, the key memory, or both");
         }

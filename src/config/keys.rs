@@ -273,6 +273,7 @@ fn read_below<S: 'static>(
     values: &mut Values<S>,
 ) {
     let first = |path: &'static str| path.split_once('.').map_or(path, |(first, _)| first);
+    // Each group is either one key of this section or all keys of one subsection.
     for same in keys.chunk_by(|(_, one), (_, other)| first(one) == first(other)) {
         let below: Vec<_> = same
             .iter()

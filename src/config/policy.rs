@@ -62,6 +62,7 @@ pub(super) fn key() -> Key<VmSettings> {
         "policy",
         (|own| &own.policy, |own, policy| own.policy = policy),
     );
+    // `policy` needs its own reader: the value is a name or a section with a command, and sets two fields.
     key.read = Box::new(|section, key| {
         let (kind, command, at) = match section.value_or_section::<Name>(key)? {
             ValueOrSection::Value(written) => (

@@ -124,6 +124,7 @@ impl Store {
     /// missing for 15 minutes are deleted.
     pub(super) fn write_due(&mut self, learned: &mut Learned, exists: impl Fn(VmId) -> bool) {
         let Some(tasks) = &self.tasks else { return };
+        // The queue is full while the disk is slow. The values then stay due for a later call.
         let Ok(place) = tasks.try_reserve() else {
             return;
         };
@@ -134,6 +135,7 @@ impl Store {
             self.all_appended = Instant::now();
             self.changed.extend(learned.vms());
         }
+        // A restart ignores log lines older than the full file, so a clock that was set back needs a new full file.
         let clock_was_set_back = learned.decided() < self.all_decided;
         if self.all_written.elapsed() >= ALL_EVERY || clock_was_set_back {
             (self.all_written, self.all_decided) = (Instant::now(), learned.decided());

@@ -34,6 +34,7 @@ impl Agent {
             let change = move || {
                 let mut is_copy = false;
                 let changed = users.change(vm, now, |settings| {
+                    // A client can repeat a request with the same Idempotency-Key. The agent applies the request once.
                     is_copy = is_known(settings, key.as_ref())?;
                     if !is_copy {
                         apply_user_command(settings, command, &by, now)?;

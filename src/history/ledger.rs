@@ -301,6 +301,7 @@ impl Row {
         let [(cpu_ms, core_us), (mem_ms, mib_ms)] = self.charges;
         let day = zone.date(Moment::from_millis(self.t));
         let of_plan = prices.plan_prices(&self.plan);
+        // The latest price that starts on or before the day of the segment applies.
         let price = of_plan
             .zip(day)
             .and_then(|(prices, day)| prices.range(..=day).next_back());
@@ -312,10 +313,12 @@ impl Row {
                     gib_hour,
                 },
             )| {
+                // The factors bring both terms to one unit without a division; see `COST`.
                 i128::from(core_us) * i128::from(core_hour.0) * 1024
                     + i128::from(mib_ms) * i128::from(gib_hour.0) * 1000
             },
         );
+        // The resource that was known for the shorter time determines how much of the segment counts as seen.
         let known = cpu_ms.min(mem_ms);
         Sums {
             core_us,

@@ -130,6 +130,7 @@ impl Recorder {
         let before = self.noted.replace(now);
         let known = |then: &Moment| *then <= now && now.since(*then) <= longest;
         let mut at = before.filter(known).unwrap_or(now).as_millis();
+        // Split the time since the previous decision at each full minute, so that each minute gets its own share.
         loop {
             let minute = at.div_euclid(MINUTE_MS);
             if minute != self.minute {

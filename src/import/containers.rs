@@ -247,6 +247,7 @@ fn rule(section: &mut Section<'_>, owner: &str, converter: &mut Converter) {
         let written = section.value::<Number>(old);
         let new = format!("{owner}.{new}");
         converter.value(written.as_ref(), &new, text, why);
+        // Write the old tool's built-in limits into the default profile, so that the containers keep these limits.
         let built_in = BUILT_IN.iter().find(|(key, _)| *key == old);
         if let (None, FOR_ALL, Some((_, value))) = (&written, owner, built_in) {
             let from = (None, format!("default of DEFAULT.{old}"));

@@ -104,6 +104,7 @@ pub fn to_prometheus_text(open_metrics: &str) -> String {
     for line in open_metrics.lines() {
         let mut words = line.splitn(4, ' ');
         match (words.next(), words.next(), words.next(), words.next()) {
+            // The HELP line waits for the TYPE line that follows, because the type determines the suffix of the name.
             (Some("#"), Some("HELP"), ..) => help = line,
             (Some("#"), Some("TYPE"), Some(name), Some(kind)) => {
                 let (ending, kind) = match kind {

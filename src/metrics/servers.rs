@@ -31,6 +31,7 @@ pub(super) fn parse(text: &str) -> Vec<Server> {
         .lines()
         .filter(|line| !line.trim().is_empty() && !line.starts_with('#'))
     {
+        // A line `TYPE: ID` starts a server. Indented lines are its options; an option without a value means 1.
         if let (true, Some(server)) = (line.starts_with([' ', '\t']), servers.last_mut()) {
             let (key, value) = line
                 .trim()

@@ -162,6 +162,7 @@ impl Queue {
             health: Health::new(now, random),
             draining: false,
         };
+        // The earlier run may have delivered this message without recording the answer.
         if !saved.sending.is_empty() {
             queue.outgoing = Some(Batch {
                 items: saved.sending,
@@ -171,6 +172,7 @@ impl Queue {
             });
         }
         saved.waiting.into_iter().for_each(|item| queue.add(item));
+        // These events are newer than `saved.open`, so the queue must still track their problems.
         for item in saved.since {
             queue.track_problems(&item.event);
             queue.add(item);
@@ -369,6 +371,7 @@ impl Queue {
                 self.health.failed(why, *after, now, true)
             }
             Answer::Refused { why } => self.health.failed(why, None, now, false),
+            // Only rejections make the queue drop a batch: one rejected message must not block all later messages.
             Answer::Rejected { why } => {
                 batch.rejections += 1;
                 let (events, rejections) = (batch.items.len(), batch.rejections);

@@ -89,6 +89,7 @@ impl Worker {
         let message = Message::compose(batch, &node.node, &TimeZone::system(), &settings.templates);
         let answer = match message {
             Ok(message) => {
+                // A retry has the same ID and keeps the list, so SMTP skips the recipients that have the message.
                 if self.accepted.0 != message.id {
                     self.accepted = (message.id.clone(), Vec::new());
                 }

@@ -202,6 +202,7 @@ impl ThreadList {
             };
             (listing, threads)
         };
+        // A known process without vCPU threads may have ended, so the reader looks the process up again.
         match known.map(list) {
             Some((listing, threads)) if !threads.is_empty() => Ok(Some((listing, threads))),
             _ => {

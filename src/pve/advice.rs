@@ -266,6 +266,7 @@ fn repair(advice: &mut Advice, config: &mut VmConfig, places: &StartNodes) {
         }
         _ => {}
     }
+    // Advise the repair only if the repaired configuration has no obstacle to a start.
     let settings: Vec<&Setting> = step.iter().map(|line| &line.setting).collect();
     let next = config.with(&settings);
     if !step.is_empty() && places.start_obstacles(&next).is_empty() {

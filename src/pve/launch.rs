@@ -37,6 +37,7 @@ impl Launch {
                     launch.memory = boot_memory(value);
                     launch.grows = property(value, "maxmem").is_some();
                 }
+                // `-m` does not include the memory modules. Each module has its own `-object`.
                 "object" if property(value, "id").is_some_and(|id| id.starts_with("mem-dimm")) => {
                     modules = modules
                         + property(value, "size")
