@@ -168,7 +168,7 @@ impl Executor {
         }
     }
 
-    /// Completes or reverts changes that an earlier process left unfinished.
+    /// Restores the soft memory limits of containers whose shrink was interrupted.
     pub async fn recover(&self) {
         static THREADS: Threads = Threads::new(2, FILES_LIMIT);
         let lxc = self.lxc.clone();

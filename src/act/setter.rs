@@ -137,7 +137,8 @@ impl Setter {
         }
     }
 
-    /// Stores that `qm set` is about to run with `options`. Returns them with the VM's notes, if these must change.
+    /// Stores that `qm set` is about to run with `options`. Returns the options, plus the VM's notes if the notes must
+    /// change.
     async fn intend<'a>(
         &self,
         vm: VmId,

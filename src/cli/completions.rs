@@ -110,7 +110,7 @@ fn layout(words: &[OsString]) -> Layout {
     Layout::new(std::path::absolute(&root).unwrap_or(root))
 }
 
-/// The commands for VMs that are not managed yet.
+/// The commands that also accept VMs that are not managed.
 const OF_ALL_VMS: [&str; 3] = ["doctor", "manage", "prepare"];
 
 /// The longest time that a Tab waits for /etc/pve.
@@ -140,7 +140,7 @@ fn guest_candidates(layout: &Layout, state: &State) -> Words {
     .collect()
 }
 
-/// Adds VMIDs, profiles and channels as candidates for values with these names.
+/// Adds completion candidates to the arguments that take a VMID, a profile, a channel or a step.
 fn with_values(command: clap::Command, layout: Layout, state: State) -> clap::Command {
     let vms = state.vms.iter();
     let vms: Words = vms

@@ -266,7 +266,7 @@ pub(super) fn read_window(section: &mut Section<'_>) -> Values<VmSettings> {
     values
 }
 
-/// Reads `keys`, each with the rest of its path. The table has the keys of a section in a row.
+/// Reads `keys`, each with the rest of its path. The keys of one section must be adjacent in `keys`.
 fn read_below<S: 'static>(
     section: &mut Section<'_>,
     keys: &[(&Key<S>, &'static str)],

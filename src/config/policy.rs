@@ -56,7 +56,7 @@ impl Scalar for Name {
     }
 }
 
-/// The row in the key table.
+/// The entry for `policy` in the table of keys.
 pub(super) fn key() -> Key<VmSettings> {
     let mut key: Key<VmSettings> = Key::any(
         "policy",

@@ -50,7 +50,7 @@ pub(super) struct Store {
     /// The time at which the values of all VMs were last marked as modified.
     all_appended: Instant,
     changes_written: Option<Instant>,
-    /// VMs that did not exist at that time.
+    /// VMs that did not exist at the time `all_appended`.
     absent: BTreeSet<VmId>,
 }
 
@@ -88,7 +88,7 @@ struct Files {
 
 impl Store {
     /// Loads the stored values. An unusable file is renamed and logged, and the agent starts without learned values. If
-    /// `keeps` is false, nothing is written.
+    /// `keeps` is false, the store saves no values.
     pub(super) fn open(layout: &Layout, keeps: bool, failures: &FailureLog) -> (Self, Learned) {
         let files = Files {
             all: layout.data_dir().join("memory.json"),

@@ -153,7 +153,7 @@ fn printable_names(names: &[String]) -> Vec<String> {
     names.iter().map(|name| sanitize(name, NAME)).collect()
 }
 
-/// The reason why the VM does not belong to this node or its cluster, if it does not.
+/// The reason why the import skips the VM; `None` if the host of the VM is in `here`.
 fn other_host(
     machine: &Machine<'_>,
     hosts: &[Host],

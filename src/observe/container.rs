@@ -74,7 +74,7 @@ pub(super) struct WatchedContainer {
     signs: ContainerShortageSigns,
     /// The signs of shortage since the last view.
     unreported: ContainerShortageSigns,
-    /// The total time in which any process waited for a CPU at the last reading, and the time of the reading.
+    /// The time of the last reading, and the total time in which any process had waited for a CPU until then.
     stalled: Option<(Duration, Duration)>,
     squeezed: Option<Moment>,
     /// The last start of the container, if the agent has seen it.

@@ -134,7 +134,7 @@ async fn search_processes(layout: &Layout) -> Result<String, String> {
     })?
 }
 
-/// Two autoscalers would undo each other's changes.
+/// Fails if a process runs a script in [`OTHERS`]. Two autoscalers would undo each other's changes.
 fn other_autoscaler(layout: &Layout) -> Result<String, String> {
     let processes =
         fs::read_dir(layout.proc()).map_err(|e| format!("cannot list processes: {e}"))?;

@@ -6,7 +6,8 @@ use crate::model::{Selection, Settings, VmId, VmPattern};
 use crate::paths::Layout;
 use crate::pve::{Datacenter, VmConfig, VmList, pmxcfs};
 
-/// A sentence about each VMID without an effect; none if the cluster cannot be read.
+/// A sentence about each VMID in the configuration whose guest does not exist, or has settings but is not selected.
+/// The list is empty if the cluster cannot be read.
 pub(super) fn unused(layout: &Layout, settings: &Settings) -> Vec<String> {
     let (Ok(list), Ok(datacenter)) = (VmList::read(layout), Datacenter::read(layout)) else {
         return Vec::new();
