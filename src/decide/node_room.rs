@@ -40,8 +40,8 @@ struct Room {
     promised: Size,
     /// The amount that must be free beyond one step before a request that was refused recently is granted.
     hysteresis: Size,
-    /// The room that refused requests wait for; zero if none waits. Until it is free, only urgent requests for memory
-    /// and guests of a higher priority get any of it.
+    /// The room that refused requests wait for; zero if none waits. Until it is free, guests of a lower priority get
+    /// only urgent memory.
     reserved: Size,
     /// Whether the memory in use limits the room, so that only occupied memory frees any.
     by_usage: bool,
@@ -130,6 +130,7 @@ impl Room {
     /// Divides the room among requests that can wait. All requests for CPU can: a shortage only slows a VM down, and each
     /// step costs a call of `qm`.
     fn share(&mut self, resource: Resource, requests: &[Request]) -> Vec<Grant> {
+        let is_behind_higher_priority = self.reserved > Size::ZERO;
         let refused = requests.iter().filter(|request| request.was_refused);
         self.reserved = refused
             .map(|request| self.required_room(resource, request))
@@ -138,16 +139,29 @@ impl Room {
         if self.reserved == Size::ZERO {
             return self.grant(resource, requests);
         }
+
+        // A large module may never fit, so it must not keep memory from the other guests of its priority.
+        let before = self.clone();
+        let awaited = |request: &Request| match resource {
+            Resource::Memory if !is_behind_higher_priority => {
+                before.required_room(resource, request)
+            }
+            _ => before.reserved,
+        };
+        let fits = |request: &Request| before.left >= awaited(request);
+        let (fitting, waiting): (Vec<_>, Vec<_>) = requests.iter().copied().partition(fits);
+        let granted = self.grant(resource, &fitting);
         let refusal = |request: &Request| match self.left < request.grain {
             true => self.host_full(resource, request),
             false => Reason::WaitsForRoom {
                 resource,
-                wanted: resource.amount(self.reserved),
+                wanted: resource.amount(awaited(request)),
                 free: resource.amount(self.left),
                 promised: self.promised_amount(resource, request),
             },
         };
-        requests.iter().map(refusal).map(Err).collect()
+        let refusals = waiting.iter().map(refusal).map(Err).collect();
+        merge(requests, fits, [granted, refusals])
     }
 
     /// Divides the room at once, whether it is reserved or not.

@@ -312,13 +312,28 @@ fn a_guest_that_is_short_of_memory_gets_the_room_before_a_guest_that_is_not() {
     }
 }
 
-#[test]
-fn a_vm_that_waits_behind_another_vm_names_the_room_that_the_other_vm_needs() {
+/// VM 101 waits for room for a module. Then VM 102, which has a balloon, needs more too, and 1.25 GiB become free.
+fn behind_a_module() -> Story {
     let mut story = nearly_full([needing_modules(false)], Mib::ZERO);
     assert!(granted(&mut story).is_empty());
     let second = holding(102, Mib::gib(4), 3700);
     story.snapshot.vms.insert(second.id, second);
     leave(&mut story, 1280);
+    story
+}
+
+#[test]
+fn a_module_that_does_not_fit_holds_back_no_vm_of_the_same_priority() {
+    assert_eq!(granted(&mut behind_a_module()), [102]);
+}
+
+#[test]
+fn a_vm_that_waits_behind_a_higher_priority_names_the_room_that_the_other_vm_needs() {
+    let mut story = behind_a_module();
+    let mut last = story.settings.profiles["default"].clone();
+    last.priority = 1;
+    story.settings.profiles.insert("last".into(), last);
+    story.vm(102).tags = vec!["autoscale-last".into()];
     let reason = story.reason(102, Resource::Memory).to_string();
     assert!(
         reason.contains("until 1.5 GiB are free (now 1.25 GiB"),
