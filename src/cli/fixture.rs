@@ -109,6 +109,7 @@ pub(super) fn state() -> State {
     full.memory.reason = Reason::AtMax {
         wants: Resource::Memory.amount(20480.0),
         max: Resource::Memory.amount(16384.0),
+        is_ceiling: false,
     };
     let mut waits = vm(104, "mail");
     waits.cpu.recommended = Some(Resource::Cpu.amount(4.0));

@@ -82,6 +82,7 @@ impl Evaluation<'_> {
         (has >= max).then(|| Reason::AtMax {
             max: Amount::Cpu(max),
             wants: Amount::vcpus(wants.0.ceil() as u32),
+            is_ceiling: true,
         })
     }
 

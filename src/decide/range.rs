@@ -86,6 +86,8 @@ impl Range {
             (true, true) => Reason::AtMax {
                 max: lever.amount(self.top),
                 wants: lever.amount(wanted),
+                is_ceiling: !self.has_next_lever
+                    && self.top >= lever.stops.stop_at_most(lever.ceiling),
             },
             (true, false) => Reason::AtCeiling {
                 ceiling: lever.amount(self.top),

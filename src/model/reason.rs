@@ -157,6 +157,9 @@ pub enum Reason {
         max: Amount,
         /// The estimated need.
         wants: Amount,
+        /// Whether the guest cannot grow beyond the maximum live, so that a higher maximum alone does not help.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_ceiling: bool,
     },
     /// The guest needs less than its minimum.
     AtMin {

@@ -62,9 +62,15 @@ impl Reason {
             }
 
             // Nothing to change.
-            Self::AtMax { .. } => {
+            Self::AtMax { is_ceiling, .. } => {
+                let ceiling = match is_ceiling {
+                    true => {
+                        format!(", and the VM is configured with more {resource} and power cycled")
+                    }
+                    false => String::new(),
+                };
                 return format!(
-                    "the maximum is raised; `vm-autoscale check-config --vm {vm}` shows where it is set"
+                    "the maximum is raised{ceiling}; `vm-autoscale check-config --vm {vm}` shows where the maximum is set"
                 );
             }
             Self::AtMin { .. } => "the need grows, or the minimum is lowered",

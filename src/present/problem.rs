@@ -62,10 +62,9 @@ pub fn failed_program(command: &Argv, why: &str) -> String {
 /// The problem in a verdict, with the settings that can solve it; `None` if the verdict is no problem.
 pub fn verdict_problem(verdict: &Verdict, host: &HostLimits) -> Option<String> {
     Some(match &verdict.reason {
-        Reason::AtMax { .. } if verdict.lever.is_none() => format!(
-            "to allow more, raise cpu.max, run `vm-autoscale prepare {}` and power cycle the VM",
-            verdict.vm
-        ),
+        Reason::AtMax {
+            is_ceiling: true, ..
+        } => raises_max_and_ceiling(verdict),
         Reason::AtMax { .. } => format!("raise {}.max to allow more", verdict.resource.key()),
         Reason::AtCeiling { .. } => raises_ceiling(verdict.vm, verdict.lever),
         Reason::HostFull {
@@ -98,6 +97,20 @@ pub fn verdict_problem(verdict: &Verdict, host: &HostLimits) -> Option<String> {
         Reason::Unreadable { why } | Reason::BadSettings { why } => unchanged(why),
         _ => return None,
     })
+}
+
+/// The way to more of a resource whose maximum is also the ceiling of its lever.
+fn raises_max_and_ceiling(verdict: &Verdict) -> String {
+    let (vm, key) = (verdict.vm, verdict.resource.key());
+    match verdict.lever {
+        Some(Lever::Quota) => {
+            format!("to allow more, raise {key}.max and run `pct set {vm} --cores N`")
+        }
+        Some(Lever::Cores | Lever::Limit) => raises_ceiling(vm, verdict.lever),
+        _ => format!(
+            "to allow more, raise {key}.max, run `vm-autoscale prepare {vm}` and power cycle the VM"
+        ),
+    }
 }
 
 /// The way to raise the ceiling of a lever.

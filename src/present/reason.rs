@@ -148,7 +148,7 @@ impl Reason {
 
             // Nothing to change.
             Self::Fits => "the allocation fits the need".to_owned(),
-            Self::AtMax { max, wants } => {
+            Self::AtMax { max, wants, .. } => {
                 format!("at maximum, wants about {wants}; the maximum is {max}")
             }
             Self::AtMin { min } => format!("has its minimum of {min}"),

@@ -342,7 +342,7 @@ fn problem(verdict: &Verdict, settings: &Settings) -> Option<(Problem, EventKind
     let (vm, resource) = (verdict.vm, verdict.resource);
     let why = present::verdict_problem(verdict, &settings.host)?;
     let (problem, needed) = match &verdict.reason {
-        Reason::AtMax { max, wants } => (Problem::AtMax(vm, resource), Some((*wants, *max))),
+        Reason::AtMax { max, wants, .. } => (Problem::AtMax(vm, resource), Some((*wants, *max))),
         Reason::AtCeiling { ceiling, wants } => {
             (Problem::AtCeiling(vm, resource), Some((*wants, *ceiling)))
         }

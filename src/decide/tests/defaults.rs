@@ -277,8 +277,27 @@ fn a_vm_without_a_lever_that_uses_all_its_cores_is_at_its_maximum() {
         let (max, wants) = (Amount::vcpus(cores), Amount::vcpus(cores + 1));
         assert_eq!(
             story.reason(101, Resource::Cpu),
-            Reason::AtMax { max, wants }
+            Reason::AtMax {
+                max,
+                wants,
+                is_ceiling: true
+            }
         );
+    }
+}
+
+#[test]
+fn a_vm_at_its_maximum_needs_a_power_cycle_only_if_all_its_vcpus_are_plugged() {
+    for (max, expected) in [(4, false), (8, true)] {
+        let mut story = Story::with_vms([configured(8, Mib::gib(16))]);
+        let own = story.settings.profiles.get_mut("default").unwrap();
+        own.cpu.max = Some(Cores::whole(max));
+        story.vm(101).cpu.vcpus = Reading::known(max, NOW, Source::Qemu);
+        story.vm(101).cpu.usage = cpu_usage(max.into());
+        let verdict = story.tick().verdicts.remove(0);
+        assert!(matches!(verdict.reason, Reason::AtMax { .. }));
+        let acts_when = verdict.acts_when(NOW).unwrap();
+        assert_eq!(acts_when.contains("power cycled"), expected, "{acts_when}");
     }
 }
 

@@ -191,6 +191,7 @@ fn at_its_maximum() -> Life {
     life.reason = Some(Reason::AtMax {
         max: cores(2),
         wants: cores(4),
+        is_ceiling: false,
     });
     assert_eq!(life.live(70, |_| {}).len(), 2, "one for each resource");
     life
