@@ -109,8 +109,12 @@ impl Reason {
                 );
             }
             Self::BudgetUsedUp { per, until, .. } => {
+                let shortage = match resource {
+                    Resource::Cpu => "",
+                    Resource::Memory => "the VM is short of memory, ",
+                };
                 return format!(
-                    "the next {per} begins, in {}, the budget is raised, or the VM needs less",
+                    "the next {per} begins, in {}, the budget is raised, {shortage}or the VM needs less",
                     remaining(*until, now)
                 );
             }
