@@ -72,9 +72,7 @@ impl Agent {
         }
         let oldest = now - decide::oldest_reading(settings);
         self.programs
-            .remove_expired_answers(&plan.questions, oldest);
-        self.programs
-            .send_questions(std::mem::take(&mut plan.questions));
+            .send_questions(std::mem::take(&mut plan.questions), oldest);
         (snapshot, plan)
     }
 

@@ -95,11 +95,10 @@ impl Programs {
 
     /// Removes the sizes that were asked for before `oldest` and are not among the present `questions`. Otherwise the time
     /// in which a VM was stopped or had another policy would count as silence of its program.
-    pub(super) fn remove_expired_answers(&mut self, questions: &[ProgramQuestion], oldest: Moment) {
-        for (program, worker) in &mut self.workers {
+    fn remove_expired_answers(&self, questions: &[ProgramQuestion], oldest: Moment) {
+        for (program, worker) in &self.workers {
             let own = questions.iter().filter(|q| q.program == *program);
             let own: BTreeSet<_> = own.map(|q| (q.vm, q.resource)).collect();
-            worker.question_count = own.len();
             worker.answers().retain(|about, answer| match answer {
                 ProgramAnswer::Wants { asked, .. } | ProgramAnswer::Keeps { asked } => {
                     *asked >= oldest || own.contains(about)
@@ -119,8 +118,12 @@ impl Programs {
         }
     }
 
-    /// Passes the questions to the programs.
-    pub(super) fn send_questions(&mut self, questions: Vec<ProgramQuestion>) {
+    /// Passes the questions to the programs. Answers to other questions from before `oldest` expire.
+    pub(super) fn send_questions(&mut self, questions: Vec<ProgramQuestion>, oldest: Moment) {
+        self.remove_expired_answers(&questions, oldest);
+        for worker in self.workers.values_mut() {
+            worker.question_count = 0;
+        }
         let mut by_program: BTreeMap<Argv, Vec<ProgramQuestion>> = BTreeMap::new();
         for question in questions {
             let program = Arc::clone(&question.program);

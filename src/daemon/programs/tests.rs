@@ -196,7 +196,7 @@ fn an_old_answer_stays_only_while_the_program_gets_questions_about_the_vm() {
         (NOW, vec![id(101), id(102)]),
         (NOW + Duration::from_secs(1), vec![id(101)]),
     ] {
-        programs.remove_expired_answers(&[question(101)], oldest);
+        programs.send_questions(vec![question(101)], oldest);
         assert!(!programs.are_busy());
         let answers = programs.workers[&Argv::default()].answers();
         assert_eq!(Vec::from_iter(answers.keys().map(|(vm, _)| *vm)), kept);
