@@ -103,23 +103,23 @@ impl Agent {
         options: Options,
         tick_runtime: Handle,
     ) -> Result<Self, DaemonError> {
-        let keeps = !options.dry_run;
-        let config = Configuration::open(&layout, keeps).await?;
+        let writes = !options.dry_run;
+        let config = Configuration::open(&layout, writes).await?;
         let node = name_of_node(&layout).await?;
         // Load what an earlier process stored, so that cool-downs and releases survive a restart.
         let failures = FailureLog::default();
         let log = failures.clone();
         let read = move |layout: &Layout| {
             let last = last_changes(layout);
-            let releases = Releases::open(layout.releases_dir());
-            (Store::open(layout, keeps, &log), last, releases)
+            let releases = Releases::open(layout.releases_dir(), writes);
+            (Store::open(layout, writes, &log), last, releases)
         };
         let ((store, learned), last, releases) =
             from_disk(&layout.data_dir(), &layout, read).await?;
         // A `qm` of an earlier process can still run; its VM is held until it ends.
         let qm = Qm::new(&layout, CommandLimits::default());
         let still_running = qm.still_running();
-        if keeps {
+        if writes {
             qm.clean_up();
         }
         let users = Users::new(&layout, &node);
@@ -137,7 +137,7 @@ impl Agent {
             exporter: Exporter::new(layout.clone()),
             past_peaks: PastPeaks::new(&layout),
             programs: Programs::default(),
-            shown: StatePublisher::new(keeps.then(|| layout.state_file()), &failures),
+            shown: StatePublisher::new(writes.then(|| layout.state_file()), &failures),
             commands: Commands::new(releases, still_running),
             ticks: TickMeter::default(),
             failures,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 
-use crate::host::{self, LoadResult};
+use crate::host::{self, LoadResult, OnDamage};
 use crate::model::{Event, EventKind};
 use crate::paths::Layout;
 
@@ -25,7 +25,7 @@ impl RunningCommands {
 
     /// Reads the entries that an earlier process left. Each stays in the file until [`Self::end`].
     pub(super) fn read_interrupted(&mut self) -> io::Result<Vec<Event>> {
-        match host::load(&self.file, |_| true)? {
+        match host::load(&self.file, OnDamage::SetAside, |_| true)? {
             LoadResult::Value(entries) => self.entries = entries,
             LoadResult::Missing => {}
             LoadResult::SetAside(aside, why) => {

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::api::{Answer, Problem, Request};
-use crate::host::{self, LoadResult};
+use crate::host::{self, LoadResult, OnDamage};
 use crate::model::{Actor, Moment, VmId};
 use crate::present::detail;
 use crate::record::{HourlyWarnings, OpenRelease, without_numbers};
@@ -69,13 +69,14 @@ pub(super) struct Releases {
 
 impl Releases {
     /// Loads the releases that an earlier process left in `directory`.
-    pub(super) fn open(directory: PathBuf) -> Self {
+    pub(super) fn open(directory: PathBuf, writes: bool) -> Self {
+        let on_damage = OnDamage::for_writer(writes);
         let mut open = BTreeMap::new();
         for path in files(&directory) {
             let vm = path
                 .file_stem()
                 .and_then(|name| name.to_str()?.parse().ok());
-            match (vm, host::load(&path, |_: &StoredRelease| true)) {
+            match (vm, host::load(&path, on_damage, |_: &StoredRelease| true)) {
                 (Some(vm), Ok(LoadResult::Value(stored))) => {
                     open.insert(vm, Release::new(stored, None));
                 }
@@ -243,17 +244,17 @@ mod tests {
             by: Actor::Root,
             since: Moment::from_millis(1_800_000_000_000),
         };
-        let releases = Releases::open(dir.path().join("releases"));
+        let releases = Releases::open(dir.path().join("releases"), true);
         assert!(!releases.contains(vm));
         write_release_file(&releases.file(vm), &stored).unwrap();
         fs::write(dir.path().join("releases/102.json"), "{").unwrap();
-        let mut again = Releases::open(dir.path().join("releases"));
+        let mut again = Releases::open(dir.path().join("releases"), true);
         assert_eq!(again.get_mut(vm).unwrap().stored, stored);
         assert!(!again.contains("102".parse().unwrap()));
         assert!(dir.path().join("releases/102.json.damaged").exists());
         remove_release_file(&again.file(vm)).unwrap();
         remove_release_file(&again.file(vm)).unwrap();
-        assert!(!Releases::open(dir.path().join("releases")).contains(vm));
+        assert!(!Releases::open(dir.path().join("releases"), true).contains(vm));
     }
 
     #[tokio::test(start_paused = true)]
@@ -263,7 +264,7 @@ mod tests {
             by: Actor::Root,
             since: Moment::from_millis(0),
         };
-        let mut releases = Releases::open("/no/such/directory".into());
+        let mut releases = Releases::open("/no/such/directory".into(), true);
         let vm: VmId = "101".parse().unwrap();
         releases.insert(vm, Release::new(stored, None));
         assert_eq!(releases.due(Instant::now()), [vm]);

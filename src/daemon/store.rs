@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout};
 use super::figures::FailureLog;
 use crate::decide::{Learned, VmLearned};
 use crate::host::file::read_lines;
-use crate::host::{self, LoadResult};
+use crate::host::{self, LoadResult, OnDamage};
 use crate::model::{Boundary, Moment, VmId};
 use crate::paths::Layout;
 use crate::record::HourlyWarnings;
@@ -88,16 +88,16 @@ struct Files {
 
 impl Store {
     /// Loads the stored values. An unusable file is renamed and logged, and the agent starts without learned values. If
-    /// `keeps` is false, the store saves no values.
-    pub(super) fn open(layout: &Layout, keeps: bool, failures: &FailureLog) -> (Self, Learned) {
+    /// `writes` is false, the store changes no file.
+    pub(super) fn open(layout: &Layout, writes: bool, failures: &FailureLog) -> (Self, Learned) {
         let files = Files {
             all: layout.data_dir().join("memory.json"),
             changes: layout.data_dir().join("memory.log"),
         };
-        let learned = files.read_all();
+        let learned = files.read_all(OnDamage::for_writer(writes));
         let (tasks, queue) = mpsc::channel(1);
         let store = Self {
-            tasks: keeps.then_some(tasks),
+            tasks: writes.then_some(tasks),
             writing: tokio::spawn(write(queue, files, failures.clone())),
             changed: BTreeSet::new(),
             all_written: Instant::now(),
@@ -191,9 +191,9 @@ async fn write(mut queue: mpsc::Receiver<SaveTask>, files: Files, failures: Fail
 }
 
 impl Files {
-    fn read_all(&self) -> Learned {
+    fn read_all(&self, on_damage: OnDamage) -> Learned {
         let path = &self.all;
-        let mut learned = match host::load(path, Learned::is_current) {
+        let mut learned = match host::load(path, on_damage, Learned::is_current) {
             Ok(LoadResult::Value(learned)) => learned,
             Ok(LoadResult::Missing) => Learned::default(),
             Ok(LoadResult::SetAside(aside, why)) => {
@@ -264,8 +264,8 @@ mod tests {
     use crate::model::fixture::{self, cpu_usage, later, memory_need, node, with_levers};
     use crate::model::{Resource, Settings, Size};
 
-    fn open(layout: &Layout, keeps: bool) -> (Store, Learned) {
-        Store::open(layout, keeps, &FailureLog::default())
+    fn open(layout: &Layout, writes: bool) -> (Store, Learned) {
+        Store::open(layout, writes, &FailureLog::default())
     }
 
     fn vm(number: u32) -> VmId {

@@ -104,9 +104,26 @@ pub enum LoadResult<T> {
     SetAside(PathBuf, String),
 }
 
-/// Reads JSON from `path`. A damaged or rejected file is renamed to `<name>.damaged` and never overwritten.
+/// The way in which [`load`] treats a damaged or rejected file.
+#[derive(Debug, Clone, Copy)]
+pub enum OnDamage {
+    /// Renames the file to `<name>.damaged`, so that the next write does not replace it.
+    SetAside,
+    /// Returns an error and leaves the file to the process that owns it.
+    Fail,
+}
+
+impl OnDamage {
+    /// The treatment in a process that `writes` its files, or that only reads them.
+    pub fn for_writer(writes: bool) -> Self {
+        if writes { Self::SetAside } else { Self::Fail }
+    }
+}
+
+/// Reads JSON from `path`.
 pub fn load<T: DeserializeOwned>(
     path: &Path,
+    on_damage: OnDamage,
     accept: impl Fn(&T) -> bool,
 ) -> io::Result<LoadResult<T>> {
     let why = match read_own(path) {
@@ -121,7 +138,10 @@ pub fn load<T: DeserializeOwned>(
         Err(ReadError::Io { error, .. }) => return Err(error),
         Err(too_large) => too_large.to_string(),
     };
-    Ok(LoadResult::SetAside(set_aside(path)?, why))
+    match on_damage {
+        OnDamage::SetAside => Ok(LoadResult::SetAside(set_aside(path)?, why)),
+        OnDamage::Fail => Err(io::Error::new(io::ErrorKind::InvalidData, why)),
+    }
 }
 
 /// Renames a damaged file to `<name>.damaged`, so that the administrator can examine it. Returns the new path.
@@ -149,11 +169,12 @@ mod tests {
     fn a_damaged_file_is_set_aside_and_named() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("memory.json");
-        assert_eq!(load::<u32>(&path, |_| true).unwrap(), LoadResult::Missing);
+        let load = || load::<u32>(&path, OnDamage::SetAside, |_| true).unwrap();
+        assert_eq!(load(), LoadResult::Missing);
         save(&path, &7).unwrap();
-        assert_eq!(load::<u32>(&path, |_| true).unwrap(), LoadResult::Value(7));
+        assert_eq!(load(), LoadResult::Value(7));
         fs::write(&path, "{\"cut of").unwrap();
-        let LoadResult::SetAside(aside, why) = load::<u32>(&path, |_| true).unwrap() else {
+        let LoadResult::SetAside(aside, why) = load() else {
             panic!()
         };
         assert!(why.contains("line 1"), "{why}");

@@ -30,6 +30,25 @@ fn a_dry_run_shows_the_change_and_makes_none() {
 }
 
 #[test]
+fn a_dry_run_leaves_files_that_it_cannot_read_to_the_daemon() {
+    let node = Node::with([Vm::new(101)]);
+    node.write_config(QUICK);
+    let data = node.path("var/lib/vm-autoscale");
+    fs::create_dir_all(data.join("releases")).unwrap();
+    let files = ["memory.json", "releases/101.json"];
+    for file in files {
+        fs::write(data.join(file), "from another version").unwrap();
+    }
+    let log = node
+        .agent(["run", "--once", "--dry-run"])
+        .succeeded()
+        .stderr;
+    for file in files {
+        assert!(log.contains(file) && data.join(file).exists(), "{log}");
+    }
+}
+
+#[test]
 fn run_once_makes_the_change_and_waits_for_its_end() {
     let node = Node::with([Vm::new(101).cores(8).vcpus(1).cpu(8.0)]);
     node.write_config(&format!("{QUICK}{AT_LEAST_4}"));
