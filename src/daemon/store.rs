@@ -129,11 +129,12 @@ impl Store {
             return;
         };
         if self.all_appended.elapsed() >= APPEND_ALL_EVERY {
+            // The log also gets a line for each VM that is deleted here.
+            self.changed.extend(learned.vms());
             let absent = learned.vms().filter(|vm| !exists(*vm)).collect();
             let before = std::mem::replace(&mut self.absent, absent);
             learned.retain(|vm| !(before.contains(&vm) && self.absent.contains(&vm)));
             self.all_appended = Instant::now();
-            self.changed.extend(learned.vms());
         }
         // A restart ignores log lines older than the full file, so a clock that was set back needs a new full file.
         let clock_was_set_back = learned.decided() < self.all_decided;
