@@ -9,7 +9,8 @@ use crate::support::{Daemon, Node, QUICK, Vm, pause};
 /// A node whose agent decides every five minutes, and has recommended four vCPUs for VM 101.
 fn with_long_interval() -> (Node, Daemon) {
     let node = Node::with([Vm::new(101).cores(8).vcpus(1).balloon(4096)]);
-    node.write_config(&RECOMMEND.replace("1s", "5m"));
+    let config = RECOMMEND.replace("{cpu:", "{allow: {cpu: {min: 1..8}}, cpu:");
+    node.write_config(&config.replace("1s", "5m"));
     let daemon = node.daemon();
     daemon.eventually("the agent recommends four vCPUs", |state| {
         state["vms"][0]["cpu"]["recommended"].as_f64() == Some(4.0)
@@ -35,6 +36,13 @@ fn apply_follows_a_reload() {
 fn apply_follows_a_hint() {
     let (node, _daemon) = with_long_interval();
     node.agent(["hint", "101", "--cpu", "6"]).succeeded();
+    apply_gives_six_vcpus(&node);
+}
+
+#[test]
+fn apply_follows_the_limits_of_a_user() {
+    let (node, _daemon) = with_long_interval();
+    node.agent(["limits", "101", "--cpu", "6.."]).succeeded();
     apply_gives_six_vcpus(&node);
 }
 
