@@ -78,7 +78,7 @@ impl Layout {
     }
 
     /// The directory of `node` in the cluster file system.
-    pub fn node_dir(&self, node: &NodeName) -> PathBuf {
+    fn node_dir(&self, node: &NodeName) -> PathBuf {
         self.at("etc/pve/nodes").join(node.as_str())
     }
 

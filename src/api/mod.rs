@@ -31,7 +31,7 @@ pub use caller::Session;
 pub use client::{Client, ClientError, Reply};
 pub use fields::MOST_EVENTS;
 pub use openapi::description;
-pub use past::Joined;
+pub use past::FromAllNodes;
 pub use peers::{Missing, PeerRequest, Peers, Pending};
 pub use routes::routes;
 pub use server::{ReportFuture, Request, Server, Sources, StateFeed};

@@ -25,7 +25,7 @@ pub(super) const CSV_PATHS: &str = ".csv";
 
 /// Data from the samples of all nodes that answered.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Joined<T> {
+pub struct FromAllNodes<T> {
     /// The data.
     #[serde(flatten)]
     pub data: T,
@@ -58,7 +58,7 @@ impl ServerContext {
         if !is_known && !is_managed {
             return Err(no_samples(vm, &missing));
         }
-        data(&Joined {
+        data(&FromAllNodes {
             data: series,
             missing,
         })
@@ -98,7 +98,7 @@ impl ServerContext {
         }
         let past: Past = past.ok_or_else(|| no_samples(vm, &missing))?;
         let trends = past.trends(vm, &most, now);
-        data(&Joined {
+        data(&FromAllNodes {
             data: trends,
             missing,
         })

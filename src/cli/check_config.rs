@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::output::OutputFormat;
 use super::{CommandResult, Exit, ended, etc_pve, limits_in_use, print_stderr};
 use crate::cluster::{self, Mounted, text_digest};
-use crate::config::{self, Effective, Fault, LoadError, NoProfile, Scheduled, ValidConfig};
+use crate::config::{self, Effective, EffectiveWindow, Fault, LoadError, NoProfile, ValidConfig};
 use crate::host::file::read_text;
 use crate::model::{Moment, VmId};
 use crate::notify;
@@ -73,7 +73,7 @@ struct Report<'a> {
     effective: Vec<Effective>,
     /// The windows of one VM.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    windows: Vec<Scheduled>,
+    windows: Vec<EffectiveWindow>,
     /// The settings of the cluster that were checked together with the file.
     #[serde(skip_serializing_if = "Option::is_none")]
     cluster: Option<ClusterFile<'a>>,

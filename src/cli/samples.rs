@@ -10,7 +10,7 @@ use super::output::OutputFormat;
 use super::status::read_state;
 use super::table::{Table, terminal_width};
 use super::{CommandResult, Failure, agent, etc_pve, show, words};
-use crate::api::Joined;
+use crate::api::FromAllNodes;
 use crate::history::{
     self, Columns, HistoryError, Month, Reader, ResourceMonth, Series, Trend, Trends,
 };
@@ -72,7 +72,7 @@ fn fetch_or_read<T: DeserializeOwned + Send>(
     vm: VmId,
     route: &str,
     read: impl FnOnce(Reader) -> Result<T, HistoryError>,
-) -> Result<Joined<T>, Failure> {
+) -> Result<FromAllNodes<T>, Failure> {
     // The daemon also answers for a VM of another node. Root has no login there, so that answer would be empty.
     let state = read_state(layout).ok();
     let own = state
@@ -83,7 +83,7 @@ fn fetch_or_read<T: DeserializeOwned + Send>(
         return Ok(answer);
     }
     let data = read(reader(layout)?).map_err(|why| no_samples_message(vm, layout, &why))?;
-    Ok(Joined {
+    Ok(FromAllNodes {
         data,
         missing: Vec::new(),
     })

@@ -40,7 +40,7 @@ pub use mounted::Mounted;
 pub use notes::larger_by_notes;
 pub use overview::{NodeOverview, Overview, VmOverview};
 pub use release_requests::{ReleaseRequest, end_release, request_release};
-pub use report::{AgentReport, GuestSpent, Load, LoadSum, REPORT_EVERY, digest};
+pub use report::{AgentReport, GuestSpent, Load, LoadSum, digest};
 pub use round::{AppliedChange, Arrival, Round, View};
 pub use settings::{
     ActiveSettings, SharedSettings, active_settings, active_settings_with, read_active_settings,

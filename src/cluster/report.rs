@@ -11,7 +11,7 @@ use super::files::{FilesError, NODES, SharedFiles, report_path};
 /// The version of the file format.
 const REPORT_VERSION: u32 = 1;
 /// The time between two reports. A start, a stop and a new or rejected configuration are reported at once.
-pub const REPORT_EVERY: Duration = Duration::from_secs(3600);
+const REPORT_EVERY: Duration = Duration::from_secs(3600);
 /// The longest problem in a report, in characters.
 const PROBLEM_MAX: usize = 300;
 

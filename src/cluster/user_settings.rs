@@ -22,7 +22,7 @@ fn read(files: &impl SharedFiles, vm: VmId) -> Result<UserSettings, FilesError> 
     };
     serde_json::from_str(&text).map_err(|e| {
         FilesError::Failed(format!(
-            "the limits and hints of its users are damaged: remove /etc/pve/{path} and set them again ({e})"
+            "the file with the limits and hints of users is damaged: remove /etc/pve/{path} and set them again ({e})"
         ))
     })
 }

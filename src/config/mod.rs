@@ -29,7 +29,7 @@ pub use form::{Form, KeySpec, ValueForm};
 pub(crate) use keys::{CORES, MEMORY};
 pub use load::{NotifySection, ValidConfig, contents, load, read, read_over};
 pub use old_tool::OldTool;
-pub use provenance::{Effective, EffectiveVm, NoProfile, Origin, Provenance, Scheduled};
+pub use provenance::{Effective, EffectiveVm, EffectiveWindow, NoProfile, Origin, Provenance};
 pub use resolve::DEFAULT_PROFILE;
 pub use section::{Section, Spanned, SpannedList, ValueOrSection};
 pub(crate) use units::choices;

@@ -61,12 +61,12 @@ pub struct EffectiveVm {
     /// The settings.
     pub settings: Vec<Effective>,
     /// The windows of the schedule, open and closed ones.
-    pub windows: Vec<Scheduled>,
+    pub windows: Vec<EffectiveWindow>,
 }
 
 /// A window of the schedule.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct Scheduled {
+pub struct EffectiveWindow {
     /// The window with its effective settings.
     #[serde(flatten)]
     pub window: Window,
@@ -141,7 +141,7 @@ impl Provenance {
         let layers = layers(&self.file, profile, own.map(|vm| &vm.layer));
         let open = |window: &WindowLayer| window.is_open(now, &self.zone);
         all.extend(without_windows(profile, &windows::opened(&layers, open)).trace);
-        let scheduled = |(written, window): (&WindowLayer, Window)| Scheduled {
+        let scheduled = |(written, window): (&WindowLayer, Window)| EffectiveWindow {
             open_until: window.open_until(now, &self.zone),
             from: Origin::File {
                 path: written.path.clone(),

@@ -33,7 +33,7 @@ pub(super) enum TaskResult {
     /// An attempt of a release ended. An error is the condition that the release waits for.
     Attempt(VmId, Result<ReleaseResult, String>),
     /// There is nothing to release; with the reason.
-    Pointless(VmId, String),
+    NothingToRelease(VmId, String),
     /// The agent repaired the settings that an interrupted change left, as far as possible. The text is the result.
     Repair(VmId, String),
     /// The hints or limits of a VM were changed, or not. The value says whether the request was a copy of an earlier one.

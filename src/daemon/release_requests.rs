@@ -106,7 +106,7 @@ impl Agent {
                 continue;
             };
             release.runs = true;
-            // An interrupted attempt may have completed all steps except the report of its result. So `pointless` is
+            // An interrupted attempt may have completed all steps except the report of its result. So `reason_to_skip` is
             // called only for a new release.
             let is_new = release.why.is_empty() && release.reply.is_some();
             let stored = release.stored.clone();
@@ -120,15 +120,15 @@ impl Agent {
                         store_request(file, stored).await.and(Err(why)),
                     );
                 }
-                let pointless = match is_new {
+                let reason_to_skip = match is_new {
                     true => release::nothing_to_release(&executor, &node, &settings, vm).await,
                     false => release::absence_reason(&executor, &node, vm).await,
                 };
-                if let Ok(Some(why)) = pointless {
+                if let Ok(Some(why)) = reason_to_skip {
                     if !is_new {
                         hand_over(&layout, vm, &stored).await;
                     }
-                    return TaskResult::Pointless(vm, why);
+                    return TaskResult::NothingToRelease(vm, why);
                 }
                 if let Err(why) = store_request(file, stored).await {
                     return TaskResult::Attempt(vm, Err(why));

@@ -67,7 +67,7 @@ pub enum PauseScope {
     Cluster,
 }
 
-/// A change that the caller has read before ordering it.
+/// A recommendation as the caller of `apply` has read it.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct ExpectedChange {
     /// The allocation before the change.

@@ -45,7 +45,7 @@ impl Zone {
     }
 
     /// The minute of the week in which `now` lies, from Monday 00:00 on.
-    pub fn minute_of_week(&self, now: Moment) -> u16 {
+    fn minute_of_week(&self, now: Moment) -> u16 {
         // A week has 10080 minutes, so the number fits.
         u16::try_from(self.second_of_week(now) / 60).unwrap_or(0)
     }

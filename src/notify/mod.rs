@@ -48,7 +48,7 @@ pub use heartbeat::Heartbeat;
 pub use http::{Address, Http, NO_TLS};
 pub use message::{Message, MessageEvent};
 pub use notifier::Notifier;
-pub use preset::{PRESETS, Preset};
+pub use preset::Preset;
 pub use pve::Pve;
 pub use secret::{Secret, SecretSource};
 pub use settings::{ChannelSettings, Route, Settings, Templates};

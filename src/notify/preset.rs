@@ -19,7 +19,7 @@ pub struct Preset {
 }
 
 /// All presets.
-pub const PRESETS: [Preset; 6] = [NTFY, SLACK, DISCORD, TEAMS, TELEGRAM, PUSHOVER];
+const PRESETS: [Preset; 6] = [NTFY, SLACK, DISCORD, TEAMS, TELEGRAM, PUSHOVER];
 
 /// ntfy, "publish as JSON" (<https://docs.ntfy.sh/publish/#publish-as-json>). Messages over 4,096 bytes become
 /// attachments there.

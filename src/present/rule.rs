@@ -8,17 +8,17 @@ use crate::model::{Reason, Resource};
 
 /// The rule for `resource` of a VM that keeps its peaks for `window` and has the setting `patience`.
 pub fn adaptive_rule(resource: Resource, window: Duration, patience: Duration) -> String {
-    let (growth, unit, conditions, extension) = match resource {
+    let (growth, (unit, units), conditions, extension) = match resource {
         Resource::Cpu => (
             "At full usage the VM grows to its need plus headroom if waiting threads show that need, and \
              otherwise to four times its size or its last higher need, whichever is more",
-            "core",
+            ("core", "cores"),
             "",
             "30 minutes",
         ),
         Resource::Memory => (
             "With little free memory the VM grows at once",
-            "GiB",
+            ("GiB", "GiB"),
             "; a shrink removes at least the reserve, can take several changes, and waits three hours after a growth",
             "an hour",
         ),
@@ -26,7 +26,7 @@ pub fn adaptive_rule(resource: Resource, window: Duration, patience: Duration) -
     let wait = match patience {
         Duration::ZERO => String::new(),
         _ => format!(
-            " when one {unit} above that was unused for {}, or two for half as long",
+            " when one {unit} above that was unused for {}, or two {units} for half of that time",
             span(patience)
         ),
     };
@@ -42,7 +42,7 @@ pub fn cache_rule(reason: &Reason) -> Option<&'static str> {
     match reason.cause() {
         Reason::NotAutomatic { why, .. } => cache_rule(why),
         Reason::CacheTooSmall { .. } | Reason::KeepsCache { .. } | Reason::NoRoomForCache => Some(
-            "If the guest keeps reading from disk with a full page cache, the VM grows by half, up to its owner's size. \
+            "If the guest keeps reading from disk with a full page cache, the VM grows by half, up to its original size. \
              The VM keeps this memory for three hours after the last such reads, or for a day if they came within an \
              hour after a shrink. The cache gets only spare memory of the node.",
         ),

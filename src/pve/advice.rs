@@ -72,7 +72,7 @@ fn on_node(obstacle: Obstacle, name: Option<&str>) -> Obstacle {
 
 /// One advised option.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Advised {
+pub struct AdvisedOption {
     /// The option and its value.
     #[serde(flatten)]
     pub setting: Setting,
@@ -84,7 +84,7 @@ pub struct Advised {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Advice {
     /// The advised options, each at most once.
-    pub lines: Vec<Advised>,
+    pub lines: Vec<AdvisedOption>,
     /// The reasons why further options are not advised, one sentence each.
     pub not_advised: Vec<String>,
     /// The effects that are unknown until they are tried, one sentence each.
@@ -99,7 +99,7 @@ impl Advice {
         self.lines.iter().map(|line| line.setting.clone()).collect()
     }
 
-    fn add_step(&mut self, step: Vec<Advised>) {
+    fn add_step(&mut self, step: Vec<AdvisedOption>) {
         for line in step {
             match self
                 .lines
@@ -210,10 +210,10 @@ pub fn advise(config: &VmConfig, places: &StartNodes, wish: TargetSize, levers: 
 }
 
 /// The options of a step, or the reason why there is no step. The list is empty if no option is missing.
-type Step = Result<Vec<Advised>, String>;
+type Step = Result<Vec<AdvisedOption>, String>;
 
-fn line(option: &str, value: impl std::fmt::Display, why: &str) -> Advised {
-    Advised {
+fn line(option: &str, value: impl std::fmt::Display, why: &str) -> AdvisedOption {
+    AdvisedOption {
         setting: Setting::new(option, value),
         why: why.to_owned(),
     }

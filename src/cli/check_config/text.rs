@@ -6,7 +6,9 @@ use anstyle::{AnsiColor, Style};
 
 use super::{CheckConfig, CheckResult, Report, profiles};
 use crate::cli::table::for_terminal;
-use crate::config::{self, Effective, Fault, LoadError, Origin, Scheduled, Source, ValidConfig};
+use crate::config::{
+    self, Effective, EffectiveWindow, Fault, LoadError, Origin, Source, ValidConfig,
+};
 use crate::model::{Moment, Zone};
 use crate::notify;
 use crate::present::counted;
@@ -128,7 +130,7 @@ pub(super) fn print_table(out: &mut dyn Write, effective: &[Effective]) -> io::R
 /// The windows of the schedule, one line each. Open windows are bold.
 pub(super) fn print_windows(
     out: &mut dyn Write,
-    windows: &[Scheduled],
+    windows: &[EffectiveWindow],
     zone: &Zone,
     at: Moment,
 ) -> io::Result<()> {
@@ -140,7 +142,7 @@ pub(super) fn print_windows(
         out,
         "\nWindows of the schedule (time zone {zone}, now {clock}):"
     )?;
-    let width = |text: &dyn Fn(&Scheduled) -> String| {
+    let width = |text: &dyn Fn(&EffectiveWindow) -> String| {
         let widths = windows.iter().map(|w| text(w).chars().count());
         widths.max().unwrap_or(0).min(COLUMN)
     };

@@ -33,7 +33,7 @@ impl Agent {
                 match ended {
                     TaskResult::Command(request, result) => self.command_ended(request, result),
                     TaskResult::Attempt(vm, result) => self.attempt_ended(vm, result),
-                    TaskResult::Pointless(vm, why) => self.release_given_up(vm, why),
+                    TaskResult::NothingToRelease(vm, why) => self.release_given_up(vm, why),
                     TaskResult::Repair(vm, result) => {
                         self.log_repair(vm, &result);
                         self.commands.preparing.remove(&vm);
