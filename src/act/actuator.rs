@@ -19,8 +19,8 @@ pub(super) trait Actuator {
     /// Makes the configuration consistent with the running guest before a change.
     ///
     /// # Errors
-    /// The guest must not be changed. The outcome is a refusal if they are not consistent, so that the change would have
-    /// a wrong effect. The change is skipped if that is unknown.
+    /// The guest must not be changed. The outcome is a refusal if the configuration and the guest still differ, so that
+    /// the change would have a wrong effect. The change is skipped if it is unknown whether they differ.
     async fn reconcile(&self, change: &Change, config: &VmConfig) -> Result<(), Outcome>;
 
     /// Reads the state of the guest before `change`.

@@ -310,7 +310,7 @@ impl Executor {
     /// Whether `vm` is on this node.
     ///
     /// # Errors
-    /// This is unknown.
+    /// The configuration of the VM cannot be read.
     pub async fn is_here(&self, vm: VmId) -> Result<bool, String> {
         let (layout, node) = (self.layout.clone(), self.node.clone());
         blocking(move || {
@@ -320,10 +320,10 @@ impl Executor {
         .await
     }
 
-    /// The present configuration of the VM, if the VM is on this node and may be changed.
+    /// The present configuration of the VM, if the VM is on this node and the cluster has quorum.
     ///
     /// # Errors
-    /// The VM must not be changed, or its configuration cannot be read.
+    /// The cluster has no quorum, the VM has left the node, or its configuration cannot be read.
     pub async fn config(&self, vm: VmId) -> Result<VmConfig, OutcomeCause> {
         let (layout, node) = (self.layout.clone(), self.node.clone());
         blocking(move || {

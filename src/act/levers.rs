@@ -97,7 +97,8 @@ fn differing_from_configured(to: Mib, grows: bool, configured: Option<Mib>) -> M
     }
 }
 
-/// Whether `config` has the target of `change`. Quotas take effect at once, so no other quota can be set meanwhile.
+/// Whether `config` has the target of `change`. Always true for quotas and for the cores of a container, which are not
+/// compared.
 pub(super) fn is_configured(change: &Change, config: &VmConfig) -> bool {
     match (change.lever, change.to) {
         (Lever::Vcpus, Amount::Cpu(to)) => config.plugged_vcpus() == to.ceil(),

@@ -36,7 +36,7 @@ use turns::MemoryTurns;
 /// The time for which a container is watched after each of the two steps of a shrink. The kernel's OOM killer acts
 /// within a second (measured).
 const WATCH: Duration = Duration::from_secs(2);
-/// The pause between two readings during that time.
+/// The pause between two readings during [`WATCH`].
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The shrink harms the container if its processes wait for memory for longer than this during [`WATCH`].
 const STALLED: Duration = Duration::from_millis(100);
@@ -289,7 +289,7 @@ fn harm_of_shrink(before: &ContainerMemory, now: &ContainerMemory) -> Option<Out
     }
 }
 
-/// The quota in hundredths of a core, as in the form of Proxmox VE's page.
+/// The quota in cores, rounded up to hundredths, as in the form of Proxmox VE's page.
 fn cpulimit(to: Cores) -> String {
     format!("{}", f64::from(to.as_milli().div_ceil(10)) / 100.0)
 }

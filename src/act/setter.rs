@@ -12,7 +12,7 @@ use super::blocking::blocking;
 /// The reason why options were not set completely.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SetError {
-    /// `qm` was not started, for this reason.
+    /// `qm set` was not started, or the owner's options were set but not added to the baseline; with the reason.
     #[error("{0}")]
     NotStarted(String),
     /// `qm` failed.
@@ -104,7 +104,8 @@ impl Setter {
             .await
     }
 
-    /// Sets `options` of `vm` in one call, without a retry, because the decision is valid only now.
+    /// Sets `options` of `vm` in one call, without a retry after a lock timeout, because the decision is valid only
+    /// now.
     ///
     /// # Errors
     /// [`SetError`]: some options may be set nevertheless.

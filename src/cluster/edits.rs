@@ -57,7 +57,7 @@ pub(super) struct Edits {
     uuid: Option<String>,
     /// The settings of a VM without shared data at the last comparison.
     last_settings: Option<Baseline>,
-    /// The settings that a person is changing, and the time since their last change.
+    /// The settings that a person is changing, and the time of their last change by a monotonic clock.
     changing: Option<(OwnerSettings, Duration)>,
 }
 

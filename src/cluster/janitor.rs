@@ -200,7 +200,8 @@ fn last_sweep(files: &impl SharedFiles) -> Result<Option<LastSweep>, FilesError>
     Ok(text.and_then(|text| serde_json::from_str(&text).ok()))
 }
 
-/// Whether the last clean-up was a day ago. A time in the future comes from a wrong clock and does not count.
+/// Whether there was no sweep in the last day. A time more than a day in the future comes from a wrong clock and does
+/// not count.
 fn is_due(last: &Option<LastSweep>, now: Moment) -> bool {
     let current =
         |swept: &LastSweep| swept.at <= now + SWEEP_EVERY && now.since(swept.at) < SWEEP_EVERY;

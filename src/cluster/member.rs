@@ -25,7 +25,7 @@ use super::round::{AppliedChange, Round, View};
 use super::{pause, release_requests};
 
 /// The time between two readings of the shared data of an own VM. A delayed write of the previous owner can overwrite
-/// them once; this restores them.
+/// the data once; the agent restores them at the next reading.
 const VERIFY_EVERY: Duration = Duration::from_secs(60);
 /// After a longer gap between rounds, all shared data are read again, because VMs can have moved away and back.
 const GAP: Duration = Duration::from_secs(30);
@@ -47,7 +47,7 @@ pub struct Member {
 #[derive(Debug, Clone)]
 pub(super) struct OwnedVm {
     pub(super) facts: Option<VmFacts>,
-    /// The time at which they were read; `None` after a gap between rounds.
+    /// The time at which `facts` were read; `None` after a gap between rounds.
     read: Option<Duration>,
     pub(super) edits: Edits,
 }

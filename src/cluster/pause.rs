@@ -25,7 +25,7 @@ impl Pause {
     }
 }
 
-/// The pause of the whole cluster. An unreadable file also counts as a pause.
+/// The pause of the whole cluster. A file that cannot be parsed also counts as a pause.
 ///
 /// # Errors
 /// It is unknown whether there is a pause.

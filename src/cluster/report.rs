@@ -120,12 +120,12 @@ impl AgentReport {
         same != *last || !moved.all(is_reported)
     }
 
-    /// Whether the report is younger than two report intervals. A time in the future counts as recent.
+    /// Whether the report is at most two report intervals and five minutes old. A time in the future counts as recent.
     pub fn is_recent(&self, now: Moment) -> bool {
         now.since(self.written) <= REPORT_EVERY * 2 + Duration::from_secs(300)
     }
 
-    /// The reports of all nodes. An unreadable report is `None`.
+    /// The reports of all nodes. A report that cannot be parsed is `None`.
     ///
     /// # Errors
     /// The shared files could not be read.

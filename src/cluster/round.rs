@@ -50,7 +50,7 @@ pub struct Arrival {
     pub from: NodeName,
     /// The learned state of the previous owner.
     pub learned: Option<LearnedState>,
-    /// The time at which it was stored, by the previous owner's clock.
+    /// The time at which the shared data were written, by the previous owner's clock.
     pub written: Moment,
 }
 

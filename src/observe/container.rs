@@ -68,7 +68,7 @@ pub(super) enum ContainerReading {
 #[derive(Debug, Default)]
 pub(super) struct WatchedContainer {
     meter: CpuMeter,
-    /// The memory at the last reading, and its time.
+    /// The time of the last reading, and the memory at that reading.
     memory: Option<(Duration, ContainerMemory)>,
     /// The signs of shortage between the last two readings.
     signs: ContainerShortageSigns,
@@ -88,7 +88,7 @@ pub(super) struct WatchedContainer {
 /// The signs of shortage between two readings of the memory counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct ContainerShortageSigns {
-    /// Whether processes waited for memory, or read back file pages that the kernel had just dropped.
+    /// Whether processes were killed, waited for memory, or read back file pages that the kernel had just dropped.
     short: bool,
     /// Whether the kernel reclaimed memory at a limit. This is normal for a container that reads many files.
     at_limit: bool,

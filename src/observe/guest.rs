@@ -35,7 +35,8 @@ pub(super) struct StatsTracker {
     offline: Option<(Mib, Mib)>,
 }
 
-/// The memory that QEMU gives the guest: without the balloon, and with its modules, if known.
+/// The memory that QEMU gives the guest: first the total minus the balloon, then the sizes of the boot memory and the
+/// modules, if known.
 pub(super) type GivenMemory = (Mib, Option<MemorySize>);
 
 /// The signs of shortage between two statistics.
@@ -140,8 +141,8 @@ impl StatsTracker {
 
 /// The part of the plugged modules that the guest's kernel does not count, in whole modules.
 ///
-/// Of its boot memory, the kernel does not count at least a 64th (`struct page`), and the memory for a crash kernel. These
-/// are less than a module, so the result is rounded down.
+/// Of its boot memory, the kernel reserves a 64th (`struct page`), which is subtracted. Further reserved memory, such
+/// as that for a crash kernel, is assumed to be less than a module, so the result is rounded down.
 fn missing_modules(uncounted: i64, memory: MemorySize) -> Mib {
     let own = memory.base.0 / 64;
     let missing = (uncounted.max(0) as u64).saturating_sub(own);

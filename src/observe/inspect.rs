@@ -151,7 +151,7 @@ fn levers(own: &VmSettings) -> Levers {
     Levers {
         vcpus: own.cpu.method != CpuMethod::Off,
         modules: own.memory.method != MemoryMethod::Off,
-        // Its device also reports how much memory the guest needs, whichever lever moves.
+        // The balloon device also reports how much memory the guest needs, whichever lever moves.
         balloon: own.memory.method != MemoryMethod::Off,
     }
 }

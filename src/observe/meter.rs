@@ -12,8 +12,8 @@ use super::recent::RecentCounters;
 const SHORTEST: Duration = Duration::from_millis(50);
 /// The shortest time over which throttling is counted. A second has only ten quota periods, too few for a share.
 const THROTTLED_IN: Duration = Duration::from_millis(2900);
-/// The number of quota periods in that time. The kernel does not count periods in which the VM was idle, so at least
-/// this number is assumed.
+/// The number of quota periods in [`THROTTLED_IN`], rounded up. The kernel does not count periods in which the VM was
+/// idle, so at least this number is assumed.
 const PERIODS: u64 = 30;
 
 /// The counters of one guest at one time.
@@ -34,7 +34,7 @@ pub(super) struct CpuMeter {
     last: Option<(Duration, Counters)>,
     /// The sample at the last result.
     start: Option<(Duration, Counters)>,
-    /// The usage between the samples since then.
+    /// The usage between the samples since the last result.
     samples: Vec<CpuSample>,
     /// The samples of the time over which throttling is counted.
     recent: RecentCounters<Counters>,

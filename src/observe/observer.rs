@@ -43,7 +43,7 @@ pub struct Observer {
     answer: Option<(Instant, Reading<bool>, Reading<Vec<OtherNode>>)>,
     /// The guests at the last successful reading of /etc/pve.
     listed: Arc<BTreeMap<VmId, GuestEntry>>,
-    /// The pools and registered tags at that time.
+    /// The pools and registered tags at the last successful reading of /etc/pve.
     datacenter: Datacenter,
     /// The managed VMs of this node.
     watched: BTreeMap<VmId, VmTracker>,
@@ -181,7 +181,7 @@ impl Observer {
         self.listed.contains_key(&vm)
     }
 
-    /// Whether `vm` is on this node, according to the same list.
+    /// Whether `vm` is on this node, according to the last readable list.
     pub fn is_here(&self, vm: VmId) -> bool {
         self.listed.get(&vm).is_some_and(|vm| vm.owner == self.node)
     }

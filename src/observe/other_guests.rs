@@ -118,7 +118,8 @@ fn by_process(
     };
     let may_use = may_use.or(last.map(|config| config.memory));
     let pinned = launch.pinned || (process.is_none() && last.is_some_and(VmConfig::is_pinned));
-    // If neither the process nor any configuration is readable, the guest counts with the memory of its control group.
+    // If neither the process nor any configuration is readable, no memory is reserved for the guest beyond what it
+    // already occupies.
     let config = last.cloned().unwrap_or_default();
     Unselected {
         cores: limit.map_or(cores, |limit| limit.min(cores)),

@@ -32,9 +32,9 @@ pub(super) struct VmTracker {
     peak: memory::Peak,
     spikes: spike::Spikes,
     cache_misses: cache_misses::CacheMisses,
-    /// The vCPU threads at the last reading, sorted by number, and its time.
+    /// The time of the last reading, and its vCPU threads, sorted by number.
     threads: Option<(Duration, Vec<VcpuThread>)>,
-    /// The total waiting time of threads at the last reading, and its time.
+    /// The time of the last reading, and the total waiting time of threads until then.
     stalled: Option<(Duration, Duration)>,
     /// The process at the last reading. A new process has new counters.
     pid: Option<u32>,

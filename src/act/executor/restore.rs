@@ -103,8 +103,8 @@ impl Executor {
 
     /// Makes `steps` in order. Each step uses a slot of its own.
     ///
-    /// Returns the steps whose value Proxmox VE does not accept, with the reason. All other steps are done, or wait for
-    /// a power cycle: see [`Executor::pending`].
+    /// Returns a warning for each value that Proxmox VE does not accept, and for memory that a container keeps because
+    /// its shrink was reverted. All other steps are done, or wait for a power cycle: see [`Executor::pending`].
     ///
     /// # Errors
     /// The steps that failed for another reason. A retry can help.

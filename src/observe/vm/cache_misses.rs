@@ -8,11 +8,12 @@ use std::time::Duration;
 use crate::model::{Mib, Moment};
 use crate::pve::qmp::{Answers, GuestStats};
 
-/// The time after a reading of the counter from which on the next query includes it. pvestatd reads it every 10 s, too.
+/// The age of the last reading at which a query includes the counter again. pvestatd reads the counter every 10 s, too.
 const DUE_AFTER: Duration = Duration::from_secs(10);
-/// With less free memory than this, or than a 32nd, new data displaces the cache. Linux reclaims until its high watermark
-/// is free: one and a half times `min_free_kbytes` (usually 66 MiB), or that value plus 0.2 % of the memory
-/// (mm/page_alloc.c: __setup_per_zone_wmarks). `lowmem_reserve_ratio` adds at most a 256th for each lower zone.
+/// With less free memory than this, or than a 32nd of the guest's memory, new data displaces the cache. Linux reclaims
+/// until its high watermark is free: one and a half times `min_free_kbytes` (usually 66 MiB), or that value plus 0.2 %
+/// of the memory (mm/page_alloc.c: __setup_per_zone_wmarks). `lowmem_reserve_ratio` adds at most a 256th for each lower
+/// zone.
 const LITTLE_FREE: Mib = Mib(256);
 
 /// The readings of one guest since its cache is full.
@@ -20,9 +21,9 @@ const LITTLE_FREE: Mib = Mib(256);
 pub(super) struct CacheMisses {
     /// The memory of the guest at the last answer.
     size: Mib,
-    /// The last value of the counter in bytes, and its time.
+    /// The time of the last reading of the counter, and its value in bytes.
     last: Option<(Moment, u64)>,
-    /// The reads per second in the last two intervals.
+    /// The amount read per second in the last two intervals.
     rates: [Option<Mib>; 2],
     /// Whether the next query must include the counter.
     pub(super) is_due: bool,

@@ -62,7 +62,7 @@ pub(super) struct Spikes {
 }
 
 impl Spikes {
-    /// Adds a reading. Returns a new peak that the guest has freed.
+    /// Adds a reading. Returns the last peak that the guest has freed, for [`REPORTED_FOR`] after it was found.
     fn add(&mut self, at: Duration, now: HostMemorySample) -> Option<Mib> {
         let before = self.last.replace(now)?;
         if before.given != now.given {
