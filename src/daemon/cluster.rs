@@ -148,7 +148,7 @@ impl ClusterWorker {
         self.notes.push(note);
     }
 
-    /// Queues the learned state of `vm` after an edit by hand, for the same purpose.
+    /// Queues the learned state of `vm` after an edit by hand, so that the next round stores it for the other nodes.
     pub(super) fn note_edit(&mut self, vm: VmId, learned: LearnedState) {
         self.edits.insert(vm, learned);
     }

@@ -198,7 +198,8 @@ pub async fn request_release(
 /// come before their sources, because the data of the source prove the origin of a copy.
 ///
 /// # Errors
-/// The settings, the shared data or the list of VMs cannot be read. A VM without readable data is omitted.
+/// The settings, the shared data or the list of VMs cannot be read. Unreadable files of a single VM are no error: its
+/// configuration then counts as empty, and its shared data count as a change by an agent.
 pub fn managed_or_changed(layout: &Layout) -> Result<Vec<(VmId, NodeName)>, String> {
     let (settings, _) = settings_for_release(layout).map_err(|e| e.to_string())?;
     let list = VmList::read(layout).map_err(|e| e.to_string())?;

@@ -58,7 +58,7 @@ pub(super) async fn begin(
         .map_err(|why| failed(format!("the pause of the {scope} is not confirmed: {why}")))
 }
 
-/// Ends the pause of `scope` and returns whether another pause is active.
+/// Ends the pause of `scope`. Returns whether `scope` was paused, and the pause of the other scope, if any.
 pub(super) async fn end(layout: Layout, scope: PauseScope) -> Result<Resumed, Problem> {
     let other = match scope {
         PauseScope::Cluster => PauseScope::Node,

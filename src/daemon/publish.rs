@@ -35,7 +35,7 @@ pub(super) struct StatePublisher {
     file_feed: StateFeed,
     /// The time at which the writer got its last state.
     written: Option<Instant>,
-    /// Whether the state has changed since that time.
+    /// Whether the state has changed since `written`.
     is_unwritten: bool,
     /// `None` for a dry run, which writes no file, and after [`Self::close`].
     writing: Option<JoinHandle<()>>,

@@ -106,8 +106,8 @@ impl Agent {
                 continue;
             };
             release.runs = true;
-            // An interrupted attempt may have completed all steps except the report of its result. So `reason_to_skip` is
-            // called only for a new release.
+            // An interrupted attempt may have completed all steps except the report of its result. So
+            // `nothing_to_release` is called only for a new release.
             let is_new = release.why.is_empty() && release.reply.is_some();
             let stored = release.stored.clone();
             let (executor, layout) = (self.executor.clone(), self.layout.clone());
@@ -191,7 +191,7 @@ impl Agent {
         }
         // After another opt-in, the VM is watched first again.
         self.store.delete_learned(&mut self.learned, vm);
-        // The state must not show the VM as managed until the next decision updates it.
+        // Remove the VM from the state now. Otherwise it would show as managed until the next decision.
         self.shown
             .change(|state| state.vms.retain(|state| state.vmid != vm));
         let answer = Answer::Released(finished.released);

@@ -37,13 +37,13 @@ impl SpentOnOtherNodes {
         }
     }
 
-    /// Reads the reports if the last ones are old. After an error, these stay valid. Blocks.
+    /// Reads the reports if the last ones are old. After an error, the last ones stay valid. Blocks.
     pub(super) fn refresh(&self) {
         let read = self.last_reading().read;
         if read.is_some_and(|at| at.elapsed() < READ_EVERY) {
             return;
         }
-        // The tick must not wait for this.
+        // The mutex is not held during the read, because the tick needs it and must not wait for /etc/pve.
         let reports = AgentReport::read_all(&self.files);
         let mut known = self.last_reading();
         known.read = Some(Instant::now());

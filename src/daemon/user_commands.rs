@@ -50,8 +50,8 @@ impl Agent {
         });
     }
 
-    /// Shows the settings that are valid now, and answers with them. `changed` says whether the request was a copy of an
-    /// earlier one.
+    /// Shows the settings that are valid now, and answers with them. `changed` is `Ok(true)` if the request was a copy
+    /// of an earlier one and so changed nothing.
     pub(super) fn users_changed(
         &mut self,
         vm: VmId,

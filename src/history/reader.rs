@@ -153,7 +153,7 @@ impl Reader {
         limits::changes_before(&self.db, guest, to).map_err(|why| self.unreadable(why))
     }
 
-    /// The last VM with the number `vm`, and its row in the table `guest`.
+    /// The row ID in the table `guest` of the last VM with the number `vm`, and that VM.
     pub(super) fn guest(&self, vm: VmId) -> Result<(i64, Guest), HistoryError> {
         let guest = last_guest(&self.db, vm).map_err(|why| self.unreadable(why))?;
         let guest = guest.filter(|(_, last)| self.only.as_ref().is_none_or(|only| last.is(only)));

@@ -27,7 +27,7 @@ use writer::{Entry, WAITING, Writer};
 /// The time that a stop waits for the thread to write the last minute.
 const STOP_WITHIN: Duration = Duration::from_secs(1);
 const MINUTE_MS: i64 = 60_000;
-/// The ledger is written at least this often.
+/// The time after which the next tick writes the ledger, even if no segment has begun or ended.
 pub(super) const LEDGER_EVERY: Duration = Duration::from_secs(300);
 /// The ledger uses a reading up to this age even if `check_interval` is short, because QEMU is queried every few
 /// seconds.
@@ -93,7 +93,7 @@ impl Recorder {
         })
     }
 
-    /// The note for the API that a program reads the samples.
+    /// The handle with which the API tells the thread that a program reads the samples.
     pub fn last_read(&self) -> LastRead {
         self.last_read.clone()
     }
@@ -261,7 +261,7 @@ impl Recorder {
         }
     }
 
-    /// The event for the last message of the thread.
+    /// The event for the oldest unread message of the thread.
     fn writer_event(&mut self, now: Moment) -> Option<EventKind> {
         let what = Problem::History.to_string();
         match (self.news.try_recv().ok()?, self.failing) {

@@ -6,7 +6,7 @@ use super::store::{DAY, LEVELS, Level, limits, null_if_unmeasured, row};
 use super::usage::Row;
 use crate::model::Mib;
 
-/// Writes the rollups that are due at the minute `t`, and deletes old rows. `last` is the minute before. Returns
+/// Writes the rollups that are due at the minute `t`, and deletes old rows. `last` is the last written minute. Returns
 /// whether a day has ended.
 pub(super) fn roll_up(
     tx: &Transaction<'_>,

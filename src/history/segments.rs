@@ -17,7 +17,7 @@ CREATE TABLE ledger (guest INTEGER, t INTEGER, steady INTEGER, ms INTEGER, plan 
   cpu_ms INTEGER, core_us INTEGER, mem_ms INTEGER, mib_ms INTEGER, open INTEGER, PRIMARY KEY (t, guest, steady)) WITHOUT ROWID;
 CREATE INDEX ledger_of_guest ON ledger (guest, t);
 ";
-/// An update changes no key, and so not the index, as `REPLACE` would.
+/// Inserts or updates a segment. Unlike `REPLACE`, an update does not write the index, because it changes no key.
 const WRITE: &str =
     "INSERT INTO ledger VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10) ON CONFLICT DO UPDATE
   SET ms = ?4, plan = ?5, cpu_ms = ?6, core_us = ?7, mem_ms = ?8, mib_ms = ?9, open = ?10";

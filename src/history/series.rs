@@ -82,7 +82,7 @@ impl Reader {
     /// another node can have them.
     ///
     /// # Errors
-    /// As [`Self::series`].
+    /// As [`Self::series`], except that a VM without samples is no error.
     pub fn part(
         &self,
         vm: VmId,

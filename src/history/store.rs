@@ -153,7 +153,7 @@ impl Store {
     pub(super) fn add(&mut self, minutes: &[Batch], most: Mib) -> Result<(), StoreError> {
         let added = self.try_add(minutes, most);
         if added.is_err() {
-            // The transaction may have added these rows.
+            // The cache can have the IDs of rows that were rolled back with the transaction.
             self.guests.clear();
         }
         added
@@ -180,7 +180,7 @@ impl Store {
             .and_then(|()| check(&self.db));
         match done {
             Err(error) if error.is_damage() => Err(error),
-            // The minutes are written. After an error, they would be added once more.
+            // The minutes are committed. If this returned an error, the caller would add them a second time.
             _ => Ok(()),
         }
     }
@@ -243,7 +243,7 @@ pub(super) fn null_if_unmeasured(seconds: i64) -> impl Fn(i64) -> Option<i64> {
     move |value| (seconds > 0).then_some(value)
 }
 
-/// The last VM with the number `vm`, and its row in the table `guest`.
+/// The row ID in the table `guest` of the last VM with the number `vm`, and that VM.
 pub(super) fn last_guest(db: &Connection, vm: VmId) -> rusqlite::Result<Option<(i64, Guest)>> {
     let query = "SELECT id, kind, uuid, name FROM guest WHERE vmid = ?1 ORDER BY id DESC LIMIT 1";
     let guest = |row: &rusqlite::Row<'_>| {

@@ -41,7 +41,7 @@ pub struct Trends {
 pub struct Trend {
     /// The unit: `cores` or `MiB`.
     pub unit: String,
-    /// The growth of the need of a busy day in a month: the median slope between all pairs of the last 90 days.
+    /// The growth per month of the need of a busy day: the median slope between all pairs of the last 90 days.
     pub growth_per_month: Option<f64>,
     /// The maximum of the VM.
     pub max: Option<f64>,

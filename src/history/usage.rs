@@ -65,7 +65,8 @@ impl Usage {
         (self.seconds > 0).then(|| sum as f64 / self.seconds as f64)
     }
 
-    /// Whether the busiest minute used the whole allocation. The two differ if the allocation changed in the time span.
+    /// Whether the busiest minute used the whole allocation. The function compares `busy` with the mean allocation,
+    /// within 2 %, so the result is usually false if the allocation changed in the time span.
     pub(super) fn is_full(&self) -> bool {
         self.has > 0 && (self.busy * self.seconds - self.has).abs() * 50 <= self.has
     }
@@ -87,7 +88,7 @@ impl Usage {
 
 impl Row {
     /// Joins parts to one time span. 95 % of the parts needed no more than `busy`. With less than 20 parts, it is the
-    /// largest need.
+    /// largest `busy` of the parts.
     pub(super) fn join(parts: &[Self]) -> Self {
         Self {
             cpu: Usage::join(parts.iter().map(|part| part.cpu)),

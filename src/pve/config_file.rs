@@ -357,7 +357,8 @@ impl VmConfig {
     }
 }
 
-/// The section that a header line starts. Only `[PENDING]` is relevant, in any case.
+/// The section that a header line starts. Only `[PENDING]` and a container's `[pve:pending]` are relevant, in upper or
+/// lower case.
 fn header(line: &str) -> Section {
     if line.eq_ignore_ascii_case("[pending]") || line.eq_ignore_ascii_case("[pve:pending]") {
         Section::Pending

@@ -16,7 +16,7 @@ use crate::model::{Mib, VmId};
 use crate::paths::Layout;
 
 const MIB: u64 = 1 << 20;
-/// If the kernel reads more pages than this again that it had dropped, the container uses its file cache: 4 MiB.
+/// A number of pages (4 MiB). If the kernel rereads more dropped pages than this, the container uses its file cache.
 pub const USED_CACHE: u64 = 1024;
 
 /// From this size on, the soft limit is [`SOFT_GAP_MOST`] below the hard limit (Config.pm:

@@ -15,7 +15,7 @@ use crate::model::{
 
 /// The step of the memory limit. It is small, because containers are small.
 const LIMIT_GRAIN: Mib = Mib(16);
-/// The share of the limit that one shrink takes. The kernel must free this much memory at once.
+/// The largest share of the limit that one shrink takes, because the kernel must free the memory at once.
 pub const SHRINK_SHARE: f64 = 0.1;
 /// The smallest `memory` that Proxmox VE accepts (Config.pm: $confdesc).
 const LEAST_MEMORY: Mib = Mib(16);

@@ -61,7 +61,7 @@ async fn version(pvesh: &Pvesh) -> Result<String, String> {
     }
 }
 
-/// The file exists only in the root of a version 2 hierarchy.
+/// Checks for control groups of version 2. Only this version has the file `cgroup.controllers`.
 fn control_groups(layout: &Layout) -> Result<String, String> {
     let path = layout.root().join("sys/fs/cgroup/cgroup.controllers");
     match path.exists() {

@@ -173,7 +173,7 @@ pub struct VmWithChanges<'a> {
 }
 
 impl<'a> VmWithChanges<'a> {
-    /// The VM with its last changes; `None` if they cannot be read.
+    /// The VM with its last changes. `changes` is `None` if they cannot be read.
     pub fn new(vm: &'a VmState, changes: Option<&'a [Event]>) -> Self {
         Self {
             vm,

@@ -16,7 +16,7 @@ pub struct Recommendation {
     pub change: Change,
     /// The reason as text.
     pub why: String,
-    /// Whether the size is only a first step: the guest uses more than was measured.
+    /// Whether the size is only a first step: the guest used its whole allocation, so its need is unknown.
     #[serde(default)]
     pub first_step: bool,
     /// See [`Outlook::lower`](crate::model::Outlook::lower).
