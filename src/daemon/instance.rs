@@ -1,8 +1,8 @@
 //! Permits only one agent per node, because two would revert each other's changes.
 
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{Read, Seek, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
@@ -18,9 +18,11 @@ pub(super) fn lock(layout: &Layout) -> Result<Flock<File>, DaemonError> {
         DaemonError::Node(format!("cannot lock {}: {e}", path.display()))
     };
     // A user who can open the file could hold the lock and prevent the start of the agent.
-    fs::create_dir_all(&directory)
-        .and_then(|()| fs::set_permissions(&directory, Permissions::from_mode(0o700)))
-        .map_err(|e| fail(&e))?;
+    let created = DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&directory);
+    created.map_err(|e| fail(&e))?;
     let file = OpenOptions::new()
         .read(true)
         .write(true)
@@ -34,6 +36,8 @@ pub(super) fn lock(layout: &Layout) -> Result<Flock<File>, DaemonError> {
         });
     match Flock::lock(file.map_err(|e| fail(&e))?, FlockArg::LockExclusiveNonblock) {
         Ok(mut lock) => {
+            // Only the holder of the lock sets the mode: a running agent has opened the directory for the web service.
+            fs::set_permissions(&directory, Permissions::from_mode(0o700)).map_err(|e| fail(&e))?;
             // The process ID is information for people. Only the lock has an effect.
             let written = lock.set_len(0).and_then(|()| lock.rewind());
             written
@@ -71,7 +75,9 @@ mod tests {
         let _lock = lock(&layout).unwrap();
         let mode = |path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
         assert_eq!((mode(layout.run_dir()), mode(path)), (0o700, 0o600));
+        fs::set_permissions(layout.run_dir(), Permissions::from_mode(0o710)).unwrap();
         let refused = lock(&layout).unwrap_err().to_string();
+        assert_eq!(mode(layout.run_dir()), 0o710);
         assert!(
             refused.contains(&std::process::id().to_string()),
             "{refused}"

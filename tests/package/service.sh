@@ -6,7 +6,7 @@ source "$(dirname "$0")/lib.sh"
 node=/srv/node
 
 # A node with one saturated guest, and the service configured to use that node. Only the root differs from the shipped
-# unit: configuration and state are the node's own.
+# unit: configuration, state and runtime directory are the node's own.
 simulate_node() {
   mkdir -p "$root$node/var/lib/pve-sim" "$root$node/etc" "$root/etc/vm-autoscale" "$root/var/lib/vm-autoscale"
   ln -s /etc/vm-autoscale "$root$node/etc/vm-autoscale"
@@ -52,6 +52,10 @@ start_node() {
   cp "$recordings"/* "/proc/$systemd_pid/root$recordings"
   inside systemd-run -q --unit=pve-sim /usr/local/bin/pve-sim node --root "$node"
   eventually "the simulated node is up" test -S "/proc/$systemd_pid/root$node/run/qemu-server/101.qmp"
+  inside rmdir "$node/run/vm-autoscale"
+  inside ln -s /run/vm-autoscale "$node/run/vm-autoscale"
+  # The agent creates the directory, but cannot do that through the link.
+  inside mkdir /run/vm-autoscale
 }
 
 # A running service on a simulated node.
@@ -159,6 +163,19 @@ it_is_not_started_again_and_again_on_a_configuration_that_cannot_be_used() {
   inside systemctl restart vm-autoscale && { echo "it started"; return 1; }
   eventually "it has failed" is_in_state failed
   same "$(property ExecMainStatus) $(property NRestarts)" "78 0"
+}
+
+it_does_not_start_beside_an_offline_command_however_often_it_tries() {
+  run_service retry <<<$'[Service]\nRestart=no'
+  inside systemctl stop vm-autoscale
+  inside mkdir -p /run/vm-autoscale
+  inside systemd-run -q --unit=offline flock /run/vm-autoscale/lock sh -c 'touch /srv/locked; sleep 600'
+  eventually "the lock is held" test -e "$root/srv/locked"
+  for attempt in 1 2; do
+    inside systemctl start vm-autoscale && { echo "attempt $attempt started the agent"; return 1; }
+  done
+  inside systemctl stop offline
+  inside systemctl start vm-autoscale
 }
 
 it_stops_within_its_limit_and_ends_the_change_in_hand() {
@@ -325,6 +342,10 @@ it_serves_the_page_once_that_is_enabled_and_goes_on_when_the_page_is_killed() {
   page | says 'HTTP/1.1 200 OK'
   page api/v1/node | says '"code":"login"'
   agent=$(property MainPID)
+  inside systemctl reload vm-autoscale
+  page api/v1/node | says '"code":"login"'
+  { inside vm-autoscale --root "$node" pause --offline 2>&1 || true; } | says "process $agent"
+  page api/v1/node | says '"code":"login"'
   inside systemctl kill -s KILL "$web_unit"
   eventually "the page is served again" page_is_up
   same "$(property MainPID) $(property ActiveState)" "$agent active"
