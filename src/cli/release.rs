@@ -12,7 +12,7 @@ use super::{
     show,
 };
 use crate::api::{ReleaseRequested, Released, Reply};
-use crate::daemon::offline;
+use crate::daemon::offline::{self, NodeLock};
 use crate::host::NodeMemory;
 use crate::model::{GuestKind, Mib, NodeName, VmId};
 use crate::paths::Layout;
@@ -42,23 +42,30 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
     let _log = args.offline.then(|| logging::to_journal(layout));
+    let lock = args.offline.then(|| NodeLock::take(layout)).transpose()?;
+    let offline = lock.as_ref();
     match args.vm {
         Some(vm) if args.cancel => cancel(vm, layout),
-        Some(vm) => release(vm, args.offline, layout, format),
-        None => release_all(args, layout, format),
+        Some(vm) => release(vm, offline, layout, format),
+        None => release_all(args, offline, layout, format),
     }
 }
 
 /// Releases each VM in turn. A VM that cannot be released does not stop the others; the exit code is the worst of all.
-fn release_all(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
+fn release_all(
+    args: &Args,
+    offline: Option<&NodeLock>,
+    layout: &Layout,
+    format: OutputFormat,
+) -> CommandResult {
     let node = crate::pve::node_name(layout)?;
     let mut exits = Vec::new();
     // The owner of a VM releases it, so a VM of another node needs a request.
     for (vm, owner) in offline::managed_or_changed(layout)? {
         if owner == node {
-            exits.push(Exit::from(release(vm, args.offline, layout, format)));
+            exits.push(Exit::from(release(vm, offline, layout, format)));
         } else if args.cluster {
-            exits.push(Exit::from(request_remote_release(vm, args.offline, layout)));
+            exits.push(Exit::from(request_remote_release(vm, offline, layout)));
         }
     }
     // The restored sizes together can exceed the memory of the node.
@@ -107,10 +114,10 @@ fn overfull(layout: &Layout, node: &NodeName) -> Option<String> {
 }
 
 /// Requests the release of a VM from the agent of the VM's node.
-fn request_remote_release(vm: VmId, offline: bool, layout: &Layout) -> CommandResult {
+fn request_remote_release(vm: VmId, offline: Option<&NodeLock>, layout: &Layout) -> CommandResult {
     let kind = etc_pve::kind(layout, vm);
-    let ordered: ReleaseRequested = if offline {
-        block_on(offline::request_release(layout, vm, kind))??
+    let ordered: ReleaseRequested = if let Some(lock) = offline {
+        block_on(offline::request_release(lock, layout, vm, kind))??
     } else {
         let fields = json!({ "vmid": vm });
         agent::send_command(layout, Method::POST, "cluster/releases", fields)?
@@ -128,9 +135,14 @@ fn request_remote_release(vm: VmId, offline: bool, layout: &Layout) -> CommandRe
     )))
 }
 
-fn release(vm: VmId, offline: bool, layout: &Layout, format: OutputFormat) -> CommandResult {
-    let released: Released = if offline {
-        let released = block_on(offline::release(layout, vm))?;
+fn release(
+    vm: VmId,
+    offline: Option<&NodeLock>,
+    layout: &Layout,
+    format: OutputFormat,
+) -> CommandResult {
+    let released: Released = if let Some(lock) = offline {
+        let released = block_on(offline::release(lock, layout, vm))?;
         released.map_err(|why| etc_pve::kind(layout, vm).reword_about(vm, &why.to_string()))?
     } else {
         match agent::send(

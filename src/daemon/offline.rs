@@ -1,6 +1,10 @@
 //! Commands that work without the daemon. Those that make changes hold the node's lock, so that only one process
 //! writes.
 
+use std::fs::File;
+
+use nix::fcntl::Flock;
+
 use super::commands::{command_event, outcome};
 use super::{DaemonError, instance, pausing, prepare, release, release_requests, releases};
 use crate::act::Executor;
@@ -19,6 +23,22 @@ use crate::pve::{CommandLimits, Datacenter, PmxcfsError, Qm, VmConfig, VmList, p
 use crate::record::{History, journal};
 
 pub use super::prepare::command;
+
+/// The lock of the node. While this value exists, this process is the only writer.
+#[derive(Debug)]
+pub struct NodeLock {
+    _held: Flock<File>,
+}
+
+impl NodeLock {
+    /// Takes the lock.
+    ///
+    /// # Errors
+    /// A daemon or another offline command runs.
+    pub fn take(layout: &Layout) -> Result<Self, DaemonError> {
+        instance::lock(layout).map(|_held| Self { _held })
+    }
+}
 
 /// Pauses `scope`.
 ///
@@ -88,10 +108,8 @@ fn datacenter(layout: &Layout, settings: &Settings) -> Result<Datacenter, Pmxcfs
 /// Releases `vm`, in one attempt.
 ///
 /// # Errors
-/// A daemon runs, the VM is not managed, or the attempt failed.
-pub async fn release(layout: &Layout, vm: VmId) -> Result<Released, DaemonError> {
-    // The daemon's lock ensures that this process is the only writer on the node.
-    let _lock = instance::lock(layout)?;
+/// The VM is not managed, or the attempt failed.
+pub async fn release(_lock: &NodeLock, layout: &Layout, vm: VmId) -> Result<Released, DaemonError> {
     let node = node(layout)?;
     let (settings, faulty) = settings_for_release(layout)?;
     let executor = Executor::new(
@@ -173,13 +191,13 @@ fn record_release(
 /// Asks the agent of another node to release its guest `vm` of this `kind`.
 ///
 /// # Errors
-/// A daemon runs, or the request cannot be written.
+/// The request cannot be written.
 pub async fn request_release(
+    _lock: &NodeLock,
     layout: &Layout,
     vm: VmId,
     kind: GuestKind,
 ) -> Result<ReleaseRequested, DaemonError> {
-    let _lock = instance::lock(layout)?;
     let node = node(layout)?;
     let ordered = release_requests::store_release_request(layout.clone(), vm, Actor::Root).await;
     let about = VmRef {
