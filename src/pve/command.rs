@@ -183,8 +183,8 @@ async fn wait(
     tokio::pin!(reading);
 
     // Wait for the exit, not for the end of the pipes: a process that the command left behind can keep them open.
+    let mut read = false;
     let to_the_end = async {
-        let mut read = false;
         let status = loop {
             tokio::select! {
                 status = child.wait() => break status,
@@ -202,7 +202,9 @@ async fn wait(
         Ok(Err(error)) => Termination::WaitFailed(error.to_string()),
         Err(_) => {
             kill_group(child).await;
-            let _ = timeout(DRAIN_WITHIN, &mut reading).await;
+            if !read {
+                let _ = timeout(DRAIN_WITHIN, &mut reading).await;
+            }
             Termination::TimedOut
         }
     }
@@ -285,6 +287,12 @@ mod tests {
         );
         assert_eq!(done.argv[..2], ["/bin/sh", "-c"]);
         assert!(done.command_line().starts_with("sh -c "));
+    }
+
+    #[tokio::test]
+    async fn a_command_that_closes_its_outputs_and_hangs_times_out() {
+        let done = sh("exec sleep 600 >/dev/null 2>&1", SHORT).await;
+        assert_eq!(done.ended, Termination::TimedOut);
     }
 
     #[tokio::test]
