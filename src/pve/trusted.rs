@@ -13,11 +13,30 @@ const OTHERS_WRITE: u32 = 0o022;
 /// # Errors
 /// The reason why the program is not trusted, as a sentence.
 pub(super) fn trusted(program: &Path) -> Result<PathBuf, String> {
+    let real = protected_path(program)?;
+    check_links(program)?;
+    if !real.is_file() {
+        return Err(format!("{} is not a file", real.display()));
+    }
+    Ok(real)
+}
+
+/// Checks that other users cannot redirect a symbolic link on the way to `path`.
+fn check_links(path: &Path) -> Result<(), String> {
+    for (step, directory) in path.ancestors().zip(path.ancestors().skip(1)) {
+        protected_path(directory)?;
+        if let Ok(target) = step.read_link() {
+            check_links(&directory.join(target))?;
+        }
+    }
+    Ok(())
+}
+
+/// The real path of `path`, if other users can change neither that file nor a directory above it.
+fn protected_path(path: &Path) -> Result<PathBuf, String> {
     let failed =
         |path: &Path, error: io::Error| format!("{} cannot be examined: {error}", path.display());
-    let real = program
-        .canonicalize()
-        .map_err(|error| failed(program, error))?;
+    let real = path.canonicalize().map_err(|error| failed(path, error))?;
     let own = nix::unistd::geteuid().as_raw();
     for path in real.ancestors() {
         let meta = path.metadata().map_err(|error| failed(path, error))?;
@@ -34,9 +53,6 @@ pub(super) fn trusted(program: &Path) -> Result<PathBuf, String> {
                 path.display()
             ));
         }
-    }
-    if !real.is_file() {
-        return Err(format!("{} is not a file", real.display()));
     }
     Ok(real)
 }
@@ -87,6 +103,17 @@ mod tests {
         let why = trusted(in_tmp.path()).unwrap_err();
         assert!(why.contains("/tmp can be changed by others"), "{why}");
     }
+
+    #[test]
+    fn a_link_that_others_could_redirect_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let link = dir.path().join("hook");
+        std::os::unix::fs::symlink("/bin/sh", &link).unwrap();
+        assert!(trusted(Path::new("/bin/sh")).is_ok());
+        let why = trusted(&link).unwrap_err();
+        assert!(why.contains("can be changed by others"), "{why}");
+    }
+
     #[test]
     fn a_script_that_others_could_replace_is_refused_beside_its_interpreter() {
         let script = tempfile::NamedTempFile::new().unwrap();
