@@ -24,9 +24,9 @@ impl Datacenter {
     /// Reads both files. If a file does not exist, the defaults of Proxmox VE apply. Blocks while /etc/pve blocks.
     ///
     /// # Errors
-    /// When a file exists but cannot be read.
+    /// When a file exists but cannot be read, or /etc/pve is not mounted.
     pub fn read(layout: &Layout) -> Result<Self, PmxcfsError> {
-        let text = |path: &Path| Ok::<_, PmxcfsError>(pmxcfs::read(path)?.unwrap_or_default());
+        let text = |path: &Path| pmxcfs::read_settled(layout, path).map(Option::unwrap_or_default);
         let options = text(&layout.datacenter_config())?;
         Ok(Self {
             pools: pools(&text(&layout.user_config())?),
@@ -140,6 +140,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::new(dir.path());
         std::fs::create_dir_all(layout.pve()).unwrap();
+        assert!(Datacenter::read(&layout).is_err(), "not mounted");
+        std::fs::write(layout.version(), "{}").unwrap();
         assert_eq!(Datacenter::read(&layout).unwrap(), Datacenter::default());
         let users = "user:root@pam:1:0:::a@b.c::\n\npool:prod:all%3A of it:101,x,102:local:\npool:prod/web::102,103::\npool\n";
         std::fs::write(layout.user_config(), users).unwrap();
