@@ -83,8 +83,9 @@ impl Sources {
     ) -> Option<CloneOrigin> {
         let related = |source: &&Source| source.vm != vm && created == Some(source.created);
         let mut found = self.0.iter().filter(related).filter_map(|s| s.copied(is));
-        let first = found.next()?;
-        found.all(|other| other.own == first.own).then_some(first)
+        // Guests from one template are all related, and only the true source may have the exact sizes.
+        let best = found.clone().min_by_key(|origin| !origin.is_certain)?;
+        found.all(|other| other.own == best.own).then_some(best)
     }
 
     /// The data of `vm`, which has no shared data, if it is certainly a copy.
@@ -217,9 +218,8 @@ mod tests {
         };
     }
 
-    /// The origin of VM 200 with the configuration `copy`. VM 101 has the configuration `source`. Its owner gave it 2
-    /// vCPUs and 1 GiB.
-    fn origin(source: &str, copy: &str) -> Option<CloneOrigin> {
+    /// VM 101 with the configuration `source`. Its owner gave it 2 vCPUs and 1 GiB.
+    fn sources(source: &str) -> Sources {
         let root = tempfile::tempdir().unwrap();
         let layout = Layout::new(root.path());
         let (node, vm): (NodeName, VmId) = ("pve1".parse().unwrap(), "101".parse().unwrap());
@@ -237,9 +237,26 @@ mod tests {
         let set = set.map(|(option, value)| (option, value.to_owned()));
         facts.baseline.intend(&own, &set, Moment::default());
         facts.write(&files, vm).unwrap();
+        Sources::read(&files).unwrap()
+    }
+
+    /// The origin of VM 200 with the configuration `copy`.
+    fn origin_among(sources: &Sources, copy: &str) -> Option<CloneOrigin> {
         let copy = VmConfig::parse(copy);
-        let sources = Sources::read(&files).unwrap();
         sources.origin("200".parse().unwrap(), copy.created, &copy.owner_settings())
+    }
+
+    fn origin(source: &str, copy: &str) -> Option<CloneOrigin> {
+        origin_among(&sources(source), copy)
+    }
+
+    #[test]
+    fn a_sibling_of_the_source_does_not_make_a_clone_uncertain() {
+        let (source, clone) = (recorded!("source"), recorded!("clone-with-description"));
+        let mut all = sources(&source.replace("balloon: 5120", "balloon: 3072"));
+        assert!(!origin_among(&all, clone).unwrap().is_certain);
+        all.0.extend(sources(source).0);
+        assert!(origin_among(&all, clone).unwrap().is_certain);
     }
 
     #[test]
