@@ -4,7 +4,7 @@
 //! holds their lock: removing the data of failed nodes, and creating the daily summary.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
@@ -108,12 +108,13 @@ impl Janitor {
         }
         let mut removed = remove(files, &leftover.vms, |owner| owner == node)?;
 
-        // Only one agent at a time does the daily duties.
+        // Only one agent at a time does the daily duties. The lock can expire while /etc/pve hangs.
+        let began = Instant::now();
         if !is_due(&last_sweep(files)?, clock.now) || !self.lock.try_acquire(files, clock.at)? {
             return Ok(CleanUpResult { removed, day: None });
         }
         let swept = sweep(files, node, clock.now, &leftover);
-        self.lock.release(files, clock.at);
+        self.lock.release(files, clock.at + began.elapsed());
         let swept = swept?;
         removed.extend(swept.removed);
         let day = swept.day;
@@ -137,7 +138,7 @@ impl Leftover {
         // Temporary files of writers, and files that libfuse hides if they were open when they were replaced. A writer
         // needs them for milliseconds, so a file that two comparisons find is unused.
         let is_litter = |name: &String| name.contains(".tmp.") || name.starts_with(".fuse_hidden");
-        for directory in [SHARED, VMS, NODES, USERS] {
+        for directory in [SHARED, VMS, NODES, USERS, &release_requests::directory()] {
             let names = files.list(directory)?.into_iter().filter(is_litter);
             leftover
                 .litter

@@ -67,8 +67,10 @@ pub(super) fn for_node(
         {
             continue;
         }
-        // An unreadable file also counts as a request.
-        let text = files.read(&path(vm)).ok().flatten().unwrap_or_default();
+        // The request can have ended since the listing. An unreadable file counts as a request.
+        let Some(text) = files.read(&path(vm)).unwrap_or(Some(String::new())) else {
+            continue;
+        };
         let request = serde_json::from_str(&text).unwrap_or(ReleaseRequest {
             by: Actor::Root,
             since: Moment::default(),

@@ -262,7 +262,9 @@ impl ClusterWorker {
             notes: std::mem::take(&mut self.notes),
             report,
         };
+        let edits = std::mem::take(&mut self.edits);
         let stop = |w: &mut Worker| {
+            w.note_edits(edits);
             let _lock = w.files.lock_shared_data();
             let stopped = w.member.stop(&w.files, round);
             (stopped.map(|()| View::default()), None)
@@ -274,10 +276,14 @@ impl ClusterWorker {
 }
 
 impl Worker {
-    fn round(&mut self, mut round: Round, edits: BTreeMap<VmId, LearnedState>) -> RoundResult {
+    fn note_edits(&mut self, edits: BTreeMap<VmId, LearnedState>) {
         for (vm, learned) in edits {
             self.member.note_edit(vm, learned);
         }
+    }
+
+    fn round(&mut self, mut round: Round, edits: BTreeMap<VmId, LearnedState>) -> RoundResult {
+        self.note_edits(edits);
         let _lock = self.files.lock_shared_data();
         let pause = pause::effective_for_node(&self.pause_file);
         round.report.paused = pause.as_ref().map(|pause| pause.by.clone());
