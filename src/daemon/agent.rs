@@ -130,7 +130,7 @@ impl Agent {
             changes: Changes::default(),
             last,
             watch: ProblemTracker::default(),
-            cluster: ClusterWorker::new(&layout, &node, users.clone(), spent.clone()),
+            cluster: ClusterWorker::new(&layout, &node, users.clone(), spent.clone(), writes),
             outlets: Outlets::new(&layout, options.dry_run, &failures),
             samples: None,
             pve_silence: None,

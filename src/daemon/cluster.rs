@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use super::spent::SpentOnOtherNodes;
 use super::users::Users;
 use crate::cluster::{
-    AgentReport, AppliedChange, FilesError, Load, LoadSum, Member, Mounted, Round, View, pause,
+    AgentReport, AppliedChange, FilesError, Load, LoadSum, Member, Mounted, ReadOnly, Round, View,
+    pause,
 };
 use crate::decide::Learned;
 use crate::model::{
@@ -57,6 +58,8 @@ pub(super) fn load(state: &State) -> Load {
 struct Worker {
     member: Member,
     files: Mounted,
+    /// False in a dry run.
+    writes: bool,
     /// The file with the pause of this node.
     pause_file: PathBuf,
     users: Users,
@@ -117,10 +120,12 @@ impl ClusterWorker {
         node: &NodeName,
         users: Users,
         spent: SpentOnOtherNodes,
+        writes: bool,
     ) -> Self {
         let worker = Worker {
             member: Member::new(node.clone()),
             files: Mounted::new(layout.clone()),
+            writes,
             pause_file: layout.pause_file(),
             users,
             spent,
@@ -234,16 +239,6 @@ impl ClusterWorker {
         last.filter(|last| last.at.elapsed() < FINDINGS_VALID)
     }
 
-    /// Reads the settings of users for a dry run, which has no rounds.
-    pub(super) async fn read_users(&mut self) {
-        let read = |w: &mut Worker| {
-            let _lock = w.files.lock_shared_data();
-            w.users.refresh(|_| true);
-            (Ok(View::default()), None)
-        };
-        self.worker.read(FIRST_LIMIT, read).await;
-    }
-
     /// Whether the last round failed and no earlier findings are valid.
     pub(super) fn is_silent(&self) -> bool {
         self.silent
@@ -291,7 +286,12 @@ impl Worker {
         let is_here = |vm| round.vms.get(&vm).is_some_and(|vm| vm.owner == *node);
         self.users.refresh(is_here);
         self.spent.refresh();
-        (self.member.round(&self.files.for_one_pass(), round), pause)
+        let files = self.files.for_one_pass();
+        let view = match self.writes {
+            true => self.member.round(&files, round),
+            false => self.member.round(&ReadOnly(files), round),
+        };
+        (view, pause)
     }
 }
 

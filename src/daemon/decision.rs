@@ -40,22 +40,17 @@ impl Agent {
     /// Reads all data, combines them with the findings of the cluster, and decides.
     pub(super) async fn decide(&mut self) -> (Snapshot, Plan) {
         let mut readings = self.observe().await;
-        // A dry run takes no part in the rounds, because the daemon represents this node.
-        let mut findings = ClusterFindings::default();
+        let report = self.own_report();
+        let busy = self.commands.busy(&self.executor);
+        let round = self.cluster.round(&readings, &busy, report);
+        let (view, mut findings) = run_in_runtime(&self.tick_runtime, round).await;
+        learn_from_cluster(&mut self.learned, &view, &self.node, readings.at);
         if !self.options.dry_run {
-            let report = self.own_report();
-            let busy = self.commands.busy(&self.executor);
-            let round = self.cluster.round(&readings, &busy, report);
-            let (view, found) = run_in_runtime(&self.tick_runtime, round).await;
-            learn_from_cluster(&mut self.learned, &view, &self.node, readings.at);
             self.revert_pending(&view);
             self.start_remote_releases(&view.release_requests);
             self.record_cluster_findings(view);
-            findings = found;
-            findings.by_hand.extend(self.executor.take_edits());
-        } else {
-            self.cluster.read_users().await;
         }
+        findings.by_hand.extend(self.executor.take_edits());
         if findings.pause.is_none() {
             findings.pause.clone_from(&self.config.hold);
         }

@@ -30,6 +30,22 @@ fn a_dry_run_shows_the_change_and_makes_none() {
 }
 
 #[test]
+fn a_dry_run_knows_the_pause_and_the_original_sizes() {
+    let node = Node::with([Vm::new(101).memory(2048).balloon(2048).set("shares", 0)]);
+    node.write_config(&format!("{QUICK}    memory: {{min: 3GiB, max: 4GiB}}\n"));
+    let daemon = node.daemon();
+    daemon.says("applied");
+    daemon.stop();
+    node.write_config(QUICK);
+    node.agent(["pause", "--cluster", "--offline"]).succeeded();
+    let run = node.agent(["run", "--once", "--dry-run", "--output-format", "json"]);
+    let state = run.succeeded().json();
+    let memory = &state["vms"][0]["memory"];
+    assert_eq!(memory["max"].as_f64(), Some(2048.0), "{memory}");
+    assert!(state["pause"].is_object(), "{state}");
+}
+
+#[test]
 fn a_dry_run_leaves_files_that_it_cannot_read_to_the_daemon() {
     let node = Node::with([Vm::new(101)]);
     node.write_config(QUICK);
