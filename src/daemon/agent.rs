@@ -1,6 +1,6 @@
 //! The agent: its state between ticks, and a single tick.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use super::publish::StatePublisher;
 use super::releases::Releases;
 use super::reports::reports;
 use super::runtimes::run_in_runtime;
-use super::spent::SpentOnOtherNodes;
+use super::spent::{SpentOnOtherNodes, read_ledger};
 use super::startup::{from_disk, name_of_node};
 use super::store::Store;
 use super::users::Users;
@@ -32,17 +32,13 @@ use crate::act::{Executor, Report};
 use crate::api::{Server, Sources};
 use crate::cluster::GuestSpent;
 use crate::decide::{self, Learned};
-use crate::history::{self, LastRead, Recorder};
+use crate::history::{self, LastRead, Recorder, SpentHere};
 use crate::metrics::Exporter;
-use crate::model::{Change, ChangeResult, Event, EventKind, Moment, NodeName, Resource, VmId};
+use crate::model::{ChangeResult, Event, EventKind, Moment, NodeName, Resource, VmId};
 use crate::observe::Observer;
 use crate::paths::Layout;
 use crate::pve::{CommandLimits, Qm};
-use crate::record::{self, ProblemTracker, State};
-
-/// The number of seconds for which a single decision waits for the policy programs: longer than a program may take to
-/// start.
-const ANSWERS_WITHIN: u32 = 15;
+use crate::record::{self, ProblemTracker};
 
 /// The events that the loop processes between ticks.
 #[derive(Debug)]
@@ -78,6 +74,8 @@ pub(super) struct Agent {
     pub(super) outlets: Outlets,
     /// `None` for a single decision or a dry run.
     pub(super) samples: Option<Recorder>,
+    /// The sums of the ledger at the start. They are read only for a single decision or a dry run.
+    pub(super) spent_at_start: SpentHere,
     /// The reason why pvedaemon does not answer permission requests for the API, if it does not.
     pub(super) pve_silence: Option<watch::Receiver<Option<String>>>,
     exporter: Exporter,
@@ -133,6 +131,7 @@ impl Agent {
             cluster: ClusterWorker::new(&layout, &node, users.clone(), spent.clone(), writes),
             outlets: Outlets::new(&layout, options.dry_run, &failures),
             samples: None,
+            spent_at_start: SpentHere::default(),
             pve_silence: None,
             exporter: Exporter::new(layout.clone()),
             past_peaks: PastPeaks::new(&layout),
@@ -159,6 +158,14 @@ impl Agent {
         })
     }
 
+    /// Reads the sums for budgets, which the daemon gets from the recorder of its samples.
+    pub(super) async fn load_spent(&mut self) -> Result<(), DaemonError> {
+        let zone = self.config.settings.zone.clone();
+        let read = move |layout: &Layout| read_ledger(layout, &zone);
+        self.spent_at_start = from_disk(&self.layout.data_dir(), &self.layout, read).await?;
+        Ok(())
+    }
+
     /// The interval between two decisions.
     pub(super) fn check_interval(&self) -> Duration {
         self.config.settings.check_interval
@@ -166,8 +173,8 @@ impl Agent {
 
     /// Reads the node and its VMs for the first time, and opens the sockets.
     pub(super) async fn start(&mut self) -> Result<(), DaemonError> {
+        self.recover().await;
         if !self.options.dry_run {
-            self.executor.recover().await;
             let notify = &self.config.notify;
             self.outlets.open(notify, &self.layout, &self.node).await?;
         }
@@ -265,56 +272,6 @@ impl Agent {
         self.ticks.record_tick(due, began, self.check_interval());
     }
 
-    /// Makes one decision and waits until its changes have ended. Changes without a free slot are decided again when a
-    /// slot is free. Returns the resulting state; in a dry run, the state with the changes that would be made.
-    pub(super) async fn run_once(&mut self) -> State {
-        self.observe().await;
-        let mut tried = BTreeSet::new();
-        loop {
-            // CPU usage is the difference between two samples, and a VM gets more cores only after two consecutive
-            // samples of full usage.
-            for _ in 0..2 {
-                tokio::time::sleep(super::SAMPLE_EVERY).await;
-                run_in_runtime(&self.tick_runtime, self.observer.sample()).await;
-            }
-            let (mut snapshot, mut plan) = self.decide().await;
-            if self.programs.any_in_use() {
-                // The next decision uses the answers of the programs. The first answer can take as long as the start of
-                // a program.
-                for _ in 0..ANSWERS_WITHIN {
-                    tokio::time::sleep(super::SAMPLE_EVERY).await;
-                    if !self.programs.are_busy() {
-                        break;
-                    }
-                }
-                (snapshot, plan) = self.decide().await;
-            }
-
-            // Each resource of a VM is changed at most once in this run.
-            let resource = |change: &Change| (change.vm, change.lever.resource());
-            plan.changes
-                .retain(|change| !tried.contains(&resource(change)));
-            let decided = self.state_after(&snapshot, &plan);
-            if self.options.dry_run {
-                self.programs.stop().await;
-                return decided;
-            }
-
-            self.begin_all(&mut plan);
-            self.publish(&snapshot, &plan);
-            self.shown.write_due();
-            let begun = self.changes.resources();
-            tried.extend(begun.iter().copied());
-            self.finish(super::ONCE_WITHIN).await;
-            if begun.is_empty() || !self.changes.are_postponed() {
-                let state = self.shown.state().cloned().unwrap_or(decided);
-                self.programs.stop().await;
-                self.close().await;
-                return state;
-            }
-        }
-    }
-
     /// Waits for the next report of a change, or for the next command.
     pub(super) async fn next_input(&mut self) -> Input {
         tokio::select! {
@@ -351,16 +308,20 @@ impl Agent {
         let why = why.to_owned();
         self.record_event(None, EventKind::Stopped { why });
         self.close().await;
-        // If a shrink of a container was interrupted, the container must get its previous soft limit back.
-        if !self.options.dry_run {
-            self.executor.recover().await;
-        }
+        self.recover().await;
         // This comes last, because a program can be stuck in the kernel.
         self.programs.stop().await;
     }
 
+    /// Gives each container whose shrink was interrupted its previous soft limit back.
+    pub(super) async fn recover(&self) {
+        if !self.options.dry_run {
+            self.executor.recover().await;
+        }
+    }
+
     /// Writes and sends the queued data.
-    async fn close(&mut self) {
+    pub(super) async fn close(&mut self) {
         tokio::join!(
             self.store.close(&self.learned),
             self.shown.close(),

@@ -9,9 +9,7 @@ use super::runtimes::run_in_runtime;
 use super::spent;
 use crate::cluster::{AgentReport, View};
 use crate::decide;
-use crate::model::{
-    Boundary, ClusterFindings, EventKind, Plan, Problem, SizeOption, Snapshot, VmId,
-};
+use crate::model::{Boundary, EventKind, Plan, Problem, SizeOption, Snapshot, VmId};
 use crate::observe::Readings;
 use crate::present::{detail, outdated_shared_files};
 
@@ -75,11 +73,12 @@ impl Agent {
     fn add_to(&mut self, readings: &mut Readings) {
         self.programs.fill_in(readings, &self.config.settings);
         self.users.fill_in(readings);
-        if let Some(samples) = &self.samples {
-            readings.added.spent = samples.spent(&readings.vms);
-            self.spent_here = spent::report(readings, &self.config.settings);
-            self.spent_on_other_nodes.fill_in(readings);
-        }
+        readings.added.spent = match &self.samples {
+            Some(samples) => samples.spent(&readings.vms),
+            None => self.spent_at_start.by_vm(&readings.vms),
+        };
+        self.spent_here = spent::report(readings, &self.config.settings);
+        self.spent_on_other_nodes.fill_in(readings);
     }
 
     /// The report of this agent to the other nodes.

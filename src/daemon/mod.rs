@@ -16,6 +16,7 @@ mod instance;
 mod interrupted;
 mod manage;
 pub mod offline;
+mod once;
 mod outlets;
 mod past_peaks;
 mod pausing;
@@ -111,6 +112,9 @@ async fn work(
         Some(instance::lock(&layout)?)
     };
     let mut agent = Agent::new(layout, options, tick_runtime).await?;
+    if options.once || options.dry_run {
+        agent.load_spent().await?;
+    }
     if options.once {
         return Ok(Some(agent.run_once().await));
     }

@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use crate::cluster::{AgentReport, GuestSpent, Mounted};
-use crate::model::{Budgets, NodeName, Selection, Settings, VmView, lock};
+use crate::history::{HistoryError, LEDGER_FILE, Reader, SpentHere};
+use crate::model::{Budgets, Moment, NodeName, Selection, Settings, VmView, Zone, lock};
 use crate::observe::Readings;
 use crate::paths::Layout;
 
@@ -76,6 +77,18 @@ impl SpentOnOtherNodes {
     }
 }
 
+/// The sums in the ledger, for a run that records no samples. An unreadable ledger gives a warning and no sums. Blocks.
+pub(super) fn read_ledger(layout: &Layout, zone: &Zone) -> SpentHere {
+    let ledger = Reader::open(&layout.data_dir().join(LEDGER_FILE));
+    let spent = ledger.and_then(|ledger| ledger.spent(Moment::now(), zone));
+    spent.unwrap_or_else(|e| {
+        if !matches!(e, HistoryError::Missing(_)) {
+            tracing::warn!("budgets do not count the use on this node: {e}");
+        }
+        SpentHere::default()
+    })
+}
+
 /// Whether the report is about `vm`, and not about another VM with the same number.
 fn is_same_guest(guest: &GuestSpent, vm: &VmView) -> bool {
     let uuids = guest.uuid.as_ref().zip(vm.uuid.as_ref());
@@ -103,7 +116,7 @@ pub(super) fn report(readings: &Readings, settings: &Settings) -> Vec<GuestSpent
 mod tests {
     use super::*;
     use crate::model::fixture::{NOW, vm};
-    use crate::model::{Budget, Hours, Moment, Spent, Used, UsedSince};
+    use crate::model::{Budget, Hours, Spent, Used, UsedSince};
 
     fn spent(core_ms: i64) -> Spent {
         let since = |until: Moment| UsedSince {

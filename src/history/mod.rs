@@ -18,6 +18,7 @@ mod usage;
 pub use ledger::{Ledger, Line, Money, Total, ledger_csv};
 pub use reader::{HistoryError, Reader};
 pub use recorder::{LastRead, Recorder, Sample};
+pub use segments::SpentHere;
 pub use series::{Columns, Series};
 pub use store::Guest;
 pub use trends::{FixedSize, Month, Past, ResourceMonth, Trend, Trends};

@@ -187,12 +187,7 @@ impl Recorder {
     /// The resource use of each of `vms` on this node in the current day and month, up to five minutes old. A VM that
     /// has moved to another node still has one. Empty while the database cannot be written.
     pub fn spent(&self, vms: &BTreeMap<VmId, VmView>) -> BTreeMap<VmId, Spent> {
-        let spent = lock(&self.spent);
-        let of = |(id, vm): (&VmId, &VmView)| {
-            let (guest, spent) = spent.get(id)?;
-            guest.is(&Guest::from(vm)).then_some((*id, *spent))
-        };
-        vms.iter().filter_map(of).collect()
+        lock(&self.spent).by_vm(vms)
     }
 
     /// Hands the segments to the thread.

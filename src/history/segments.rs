@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use rusqlite::{Connection, OptionalExtension, Transaction, params};
 
 use super::meter::Segment;
+use super::reader::{HistoryError, Reader};
 use super::store::{Guest, Store, StoreError, guest_id, kind};
-use crate::model::{Moment, Spent, Used, UsedSince, VmId, Zone};
+use crate::model::{Moment, Spent, Used, UsedSince, VmId, VmView, Zone};
 
 /// The key starts with the time, because the segments of the current day, which are written again and again, then share
 /// a few pages.
@@ -23,7 +24,29 @@ const WRITE: &str =
   SET ms = ?4, plan = ?5, cpu_ms = ?6, core_us = ?7, mem_ms = ?8, mib_ms = ?9, open = ?10";
 
 /// The resource use on this node in the current day and month, with the VM that had the number last.
-pub(super) type SpentHere = BTreeMap<VmId, (Guest, Spent)>;
+#[derive(Debug, Default)]
+pub struct SpentHere(pub(super) BTreeMap<VmId, (Guest, Spent)>);
+
+impl SpentHere {
+    /// The resource use of each of `vms`, without that of earlier guests with the same number.
+    pub fn by_vm(&self, vms: &BTreeMap<VmId, VmView>) -> BTreeMap<VmId, Spent> {
+        let of = |(id, vm): (&VmId, &VmView)| {
+            let (guest, spent) = self.0.get(id)?;
+            guest.is(&Guest::from(vm)).then_some((*id, *spent))
+        };
+        vms.iter().filter_map(of).collect()
+    }
+}
+
+impl Reader {
+    /// The resource use in the day and the month of `now`. The reader must have opened the ledger.
+    ///
+    /// # Errors
+    /// The database is not readable.
+    pub fn spent(&self, now: Moment, zone: &Zone) -> Result<SpentHere, HistoryError> {
+        spent(&self.db, now, zone).map_err(|why| self.unreadable(why))
+    }
+}
 
 /// The segments that changed since the previous page.
 #[derive(Debug, Clone)]
@@ -74,7 +97,7 @@ impl Store {
         if page.first {
             end_gaps_of_absent_vms(&tx, &here, now)?;
         }
-        let spent = spent(&tx, page)?;
+        let spent = spent(&tx, page.now, &page.zone)?;
         tx.commit()?;
         Ok(spent)
     }
@@ -117,10 +140,10 @@ fn end_gaps_of_absent_vms(
     Ok(())
 }
 
-/// The resource use of each VM on this node in the day and the month of the page, also of VMs that have left the node.
-fn spent(db: &Connection, page: &Page) -> rusqlite::Result<SpentHere> {
-    let Some([month, next_month, day, next_day]) = periods(page) else {
-        return Ok(SpentHere::new());
+/// The resource use of each VM on this node in the day and the month of `now`, also of VMs that have left the node.
+fn spent(db: &Connection, now: Moment, zone: &Zone) -> rusqlite::Result<SpentHere> {
+    let Some([month, next_month, day, next_day]) = periods(now, zone) else {
+        return Ok(SpentHere::default());
     };
     // If several VMs had the same VMID, the newest is the last row and replaces the others in the map.
     let sums = "SELECT g.vmid, g.kind, g.uuid, g.name, sum(core_us), sum(mib_ms),
@@ -149,12 +172,12 @@ fn spent(db: &Connection, page: &Page) -> rusqlite::Result<SpentHere> {
         };
         Ok((guest.vmid, (guest, spent)))
     })?;
-    rows.collect()
+    rows.collect::<Result<_, _>>().map(SpentHere)
 }
 
-/// The start and the end of the month of the page, and those of its day.
-fn periods(page: &Page) -> Option<[Moment; 4]> {
-    let today = page.zone.date(page.now)?;
+/// The start and the end of the month of `now`, and those of its day.
+fn periods(now: Moment, zone: &Zone) -> Option<[Moment; 4]> {
+    let today = zone.date(now)?;
     let next_month = today.last_of_month().tomorrow().ok()?;
     let days = [
         today.first_of_month(),
@@ -162,6 +185,6 @@ fn periods(page: &Page) -> Option<[Moment; 4]> {
         today,
         today.tomorrow().ok()?,
     ];
-    let [month, next_month, day, next_day] = days.map(|day| page.zone.start_of(day));
+    let [month, next_month, day, next_day] = days.map(|day| zone.start_of(day));
     Some([month?, next_month?, day?, next_day?])
 }

@@ -38,8 +38,15 @@ fn code(daemon: &Daemon) -> Value {
     state["vms"][0]["cpu"]["reason"]["code"].clone()
 }
 
-#[test]
-fn a_used_up_budget_stops_growth_until_the_next_day() {
+/// Adds a segment that starts `at` milliseconds since 1970.
+fn charge_two_core_hours(node: &Node, at: i64) {
+    let segment =
+        "INSERT INTO ledger SELECT id, ?1, 1, 1000, 'default', 1000, ?2, 1000, 0, 0 FROM guest";
+    database(node).execute(segment, [at, 2000 * HOUR]).unwrap();
+}
+
+/// A node without a running agent. Its VM needs more vCPUs, and used up its budget two seconds ago.
+fn with_used_up_budget() -> Node {
     let node = Node::with([Vm::new(101).name("web").cores(8).vcpus(1).cpu(3.5)]);
     node.write_config("profiles: {default: {mode: observe}}\n");
     let daemon = node.daemon();
@@ -49,13 +56,23 @@ fn a_used_up_budget_stops_growth_until_the_next_day() {
         segments.is_ok_and(|segments| segments > 0)
     });
     assert!(daemon.stop().success());
-    // Adds 2 core-hours to the current day. The day ends in a minute.
-    let of_today =
-        "INSERT INTO ledger SELECT id, ?1, 1, 1000, 'default', 1000, ?2, 1000, 0, 0 FROM guest";
-    database(&node)
-        .execute(of_today, [now() - 2000, 2000 * HOUR])
-        .unwrap();
+    charge_two_core_hours(&node, now() - 2000);
     node.write_config(&format!("{QUICK}    budget: {{cpu: {{per_day: 1}}}}\n"));
+    node
+}
+
+#[test]
+fn a_single_decision_keeps_the_budget() {
+    let node = with_used_up_budget();
+    // The second segment keeps the budget used up if midnight passes during the test.
+    charge_two_core_hours(&node, now() + HOUR);
+    let run = node.agent(["run", "--once"]).succeeded();
+    assert_eq!(node.vm(101).vcpus, 1, "{run:?}");
+}
+
+#[test]
+fn a_used_up_budget_stops_growth_until_the_next_day() {
+    let node = with_used_up_budget();
     let daemon = node.daemon_in(&zone_whose_day_ends_in(60));
     eventually("the budget stops growth", || {
         code(&daemon) == "budget_used_up"

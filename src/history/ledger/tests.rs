@@ -222,11 +222,11 @@ fn the_use_of_a_vm_that_has_left_the_node_stays_known() {
         world.pass(HOUR);
     }
     for _ in 0..2 {
-        let (guest, spent) = &world.write()[&vm()];
+        let (guest, spent) = &world.write().0[&vm()];
         assert_eq!((guest.vmid, spent.month.used.core_ms / HOUR), (vm(), 2));
     }
     world.pass(31 * 24 * HOUR);
-    assert!(world.write().is_empty(), "the next month");
+    assert!(world.write().0.is_empty(), "the next month");
 }
 
 #[test]

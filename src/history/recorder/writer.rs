@@ -136,7 +136,7 @@ impl Writer {
         let samples = self.write_minutes(most);
         let ledger = self.write_page();
         if ledger.is_err() {
-            self.set_spent(SpentHere::new());
+            self.set_spent(SpentHere::default());
         }
         samples.and(ledger)
     }

@@ -100,7 +100,7 @@ fn a_budget_period_starts_at_midnight_or_on_the_first_of_the_month() {
     let mut world = World::new("Europe/Vienna", date(2026, 11, 30).at(0, 0, 0, 0));
     let longest = Duration::from_secs(3600);
     let hours = |world: &mut World| {
-        let spent = world.write()[&vm()].1;
+        let spent = world.write().0[&vm()].1;
         [spent.day, spent.month].map(|since| since.used.core_ms / HOUR)
     };
     for (passes, expected) in [(20, [20, 20]), (7, [3, 3]), (24, [3, 27])] {

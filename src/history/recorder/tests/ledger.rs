@@ -96,11 +96,11 @@ fn the_resource_use_is_unknown_while_the_database_cannot_be_written() {
     let mut writer = Writer::new(path.clone());
     writer.page = Some(page.clone());
     writer.write(MOST).unwrap();
-    assert_eq!(writer.spent.lock().unwrap().len(), 1);
+    assert_eq!(writer.spent.lock().unwrap().0.len(), 1);
     let ledger = path.with_file_name(LEDGER_FILE);
     fs::remove_file(&ledger).unwrap();
     fs::create_dir(&ledger).unwrap();
     writer.page = Some(page);
     assert!(writer.write(MOST).is_err());
-    assert!(writer.spent.lock().unwrap().is_empty());
+    assert!(writer.spent.lock().unwrap().0.is_empty());
 }
