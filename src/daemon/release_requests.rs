@@ -14,7 +14,7 @@ use super::release::{self, ReleaseResult};
 use super::releases::{self, Release, Reply, StoredRelease};
 use crate::api::{Answer, Problem, ProblemCode, ReleaseRequested, Request, Waiting};
 use crate::cluster::{self, Mounted, ReleaseRequest};
-use crate::host::Threads;
+use crate::host::{self, Threads};
 use crate::model::{
     Actor, Command, CommandOutcome, CommandRecord, EventKind, Moment, Reading, Reason, VmId,
     sanitize,
@@ -37,14 +37,13 @@ impl Agent {
         }
         if let Some(open) = self.commands.releases.get_mut(vm) {
             // The release was requested again: the next attempt starts at once, and the new caller gets its result.
-            if let Some((earlier, reply)) = open.request_again(request) {
-                let waiting = Waiting {
-                    id: earlier.id,
-                    why: detail::RELEASE_REPLACED.to_owned(),
-                    next_try: None,
-                };
-                self.release_ended(vm, earlier, Some(reply), Ok(Answer::Waiting(waiting)));
-            }
+            let (earlier, reply) = open.request_again(request);
+            let waiting = Waiting {
+                id: earlier.id,
+                why: detail::RELEASE_REPLACED.to_owned(),
+                next_try: None,
+            };
+            self.release_ended(vm, earlier, reply, Ok(Answer::Waiting(waiting)));
         } else {
             let stored = StoredRelease {
                 id: request.id,
@@ -97,14 +96,18 @@ impl Agent {
     /// Starts the attempts that are due, except for VMs that are being changed.
     pub(super) fn try_releases(&mut self) {
         for vm in self.commands.releases.due(Instant::now()) {
-            if self.is_changing(vm) {
-                continue;
-            }
-            let not_quorate = self.not_quorate();
+            let is_changing = self.is_changing(vm);
+            let obstacle = match is_changing {
+                true => Some(detail::RELEASE_BEHIND_CHANGE.to_owned()),
+                false => self.not_quorate(),
+            };
             let file = self.commands.releases.file(vm);
             let Some(release) = self.commands.releases.get_mut(vm) else {
                 continue;
             };
+            if is_changing && !release.is_overdue() {
+                continue;
+            }
             release.runs = true;
             // An interrupted attempt may have completed all steps except the report of its result. So
             // `nothing_to_release` is called only for a new release.
@@ -113,8 +116,8 @@ impl Agent {
             let (executor, layout) = (self.executor.clone(), self.layout.clone());
             let (node, settings) = (self.node.clone(), self.config.settings.clone());
             self.commands.spawn(async move {
-                // If /etc/pve hangs, an attempt would block a thread forever.
-                if let Some(why) = not_quorate {
+                // The request is only stored. If /etc/pve hangs, an attempt would block a thread forever.
+                if let Some(why) = obstacle {
                     return TaskResult::Attempt(
                         vm,
                         store_request(file, stored).await.and(Err(why)),
@@ -318,8 +321,7 @@ impl Agent {
 /// Stores the request in `file`, so that the release continues after a restart.
 async fn store_request(file: PathBuf, stored: StoredRelease) -> Result<(), String> {
     let write = move || {
-        releases::write_release_file(&file, &stored)
-            .map_err(|e| format!("{} cannot be written: {e}", file.display()))
+        host::save(&file, &stored).map_err(|e| format!("{} cannot be written: {e}", file.display()))
     };
     DISK.run(write).await.map_err(|e| e.to_string())?
 }

@@ -22,6 +22,9 @@ const FIRST_PAUSE: Duration = Duration::from_secs(5);
 /// starts no process.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
+/// The time within which a new release is stored. After 60 s, the API tells the caller that the agent continues.
+const STORE_WITHIN: Duration = Duration::from_secs(50);
+
 /// The time after which an order of another node counts as removed if no round has listed it.
 const UNLISTED: Duration = Duration::from_secs(30);
 
@@ -169,13 +172,18 @@ impl Release {
         }
     }
 
-    /// Replaces the caller by that of a later request. The next attempt is due at once. Returns the earlier request if its
-    /// caller still waits for a response.
-    pub(super) fn request_again(&mut self, request: Request) -> Option<(StoredRelease, Reply)> {
+    /// Replaces the request by a later one. The next attempt is due at once. Returns the earlier request, and the channel
+    /// to its caller if that caller still waits.
+    pub(super) fn request_again(&mut self, request: Request) -> (StoredRelease, Option<Reply>) {
         let earlier = self.stored.clone();
-        self.stored.by = request.by;
+        (self.stored.id, self.stored.by) = (request.id, request.by);
         self.next = Instant::now();
-        Some((earlier, self.reply.replace(request.reply)?))
+        (earlier, self.reply.replace(request.reply))
+    }
+
+    /// Whether the caller has waited so long for the first attempt that the release must be stored now.
+    pub(super) fn is_overdue(&self) -> bool {
+        self.reply.is_some() && self.next.elapsed() >= STORE_WITHIN
     }
 
     /// The condition that the release waits for, as text.
@@ -197,11 +205,6 @@ impl Release {
         self.pause = (pause * 2).min(LONGEST_PAUSE);
         (news, pause)
     }
-}
-
-/// Stores a requested release, so that it survives a restart.
-pub(super) fn write_release_file(file: &Path, stored: &StoredRelease) -> io::Result<()> {
-    host::save(file, stored)
 }
 
 /// Removes the file of a finished release.
@@ -246,7 +249,7 @@ mod tests {
         };
         let releases = Releases::open(dir.path().join("releases"), true);
         assert!(!releases.contains(vm));
-        write_release_file(&releases.file(vm), &stored).unwrap();
+        host::save(&releases.file(vm), &stored).unwrap();
         fs::write(dir.path().join("releases/102.json"), "{").unwrap();
         let mut again = Releases::open(dir.path().join("releases"), true);
         assert_eq!(again.get_mut(vm).unwrap().stored, stored);
@@ -255,6 +258,24 @@ mod tests {
         remove_release_file(&again.file(vm)).unwrap();
         remove_release_file(&again.file(vm)).unwrap();
         assert!(!Releases::open(dir.path().join("releases"), true).contains(vm));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_repeated_release_has_the_new_number_and_is_overdue_within_a_minute() {
+        let (by, since) = (Actor::Root, Moment::from_millis(0));
+        let mut release = Release::new(StoredRelease { id: 7, by, since }, None);
+        let vmid = "101".parse().unwrap();
+        let (earlier, _) = release.request_again(Request {
+            id: 8,
+            command: crate::model::Command::Release { vmid },
+            by: Actor::Root,
+            key: None,
+            reply: oneshot::channel().0,
+        });
+        assert_eq!((earlier.id, release.stored.id), (7, 8));
+        assert!(!release.is_overdue());
+        tokio::time::advance(Duration::from_secs(55)).await;
+        assert!(release.is_overdue());
     }
 
     #[tokio::test(start_paused = true)]

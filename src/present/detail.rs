@@ -16,6 +16,8 @@ pub const INTERRUPTED: &str =
 
 /// The state of a release during its first attempt.
 pub const RELEASE_RUNS: &str = "the guest's settings are being restored";
+/// A release waits for the end of a slow change.
+pub const RELEASE_BEHIND_CHANGE: &str = "a change of the guest is still in progress";
 /// The state of a release that was still waiting when the agent stopped.
 pub const RELEASE_POSTPONED: &str =
     "the agent is stopping, and continues the release at its next start";
