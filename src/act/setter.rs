@@ -12,7 +12,7 @@ use super::blocking::blocking;
 /// The reason why options were not set completely.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SetError {
-    /// `qm set` was not started, or the owner's options were set but not added to the baseline; with the reason.
+    /// `qm set` was not started; with the reason.
     #[error("{0}")]
     NotStarted(String),
     /// `qm` failed.
@@ -170,12 +170,12 @@ impl Setter {
     /// Sets `options` of `vm` by order of its owner and adds them to the baseline.
     ///
     /// # Errors
-    /// [`SetError`], as for [`Setter::set`].
+    /// The command failed, or the options were set but not added to the baseline.
     pub(super) async fn set_owner_options(
         &self,
         vm: VmId,
         options: &[(&str, String)],
-    ) -> Result<(), SetError> {
+    ) -> Result<(), OutcomeCause> {
         let set = self.qm.set(vm, options).await;
         let (files, node) = (self.files.clone(), self.node.clone());
         let names: Vec<String> = options.iter().map(|(name, _)| (*name).to_owned()).collect();
@@ -185,8 +185,10 @@ impl Setter {
             cluster::adopt_requested_values(&files, &node, vm, &names).map_err(|e| e.to_string())
         });
         let stored = stored.await;
-        set?;
-        stored.map_err(SetError::NotStarted)?;
+        set.map_err(OutcomeCause::from_error)?;
+        stored.map_err(|why| {
+            format!("the options were set, but not stored as original settings: {why}")
+        })?;
         self.note_written(vm).await;
         Ok(())
     }

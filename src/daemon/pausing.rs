@@ -76,10 +76,12 @@ pub(super) async fn end(layout: Layout, scope: PauseScope) -> Result<Resumed, Pr
         .await
         .map_err(unknown)?;
     let still = blocking(threads_for(other), move || active_pause(&layout, other)).await;
-    Ok(Resumed {
-        was_paused,
-        still: still.map_err(unknown)?,
-    })
+    let still = still.map_err(|why| {
+        failed(format!(
+            "the {scope} has no pause now, but the {other} may have one: {why}"
+        ))
+    })?;
+    Ok(Resumed { was_paused, still })
 }
 
 fn active_pause(layout: &Layout, scope: PauseScope) -> Result<Option<Pause>, String> {

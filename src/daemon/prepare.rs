@@ -57,7 +57,10 @@ pub(super) async fn prepare(
             .await;
         set.map_err(|e| e.to_string())?;
         prepared.done = true;
-        prepared.pending = inspect(layout, node, vm, &own, fails_over).await?.pending;
+        let ran = command(vm, &prepared.set);
+        let unread = |why| format!("`{ran}` succeeded, but the pending options are unknown: {why}");
+        let found = inspect(layout, node, vm, &own, fails_over).await;
+        prepared.pending = found.map_err(unread)?.pending;
     }
     Ok(prepared)
 }

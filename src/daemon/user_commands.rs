@@ -44,7 +44,12 @@ impl Agent {
                 });
                 Ok(changed.map(|()| is_copy))
             };
-            let unavailable = |why| Problem::new(ProblemCode::Unavailable, why);
+            let unavailable = |why| {
+                let why = format!(
+                    "/etc/pve has not confirmed the command, which can still take effect: {why}"
+                );
+                Problem::new(ProblemCode::Unavailable, why)
+            };
             let changed = blocking(&TURN, change).await.map_err(unavailable).flatten();
             TaskResult::UserSettings(vm, request, changed)
         });

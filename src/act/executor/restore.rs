@@ -43,10 +43,7 @@ impl Executor {
                 .await
                 .map_err(OutcomeCause::from_error)?;
             let before = self.config(vm).await?;
-            setter
-                .set_owner_options(vm, options)
-                .await
-                .map_err(OutcomeCause::from_error)?;
+            setter.set_owner_options(vm, options).await?;
             let after = self.config(vm).await?;
             // The parsed configuration has only the names of the pending options, and not their values.
             let is_pending = |name: &String| options.iter().any(|(option, _)| option == name);
