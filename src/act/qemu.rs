@@ -80,7 +80,16 @@ impl Actuator for Qemu {
                 } if has.floor() < config.plugged_vcpus() => {
                     let vcpus = [("vcpus", has.floor().to_string())];
                     let set = self.setter.set(change.vm, &vcpus).await;
-                    set.map_err(|e| Outcome::Refused(OutcomeCause::from_error(e)))
+                    match CommandResult::from_set(set) {
+                        CommandResult::Returned => Ok(()),
+                        // A lock or a lost quorum is no failure of the lever.
+                        CommandResult::Declined(why) | CommandResult::NothingSet(why) => {
+                            Err(Outcome::Skipped(why))
+                        }
+                        CommandResult::Failed(why)
+                        | CommandResult::Interrupted(why)
+                        | CommandResult::Undone(why) => Err(Outcome::Refused(why)),
+                    }
                 }
                 _ => Ok(()),
             },
