@@ -90,6 +90,7 @@ impl TimePoint {
         self.shift(&mut view.memory.ceiling);
         self.shift(&mut view.memory.balloon.actual);
         self.shift(&mut view.memory.resident);
+        self.shift(&mut view.memory.touched);
         self.shift(&mut view.memory.need);
     }
 

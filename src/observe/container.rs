@@ -42,11 +42,12 @@ pub(super) struct HostSize {
 }
 
 impl HostSize {
-    pub(super) fn read(layout: &Layout, host: &HostView, alarm: Arc<Notify>) -> Self {
+    /// `cpus` are the logical CPUs. On a node with efficiency cores, they are more than the capacity in `host`.
+    pub(super) fn read(layout: &Layout, host: &HostView, cpus: u32, alarm: Arc<Notify>) -> Self {
         let swap = NodeMemory::swap(&layout.proc());
         Self {
             alarm,
-            cpus: host.cpus.floor(),
+            cpus,
             memory: host.memory_total,
             swap: swap.map_err(|e| e.to_string()),
         }

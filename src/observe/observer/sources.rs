@@ -43,7 +43,7 @@ impl Observer {
             return BTreeMap::new();
         }
         let (layout, node) = (Arc::clone(&self.layout), self.node.clone());
-        let host = HostSize::read(&layout, host, self.alarm());
+        let host = HostSize::read(&layout, host, self.host.logical_cpus(), self.alarm());
         let read = move |vm, watched: &mut WatchedContainer, config: Arc<VmConfig>| {
             ContainerReading::View(Box::new(watched.view(
                 &layout,
@@ -189,6 +189,8 @@ impl Observer {
 
     /// Starts `pvesh` in the background if direct readings of a running VM are missing.
     pub(super) fn start_fallback(&mut self, vms: &BTreeMap<VmId, VmView>) {
+        // The report has no effect on containers.
+        let mut vms = vms.values().filter(|vm| vm.container.is_none());
         let blind = |vm: &VmView| {
             let blind = vm.cpu.usage.value().is_none() || vm.memory.need.value().is_none();
             // In the first seconds there are no measurements yet.
@@ -202,7 +204,7 @@ impl Observer {
             .fallback_started_at
             .is_none_or(|at| at.elapsed() >= FALLBACK_EVERY);
         let watched_for_long = self.clock.elapsed() >= FALLBACK_EVERY;
-        if self.fallback.is_none() && is_due && watched_for_long && vms.values().any(blind) {
+        if self.fallback.is_none() && is_due && watched_for_long && vms.any(blind) {
             let pvesh = self.pvesh.clone();
             self.fallback_started_at = Some(Instant::now());
             let ask = async move { pvesh.cluster_resources().await.map_err(|e| e.to_string()) };
