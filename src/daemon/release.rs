@@ -11,6 +11,7 @@ use crate::cluster::restore::{
     Step, container_steps, memory_step, steps, steps_of_stopped, takes_memory,
 };
 use crate::decide::{least_memory, memory_margin};
+use crate::host::file::unless_missing;
 use crate::model::{
     Candidate, GuestKind, NodeName, OutcomeCause, OwnerSettings, Power, ReleaseWarning, Settings,
     SizeOption, VmId, VmSettings,
@@ -291,10 +292,7 @@ async fn container(
 /// A reading of a container's control group; `None` if the container does not run and so needs no memory. An error says
 /// why the need of a running container is unknown: its earlier limit could then be too small for it.
 fn unless_stopped<T>(read: Result<T, ReadError>) -> Result<Option<T>, String> {
-    match read {
-        Err(error) if error.is_missing() => Ok(None),
-        read => read.map(Some).map_err(|e| e.to_string()),
-    }
+    unless_missing(read).map_err(|e| e.to_string())
 }
 
 /// Removes the tags by which the VM opted in. The other tags keep their case and their order.

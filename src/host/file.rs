@@ -130,6 +130,17 @@ fn read_bounded(path: &Path, most: u64) -> Result<Vec<u8>, ReadError> {
     Ok(bytes)
 }
 
+/// The value of `result`; `None` if its file [is missing](ReadError::is_missing).
+///
+/// # Errors
+/// Any other error of `result`.
+pub fn unless_missing<T>(result: Result<T, ReadError>) -> Result<Option<T>, ReadError> {
+    match result {
+        Err(error) if error.is_missing() => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 /// Reads `path` as text; invalid UTF-8 becomes `U+FFFD`.
 ///
 /// # Errors

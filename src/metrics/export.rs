@@ -1,7 +1,7 @@
 //! Exports the metrics once a minute: to the text file of node_exporter, and to the metric servers of Proxmox VE.
 
 use std::fs;
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
 use super::{Counts, open_metrics, servers, to_prometheus_text};
+use crate::host::file::{ReadError, read_text, unless_missing};
 use crate::host::{WriteOptions, write_whole};
 use crate::model::MetricsSettings;
 use crate::paths::Layout;
@@ -115,29 +116,30 @@ fn write(path: &Path, text: &str) -> io::Result<()> {
     write_whole(path, text.as_bytes(), how)
 }
 
-/// The text of a file in /etc/pve, where no file is larger than 1 MiB (pmxcfs: memdb.h).
-fn read(path: &Path) -> Option<String> {
-    let mut text = String::new();
-    let file = fs::File::open(path).ok()?;
-    file.take(1 << 20).read_to_string(&mut text).ok()?;
-    Some(text)
+/// The metric servers in the directory `pve`, each with its token. Blocks.
+fn read_servers(pve: &Path) -> Result<Vec<(Option<String>, servers::Server)>, ReadError> {
+    let text = unless_missing(read_text(&pve.join("status.cfg")))?;
+    let with_token = |server: servers::Server| {
+        let file = pve.join(format!("priv/metricserver/{}.pw", server.id));
+        // A server that needs a token reports its absence.
+        (read_text(&file).ok(), server)
+    };
+    let servers = servers::parse(&text.unwrap_or_default());
+    Ok(servers.into_iter().map(with_token).collect())
 }
 
 /// Sends the metrics to each server. Returns the errors.
 async fn push(layout: &Layout, state: &State) -> Vec<String> {
     let pve = layout.pve();
     // If /etc/pve hangs, only this export hangs.
-    let read = tokio::task::spawn_blocking(move || {
-        let text = read(&pve.join("status.cfg")).unwrap_or_default();
-        let token = |id: &str| read(&pve.join("priv/metricserver").join(format!("{id}.pw")));
-        let servers = servers::parse(&text).into_iter();
-        servers
-            .map(|server| (token(&server.id), server))
-            .collect::<Vec<_>>()
-    });
+    let read = tokio::task::spawn_blocking(move || read_servers(&pve).map_err(|e| e.to_string()));
+    let configured = match read.await.map_err(|e| e.to_string()).flatten() {
+        Ok(configured) => configured,
+        Err(why) => return vec![format!("the metric servers get no metrics: {why}")],
+    };
     let lines = servers::lines(state);
     let mut failures = Vec::new();
-    for (token, server) in read.await.unwrap_or_default() {
+    for (token, server) in configured {
         if let Some(why) = server.skipped() {
             failures.push(why);
             continue;
@@ -155,6 +157,14 @@ async fn push(layout: &Layout, state: &State) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_comment_in_another_encoding_hides_no_metric_server() {
+        let dir = tempfile::tempdir().unwrap();
+        let text = b"# M\xfcnchen\ninfluxdb: main\n\tserver 192.0.2.1\n\tport 8089\n";
+        fs::write(dir.path().join("status.cfg"), text).unwrap();
+        assert_eq!(read_servers(dir.path()).unwrap().len(), 1);
+    }
 
     #[test]
     fn no_link_in_the_directory_of_node_exporter_is_followed() {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use nix::sys::statfs::{FUSE_SUPER_MAGIC, statfs};
 
 use super::vmlist::Members;
-use crate::host::file::{FILE_MAX, read_bytes, read_text};
+use crate::host::file::{FILE_MAX, read_bytes, read_text, unless_missing};
 use crate::host::{ReadError, WriteOptions, write_through};
 use crate::model::{NodeName, VmId};
 use crate::paths::Layout;
@@ -164,11 +164,7 @@ fn read_if_exists(
 /// # Errors
 /// When the file exists but cannot be read.
 pub fn read(path: &Path) -> Result<Option<String>, PmxcfsError> {
-    match read_text(path) {
-        Ok(text) => Ok(Some(text)),
-        Err(error) if error.is_missing() => Ok(None),
-        Err(error) => Err(error.into()),
-    }
+    Ok(unless_missing(read_text(path))?)
 }
 
 /// The change counters of pmxcfs (`.version`).
@@ -206,10 +202,7 @@ fn read_with_retries<T>(
             result => return result.map(Some),
         }
     }
-    match read() {
-        Err(error) if error.is_missing() => Ok(None),
-        result => result.map(Some),
-    }
+    unless_missing(read())
 }
 
 #[allow(

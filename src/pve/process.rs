@@ -7,7 +7,7 @@ use std::time::Duration;
 use procfs::{FromRead, Uptime};
 
 use super::Launch;
-use crate::host::file::{read_bytes, read_counters};
+use crate::host::file::{read_bytes, read_counters, unless_missing};
 use crate::host::{CounterFile, ReadError};
 use crate::model::{Mib, VmId};
 use crate::paths::Layout;
@@ -281,13 +281,6 @@ impl Stat {
 fn ticks(count: u64) -> Duration {
     let per_second = procfs::ticks_per_second().max(1);
     Duration::from_millis(count.saturating_mul(1000) / per_second)
-}
-
-fn unless_missing<T>(result: Result<T, ReadError>) -> Result<Option<T>, ReadError> {
-    match result {
-        Err(error) if error.is_missing() => Ok(None),
-        result => result.map(Some),
-    }
 }
 
 #[cfg(test)]
