@@ -4,6 +4,7 @@
 //! requests, so no input of a caller can change anything in Proxmox VE.
 
 mod credential;
+mod http;
 mod pvedaemon;
 mod senders;
 
@@ -19,6 +20,7 @@ use tokio::sync::watch;
 use crate::model::{NodeName, VmId, lock};
 
 pub use credential::Credential;
+pub use http::http_exchange;
 pub use pvedaemon::PveDaemon;
 use senders::Senders;
 

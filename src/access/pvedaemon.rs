@@ -4,20 +4,18 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::Full;
 use hyper::Request;
 use hyper::body::Bytes;
-use hyper::client::conn::http1;
 use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::http::request;
-use hyper_util::rt::TokioIo;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::{Credential, Denied};
+use super::{Credential, Denied, http_exchange};
 
 /// The time limit for an answer. pvedaemon answers a rejected login after 3 s (pve-http-server, AnyEvent.pm).
 const WITHIN: Duration = Duration::from_secs(6);
@@ -99,30 +97,13 @@ impl PveDaemon {
 }
 
 async fn exchange(
-    stream: std::io::Result<impl AsyncRead + AsyncWrite + Unpin + Send + 'static>,
+    stream: std::io::Result<impl AsyncRead + AsyncWrite + Unpin>,
     request: Request<Full<Bytes>>,
 ) -> Result<(u16, Bytes), String> {
     let stream = stream.map_err(|e| format!("pvedaemon cannot be reached: {e}"))?;
-    let broken = |e: hyper::Error| format!("pvedaemon: {e}");
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(broken)?;
-    // hyper sends and receives only while `connection` is polled.
-    let connection = tokio::spawn(connection);
-    let answered = async {
-        let response = sender.send_request(request).await.map_err(broken)?;
-        let status = response.status().as_u16();
-        let body = Limited::new(response.into_body(), ANSWER_MAX)
-            .collect()
-            .await;
-        Ok((
-            status,
-            body.map_err(|e| format!("pvedaemon: {e}"))?.to_bytes(),
-        ))
-    };
-    let answered = answered.await;
-    connection.abort();
-    answered
+    let answered = http_exchange(stream, request, ANSWER_MAX).await;
+    let (status, body) = answered.map_err(|e| format!("pvedaemon: {e}"))?;
+    Ok((status.as_u16(), body))
 }
 
 #[cfg(test)]

@@ -4,18 +4,17 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::Full;
 use hyper::body::Bytes;
-use hyper::client::conn::http1;
 use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::{Method, Request, StatusCode};
-use hyper_util::rt::TokioIo;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use super::answer::{Problem, Waiting};
+use crate::access::http_exchange;
 use crate::model::Moment;
 
 /// The time limit for a request. The server answers within 60 s.
@@ -124,13 +123,9 @@ impl Client {
         path: &str,
         fields: &serde_json::Value,
     ) -> Result<(StatusCode, Bytes), ClientError> {
-        let broken = |e: hyper::Error| self.response_error(e.to_string());
         let stream = UnixStream::connect(&self.socket)
             .await
             .map_err(|e| self.connect_error(&e))?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(broken)?;
         let request = Request::builder()
             .method(method)
             .uri(format!("/api/v1/{path}"))
@@ -139,22 +134,8 @@ impl Client {
             .header(DEADLINE, (Moment::now() + COMMAND_TIMEOUT).as_millis())
             .body(Full::new(Bytes::from(fields.to_string())))
             .map_err(|e| self.response_error(e.to_string()))?;
-        let answered = async {
-            let response = sender.send_request(request).await.map_err(broken)?;
-            let status = response.status();
-            let body = Limited::new(response.into_body(), ANSWER_MAX)
-                .collect()
-                .await;
-            let body = body.map_err(|e| self.response_error(e.to_string()))?;
-            Ok((status, body.to_bytes()))
-        };
-        tokio::pin!(connection);
-        tokio::pin!(answered);
-        // `connection` transfers the data. It can end before the response has been read.
-        tokio::select! {
-            answered = &mut answered => answered,
-            _ = &mut connection => answered.await,
-        }
+        let answered = http_exchange(stream, request, ANSWER_MAX).await;
+        answered.map_err(|e| self.response_error(e.to_string()))
     }
 
     fn connect_error(&self, error: &io::Error) -> ClientError {

@@ -18,16 +18,7 @@ pub enum Step {
 impl Step {
     /// The step as a command line for the guest `vm`.
     pub fn command(&self, kind: GuestKind, vm: VmId) -> String {
-        let program = kind.program();
-        match self {
-            Self::Set(options) => {
-                let words = options
-                    .iter()
-                    .map(|(option, value)| format!(" --{option} {}", quoted(value)));
-                format!("{program} set {vm}{}", words.collect::<String>())
-            }
-            Self::Delete(option) => format!("{program} set {vm} --delete {option}"),
-        }
+        command(kind, vm, std::slice::from_ref(self))
     }
 
     /// The step as arguments of `qm set`.

@@ -34,10 +34,7 @@ const LAST_WORDS_LIMIT: Duration = Duration::from_secs(3);
 pub(super) fn load(state: &State) -> Load {
     let sum = |resource: Resource| {
         let of = |vm: &VmState| {
-            let of = match resource {
-                Resource::Cpu => &vm.cpu,
-                Resource::Memory => &vm.memory,
-            };
+            let of = vm.resource(resource);
             Some((of.need.get()?.value(), of.allocation.get()?.value()))
         };
         let known = state.vms.iter().filter_map(of);

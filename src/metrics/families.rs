@@ -227,12 +227,7 @@ fn guests(state: &State, out: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
 
     // CPU and memory have the same gauges, each in its base unit.
     for (resource, unit) in [(Resource::Cpu, "cores"), (Resource::Memory, "bytes")] {
-        let of = |vm: &'_ VmState| match resource {
-            Resource::Cpu => vm.cpu.clone(),
-            Resource::Memory => vm.memory.clone(),
-        };
-        let states: Vec<((&str, String), ResourceState)> =
-            here().map(|vm| (id(vm), of(vm))).collect();
+        let states: Vec<_> = here().map(|vm| (id(vm), vm.resource(resource))).collect();
         let key = resource.key();
         amounts(&states, (key, unit), out)?;
         let ages = states
@@ -260,7 +255,7 @@ fn guests(state: &State, out: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
 
 /// The need, the allocation, the wanted size and the limits of the resource `key`, in `unit`.
 fn amounts(
-    states: &[((&'static str, String), ResourceState)],
+    states: &[((&'static str, String), &ResourceState)],
     (key, unit): (&str, &str),
     out: &mut DescriptorEncoder<'_>,
 ) -> Result<(), Error> {

@@ -118,7 +118,7 @@ impl fmt::Display for EventKind {
 }
 
 /// The sentence about the end of the problem `what`.
-pub fn solved(what: &str) -> String {
+fn solved(what: &str) -> String {
     let Ok(problem) = what.parse() else {
         return format!("the problem {what} has ended");
     };

@@ -16,7 +16,6 @@ mod rule;
 mod text;
 
 pub use advice::advice;
-pub use event::solved;
 pub use next_change::{CHANGE_IN_PROGRESS, outlook, sufficient_sizes};
 pub use problem::{
     blocked_change, failed_program, outdated_shared_files, possible_pause, quorum_problem,

@@ -382,14 +382,7 @@ fn balloon_step(config: &VmConfig) -> Step {
 fn hotplug_with(config: &VmConfig, more: Hotplug) -> String {
     let mut features = config.hotplug.clone();
     features.insert(more);
-    let words = features.iter().map(|feature| match feature {
-        Hotplug::Network => "network",
-        Hotplug::Disk => "disk",
-        Hotplug::Cpu => "cpu",
-        Hotplug::Memory => "memory",
-        Hotplug::Usb => "usb",
-        Hotplug::CloudInit => "cloudinit",
-    });
+    let words = features.iter().map(Hotplug::to_string);
     words.collect::<Vec<_>>().join(",")
 }
 

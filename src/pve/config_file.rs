@@ -39,7 +39,10 @@ const ARGS_MAX: usize = 4096;
 const PROBLEMS_MAX: usize = 10;
 
 /// A feature that can be plugged into the running VM (`hotplug`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, strum::EnumString, strum::Display,
+)]
+#[strum(serialize_all = "lowercase")]
 pub enum Hotplug {
     /// Network cards.
     Network,

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+use super::vmlist::Member;
 use super::vmlist::Members;
 use crate::host::ReadError;
 use crate::host::file::read_lines;
@@ -32,14 +33,18 @@ pub struct NodeStatus {
 pub fn other_online_nodes(
     layout: &Layout,
 ) -> Result<BTreeMap<NodeName, Option<NodeStatus>>, ReadError> {
+    other_nodes(layout, |member| member.online == 1)
+}
+
+/// The last status of each other node that `is_wanted` accepts.
+fn other_nodes(
+    layout: &Layout,
+    is_wanted: impl Fn(&Member) -> bool,
+) -> Result<BTreeMap<NodeName, Option<NodeStatus>>, ReadError> {
     let members = Members::read(layout)?;
-    let own = members.nodename;
-    let online = members
-        .nodes
-        .into_iter()
-        .filter(|(name, member)| *name != own && member.online == 1);
-    let mut nodes: BTreeMap<NodeName, Option<NodeStatus>> =
-        online.map(|(name, _)| (name, None)).collect();
+    let all = members.nodes.into_iter();
+    let wanted = all.filter(|(name, member)| *name != members.nodename && is_wanted(member));
+    let mut nodes: BTreeMap<_, _> = wanted.map(|(name, _)| (name, None)).collect();
     if nodes.is_empty() {
         return Ok(nodes);
     }
@@ -61,22 +66,9 @@ pub fn other_online_nodes(
 /// # Errors
 /// As [`other_online_nodes`].
 pub fn cpus_of_others(layout: &Layout) -> Result<BTreeMap<NodeName, Option<u32>>, ReadError> {
-    let members = Members::read(layout)?;
-    let own = members.nodename;
-    let names = members.nodes.into_keys().filter(|name| *name != own);
-    let mut nodes: BTreeMap<NodeName, Option<u32>> = names.map(|name| (name, None)).collect();
-    if nodes.is_empty() {
-        return Ok(nodes);
-    }
-    read_lines(&layout.rrd(), |line| {
-        if let Some((name, status)) = parse(line)
-            && let Some(cpus) = nodes.get_mut(&name)
-        {
-            *cpus = Some(status.cpus);
-        }
-        ControlFlow::Continue(())
-    })?;
-    Ok(nodes)
+    let nodes = other_nodes(layout, |_| true)?.into_iter();
+    let cpus = nodes.map(|(name, status)| (name, status.map(|status| status.cpus)));
+    Ok(cpus.collect())
 }
 
 /// Parses a node's line of `.rrd`. The key is `pve-node-9.0/NAME`, before Proxmox VE 9 `pve2-node/NAME`. Later versions

@@ -207,6 +207,14 @@ pub struct ResourceState {
 }
 
 impl VmState {
+    /// The state of the VM's CPU or memory.
+    pub fn resource(&self, resource: Resource) -> &ResourceState {
+        match resource {
+            Resource::Cpu => &self.cpu,
+            Resource::Memory => &self.memory,
+        }
+    }
+
     /// The state of a VM after a tick, from the verdicts of its CPU and its memory.
     fn new(
         snapshot: &Snapshot,
@@ -326,8 +334,7 @@ impl State {
 
     /// Replaces the file at `path` atomically: a reader gets either the old or the new text.
     pub fn write(&self, path: &Path) -> io::Result<()> {
-        let text = serde_json::to_string(self).map_err(io::Error::other)?;
-        crate::host::replace_file(path, text.as_bytes())
+        crate::host::save(path, self)
     }
 
     /// Reads the state from the file at `path`.

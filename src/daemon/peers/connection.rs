@@ -2,12 +2,10 @@
 
 use std::pin::Pin;
 
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::Full;
 use hyper::body::Bytes;
-use hyper::client::conn::http1;
 use hyper::header::{HOST, ORIGIN};
 use hyper::{Request, StatusCode};
-use hyper_util::rt::TokioIo;
 use openssl::hash::MessageDigest;
 use openssl::ssl::{SslConnector, SslMethod, SslVerifyMode};
 use openssl::x509::X509;
@@ -15,6 +13,7 @@ use tokio::net::TcpStream;
 use tokio_openssl::SslStream;
 
 use super::{PeerEndpoint, WEB_PORT};
+use crate::access::http_exchange;
 use crate::api::PeerRequest;
 
 /// The largest size of an answer, in bytes: 4 KiB for each of a thousand guests.
@@ -73,7 +72,6 @@ pub(super) async fn exchange(
     host: &str,
     request: PeerRequest,
 ) -> Result<(StatusCode, Bytes), String> {
-    let broken = |e: hyper::Error| format!("the connection broke: {e}");
     let mut sent = Request::builder()
         .method(request.method)
         .uri(request.path)
@@ -83,20 +81,6 @@ pub(super) async fn exchange(
         .body(Full::new(request.body))
         .map_err(|e| e.to_string())?;
     sent.headers_mut().extend(request.headers);
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(broken)?;
-    let connection = tokio::spawn(connection);
-    let answered = async {
-        let response = sender.send_request(sent).await.map_err(broken)?;
-        let status = response.status();
-        let body = Limited::new(response.into_body(), ANSWER_MAX)
-            .collect()
-            .await;
-        let body = body.map_err(|e| format!("the connection broke: {e}"))?;
-        Ok((status, body.to_bytes()))
-    };
-    let answered = answered.await;
-    connection.abort();
-    answered
+    let answered = http_exchange(stream, sent, ANSWER_MAX).await;
+    answered.map_err(|e| format!("the connection broke: {e}"))
 }

@@ -65,10 +65,7 @@ pub(super) fn check_hint(
     // A hint that the VM cannot follow is refused, so that the user learns it at once.
     let known = managed(vm, state)?;
     let kind = known.kind;
-    let resource = match at_least.resource() {
-        Resource::Cpu => &known.cpu,
-        Resource::Memory => &known.memory,
-    };
+    let resource = known.resource(at_least.resource());
     if resource.reason == Reason::NotRunning {
         return refused(ProblemCode::Conflict, format!("{kind} {vm} does not run"));
     }

@@ -93,19 +93,9 @@ pub(super) fn hotplug(text: &str) -> Result<BTreeSet<Hotplug>, &'static str> {
         "1" => return Ok(HOTPLUG_DEFAULT.into()),
         _ => {}
     }
-    list(text)
-        .map(|feature| match feature {
-            "network" => Ok(Hotplug::Network),
-            "disk" => Ok(Hotplug::Disk),
-            "cpu" => Ok(Hotplug::Cpu),
-            "memory" => Ok(Hotplug::Memory),
-            "usb" => Ok(Hotplug::Usb),
-            "cloudinit" => Ok(Hotplug::CloudInit),
-            _ => {
-                Err("expected a list of network, disk, cpu, memory, usb and cloudinit, or 0, or 1")
-            }
-        })
-        .collect()
+    let features: Result<_, _> = list(text).map(str::parse::<Hotplug>).collect();
+    features
+        .map_err(|_| "expected a list of network, disk, cpu, memory, usb and cloudinit, or 0, or 1")
 }
 
 /// Parses `hugepages`.
