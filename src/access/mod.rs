@@ -24,7 +24,8 @@ pub use http::http_exchange;
 pub use pvedaemon::PveDaemon;
 use senders::Senders;
 
-/// The time for which a granted permission is remembered for read requests. Each change asks Proxmox VE again.
+/// The time for which granted and missing privileges are remembered for read requests. Each change asks Proxmox VE
+/// again.
 const YES: Duration = Duration::from_secs(10);
 /// The time for which a rejected credential is rejected without a request to Proxmox VE.
 const NO: Duration = Duration::from_secs(5);
@@ -264,7 +265,8 @@ impl Access {
         skip_cache: bool,
         read: impl FnOnce(&[u8]) -> Option<BTreeSet<String>>,
     ) -> Answer {
-        // The cache holds a hash, never the credential. `skip_cache` bypasses a cached grant, but not a cached refusal.
+        // The cache holds a hash, never the credential. `skip_cache` bypasses cached privileges, but not a cached
+        // rejection of the login.
         let question = (Sha256::digest(credential.text()).into(), query);
         if let Some(answer) = self
             .cached_answer(&question)

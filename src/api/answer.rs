@@ -177,7 +177,7 @@ pub struct Waiting {
 pub enum ProblemCode {
     /// 400: the request cannot be understood.
     BadRequest,
-    /// 401: Proxmox VE does not accept the caller's credential.
+    /// 401: the caller's credential or the signature for a hook is missing or not accepted.
     Login,
     /// 403: the caller lacks a permission.
     Forbidden,
@@ -193,7 +193,7 @@ pub enum ProblemCode {
     Changed,
     /// 413: the body is too large.
     TooLarge,
-    /// 429: too many refused logins.
+    /// 429: too many refused logins, commands or event streams.
     TooMany,
     /// 500: the command failed.
     Failed,

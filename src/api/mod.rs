@@ -1,8 +1,8 @@
 //! The agent's API: HTTP/1.1 on a unix socket. Reads the state, and turns requests into commands for the daemon.
 //!
 //! This room knows routes, JSON and limits. It changes no VM and no configuration itself: the daemon runs the commands
-//! and responds with the values that were read back. Root on the socket has all permissions; Proxmox VE decides about
-//! all other callers (`access`). This room has no TLS and no network access.
+//! and responds with the values that were read back. Root on the socket has all permissions; a hook needs its
+//! signature; Proxmox VE decides about all other callers (`access`). This room has no TLS and no network access.
 
 mod alerts;
 mod answer;

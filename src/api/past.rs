@@ -64,8 +64,8 @@ impl ServerContext {
         })
     }
 
-    /// The trends of `vm`, from the samples of all nodes. Another node gets the samples of this node. `head` is the
-    /// request.
+    /// The trends of `vm`, from the samples of all nodes. If another agent asks for this node's part, the response has
+    /// the samples instead. `head` is the request.
     pub(super) async fn trends(
         &self,
         caller: &Caller,
@@ -165,7 +165,8 @@ impl ServerContext {
         Ok(ledger)
     }
 
-    /// The lines of the same ledger as comma-separated values. These cannot say that a part is missing.
+    /// The lines of the same ledger as comma-separated values. The request fails if the part of a node is missing,
+    /// because this format cannot show that.
     pub(super) async fn ledger_csv(
         &self,
         caller: &Caller,

@@ -132,7 +132,7 @@ impl ServerContext {
             // Without the guest's node, the other nodes still have their part of its past.
             if route.joins_nodes() {
                 return match self.pass_on(there, route, &head, Bytes::new()).await {
-                    // The web service there answers so while its agent does not run.
+                    // The web service of that node answers with 503 while its agent does not run.
                     Ok(ApiResponse::Json(StatusCode::SERVICE_UNAVAILABLE, _)) | Err(_) => {
                         self.respond(route, named, caller, head, sent).await
                     }

@@ -260,8 +260,8 @@ impl Route {
         self.past_of().is_some() && !matches!(self, Self::Guest(_))
     }
 
-    /// The permission that a read request needs. `None` if it needs none, or if the response itself omits what the
-    /// caller has no permission to see.
+    /// The permission that a read request needs. `None` if it needs none, if the handler authorizes the request itself,
+    /// or if the response omits what the caller has no permission to see.
     pub(super) fn right(&self, node: &NodeName) -> Option<Right> {
         match self {
             Self::Health

@@ -38,7 +38,7 @@ pub(super) struct Conflict {
 
 /// Both values can be equal.
 const AT_MOST: [&str; 2] = ["is above", "is below"];
-/// The values must differ.
+/// The first value must be below the second.
 const BELOW: [&str; 2] = ["is not below", "is not above"];
 
 /// The conflicts in the settings of a VM or a profile.

@@ -232,7 +232,7 @@ pub(super) static VM: LazyLock<Vec<Key<VmSettings>>> = LazyLock::new(|| {
     ]
 });
 
-/// The keys of the node, except for lists.
+/// The keys of the node, except for those of the sections `select`, `ledger`, `hooks` and `notify`.
 pub(super) static NODE: LazyLock<Vec<Key<Settings>>> = LazyLock::new(|| {
     type Node = Key<Settings>;
     vec![

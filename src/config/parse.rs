@@ -1,7 +1,7 @@
 //! Parses YAML text to a tree with the place of each node.
 //!
-//! Only a syntax error ends the parsing; after other faults it continues, so that all faults are reported at once.
-//! Scalars stay text, because the key decides their type.
+//! A syntax error, a second document, too deep nesting or an unusable alias ends the parsing. After other faults the
+//! parsing continues, so that all faults are reported at once. Scalars stay text, because the key decides their type.
 
 use std::collections::BTreeMap;
 
@@ -69,7 +69,7 @@ impl Node {
     }
 }
 
-/// The tree of `text`. An empty text is an empty mapping. `None` after a fault that ends the parsing; `report` has the
+/// The tree of `text`. An empty text is [`Value::Null`]. `None` after a fault that ends the parsing; `report` has the
 /// fault.
 pub fn tree(text: &str, layer: ConfigLayer, report: &Report) -> Option<Node> {
     let mut reader = Reader {
@@ -183,7 +183,7 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<'_, I>
             _ => (Value::Null, step.end, 0),
         };
 
-        // The parser reports the end of a block at the start of the next node. The last child has the real end.
+        // A block ends no earlier than its last child. The parser can report a later end: the start of the next node.
         let last = match &value {
             Value::List(items) => items.last().map(|item| item.end),
             Value::Map(entries) => entries.iter().map(|entry| entry.value.end).max(),

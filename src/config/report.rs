@@ -18,7 +18,7 @@ const HINTS: usize = 500;
 
 /// The findings about a file.
 pub struct Report {
-    /// Lists all keys of the file.
+    /// Lists all keys that a file can have.
     schema: fn() -> BTreeMap<String, KeySpec>,
     every_key: OnceCell<BTreeMap<String, KeySpec>>,
     findings: RefCell<Findings>,
@@ -76,7 +76,7 @@ impl Report {
         report
     }
 
-    /// All keys of the file.
+    /// All keys that a file can have.
     fn every_key(&self) -> &BTreeMap<String, KeySpec> {
         self.every_key.get_or_init(self.schema)
     }
@@ -278,7 +278,7 @@ pub(super) fn path_of(pattern: &str, key: &str) -> String {
     }
 }
 
-/// Moves a place behind the end of the text to the last line.
+/// Returns `place`, or the end of the last line if `place` is after that line.
 fn clamp_to_last_line(lines: &[&str], place: Place) -> Place {
     if place.line <= lines.len().max(1) {
         return place;

@@ -6,7 +6,7 @@
 //! let tags = section.list::<Tag>("tags");                      // Option<SpannedList<Tag>>
 //! let port: Option<u32> = section.get("port");                 // without the place
 //! let cooldown = section.section("cooldown");                  // empty if the file does not have the section
-//! for (name, profile) in section.section("profiles").each::<ProfileName>("NAME", 64) { … }
+//! for (name, profile) in section.section("profiles").subsections::<ProfileName>("NAME", 64) { … }
 //! section.finish();                                            // reports all other keys as faults
 //! ```
 //!
@@ -95,7 +95,7 @@ impl<'a> Section<'a> {
         None
     }
 
-    /// The valid items of the list `key`; `None` if the key is missing.
+    /// The valid items of the list `key`; `None` if the key is missing, or has a single value or a section.
     pub fn list<T: Scalar>(&mut self, key: &'static str) -> Option<SpannedList<T>> {
         let expected = || format!("a list, each item {}", T::expected());
         let node = self.lookup_key(key, expected, || Form::List(T::form()))?;

@@ -121,7 +121,7 @@ fn read_servers(pve: &Path) -> Result<Vec<(Option<String>, servers::Server)>, Re
     let text = unless_missing(read_text(&pve.join("status.cfg")))?;
     let with_token = |server: servers::Server| {
         let file = pve.join(format!("priv/metricserver/{}.pw", server.id));
-        // A server that needs a token reports its absence.
+        // An unreadable token counts as none. A server that needs a token then refuses the request.
         (read_text(&file).ok(), server)
     };
     let servers = servers::parse(&text.unwrap_or_default());

@@ -61,7 +61,7 @@ impl Gotify {
         let mut secrets = Secrets::new(node);
         let token = secrets.read(&self.token).await?;
         let headers = http::headers(&self.headers, &mut secrets).await?;
-        // Without `client::display` the text is plain.
+        // `client::display` tells the clients to show plain text, not Markdown.
         let body = json!({
             "title": message.subject,
             "message": message.text,

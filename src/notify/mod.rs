@@ -7,7 +7,8 @@
 //!                                                        channel: one attempt, one typed answer
 //! ```
 //!
-//! This module makes no decisions about VMs and does not delay the agent: [`Notifier::notify`] never waits.
+//! This module makes no decisions about VMs and does not delay the agent: [`Notifier::notify`] never waits for a
+//! channel or the network.
 
 mod channel;
 mod command;

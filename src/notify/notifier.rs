@@ -155,8 +155,8 @@ impl Notifier {
         }
     }
 
-    /// Sends the waiting events, with one attempt for each channel, until `deadline`. Important events that were not
-    /// sent are sent after the next start.
+    /// Sends the waiting events, for at most the duration `deadline`. Each channel stops at its first failure.
+    /// Important events that were not sent are sent after the next start.
     pub async fn stop(&self, deadline: Duration) {
         let deadline = Instant::now() + deadline;
         self.0.replace_heartbeat(None);
@@ -206,7 +206,8 @@ impl NotifierContext {
         }
     }
 
-    /// Reports an event about the channel `about` through all other channels, also if they do not take such events.
+    /// Reports an event about the channel `about` through all other channels, even if their routes exclude it. The end
+    /// of a problem goes only to the channels that reported its start or whose route accepts it.
     pub(super) fn report(&self, about: &str, kind: EventKind) {
         let event = Event {
             at: Moment::now(),

@@ -147,7 +147,7 @@ impl<'a> Secrets<'a> {
         Ok(text)
     }
 
-    /// `text` without the secrets.
+    /// `text` with each secret of at least 4 bytes replaced by [`REDACTED`].
     pub(super) fn redact(&self, text: &str) -> String {
         let long_enough = self.read.iter().filter(|secret| secret.0.len() >= 4);
         long_enough.fold(text.to_owned(), |text, secret| {

@@ -16,7 +16,7 @@ pub struct Settings {
     pub channels: BTreeMap<String, ChannelSettings>,
     /// The URL that the agent calls while it is healthy.
     pub heartbeat: Option<Heartbeat>,
-    /// The wait for more events before a message is sent. Several events then arrive as one digest.
+    /// The wait for more events before a message is sent. More than three events then arrive as one digest.
     pub gather: Duration,
     /// The time in which a repeated event is sent only once.
     pub repeat_after: Duration,
@@ -40,7 +40,7 @@ impl Default for Settings {
 pub struct ChannelSettings {
     /// The events that the channel accepts.
     pub route: Route,
-    /// The maximum number of messages in an hour. Further events are sent later as a digest.
+    /// The number of messages per hour after an initial burst. Further events wait, and many are sent as one digest.
     pub max_per_hour: u32,
     /// Time limit for one attempt.
     pub timeout: Duration,
@@ -72,9 +72,10 @@ pub struct Route {
     pub severities: BTreeSet<Severity>,
     /// Events with these topics; empty means all.
     pub events: BTreeSet<Topic>,
-    /// Events of VMs with one of these tags; empty means all. Events without a VM always pass.
+    /// Events of VMs with one of these tags; of all VMs if `tags` and `vms` are both empty. Events without a VM always
+    /// pass.
     pub tags: BTreeSet<String>,
-    /// Events of these VMs, in addition to VMs with a listed tag; empty means all. Events without a VM always pass.
+    /// Events of these VMs, in addition to VMs with a listed tag. Events without a VM always pass.
     pub vms: BTreeSet<VmId>,
 }
 

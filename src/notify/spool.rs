@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::queue::{Item, StoredQueue};
 use crate::host::{self, WriteOptions};
 
-/// A smaller file is not replaced.
+/// The size in bytes up to which the file can grow before [`Spool::add`] asks for its replacement.
 const LARGE: u64 = 1 << 20;
 /// The shortest time between two warnings that the file cannot be written.
 const WARN_EVERY: Duration = Duration::from_secs(3600);
@@ -135,8 +135,8 @@ pub(super) fn remove_others(dir: &Path, exists: impl Fn(&str) -> bool) -> usize 
     lost.sum()
 }
 
-/// Parses the lines. Returns whether some lines are damaged. A last line without a line break is ignored: the process
-/// died while writing it, before the event was queued.
+/// Parses the lines. Returns the queue, and whether some lines are damaged. A last line without a line break is
+/// ignored: the process died while writing it, before the event was queued.
 fn parse(bytes: &[u8]) -> (StoredQueue, bool) {
     let (mut saved, mut damaged) = (StoredQueue::default(), false);
     let end = bytes.iter().rposition(|&byte| byte == b'\n').unwrap_or(0);

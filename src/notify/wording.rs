@@ -19,7 +19,7 @@ pub(super) fn sentence(event: &Event) -> String {
     line(&event.to_string(), TEXT)
 }
 
-/// The sentence, cut to the length of a subject.
+/// The sentence, cut to [`HEADLINE`] characters.
 pub(super) fn headline(event: &Event) -> String {
     line(&event.to_string(), HEADLINE)
 }

@@ -14,7 +14,7 @@ const BURST: f64 = 60.0;
 const REQUESTS_PER_SECOND: f64 = 20.0;
 /// The cost of a request that changes something, in requests.
 pub(super) const CHANGE_COST: f64 = 10.0;
-/// The number of addresses above which addresses without a connection are deleted.
+/// From this number of addresses on, those with no connection and a full allowance of requests are deleted.
 const REMEMBERED: usize = 4096;
 
 /// The addresses that are connected or were connected recently.

@@ -19,7 +19,7 @@ fn read<T: Scalar + Copy + PartialOrd>(
         return Ok(None);
     }
     let Some((least, most)) = text.split_once("..") else {
-        // One size is a range from the smallest permitted size.
+        // A single size is invalid. The hint suggests a range from the smallest permitted size to that size.
         let most = T::read(text)?;
         return Err(Some(format!(
             "write {}..{}",

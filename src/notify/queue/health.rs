@@ -9,7 +9,7 @@ use crate::notify::outage::Outage;
 
 /// The pause after the first failure. It doubles with each further failure.
 pub(super) const FIRST_PAUSE: Duration = Duration::from_secs(5);
-/// The longest pause, also if a server requests a longer one.
+/// The longest pause before the jitter of up to 20%, and the longest wait that a server can request.
 pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(30 * 60);
 /// The number of failures in a row after which a temporary failure is reported: about 35 s with the pauses above.
 const PATIENCE: u32 = 4;
@@ -50,7 +50,7 @@ impl Health {
         self.not_before = now + FIRST_PAUSE;
     }
 
-    /// Records a delivery. Returns news if the failure was reported.
+    /// Records a delivery. Returns [`HealthChange::Works`] if a reported outage now counts as ended.
     pub(super) fn succeeded(&mut self, now: Instant) -> Option<HealthChange> {
         self.failures = 0;
         self.not_before = now;
@@ -58,8 +58,8 @@ impl Health {
         self.outage.note_success(now).map(HealthChange::Works)
     }
 
-    /// Records a failure with its reason `why`; `after` is the wait that the server requests. Returns news at once, or
-    /// for a `temporary` failure after several attempts.
+    /// Records a failure with its reason `why`; `after` is the wait that the server requests. Returns
+    /// [`HealthChange::Failing`] once for each outage: at once, or for a `temporary` failure after several attempts.
     pub(super) fn failed(
         &mut self,
         why: &str,
