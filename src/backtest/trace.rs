@@ -172,7 +172,7 @@ pub enum TraceError {
     Empty,
 }
 
-/// The maximum of all numbers: a limit against typing errors that cannot overflow.
+/// The limit of all numbers in a trace: 10,000 years in seconds, so that times in milliseconds cannot overflow.
 const LATEST_S: f64 = 100.0 * 366.0 * 86_400.0 * 100.0;
 
 const COLUMNS: [&str; 3] = ["time_s", "cpu_cores", "memory_mib"];

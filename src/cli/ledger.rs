@@ -48,7 +48,7 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
     let settings = read_active_settings(layout)?;
     let now = Moment::now();
-    // The default period is the current month in the configured time zone.
+    // The default period is the current month in the node's time zone.
     let today = settings
         .zone
         .date(now)

@@ -1,7 +1,7 @@
 //! `vm-autoscale top`: shows the VMs of the node on a full screen, until the user presses q.
 //!
-//! Reads the same file as `status`, once a second, and keeps the need of the VMs for the sparklines. This file has the
-//! keys and the loop; [`screen`] draws.
+//! The command reads the same state as `status`, once a second, and keeps the need of the VMs for the sparklines. This
+//! file has the keys and the loop; [`screen`] draws.
 
 mod list;
 mod screen;

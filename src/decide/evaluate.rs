@@ -252,7 +252,7 @@ impl Evaluation<'_> {
         Ok(to)
     }
 
-    /// Checks everything that forbids any growth (`grows`) or any shrink of the VM.
+    /// Checks for a running change, a blocked VM, and a back-off of the lever for a growth (`grows`) or a shrink.
     pub(super) fn check_obstacles(
         &self,
         vm: &VmView,

@@ -88,7 +88,7 @@ impl UsableLever {
         self.stops.step_down(self.allocation)
     }
 
-    /// The allocation after a growth of `extra`, in whole steps; the present allocation if `extra` is less than a step.
+    /// The allocation after a growth of `extra`. Only memory modules are rounded down to a stop.
     pub(super) fn granted(&self, extra: Size) -> Size {
         match &self.stops {
             Stops::Every(_) => self.allocation + extra,

@@ -12,7 +12,7 @@ use crate::model::{Amount, GuestKind, Mib, NodeName, VmId};
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
 pub enum OutcomeCause {
-    /// An edit has overtaken the change.
+    /// A person or another program set a size of the guest before the change had finished.
     Edited,
     /// An earlier `pct set` of the agent is still setting the container's memory.
     EarlierCommandRuns,

@@ -141,8 +141,8 @@ impl OwnerSettings {
         self.balloon.filter(is_fixed).unwrap_or(self.memory)
     }
 
-    /// The options that `release` restores, in this order. `memory` of a VM is restored only while it is stopped,
-    /// because the guest can refuse to release modules.
+    /// The options that `release` restores, in this order. `memory` of a VM has a step of its own: a release lowers it
+    /// only while the VM is stopped, because the guest can refuse to release modules.
     pub fn restorable(&self) -> &'static [SizeOption] {
         use SizeOption::{Balloon, Cores, Cpulimit, Memory, Shares, Vcpus};
         match self.kind {

@@ -16,7 +16,7 @@ use crate::model::{
 #[strum(serialize_all = "snake_case")]
 pub enum Reason {
     // Changes.
-    /// The guest needs more, and less than the headroom is free.
+    /// The guest needs more, because less than its reserve of memory is free.
     NeedsMore {
         /// The present need.
         need: Amount,
@@ -247,7 +247,8 @@ pub enum Reason {
         resource: Resource,
         /// The free amount under the host limits.
         free: Amount,
-        /// The amount that guests may use but do not use yet, if any.
+        /// The memory that guests may use but do not occupy yet; for CPU, all allocated vCPUs if `cpu_overcommit`
+        /// limits the room. `None` if it is less than a step.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         promised: Option<Amount>,
     },

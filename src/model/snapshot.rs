@@ -151,8 +151,8 @@ pub struct VmView {
     pub id: VmId,
     /// The name of the guest, sanitised.
     pub name: VmName,
-    /// The UUID of the firmware, in lower case. It distinguishes the guest from a later one with the same number.
-    /// `None` if the configuration has none.
+    /// The UUID of a VM's firmware in lower case, or the first MAC address of a container. It distinguishes the guest
+    /// from a later one with the same number. `None` if the configuration has none.
     pub uuid: Option<String>,
     /// The node whose directory holds the guest's configuration.
     pub owner: NodeName,
@@ -166,7 +166,7 @@ pub struct VmView {
     pub template: bool,
     /// The configuration lock (`backup`, `migrate`, …), while one is held.
     pub lock: Option<String>,
-    /// The time since the QEMU process started.
+    /// The time since the QEMU process or the container started.
     pub uptime: Reading<Duration>,
     /// The reason why the configuration is not readable. The guest is not changed then.
     pub unreadable: Option<String>,
@@ -310,7 +310,7 @@ pub struct MemoryView {
     pub touched: Reading<Mib>,
     /// The most memory that the VM has used on the node in the last minutes.
     pub peak: Option<Mib>,
-    /// A record of the VM's memory on the node that the guest has set in the last seconds and has freed again.
+    /// A new peak of the VM's memory on the node, for a minute after the guest has freed that memory again.
     pub spike: Option<Mib>,
     /// The amount that the guest has read from its disks each second for half a minute, while its page cache was full.
     /// `None` if the cache can grow, or if the reads are unknown.

@@ -16,7 +16,7 @@ pub enum Topic {
     Partial,
     /// A change waits for a power cycle.
     Pending,
-    /// The guest or Proxmox VE refused a change.
+    /// The guest or Proxmox VE refused a change, or the agent undid a shrink.
     Refused,
     /// The result of a change is unknown.
     Unknown,
@@ -28,7 +28,7 @@ pub enum Topic {
     ProgramKilled,
     /// A lever failed several times and is paused.
     BreakerOpened,
-    /// The agent started to manage settings of a VM.
+    /// The agent started to manage settings of a VM, or a person changed one of them by hand.
     TakenOver,
     /// The agent restored the settings.
     Released,

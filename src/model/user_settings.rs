@@ -190,7 +190,7 @@ impl VmSettings {
 }
 
 impl<T: Copy + Into<Amount>> fmt::Display for UserLimit<T> {
-    /// `at least 2 cores, at most 8 cores, until 2026-12-18T19:00:00Z`
+    /// `at least 2 cores, at most 8 cores, until 2026-12-18 19:00:00`
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let limit = |word: &str, size: Option<T>| Some(format!("{word} {}", size?.into()));
         let until = self.until.map(|until| format!("until {until}"));

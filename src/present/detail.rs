@@ -21,7 +21,7 @@ pub const RELEASE_BEHIND_CHANGE: &str = "a change of the guest is still in progr
 /// The state of a release that was still waiting when the agent stopped.
 pub const RELEASE_POSTPONED: &str =
     "the agent is stopping, and continues the release at its next start";
-/// The result of a `release` whose guest got another one.
+/// The result of a `release` that a newer `release` of the same guest replaced.
 pub const RELEASE_REPLACED: &str = "a newer release command replaced this one";
 
 /// The end of a problem whose VM was released or deleted.

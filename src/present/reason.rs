@@ -350,7 +350,7 @@ impl Reason {
     }
 }
 
-/// The memory that is promised to VMs, for the end of a parenthesis.
+/// The CPU or memory that is promised to VMs, for the end of a parenthesis.
 pub(super) fn promised_suffix(promised: &Option<Amount>) -> String {
     promised.map_or(String::new(), |promised| {
         format!("; {promised} promised to VMs")

@@ -85,7 +85,7 @@ fn steps(values: &[Option<f64>], y: impl Fn(f64) -> f64) -> String {
     path + &format!("H{:.1}", LEFT + WIDTH)
 }
 
-/// The next number above `value` with short quarters.
+/// Rounds `value` up to the top of an axis: a number whose quarters have few digits.
 fn round_up(value: f64) -> f64 {
     let power = 10f64.powf(value.max(1e-3).log10().floor());
     let steps = [1.0, 1.6, 2.0, 2.4, 3.2, 4.0, 6.0, 8.0];

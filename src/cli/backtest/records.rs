@@ -168,7 +168,7 @@ fn limited(mut own: VmSettings, owner: &OwnerSettings) -> VmSettings {
     own
 }
 
-/// The node and the kind of the guest. This node has the record of the guest.
+/// The node that owns the guest and has its record, and the kind of the guest.
 fn place_of(vm: VmId, list: &VmList) -> Result<(NodeName, GuestKind), String> {
     let guest = list.get(vm);
     let place = guest.and_then(|guest| Some((guest.node.clone(), guest.kind?)));

@@ -71,7 +71,7 @@ pub(super) fn length(summary: &Summary) -> String {
     }
 }
 
-/// The need above the allocation, on one scale: a full bar is `most`.
+/// A chart of the need, and below it a chart of the allocation, on one scale: a full bar is `most`.
 fn charts(
     name: &str,
     demand: &Demand,
@@ -165,7 +165,7 @@ pub(super) fn share_of_peak(comparison: &Comparison) -> f64 {
     100.0 * comparison.bill(SizingMethod::Agent).allocated / peak.max(f64::EPSILON)
 }
 
-/// Three significant digits at most.
+/// `value` with at most two decimals below 10, one below 100, and none from 100 on.
 pub(super) fn round(value: f64) -> String {
     match value {
         value if value == 0.0 || value >= 100.0 => format!("{value:.0}"),

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::config::{ConfigLayer, Fault, Place, ValidConfig};
 use crate::notify;
 
-/// A warning for each file that the configuration names for a secret and that cannot be read.
+/// A warning for each file that the configuration names for a secret and that cannot be found.
 pub(super) fn missing(loaded: &ValidConfig<notify::Settings>) -> Vec<Fault> {
     // The secrets themselves are redacted in this form, and the names of their files are not.
     let notify = serde_json::to_value(&loaded.notify).unwrap_or_default();

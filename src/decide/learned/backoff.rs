@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{ChangeResult, Lever, Mib, Moment, Outcome, OutcomeCause};
 
-/// The number of consecutive failures after which the agent stops using a lever for a while (back-off).
+/// The number of consecutive failures at which the exponential back-off starts.
 const FAILURES_BEFORE_BACKOFF: u32 = 3;
-/// The first back-off. Each further failure doubles it, up to [`LONGEST_BACKOFF`].
+/// The first exponential back-off. Each further failure doubles it, up to [`LONGEST_BACKOFF`].
 const FIRST_BACKOFF: Duration = Duration::from_secs(5 * 60);
 /// A guest can be repaired at any time, so the agent tries a lever again within the hour.
 const LONGEST_BACKOFF: Duration = Duration::from_secs(60 * 60);

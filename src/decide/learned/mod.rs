@@ -130,7 +130,7 @@ impl Learned {
         }
     }
 
-    /// Stores the outcome of a change. Returns the end of the back-off if one starts now.
+    /// Stores the outcome of a change. Returns the end of the back-off if repeated failures start one now.
     pub fn record_outcome(&mut self, done: &ChangeResult) -> Option<Moment> {
         let change = &done.change;
         let vm = match done.outcome {
@@ -248,9 +248,9 @@ impl Learned {
 
     /// Takes over the state of `vm` from the agent of another node, which wrote it at `written` by its own clock.
     ///
-    /// Clocks of two nodes are not compared. Every cool-down starts again at `now`, so a wrong clock cannot shorten or
-    /// extend it; this also covers a last change that the other agent could not store. Usage counters and consecutive
-    /// readings start again.
+    /// Every cool-down starts again at `now`, so a wrong clock cannot shorten or extend it; this also covers a last
+    /// change that the other agent could not store. Consecutive readings start again. The policies lose their state if
+    /// `written` is more than a minute ahead of `now`.
     pub fn take_over(
         &mut self,
         vm: VmId,

@@ -52,7 +52,7 @@ pub(in crate::decide) struct ResourceLearned {
     /// The killed programs of the guest. `None` for CPU.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::decide) kills: Option<Kills>,
-    /// The minutes since 1970 of the changes in the last 24 hours, oldest first; at most [`MOST_CHANGES`].
+    /// The minutes since 1970 of the last changes, oldest first; at most [`MOST_CHANGES`].
     #[serde(default)]
     pub(in crate::decide) changes: VecDeque<i64>,
 }
