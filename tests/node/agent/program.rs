@@ -39,7 +39,8 @@ fn a_dry_run_knows_the_pause_and_the_original_sizes() {
     node.write_config(QUICK);
     node.agent(["pause", "--cluster", "--offline"]).succeeded();
     let run = node.agent(["run", "--once", "--dry-run", "--output-format", "json"]);
-    let state = run.succeeded().json();
+    assert_eq!(run.code, Some(3), "a pause needs attention: {run:?}");
+    let state = run.json();
     let memory = &state["vms"][0]["memory"];
     assert_eq!(memory["max"].as_f64(), Some(2048.0), "{memory}");
     assert!(state["pause"].is_object(), "{state}");

@@ -163,7 +163,7 @@ fn while_etc_pve_hangs_the_agent_goes_on_and_every_command_ends() {
     // The pause of the node needs only its own disk, also while a command for the cluster hangs.
     hang(&node.path("etc/pve/vm-autoscale/pause"));
     let run = node.agent(["resume"]);
-    assert!(run.stderr.contains("may still be paused"), "{run:?}");
+    assert!(run.stderr.contains("the node has no pause now"), "{run:?}");
     node.agent(["pause"]).succeeded();
     assert!(daemon.stop().success());
 }
