@@ -176,6 +176,7 @@ async fn serve(agent: &mut Agent, signals: &mut Signals) -> &'static str {
                     agent.begin_waiting();
                     next_tick = at + agent.check_interval();
                 }
+                agent.try_releases();
                 agent.shown.write_due();
                 // The watchdog gets its message after the work, and not from a separate timer, so it detects a loop
                 // that hangs.

@@ -95,6 +95,10 @@ impl Agent {
 
     /// Starts the attempts that are due, except for VMs that are being changed.
     pub(super) fn try_releases(&mut self) {
+        // A dry run reads the stored releases only to hold their VMs.
+        if self.options.dry_run {
+            return;
+        }
         for vm in self.commands.releases.due(Instant::now()) {
             let is_changing = self.is_changing(vm);
             let obstacle = match is_changing {

@@ -177,7 +177,7 @@ impl Release {
     pub(super) fn request_again(&mut self, request: Request) -> (StoredRelease, Option<Reply>) {
         let earlier = self.stored.clone();
         (self.stored.id, self.stored.by) = (request.id, request.by);
-        self.next = Instant::now();
+        self.next = self.next.min(Instant::now());
         (earlier, self.reply.replace(request.reply))
     }
 

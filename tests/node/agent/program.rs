@@ -47,6 +47,25 @@ fn a_dry_run_knows_the_pause_and_the_original_sizes() {
 }
 
 #[test]
+fn a_dry_run_does_not_continue_a_release() {
+    let node = Node::with([101, 102].map(|id| Vm::new(id).cores(8).vcpus(1)));
+    node.write_config(QUICK);
+    node.set_conf(101, "lock", Some("backup"));
+    let daemon = node.daemon();
+    daemon.eventually("the VM is managed", |state| state["vms"][0]["vmid"] == 101);
+    assert_eq!(node.agent(["release", "101"]).code, Some(3));
+    daemon.stop();
+    node.set_conf(101, "lock", None);
+    node.write_config(&format!("{QUICK}{AT_LEAST_4}"));
+    let dry_run = node.daemon_with(["--dry-run"]);
+    dry_run.says("would change");
+    // A stop waits for running attempts.
+    dry_run.stop();
+    assert!(node.conf(101).contains("autoscale"));
+    assert!(node.path("var/lib/vm-autoscale/releases/101.json").exists());
+}
+
+#[test]
 fn a_dry_run_leaves_files_that_it_cannot_read_to_the_daemon() {
     let node = Node::with([Vm::new(101)]);
     node.write_config(QUICK);
