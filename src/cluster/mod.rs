@@ -40,7 +40,7 @@ pub use member::Member;
 pub use mounted::Mounted;
 pub use notes::larger_by_notes;
 pub use overview::{NodeOverview, Overview, VmOverview};
-pub use read_only::ReadOnly;
+pub use read_only::{ReadOnly, Unwritten};
 pub use release_requests::{ReleaseRequest, end_release, request_release};
 pub use report::{AgentReport, GuestSpent, Load, LoadSum, digest};
 pub use round::{AppliedChange, Arrival, Round, View};

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use super::spent::SpentOnOtherNodes;
 use super::users::Users;
 use crate::cluster::{
-    AgentReport, AppliedChange, FilesError, Load, LoadSum, Member, Mounted, ReadOnly, Round, View,
-    pause,
+    AgentReport, AppliedChange, FilesError, Load, LoadSum, Member, Mounted, ReadOnly, Round,
+    Unwritten, View, pause,
 };
 use crate::decide::Learned;
 use crate::model::{
@@ -55,8 +55,8 @@ pub(super) fn load(state: &State) -> Load {
 struct Worker {
     member: Member,
     files: Mounted,
-    /// False in a dry run.
-    writes: bool,
+    /// The changes that a dry run keeps in memory; `None` in the daemon.
+    unwritten: Option<Unwritten>,
     /// The file with the pause of this node.
     pause_file: PathBuf,
     users: Users,
@@ -122,7 +122,7 @@ impl ClusterWorker {
         let worker = Worker {
             member: Member::new(node.clone()),
             files: Mounted::new(layout.clone()),
-            writes,
+            unwritten: (!writes).then(Unwritten::default),
             pause_file: layout.pause_file(),
             users,
             spent,
@@ -284,9 +284,9 @@ impl Worker {
         self.users.refresh(is_here);
         self.spent.refresh();
         let files = self.files.for_one_pass();
-        let view = match self.writes {
-            true => self.member.round(&files, round),
-            false => self.member.round(&ReadOnly(files), round),
+        let view = match &self.unwritten {
+            None => self.member.round(&files, round),
+            Some(unwritten) => self.member.round(&ReadOnly { files, unwritten }, round),
         };
         (view, pause)
     }
