@@ -17,6 +17,7 @@ use super::mail;
 use super::message::Message;
 use super::program;
 use crate::config::Section;
+use crate::pve::trusted_command;
 
 /// The path of the forwarder since Proxmox VE 9, and the path before (`proxmox-mail-forward: debian/changelog`, 1.0.1).
 const PLACES: [&str; 2] = [
@@ -46,7 +47,10 @@ impl Pve {
         limit: Duration,
     ) -> Result<(), Answer> {
         let places = match &self.program {
-            Some(program) => vec![program.clone()],
+            Some(program) => {
+                let path = access(program, |path| trusted_command(path, &[])).await?;
+                vec![path.map_err(|why| Answer::refused(format!("cannot be used: {why}")))?]
+            }
             None => PLACES.iter().map(|place| node.root.join(place)).collect(),
         };
         let mut forwarder = None;

@@ -26,7 +26,8 @@ fn check_links(path: &Path) -> Result<(), String> {
     for (step, directory) in path.ancestors().zip(path.ancestors().skip(1)) {
         protected_path(directory)?;
         if let Ok(target) = step.read_link() {
-            check_links(&directory.join(target))?;
+            // A final slash would hide that the target is a link too.
+            check_links(directory.join(target).components().as_path())?;
         }
     }
     Ok(())
