@@ -119,7 +119,7 @@ impl Scalar for Price {
         }
         let whole: u64 = whole.parse().map_err(|_| None)?;
         let millionths: u64 = format!("{decimals:0<6}").parse().map_err(|_| None)?;
-        let price = whole.checked_mul(1_000_000).ok_or(None)? + millionths;
+        let price = whole.saturating_mul(1_000_000).saturating_add(millionths);
         (price <= PRICE_MAX * 1_000_000)
             .then_some(Self(price))
             .ok_or(None)

@@ -72,6 +72,14 @@ impl Node {
 /// The tree of `text`. An empty text is [`Value::Null`]. `None` after a fault that ends the parsing; `report` has the
 /// fault.
 pub fn tree(text: &str, layer: ConfigLayer, report: &Report) -> Option<Node> {
+    let root = document(text, layer, report);
+    if root.is_none() {
+        report.stop_at_last_fault();
+    }
+    root
+}
+
+fn document(text: &str, layer: ConfigLayer, report: &Report) -> Option<Node> {
     let mut reader = Reader {
         events: Parser::new_from_str(text),
         report,
@@ -135,7 +143,7 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<'_, I>
             Err(error) => {
                 let (message, hint) = explain(&error);
                 let place = place(self.layer, *error.marker());
-                self.report.syntax(place, message, hint);
+                self.report.fault(place, "", message, hint);
                 None
             }
         }
@@ -244,7 +252,13 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<'_, I>
             match key {
                 Some(_) if merge => self.merge(value, place, &mut merged),
                 Some(key) => match lines.get(&key) {
-                    Some(line) => self.report.duplicate(place, &key, *line),
+                    Some(line) => {
+                        // No reader sees the discarded section, so none hides its secrets.
+                        if key == "notify" {
+                            self.report.hide(self.layer, place.line..=value.end);
+                        }
+                        self.report.duplicate(place, &key, *line);
+                    }
                     None => {
                         lines.insert(key.clone(), place.line);
                         entries.push(Entry { key, place, value });

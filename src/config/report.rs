@@ -120,10 +120,10 @@ impl Report {
         self.findings.borrow().at_fault.contains(&path)
     }
 
-    /// Adds a syntax error, which ends the reading.
-    pub(super) fn syntax(&self, place: Place, message: String, hint: Option<&str>) {
-        self.findings.borrow_mut().broken = Some(place);
-        self.fault(place, "", message, hint);
+    /// Notes that the last fault has ended the parsing.
+    pub(super) fn stop_at_last_fault(&self) {
+        let mut findings = self.findings.borrow_mut();
+        findings.broken = findings.faults.last().map(|fault| fault.place);
     }
 
     /// Adds a duplicate key of a mapping.

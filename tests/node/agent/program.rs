@@ -287,3 +287,20 @@ fn in_recommend_mode_a_change_waits_for_the_admin_who_applies_it() {
     assert!(applied.contains("applied in"), "{applied}");
     eventually("the VM has it", || node.vm(101).vcpus > 1);
 }
+
+#[test]
+fn a_fault_shows_no_secret_of_a_section_that_was_not_read() {
+    let node = Node::with([Vm::new(101)]);
+    let secret = "notify:\n  channels:\n    mail:\n      password: !Hunter2\n";
+    for config in [
+        format!("{secret}---\na: 1\n"),
+        format!("notify:\n\n\n\n{secret}"),
+    ] {
+        node.write_config(&config);
+        let run = format!("{:?}", node.agent(["check-config"]));
+        assert!(
+            run.contains("tags such as") && !run.contains("Hunter2"),
+            "{run}"
+        );
+    }
+}
