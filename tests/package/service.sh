@@ -349,6 +349,9 @@ it_serves_the_page_once_that_is_enabled_and_goes_on_when_the_page_is_killed() {
   inside systemctl kill -s KILL "$web_unit"
   eventually "the page is served again" page_is_up
   same "$(property MainPID) $(property ActiveState)" "$agent active"
+  inside systemctl stop vm-autoscale
+  inside test ! -e /run/vm-autoscale/state.json
+  inside systemctl show -P Wants "$web_unit" | does_not_say 'vm-autoscale.service'
 }
 
 # What the page's server answers to a GET. It listens on a port of its choice.
