@@ -267,7 +267,7 @@ impl Access {
     ) -> Answer {
         // The cache holds a hash, never the credential. `skip_cache` bypasses cached privileges, but not a cached
         // rejection of the login.
-        let question = (Sha256::digest(credential.text()).into(), query);
+        let question = (Sha256::digest(credential.header().1).into(), query);
         if let Some(answer) = self
             .cached_answer(&question)
             .filter(|answer| !skip_cache || answer.is_err())

@@ -54,7 +54,7 @@ const FORWARDED_HEADERS: [&str; 13] = [
     "x-timestamp",
 ];
 /// The headers of the response that are forwarded to the sender.
-const ANSWERED: [&str; 3] = ["content-type", "set-cookie", "retry-after"];
+const ANSWERED: [&str; 4] = ["allow", "content-type", "set-cookie", "retry-after"];
 
 /// The body of a response to a browser.
 pub(super) type ResponseBody = BoxBody<Bytes, hyper::Error>;

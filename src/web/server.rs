@@ -255,7 +255,7 @@ fn sender<T>(proxies: &[IpAddr], peer: IpAddr, request: &Request<T>) -> IpAddr {
         .next_back();
     let client = last.and_then(|all| all.to_str().ok()?.rsplit(',').next()?.trim().parse().ok());
     match client {
-        Some(client) if proxies.contains(&peer) => client,
+        Some(client) if proxies.contains(&peer) => IpAddr::to_canonical(&client),
         _ => peer,
     }
 }
