@@ -207,6 +207,8 @@ impl Learned {
         for vm in self.vms.values_mut() {
             for resource in [&mut vm.cpu, &mut vm.memory] {
                 later(&mut resource.last_change);
+                later(&mut resource.last_shrink);
+                later(&mut resource.undone);
                 later(&mut resource.refused);
                 later(&mut resource.keep_cache_until);
                 resource.changes.iter_mut().for_each(|at| *at += minutes);
