@@ -40,11 +40,11 @@ fn screen(overview: &Overview, width: usize) -> String {
     let warning = AnsiColor::Yellow.on_default();
     let mut text = String::new();
     if let Some(pause) = &overview.pause {
-        let ago = span(overview.at.since(pause.since));
-        let line = format!(
-            "{} paused the cluster {ago} ago: {}",
-            pause.by, pause.reason
-        );
+        let ago = match pause.is_in_doubt() {
+            true => String::new(),
+            false => format!(" {} ago", span(overview.at.since(pause.since))),
+        };
+        let line = format!("{} paused the cluster{ago}: {}", pause.by, pause.reason);
         // A pause can have no reason.
         let line = sanitize(line.trim_end_matches([':', ' ']), width);
         text += &format!("{warning}{line}{warning:#}\n\n");

@@ -201,7 +201,8 @@ pub(super) fn terminal_width() -> usize {
 
 fn width_of_terminal() -> Option<usize> {
     let columns = std::env::var("COLUMNS").ok().and_then(|c| c.parse().ok());
-    columns.or_else(|| terminal_size::terminal_size().map(|(width, _)| usize::from(width.0)))
+    let size = terminal_size::terminal_size_of(std::io::stdout());
+    columns.or(size.map(|(width, _)| usize::from(width.0)))
 }
 
 #[cfg(test)]

@@ -231,7 +231,7 @@ pub struct Budgets {
 #[derive(strum::IntoStaticStr, strum::VariantArray)]
 #[strum(serialize_all = "lowercase")]
 pub enum CpuMethod {
-    /// vCPUs if they can be plugged, otherwise the CPU limit.
+    /// The vCPUs of a VM, and a CPU limit that the owner has set.
     Auto,
     /// vCPUs only.
     Vcpus,
