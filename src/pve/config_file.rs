@@ -11,6 +11,7 @@ mod derived;
 mod value;
 
 use std::collections::BTreeSet;
+use strum::{Display, EnumString};
 
 pub use container::ContainerOptions;
 pub(super) use value::cpu_count;
@@ -39,9 +40,7 @@ const ARGS_MAX: usize = 4096;
 const PROBLEMS_MAX: usize = 10;
 
 /// A feature that can be plugged into the running VM (`hotplug`).
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, strum::EnumString, strum::Display,
-)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, EnumString, Display)]
 #[strum(serialize_all = "lowercase")]
 pub enum Hotplug {
     /// Network cards.
