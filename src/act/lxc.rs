@@ -159,7 +159,7 @@ impl Lxc {
         }
         let ran = self.set_memory(vm, to).await;
         if ran != CommandResult::Returned {
-            // `pct` writes no configuration after an error, but may already have changed the kernel's limit.
+            // A failed `pct` may already have changed the kernel's limit. The configuration is not restored here.
             if let Err(e) = raise_limits(group, from).await {
                 tracing::warn!("CT {vm}: the agent cannot restore the memory limit of {from}: {e}");
             }

@@ -71,7 +71,7 @@ pub(super) struct Releases {
 }
 
 impl Releases {
-    /// Loads the releases that an earlier process left in `directory`.
+    /// Loads the releases that an earlier process left in `directory`. Renames damaged files only if `writes`.
     pub(super) fn open(directory: PathBuf, writes: bool) -> Self {
         let on_damage = OnDamage::for_writer(writes);
         let mut open = BTreeMap::new();

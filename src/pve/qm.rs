@@ -127,8 +127,8 @@ impl Qm {
         Ok(done.stderr.lines().find_map(complaint))
     }
 
-    /// The guests on which a `qm` or `pct` of this or an earlier process still runs. These commands continue if the
-    /// agent is killed.
+    /// The guests on which a `qm` or `pct` of this or an earlier process still runs. These commands can outlast
+    /// an agent that was killed outside of systemd.
     pub fn still_running(&self) -> BTreeSet<VmId> {
         self.running.vms()
     }
