@@ -165,7 +165,9 @@ pub(super) fn overlapping_windows<'a>(
         .iter()
         .map(|(written, window)| (written.path.as_str(), window.in_week()))
         .collect();
-    let opens = weeks.iter().flat_map(|(_, week)| week);
+    let parts = weeks.iter().flat_map(|(_, week)| week);
+    // The set changes whenever a window opens or closes.
+    let changes = parts.flat_map(|(opens, closes)| [*opens, *closes]);
     let open_at = |minute: u16| {
         let open = weeks.iter().filter(|(_, week)| {
             let mut parts = week.iter();
@@ -173,7 +175,8 @@ pub(super) fn overlapping_windows<'a>(
         });
         open.map(|(path, _)| *path).collect()
     };
-    opens.map(|(minute, _)| open_at(*minute)).collect()
+    let sets = changes.map(open_at);
+    sets.filter(|open: &BTreeSet<_>| !open.is_empty()).collect()
 }
 
 /// The time zone of the node. If it is unknown and there are windows, a warning is reported.

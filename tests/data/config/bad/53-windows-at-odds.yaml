@@ -9,3 +9,7 @@ profiles:
 vms:
   101:
     memory: {max: 4GiB}
+  102:
+    schedule:
+      day: {days: [sun], from: "08:00", to: "18:00", cpu: {min: 10}}
+      morning: {days: [sun], from: "08:00", to: "12:00", cpu: {max: 16}}
