@@ -17,6 +17,9 @@ use crate::config::Section;
 use crate::model::NodeName;
 use crate::present::span;
 
+/// The directory in which systemd keeps the credentials while the service runs (systemd.exec(5), "Credentials").
+const SERVICE_CREDENTIALS: &str = "run/credentials/vm-autoscale.service";
+
 /// The result of one attempt. Every `why` follows the channel's name and a colon, and has no secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "answer", rename_all = "lowercase")]
@@ -74,17 +77,20 @@ pub struct NodeContext {
     pub node: NodeName,
     /// The root directory for programs: `/`, except for tests, the demo and a rescue system.
     pub root: PathBuf,
-    /// The directory in `$CREDENTIALS_DIRECTORY`, which systemd sets.
+    /// The directory with the credentials of the service, if the service has any.
     pub credentials: Option<PathBuf>,
 }
 
 impl NodeContext {
-    /// The node `node` with the system under `root`, and the credentials of this process.
+    /// The node `node` with the system under `root`, and the credentials of this process. A process without
+    /// credentials, such as `notify-test`, uses those of the running service.
     pub fn new(node: NodeName, root: &Path) -> Self {
+        let own = std::env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from);
+        let of_service = || Some(root.join(SERVICE_CREDENTIALS)).filter(|dir| dir.is_dir());
         Self {
             node,
             root: root.to_owned(),
-            credentials: std::env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from),
+            credentials: own.or_else(of_service),
         }
     }
 }

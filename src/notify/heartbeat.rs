@@ -14,11 +14,10 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use super::channel::{Answer, NodeContext};
 use super::http::{self, Http};
 use super::notifier::NotifierContext;
-use super::outage::Outage;
 use super::parse::secret;
 use super::secret::{SecretSource, Secrets};
 use crate::config::Section;
-use crate::model::EventKind;
+use crate::model::{EventKind, lock};
 
 /// Time limit for one call.
 const LIMIT: Duration = Duration::from_secs(10);
@@ -63,8 +62,7 @@ impl Heartbeat {
     pub(super) async fn run(self, shared: Weak<NotifierContext>) {
         let mut ticks = interval(self.every);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut failures, mut outage) = (0_u32, Outage::default());
-        let mut failing_since = None;
+        let (mut failures, mut failing_since) = (0_u32, None);
         let what = WHAT.to_owned();
         loop {
             let now = ticks.tick().await;
@@ -82,7 +80,8 @@ impl Heartbeat {
                 .failure_text()
                 .map(str::to_owned)
             else {
-                if let Some(after) = outage.note_success(now) {
+                let ended = lock(&shared.heartbeat_outage).note_success(now);
+                if let Some(after) = ended {
                     let (what, why) = (what.clone(), None);
                     report(shared, EventKind::Recovered { what, after, why }).await;
                 }
@@ -92,7 +91,7 @@ impl Heartbeat {
             // A single failed call is not reported.
             failures = failures.saturating_add(1);
             let since = *failing_since.get_or_insert(now);
-            if failures >= REPORTED_AFTER && outage.failed(since, now) {
+            if failures >= REPORTED_AFTER && lock(&shared.heartbeat_outage).failed(since, now) {
                 let (what, why) = (what.clone(), format!("the heartbeat {why}"));
                 tracing::warn!("{why}");
                 report(shared, EventKind::Degraded { what, why }).await;

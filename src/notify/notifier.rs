@@ -11,6 +11,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, timeout_at};
 
 use super::channel::NodeContext;
+use super::outage::Outage;
 use super::outbox::Outbox;
 use super::queue::{Queue, Rules};
 use super::settings::{ChannelSettings, Settings};
@@ -37,6 +38,8 @@ pub(super) struct NotifierContext {
     /// Whether a tick succeeded since the last call of the heartbeat.
     pub(super) healthy: AtomicBool,
     heartbeat: Mutex<Option<JoinHandle<()>>>,
+    /// The reported failure of the heartbeat. It outlasts a reload, which is how an admin corrects the address.
+    pub(super) heartbeat_outage: Mutex<Outage>,
 }
 
 /// A configured channel with its task. The task ends when `control` is dropped.
@@ -73,6 +76,7 @@ impl Notifier {
             channels: Mutex::default(),
             healthy: AtomicBool::new(false),
             heartbeat: Mutex::default(),
+            heartbeat_outage: Mutex::default(),
         }));
         notifier.reload(settings);
         notifier

@@ -248,7 +248,7 @@ impl Queue {
                 sent.more += 1;
                 return None;
             }
-            more = sent.more;
+            more = std::mem::take(&mut sent.more);
         }
         if self.waiting.is_empty() {
             self.gathered = now + self.rules.gather;
@@ -334,11 +334,13 @@ impl Queue {
         };
         items.sort_by_key(|item| item.id);
 
-        // Remember the events as sent, to suppress their repeats for `repeat_after`.
+        // Remember the events as sent, to suppress their repeats for `repeat_after`. A count of repeats stays until a
+        // message reports it.
         let repeat_after = self.rules.repeat_after;
-        self.sent.retain(|_, sent| now < sent.at + repeat_after);
+        self.sent
+            .retain(|_, sent| now < sent.at + repeat_after || sent.more > 0);
         if self.sent.len() > KEYS {
-            // Too many different events within `repeat_after`: some may be sent twice.
+            // Too many different events: some may be sent twice.
             self.sent.clear();
         }
         for item in &items {

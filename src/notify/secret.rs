@@ -77,13 +77,13 @@ enum SecretError {
     },
     /// The service has no credentials.
     #[error(
-        "the credential {0:?} does not exist: add LoadCredential={0}:/path/to/file to the service with `systemctl edit vm-autoscale`"
+        "the credential {0:?} does not exist: add LoadCredential={0}:/path/to/file to the service with `systemctl edit vm-autoscale`, and restart the service"
     )]
     NoCredentials(String),
 }
 
 impl SecretSource {
-    /// Reads the secret. `credentials` is the directory in `$CREDENTIALS_DIRECTORY`.
+    /// Reads the secret. `credentials` is the directory with the credentials of the service.
     ///
     /// # Errors
     /// The file or the credential is missing, too large, empty or not UTF-8, or it does not answer.

@@ -194,11 +194,13 @@ impl Smtp {
                 Err(error) => failures.push(answer_for(&error, &recipient, &secrets)),
             }
         }
-        // If another attempt can help a recipient, the answer is `Retry`; otherwise it is the permanent failure.
+        // If another attempt can help a recipient, the answer is `Retry`; otherwise it is the permanent failure. The
+        // next mail is marked as a repeat if any recipient may have got this one.
         let weight = |answer: &Answer| match answer {
-            Answer::Retry { .. } => 0,
-            Answer::Refused { .. } => 1,
-            Answer::Rejected { .. } | Answer::Delivered => 2,
+            Answer::Retry { unsure: true, .. } => 0,
+            Answer::Retry { .. } => 1,
+            Answer::Refused { .. } => 2,
+            Answer::Rejected { .. } | Answer::Delivered => 3,
         };
         failures.into_iter().min_by_key(weight).map_or(Ok(()), Err)
     }

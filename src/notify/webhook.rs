@@ -195,13 +195,13 @@ pub(super) fn body(
     message: &Message,
     fields: &BTreeMap<String, String>,
 ) -> Result<String, TemplateError> {
-    let Some(template) = &settings.body else {
-        return serde_json::to_string(message).map_err(|error| TemplateError(error.to_string()));
-    };
     let mut message = message.clone();
     if let Some(max) = settings.max_text {
         message.text = shortened(&message.text, max);
     }
+    let Some(template) = &settings.body else {
+        return serde_json::to_string(&message).map_err(|error| TemplateError(error.to_string()));
+    };
     let fields = Value::from(fields.clone());
     let values = minijinja::context! { fields => fields, ..message.values() };
     render(

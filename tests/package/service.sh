@@ -191,6 +191,16 @@ it_stops_within_its_limit_and_ends_the_change_in_hand() {
   journal | tail -n 1 | says 'stopped: SIGTERM'
 }
 
+it_shares_its_credentials_with_notify_test() {
+  run_service credential <<'UNIT'
+[Service]
+SetCredential=hook:not-an-address
+UNIT
+  inside ln -s /run/credentials "$node/run/credentials"
+  echo 'notify: {channels: {hook: {type: webhook, url: {credential: hook}}}}' >"$root/etc/vm-autoscale/config.yaml"
+  { inside vm-autoscale --root $node notify-test || true; } | says 'not a valid address'
+}
+
 it_restarts_on_upgrade_with_the_edited_configuration_and_its_state() {
   simulate_node
   boot_systemd

@@ -136,3 +136,30 @@ async fn the_heartbeat_beats_only_while_all_is_well() {
         "without a word of health there is silence"
     );
 }
+
+#[tokio::test]
+#[ignore = "needs python3"]
+async fn the_end_of_a_heartbeat_failure_is_reported_after_the_reload_that_corrects_the_address() {
+    let (chat, uptime) = (Server::http(), Server::http());
+    let spool = tempfile::tempdir().unwrap();
+    let calling = |url: &str| Settings {
+        heartbeat: Some(Heartbeat {
+            url: SecretSource::Inline(Secret::new(url)),
+            every: Duration::from_millis(10),
+            http: Http::default(),
+        }),
+        gather: Duration::ZERO,
+        ..only(Kind::Webhook(hook(&chat.url("ok"))))
+    };
+    let notifier = Notifier::start(&calling("http://127.0.0.1:9/"), spool.path(), around());
+    let has_sent = |event: &str| {
+        notifier.healthy();
+        messages(&chat)
+            .iter()
+            .any(|message| message.to_string().contains(event))
+    };
+    eventually("the failure is reported", || has_sent("degraded")).await;
+    notifier.reload(&calling(&uptime.url("ok")));
+    eventually("its end is reported", || has_sent("recovered")).await;
+    notifier.stop(super::PATIENCE).await;
+}

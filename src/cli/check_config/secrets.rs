@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::config::{ConfigLayer, Fault, Place, ValidConfig};
 use crate::notify;
 
-/// A warning for each file that the configuration names for a secret and that cannot be found.
+/// A warning for each file that the configuration names for a secret and that is missing or empty.
 pub(super) fn missing(loaded: &ValidConfig<notify::Settings>) -> Vec<Fault> {
     // The secrets themselves are redacted in this form, and the names of their files are not.
     let notify = serde_json::to_value(&loaded.notify).unwrap_or_default();
@@ -21,7 +21,12 @@ pub(super) fn missing(loaded: &ValidConfig<notify::Settings>) -> Vec<Fault> {
         .collect();
     collect_named_files("notify", &notify, &mut files);
     let warning = |(path, file): (String, String)| {
-        let why = metadata(&file).err()?;
+        let why = match metadata(&file) {
+            Ok(found) if !found.is_file() => "the path is not a regular file".to_owned(),
+            Ok(found) if found.len() == 0 => "the file is empty".to_owned(),
+            Ok(_) => return None,
+            Err(e) => e.to_string(),
+        };
         let first = Place {
             layer: ConfigLayer::Node,
             line: 1,
@@ -75,6 +80,12 @@ mod tests {
                     "6:31: notify.channels.phone.headers.X-Key.file: the secret in {gone} {why}"
                 ),
             ]
+        );
+        std::fs::write(there.to_string(), "").unwrap();
+        assert_eq!(
+            missing(&loaded).len(),
+            3,
+            "an empty file has no secret either"
         );
     }
 }

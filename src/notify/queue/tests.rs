@@ -142,6 +142,9 @@ fn a_repeated_failure_with_other_figures_is_sent_once_and_then_counted() {
     }
     assert_eq!(story.deliver_all().len(), 0);
     story.later(10 * MINUTE);
+    // A message about another VM does not erase the count.
+    story.push(refused(102, "no"));
+    story.deliver_all();
     story.push(refused(101, "still"));
     let sent = story.deliver_all();
     assert_eq!(sent[0].1.items[0].more, 20);
