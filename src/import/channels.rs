@@ -1,5 +1,7 @@
 //! Converts the notification channels of the old tools.
 
+use std::path::PathBuf;
+
 use super::convert::{Converter, listed};
 use super::draft::{OldKey, Value, from, quoted};
 use super::old::{Flag, Number, Words};
@@ -8,10 +10,10 @@ use super::{Options, SecretFile};
 use vm_autoscale::config::{Section, Spanned};
 use vm_autoscale::notify::Secret;
 
-/// The default port of the predecessor for e-mail, always with STARTTLS.
+/// The default port of both old tools for e-mail, always with STARTTLS.
 const SUBMISSION: u16 = 587;
 
-/// Converts both channels.
+/// Converts the predecessor's Gotify and e-mail channels, and `notification_dedup_seconds`.
 pub(super) fn convert(root: &mut Section<'_>, options: &Options, converter: &mut Converter) {
     let repeat = root.value::<Number>("notification_dedup_seconds");
     let seconds = |number: &Number| format!("{}s", number.0);
@@ -43,7 +45,7 @@ impl Channel<'_> {
         }
     }
 
-    /// The port of the mail server. `default` names the source of the port if the old file has none.
+    /// Adds the port of the mail server. `default` names the source of the port if the old file has none.
     fn port(&mut self, old: Option<&Spanned<Number>>, default: &str) {
         let (number, place) = match old {
             Some(port) => (port.value.0.to_string(), from(port)),
@@ -52,23 +54,15 @@ impl Channel<'_> {
         self.add("port", number, place, None);
     }
 
-    /// Moves a secret to a separate file. The value of an environment variable is not known: an admin has to write that
-    /// file.
+    /// Moves a secret to a separate file.
     fn secret(&mut self, key: &str, old: Option<&Spanned<Words>>) {
         let Some(old) = old.filter(|old| !old.value.0.is_empty()) else {
             return;
         };
         let path = self.options.secrets.join(format!("{}.{key}", self.name));
-        let text = format!("{{file: {}}}", quoted(&path.display().to_string()));
-        let value = Value::new(self.key(key), text, from(old));
-        if is_variable(&old.value.0) {
-            let why = "the new file does not support environment variables: put the value into this file, mode 0600";
-            return self.converter.draft.add(value.incomplete(why));
-        }
-        let secret = Secret::new(old.value.0.clone());
-        let value = value.with_secret(SecretFile { path, secret });
-        let why = "moved to a file that only root can read";
-        self.converter.draft.add(value.with_explanation(why));
+        self.converter
+            .draft
+            .add(secret_value(self.key(key), path, old));
     }
 
     /// `old`, if it is not empty and not an environment variable of the old service.
@@ -93,8 +87,8 @@ impl Channel<'_> {
     }
 }
 
-/// Converts the channels in the section `DEFAULT` of proxmox-lxc-autoscale. It uses a channel if its address and its
-/// secret are set.
+/// Converts the channels in the section `DEFAULT` of proxmox-lxc-autoscale. That tool uses a channel if the
+/// address and the secret of the channel are set.
 pub(super) fn convert_lxc_channels(
     section: &mut Section<'_>,
     options: &Options,
@@ -155,15 +149,34 @@ fn left_out(server: &Spanned<Words>, missing: &str, converter: &mut Converter) {
     converter.line(server.place.line, LineResult::LeftOut, &server.path, why);
 }
 
-/// Uptime Kuma expects a call at regular intervals. The old tool called it for each change.
+/// Converts the URL of Uptime Kuma to the heartbeat, because Uptime Kuma expects a call at regular intervals. The
+/// old tool called the URL for each change.
 fn heartbeat(url: &Spanned<Words>, options: &Options, converter: &mut Converter) {
-    let path = options.secrets.join("heartbeat.url");
+    let mut value = secret_value(
+        "notify.heartbeat.url".to_owned(),
+        options.secrets.join("heartbeat.url"),
+        url,
+    );
+    if !is_variable(&url.value.0) {
+        value = value
+            .hidden()
+            .new_meaning("called every minute while the agent is healthy, and not for each change");
+    }
+    converter.draft.add(value);
+}
+
+/// The value of `key` for the secret `old`, which moves to the file `path`. The value of an environment variable is not
+/// known: an admin has to write that file.
+fn secret_value(key: String, path: PathBuf, old: &Spanned<Words>) -> Value {
     let text = format!("{{file: {}}}", quoted(&path.display().to_string()));
-    let secret = Secret::new(url.value.0.clone());
-    let value = Value::new("notify.heartbeat.url", text, from(url));
-    let value = value.with_secret(SecretFile { path, secret });
-    let why = "called every minute while the agent is healthy, and not for each change";
-    converter.draft.add(value.hidden().new_meaning(why));
+    let value = Value::new(key, text, from(old));
+    if is_variable(&old.value.0) {
+        return value.incomplete("the new file does not support environment variables: put the value into the file named above, mode 0600");
+    }
+    let secret = Secret::new(old.value.0.clone());
+    value
+        .with_secret(SecretFile { path, secret })
+        .with_explanation("moved to a file with mode 0600")
 }
 
 /// Whether `text` has a variable, such as `${TOKEN}` or `https://${HOST}`.

@@ -15,7 +15,7 @@ use vm_autoscale::model::{GuestKind, NodeName, VmId};
 use vm_autoscale::paths::Layout;
 use vm_autoscale::pve::vmlist::{Guest, VmList};
 
-/// The report for programs.
+/// The report, which is printed as text, JSON or YAML.
 #[derive(Debug, Serialize)]
 struct Report<'a> {
     old: &'a Path,
@@ -50,31 +50,31 @@ fn convert(args: &Args, layout: &Layout) -> anyhow::Result<Import> {
     let node = vm_autoscale::pve::node_name(layout).ok();
     let options = Options {
         hosts: args.hosts.clone(),
-        containers: node
-            .as_ref()
-            .map_or_else(Vec::new, |node| containers(layout, node)),
+        containers: node.as_ref().and_then(|node| containers(layout, node)),
         node: node.map(|node| node.to_string()),
         secrets: std::path::absolute(directory)?,
     };
     let bytes = config::contents(&args.old).map_err(|error| match error {
-        // The usual message advises how to create a file of this program.
+        // The usual message tells the user to create the file, which is wrong advice for the old file.
         LoadError::Missing(file) => anyhow::anyhow!("{}: no such file", file.display()),
         other => other.into(),
     })?;
     Ok(import(&bytes, &args.old, &options)?)
 }
 
-/// The containers on `node`; none if the list of guests cannot be read, as on a machine without Proxmox VE.
-fn containers(layout: &Layout, node: &NodeName) -> Vec<VmId> {
-    let guests = VmList::read(layout).map(|list| list.guests);
+/// The containers on `node`; `None` if the list of guests cannot be read, as on a machine without Proxmox VE.
+fn containers(layout: &Layout, node: &NodeName) -> Option<Vec<VmId>> {
+    let guests = VmList::read(layout).ok()?.guests.into_iter();
     let here = |guest: &Guest| guest.kind == Some(GuestKind::Lxc) && guest.node == *node;
-    let guests = guests.unwrap_or_default().into_iter();
-    guests
-        .filter_map(|(id, guest)| here(&guest).then_some(id))
-        .collect()
+    Some(
+        guests
+            .filter_map(|(id, guest)| here(&guest).then_some(id))
+            .collect(),
+    )
 }
 
-/// Writes the files. The secrets come first, so that the configuration never names a missing file.
+/// Writes the secrets, and then the configuration that names their files. Without `--output`, prints the
+/// configuration.
 fn write_files(args: &Args, import: &Import) -> anyhow::Result<()> {
     let secrets = import.secrets.iter().filter(|_| args.writes_secrets());
     let secrets = secrets.map(|file| (file.path.as_path(), file.secret.expose(), 0o600));
@@ -83,7 +83,7 @@ fn write_files(args: &Args, import: &Import) -> anyhow::Result<()> {
         .iter()
         .map(|file| (file.as_path(), import.text.as_str(), 0o640));
     let files: Vec<_> = secrets.chain(output).collect();
-    // Check all files before the first is written, so that a failure writes nothing.
+    // Check all paths first, so that nothing is written if one of the files exists.
     if let Some((path, ..)) = files.iter().find(|(path, ..)| !args.force && path.exists()) {
         anyhow::bail!("{} exists; --force replaces it", path.display());
     }
@@ -120,7 +120,7 @@ fn print_report(args: &Args, import: &Import, format: OutputFormat) -> io::Resul
     })
 }
 
-/// The report as text. `service` is the old agent's.
+/// The report as text. `service` is the name of the old tool's systemd service.
 fn text(report: &Report<'_>, service: &str) -> String {
     let mut text: String = report.lines.iter().map(|line| line.text() + "\n").collect();
     text.push('\n');

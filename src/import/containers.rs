@@ -4,7 +4,7 @@
 //! That tool scales every container of the node. `DEFAULT` has the rule for all of them, a section `TIER_…` the rule
 //! for some.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Options;
 use super::channels;
@@ -32,12 +32,17 @@ const ON_NODE: &str = "the agent runs on the node";
 const NIGHT: &str = "the agent reclaims unused resources at all hours; profiles.default.schedule can set other \
     limits by time of day";
 
-/// The section that all containers have, in the new file.
+/// The profile of the new file that applies to all containers.
 const FOR_ALL: &str = "profiles.default";
-/// The limits that the old tool uses if `DEFAULT` does not set them.
-const BUILT_IN: [(&str, &str); 2] = [("max_cores", "4"), ("min_memory", "512MiB")];
+/// The old key, the new key and the value that the old tool uses if `DEFAULT` does not set it.
+const BUILT_IN: [(&str, &str, &str); 4] = [
+    ("max_cores", "cpu.max", "4"),
+    ("min_memory", "memory.min", "512MiB"),
+    ("memory_upper_threshold", "memory.high", "80%"),
+    ("memory_lower_threshold", "memory.low", "20%"),
+];
 
-/// Keys without an equivalent, which every section can have.
+/// Keys of `DEFAULT` and of the tiers that have no equivalent in the new file.
 const OF_A_RULE: [(&str, LineResult, &str); 12] = [
     ("core_min_increment", LineResult::NotNeeded, STEPS),
     ("core_max_increment", LineResult::NotNeeded, STEPS),
@@ -61,7 +66,7 @@ const OF_A_RULE: [(&str, LineResult, &str); 12] = [
     ),
 ];
 
-/// Keys without an equivalent in `DEFAULT`.
+/// Further keys of `DEFAULT` that have no equivalent in the new file.
 const OF_ALL: [(&str, LineResult, &str); 22] = [
     (
         "poll_interval",
@@ -97,7 +102,11 @@ const OF_ALL: [(&str, LineResult, &str); 22] = [
     ),
     ("backend", LineResult::NotNeeded, ON_NODE),
     ("use_remote_proxmox", LineResult::NotNeeded, ON_NODE),
-    ("proxmox_host", LineResult::NotNeeded, ON_NODE),
+    (
+        "proxmox_host",
+        LineResult::NewMeaning,
+        "the new file selects the containers of this node: if this host is another node, run the import there",
+    ),
     ("ssh_user", LineResult::NotNeeded, ON_NODE),
     ("ssh_password", LineResult::NotNeeded, ON_NODE),
     ("ssh_key_path", LineResult::NotNeeded, ON_NODE),
@@ -116,15 +125,17 @@ pub(super) fn is_first_format(text: &str) -> bool {
 pub(super) fn convert(root: &Section<'_>, options: &Options) -> (Draft, Vec<Line>) {
     let mut converter = Converter::default();
     new_rule(&mut converter);
-    let (mut selected, mut ignored) = (options.containers.clone(), Vec::new());
-    let mut profiles = BTreeSet::from(["default".to_owned()]);
+    let (mut members, mut ignored) = (Vec::new(), Vec::new());
+    // YAML does not read `null` as a name.
+    let mut profiles = BTreeSet::from(["default", "null"].map(str::to_owned));
     for (name, section) in root.subsections::<Words>("NAME", SECTIONS) {
         let (line, name) = (name.place.line, name.value.0.as_str());
         if name == DEFAULT {
             ignored = for_all(section.secret(), options, &mut converter);
         } else if let Some(tier) = name.strip_prefix(TIER) {
             let profile = profile_name(tier, &mut profiles);
-            selected.extend(for_tier(section, name, &profile, &mut converter));
+            let ids = for_tier(section, name, &profile, &mut converter).into_iter();
+            members.extend(ids.map(|id| (id, profile.clone())));
         } else if name.starts_with(GROUP) {
             let why = "the agent does not clone, start or stop containers";
             converter.line(line, LineResult::NotAvailable, name, why);
@@ -133,6 +144,21 @@ pub(super) fn convert(root: &Section<'_>, options: &Options) -> (Draft, Vec<Line
             converter.line(line, LineResult::LeftOut, name, why);
         }
     }
+    // The containers keep the built-in values of the old tool.
+    for (old, new, value) in BUILT_IN {
+        let new = format!("{FOR_ALL}.{new}");
+        if !converter.draft.has(&new) {
+            converter.draft.add(Value::new(
+                new,
+                value,
+                (None, format!("default of DEFAULT.{old}")),
+            ));
+        }
+    }
+    let in_tiers = || members.iter().map(|(id, _)| id.value).collect();
+    let mut selected = options.containers.clone().unwrap_or_else(in_tiers);
+    selected.retain(|id| ignored.iter().all(|ignored| ignored.value != *id));
+    assign_profiles(&members, &selected, &mut converter);
     select(selected, &ignored, &mut converter);
     (converter.draft, converter.lines)
 }
@@ -147,8 +173,13 @@ fn new_rule(converter: &mut Converter) {
         );
         converter.draft.add(value.with_explanation(why));
     };
-    let why = "one step up above high, one step down below low; the default policy, adaptive, grows to the need at once";
-    always("policy", "threshold", "the only rule of the old tool", why);
+    let why = "grows above high and shrinks below low, in steps; the default policy, adaptive, grows to the need at once";
+    always(
+        "policy",
+        "threshold",
+        "the default rule of the old tool",
+        why,
+    );
     let why = "changes the option `cores`; with `auto`, only containers with a `cpulimit` get more or less CPU";
     always("cpu.method", "vcpus", "the old tool changed cores", why);
     let why = "a container gets at most the memory of its own configuration, which the old tool may have reduced: check it \
@@ -166,7 +197,7 @@ fn new_rule(converter: &mut Converter) {
 /// A name for the profile of a tier that no other profile has.
 fn profile_name(tier: &str, taken: &mut BTreeSet<String>) -> String {
     let allowed = |c: char| match c.to_ascii_lowercase() {
-        c if c.is_ascii_alphanumeric() || "_-+.".contains(c) => c,
+        c if c.is_ascii_alphanumeric() || "_-+".contains(c) => c,
         _ => '-',
     };
     let mut name: String = tier.chars().map(allowed).collect();
@@ -211,18 +242,47 @@ fn for_tier(
     name: &str,
     profile: &str,
     converter: &mut Converter,
-) -> Vec<VmId> {
+) -> Vec<Spanned<VmId>> {
     let owner = format!("profiles.{profile}");
     converter.draft.comment_section(owner.clone(), name);
     rule(&mut section, &owner, converter);
     let containers = section.list::<VmId>("lxc_containers");
     section.finish();
-    let containers = containers.map(|list| list.value).unwrap_or_default();
-    for id in &containers {
-        let value = Value::new(format!("vms.{}.profile", id.value), profile, from(id));
-        converter.draft.add(value);
+    containers.map(|list| list.value).unwrap_or_default()
+}
+
+/// Gives each `selected` container the profile of its last tier, as the old tool did.
+fn assign_profiles(
+    members: &[(Spanned<VmId>, String)],
+    selected: &[VmId],
+    converter: &mut Converter,
+) {
+    let last: BTreeMap<_, _> = members
+        .iter()
+        .map(|(id, profile)| (id.value, profile))
+        .collect();
+    for (id, profile) in members {
+        let unused = if !selected.contains(&id.value) {
+            "is in ignore_lxc, or is not a container of this node"
+        } else if last.get(&id.value) != Some(&profile) {
+            "is also in a later tier, which applies"
+        } else if !converter.draft.has(&format!("profiles.{profile}")) {
+            "keeps the default profile: the tier has no limits or thresholds"
+        } else {
+            converter.draft.add(Value::new(
+                format!("vms.{}.profile", id.value),
+                profile,
+                from(id),
+            ));
+            continue;
+        };
+        converter.line(
+            id.place.line,
+            LineResult::NotNeeded,
+            &id.path,
+            format!("{} {unused}", id.value),
+        );
     }
-    containers.into_iter().map(|id| id.value).collect()
 }
 
 /// Converts thresholds and limits for the profile `owner`.
@@ -247,12 +307,6 @@ fn rule(section: &mut Section<'_>, owner: &str, converter: &mut Converter) {
         let written = section.value::<Number>(old);
         let new = format!("{owner}.{new}");
         converter.value(written.as_ref(), &new, text, why);
-        // Write the old tool's built-in limits into the default profile, so that the containers keep these limits.
-        let built_in = BUILT_IN.iter().find(|(key, _)| *key == old);
-        if let (None, FOR_ALL, Some((_, value))) = (&written, owner, built_in) {
-            let from = (None, format!("default of DEFAULT.{old}"));
-            converter.draft.add(Value::new(new, *value, from));
-        }
     }
     without_equivalent(section, &OF_A_RULE, converter);
 }
@@ -273,7 +327,6 @@ fn without_equivalent(
 fn select(mut selected: Vec<VmId>, ignored: &[Spanned<VmId>], converter: &mut Converter) {
     selected.sort_unstable();
     selected.dedup();
-    selected.retain(|id| ignored.iter().all(|ignored| ignored.value != *id));
     let why = "the old tool scaled every container of the node; this agent scales the containers of this list, and those \
         with one of the tags";
     let all = || (None, "all containers of the node".to_owned());

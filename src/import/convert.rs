@@ -122,7 +122,7 @@ pub(super) const OLD_LIMITS: [&str; 4] = ["min_cores", "max_cores", "min_ram_mb"
 
 /// The reason why thresholds of memory have a new meaning.
 pub(super) const CACHE: &str = "percentage of the guest's memory, without page cache; the old rule counted page cache as \
-    used, and its percentage was of the ceiling";
+    used, and its percentage was of the configured memory";
 
 pub(super) fn percent(number: &Number) -> String {
     format!("{}%", number.0)
@@ -156,7 +156,7 @@ fn mode(root: &mut Section<'_>, converter: &mut Converter) {
 }
 
 fn thresholds(root: &mut Section<'_>, converter: &mut Converter) {
-    let why = "steps of one core or 512MiB, as before; the default policy, adaptive, grows to the need at once";
+    let why = "one or more steps of one core or 512MiB; the default policy, adaptive, grows to the need at once";
     let origin = (None, "the only rule of the old agent".to_owned());
     let policy = Value::new("profiles.imported.policy", "threshold", origin);
     converter.draft.add(policy.with_explanation(why));
@@ -204,7 +204,7 @@ fn cooldown(root: &mut Section<'_>, converter: &mut Converter) {
     ] {
         let key = format!("profiles.imported.cooldown.{key}");
         let wait = Value::new(key, format!("{wait}s"), (line, from.to_owned()));
-        let why = "the defaults of these keys in the old agent are 300 s, 300 s and 2 cycles";
+        let why = "the old defaults are check_interval 300, scale_cooldown 300 and scale_down_after_cycles 2";
         converter.draft.add(wait.new_meaning(why));
     }
 
@@ -250,7 +250,9 @@ fn without_equivalent(root: &mut Section<'_>, converter: &mut Converter) {
             true => {
                 "the agent does not change hotplug settings by itself: use `vm-autoscale prepare VMID`"
             }
-            false => "the same here: only `vm-autoscale prepare VMID` changes hotplug settings",
+            false => {
+                "this agent does not change hotplug settings either: only `vm-autoscale prepare VMID` does"
+            }
         };
         converter.line(
             hotplug.place.line,

@@ -27,7 +27,7 @@ const ABOVE: [(&str, &[&str]); 4] = [
     (
         "profiles.imported",
         &[
-            "The rule of the old file: one step up above high, one step down below low. Remove policy and cooldown to use the",
+            "The rule of the old file: grow above high and shrink below low, in steps. Remove policy and cooldown to use the",
             "default policy, which grows to the need within seconds and shrinks to the recent peak.",
         ],
     ),
@@ -127,6 +127,21 @@ impl Draft {
         self.values.push(value);
     }
 
+    /// Adds `value` in place of an earlier one with its key.
+    pub(super) fn replace(&mut self, value: Value) {
+        self.values.retain(|earlier| earlier.key != value.key);
+        self.add(value);
+    }
+
+    /// Whether the file has a value at `key` or below it.
+    pub(super) fn has(&self, key: &str) -> bool {
+        let mut rests = self
+            .values
+            .iter()
+            .filter_map(|value| value.key.strip_prefix(key));
+        rests.any(|rest| rest.is_empty() || rest.starts_with('.'))
+    }
+
     /// Adds the old key as a comment after the name of the section `key`.
     pub(super) fn comment_section(&mut self, key: String, from: &str) {
         self.section_comments.insert(key, from.to_owned());
@@ -177,7 +192,7 @@ impl Draft {
         lines.extend(gone.iter().map(|value| value.left_out(&why)));
     }
 
-    /// The report lines of all values with a key in the old file.
+    /// The report lines of the values. A value whose old key is empty has no report line.
     pub(super) fn lines(&self) -> impl Iterator<Item = Line> {
         let shown = |value: &&Value| !value.from.1.is_empty();
         self.values.iter().filter(shown).map(Value::line)
@@ -252,7 +267,7 @@ impl Value {
     fn write(&self, text: &mut String, indent: &str) {
         let name = self.key.rsplit('.').next().unwrap_or(&self.key);
         *text += &format!("{indent}  {name}: {}", self.text);
-        // In these sections, the comment of the section has the old key.
+        // Values below `vms` and `select` get no comment with their old key.
         if !self.key.starts_with("vms.") && !self.key.starts_with("select.") {
             *text += &format!("  # {}", self.from.1);
         }

@@ -73,7 +73,7 @@ struct Machine<'a> {
     section: Section<'a>,
 }
 
-/// Converts the virtual machines of this node.
+/// Converts the virtual machines of this node, or of the hosts that `--host` names.
 pub(super) fn convert(
     section: Section<'_>,
     hosts: Vec<Host>,
@@ -123,7 +123,7 @@ pub(super) fn convert(
     Ok(())
 }
 
-/// The names of this node and of the other nodes of its cluster.
+/// The hosts whose VMs are converted: those of `--host`, else the one that matches this node, else the only host.
 fn cluster_node_names(hosts: &[Host], options: &Options) -> Result<BTreeSet<String>, ImportError> {
     let known: BTreeSet<String> = hosts.iter().map(|host| host.name.clone()).collect();
     let known: Vec<String> = known.into_iter().collect();
@@ -142,10 +142,10 @@ fn cluster_node_names(hosts: &[Host], options: &Options) -> Result<BTreeSet<Stri
         .filter(|host| node.is_some_and(|node| host.is(node)))
         .map(|host| host.name.clone())
         .collect();
-    match (named.is_empty(), known.as_slice()) {
-        (false, _) => Ok(named),
-        (true, [] | [_]) => Ok(known.into_iter().collect()),
-        (true, _) => Err(ImportError::WhichHost(printable_names(&known))),
+    match (named.len(), known.as_slice()) {
+        (1, _) => Ok(named),
+        (_, [] | [_]) => Ok(known.into_iter().collect()),
+        _ => Err(ImportError::WhichHost(printable_names(&known))),
     }
 }
 
@@ -250,7 +250,7 @@ fn own_thresholds(section: &mut Section<'_>, owner: &str, converter: &mut Conver
 }
 
 fn select(vms: &[Spanned<VmId>], converter: &mut Converter) {
-    let why = "in addition to the VMs of the old file, VMs with one of these tags are managed; tags: [] turns that off";
+    let why = "in addition to the VMs of the old file, VMs and containers with one of these tags are managed; tags: [] turns that off";
     let from = (None, "virtual_machines".to_owned());
     let tags = Value::new("select.tags", "[autoscale]", from);
     converter.draft.add(tags.new_meaning(why));

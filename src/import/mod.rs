@@ -19,10 +19,13 @@ mod report;
 
 use std::path::{Path, PathBuf};
 
-use vm_autoscale::config::{ConfigLayer, Invalid, OldTool, Section, Source, known_keys, tree};
+use vm_autoscale::config::{
+    ConfigLayer, Fault, Invalid, OldTool, Section, Source, known_keys, tree,
+};
 use vm_autoscale::model::VmId;
 use vm_autoscale::notify::{self, Secret};
 
+use draft::Value;
 pub(crate) use report::{Line, LineResult, counts};
 
 /// Information that the old file does not have.
@@ -33,8 +36,8 @@ pub(crate) struct Options {
     pub(crate) hosts: Vec<String>,
     /// The name of this node, if known.
     pub(crate) node: Option<String>,
-    /// The containers on this node.
-    pub(crate) containers: Vec<VmId>,
+    /// The containers on this node; `None` on a machine without Proxmox VE.
+    pub(crate) containers: Option<Vec<VmId>>,
     /// The folder for files with secrets: an absolute path.
     pub(crate) secrets: PathBuf,
 }
@@ -78,9 +81,9 @@ pub(crate) enum ImportError {
         "{} is not a file of proxmox-vm-autoscale or proxmox-lxc-autoscale: it has none of the sections {}, DEFAULT", .0.display(), OldTool::Vms.sections().join(", ")
     )]
     OtherFormat(PathBuf),
-    /// The name of this node in the file is unknown.
+    /// The file has several hosts, and not exactly one matches this node.
     #[error(
-        "the file has the hosts {}, and none has the name of this node: name this node with --host NAME, and repeat the \
+        "the file has the hosts {}, and their names do not identify this node: name this node with --host NAME, and repeat the \
          option for the other nodes of its cluster", .0.join(", ")
     )]
     WhichHost(Vec<String>),
@@ -102,7 +105,8 @@ pub(crate) enum ImportError {
 /// Converts the file of an old tool. `file` is its name in messages.
 ///
 /// # Errors
-/// The file is not valid YAML or not from an old tool, or the name of this node is unknown.
+/// The file is not valid YAML or not from an old tool, the host of this node cannot be found in the file, or the
+/// result is too large.
 pub(crate) fn import(bytes: &[u8], file: &Path, options: &Options) -> Result<Import, ImportError> {
     let unreadable = |faults| {
         ImportError::Unreadable(Invalid {
@@ -136,7 +140,16 @@ pub(crate) fn import(bytes: &[u8], file: &Path, options: &Options) -> Result<Imp
         OldTool::Vms => convert::convert(root, options)?,
         OldTool::Containers => containers::convert(&root, options),
     };
-    lines.extend(report.finish(&texts).faults.into_iter().map(Line::fault));
+    let faults = report.finish(&texts).faults;
+    if let Some(fault) = faults
+        .iter()
+        .find(|fault| may_have_prevented_changes(fault))
+    {
+        let why = "the faulty key may have prevented changes in the old tool: check the new file, then set auto";
+        let from = (Some(fault.place.line), "a faulty key".to_owned());
+        draft.replace(Value::new("profiles.default.mode", "recommend", from).new_meaning(why));
+    }
+    lines.extend(faults.into_iter().map(Line::fault));
 
     let text = draft.finish(file, &mut lines);
     if text.len() as u64 > tree::SIZE_MAX {
@@ -151,4 +164,12 @@ pub(crate) fn import(bytes: &[u8], file: &Path, options: &Options) -> Result<Imp
         secrets: draft.secrets(),
         lines,
     })
+}
+
+/// Whether the old tool may have read the faulty key as an order to leave guests unchanged. It used the last of two
+/// equal keys, which can be a whole section.
+fn may_have_prevented_changes(fault: &Fault) -> bool {
+    let is_at = |key: &&str| fault.path.contains(key);
+    fault.message.starts_with("duplicate key")
+        || ["dry_run", "ignore_lxc", "_scaling"].iter().any(is_at)
 }

@@ -1,4 +1,4 @@
-//! Parses values of the old tools: YAML 1.1 as Python reads it, and additional formats.
+//! Normalizes the file of an old tool and parses its booleans, numbers and texts. The old tools read YAML 1.1.
 
 use super::containers;
 use vm_autoscale::config::Scalar;
@@ -28,7 +28,7 @@ pub(super) fn normal(mut root: Node) -> Node {
     root
 }
 
-/// Removes keys without a value. The parser limits the depth.
+/// Removes keys without a value. The parser limits the depth of the tree, and so of this recursion.
 fn without_nulls(node: &mut Node) {
     match &mut node.value {
         Value::Map(entries) => {
@@ -74,7 +74,7 @@ fn recipients(node: &mut Node) {
     }
 }
 
-/// A boolean of YAML 1.1.
+/// A boolean as Python reads it from YAML 1.1, or the number 1 or 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Flag(pub(super) bool);
 

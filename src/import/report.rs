@@ -13,10 +13,10 @@ pub(crate) enum LineResult {
     /// The new file has the same setting.
     #[strum(serialize = "carried over")]
     Carried,
-    /// The new file has the setting, with another meaning.
+    /// The setting, or the behaviour that replaces it, has another meaning in this agent.
     #[strum(serialize = "new meaning")]
     NewMeaning,
-    /// The agent does not need the setting, because it runs on the node.
+    /// The agent does not need the setting.
     #[strum(serialize = "not needed")]
     NotNeeded,
     /// The agent has no such feature.
@@ -25,7 +25,7 @@ pub(crate) enum LineResult {
     /// The setting belongs to another host.
     #[strum(serialize = "other host")]
     OtherHost,
-    /// The setting is faulty and not in the new file.
+    /// The setting was not converted: it is faulty or incomplete, or another setting overrides it.
     #[strum(serialize = "left out")]
     LeftOut,
 }
@@ -49,11 +49,12 @@ pub(crate) fn counts(lines: &[Line]) -> String {
 /// A line of the report, without secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Line {
-    /// The line in the old file; `None` for a default of the predecessor.
+    /// The line in the old file; `None` if no single line is the source, as for a default of the old tool.
     pub(crate) line: Option<usize>,
     /// The result.
     pub(crate) result: LineResult,
-    /// The old key, with numbers from 0 for list items. Empty for the whole file.
+    /// The old key, with numbers from 0 for list items, or a description of the source. Empty for a fault that has
+    /// no key.
     pub(crate) old: String,
     /// The new key, if there is one.
     pub(crate) new: Option<String>,
@@ -65,15 +66,21 @@ pub(crate) struct Line {
 
 impl Line {
     /// The line for a fault in the old file.
-    pub(super) fn fault(fault: Fault) -> Self {
-        // Other hints are about keys of the new file.
+    pub(super) fn fault(mut fault: Fault) -> Self {
+        // A text in place of a section can be a secret with the wrong indentation.
+        if fault.message.starts_with("expected a section")
+            && let Some(text) = fault.message.find(", got \"")
+        {
+            fault.message.truncate(text);
+        }
+        // For an unknown key, keep only the hint "did you mean": other hints can name keys of the new file.
         let near = |hint: &String| {
             !fault.message.starts_with("unknown key") || hint.starts_with("did you mean")
         };
         let why = match fault.hint.as_ref().filter(|hint| near(hint)) {
             Some(hint) => format!("{}; {hint}", fault.message),
             None if fault.message.starts_with("duplicate key") => format!(
-                "{}; the first one is used here, while the predecessor used the last one",
+                "{}; the first one is used here, while the old tool used the last one",
                 fault.message
             ),
             None => fault.message,

@@ -65,7 +65,7 @@ fn read_config(data: &[u8]) {
 fn import_config(data: &[u8]) {
     let options = importer::Options {
         hosts: Vec::new(),
-        containers: Vec::new(),
+        containers: None,
         node: Some("pve1".to_owned()),
         secrets: PathBuf::from("/etc/vm-autoscale"),
     };

@@ -42,7 +42,11 @@ fn options(bytes: &[u8]) -> Options {
     Options {
         hosts: asked.map(|pair| pair[1].to_owned()).collect(),
         node: Some("pve1".to_owned()),
-        containers: [102, 104, 200].map(|id| VmId::try_from(id).unwrap()).into(),
+        containers: Some(
+            [102, 103, 104, 105, 200]
+                .map(|id| VmId::try_from(id).unwrap())
+                .into(),
+        ),
         secrets: PathBuf::from("/etc/vm-autoscale"),
     }
 }

@@ -12,7 +12,7 @@ use vm_autoscale::notify;
 fn check(bytes: &[u8]) -> bool {
     let options = Options {
         hosts: Vec::new(),
-        containers: Vec::new(),
+        containers: None,
         node: Some("pve1".to_owned()),
         secrets: PathBuf::from("/etc/vm-autoscale"),
     };
