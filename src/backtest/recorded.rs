@@ -58,12 +58,14 @@ pub(crate) fn trace(
     })
 }
 
-/// The hours in which the VM used its whole CPU, so that its need may have been larger.
-pub(crate) fn full_hours(points: &[Point]) -> f64 {
+/// The hours in which the VM used its whole CPU, so that its need may have been larger. A trace `with_memory`
+/// leaves out the points without memory, so these do not count.
+pub(crate) fn full_hours(points: &[Point], with_memory: bool) -> f64 {
     let is_full = |point: &&Point| {
         // Above this usage, the VM may have needed more.
         let full = point.max_cpu.map(|max| max * FULL);
-        point.memory.is_some() && full.zip(point.cpu).is_some_and(|(full, cpu)| cpu >= full)
+        let is_in_trace = !with_memory || point.memory.is_some();
+        is_in_trace && full.zip(point.cpu).is_some_and(|(full, cpu)| cpu >= full)
     };
     points.iter().filter(is_full).count() as f64 * step(points).as_secs_f64() / 3600.0
 }
@@ -136,12 +138,17 @@ mod tests {
     #[test]
     fn time_at_the_most_that_a_vm_could_use_is_counted() {
         let points = [(0, 3.95), (1800, 3.97), (3600, 4.0)].map(|(at, cpu)| point(at, Some(cpu)));
-        assert_eq!(full_hours(&points), 1.0);
+        assert_eq!(full_hours(&points, true), 1.0);
         let unknown = Point {
             max_cpu: None,
             ..point(0, Some(4.0))
         };
-        assert_eq!(full_hours(&[unknown]), 0.0);
+        assert_eq!(full_hours(&[unknown], true), 0.0);
+        let cpu_only = points.map(|point| Point {
+            memory: None,
+            ..point
+        });
+        assert_eq!(full_hours(&cpu_only, false), 1.0);
     }
 
     #[test]

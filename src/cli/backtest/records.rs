@@ -349,11 +349,11 @@ fn notes(name: &str, history: &History, points: &[Point]) -> Vec<String> {
     }
     if history.trace.memory.is_none() {
         notes.push(format!(
-            "{name}: memory is left out: the record exceeds 100 % of the VM's memory, so it is the memory of the QEMU process \
-             and not the need of the guest. Proxmox VE records the need if the guest has a balloon driver."
+            "{name}: memory is left out: the records do not show the need of the guest. A VM reports its need only with a \
+             balloon driver; without one, Proxmox VE records the memory of the QEMU process."
         ));
     }
-    let full = recorded::full_hours(points);
+    let full = recorded::full_hours(points, history.trace.memory.is_some());
     if full > 0.0 {
         notes.push(format!(
             "{name}: the VM used 99 % or more of its vCPUs for {full:.1} h; the need in that time may have been larger."
