@@ -4,6 +4,7 @@
 //! again.
 
 use hyper::Method;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::output::OutputFormat;
@@ -40,13 +41,46 @@ pub(super) struct Args {
     pub(super) offline: bool,
 }
 
+/// The result of the command for one guest.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum GuestResult {
+    /// The guest is released.
+    Released(Released),
+    /// The agent of another node will release the guest.
+    Requested {
+        kind: GuestKind,
+        #[serde(flatten)]
+        request: ReleaseRequested,
+    },
+}
+
+impl GuestResult {
+    fn text(&self) -> String {
+        match self {
+            Self::Released(released) => text(released),
+            Self::Requested { kind, request } => format!(
+                "{kind} {}: the agent of node {} will release the guest as soon as that agent runs\n",
+                request.vmid, request.node
+            ),
+        }
+    }
+
+    fn needs_attention(&self) -> bool {
+        matches!(self, Self::Released(released) if !released.attention.is_empty())
+    }
+}
+
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
     let _log = args.offline.then(|| logging::to_journal(layout));
     let lock = args.offline.then(|| NodeLock::take(layout)).transpose()?;
     let offline = lock.as_ref();
     match args.vm {
-        Some(vm) if args.cancel => cancel(vm, layout),
-        Some(vm) => release(vm, offline, layout, format),
+        Some(vm) if args.cancel => cancel(vm, layout, format),
+        Some(vm) => {
+            let result = release(vm, offline, layout)?;
+            Ok(show(format, &result, || result.text()).or_attention(result.needs_attention()))
+        }
         None => release_all(args, offline, layout, format),
     }
 }
@@ -59,38 +93,49 @@ fn release_all(
     format: OutputFormat,
 ) -> CommandResult {
     let node = crate::pve::node_name(layout)?;
-    let mut exits = Vec::new();
-    // The owner of a VM releases it, so a VM of another node needs a request.
-    for (vm, owner) in offline::managed_or_changed(layout)? {
-        if owner == node {
-            exits.push(Exit::from(release(vm, offline, layout, format)));
-        } else if args.cluster {
-            exits.push(Exit::from(request_remote_release(vm, offline, layout)));
-        }
+    let mut guests = offline::managed_or_changed(layout)?;
+    guests.retain(|(_, owner)| args.cluster || *owner == node);
+    let (mut results, mut exits) = (Vec::new(), Vec::new());
+    for (vm, owner) in &guests {
+        // The owner of a VM releases it, so a VM of another node needs a request.
+        let result = match *owner == node {
+            true => release(*vm, offline, layout),
+            false => request_remote_release(*vm, offline, layout),
+        };
+        // A person sees each result at once. A program gets one list at the end.
+        exits.push(Exit::from(result.map(|result| {
+            let shown = match format {
+                OutputFormat::Text => print_wrapped(&result.text()),
+                _ => Exit::Done,
+            };
+            let exit = shown.or_attention(result.needs_attention());
+            results.push(result);
+            exit
+        })));
     }
+    if guests.is_empty() {
+        let place = match args.cluster {
+            true => "the cluster",
+            false => "this node",
+        };
+        let text = format!("no VM of {place} is managed, and no agent has changed one\n");
+        return Ok(show(format, &results, || text));
+    }
+    exits.push(show(format, &results, String::new));
+
     // The restored sizes together can exceed the memory of the node.
-    if !exits.is_empty() {
-        let layout = layout.clone();
-        match etc_pve::with_deadline(move || overfull(&layout, &node)) {
-            Ok(None) => {}
-            Ok(Some(warning)) => print_stderr(warning),
-            Err(why) => print_stderr(format_args!(
-                "WARN it is unknown whether the running VMs fit into the memory of this node: {why}"
-            )),
-        }
+    let layout = layout.clone();
+    match etc_pve::with_deadline(move || overfull(&layout, &node)) {
+        Ok(None) => {}
+        Ok(Some(warning)) => print_stderr(warning),
+        Err(why) => print_stderr(format_args!(
+            "WARN it is unknown whether the running VMs fit into the memory of this node: {why}"
+        )),
     }
-    // Without any exit code, there was no VM to release.
-    let worst = [Exit::Failed, Exit::Attention, Exit::Done];
-    if let Some(exit) = worst.into_iter().find(|exit| exits.contains(exit)) {
-        return Ok(exit);
-    }
-    let place = match args.cluster {
-        true => "the cluster",
-        false => "this node",
-    };
-    Ok(print_wrapped(&format!(
-        "no VM of {place} is managed, and no agent has changed one\n"
-    )))
+    let mut worst = [Exit::Failed, Exit::Attention].into_iter();
+    Ok(worst
+        .find(|exit| exits.contains(exit))
+        .unwrap_or(Exit::Done))
 }
 
 /// The warning that the running VMs of the node can use more memory together than it has. Before their release, the
@@ -114,15 +159,19 @@ fn overfull(layout: &Layout, node: &NodeName) -> Option<String> {
 }
 
 /// Requests the release of a VM from the agent of the VM's node.
-fn request_remote_release(vm: VmId, offline: Option<&NodeLock>, layout: &Layout) -> CommandResult {
+fn request_remote_release(
+    vm: VmId,
+    offline: Option<&NodeLock>,
+    layout: &Layout,
+) -> Result<GuestResult, Failure> {
     let kind = etc_pve::kind(layout, vm);
-    let ordered: ReleaseRequested = if let Some(lock) = offline {
+    let request: ReleaseRequested = if let Some(lock) = offline {
         block_on(offline::request_release(lock, layout, vm, kind))??
     } else {
         let fields = json!({ "vmid": vm });
         agent::send_command(layout, Method::POST, "cluster/releases", fields)?
     };
-    let owner = &ordered.node;
+    let owner = &request.node;
     // The request is stored nevertheless, because the other node can have other settings.
     if let Some(why) = offline::refusal(layout, owner, vm) {
         return Err(Failure::attention(format!(
@@ -130,17 +179,10 @@ fn request_remote_release(vm: VmId, offline: Option<&NodeLock>, layout: &Layout)
              this node: {why}"
         )));
     }
-    Ok(print_wrapped(&format!(
-        "{kind} {vm}: the agent of node {owner} will release the guest as soon as that agent runs\n"
-    )))
+    Ok(GuestResult::Requested { kind, request })
 }
 
-fn release(
-    vm: VmId,
-    offline: Option<&NodeLock>,
-    layout: &Layout,
-    format: OutputFormat,
-) -> CommandResult {
+fn release(vm: VmId, offline: Option<&NodeLock>, layout: &Layout) -> Result<GuestResult, Failure> {
     let released: Released = if let Some(lock) = offline {
         let released = block_on(offline::release(lock, layout, vm))?;
         released.map_err(|why| etc_pve::kind(layout, vm).reword_about(vm, &why.to_string()))?
@@ -166,20 +208,20 @@ fn release(
             }
         }
     };
-    Ok(show(format, &released, || text(&released)).or_attention(!released.attention.is_empty()))
+    Ok(GuestResult::Released(released))
 }
 
-fn cancel(vm: VmId, layout: &Layout) -> CommandResult {
-    agent::send_command::<Value>(
+fn cancel(vm: VmId, layout: &Layout, format: OutputFormat) -> CommandResult {
+    let cancelled: Value = agent::send_command(
         layout,
         Method::DELETE,
         &agent::path(layout, vm, "release"),
         json!({}),
     )?;
     let kind = agent::kind(layout, vm);
-    Ok(print_wrapped(&format!(
-        "the release of {kind} {vm} is cancelled: the agent manages the guest again\n"
-    )))
+    Ok(show(format, &cancelled, || {
+        format!("the release of {kind} {vm} is cancelled: the agent manages the guest again\n")
+    }))
 }
 
 fn text(released: &Released) -> String {

@@ -212,6 +212,15 @@ fn all_vms_of_a_node_are_released_by_one_command() {
         again.stdout.contains("no VM of this node is managed"),
         "{again:?}"
     );
+    let as_data = || {
+        node.agent(["release", "--all", "--output-format", "json"])
+            .json()
+    };
+    assert_eq!(as_data(), serde_json::json!([]));
+    for vm in ["101", "102"] {
+        node.agent(["manage", vm]).succeeded();
+    }
+    assert_eq!(as_data()[1]["vmid"], 102);
     let order = r#"{"by":"root@pam","since":"2026-01-01T00:00:00Z"}"#;
     // An order from another node of the cluster.
     node.set_conf(103, "tags", Some("web;autoscale"));
