@@ -162,7 +162,7 @@ fn check_settings(
     notes: &mut Vec<String>,
 ) {
     if settings.metrics.pve_servers {
-        match pmxcfs::read(&layout.pve().join("status.cfg")) {
+        match pmxcfs::read_settled(layout, &layout.pve().join("status.cfg")) {
             Ok(servers) => notes.extend(skipped_servers(&servers.unwrap_or_default())),
             Err(e) => checks.push(failed(e.to_string())),
         }

@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 
 use super::status::read_state;
 use super::{block_on, print_stderr, sleep};
+use crate::history::Guest;
 use crate::host::{Threads, hanging_read, watch_reads};
 use crate::model::{GuestKind, VmId};
 use crate::paths::Layout;
-use crate::pve::VmList;
+use crate::pve::{VmConfig, VmList, node_name, pmxcfs};
 
 /// The time limit for reading. A busy pmxcfs needs milliseconds.
 const WITHIN: Duration = Duration::from_secs(3);
@@ -134,6 +135,15 @@ fn guests(layout: &Layout) -> Option<VmList> {
     check_answers(layout).ok()?;
     let layout = layout.clone();
     with_deadline(move || VmList::read(&layout)).ok()?.ok()
+}
+
+/// The guest that has the number `vm` on this node now; `None` if there is none, or if /etc/pve cannot be read.
+pub(super) fn present_guest(layout: &Layout, vm: VmId) -> Option<Guest> {
+    check_answers(layout).ok()?;
+    let layout = layout.clone();
+    let read = move || pmxcfs::read_vm_config(&layout, &node_name(&layout).ok()?, vm).ok()?;
+    let config = VmConfig::parse(&with_deadline(read).ok()??);
+    Some(Guest::new(vm, config.kind(), config.uuid, &config.name))
 }
 
 #[cfg(test)]

@@ -82,7 +82,8 @@ fn fetch_or_read<T: DeserializeOwned + Send>(
     if let Some(answer) = path.and_then(|path| agent::read(layout, &path)) {
         return Ok(answer);
     }
-    let data = read(reader(layout)?).map_err(|why| no_samples_message(vm, layout, &why))?;
+    let reader = reader(layout)?.restricted_to(etc_pve::present_guest(layout, vm));
+    let data = read(reader).map_err(|why| no_samples_message(vm, layout, &why))?;
     Ok(FromAllNodes {
         data,
         missing: Vec::new(),

@@ -17,6 +17,11 @@ impl GuestKind {
                         "the guest reports a shortage of memory",
                         "the container waits for memory, or reads dropped files again",
                     ),
+                    // The ceiling of a container's memory is the memory of the node.
+                    (
+                        "is configured with more memory and power cycled",
+                        "moves to a node with more memory",
+                    ),
                     // Each limit of a container changes while it runs, so these words do not apply.
                     (" before a power cycle", ""),
                     (" and power cycled", ""),
