@@ -250,6 +250,7 @@ impl EventKind {
     pub fn word(&self) -> &'static str {
         match self {
             Self::Changed(_) => "changed",
+            Self::ByHand { .. } => "by_hand",
             other => other.topic().into(),
         }
     }
