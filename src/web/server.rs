@@ -1,6 +1,7 @@
 //! The server: accepts connections, handles TLS, and responds with the page's files or with the responses of the agent.
 
 use std::convert::Infallible;
+use std::future::ready;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -172,7 +173,7 @@ async fn serve_requests(
     /// TLS.
     const HANDSHAKE: u8 = 22;
     if first != [HANDSHAKE] {
-        let redirect = service_fn(async |request| Ok::<_, Infallible>(to_tls(&request)));
+        let redirect = service_fn(|request| ready(Ok::<_, Infallible>(to_tls(&request))));
         return Ok(http
             .keep_alive(false)
             .serve_connection(TokioIo::new(stream), redirect)
