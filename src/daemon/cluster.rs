@@ -27,8 +27,8 @@ const FIRST_LIMIT: Duration = Duration::from_secs(1);
 /// The time for which the findings of a round are valid while the next one runs. Before each change, the agent reads
 /// the conditions again.
 const FINDINGS_VALID: Duration = Duration::from_secs(3);
-/// The time limit for the last report when the agent stops.
-const LAST_WORDS_LIMIT: Duration = Duration::from_secs(3);
+/// The time limit for the running round and for the last report, each, when the agent stops.
+const STOP_LIMIT: Duration = Duration::from_secs(3);
 
 /// The load of the guests in `state`, for the other nodes.
 pub(super) fn load(state: &State) -> Load {
@@ -243,6 +243,8 @@ impl ClusterWorker {
 
     /// Reports to the other nodes that this agent was stopped on purpose.
     pub(super) async fn stop(&mut self, report: AgentReport) {
+        // A round that writes often outlasts its tick.
+        self.worker.finish(STOP_LIMIT).await;
         if !self.worker.is_idle() {
             return;
         }
@@ -261,7 +263,7 @@ impl ClusterWorker {
             let stopped = w.member.stop(&w.files, round);
             (stopped.map(|()| View::default()), None)
         };
-        if let Some((Err(why), _)) = self.worker.read(LAST_WORDS_LIMIT, stop).await {
+        if let Some((Err(why), _)) = self.worker.read(STOP_LIMIT, stop).await {
             tracing::debug!("the stop could not be announced to the other nodes: {why}");
         }
     }

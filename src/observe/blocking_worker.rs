@@ -43,7 +43,12 @@ impl<W: Send + 'static, R: Send + 'static> BlockingWorker<W, R> {
                 (worker, result)
             }));
         }
-        let (worker, result) = tokio::time::timeout(wait, self.busy.as_mut()?)
+        self.finish(wait).await
+    }
+
+    /// The result of the running work; `None` if no work runs, or if the work does not end within `limit`.
+    pub(crate) async fn finish(&mut self, limit: Duration) -> Option<R> {
+        let (worker, result) = tokio::time::timeout(limit, self.busy.as_mut()?)
             .await
             .ok()?
             .ok()?;
