@@ -238,7 +238,7 @@ fn memory_above_all_that_the_vm_has_is_the_nodes_view_and_left_out() {
     assert_eq!(report["vms"][0]["memory"], serde_json::json!([]));
     assert!(report["vms"][0]["summary"].get("memory").is_none());
     let notes = report["notes"].to_string();
-    let expected = "101 web: memory is left out: the record exceeds 100 % of the VM's memory";
+    let expected = "101 web: memory is left out: the records do not show the need of the guest";
     assert!(notes.contains(expected), "{notes}");
     // The backtest of the CPU still runs.
     assert!((report["vms"][0]["summary"]["hours"].as_f64().unwrap() - 2.0).abs() < 1e-6);
