@@ -251,7 +251,7 @@ impl Capture {
 
     async fn fill(&mut self, pipe: Option<impl AsyncRead + Unpin>) {
         let Some(mut pipe) = pipe else { return };
-        let mut chunk = [0; 8192];
+        let mut chunk = vec![0; 8192];
         // A read error counts as the end of the output.
         while let Ok(n @ 1..) = pipe.read(&mut chunk).await {
             let room = self.max - self.bytes.len();
