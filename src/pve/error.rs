@@ -92,6 +92,18 @@ pub enum Cause {
 }
 
 impl Cause {
+    /// Whether Proxmox VE declined the command because the situation changed after the agent's last check.
+    pub fn is_declined(&self) -> bool {
+        matches!(
+            self,
+            Self::NotOnThisNode
+                | Self::Locked(_)
+                | Self::LockTimeout
+                | Self::NoQuorum
+                | Self::ChecksumMismatch
+        )
+    }
+
     /// Whether an immediate retry can succeed and does no harm, even if the first attempt had an effect.
     ///
     /// A QMP timeout during a change of `memory` is not retried: `qm` derives the number of modules from the
@@ -163,7 +175,14 @@ fn cause_of(stderr: &str, code: i32) -> Cause {
         return cause;
     }
     let words = own_words(stderr.lines());
-    if stderr.lines().any(|line| line.starts_with("400 ")) || words.contains("balloon value too") {
+    // A valid value that cannot be applied now also has the status 400 (LXC/Config.pm: vmconfig_hotplug_pending;
+    // QemuServer.pm: vmconfig_apply_pending).
+    let not_applied = ["unable to hotplug", "unable to apply pending change"];
+    if not_applied.iter().any(|text| stderr.contains(text)) {
+        Cause::Other(words)
+    } else if stderr.lines().any(|line| line.starts_with("400 "))
+        || words.contains("balloon value too")
+    {
         Cause::BadParameter(words)
     } else if words.is_empty() {
         Cause::Other(format!("exit code {code} without a message"))

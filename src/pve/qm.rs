@@ -86,10 +86,7 @@ impl Qm {
         vm: VmId,
         options: &[(&str, String)],
     ) -> Result<QmOutput, CommandError> {
-        let words = options
-            .iter()
-            .flat_map(|(option, value)| [format!("--{option}"), value.clone()]);
-        self.run(vm, words).await
+        self.run(vm, options, Tries::new(&self.limits)).await
     }
 
     /// As [`Qm::set`], but without a retry after a lock: the wait for it takes 10 s, and the change can be outdated then.
@@ -102,15 +99,12 @@ impl Qm {
         vm: VmId,
         options: &[(&str, String)],
     ) -> Result<QmOutput, CommandError> {
-        let mut once = self.clone();
-        once.limits.attempts = 1;
-        match once.set(vm, options).await {
-            Err(error) if error.cause != Cause::LockTimeout && error.cause.retryable() => {
-                tokio::time::sleep(self.limits.first_pause).await;
-                once.set(vm, options).await
-            }
-            done => done,
-        }
+        let tries = Tries {
+            most: 2,
+            waits_for_lock: false,
+            ..Tries::new(&self.limits)
+        };
+        self.run(vm, options, tries).await
     }
 
     /// The first error that Proxmox VE reports about a line of the guest's configuration. Proxmox VE deletes such a
@@ -149,19 +143,23 @@ impl Qm {
     /// # Errors
     /// As [`Qm::set`].
     pub async fn revert(&self, vm: VmId, option: &str) -> Result<QmOutput, CommandError> {
-        self.run(vm, ["--revert".to_owned(), option.to_owned()])
-            .await
+        self.set(vm, &[("revert", option.to_owned())]).await
     }
 
     async fn run(
         &self,
         vm: VmId,
-        words: impl IntoIterator<Item = String>,
+        options: &[(&str, String)],
+        mut tries: Tries,
     ) -> Result<QmOutput, CommandError> {
-        let mut args = vec!["set".to_owned(), vm.to_string()];
-        args.extend(words);
-        let mut tries = Tries::new(&self.limits);
+        let mut options = options.to_vec();
         loop {
+            let mut args = vec!["set".to_owned(), vm.to_string()];
+            args.extend(
+                options
+                    .iter()
+                    .flat_map(|(option, value)| [format!("--{option}"), value.clone()]),
+            );
             let marker = self.running.marker(vm);
             let done = command::run_holding(&self.program, &args, marker, self.limits.change).await;
             match check(done) {
@@ -174,6 +172,11 @@ impl Qm {
                 }
                 Err(error) => match tries.again_after(&error.cause) {
                     Some(pause) => {
+                        // `qm` writes all options as pending before it calls QEMU (API2/Qemu.pm: update_vm_api). So the
+                        // digest is outdated, and the notes that it protects are already written.
+                        if let Cause::QmpTimeout { .. } = error.cause {
+                            remove_notes(&mut options);
+                        }
                         tracing::debug!(%error, "trying again in {pause:?}");
                         tokio::time::sleep(pause).await;
                     }
@@ -182,6 +185,19 @@ impl Qm {
             }
         }
     }
+}
+
+/// Removes the digest and each change of the notes from `options`.
+fn remove_notes(options: &mut Vec<(&str, String)>) {
+    options.retain_mut(|(option, value)| match *option {
+        "digest" | "description" => false,
+        "delete" => {
+            let others = value.split(',').filter(|name| *name != "description");
+            *value = others.collect::<Vec<_>>().join(",");
+            !value.is_empty()
+        }
+        _ => true,
+    });
 }
 
 /// The guests with a running command. Each command holds a lock on a file of the guest through its standard input, and
@@ -234,6 +250,8 @@ struct Tries {
     made: u32,
     most: u32,
     pause: Duration,
+    /// Whether an attempt follows one that did not get the lock.
+    waits_for_lock: bool,
 }
 
 impl Tries {
@@ -242,12 +260,14 @@ impl Tries {
             made: 1,
             most: limits.attempts,
             pause: limits.first_pause,
+            waits_for_lock: true,
         }
     }
 
     /// The pause before the next attempt; `None` if a retry cannot help, or no attempt is left.
     fn again_after(&mut self, cause: &Cause) -> Option<Duration> {
-        if !cause.retryable() || self.made >= self.most {
+        let is_outdated = *cause == Cause::LockTimeout && !self.waits_for_lock;
+        if !cause.retryable() || is_outdated || self.made >= self.most {
             return None;
         }
         self.made += 1;

@@ -257,3 +257,14 @@ proptest! {
         prop_assert!(!message.contains(char::is_control), "{message:?}");
     }
 }
+
+#[test]
+fn a_value_that_could_not_be_applied_is_not_taken_for_an_invalid_one() {
+    for why in [
+        "cpulimit: unable to hotplug cpulimit: busy",
+        "net0: unable to apply pending change net0 : no bridge",
+    ] {
+        let stderr = format!("400 Parameter verification failed.\n{why}\n");
+        assert_eq!(cause_of(&stderr, 255), Cause::Other(why.to_owned()));
+    }
+}
