@@ -1,4 +1,4 @@
-//! Notes on disk about the commands that are changing a guest. If the agent is killed, its next start records these
+//! Notes on disk about the commands that are making a change. If the agent is killed, its next start records these
 //! commands as failed, so that the history names the author of each change.
 
 use std::collections::BTreeMap;

@@ -57,7 +57,7 @@ impl Agent {
     /// Logs the `result` of a repair. A repair that fails is repeated every minute, and logged once an hour.
     fn log_repair(&mut self, vm: VmId, result: &str) {
         let results = &mut self.commands.repair_results;
-        if results.is_new(&format!("{vm} {}", without_numbers(result))) {
+        if !result.is_empty() && results.is_new(&format!("{vm} {}", without_numbers(result))) {
             let kind = self.observer.vm_ref(vm).kind;
             tracing::info!(
                 VMID = vm.get(),
@@ -69,6 +69,14 @@ impl Agent {
     /// Starts a command.
     fn start_command(&mut self, request: Request) {
         let (layout, node) = (self.layout.clone(), self.node.clone());
+        // These commands begin at once. The others are noted when their checks have passed.
+        if let Command::Pause { .. }
+        | Command::Resume { .. }
+        | Command::Configure { .. }
+        | Command::OrderRelease { .. } = request.command
+        {
+            self.note_command_start(&request);
+        }
         // Commands that write files run as tasks, so that the loop does not wait.
         match request.command.clone() {
             Command::Pause { scope, reason } => {

@@ -87,7 +87,7 @@ impl Agent {
         self.record_event(record.order.vm(), command_event(record));
     }
 
-    /// Notes that the command of `request` begins to change its guest, so that the command is recorded even after a kill.
+    /// Notes that the command of `request` begins to take effect, so that the command is recorded even after a kill.
     pub(super) fn note_command_start(&mut self, request: &Request) {
         let interrupted = command_event(CommandRecord {
             id: request.id,
