@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::model::{Amount, Change, Lever, Outcome, OutcomeCause, Reading, VmId};
+use crate::model::{Amount, Change, Lever, Outcome, Reading, VmId};
 use crate::pve::VmConfig;
 
 use super::guest::GuestReaction;
@@ -43,10 +43,4 @@ pub(super) trait Actuator {
 
     /// Whether the guest uses the resources that it got by `change`.
     async fn guest_reaction(&self, change: &Change, before: &Self::Before) -> GuestReaction;
-
-    /// The option of the configuration that `lever` sets.
-    fn option(&self, lever: Lever) -> &'static str;
-
-    /// Reverts a value of `option` that waits for a power cycle. Returns the result.
-    async fn revert(&self, guest: VmId, option: &'static str) -> OutcomeCause;
 }

@@ -3,6 +3,7 @@
 
 mod catch_up;
 mod decision;
+mod leftovers;
 mod restore;
 
 use std::collections::BTreeSet;
@@ -204,11 +205,11 @@ impl Executor {
         let read_back = read_until_target(actuator, change).await;
         let guest = await_guest(actuator, change, &read_back, &before).await;
         // Proxmox VE can store the option as pending, and an admin can overwrite it meanwhile.
-        let option = actuator.option(change.lever);
+        let option = levers::option_name(change.lever);
         let after = self.config(change.vm).await.ok();
-        let pending = after.as_ref().is_some_and(|after| {
-            after.pending.iter().any(|p| p == option) && !config.pending.iter().any(|p| p == option)
-        });
+        let pending = after
+            .as_ref()
+            .is_some_and(|after| after.is_pending(option) && !config.is_pending(option));
         let is_written = after.is_none_or(|after| levers::is_configured(change, &after));
         let took_effect =
             levers::is_at_target(change, &read_back) && guest == GuestReaction::UsesAll;
@@ -218,7 +219,7 @@ impl Executor {
         // A value that stays pending would take effect at the next start, so it is reverted.
         let mut outcome = judge(change, &ran, &read_back, &guest, pending);
         if pending {
-            self.revert(actuator, change, option, &mut outcome).await;
+            self.revert(change, option, &mut outcome).await;
         }
         (outcome, read_back)
     }

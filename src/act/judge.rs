@@ -8,6 +8,9 @@ use crate::pve::Cause;
 use super::guest::GuestReaction;
 use super::setter::SetError;
 
+/// The largest rounding error of a quota. Proxmox VE stores the quota in whole percents.
+pub(super) const QUOTA_TOLERANCE: Cores = Cores::milli(21);
+
 /// The result of the command that made a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum CommandResult {
@@ -37,12 +40,8 @@ impl CommandResult {
             Cause::TimedOut | Cause::Killed(_) | Cause::StatusLost(_) => {
                 Self::Interrupted(OutcomeCause::from_error(error))
             }
-            // These errors are expected if the situation changed after the last check. The next tick decides again.
-            Cause::NotOnThisNode
-            | Cause::Locked(_)
-            | Cause::LockTimeout
-            | Cause::NoQuorum
-            | Cause::ChecksumMismatch => Self::Declined(error.cause.to_string().into()),
+            // The next tick decides again.
+            cause if cause.is_declined() => Self::Declined(cause.to_string().into()),
             _ => Self::Failed(OutcomeCause::from_error(error)),
         }
     }
@@ -139,8 +138,7 @@ fn without_effect(change: &Change, ran: &CommandResult) -> Outcome {
 /// The tolerance for rounding in QEMU's pages and in quotas.
 fn tolerance(change: &Change) -> f64 {
     match (change.lever, change.to) {
-        // Proxmox VE stores the quota in whole percents.
-        (Lever::Cpulimit | Lever::Quota, _) => Cores::milli(21).as_f64(),
+        (Lever::Cpulimit | Lever::Quota, _) => QUOTA_TOLERANCE.as_f64(),
         (_, Amount::Cpu(_)) => Cores::milli(1).as_f64(),
         (_, Amount::Memory(_)) => Mib(1).as_f64(),
     }

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use crate::model::{
-    Amount, CapabilityCause, Change, Cores, Lever, Mib, Moment, Outcome, QEMU_THREADS, Reading,
-    Source, VmId,
+    Amount, CapabilityCause, Change, Cores, Lever, Mib, Moment, Outcome, OutcomeCause,
+    QEMU_THREADS, Reading, Source, VmId,
 };
 use crate::paths::Layout;
 use crate::pve::cgroup::Cgroup;
-use crate::pve::{Hotplug, VmConfig, qmp};
+use crate::pve::{Hotplug, SMALLEST_MODULE, VmConfig, qmp, start_rules};
 
 use super::guest::{GuestReaction, read_process};
 use super::judge::{CommandResult, judge};
@@ -22,6 +22,20 @@ pub(super) fn settle_time(lever: Lever) -> Duration {
         Lever::Balloon => Duration::from_secs(10),
         _ => Duration::from_secs(2),
     }
+}
+
+/// The time for which `qm` waits for a willing guest while it makes `change`. `qm` sleeps 3 s after it unplugs a memory
+/// module (Memory.pm: qemu_memory_hotplug), and 1 s after a vCPU (QemuServer.pm: qemu_cpu_hotplug).
+pub fn unplug_time(change: &Change) -> Duration {
+    Duration::from_secs(match (change.lever, change.from, change.to) {
+        (Lever::Dimm, Amount::Memory(from), Amount::Memory(to)) => {
+            3 * from.saturating_sub(to).0.div_ceil(SMALLEST_MODULE.0)
+        }
+        (Lever::Vcpus, Amount::Cpu(from), Amount::Cpu(to)) => {
+            from.ceil().saturating_sub(to.ceil()).into()
+        }
+        _ => 0,
+    })
 }
 
 /// The options of `qm set` for `change`, based on the present configuration.
@@ -53,24 +67,50 @@ pub(super) fn options(change: &Change, config: &VmConfig) -> Vec<(&'static str, 
         }
         (_, Amount::Memory(to)) => {
             let memory = ("memory", to.0.to_string());
-            match config.balloon {
-                // Proxmox VE refuses a `memory` below `balloon`. Here `balloon` is only the lower limit of pvestatd,
-                // because modules are not unplugged with `shares: 0`.
-                Some(balloon) if balloon > to => vec![("balloon", to.0.to_string()), memory],
-                _ => vec![memory],
+            match needless_balloon(config).filter(|_| change.grows()) {
+                Some(delete) => vec![memory, delete],
+                None => vec![memory],
             }
         }
         (lever, Amount::Cpu(_)) => unreachable_pair(lever),
     }
 }
 
-/// Whether `to` covers all vCPUs that QEMU can use. With CPU hot-plug these can be more than configured.
+/// The option that deletes a minimum of auto-ballooning that equals the memory, and so has no effect. With more modules,
+/// pvestatd could take the new memory from the guest again. Proxmox VE deletes options before it plugs modules
+/// (QemuServer.pm: vmconfig_hotplug_pending).
+pub(super) fn needless_balloon(config: &VmConfig) -> Option<(&'static str, String)> {
+    let is_minimum = config.shares != Some(0) && !config.is_pending("balloon");
+    let is_needless = is_minimum && config.balloon == Some(config.memory);
+    is_needless.then(|| ("delete", "balloon".to_owned()))
+}
+
+/// Refuses a `change` after which the VM would not start, together with its pending values. Proxmox VE checks a change
+/// only against the active values.
+pub(super) fn check_next_start(change: &Change, config: &VmConfig) -> Result<(), OutcomeCause> {
+    let Some(next) = config.with_pending.as_deref() else {
+        return Ok(());
+    };
+    let mut changed = next.clone();
+    match (change.lever, change.to) {
+        (Lever::Vcpus, Amount::Cpu(to)) => changed.vcpus = Some(to.ceil()),
+        (Lever::Dimm, Amount::Memory(to)) => changed.memory = to,
+        _ => {}
+    }
+    match (start_rules::refusal(next), start_rules::refusal(&changed)) {
+        (None, Some(why)) => Err(OutcomeCause::WouldNotStart(why)),
+        _ => Ok(()),
+    }
+}
+
+/// Whether `to` covers all vCPUs that QEMU can use, now and after a power cycle. With CPU hot-plug these can be more than
+/// configured.
 fn is_all(to: Cores, config: &VmConfig) -> bool {
-    let vcpus = match config.hotplug.contains(&Hotplug::Cpu) {
+    let vcpus = |config: &VmConfig| match config.hotplug.contains(&Hotplug::Cpu) {
         true => config.max_vcpus(),
         false => config.plugged_vcpus(),
     };
-    to >= Cores::whole(vcpus)
+    to >= Cores::whole(vcpus(config).max(vcpus(config.next())))
 }
 
 /// The smallest quota of at least `to` that Proxmox VE stores exactly.

@@ -16,8 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::host::Threads;
 use crate::model::{
-    Amount, Change, Cores, GuestKind, Lever, Mib, Moment, Outcome, OutcomeCause, Reading, Source,
-    VmId,
+    Amount, Change, Cores, Lever, Mib, Moment, Outcome, OutcomeCause, Reading, Source, VmId,
 };
 use crate::paths::Layout;
 use crate::pve::container::{ContainerMemory, USED_CACHE};
@@ -72,7 +71,12 @@ impl Lxc {
 
     /// Sets the memory with `pct`, and nothing else.
     pub(super) async fn set_memory(&self, vm: VmId, size: Mib) -> CommandResult {
-        CommandResult::from_set(self.pct.set(vm, &[("memory", size.0.to_string())]).await)
+        let memory = [("memory", size.0.to_string())];
+        // `pct` would change nothing, but could fail.
+        if self.pct.has_options(vm, &memory).await == Ok(true) {
+            return CommandResult::Returned;
+        }
+        CommandResult::from_set(self.pct.set(vm, &memory).await)
     }
 
     /// Increases the memory: first in the kernel, at once, and then with `pct`, which needs a second to start.
@@ -159,7 +163,7 @@ impl Lxc {
         }
         let ran = self.set_memory(vm, to).await;
         if ran != CommandResult::Returned {
-            // A failed `pct` may already have changed the kernel's limit. The configuration is not restored here.
+            // A failed `pct` may already have changed the kernel's limit, which it sets before the configuration.
             if let Err(e) = raise_limits(group, from).await {
                 tracing::warn!("CT {vm}: the agent cannot restore the memory limit of {from}: {e}");
             }
@@ -327,7 +331,7 @@ impl Actuator for Lxc {
 
     async fn read_before_change(&self, _change: &Change) {}
 
-    async fn set(&self, change: &Change, _config: &VmConfig) -> CommandResult {
+    async fn set(&self, change: &Change, config: &VmConfig) -> CommandResult {
         let vm = change.vm;
         match (change.lever, change.from, change.to) {
             // A shrink does not wait for its turn, because its decision would be outdated by then.
@@ -344,9 +348,10 @@ impl Actuator for Lxc {
             (Lever::Cores, _, Amount::Cpu(to)) => {
                 CommandResult::from_set(self.pct.set(vm, &[("cores", to.ceil().to_string())]).await)
             }
-            // A quota of all CPUs is the same as no limit. Proxmox VE refuses the value 0 for a running container.
-            (_, _, Amount::Cpu(to)) => match self.group(vm).read(ContainerCgroup::cpus).await {
-                Ok(cpus) if to >= Cores::whole(cpus) => {
+            // A quota of all `cores` is the same as no limit, on any node. Proxmox VE refuses the value 0 for a running
+            // container.
+            (_, _, Amount::Cpu(to)) => match config.owner_settings().cores {
+                Some(cores) if to >= Cores::whole(cores) => {
                     let delete = [("delete", "cpulimit".to_owned())];
                     CommandResult::from_set(self.pct.set(vm, &delete).await)
                 }
@@ -381,14 +386,6 @@ impl Actuator for Lxc {
 
     async fn guest_reaction(&self, _change: &Change, _before: &()) -> GuestReaction {
         GuestReaction::UsesAll
-    }
-
-    fn option(&self, lever: Lever) -> &'static str {
-        levers::option_name(lever)
-    }
-
-    async fn revert(&self, guest: VmId, option: &'static str) -> OutcomeCause {
-        self.pct.revert(GuestKind::Lxc, guest, option).await
     }
 }
 

@@ -14,5 +14,6 @@ mod setter;
 mod slots;
 
 pub use executor::{Executor, Report};
+pub use levers::unplug_time;
 pub use setter::SetError;
 pub use slots::Slot;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::model::{
-    Amount, Change, GuestKind, Lever, Mib, Outcome, OutcomeCause, Reading, Resource, VmId, lock,
+    Amount, Change, Lever, Mib, Outcome, OutcomeCause, Reading, Resource, VmId, lock,
 };
 use crate::paths::Layout;
 use crate::pve::VmConfig;
@@ -65,12 +65,14 @@ impl Actuator for Qemu {
         levers::read(&self.layout, guest, lever).await
     }
 
-    /// Makes the configuration consistent with QEMU, because Proxmox VE counts from the configuration.
+    /// Makes the configuration consistent with QEMU, because Proxmox VE counts from the configuration. Refuses a
+    /// change that does not fit the pending values.
     ///
     /// If a guest released a vCPU late, the configuration has one vCPU too many. Setting the number that QEMU has
     /// corrects only the configuration (recorded in 22-vcpus-1-after-divergence.txt). For memory modules the same call
     /// would remove another module.
     async fn reconcile(&self, change: &Change, config: &VmConfig) -> Result<(), Outcome> {
+        levers::check_next_start(change, config).map_err(Outcome::Refused)?;
         let read = || self.read(change.vm, change.lever);
         match change.lever {
             Lever::Vcpus => match read().await {
@@ -121,7 +123,7 @@ impl Actuator for Qemu {
         if change.lever == Lever::Dimm && change.grows() {
             return guest::memory_before_growth(&self.layout, change, before).await;
         }
-        // A shrink by modules can lower `balloon` in the same command.
+        // The guest's statistics also lag after a shrink by modules.
         let at = Instant::now();
         self.moving_balloons()
             .insert(change.vm, BalloonMove { at, before });
@@ -131,6 +133,14 @@ impl Actuator for Qemu {
     async fn set(&self, change: &Change, config: &VmConfig) -> CommandResult {
         if let Err(why) = guest::check_process(&self.layout, change.vm).await {
             return CommandResult::Declined(why);
+        }
+        // Proxmox VE refuses a `memory` below `balloon`, even if the same command deletes `balloon`.
+        if change.lever == Lever::Dimm
+            && !change.grows()
+            && let Some(delete) = levers::needless_balloon(config)
+            && let failed @ Err(_) = self.setter.set(change.vm, &[delete]).await
+        {
+            return CommandResult::from_set(failed);
         }
         let options = levers::options(change, config);
         CommandResult::from_set(self.setter.set(change.vm, &options).await)
@@ -166,13 +176,5 @@ impl Actuator for Qemu {
             self.moving_balloons().remove(&change.vm);
         }
         reaction
-    }
-
-    fn option(&self, lever: Lever) -> &'static str {
-        levers::option_name(lever)
-    }
-
-    async fn revert(&self, guest: VmId, option: &'static str) -> OutcomeCause {
-        self.setter.revert(GuestKind::Qemu, guest, option).await
     }
 }

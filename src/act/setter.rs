@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::cluster::{self, IntentResult, Mounted};
 use crate::model::{ByHand, GuestKind, Moment, NodeName, OutcomeCause, PendingOption, VmId, lock};
+use crate::pve::qm::QmOutput;
 use crate::pve::{Cause, CommandError, Qm, VmConfig};
 
 use super::blocking::blocking;
@@ -110,8 +111,9 @@ impl Setter {
     /// # Errors
     /// [`SetError`]: some options may be set nevertheless.
     pub(super) async fn set(&self, vm: VmId, options: &[(&str, String)]) -> Result<(), SetError> {
-        let options = self.intend(vm, options).await?;
-        self.qm.set_once(vm, &options).await?;
+        let with_notes = self.intend(vm, options).await?;
+        self.run(vm, options, self.qm.set_once(vm, &with_notes))
+            .await?;
         self.note_written(vm).await;
         Ok(())
     }
@@ -125,10 +127,50 @@ impl Setter {
         vm: VmId,
         options: &[(&str, String)],
     ) -> Result<(), SetError> {
-        let options = self.intend(vm, options).await?;
-        self.qm.set(vm, &options).await?;
+        let with_notes = self.intend(vm, options).await?;
+        self.run(vm, options, self.qm.set(vm, &with_notes)).await?;
         self.note_written(vm).await;
         Ok(())
+    }
+
+    /// Runs `command`, which sets `options` of `vm`. A command that fails after it has written them counts as successful.
+    ///
+    /// Each `pct set` ends in this way while a device or a bridge of the container is missing (API2/LXC/Config.pm:
+    /// update_vm). So does `qm set` on a stopped VM whose other pending values fail (QemuServer.pm: vmconfig_apply_pending).
+    async fn run(
+        &self,
+        vm: VmId,
+        options: &[(&str, String)],
+        command: impl Future<Output = Result<QmOutput, CommandError>>,
+    ) -> Result<(), CommandError> {
+        let had_options = self.has_options(vm, options).await;
+        let Err(error) = command.await else {
+            return Ok(());
+        };
+        // After a declined command, the same values are the work of an admin.
+        if error.cause.is_declined()
+            || had_options != Ok(false)
+            || self.has_options(vm, options).await != Ok(true)
+        {
+            return Err(error);
+        }
+        tracing::warn!(
+            VMID = vm.get(),
+            "{error}; the configuration has the new values nevertheless"
+        );
+        Ok(())
+    }
+
+    /// Whether the configuration of `vm` has `options`. An error says why the configuration cannot be read.
+    pub(super) async fn has_options(
+        &self,
+        vm: VmId,
+        options: &[(&str, String)],
+    ) -> Result<bool, String> {
+        Ok(VmConfig::has_options(
+            &self.configuration(vm).await?,
+            options,
+        ))
     }
 
     /// Stores the present configuration as checked, because Proxmox VE understands what it has just written.
@@ -176,7 +218,7 @@ impl Setter {
         vm: VmId,
         options: &[(&str, String)],
     ) -> Result<(), OutcomeCause> {
-        let set = self.qm.set(vm, options).await;
+        let set = self.run(vm, options, self.qm.set(vm, options)).await;
         let (files, node) = (self.files.clone(), self.node.clone());
         let names: Vec<String> = options.iter().map(|(name, _)| (*name).to_owned()).collect();
         let stored = blocking(move || {

@@ -106,6 +106,12 @@ impl Baseline {
         self.reach.contains_key(&option)
     }
 
+    /// Whether `value` is within the range of the values that the agent has set for `option`.
+    pub fn may_have_set(&self, option: SizeOption, value: SizeValue) -> bool {
+        let reach = self.reach.get(&option);
+        reach.is_some_and(|(least, most)| is_between(value, *least, *most))
+    }
+
     /// Whether the author of each value in `is` is known and no change is unfinished.
     pub(super) fn is_settled(&self, is: &OwnerSettings) -> bool {
         let is_known = |option| self.explains_value(option, is.get(option));
@@ -162,9 +168,7 @@ impl Baseline {
         for option in SizeOption::ALL {
             let value = next.get(option);
             let is_overwritten = options.iter().any(|(name, _)| *name == option.name());
-            let reach = self.reach.get(&option);
-            let can_be_agents = reach.is_some_and(|(least, most)| is_between(value, *least, *most));
-            if is_overwritten && value != is.get(option) && !can_be_agents {
+            if is_overwritten && value != is.get(option) && !self.may_have_set(option, value) {
                 self.own.set(option, value);
             }
         }
@@ -298,6 +302,23 @@ impl Baseline {
             let intent = intents.entry(option).or_insert(new);
             (intent.from, intent.to) = (value, value);
         }
+    }
+
+    /// As [`Self::accept_configuration`], but the changes of [`Self::left_pending`] stay unfinished. Their pending values
+    /// would otherwise count as the owner's.
+    pub(super) fn accept_with_pending(
+        &mut self,
+        is: &OwnerSettings,
+        next: &OwnerSettings,
+        edits: &[Edit],
+        at: Moment,
+    ) {
+        let left = self.left_pending(is, next).into_iter();
+        self.accept_configuration(is, edits, at);
+        let unfinished = |option| (option, Intent::new(is.get(option), next.get(option), at));
+        self.intents
+            .get_or_insert_default()
+            .extend(left.map(unfinished));
     }
 
     /// Restores the changes of `known` that are missing here, because a delayed write of the previous owner removed

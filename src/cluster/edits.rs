@@ -140,8 +140,7 @@ impl OwnedVm {
         // Report changes of the agent that wait for a power cycle. While there are any, edits are not evaluated.
         let left = baseline.left_pending(&is, &VmConfig::at_next_start(&text).owner_settings());
         if !left.is_empty() {
-            view.left_pending
-                .extend(left.into_iter().map(|option| (vm, option)));
+            view.left_pending.push(vm);
             return Ok(());
         }
 

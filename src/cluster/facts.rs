@@ -167,7 +167,8 @@ impl VmFacts {
         let is = config.owner_settings();
         let was_restored = self.was_restored(&config, text);
         let edits = self.baseline.edits(&is, was_restored);
-        self.baseline.accept_configuration(&is, &edits, now);
+        let next = VmConfig::at_next_start(text).owner_settings();
+        self.baseline.accept_with_pending(&is, &next, &edits, now);
         self.store_identity(&config);
         edits
     }

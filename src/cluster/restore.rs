@@ -2,7 +2,9 @@
 
 use serde::Serialize;
 
-use crate::model::{GuestKind, Mib, OutcomeCause, OwnerSettings, ReleaseWarning, SizeOption, VmId};
+use crate::model::{
+    GuestKind, Mib, OutcomeCause, OwnerSettings, ReleaseWarning, SizeOption, SizeValue, VmId,
+};
 use crate::pve::VmConfig;
 
 /// One step: options to set, or one option to delete.
@@ -16,6 +18,14 @@ pub enum Step {
 }
 
 impl Step {
+    /// The step that gives `option` this `value`.
+    pub fn for_option(option: SizeOption, value: SizeValue) -> Self {
+        match option.text(value) {
+            Some(value) => Self::Set(vec![(option.name().to_owned(), value)]),
+            None => Self::Delete(option.name()),
+        }
+    }
+
     /// The step as a command line for the guest `vm`.
     pub fn command(&self, kind: GuestKind, vm: VmId) -> String {
         command(kind, vm, std::slice::from_ref(self))
@@ -117,8 +127,12 @@ pub fn steps(
     let mib = |value: Option<Mib>| text(value.map(|mib| mib.0));
 
     step("shares", text(baseline.shares), text(config.shares));
-    // Proxmox VE refuses a balloon that is larger than the memory. The memory can be smaller than before.
-    let balloon = baseline.balloon.map(|size| size.min(config.memory));
+    // Proxmox VE refuses a balloon that is larger than the memory, which can be smaller than before, or pending.
+    let memory = config
+        .pending_memory()
+        .unwrap_or(config.memory)
+        .min(config.memory);
+    let balloon = baseline.balloon.map(|size| size.min(memory));
     let too_small = takes_memory(config, baseline) && balloon < floor;
     let mut warnings = Vec::new();
     if too_small {
@@ -126,14 +140,15 @@ pub fn steps(
         warnings.extend(balloon.zip(floor).map(needed));
     } else {
         if balloon != baseline.balloon {
-            warnings.push(ReleaseWarning::BalloonLimited(config.memory));
+            warnings.push(ReleaseWarning::BalloonLimited(memory));
         }
         step("balloon", mib(balloon), mib(config.balloon));
     }
 
     step("cpulimit", text(baseline.cpulimit), text(config.cpulimit));
-    // Proxmox VE refuses more vCPUs than sockets × cores.
-    let most = config.max_vcpus();
+    // Proxmox VE refuses more vCPUs than sockets × cores, and the VM would not start with more than the pending ones.
+    let at_next_start = config.next().max_vcpus().max(config.plugged_vcpus());
+    let most = config.max_vcpus().min(at_next_start);
     let vcpus = baseline.vcpus.map(|vcpus| vcpus.min(most));
     if let Some(owner) = baseline.vcpus.filter(|owner| *owner > most) {
         warnings.push(ReleaseWarning::VcpusLimited { owner, most });
@@ -142,13 +157,16 @@ pub fn steps(
     (steps, warnings)
 }
 
-/// Whether restoring `baseline` takes memory from a running guest at once.
+/// Whether restoring `baseline` can take memory from a running guest at once.
 pub fn takes_memory(config: &VmConfig, baseline: &OwnerSettings) -> bool {
     if config.container.is_some() {
         return baseline.memory < config.memory;
     }
-    let has = config.balloon.unwrap_or(config.memory);
+    // Modules that were plugged after the last move of the balloon add to its size.
+    let plugged = config.memory.saturating_sub(baseline.memory);
+    let has = config.balloon.map_or(config.memory, |size| size + plugged);
     baseline.shares == Some(0)
+        && baseline.balloon != config.balloon
         && baseline
             .balloon
             .is_some_and(|size| Mib::ZERO < size && size < has)
@@ -157,7 +175,7 @@ pub fn takes_memory(config: &VmConfig, baseline: &OwnerSettings) -> bool {
 /// The step that restores the `memory` of a VM. A running guest can refuse to release modules.
 pub fn memory_step(config: &VmConfig, baseline: &OwnerSettings) -> Option<Step> {
     let memory = baseline.memory;
-    (memory != config.memory).then(|| Step::Set(vec![("memory".to_owned(), memory.0.to_string())]))
+    (memory != config.memory).then(|| Step::for_option(SizeOption::Memory, Some(memory.0)))
 }
 
 /// The steps for a VM that does not run, with its `memory`, and warnings as with [`steps`].
@@ -188,7 +206,6 @@ pub fn container_steps(
     limit: Option<Mib>,
 ) -> (Vec<Step>, Vec<ReleaseWarning>) {
     let (mut steps, mut warnings) = (Vec::new(), Vec::new());
-    let set = |option: &str, value: String| Step::Set(vec![(option.to_owned(), value)]);
     // A memory limit below the need would make the kernel kill programs.
     let has = limit.unwrap_or(config.memory);
     if config.memory != baseline.memory || has != baseline.memory {
@@ -199,17 +216,17 @@ pub fn container_steps(
                 owner: baseline.memory,
                 why: OutcomeCause::MemoryNeeded(floor),
             }),
-            None => steps.push(set("memory", baseline.memory.0.to_string())),
+            None => steps.push(Step::for_option(
+                SizeOption::Memory,
+                Some(baseline.memory.0),
+            )),
         }
     }
     // The CPU options are restored whatever the need is. An option that the owner had not set is deleted.
     for option in [SizeOption::Cpulimit, SizeOption::Cores] {
         let was = baseline.get(option);
         if config.owner_settings().get(option) != was {
-            steps.push(match option.text(was) {
-                Some(value) => set(option.name(), value),
-                None => Step::Delete(option.name()),
-            });
+            steps.push(Step::for_option(option, was));
         }
     }
     (steps, warnings)
@@ -234,6 +251,28 @@ mod tests {
         let (steps, kept) = commands(&config(0), &config(3072), Some(Mib(2500)));
         assert_eq!(steps, ["qm set 101 --balloon 0"]);
         assert_eq!(kept, "");
+    }
+
+    #[test]
+    fn a_larger_balloon_is_not_restored_if_the_guest_needs_its_later_modules() {
+        let was = "memory: 4096\nballoon: 4096\nshares: 0\n";
+        let is = "memory: 12288\nballoon: 2048\nshares: 0\n";
+        let (steps, kept) = commands(was, is, Some(Mib(8000)));
+        assert!(steps.is_empty() && kept.contains("balloon is not restored"));
+    }
+
+    #[test]
+    fn the_restored_vcpus_fit_the_pending_cores() {
+        let is = "cores: 8\nvcpus: 2\n[PENDING]\ncores: 4\n";
+        let (steps, _) = commands("cores: 8\nvcpus: 6\n", is, None);
+        assert_eq!(steps, ["qm set 101 --vcpus 4"]);
+    }
+
+    #[test]
+    fn the_restored_balloon_fits_the_pending_memory() {
+        let is = "memory: 8192\nballoon: 2048\n[PENDING]\nmemory: 4096\n";
+        let (steps, _) = commands("memory: 8192\nballoon: 6144\n", is, None);
+        assert_eq!(steps, ["qm set 101 --balloon 4096"]);
     }
 
     #[test]
@@ -273,7 +312,7 @@ mod tests {
     fn a_balloon_above_the_memory_of_today_is_clamped_and_reported() {
         let (steps, kept) = commands("memory: 8192\nballoon: 6144\n", "memory: 4096\n", None);
         assert_eq!(steps, ["qm set 101 --balloon 4096"]);
-        assert!(kept.contains("set to 4 GiB, the present memory"));
+        assert!(kept.contains("set to 4 GiB, the present or pending memory"));
     }
 
     #[test]

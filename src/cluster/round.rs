@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::model::{
     ByHand, ChangeResult, ClusterFindings, Day, Hold, LearnedState, Moment, NodeName,
-    OwnerSettings, Pause, Resource, SizeOption, VmId, VmPresence,
+    OwnerSettings, Pause, Resource, VmId, VmPresence,
 };
 
 use super::copies::CloneOrigin;
@@ -68,8 +68,8 @@ pub struct View {
     /// The changes that the agent may not know, with the start of their cool-down: those of an earlier process, and those
     /// whose end was not observed.
     pub cool_downs: Vec<(VmId, Resource, Moment)>,
-    /// Options of interrupted changes that wait for a power cycle. They must be reverted.
-    pub left_pending: Vec<(VmId, SizeOption)>,
+    /// The VMs in which an interrupted change left values that wait for a power cycle.
+    pub left_pending: Vec<VmId>,
     /// Requests to release VMs of this node.
     pub release_requests: Vec<(VmId, ReleaseRequest)>,
     /// The state of high availability.

@@ -1,6 +1,5 @@
 //! One decision of the agent: combines the readings with the findings of the cluster, and computes the plan.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::agent::Agent;
@@ -9,7 +8,7 @@ use super::runtimes::run_in_runtime;
 use super::spent;
 use crate::cluster::{AgentReport, View};
 use crate::decide;
-use crate::model::{Boundary, EventKind, Plan, Problem, SizeOption, Snapshot, VmId};
+use crate::model::{Boundary, EventKind, Plan, Problem, Snapshot};
 use crate::observe::Readings;
 use crate::present::{detail, outdated_shared_files};
 
@@ -96,13 +95,15 @@ impl Agent {
 
     /// Reverts the values of interrupted changes that wait for a power cycle.
     fn revert_pending(&mut self, view: &View) {
-        let mut left: BTreeMap<VmId, Vec<SizeOption>> = BTreeMap::new();
-        for (vm, option) in &view.left_pending {
-            left.entry(*vm).or_default().push(*option);
-        }
-        for (vm, options) in left {
+        for &vm in &view.left_pending {
             let executor = self.executor.clone();
-            let revert = async move { executor.revert_pending(vm, &options).await };
+            // The executor reads the values again, because the view can be some seconds old.
+            let revert = async move {
+                executor
+                    .revert_interrupted(vm)
+                    .await
+                    .unwrap_or_else(|why| why)
+            };
             self.commands.repair(vm, revert);
         }
     }

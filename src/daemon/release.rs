@@ -110,10 +110,11 @@ pub(super) async fn attempt(
         return Err(fault);
     }
     executor.revert_interrupted(vm).await?;
+    executor.record_real_cpu(vm).await?;
     let larger = executor.larger_by_notes(vm).await?;
     let mut finished = match config.kind() {
         GuestKind::Qemu => release_vm(executor, layout, node, settings, vm).await?,
-        GuestKind::Lxc => container(executor, layout, settings, vm, &config).await?,
+        GuestKind::Lxc => container(executor, layout, settings, vm).await?,
     };
     let larger = larger.map(ReleaseWarning::LargerInNotes);
     finished.released.warn(larger);
@@ -155,7 +156,7 @@ async fn release_vm(
             false => steps_of_stopped(vm, &found.config, own),
         };
         // A step would overwrite a value that the owner has set for the next power cycle.
-        let is_pending = |option: &&str| found.config.pending.iter().any(|p| p == option);
+        let is_pending = |option: &&str| found.config.is_pending(option);
         let planned = steps.clone();
         steps.retain(|step| !step.options().iter().any(is_pending));
         let refused = executor.run_restore_steps(KIND, vm, &steps).await?;
@@ -169,6 +170,7 @@ async fn release_vm(
         released.warn(pending.into_iter().map(waits));
         if found.running {
             released.warn(kept_modules(vm, &found.config, own));
+            released.warn(lost_modules(executor, vm, &found.config).await);
         }
     }
 
@@ -185,6 +187,12 @@ fn kept_modules(vm: VmId, config: &VmConfig, own: &OwnerSettings) -> Option<Rele
     })
 }
 
+/// The warning about a running VM that gave a module up after `qm` had stopped waiting. `qm` cannot plug that module again.
+async fn lost_modules(executor: &Executor, vm: VmId, config: &VmConfig) -> Option<ReleaseWarning> {
+    let (has, configured) = (executor.plugged_memory(vm).await?, config.memory);
+    (has < configured).then_some(ReleaseWarning::ModulesLost { has, configured })
+}
+
 /// Plugs the modules that the agent has unplugged. The release goes on without them if that fails.
 async fn plug_again(
     executor: &Executor,
@@ -197,8 +205,7 @@ async fn plug_again(
         return;
     };
     let (command, had) = (step.command(kind, vmid), own.memory);
-    let is_memory = |option: &String| option == SizeOption::Memory.name();
-    let why = if config.pending.iter().any(is_memory) {
+    let why = if config.is_pending(SizeOption::Memory.name()) {
         OutcomeCause::OtherValuePending
     } else {
         match executor
@@ -253,9 +260,9 @@ async fn container(
     layout: &Layout,
     settings: &Settings,
     vm: VmId,
-    config: &VmConfig,
 ) -> Result<ReleaseResult, String> {
     const KIND: GuestKind = GuestKind::Lxc;
+    let config = &executor.config(vm).await?;
 
     // Plan the steps that restore the owner's settings.
     let facts = executor.facts(vm).await?;

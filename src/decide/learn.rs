@@ -79,10 +79,11 @@ impl Evaluation<'_> {
 
     /// The levers that can be moved now. An error says why there are none.
     fn levers(&self, vm: &VmView, resource: Resource) -> Result<Levers, Reason> {
-        match gates::unmanageable(vm, self.snapshot) {
-            Some(reason) => Err(reason),
-            None => levers::usable(resource, vm, self.vm_settings(), self.now, self.oldest),
+        if let Some(reason) = gates::unmanageable(vm, self.snapshot) {
+            return Err(reason);
         }
+        let levers = levers::usable(resource, vm, self.vm_settings(), self.now, self.oldest)?;
+        Ok(levers.within_total_memory(|lever| self.limits(vm, lever).memory_max))
     }
 
     /// Gives the usage to the policy, and to the rules for kills and for the page cache.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::model::{
     Amount, Cores, CpuMethod, FixedBy, GuestKind, Lever, LeverObstacle, LeverState, MemoryMethod,
-    Moment, QEMU_THREADS, Reading, Reason, Resource, Size, Stops, VmSettings, VmView,
+    Mib, Moment, QEMU_THREADS, Reading, Reason, Resource, Size, Stops, VmSettings, VmView,
 };
 
 use super::gates::fresh_value;
@@ -126,6 +126,22 @@ impl Levers {
     pub(super) fn ceiling(&self) -> Size {
         let beyond = self.beyond.as_ref().map(|beyond| beyond.ceiling);
         beyond.map_or(self.first.ceiling, |beyond| beyond.max(self.first.ceiling))
+    }
+
+    /// Keeps all memory of a VM within `max` if the agent moves only the modules. Proxmox VE or a release can give the
+    /// guest the memory in the balloon at any time.
+    pub(super) fn within_total_memory(mut self, max: impl FnOnce(&UsableLever) -> Mib) -> Self {
+        let modules = &mut self.first;
+        if modules.lever == Lever::Dimm && modules.position > modules.allocation {
+            let more = Size::from(max(modules)) - modules.position;
+            modules.grow_at_most = modules.grow_at_most.min(more.max(Size::ZERO));
+            if more < modules.grain() {
+                modules
+                    .no_grow
+                    .get_or_insert(LeverObstacle::MemoryInBalloon.into());
+            }
+        }
+        self
     }
 
     /// The lever that moves the VM towards `size`.

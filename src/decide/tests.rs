@@ -10,6 +10,7 @@ mod gives_way;
 mod hints;
 mod kills;
 mod levers;
+mod modules;
 mod page_cache;
 mod peaks;
 mod properties;

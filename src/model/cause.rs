@@ -112,6 +112,12 @@ pub enum LeverObstacle {
     Offline(Mib),
     /// The balloon has `shares: 0`, so it gives memory back in place of the modules.
     OwnedBalloon,
+    /// Another module would exceed the maximum, together with the memory in the balloon.
+    MemoryInBalloon,
+    /// Fewer modules would be less than this `balloon`, the minimum of auto-ballooning.
+    BalloonMinimum(Mib),
+    /// This `memory` waits for a power cycle, and limits the balloon.
+    PendingMemory(Mib),
     /// The obstacle that the reader of the guest found, as in its [`Capability`](super::Capability).
     #[serde(untagged)]
     Incapable(CapabilityCause),

@@ -76,6 +76,7 @@ pub(crate) fn vm(id: u32) -> VmView {
             balloon: Balloon {
                 device: true,
                 configured: Some(Mib::gib(4)),
+                most: None,
                 shares: Some(0),
                 actual: Reading::known(Mib::gib(4), NOW, Source::Qemu),
             },

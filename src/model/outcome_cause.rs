@@ -60,6 +60,8 @@ pub enum OutcomeCause {
     OtherValuePending,
     /// The agent reverted the pending value.
     Reverted,
+    /// With the change and its pending values, the VM would not start; with the reason.
+    WouldNotStart(String),
     /// The command that reverts the pending value failed.
     RevertFailed(PendingOption, String),
     /// The command that reverts the pending value did not start, for this cause.

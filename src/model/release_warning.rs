@@ -45,6 +45,13 @@ pub enum ReleaseWarning {
         /// The command that restores the memory of the stopped VM.
         command: String,
     },
+    /// A running VM has less memory in QEMU than in its configuration.
+    ModulesLost {
+        /// The memory in QEMU.
+        has: Mib,
+        /// The memory in the configuration.
+        configured: Mib,
+    },
     /// A running VM did not get back the modules that the agent has unplugged.
     ModulesMissing {
         /// The owner's memory.

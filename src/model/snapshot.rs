@@ -346,6 +346,8 @@ pub struct Balloon {
     pub device: bool,
     /// `balloon` of the active configuration: the minimum of auto-ballooning, or the target.
     pub configured: Option<Mib>,
+    /// A pending `memory`. Proxmox VE refuses a larger balloon (API2/Qemu.pm: update_vm_api).
+    pub most: Option<Mib>,
     /// `shares` of the active configuration. Only 0 keeps pvestatd from moving the balloon.
     pub shares: Option<u32>,
     /// The memory that the guest can use now, as QEMU reports it.

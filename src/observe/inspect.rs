@@ -149,8 +149,8 @@ fn own_cache(stats: &GuestStats) -> Option<String> {
 /// The levers that must be able to grow, according to the settings.
 fn levers(own: &VmSettings) -> Levers {
     Levers {
-        vcpus: own.cpu.method != CpuMethod::Off,
-        modules: own.memory.method != MemoryMethod::Off,
+        vcpus: matches!(own.cpu.method, CpuMethod::Auto | CpuMethod::Vcpus),
+        modules: matches!(own.memory.method, MemoryMethod::Auto | MemoryMethod::Dimm),
         // The balloon device also reports how much memory the guest needs, whichever lever moves.
         balloon: own.memory.method != MemoryMethod::Off,
     }

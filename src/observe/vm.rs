@@ -340,7 +340,8 @@ impl VmView {
             can: Capabilities::none(unknown),
             levers: Vec::new(),
             cpu: CpuView {
-                ceiling: config.useful_vcpus(),
+                // The VM would not start with more `vcpus` than its pending cores.
+                ceiling: config.useful_vcpus().min(config.next().max_vcpus()),
                 configured: config.plugged_vcpus(),
                 vcpus: Reading::unknown(unknown),
                 idle: 0,
@@ -353,6 +354,7 @@ impl VmView {
                 balloon: Balloon {
                     device: config.has_balloon(),
                     configured: config.balloon,
+                    most: config.pending_memory(),
                     shares: config.shares,
                     actual: Reading::unknown(unknown),
                 },

@@ -86,6 +86,12 @@ impl fmt::Display for LeverObstacle {
             Self::Offline(offline) => {
                 write!(f, "the guest has not brought {offline} of its plugged memory online")
             }
+            Self::MemoryInBalloon => f.write_str(
+                "another module would exceed the maximum, together with the memory in the balloon; \
+                 with memory.method: auto, the agent moves the balloon",
+            ),
+            Self::BalloonMinimum(least) => write!(f, "the VM keeps its modules, because its option `balloon` sets a minimum of {least}"),
+            Self::PendingMemory(pending) => write!(f, "a `memory` of {pending} waits for a power cycle, and Proxmox VE refuses a larger balloon"),
             Self::OwnedBalloon => f.write_str(
                 "the VM shrinks by its balloon instead, which the agent or an admin controls (shares: 0)",
             ),

@@ -27,6 +27,7 @@ impl fmt::Display for OutcomeCause {
             Self::Unfinished(why) => write!(f, "{why}; the change can still take effect"),
             Self::WaitsForPowerCycle => f.write_str("the value waits for the next power cycle"),
             Self::OtherValuePending => f.write_str("another value waits for a power cycle"),
+            Self::WouldNotStart(why) => write!(f, "with this change and its pending options, the VM would not start again: {why}"),
             Self::Reverted => f.write_str("reverted the pending value"),
             Self::RevertFailed(pending, why) => write!(f, "cannot revert the pending value ({why}); run: {}", revert(pending)),
             Self::RevertNotStarted(pending, why) => write!(f, "the pending value was not reverted ({why}); run: {}", revert(pending)),

@@ -89,9 +89,9 @@ pub fn verdict_problem(verdict: &Verdict, host: &HostLimits) -> Option<String> {
             format!("the NUMA nodes to which the VM is bound have {free} free")
         }
         Reason::Unmeasured { why } => unchanged_resource(verdict.resource, why),
-        // The built-in setting is no problem.
+        // The built-in setting and the owner's minimum are no problems.
         Reason::NoLever {
-            why: LeverObstacle::UnplugOff,
+            why: LeverObstacle::UnplugOff | LeverObstacle::BalloonMinimum(_),
         } => return None,
         Reason::NoLever { why } => unchanged_resource(verdict.resource, why),
         Reason::Unreadable { why } | Reason::BadSettings { why } => unchanged(why),

@@ -10,11 +10,12 @@ impl fmt::Display for ReleaseWarning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::BalloonNeeded { vm, owner, needs } => write!(f, "balloon is not restored to {owner}: the guest needs {needs} now; {}", release_again(*vm)),
-            Self::BalloonLimited(memory) => write!(f, "balloon is set to {memory}, the present memory: the earlier value was larger"),
-            Self::VcpusLimited { owner, most } => write!(f, "vcpus is set to {most} instead of {owner}: the VM now has only {most} (sockets × cores)"),
+            Self::BalloonLimited(memory) => write!(f, "balloon is set to {memory}, the present or pending memory: the earlier value was larger"),
+            Self::VcpusLimited { owner, most } => write!(f, "vcpus is set to {most} instead of {owner}: the present or pending sockets × cores allow no more"),
             Self::LimitKept { vm, has: Some(has), owner, why } => write!(f, "memory stays at {has} instead of {owner}: {why}; {}", release_again(*vm)),
             Self::LimitKept { vm, has: None, owner, why } => write!(f, "memory is not restored to {owner}: {why}; {}", release_again(*vm)),
             Self::ModulesKept { has, owner, command } => write!(f, "memory stays at {has} (it was {owner}): a release unplugs no modules of a running VM; after a shutdown: {command}"),
+            Self::ModulesLost { has, configured } => write!(f, "the VM has {has} of memory, and gets the {configured} of its configuration only with a power cycle"),
             Self::ModulesMissing { owner, why, command } => write!(f, "memory is not restored to {owner}: {why}; to try again: {command}"),
             Self::Refused { command, why } => write!(f, "Proxmox VE refuses `{command}`: {why}"),
             Self::Pending(vm, option) => write!(f, "{option} waits for a power cycle (qm reboot {vm}; a reboot inside the guest is not enough)"),

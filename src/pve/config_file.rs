@@ -16,7 +16,6 @@ use strum::{Display, EnumString};
 pub use container::ContainerOptions;
 pub(super) use value::cpu_count;
 
-use super::launch;
 use crate::model::{Cores, Mib, Setting, VmName, sanitize};
 
 /// Options that determine the amount of CPU and memory of a VM.
@@ -156,6 +155,8 @@ pub struct VmConfig {
     pub created: Option<u64>,
     /// The names of the options that `[PENDING]` sets or deletes, sorted.
     pub pending: Vec<String>,
+    /// The configuration with its pending values, if a VM has any. See [`VmConfig::next`].
+    pub with_pending: Option<Box<Self>>,
     /// The problems of the file. If there are any, the other fields are not reliable.
     pub problems: Vec<String>,
     /// The first problem that leaves the amount of CPU or memory unknown.
@@ -202,6 +203,7 @@ impl Default for VmConfig {
             generation: None,
             created: None,
             pending: Vec::new(),
+            with_pending: None,
             problems: Vec::new(),
             size_problem: None,
             container: None,
@@ -264,26 +266,13 @@ impl VmConfig {
         // QemuServer.pm: config_to_command: `smp` is the old name, and `sockets` has precedence.
         config.sockets = sockets.or(smp).unwrap_or(1);
         config.pending = pending.into_iter().collect();
+        config.with_pending =
+            (!config.pending.is_empty()).then(|| Self::at_next_start(text).into());
         config.take_args();
         if text.trim().is_empty() {
             config.problem("the file is empty".to_owned(), true);
         }
         config
-    }
-
-    /// Notes whether raw QEMU arguments pass a device through, or keep the VM's memory allocated.
-    fn take_args(&mut self) {
-        let args = self.args.as_deref().unwrap_or_default();
-        let args = args.split_whitespace();
-        let args: Vec<&str> = args.map(|word| word.trim_matches(['\'', '"'])).collect();
-        let passed_through = args.iter().any(|word| launch::is_passthrough(word));
-        let keeps_memory = args.iter().enumerate().any(|(place, word)| {
-            let value = args.get(place + 1).copied().unwrap_or_default();
-            let option = word.strip_prefix('-');
-            option.is_some_and(|name| launch::keeps_memory(name.trim_start_matches('-'), value))
-        });
-        self.passthrough |= passed_through;
-        self.keeps_memory = keeps_memory;
     }
 
     fn problem(&mut self, problem: String, of_size: bool) {

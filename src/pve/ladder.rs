@@ -14,7 +14,7 @@ use crate::paths::Layout;
 /// The memory that is not in modules (Memory.pm: $STATICMEM).
 const STATIC: Mib = Mib(1024);
 /// The size of the first modules. With huge pages of 1 GiB, it is twice as large.
-const FIRST: Mib = Mib(512);
+pub const SMALLEST_MODULE: Mib = Mib(512);
 /// The number of modules of one size. After that, the size doubles.
 const PER_SIZE: usize = 32;
 /// The number of memory slots with which QEMU is started.
@@ -40,9 +40,9 @@ impl Ladder {
         let (fixed, first) = match config.hugepages {
             Some(Hugepages::Gib1) => (
                 Mib(STATIC.0.saturating_mul(config.sockets.into())),
-                Mib(FIRST.0 * 2),
+                Mib(SMALLEST_MODULE.0 * 2),
             ),
-            _ => (STATIC, FIRST),
+            _ => (STATIC, SMALLEST_MODULE),
         };
         let host = host_bits.unwrap_or(FALLBACK_BITS);
         let bits = match config.address_bits {

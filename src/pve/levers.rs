@@ -113,6 +113,7 @@ fn balloon(vm: &VmView) -> LeverState {
     let usable = usable(vm);
     let has = usable.get().unwrap_or_default();
     let total = vm.memory.ceiling.get().unwrap_or_default();
+    let total = vm.memory.balloon.most.map_or(total, |most| most.min(total));
     let most_back = Mib::from_f64(has.as_f64() * BALLOON_SHRINK_SHARE).max(BALLOON_SHRINK_LEAST);
     LeverState {
         lever: Lever::Balloon,
@@ -124,8 +125,14 @@ fn balloon(vm: &VmView) -> LeverState {
         grow_at_most: None,
         shrink_at_most: Some(Amount::Memory(most_back)),
         no_grow: None,
-        no_shrink: None,
+        no_shrink: pending_memory_below(vm, has),
     }
+}
+
+/// The obstacle to a balloon of `size`, if a smaller `memory` waits for a power cycle.
+fn pending_memory_below(vm: &VmView, size: Mib) -> Option<Reason> {
+    let pending = vm.memory.balloon.most.filter(|most| *most < size)?;
+    Some(LeverObstacle::PendingMemory(pending).into())
 }
 
 fn modules(vm: &VmView) -> LeverState {
@@ -149,7 +156,22 @@ fn modules(vm: &VmView) -> LeverState {
         let is_last = least == Size::INFINITE;
         Resource::Memory.amount(if is_last { paid } else { paid.max(least) })
     });
-    let most_back = stops.steps_down(has.into(), MODULES_AT_A_TIME);
+
+    // The `balloon` of the owner is a minimum, unless it equals the memory.
+    let least = vm
+        .memory
+        .balloon
+        .configured
+        .filter(|least| Mib::ZERO < *least && *least < total);
+    let lowest = stops.stop_at_least(least.unwrap_or_default().saturating_sub(in_balloon).into());
+    let spare = (Size::from(has) - lowest).max(Size::ZERO);
+    let at_least = least
+        .filter(|_| spare == Size::ZERO)
+        .map(LeverObstacle::BalloonMinimum);
+    let most_back = stops.steps_down(has.into(), MODULES_AT_A_TIME).min(spare);
+
+    // Modules do not replace memory that stays in the balloon.
+    let stuck_balloon = pending_memory_below(vm, total).filter(|_| in_balloon > Mib::ZERO);
     LeverState {
         lever: Lever::Dimm,
         capability: vm.can.dimm.clone(),
@@ -159,8 +181,8 @@ fn modules(vm: &VmView) -> LeverState {
         stops,
         grow_at_most,
         shrink_at_most: Some(Resource::Memory.amount(most_back)),
-        no_grow: offline(vm),
-        no_shrink: no_unplug(vm),
+        no_grow: offline(vm).or(stuck_balloon),
+        no_shrink: no_unplug(vm).or(at_least.map(Reason::from)),
     }
 }
 
@@ -180,8 +202,7 @@ fn no_unplug(vm: &VmView) -> Option<Reason> {
     if !vm.can.dimm.shrinks() {
         return Some(Reason::from(LeverObstacle::KeepsModules));
     }
-    // With `shares: 0`, a smaller `memory` requires a smaller `balloon` in the same call, and Proxmox VE applies both
-    // in random order. The balloon could then take the same memory from the guest as the unplugged module.
+    // With `shares: 0`, `balloon` is the size of the guest, and an unplug would leave the guest with less.
     let balloon = &vm.memory.balloon;
     let owned = balloon.device && balloon.shares == Some(0) && balloon.configured.is_some();
     owned.then(|| Reason::from(LeverObstacle::OwnedBalloon))

@@ -41,7 +41,7 @@ pub use container::ContainerCgroup;
 pub use container_levers::{SHRINK_SHARE, container_capabilities, keeps_memory};
 pub use datacenter::Datacenter;
 pub use error::{Cause, CommandError};
-pub use ladder::Ladder;
+pub use ladder::{Ladder, SMALLEST_MODULE};
 pub use launch::Launch;
 pub use node_name::{NodeNameError, node_name};
 pub use notes::read_notes;

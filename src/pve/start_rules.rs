@@ -80,6 +80,20 @@ pub fn obstacles(config: &VmConfig, node: StartNode) -> Vec<Obstacle> {
     found.collect()
 }
 
+/// The reason why no node starts `config`, if there is one.
+pub fn refusal(config: &VmConfig) -> Option<String> {
+    let any_node = StartNode {
+        cpus: None,
+        address_bits: None,
+    };
+    obstacles(config, any_node)
+        .into_iter()
+        .find_map(|obstacle| match obstacle {
+            Obstacle::Refused { why } => Some(why),
+            Obstacle::Unknown { .. } => None,
+        })
+}
+
 fn refused(why: impl Into<String>) -> Option<Obstacle> {
     Some(Obstacle::Refused { why: why.into() })
 }

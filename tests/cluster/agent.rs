@@ -289,6 +289,7 @@ pub(crate) fn view(
             balloon: Balloon {
                 device: false,
                 configured: None,
+                most: None,
                 shares: None,
                 actual: Reading::unknown(unknown),
             },

@@ -6,7 +6,6 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::Executor;
-use crate::act::actuator::Actuator;
 use crate::act::blocking::blocking;
 use crate::act::guest::POLL_INTERVAL;
 use crate::act::judge::CommandResult;
@@ -16,8 +15,7 @@ use crate::cluster::{
     VmFacts, end_release, larger_by_notes, read_config_text, remove_user_settings,
 };
 use crate::model::{
-    Change, GuestKind, Mib, Moment, Outcome, OutcomeCause, PendingOption, ReleaseWarning,
-    SizeOption, VmId,
+    Change, GuestKind, Mib, Moment, Outcome, OutcomeCause, PendingOption, ReleaseWarning, VmId,
 };
 use crate::pve::pmxcfs;
 
@@ -58,14 +56,16 @@ impl Executor {
     /// Reverts a value that waits for a power cycle, because the change was meant to take effect now.
     pub(super) async fn revert(
         &self,
-        actuator: &impl Actuator,
         change: &Change,
         option: &'static str,
         outcome: &mut Outcome,
     ) {
         let (kind, vm) = (change.lever.guest(), change.vm);
         let reverted = match self.slots.next_slot().await {
-            Ok(slot) => slot.hold_during(actuator.revert(vm, option)).await,
+            Ok(slot) => {
+                slot.hold_during(self.setter(kind).revert(kind, vm, option))
+                    .await
+            }
             Err(why) => {
                 OutcomeCause::RevertNotStarted(PendingOption { kind, vm, option }, Box::new(why))
             }
@@ -79,23 +79,6 @@ impl Executor {
             }
             Outcome::Applied | Outcome::Undone(_) | Outcome::Skipped(_) => {}
         }
-    }
-
-    /// Reverts values that wait for a power cycle after a change. Returns a sentence about each result.
-    pub async fn revert_pending(&self, vm: VmId, options: &[SizeOption]) -> String {
-        let config = self.config(vm).await;
-        let is_container = config.is_ok_and(|config| config.container.is_some());
-        let mut results = Vec::new();
-        for option in options {
-            let option = option.name();
-            let result = match self.slots.next_slot().await {
-                Ok(slot) if is_container => slot.hold_during(self.lxc.revert(vm, option)).await,
-                Ok(slot) => slot.hold_during(self.qemu.revert(vm, option)).await,
-                Err(why) => why,
-            };
-            results.push(format!("{option}: {result}"));
-        }
-        results.join("; ")
     }
 
     /// Makes `steps` in order. Each step uses a slot of its own.
@@ -204,7 +187,7 @@ impl Executor {
         let deadline = Instant::now() + SETTLE;
         loop {
             let config = self.config(vm).await?;
-            let waits = |option: &&&str| config.pending.iter().any(|p| p == **option);
+            let waits = |option: &&&str| config.is_pending(option);
             let options: Vec<&str> = steps.iter().flat_map(Step::options).collect();
             let pending: Vec<String> = options
                 .iter()
@@ -254,30 +237,6 @@ impl Executor {
             })
         })
         .await
-    }
-
-    /// Reverts values of interrupted changes of `vm` that wait for a power cycle.
-    ///
-    /// # Errors
-    /// The configuration or the shared data of the VM cannot be read, or a value is still pending.
-    pub async fn revert_interrupted(&self, vm: VmId) -> Result<(), String> {
-        let (files, layout, node) = (self.files.clone(), self.layout.clone(), self.node.clone());
-        let left = blocking(move || {
-            let text = pmxcfs::read_vm_config(&layout, &node, vm).map_err(|e| e.to_string())?;
-            let facts = VmFacts::read(&files, vm).map_err(|e| e.to_string())?;
-            let text = text.unwrap_or_default();
-            Ok(facts.map(|facts| facts.left_pending(&text)))
-        });
-        let left = left.await?.unwrap_or_default();
-        let result = self.revert_pending(vm, &left).await;
-        let pending = self.config(vm).await?.pending;
-        match left
-            .iter()
-            .any(|option| pending.iter().any(|p| p == option.name()))
-        {
-            true => Err(result),
-            false => Ok(()),
-        }
     }
 
     /// Forgets the checked configurations of the guests that do not exist.

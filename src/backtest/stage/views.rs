@@ -85,6 +85,7 @@ pub(super) fn memory(
         balloon: Balloon {
             device: !by_modules,
             configured: (!by_modules).then_some(start),
+            most: None,
             shares: (!by_modules).then_some(0),
             actual,
         },

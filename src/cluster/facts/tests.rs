@@ -66,3 +66,19 @@ fn a_container_with_the_agents_cores_and_a_new_network_card_is_the_same_containe
     assert!(facts.recognise_rollback(&config(2, "2")));
     assert!(facts.matches_config(&config(2, "4")));
 }
+
+#[test]
+fn a_value_that_the_agent_left_pending_stays_the_agents_during_other_changes() {
+    let text = |vcpus: &str| format!("cores: 8\nvcpus: {vcpus}\n");
+    let mut facts = changed(text, "vcpus", "4", &[]);
+    let own = facts.baseline.own;
+    facts
+        .baseline
+        .intend(&own, &[("vcpus", "2".to_owned())], NOW);
+    let interrupted = text("4") + "\n[PENDING]\nvcpus: 2\n";
+    assert_eq!(facts.accept(&interrupted, NOW), []);
+    assert_eq!(facts.left_pending(&interrupted), [SizeOption::Vcpus]);
+    // A power cycle applies the value.
+    assert_eq!(facts.accept(&text("2"), NOW), []);
+    assert_eq!(facts.baseline.own, own);
+}

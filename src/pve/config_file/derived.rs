@@ -1,9 +1,11 @@
 //! Properties that are derived from a guest's configuration.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::value::{list, well_formed_tags};
 use super::{Section, VmConfig, header, key_value, note_pending};
 use crate::model::{CapabilityCause, Cores, GuestKind, Mib, OwnerSettings, VmId};
+use crate::pve::launch;
 
 impl VmConfig {
     /// VM or container.
@@ -132,6 +134,36 @@ impl VmConfig {
         self.balloon != Some(Mib::ZERO)
     }
 
+    /// Notes whether raw QEMU arguments pass a device through, or keep the VM's memory allocated.
+    pub(super) fn take_args(&mut self) {
+        let args = self.args.as_deref().unwrap_or_default();
+        let args = args.split_whitespace();
+        let args: Vec<&str> = args.map(|word| word.trim_matches(['\'', '"'])).collect();
+        let passed_through = args.iter().any(|word| launch::is_passthrough(word));
+        let keeps_memory = args.iter().enumerate().any(|(place, word)| {
+            let value = args.get(place + 1).copied().unwrap_or_default();
+            let option = word.strip_prefix('-');
+            option.is_some_and(|name| launch::keeps_memory(name.trim_start_matches('-'), value))
+        });
+        self.passthrough |= passed_through;
+        self.keeps_memory = keeps_memory;
+    }
+
+    /// The configuration with which a VM starts next time.
+    pub fn next(&self) -> &Self {
+        self.with_pending.as_deref().unwrap_or(self)
+    }
+
+    /// The `memory` that waits for a power cycle.
+    pub fn pending_memory(&self) -> Option<Mib> {
+        self.is_pending("memory").then_some(self.next().memory)
+    }
+
+    /// Whether a value of `option` waits for a power cycle.
+    pub fn is_pending(&self, option: &str) -> bool {
+        self.pending.iter().any(|pending| pending == option)
+    }
+
     /// The configuration of the VM at its next start, with the values of `[PENDING]` (QemuServer.pm:
     /// vmconfig_apply_pending). `text` is the content of the file, as in [`VmConfig::parse`].
     pub fn at_next_start(text: &str) -> Self {
@@ -157,6 +189,22 @@ impl VmConfig {
         let set = pending.iter().filter(|((key, _), _)| *key != "delete");
         active.extend(set.map(|(_, line)| *line));
         Self::parse(&active.join("\n"))
+    }
+
+    /// Whether the configuration `text` has the result of `qm set` or `pct set` with `options`. Pending values do not count.
+    pub fn has_options(text: &str, options: &[(&str, String)]) -> bool {
+        let active = text.lines().take_while(|line| !line.starts_with('['));
+        let active: BTreeMap<_, _> = active
+            .filter_map(|line| key_value(line.trim_end()))
+            .collect();
+        options
+            .iter()
+            .all(|(option, value)| match (*option, active.get(option)) {
+                ("delete", _) => list(value).all(|deleted| !active.contains_key(deleted)),
+                // Proxmox VE sorts the tags.
+                ("tags", Some(tags)) => well_formed_tags(tags) == well_formed_tags(value),
+                (_, written) => written == Some(&value.as_str()),
+            })
     }
 
     /// The configurations in the VM's snapshots. `text` is the content of the file, as in [`VmConfig::parse`].

@@ -294,3 +294,12 @@ fn the_memory_nodes_of_the_host_count_where_the_vm_is_bound_to_them() {
     assert!(bound("cpus=0-1,hostnodes=0,memory=2048,policy=preferred").is_empty());
     assert!(bound("cpus=0-1,memory=2048").is_empty());
 }
+
+#[test]
+fn only_active_values_show_that_a_command_had_its_effect() {
+    let text = "tags: a;web\nvcpus: 2\n\n[PENDING]\nvcpus: 4\ncpulimit: 1\n";
+    let has = |option, value: &str| VmConfig::has_options(text, &[(option, value.to_owned())]);
+    assert!(has("vcpus", "2") && has("tags", "Web;a") && has("delete", "shares"));
+    assert!(!has("vcpus", "4") && !has("cpulimit", "1") && !has("tags", "a"));
+    assert!(!has("delete", "shares,vcpus"));
+}

@@ -1,0 +1,71 @@
+//! The configuration that the agent leaves must also be right after a power cycle, and together with pending values.
+
+use crate::containers::{code, memory};
+use crate::half_done::{first_outcome, scale};
+use crate::support::container::Ct;
+use crate::support::{GIVES_BACK, Node, QUICK, Vm, eventually};
+
+#[test]
+fn a_vm_gets_no_more_vcpus_than_its_pending_cores() {
+    let node = Node::with([Vm::new(101).cores(8).vcpus(2).cpu(8.0)]);
+    node.qm(["set", "101", "--cores", "4"]).succeeded();
+    scale(&node, 101, "cpu", "{min: 6}");
+    assert!(node.conf(101).contains("vcpus: 4\n"), "{}", node.conf(101));
+}
+
+#[test]
+fn a_shrink_that_does_not_fit_the_pending_cores_is_refused() {
+    let node = Node::with([Vm::new(101).cores(8).without("vcpus").cpu(0.1)]);
+    node.qm(["set", "101", "--cores", "4"]).succeeded();
+    node.write_config(&format!("{QUICK}{GIVES_BACK}    cpu: {{min: 6}}\n"));
+    let daemon = node.daemon();
+    assert_eq!(first_outcome(&daemon, 101, "cpu"), "refused");
+    daemon.says("would not start again: vcpus is more than sockets × cores (4)");
+}
+
+#[test]
+fn a_balloon_grows_up_to_the_pending_memory() {
+    let vm = Vm::new(101).memory(8192).balloon(2048).set("shares", 0);
+    let node = Node::with([vm.without_hotplug()]);
+    node.qm(["set", "101", "--memory", "4096"]).succeeded();
+    scale(&node, 101, "memory", "{min: 6GiB}");
+    assert!(node.conf(101).contains("balloon: 4096\n"));
+}
+
+#[test]
+fn new_modules_do_not_switch_auto_ballooning_on() {
+    let node = Node::with([Vm::new(101).memory(4096).balloon(4096)]);
+    scale(&node, 101, "memory", "{min: 6GiB, max: 6GiB}");
+    assert!(!node.conf(101).contains("\nballoon: "));
+}
+
+#[test]
+fn an_unplug_does_not_lower_the_minimum_of_auto_ballooning() {
+    let vm = |id, balloon| Vm::new(id).memory(4096).balloon(balloon).uses_memory(300.0);
+    let node = Node::with([vm(101, 4096), vm(102, 3500)]);
+    node.write_config(&memory("{min: 3GiB, method: dimm, unplug: true}"));
+    let daemon = node.daemon();
+    eventually("both have their least memory", || {
+        node.vm(101).memory_mib == 3072
+            && node.vm(102).memory_mib == 3584
+            && code(&daemon, 102, "memory") == "no_lever"
+    });
+    assert!(!node.conf(101).contains("\nballoon: "));
+    assert!(node.conf(102).contains("balloon: 3500\n"));
+}
+
+#[test]
+fn a_container_without_cores_keeps_its_quota_for_a_larger_node() {
+    let node = Node::shaped(
+        |scenario| {
+            scenario.node.cpus = 8;
+            Ct::new(200)
+                .without("cores")
+                .set("cpulimit", 7)
+                .on(scenario);
+        },
+        [],
+    );
+    scale(&node, 200, "cpu", "{min: 8, max: 8}");
+    assert!(node.ct_conf(200).contains("cpulimit: 8\n"));
+}
