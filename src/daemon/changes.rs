@@ -7,8 +7,9 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
+use super::LONGEST_CHANGE;
 use super::agent::Agent;
-use crate::act::{Report, Slot};
+use crate::act::{Report, Slot, unplug_time};
 use crate::cluster::AppliedChange;
 use crate::decide::VmLearned;
 use crate::model::{
@@ -25,8 +26,8 @@ pub(super) struct Changes {
     ),
     /// The changes in progress, by VM.
     pub(super) running_changes: BTreeMap<VmId, Vec<RunningChange>>,
-    /// The time at which the changes of each VM were started.
-    begun: BTreeMap<VmId, Instant>,
+    /// The time at which the changes of each VM were started, and their [`unplug_time`].
+    begun: BTreeMap<VmId, (Instant, Duration)>,
     /// Whether an urgent change of the last plan was postponed. `None` if no change was postponed.
     postponed: Option<bool>,
     /// Whether a guest was changed since the last tick. The agent then does not know whether the guest is short of
@@ -74,9 +75,13 @@ impl Changes {
         self.postponed.is_some()
     }
 
-    /// The time until which to wait for the changes in progress, if each may take `time_limit`; `None` if there are none.
+    /// The time until which to wait for the changes in progress, if each may take `time_limit` and the time to unplug its
+    /// devices; `None` if there are none.
     fn awaited_until(&self, time_limit: Duration) -> Option<Instant> {
-        self.begun.values().max().map(|begun| *begun + time_limit)
+        let end = |&(begun, unplug): &(Instant, Duration)| {
+            begun + (time_limit + unplug).min(LONGEST_CHANGE)
+        };
+        self.begun.values().map(end).max()
     }
 
     fn begin(&mut self, vm: VmId, changes: &[Change]) {
@@ -89,7 +94,8 @@ impl Changes {
             .entry(vm)
             .or_default()
             .extend(running_changes);
-        self.begun.insert(vm, Instant::now());
+        let unplug = changes.iter().map(unplug_time).sum();
+        self.begun.insert(vm, (Instant::now(), unplug));
     }
 
     fn end(&mut self, done: &ChangeResult) {
@@ -202,7 +208,7 @@ impl Agent {
     }
 
     /// Processes reports until no change and no command is in progress. A change or a command that started more than
-    /// `time_limit` ago counts as hanging, and is not awaited.
+    /// `time_limit` ago counts as hanging, and is not awaited. The time to unplug devices is added.
     pub(super) async fn finish(&mut self, time_limit: Duration) {
         let commands = |agent: &Self| Some(agent.commands.latest_start()? + time_limit);
         while let Some(until) = self.changes.awaited_until(time_limit).max(commands(self)) {

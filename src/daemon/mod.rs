@@ -55,11 +55,11 @@ pub use cluster::learn_from_cluster;
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 /// The shortest time between two samples that gives a useful CPU usage.
 const SHORTEST_SAMPLE: Duration = Duration::from_millis(250);
-/// The time after the start of a change for which a stopping agent waits for its end. A `qm` that runs longer hangs;
-/// the agent reads the result of its change at the next start. `TimeoutStopSec` of the unit is longer.
+/// The time after the start of a change for which a stopping agent waits for its end, in addition to the time to unplug
+/// devices. A `qm` that runs longer hangs; the agent reads the result of its change at the next start.
 const STOP_WITHIN: Duration = Duration::from_secs(20);
-/// The time for which a run with a single decision waits for its changes: a little more than the time limit of one `qm set`.
-const ONCE_WITHIN: Duration = Duration::from_secs(130);
+/// The longest wait for a change: a little more than the time limit of one `qm set`. `TimeoutStopSec` of the unit is longer.
+const LONGEST_CHANGE: Duration = Duration::from_secs(130);
 
 /// The mode of the daemon.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -53,7 +53,7 @@ impl Agent {
             self.shown.write_due();
             let begun = self.changes.resources();
             tried.extend(begun.iter().copied());
-            self.finish(super::ONCE_WITHIN).await;
+            self.finish(super::LONGEST_CHANGE).await;
             if begun.is_empty() || !self.changes.are_postponed() {
                 let state = self.shown.state().cloned().unwrap_or(decided);
                 self.programs.stop().await;
