@@ -152,6 +152,7 @@ impl Qm {
         options: &[(&str, String)],
         mut tries: Tries,
     ) -> Result<QmOutput, CommandError> {
+        let sets_memory = options.iter().any(|(option, _)| *option == "memory");
         let mut options = options.to_vec();
         loop {
             let mut args = vec!["set".to_owned(), vm.to_string()];
@@ -169,6 +170,10 @@ impl Qm {
                         warnings: sanitize(&lines.join("; "), 300),
                         attempts: tries.made,
                     });
+                }
+                // The error can name another option of the same command. See `Cause::retryable`.
+                Err(error) if sets_memory && error.cause != Cause::LockTimeout => {
+                    return Err(error);
                 }
                 Err(error) => match tries.again_after(&error.cause) {
                     Some(pause) => {
