@@ -127,11 +127,10 @@ pub fn steps(
     let mib = |value: Option<Mib>| text(value.map(|mib| mib.0));
 
     step("shares", text(baseline.shares), text(config.shares));
-    // Proxmox VE refuses a balloon that is larger than the memory, which can be smaller than before, or pending.
-    let memory = config
-        .pending_memory()
-        .unwrap_or(config.memory)
-        .min(config.memory);
+    // Proxmox VE refuses a balloon that is larger than the memory, which can be smaller than before, or pending. With
+    // `shares: 0`, a balloon of the pending size would take memory from the guest now.
+    let pending = config.pending_memory.filter(|_| baseline.shares != Some(0));
+    let memory = pending.unwrap_or(config.memory).min(config.memory);
     let balloon = baseline.balloon.map(|size| size.min(memory));
     let too_small = takes_memory(config, baseline) && balloon < floor;
     let mut warnings = Vec::new();
@@ -273,6 +272,9 @@ mod tests {
         let is = "memory: 8192\nballoon: 2048\n[PENDING]\nmemory: 4096\n";
         let (steps, _) = commands("memory: 8192\nballoon: 6144\n", is, None);
         assert_eq!(steps, ["qm set 101 --balloon 4096"]);
+        let deleted = is.replace("memory: 4096", "delete: memory");
+        let (steps, _) = commands("memory: 8192\nballoon: 6144\n", &deleted, None);
+        assert_eq!(steps, ["qm set 101 --balloon 6144"]);
     }
 
     #[test]

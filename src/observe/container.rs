@@ -373,6 +373,7 @@ pub(super) fn inspect(
         advice: Advice::default(),
         pending: config.pending.clone(),
         need: group.memory().ok().map(|memory| memory.need()),
+        balloon: None,
         hints: Vec::new(),
         config,
     }))

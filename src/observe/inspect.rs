@@ -53,6 +53,9 @@ pub struct Inspection {
     /// The present need of the guest, if it reports it.
     #[serde(skip)]
     pub need: Option<Mib>,
+    /// The memory that the balloon leaves to a running VM, if QEMU reports it.
+    #[serde(skip)]
+    pub balloon: Option<Mib>,
     /// Remarks about the guest, as sentences.
     pub hints: Vec<String>,
     /// The configuration of the guest.
@@ -118,9 +121,14 @@ pub async fn inspect(
         advice: advise(&next, &places, wish, levers(own)),
         pending: config.pending.clone(),
         hints: balloon_remarks(answers.as_ref(), automatic),
+        balloon: answers.as_ref().and_then(balloon_size),
         need: answers.and_then(|answers| need(answers, now)),
         config,
     })
+}
+
+fn balloon_size(answers: &Answers) -> Option<Mib> {
+    Some(answers.balloon.as_ref().ok()?.as_ref()?.actual)
 }
 
 /// The remarks about a VM. `automatic`: Proxmox VE also changes its balloon.

@@ -354,7 +354,7 @@ impl VmView {
                 balloon: Balloon {
                     device: config.has_balloon(),
                     configured: config.balloon,
-                    most: config.pending_memory(),
+                    most: config.pending_memory,
                     shares: config.shares,
                     actual: Reading::unknown(unknown),
                 },

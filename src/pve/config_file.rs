@@ -157,6 +157,8 @@ pub struct VmConfig {
     pub pending: Vec<String>,
     /// The configuration with its pending values, if a VM has any. See [`VmConfig::next`].
     pub with_pending: Option<Box<Self>>,
+    /// The `memory` that `[PENDING]` of a VM sets.
+    pub pending_memory: Option<Mib>,
     /// The problems of the file. If there are any, the other fields are not reliable.
     pub problems: Vec<String>,
     /// The first problem that leaves the amount of CPU or memory unknown.
@@ -204,6 +206,7 @@ impl Default for VmConfig {
             created: None,
             pending: Vec::new(),
             with_pending: None,
+            pending_memory: None,
             problems: Vec::new(),
             size_problem: None,
             container: None,
@@ -227,7 +230,7 @@ impl VmConfig {
         }
         let mut config = Self::default();
         let (mut sockets, mut smp) = (None, None);
-        let mut pending = BTreeSet::new();
+        let (mut pending, mut sets_memory) = (BTreeSet::new(), false);
         let mut section = Section::Active;
         for (number, line) in (1..).zip(text.lines()) {
             let line = line.trim_end();
@@ -249,6 +252,7 @@ impl VmConfig {
             };
             if section == Section::Pending {
                 note_pending(&mut pending, key, value);
+                sets_memory |= key == "memory";
                 continue;
             }
             let understood = match key {
@@ -268,6 +272,7 @@ impl VmConfig {
         config.pending = pending.into_iter().collect();
         config.with_pending =
             (!config.pending.is_empty()).then(|| Self::at_next_start(text).into());
+        config.pending_memory = sets_memory.then_some(config.next().memory);
         config.take_args();
         if text.trim().is_empty() {
             config.problem("the file is empty".to_owned(), true);

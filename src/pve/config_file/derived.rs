@@ -154,11 +154,6 @@ impl VmConfig {
         self.with_pending.as_deref().unwrap_or(self)
     }
 
-    /// The `memory` that waits for a power cycle.
-    pub fn pending_memory(&self) -> Option<Mib> {
-        self.is_pending("memory").then_some(self.next().memory)
-    }
-
     /// Whether a value of `option` waits for a power cycle.
     pub fn is_pending(&self, option: &str) -> bool {
         self.pending.iter().any(|pending| pending == option)
