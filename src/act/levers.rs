@@ -65,24 +65,9 @@ pub(super) fn options(change: &Change, config: &VmConfig) -> Vec<(&'static str, 
                 _ => vec![("shares", "0".to_owned()), balloon],
             }
         }
-        (_, Amount::Memory(to)) => {
-            let memory = ("memory", to.0.to_string());
-            match needless_balloon(config).filter(|_| change.grows()) {
-                Some(delete) => vec![memory, delete],
-                None => vec![memory],
-            }
-        }
+        (_, Amount::Memory(to)) => vec![("memory", to.0.to_string())],
         (lever, Amount::Cpu(_)) => unreachable_pair(lever),
     }
-}
-
-/// The option that deletes a minimum of auto-ballooning that equals the memory, and so has no effect. With more modules,
-/// pvestatd could take the new memory from the guest again. Proxmox VE deletes options before it plugs modules
-/// (QemuServer.pm: vmconfig_hotplug_pending).
-pub(super) fn needless_balloon(config: &VmConfig) -> Option<(&'static str, String)> {
-    let is_minimum = config.shares != Some(0) && !config.is_pending("balloon");
-    let is_needless = is_minimum && config.balloon == Some(config.memory);
-    is_needless.then(|| ("delete", "balloon".to_owned()))
 }
 
 /// Refuses a `change` after which the VM would not start, together with its pending values. Proxmox VE checks a change

@@ -16,7 +16,7 @@ use super::actuator::Actuator;
 use super::guest::{self, GuestReaction, MemoryReading};
 use super::judge::CommandResult;
 use super::levers;
-use super::setter::Setter;
+use super::setter::{SetError, Setter};
 
 /// The time for which a balloon can still move after a change. The guest's statistics lag by another 2 s.
 const BALLOON_MOVES: Duration = Duration::from_secs(60);
@@ -54,6 +54,33 @@ impl Qemu {
         let mut balloons = lock(&self.balloons);
         balloons.retain(|_, moved| moved.at.elapsed() < BALLOON_MOVES);
         balloons
+    }
+
+    /// Runs `qm` for `change`.
+    async fn set_options(&self, change: &Change, config: &VmConfig) -> Result<(), SetError> {
+        let mut options = levers::options(change, config);
+        if change.lever == Lever::Dimm && self.has_needless_balloon(change.vm, config).await? {
+            let delete = ("delete", "balloon".to_owned());
+            match change.grows() {
+                // Proxmox VE deletes options before it plugs modules (QemuServer.pm: vmconfig_hotplug_pending).
+                true => options.push(delete),
+                // Proxmox VE refuses a `memory` below `balloon`, even if the same command deletes `balloon`.
+                false => self.setter.set(change.vm, &[delete]).await?,
+            }
+        }
+        self.setter.set(change.vm, &options).await
+    }
+
+    /// Whether the owner switched auto-ballooning off with a `balloon` of all memory. With more modules, this `balloon`
+    /// would let pvestatd take the new memory from the guest again.
+    async fn has_needless_balloon(&self, vm: VmId, config: &VmConfig) -> Result<bool, SetError> {
+        let is_minimum = config.shares != Some(0) && !config.is_pending("balloon");
+        if !is_minimum || config.balloon != Some(config.memory) {
+            return Ok(false);
+        }
+        // The agent can also have unplugged the modules above a real minimum.
+        let own = self.setter.owner_settings(vm).await?;
+        Ok(own.is_none_or(|own| own.balloon_minimum().is_none()))
     }
 }
 
@@ -134,16 +161,7 @@ impl Actuator for Qemu {
         if let Err(why) = guest::check_process(&self.layout, change.vm).await {
             return CommandResult::Declined(why);
         }
-        // Proxmox VE refuses a `memory` below `balloon`, even if the same command deletes `balloon`.
-        if change.lever == Lever::Dimm
-            && !change.grows()
-            && let Some(delete) = levers::needless_balloon(config)
-            && let failed @ Err(_) = self.setter.set(change.vm, &[delete]).await
-        {
-            return CommandResult::from_set(failed);
-        }
-        let options = levers::options(change, config);
-        CommandResult::from_set(self.setter.set(change.vm, &options).await)
+        CommandResult::from_set(self.set_options(change, config).await)
     }
 
     /// `qm` writes a value as pending before it changes QEMU. So a declined command that wrote nothing did not move the

@@ -3,8 +3,10 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use crate::cluster::{self, IntentResult, Mounted};
-use crate::model::{ByHand, GuestKind, Moment, NodeName, OutcomeCause, PendingOption, VmId, lock};
+use crate::cluster::{self, IntentResult, Mounted, VmFacts};
+use crate::model::{
+    ByHand, GuestKind, Moment, NodeName, OutcomeCause, OwnerSettings, PendingOption, VmId, lock,
+};
 use crate::pve::qm::QmOutput;
 use crate::pve::{Cause, CommandError, Qm, VmConfig};
 
@@ -97,6 +99,14 @@ impl Setter {
             }
         };
         fault.map_or(Ok(()), |why| Err(SetError::NotStarted(why)))
+    }
+
+    /// The stored settings of the owner of `vm`, if there are any.
+    pub(super) async fn owner_settings(&self, vm: VmId) -> Result<Option<OwnerSettings>, SetError> {
+        let files = self.files.clone();
+        let read = blocking(move || VmFacts::read(&files, vm).map_err(|e| e.to_string()));
+        let facts = read.await.map_err(SetError::NotStarted)?;
+        Ok(facts.map(|facts| facts.baseline.own))
     }
 
     async fn configuration(&self, vm: VmId) -> Result<String, String> {

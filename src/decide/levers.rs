@@ -281,6 +281,22 @@ fn within_quota(mut lever: UsableLever, vm: &VmView) -> UsableLever {
     lever
 }
 
+/// Keeps all memory of `vm` at or above its `balloon`, unless the owner had set `balloon` to all memory.
+fn above_balloon_minimum(mut modules: UsableLever, vm: &VmView) -> UsableLever {
+    let all = vm.memory.configured.max(vm.owner_settings.memory);
+    let configured = vm.memory.balloon.configured;
+    if let Some(least) = configured.filter(|least| Mib::ZERO < *least && *least < all) {
+        let in_balloon = modules.position - modules.allocation;
+        let lowest = modules.stops.stop_at_least(Size::from(least) - in_balloon);
+        let spare = (modules.allocation - lowest).max(Size::ZERO);
+        modules.shrink_at_most = modules.shrink_at_most.min(spare);
+        if spare == Size::ZERO && modules.no_shrink.is_none() {
+            modules.no_shrink = Some(LeverObstacle::BalloonMinimum(least).into());
+        }
+    }
+    modules
+}
+
 fn memory_levers(
     vm: &VmView,
     settings: &VmSettings,
@@ -290,7 +306,7 @@ fn memory_levers(
     let usable = |lever| usable_lever(vm, lever, now, oldest);
     let balloon = || usable(Lever::Balloon);
     let modules = || {
-        let mut modules = usable(Lever::Dimm)?;
+        let mut modules = above_balloon_minimum(usable(Lever::Dimm)?, vm);
         if !settings.memory.unplug {
             modules.no_shrink = Some(Reason::from(LeverObstacle::UnplugOff));
         }

@@ -134,6 +134,12 @@ pub struct OwnerSettings {
 }
 
 impl OwnerSettings {
+    /// The `balloon` of a VM, if it is less than all memory.
+    pub fn balloon_minimum(&self) -> Option<Mib> {
+        self.balloon
+            .filter(|least| Mib::ZERO < *least && *least < self.memory)
+    }
+
     /// The most memory that the guest gets without the agent. With `shares: 0`, Proxmox VE never raises the balloon;
     /// `balloon: 0` means that the VM has none.
     pub fn most_memory(&self) -> Mib {

@@ -156,19 +156,7 @@ fn modules(vm: &VmView) -> LeverState {
         let is_last = least == Size::INFINITE;
         Resource::Memory.amount(if is_last { paid } else { paid.max(least) })
     });
-
-    // The `balloon` of the owner is a minimum, unless it equals the memory.
-    let least = vm
-        .memory
-        .balloon
-        .configured
-        .filter(|least| Mib::ZERO < *least && *least < total);
-    let lowest = stops.stop_at_least(least.unwrap_or_default().saturating_sub(in_balloon).into());
-    let spare = (Size::from(has) - lowest).max(Size::ZERO);
-    let at_least = least
-        .filter(|_| spare == Size::ZERO)
-        .map(LeverObstacle::BalloonMinimum);
-    let most_back = stops.steps_down(has.into(), MODULES_AT_A_TIME).min(spare);
+    let most_back = stops.steps_down(has.into(), MODULES_AT_A_TIME);
 
     // Modules do not replace memory that stays in the balloon.
     let stuck_balloon = pending_memory_below(vm, total).filter(|_| in_balloon > Mib::ZERO);
@@ -182,7 +170,7 @@ fn modules(vm: &VmView) -> LeverState {
         grow_at_most,
         shrink_at_most: Some(Resource::Memory.amount(most_back)),
         no_grow: offline(vm).or(stuck_balloon),
-        no_shrink: no_unplug(vm).or(at_least.map(Reason::from)),
+        no_shrink: no_unplug(vm),
     }
 }
 

@@ -1,5 +1,7 @@
 //! The configuration that the agent leaves must also be right after a power cycle, and together with pending values.
 
+use serde_json::json;
+
 use crate::containers::{code, memory};
 use crate::half_done::{first_outcome, scale};
 use crate::support::container::Ct;
@@ -37,12 +39,19 @@ fn new_modules_do_not_switch_auto_ballooning_on() {
     let node = Node::with([Vm::new(101).memory(4096).balloon(4096)]);
     scale(&node, 101, "memory", "{min: 6GiB, max: 6GiB}");
     assert!(!node.conf(101).contains("\nballoon: "));
+    node.qm(["stop", "101"]).succeeded();
+    node.agent(["release", "101", "--offline"]).succeeded();
+    let conf = node.conf(101);
+    assert!(
+        conf.contains("balloon: 4096\n") && conf.contains("memory: 4096\n"),
+        "{conf}"
+    );
 }
 
 #[test]
 fn an_unplug_does_not_lower_the_minimum_of_auto_ballooning() {
     let vm = |id, balloon| Vm::new(id).memory(4096).balloon(balloon).uses_memory(300.0);
-    let node = Node::with([vm(101, 4096), vm(102, 3500)]);
+    let node = Node::with([vm(101, 4096), vm(102, 3584)]);
     node.write_config(&memory("{min: 3GiB, method: dimm, unplug: true}"));
     let daemon = node.daemon();
     eventually("both have their least memory", || {
@@ -51,7 +60,14 @@ fn an_unplug_does_not_lower_the_minimum_of_auto_ballooning() {
             && code(&daemon, 102, "memory") == "no_lever"
     });
     assert!(!node.conf(101).contains("\nballoon: "));
-    assert!(node.conf(102).contains("balloon: 3500\n"));
+    daemon.stop();
+    node.write_config(&memory("{min: 4GiB, method: dimm}"));
+    let _daemon = node.daemon();
+    eventually("the VM has its module again", || {
+        let conf = node.conf(102);
+        conf.contains("memory: 4096\n") && !conf.contains("[PENDING]")
+    });
+    assert!(node.conf(102).contains("balloon: 3584\n"));
 }
 
 #[test]
@@ -68,4 +84,23 @@ fn a_container_without_cores_keeps_its_quota_for_a_larger_node() {
     );
     scale(&node, 200, "cpu", "{min: 8, max: 8}");
     assert!(node.ct_conf(200).contains("cpulimit: 8\n"));
+}
+
+#[test]
+fn a_release_restores_a_larger_balloon_although_the_guest_needs_even_more() {
+    let vm = Vm::new(101).memory(4096).balloon(4096).set("shares", 0);
+    let node = Node::with([vm.uses_memory(300.0)]);
+    scale(&node, 101, "memory", "{min: 6GiB, max: 6GiB}");
+    node.write_config(&memory("{min: 3968MiB, max: 3968MiB}"));
+    let daemon = node.daemon();
+    eventually("the balloon is smaller", || node.vm(101).balloon_mib < 4096);
+    daemon.stop();
+    node.set_load(101, |load| load.memory_mib = 3600.0.into());
+    eventually("the guest reports its shortage", || {
+        let stats = json!({"path": "/machine/peripheral/balloon0", "property": "guest-stats"});
+        let stats = node.monitor(101).get("qom-get", stats);
+        stats["stats"]["stat-available-memory"].as_u64().unwrap() < 300 << 20
+    });
+    let run = node.agent(["release", "101", "--offline"]);
+    assert!(node.conf(101).contains("balloon: 4096\n"), "{run:?}");
 }

@@ -73,6 +73,7 @@ fn a_guest_gets_modules_as_soon_as_it_reports_its_need() {
 fn modules_are_unplugged_only_when_switched_on_several_in_a_call() {
     let mut vm = hungry(1024);
     vm.memory.balloon.device = false;
+    vm.memory.balloon.configured = Some(Mib::ZERO);
     vm.can.balloon = Capability::blocked_by("no balloon");
     let mut story = Story::with_vms([vm]);
     (0..2500).for_each(|_| drop(story.step()));
