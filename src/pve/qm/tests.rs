@@ -124,6 +124,20 @@ async fn a_change_is_tried_again_once_if_qemu_was_busy() {
 }
 
 #[tokio::test]
+async fn a_memory_change_is_not_tried_again_if_the_timeout_names_another_option() {
+    let complaint = "balloon: hotplug problem - VM 101 qmp command 'balloon' failed - got timeout";
+    let (dir, qm) = node_with_complaint(complaint, 255);
+    let options = [
+        ("memory", "6144".to_owned()),
+        ("delete", "balloon".to_owned()),
+    ];
+    let error = qm.set("101".parse().unwrap(), &options).await.unwrap_err();
+    assert!(error.cause.retryable(), "{error}");
+    let log = std::fs::read_to_string(dir.path().join("usr/sbin/qm.log")).unwrap();
+    assert_eq!(log.lines().count(), 1);
+}
+
+#[tokio::test]
 async fn a_line_that_proxmox_ve_would_delete_is_reported_by_its_own_words() {
     let vm = "101".parse().unwrap();
     let why = "unable to parse value of 'mykey' - unknown setting 'mykey'";
