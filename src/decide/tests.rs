@@ -25,7 +25,7 @@ mod turns;
 use crate::model::{
     Amount, ByHand, Capability, Change, ChangeResult, Cores, CpuMethod, CpuUsage, Lever, Mib, Mode,
     Outcome, Pause, Plan, Power, Ratio, Reading, Reason, Resource, RunningChange, Settings,
-    SizeOption, SizeValue, Snapshot, Source, Unselected, VmView,
+    SizeOption, SizeValue, Snapshot, Source, Unselected, VmSettings, VmView,
 };
 use std::time::Duration;
 
@@ -120,6 +120,11 @@ impl Story {
             took: Duration::ZERO,
         };
         self.learned.record_outcome(&done);
+    }
+
+    /// The default profile.
+    fn profile(&mut self) -> &mut VmSettings {
+        self.settings.profiles.get_mut("default").unwrap()
     }
 
     fn vm(&mut self, id: u32) -> &mut VmView {
@@ -328,7 +333,7 @@ fn without_hotplug_the_quota_moves_in_tenths() {
     fixed.cpu.limit = Reading::known(Some(Cores::milli(3000)), NOW, Source::Cgroup);
     fixed.cpu.usage = cpu_usage(1.45);
     let mut story = Story::with_vms([fixed]);
-    let settings = story.settings.profiles.get_mut("default").unwrap();
+    let settings = story.profile();
     settings.cpu.method = CpuMethod::Cpulimit;
     let change = (0..1000).find_map(|_| story.step().changes.pop()).unwrap();
     assert_eq!(
@@ -336,7 +341,7 @@ fn without_hotplug_the_quota_moves_in_tenths() {
         // 1.45 cores with 25 % headroom, plus the reserve for QEMU's own threads.
         (Lever::Cpulimit, Amount::Cpu(Cores::milli(2100)))
     );
-    let settings = story.settings.profiles.get_mut("default").unwrap();
+    let settings = story.profile();
     settings.cpu.method = CpuMethod::Vcpus;
     assert!(matches!(
         story.reason(101, Resource::Cpu),

@@ -211,7 +211,7 @@ fn a_mode_other_than_auto_shows_the_recommendation_and_changes_nothing() {
     let mut busy = vm(101);
     busy.cpu.usage = wants_four();
     let mut story = Story::with_vms([busy]);
-    story.settings.profiles.get_mut("default").unwrap().mode = Mode::Recommend;
+    story.profile().mode = Mode::Recommend;
     let plan = story.tick();
     assert!(plan.changes.is_empty());
     assert_eq!(
@@ -229,7 +229,7 @@ fn changes_of_a_swinging_load(caps: Caps, hours: u32) -> Vec<u32> {
     let mut swings = vm(101);
     swings.memory.need = Reading::unknown("not asked here");
     let mut story = Story::with_vms([swings]);
-    let own = story.settings.profiles.get_mut("default").unwrap();
+    let own = story.profile();
     (own.changes, own.policy) = (caps, PolicyKind::Threshold);
     own.cpu.rule.damping.down = Duration::ZERO;
     let mut changed = Vec::new();
@@ -291,13 +291,7 @@ fn a_shrink_leaves_the_last_change_to_a_growth_and_shortage_waits_for_no_cap() {
     let mut busy = vm(101);
     busy.cpu.usage = wants_four();
     let mut story = Story::with_vms([busy]);
-    story
-        .settings
-        .profiles
-        .get_mut("default")
-        .unwrap()
-        .changes
-        .per_hour = Some(2);
+    story.profile().changes.per_hour = Some(2);
     assert_eq!(story.step().changes.len(), 1, "it grows");
     story.vm(101).cpu.usage = cpu_usage(0.4);
     // 55 minutes: the shrink is due after 50.
@@ -342,7 +336,7 @@ fn the_last_allowed_growth_restores_the_owners_memory_and_names_the_cap() {
     let owners = Amount::Memory(tight.owner_settings.memory);
     tight.owner_settings.balloon = None;
     let mut story = Story::with_vms([tight]);
-    let own = story.settings.profiles.get_mut("default").unwrap();
+    let own = story.profile();
     own.changes.per_day = Some(2);
     let first = story.step().changes.remove(0);
     story.vm(101).memory.need = memory_need(first.to.value() as u64 - 400);

@@ -11,7 +11,7 @@ pub(super) fn with_budget(budget: Budget) -> Story {
     busy.cpu.usage = wants_four();
     busy.memory.need = memory_need(3700);
     let mut story = Story::with_vms([busy]);
-    let own = story.settings.profiles.get_mut("default").unwrap();
+    let own = story.profile();
     (own.budget.cpu, own.budget.memory) = (budget, budget);
     let used = Used {
         core_ms: 2 * 3_600_000,
@@ -83,7 +83,7 @@ fn the_memory_of_a_short_guest_grows_although_its_budget_is_used_up() {
 fn a_vm_below_its_minimum_grows_only_to_the_minimum_if_its_budget_is_used_up() {
     let size = |budget| {
         let mut story = with_budget(budget);
-        let own = story.settings.profiles.get_mut("default").unwrap();
+        let own = story.profile();
         own.cpu.min = Some(Cores::whole(3));
         let changes = story.step().changes;
         let sizes = changes.iter().map(|change| (change.lever, change.to));

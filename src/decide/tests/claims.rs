@@ -6,7 +6,7 @@ use crate::model::{Missing, PolicyKind};
 /// Whether the memory of VM 101 grows within a hundred ticks.
 fn grows(vm: &VmView, policy: PolicyKind) -> bool {
     let mut story = Story::with_vms([vm.clone()]);
-    story.settings.profiles.get_mut("default").unwrap().policy = policy;
+    story.profile().policy = policy;
     let mut changes = (0..100).flat_map(|_| story.step().changes);
     changes.any(|change| change.lever == Lever::Balloon && change.grows())
 }

@@ -108,7 +108,7 @@ fn no_quota_is_introduced_where_there_was_none() {
 #[test]
 fn a_vm_above_its_maximum_comes_down_only_as_its_need_allows() {
     let mut story = Story::with_vms([configured(8, Mib::gib(16))]);
-    let own = story.settings.profiles.get_mut("default").unwrap();
+    let own = story.profile();
     own.cpu.max = Some(Cores::whole(4));
     story.vm(101).cpu.usage = cpu_usage(6.0);
     let down = live(&mut story, 1500);
@@ -177,7 +177,7 @@ fn a_cpu_limit_below_one_core_is_not_raised_without_need() {
     assert!(changes.is_empty(), "{changes:?}");
     let least = story.tick().verdicts[0].min;
     assert_eq!(least, half.map(Amount::Cpu));
-    let own = story.settings.profiles.get_mut("default").unwrap();
+    let own = story.profile();
     own.cpu.min = Some(Cores::whole(1));
     let change = live(&mut story, 1).remove(0);
     assert!(change.to.value() >= 1.0, "{change:?}");
@@ -204,7 +204,7 @@ fn a_balloon_that_proxmox_ve_moves_is_left_to_it_until_the_guest_needs_more() {
         "{change:?}"
     );
     // A minimum of the admin applies at once.
-    let own = story.settings.profiles.get_mut("default").unwrap();
+    let own = story.profile();
     own.memory.min = Some(Mib::gib(8));
     let change = live(&mut story, 1).remove(0);
     assert_eq!(change.to, Amount::Memory(Mib::gib(8)));
@@ -290,7 +290,7 @@ fn a_vm_without_a_lever_that_uses_all_its_cores_is_at_its_maximum() {
 fn a_vm_at_its_maximum_needs_a_power_cycle_only_if_all_its_vcpus_are_plugged() {
     for (max, expected) in [(4, false), (8, true)] {
         let mut story = Story::with_vms([configured(8, Mib::gib(16))]);
-        let own = story.settings.profiles.get_mut("default").unwrap();
+        let own = story.profile();
         own.cpu.max = Some(Cores::whole(max));
         story.vm(101).cpu.vcpus = Reading::known(max, NOW, Source::Qemu);
         story.vm(101).cpu.usage = cpu_usage(max.into());
@@ -304,7 +304,7 @@ fn a_vm_at_its_maximum_needs_a_power_cycle_only_if_all_its_vcpus_are_plugged() {
 #[test]
 fn a_balloon_between_two_steps_is_not_outside_of_its_limits() {
     let mut story = Story::with_vms([super::room::holding(101, Mib(3000), 2700)]);
-    let own = story.settings.profiles.get_mut("default").unwrap();
+    let own = story.profile();
     own.memory.min = Some(Mib(3000));
     let reason = story.reason(101, Resource::Memory);
     assert!(matches!(reason, Reason::NeedsMore { .. }), "{reason}");
@@ -344,13 +344,7 @@ fn the_ceiling_of_the_balloon_is_named_only_if_no_modules_follow() {
         let mut vm = super::levers::hungry(3700);
         vm.memory.balloon.actual = Reading::known(Mib(3840), NOW, Source::Qemu);
         let mut story = Story::with_vms([vm]);
-        story
-            .settings
-            .profiles
-            .get_mut("default")
-            .unwrap()
-            .memory
-            .method = method;
+        story.profile().memory.method = method;
         let change = story.tick().changes.remove(0);
         assert_eq!(
             (change.lever, change.to),

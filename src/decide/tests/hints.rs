@@ -62,7 +62,7 @@ fn a_hint_lifts_no_limit_and_takes_nothing() {
     );
 
     let mut story = hinted(6);
-    story.settings.profiles.get_mut("default").unwrap().mode = Mode::Recommend;
+    story.profile().mode = Mode::Recommend;
     assert!(
         story.step().changes.is_empty(),
         "the mode leaves changes to people"

@@ -29,7 +29,7 @@ fn after(sign: Sign, policy: PolicyKind, has: Mib) -> Story {
         3000
     };
     let mut story = Story::with_vms([holding(101, has, before)]);
-    story.settings.profiles.get_mut("default").unwrap().policy = policy;
+    story.profile().policy = policy;
     story.vm(101).lock = Some("backup".into());
     story.step();
     let memory = &mut story.vm(101).memory;
@@ -140,7 +140,7 @@ fn a_counted_kill_waits_some_seconds_for_the_confirmation_of_the_node() {
 fn a_value_that_was_set_by_hand_does_not_prevent_the_growth_after_a_kill() {
     for sign in [Sign::Counter, Sign::DropFrom(8000), Sign::Spike(8000)] {
         let mut story = after(sign, PolicyKind::Adaptive, Mib::gib(8));
-        let own = story.settings.profiles.get_mut("default").unwrap();
+        let own = story.profile();
         own.hand_hold = Duration::from_secs(3600);
         story.by_hand(SizeOption::Balloon, Some(10_240), Some(8192));
         assert_eq!(growths(story, 1), [12_288.0], "{sign:?}");
@@ -161,7 +161,7 @@ fn a_used_up_budget_does_not_prevent_the_growth_after_a_kill() {
 fn a_cap_on_changes_does_not_prevent_the_growth_after_a_kill() {
     let mut story = Story::with_vms([holding(101, Mib::gib(4), 3700)]);
     story.vm(101).owner_settings.memory = Mib::gib(4);
-    let own = story.settings.profiles.get_mut("default").unwrap();
+    let own = story.profile();
     own.changes.per_hour = Some(2);
     let mut step = |free: u64| {
         let has = story.vm(101).memory.balloon.actual.get().unwrap();

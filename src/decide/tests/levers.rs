@@ -76,13 +76,7 @@ fn a_guest_that_gives_no_vcpu_back_moves_by_the_quota_that_its_owner_set() {
     vm.cpu.usage = cpu_usage(0.5);
     let mut story = Story::with_vms([vm]);
     assert_eq!(story.tick().changes[0].lever, Lever::Cpulimit);
-    story
-        .settings
-        .profiles
-        .get_mut("default")
-        .unwrap()
-        .cpu
-        .method = CpuMethod::Vcpus;
+    story.profile().cpu.method = CpuMethod::Vcpus;
     story.vm(101).cpu.limit = Reading::known(None, NOW, Source::Cgroup);
     story.vm(101).cpu.usage = cpu_usage(2.0);
     assert_eq!(
@@ -122,7 +116,7 @@ fn where_only_vcpus_may_move_the_quota_that_holds_the_vm_is_named() {
     vm.owner_settings.cpulimit = Some(Cores::whole(2));
     vm.cpu.usage = cpu_usage(2.0);
     let mut story = Story::with_vms([vm]);
-    let own = story.settings.profiles.get_mut("default").unwrap();
+    let own = story.profile();
     own.cpu.method = CpuMethod::Vcpus;
     let reason = story.reason(101, Resource::Cpu).to_string();
     assert!(
@@ -137,7 +131,7 @@ fn held_at_four(uses: f64) -> Story {
     vm.cpu.vcpus = Reading::known(4, NOW, Source::Qemu);
     vm.cpu.usage = cpu_usage(uses);
     let mut story = Story::with_vms([vm]);
-    let own = story.settings.profiles.get_mut("default").unwrap();
+    let own = story.profile();
     own.hand_hold = Duration::from_secs(3600);
     own.policy = PolicyKind::Threshold;
     own.cpu.rule.damping.down = Duration::ZERO;
@@ -194,7 +188,7 @@ fn a_guest_that_is_short_gets_more_than_an_admin_has_left_it() {
 #[test]
 fn a_manual_value_is_also_held_above_the_maximum() {
     let mut story = held_at_four(0.5);
-    let own = story.settings.profiles.get_mut("default").unwrap();
+    let own = story.profile();
     own.cpu.max = Some(Cores::whole(2));
     assert!(keeps_manual_change(&mut story, Some(2)));
     let after = (0..60).flat_map(|_| story.step().changes).next();
@@ -222,7 +216,7 @@ fn a_balloon_that_was_given_to_pvestatd_is_left_alone_both_ways() {
 #[test]
 fn a_manual_increase_by_one_lever_is_not_undone_by_another_lever() {
     let mut story = held_at_four(2.0);
-    let own = story.settings.profiles.get_mut("default").unwrap();
+    let own = story.profile();
     own.memory.rule.damping.down = Duration::ZERO;
     story.vm(101).memory.need = memory_need(1000);
     // The admin added modules; the balloon could take the same memory back.

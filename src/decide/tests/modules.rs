@@ -32,13 +32,7 @@ fn a_module_adds_to_all_memory_also_while_some_is_in_the_balloon() {
     let mut vm = hungry(3000);
     vm.memory.balloon.actual = Reading::known(Mib(3072), NOW, Source::Qemu);
     let mut story = Story::with_vms([vm]);
-    story
-        .settings
-        .profiles
-        .get_mut("default")
-        .unwrap()
-        .memory
-        .method = MemoryMethod::Dimm;
+    story.profile().memory.method = MemoryMethod::Dimm;
     let change = story.tick().changes.remove(0);
     assert_eq!((change.lever, change.from), (Lever::Dimm, memory(4096)));
     assert!(
@@ -87,13 +81,7 @@ fn modules_are_unplugged_only_when_switched_on_several_in_a_call() {
     let verdict = story.tick().verdicts.remove(1);
     let problem = crate::present::verdict_problem(&verdict, &story.settings.host);
     assert_eq!((problem, verdict.outlook.unwrap().shrink), (None, None));
-    story
-        .settings
-        .profiles
-        .get_mut("default")
-        .unwrap()
-        .memory
-        .unplug = true;
+    story.profile().memory.unplug = true;
     let plan = story.tick();
     assert_eq!(
         (plan.changes[0].lever, plan.changes[0].to),
@@ -109,7 +97,7 @@ fn memory_that_auto_ballooning_can_return_counts_towards_the_maximum() {
         (balloon.configured, balloon.shares) = (Some(Mib(1024)), None);
         balloon.actual = Reading::known(Mib(2048), NOW, Source::Qemu);
         let mut story = Story::with_vms([vm]);
-        let limits = &mut story.settings.profiles.get_mut("default").unwrap().memory;
+        let limits = &mut story.profile().memory;
         (limits.method, limits.min, limits.max) =
             (MemoryMethod::Dimm, Some(Mib(4096)), Some(Mib(max)));
         assert_eq!(story.tick().changes.first().map(|change| change.to), total);

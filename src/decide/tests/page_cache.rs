@@ -30,7 +30,7 @@ fn with_every_policy_a_cache_grows_by_half_up_to_the_owners_size_and_stays() {
         PolicyKind::Command,
     ] {
         let mut story = Story::with_vms([reading(101, 4)]);
-        story.settings.profiles.get_mut("default").unwrap().policy = policy;
+        story.profile().policy = policy;
         assert_eq!(sizes(&mut story, 300), [6144.0, 8192.0], "{policy}");
     }
 }
@@ -116,13 +116,7 @@ fn a_node_above_its_limits_keeps_no_cache() {
 #[test]
 fn a_cache_that_has_just_grown_gives_way_to_the_need_of_another_guest() {
     let mut story = nearly_full([reading(101, 6)], Mib(100));
-    story
-        .settings
-        .profiles
-        .get_mut("default")
-        .unwrap()
-        .cooldown
-        .down = Duration::from_secs(300);
+    story.profile().cooldown.down = Duration::from_secs(300);
     assert_eq!(sizes(&mut story, 240), NO_CHANGE);
     leave(&mut story, 5000);
     assert_eq!(sizes(&mut story, 1), [8192.0]);
@@ -147,7 +141,7 @@ fn a_balloon_of_zero_is_no_limit_for_the_cache() {
 #[test]
 fn the_last_allowed_growth_of_a_cache_also_gets_only_spare_memory() {
     let mut story = nearly_full([reading(101, 2)], Mib::gib(8));
-    let own = story.settings.profiles.get_mut("default").unwrap();
+    let own = story.profile();
     own.changes.per_day = Some(2);
     assert_eq!(story.step().changes.len(), 1);
     leave(&mut story, 1024);

@@ -17,7 +17,7 @@ fn story() -> Story {
 }
 
 fn set_predict(story: &mut Story, predict: bool) {
-    let own = story.settings.profiles.get_mut("default").unwrap();
+    let own = story.profile();
     own.cpu.rule.predict = predict;
 }
 
@@ -113,7 +113,7 @@ fn with_prediction_off_a_vm_does_not_grow_before_its_daily_peak() {
 fn no_peak_leads_beyond_the_maximum_or_against_the_mode() {
     let mut story = story();
     days(&mut story, LEARNED);
-    let own = story.settings.profiles.get_mut("default").unwrap();
+    let own = story.profile();
     own.cpu.max = Some(Cores::whole(4));
     (own.schedule, own.mode) = (Vec::new(), Mode::Recommend);
     assert!(live(&mut story, 9 * HOUR - 3).is_empty());

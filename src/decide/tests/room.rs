@@ -265,7 +265,7 @@ fn a_growth_that_the_room_cuts_short_is_one_change_and_not_one_for_each_little_t
     busy.cpu.vcpus = Reading::known(8, NOW, Source::Qemu);
     busy.cpu.limit = Reading::known(Some(Cores::whole(2)), NOW, Source::Cgroup);
     let mut story = Story::with_vms([busy]);
-    let own = story.settings.profiles.get_mut("default").unwrap();
+    let own = story.profile();
     own.cpu.method = CpuMethod::Cpulimit;
     let mut changes = Vec::new();
     for tick in 0..20 {

@@ -21,7 +21,7 @@ fn story(sets: Overrides) -> Story {
     let mut content = vm(101);
     content.cpu.usage = cpu_usage(1.5);
     let mut story = Story::with_vms([content]);
-    let own = story.settings.profiles.get_mut("default").unwrap();
+    let own = story.profile();
     own.schedule = vec![office(sets)];
     story
 }
@@ -60,13 +60,7 @@ fn a_minimum_waits_for_no_cool_down() {
         cpu_min: Some(Cores::whole(6)),
         ..Overrides::default()
     });
-    story
-        .settings
-        .profiles
-        .get_mut("default")
-        .unwrap()
-        .cooldown
-        .up = HOUR;
+    story.profile().cooldown.up = HOUR;
     pass(&mut story, HOUR - TICK);
     story.vm(101).cpu.usage = wants_four();
     pass(&mut story, Duration::ZERO);

@@ -6,7 +6,7 @@ use crate::model::{Actor, Hint, Percent, PolicyKind, ProgramAnswer, VmSettings};
 /// VM 101 with the `policy` and the settings that `edit` makes.
 fn story(policy: PolicyKind, edit: impl FnOnce(&mut VmSettings)) -> Story {
     let mut story = Story::with_vms([vm(101)]);
-    let own = story.settings.profiles.get_mut("default").unwrap();
+    let own = story.profile();
     own.policy = policy;
     edit(own);
     story
@@ -75,7 +75,7 @@ fn a_long_cool_down_does_not_turn_a_rise_into_a_staircase() {
 #[test]
 fn a_growth_that_the_need_did_not_cause_is_no_regret() {
     let minimum = |story: &mut Story| {
-        let own = story.settings.profiles.get_mut("default").unwrap();
+        let own = story.profile();
         own.cpu.min = Some(Cores::whole(4));
     };
     let hint = |story: &mut Story| {

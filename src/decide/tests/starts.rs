@@ -93,7 +93,7 @@ fn a_container_that_is_started_with_reduced_memory_gets_its_own_back_first() {
 fn a_container_that_needed_all_its_memory_keeps_it_over_a_restart_of_the_agent() {
     let container = container(Some(NOW));
     let mut story = Story::with_vms([container]);
-    let own = story.settings.profiles.get_mut("default").unwrap();
+    let own = story.profile();
     own.policy = PolicyKind::Threshold;
     own.memory.rule.damping.down = Duration::ZERO;
     story.step();

@@ -19,7 +19,7 @@ fn demand(seed: u32, tick: u32) -> (f64, u64) {
 /// A story with short cool-downs, so that they hide no difference.
 pub(super) fn story(policy: PolicyKind) -> Story {
     let mut story = Story::with_vms([vm(101)]);
-    let own = story.settings.profiles.get_mut("default").unwrap();
+    let own = story.profile();
     (own.policy, own.cooldown.up, own.cooldown.down) = (policy, TICK, TICK);
     story
 }
@@ -117,7 +117,7 @@ fn the_learned_state_of_a_large_vm_whose_need_falls_all_day_can_be_transferred()
     large.memory.balloon.actual = Reading::known(Mib::gib(gib), NOW, Source::Qemu);
     large.cpu.vcpus = Reading::known(cores, NOW, Source::Qemu);
     let mut story = Story::with_vms([large]);
-    let own = story.settings.profiles.get_mut("default").unwrap();
+    let own = story.profile();
     (own.cpu.max, own.memory.max) = (Some(Cores::whole(cores)), Some(Mib::gib(gib)));
     for minute in 0..1500_u32 {
         let left = f64::from(1500 - minute) / 1500.0;
@@ -152,13 +152,13 @@ proptest! {
         both: bool,
     ) {
         let mut story = story(PolicyKind::Adaptive);
-        let own = story.settings.profiles.get_mut("default").unwrap();
+        let own = story.profile();
         own.cpu.rule.damping.down = Duration::from_secs(3600);
         own.cpu.min = Some(Cores::milli(100));
         let half = loads.len() / 2;
         for (index, (cpu, memory)) in loads.iter().enumerate() {
             if both && index == half {
-                story.settings.profiles.get_mut("default").unwrap().policy = PolicyKind::Threshold;
+                story.profile().policy = PolicyKind::Threshold;
             }
             let actual = story.vm(101).memory.balloon.actual.get().unwrap();
             story.vm(101).cpu.usage = cpu_usage(*cpu);

@@ -8,7 +8,7 @@ fn calm_and_needy(resident: Mib) -> Story {
     let mut calm = holding(102, Mib::gib(16), 1000);
     calm.memory.resident = Reading::known(resident, NOW, Source::Cgroup);
     let mut story = nearly_full([calm, holding(101, Mib::gib(2), 1400)], Mib::ZERO);
-    let own = story.settings.profiles.get_mut("default").unwrap();
+    let own = story.profile();
     own.cooldown.down = Duration::from_secs(300);
     assert_eq!(given_way(&mut story, 660), []);
     story.vm(101).memory.need = memory_need(1900);
@@ -100,13 +100,7 @@ fn cpu_overcommit_neither_limits_a_container_nor_takes_from_one() {
     let mut busy = vm(101);
     busy.cpu = container(101, 2, 2.0).cpu;
     let mut story = Story::with_vms([busy, container(201, 1, 1.0), container(202, 6, 0.1)]);
-    story
-        .settings
-        .profiles
-        .get_mut("default")
-        .unwrap()
-        .cpu
-        .method = CpuMethod::Cpulimit;
+    story.profile().cpu.method = CpuMethod::Cpulimit;
     story.settings.host.cpu_overcommit = Some(Ratio::hundredths(10));
     for _ in 0..150 {
         story.snapshot = later(story.snapshot, TICK);
