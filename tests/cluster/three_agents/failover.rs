@@ -17,7 +17,7 @@ fn a_vm_whose_node_died_is_taken_over_where_it_was_started_again() {
     let vms = [
         vec![busy(101, 0.5)],
         vec![busy(102, 0.5)],
-        vec![busy(103, 3.0)],
+        vec![busy(103, 1.5)],
     ];
     let stage = Stage::with(vms);
     stage.put(0, "ha/resources.cfg", "vm: 103\n\tstate started\n");

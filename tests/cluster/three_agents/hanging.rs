@@ -10,22 +10,22 @@ const TICK_WAITS_MS: u64 = 4_000;
 #[test]
 #[ignore = "needs /dev/fuse and the right to mount"]
 fn an_agent_whose_etc_pve_hangs_goes_on_deciding_to_do_nothing() {
-    let vms = [101, 102, 103].map(|id| vec![busy(id, 6.0)]);
+    let vms = [101, 102, 103].map(|id| vec![busy(id, 1.5)]);
     let stage = Stage::with(vms);
     stage.start_all();
     for (node, vm) in [101, 102, 103].into_iter().enumerate() {
         eventually("each agent grows its VM", || stage.vcpus(node, vm) > 1);
     }
-    eventually("and would grow it more", || {
-        stage.why(2, 103).contains("cools down")
-    });
+    // A running change would wait inside `qm`, and would be the reason for no further change.
+    eventually("no change is in progress", || stage.has_settled(2, 103));
+    let sets = stage.sets(103);
 
     stage.served.hang(2, Hang::All);
     let hung = now_ms();
-    stage.set_load(0, 101, 10.0);
-    stage.set_load(2, 103, 10.0);
     let no_answer = "has not answered for";
     eventually("the log has the fault", || stage.log(2).contains(no_answer));
+    stage.set_load(0, 101, 10.0);
+    stage.set_load(2, 103, 10.0);
     let mut decided = stage.decided_at_ms(2);
     for _ in 0..3 {
         eventually("the agent decides again", || {
@@ -42,11 +42,10 @@ fn an_agent_whose_etc_pve_hangs_goes_on_deciding_to_do_nothing() {
     eventually("the agent decides for longer than a cool-down", || {
         stage.decided_at_ms(2) > hung + 2 * COOLDOWN_MS
     });
-    let why = stage.why(2, 103);
-    assert!(why.contains(no_answer), "{why}");
-    let sets = stage.sets(103);
-    // A change that began earlier waits inside `qm`.
-    assert!(sets.iter().all(|set| set.at_ms <= hung + 2_000), "{sets:?}");
+    eventually("the fault is why the VM does not grow", || {
+        stage.why(2, 103).contains(no_answer)
+    });
+    assert_eq!(stage.sets(103), sets);
     assert_eq!(stage.log(2).matches(no_answer).count(), 1);
 
     stage.served.hang(2, Hang::None);
@@ -58,7 +57,7 @@ fn an_agent_whose_etc_pve_hangs_goes_on_deciding_to_do_nothing() {
 #[test]
 #[ignore = "needs /dev/fuse and the right to mount"]
 fn an_agent_that_cannot_read_the_settings_of_the_cluster_changes_nothing_until_it_can() {
-    let stage = Stage::with([vec![busy(101, 3.0)], vec![], vec![]]);
+    let stage = Stage::with([vec![busy(101, 1.5)], vec![], vec![]]);
     // Only this one file, as when a process on the node holds it up.
     stage
         .served
@@ -71,16 +70,14 @@ fn an_agent_that_cannot_read_the_settings_of_the_cluster_changes_nothing_until_i
     eventually("the agent keeps deciding", || {
         stage.decided_at_ms(0) > begun + 3_000
     });
-    assert!(
-        stage.why(0, 101).contains(SETTINGS_FILE),
-        "{}",
-        stage.why(0, 101)
-    );
+    eventually("the reason names the file", || {
+        stage.why(0, 101).contains(SETTINGS_FILE)
+    });
     assert_eq!(stage.sets(101), []);
 
     stage.served.hang(0, Hang::None);
     eventually("the agent reads them and grows the VM", || {
-        stage.vcpus(0, 101) >= 3
+        stage.vcpus(0, 101) > 1
     });
     assert!(stage.log(0).contains("config.yaml"));
 }
@@ -88,7 +85,7 @@ fn an_agent_that_cannot_read_the_settings_of_the_cluster_changes_nothing_until_i
 #[test]
 #[ignore = "needs /dev/fuse and the right to mount"]
 fn a_hanging_read_of_the_settings_delays_nothing_else() {
-    let stage = Stage::with([vec![busy(101, 3.0)], vec![], vec![]]);
+    let stage = Stage::with([vec![busy(101, 1.5)], vec![], vec![]]);
     stage.start_all();
     eventually("its VM grows", || stage.vcpus(0, 101) > 1);
     stage

@@ -10,7 +10,7 @@ const BELIEVED_MS: u64 = 3_000;
 #[test]
 #[ignore = "needs /dev/fuse and the right to mount"]
 fn the_agent_of_a_node_that_is_cut_off_changes_nothing_and_goes_on_when_it_is_back() {
-    let vms = [101, 102, 103].map(|id| vec![busy(id, 3.0)]);
+    let vms = [101, 102, 103].map(|id| vec![busy(id, 1.5)]);
     let stage = Stage::with(vms);
     stage.start_all();
     for (node, vm) in [101, 102, 103].into_iter().enumerate() {

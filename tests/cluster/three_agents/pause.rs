@@ -10,7 +10,7 @@ const VMS: [u32; 3] = [101, 102, 103];
 #[test]
 #[ignore = "needs /dev/fuse and the right to mount"]
 fn a_pause_of_the_cluster_stops_every_agent_until_any_node_takes_it_back() {
-    let stage = Stage::with(VMS.map(|id| vec![busy(id, 3.0)]));
+    let stage = Stage::with(VMS.map(|id| vec![busy(id, 1.5)]));
     stage.start_all();
     let order = ["pause", "--cluster", "--reason", "storage is being moved"];
     stage.node(0).agent(order).succeeded();

@@ -185,6 +185,9 @@ impl Stage {
     }
 
     /// Why the agent of `node` does or does not change the CPU of `vm`, in its words; empty if it does not know the VM.
+    ///
+    /// A test must wait for a reason that depends on the load. On a busy machine the simulated node writes its counters late,
+    /// so a full VM can seem to fit for one tick.
     pub(crate) fn why(&self, node: usize, vm: u32) -> String {
         let state = self.state(node).unwrap_or_default();
         let mut vms = state["vms"].as_array().into_iter().flatten();
