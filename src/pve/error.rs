@@ -36,12 +36,9 @@ pub enum Cause {
     /// Another command held the VM's lock file for longer than the ten seconds that Proxmox VE waits.
     #[error("another operation on this VM holds its lock file")]
     LockTimeout,
-    /// QEMU did not answer in time while `option` was changed: QEMU hangs, or serves another client.
+    /// QEMU did not answer in time: QEMU hangs, or serves another client.
     #[error("QEMU did not answer in time")]
-    QmpTimeout {
-        /// The option, if the text names it.
-        option: Option<String>,
-    },
+    QmpTimeout,
     /// QEMU could not be reached, or closed the connection during the change.
     #[error("QEMU cannot be reached: {0}")]
     QmpUnreachable(String),
@@ -104,17 +101,9 @@ impl Cause {
         )
     }
 
-    /// Whether an immediate retry can succeed and does no harm, even if the first attempt had an effect.
-    ///
-    /// A QMP timeout during a change of `memory` is not retried: `qm` derives the number of modules from the
-    /// configuration. If a module was removed late, a second run would remove one too many (recorded in
-    /// 23-memory-2048-after-divergence.txt).
+    /// Whether an immediate retry can succeed.
     pub fn retryable(&self) -> bool {
-        match self {
-            Self::LockTimeout => true,
-            Self::QmpTimeout { option } => option.as_deref() != Some("memory"),
-            _ => false,
-        }
+        matches!(self, Self::LockTimeout | Self::QmpTimeout)
     }
 }
 
@@ -168,10 +157,9 @@ fn cause_of(stderr: &str, code: i32) -> Cause {
         return Cause::NoQuorum;
     }
     if let Some((option, message)) = hotplug_problem(stderr) {
-        return running_vm_problem(&message, Some(&option))
-            .unwrap_or(Cause::Hotplug { option, message });
+        return running_vm_problem(&message).unwrap_or(Cause::Hotplug { option, message });
     }
-    if let Some(cause) = running_vm_problem(stderr, None) {
+    if let Some(cause) = running_vm_problem(stderr) {
         return cause;
     }
     let words = own_words(stderr.lines());
@@ -192,11 +180,10 @@ fn cause_of(stderr: &str, code: i32) -> Cause {
 }
 
 /// The errors of QEMU that can occur alone or after `hotplug problem - `.
-fn running_vm_problem(text: &str, option: Option<&str>) -> Option<Cause> {
+fn running_vm_problem(text: &str) -> Option<Cause> {
     let qmp = text.contains("qmp command") || text.contains("qmp socket");
     if qmp && text.contains("timeout") {
-        let option = option.map(str::to_owned);
-        return Some(Cause::QmpTimeout { option });
+        return Some(Cause::QmpTimeout);
     }
     if qmp {
         // "… failed - unable to connect to VM 101 qmp socket - Connection refused": the reason is the last part.

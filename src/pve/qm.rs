@@ -171,7 +171,8 @@ impl Qm {
                         attempts: tries.made,
                     });
                 }
-                // The error can name another option of the same command. See `Cause::retryable`.
+                // `qm` derives the number of modules from the configuration. If a module was removed late, a second run
+                // would remove one too many (recorded in 23-memory-2048-after-divergence.txt).
                 Err(error) if sets_memory && error.cause != Cause::LockTimeout => {
                     return Err(error);
                 }
@@ -179,7 +180,7 @@ impl Qm {
                     Some(pause) => {
                         // `qm` writes all options as pending before it calls QEMU (API2/Qemu.pm: update_vm_api). So the
                         // digest is outdated, and the notes that it protects are already written.
-                        if let Cause::QmpTimeout { .. } = error.cause {
+                        if error.cause == Cause::QmpTimeout {
                             remove_notes(&mut options);
                         }
                         tracing::debug!(%error, "trying again in {pause:?}");
