@@ -125,7 +125,7 @@ pub fn intend(
     }
     let is = config.owner_settings();
     let edits = facts.accept(&text, now);
-    let next = VmConfig::at_next_start(&text).owner_settings();
+    let next = config.next().owner_settings();
     facts.baseline.adopt_pending(&is, &next, options);
     facts.baseline.intend(&is, options, now);
     facts.write(files, vm)?;

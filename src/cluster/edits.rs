@@ -138,7 +138,7 @@ impl OwnedVm {
         };
 
         // Report changes of the agent that wait for a power cycle. While there are any, edits are not evaluated.
-        let left = baseline.left_pending(&is, &VmConfig::at_next_start(&text).owner_settings());
+        let left = baseline.left_pending(&is, &config.next().owner_settings());
         if !left.is_empty() {
             view.left_pending.push(vm);
             return Ok(());

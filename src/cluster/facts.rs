@@ -167,7 +167,7 @@ impl VmFacts {
         let is = config.owner_settings();
         let was_restored = self.was_restored(&config, text);
         let edits = self.baseline.edits(&is, was_restored);
-        let next = VmConfig::at_next_start(text).owner_settings();
+        let next = config.next().owner_settings();
         self.baseline.accept_with_pending(&is, &next, &edits, now);
         self.store_identity(&config);
         edits
@@ -175,8 +175,9 @@ impl VmFacts {
 
     /// The options of an interrupted change that wait for a power cycle, according to the configuration `text`.
     pub fn left_pending(&self, text: &str) -> Vec<SizeOption> {
-        let is = VmConfig::parse(text).owner_settings();
-        let next = VmConfig::at_next_start(text).owner_settings();
+        let config = VmConfig::parse(text);
+        let is = config.owner_settings();
+        let next = config.next().owner_settings();
         self.baseline.left_pending(&is, &next)
     }
 

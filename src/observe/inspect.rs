@@ -82,7 +82,6 @@ pub async fn inspect(
     let as_vm = move |layout: &_, node: &_| Files::read(layout, node, vm, fails_over);
     let Files {
         config,
-        next,
         runs,
         vcpus,
         host_bits,
@@ -118,7 +117,7 @@ pub async fn inspect(
         name: config.name.clone(),
         running: runs,
         can,
-        advice: advise(&next, &places, wish, levers(own)),
+        advice: advise(config.next(), &places, wish, levers(own)),
         pending: config.pending.clone(),
         hints: balloon_remarks(answers.as_ref(), automatic),
         balloon: answers.as_ref().and_then(balloon_size),
@@ -188,8 +187,6 @@ fn start_nodes(
 /// The contents of files about a guest and the node.
 struct Files {
     config: VmConfig,
-    /// The configuration after the next start.
-    next: VmConfig,
     runs: bool,
     /// The number of vCPU threads of QEMU, if it reports them.
     vcpus: Option<u32>,
@@ -226,7 +223,6 @@ impl Files {
         let cpus = CpuTimes::read(&layout.proc()).ok();
         let cpus = cpus.map(|times| times.cpus().floor());
         Ok(Self {
-            next: VmConfig::at_next_start(&text),
             runs: process.is_some(),
             vcpus: (threads.and_then(Result::ok)).map(|threads| threads.len() as u32),
             places: start_nodes(layout, cpus, host_bits, fails_over)?,

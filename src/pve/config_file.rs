@@ -155,7 +155,7 @@ pub struct VmConfig {
     pub created: Option<u64>,
     /// The names of the options that `[PENDING]` sets or deletes, sorted.
     pub pending: Vec<String>,
-    /// The configuration with its pending values, if a VM has any. See [`VmConfig::next`].
+    /// The configuration with its pending values, if the guest has any. See [`VmConfig::next`].
     pub with_pending: Option<Box<Self>>,
     /// The `memory` that `[PENDING]` of a VM sets.
     pub pending_memory: Option<Mib>,
@@ -269,15 +269,19 @@ impl VmConfig {
 
         // QemuServer.pm: config_to_command: `smp` is the old name, and `sockets` has precedence.
         config.sockets = sockets.or(smp).unwrap_or(1);
-        config.pending = pending.into_iter().collect();
-        config.with_pending =
-            (!config.pending.is_empty()).then(|| Self::at_next_start(text).into());
+        config.set_pending(pending, text);
         config.pending_memory = sets_memory.then_some(config.next().memory);
         config.take_args();
         if text.trim().is_empty() {
             config.problem("the file is empty".to_owned(), true);
         }
         config
+    }
+
+    /// Stores the names of the `pending` options, and the configuration that follows from their values in `text`.
+    fn set_pending(&mut self, pending: BTreeSet<String>, text: &str) {
+        self.with_pending = (!pending.is_empty()).then(|| Self::at_next_start(text).into());
+        self.pending = pending.into_iter().collect();
     }
 
     fn problem(&mut self, problem: String, of_size: bool) {

@@ -102,9 +102,7 @@ impl Guest<'_> {
                         copy(sources, vm, config, own).map(|copy| copy.possible_copy_note(runs)),
                     ),
                     // The next power cycle applies pending values, so the comparison includes them.
-                    false => {
-                        attention.extend(abandoned(vm, runs, &VmConfig::at_next_start(text), own))
-                    }
+                    false => attention.extend(abandoned(vm, runs, config.next(), own)),
                 }
             }
             // The owner's settings are unknown, but the VM can be a clone with sizes that an agent set.

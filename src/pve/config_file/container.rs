@@ -100,7 +100,7 @@ impl VmConfig {
                 Section::Pending | Section::Other => {}
             }
         }
-        config.pending = pending.into_iter().collect();
+        config.set_pending(pending, text);
         if text.trim().is_empty() {
             config.problem("the file is empty".to_owned(), true);
         }

@@ -149,7 +149,7 @@ impl VmConfig {
         self.keeps_memory = keeps_memory;
     }
 
-    /// The configuration with which a VM starts next time.
+    /// The configuration with which the guest starts next time.
     pub fn next(&self) -> &Self {
         self.with_pending.as_deref().unwrap_or(self)
     }
@@ -159,9 +159,9 @@ impl VmConfig {
         self.pending.iter().any(|pending| pending == option)
     }
 
-    /// The configuration of the VM at its next start, with the values of `[PENDING]` (QemuServer.pm:
+    /// The configuration of the guest at its next start, with the values of `[PENDING]` (QemuServer.pm:
     /// vmconfig_apply_pending). `text` is the content of the file, as in [`VmConfig::parse`].
-    pub fn at_next_start(text: &str) -> Self {
+    pub(super) fn at_next_start(text: &str) -> Self {
         let (mut active, mut pending) = (Vec::new(), Vec::new());
         let mut section = Section::Active;
         for line in text.lines() {
