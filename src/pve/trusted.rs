@@ -5,6 +5,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use nix::errno::Errno;
+
 /// Write permission for the group and for others.
 const OTHERS_WRITE: u32 = 0o022;
 
@@ -21,10 +23,14 @@ pub(super) fn trusted(program: &Path) -> Result<PathBuf, String> {
     Ok(real)
 }
 
-/// Checks that other users cannot redirect a symbolic link on the way to `path`.
+/// Checks that other users can neither create `path` nor redirect a symbolic link on the way to it. The links must not
+/// form a loop.
 fn check_links(path: &Path) -> Result<(), String> {
     for (step, directory) in path.ancestors().zip(path.ancestors().skip(1)) {
-        protected_path(directory)?;
+        // Only a user who can change the directory above a missing one can create it.
+        if directory.exists() {
+            protected_path(directory)?;
+        }
         if let Ok(target) = step.read_link() {
             // A final slash would hide that the target is a link too.
             check_links(directory.join(target).components().as_path())?;
@@ -66,8 +72,13 @@ fn protected_path(path: &Path) -> Result<PathBuf, String> {
 pub fn trusted_command(program: &Path, args: &[String]) -> Result<PathBuf, String> {
     // The program is started in the directory /.
     let files = args.iter().map(|arg| Path::new("/").join(arg));
-    for file in files.filter(|file| file.is_file()) {
-        trusted(&file)?;
+    for file in files {
+        let is_loop = |error: io::Error| error.raw_os_error() == Some(Errno::ELOOP as i32);
+        if file.is_file() || file.metadata().is_err_and(is_loop) {
+            protected_path(&file)?;
+        }
+        // Another user could put a script at a path that is not a file now, just after this check.
+        check_links(&file)?;
     }
     trusted(program)
 }
@@ -124,6 +135,28 @@ mod tests {
         for path in [&path[1..], path.as_str()] {
             let why = trusted_command(shell, &[path.into()]).unwrap_err();
             assert!(why.contains("/tmp can be changed by others"), "{why}");
+        }
+    }
+
+    #[test]
+    fn a_script_that_others_could_create_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name| dir.path().join(name);
+        std::fs::create_dir(at("directory")).unwrap();
+        nix::unistd::mkfifo(&at("pipe"), nix::sys::stat::Mode::S_IRWXU).unwrap();
+        std::os::unix::fs::symlink("loop", at("loop")).unwrap();
+        let check = |arg: &str| trusted_command(Path::new("/bin/sh"), &[arg.to_owned()]);
+        for name in ["missing", "missing/script", "directory", "pipe", "loop"] {
+            assert!(check(at(name).to_str().unwrap()).is_err(), "{name}");
+        }
+        for arg in [
+            "",
+            "tmp",
+            "/dev/null",
+            "/etc/missing/script",
+            "https://example.com/a",
+        ] {
+            assert!(check(arg).is_ok(), "{arg}");
         }
     }
 }
