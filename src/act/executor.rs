@@ -25,7 +25,7 @@ use crate::pve::{CommandLimits, Qm, VmConfig, pmxcfs};
 use super::actuator::Actuator;
 use super::blocking::{FILES_LIMIT, blocking};
 use super::guest::{self, GuestReaction, POLL_INTERVAL};
-use super::judge::{CommandResult, check_direction, judge};
+use super::judge::{CommandResult, check_direction, judge, unrecorded_modules};
 use super::levers;
 use super::lxc::Lxc;
 use super::qemu::Qemu;
@@ -210,14 +210,18 @@ impl Executor {
         let pending = after
             .as_ref()
             .is_some_and(|after| after.is_pending(option) && !config.is_pending(option));
-        let is_written = after.is_none_or(|after| levers::is_configured(change, &after));
+        let is_written = after
+            .as_ref()
+            .is_none_or(|after| levers::is_configured(change, after));
         let took_effect =
             levers::is_at_target(change, &read_back) && guest == GuestReaction::UsesAll;
         if was_written && !is_written && !took_effect {
             return (Outcome::Skipped(OutcomeCause::Edited), read_back);
         }
+        let mut outcome = after
+            .and_then(|after| unrecorded_modules(change, &ran, &read_back, after.memory))
+            .unwrap_or_else(|| judge(change, &ran, &read_back, &guest, pending));
         // A value that stays pending would take effect at the next start, so it is reverted.
-        let mut outcome = judge(change, &ran, &read_back, &guest, pending);
         if pending {
             self.revert(change, option, &mut outcome).await;
         }

@@ -96,9 +96,32 @@ pub(super) fn judge(
     }
 
     if pending {
-        return Outcome::Pending(OutcomeCause::WaitsForPowerCycle);
+        return Outcome::Pending(with_error(ran, OutcomeCause::WaitsForPowerCycle));
     }
     without_effect(change, ran)
+}
+
+/// The outcome of a change of modules after which QEMU has another size than the `configured` one: the guest gave a
+/// module up after `qm` had stopped waiting, or `qm` ended before it wrote the new size.
+pub(super) fn unrecorded_modules(
+    change: &Change,
+    ran: &CommandResult,
+    read_back: &Reading<Amount>,
+    configured: Mib,
+) -> Option<Outcome> {
+    let &Amount::Memory(plugged) = read_back.value()? else {
+        return None;
+    };
+    let has_failed = matches!(
+        ran,
+        CommandResult::Failed(_) | CommandResult::Declined(_) | CommandResult::Interrupted(_)
+    );
+    let differs = change.lever == Lever::Dimm && plugged != configured;
+    let cause = OutcomeCause::ModulesDiffer {
+        configured,
+        plugged,
+    };
+    (has_failed && differs).then(|| Outcome::Partial(with_error(ran, cause)))
 }
 
 /// Refuses a `change` whose lever has moved beyond the target since the decision. A growth would then take resources
@@ -234,6 +257,13 @@ mod tests {
                 vcpus(1, 4),
                 &failed,
                 read_back(1),
+                true,
+                "pending: the value waits for the next power cycle (error hotplugging cpu3)",
+            ),
+            (
+                vcpus(1, 4),
+                &failed,
+                read_back(1),
                 false,
                 "refused: error hotplugging cpu3",
             ),
@@ -280,6 +310,31 @@ mod tests {
                 "{ran:?} {read_back:?}"
             );
         }
+    }
+
+    #[test]
+    fn a_module_that_only_qemu_has_lost_makes_the_change_partial() {
+        let [from, to] = [Mib(4096), Mib(3584)].map(Amount::Memory);
+        let failed = CommandResult::Failed("error unplug memory module".to_owned().into());
+        let outcome = |lever, ran, configured| {
+            let change = Change {
+                lever,
+                from,
+                to,
+                ..vcpus(1, 1)
+            };
+            let plugged = Reading::known(to, Moment::from_millis(0), Source::Qemu);
+            unrecorded_modules(&change, ran, &plugged, Mib(configured))
+        };
+        let text = outcome(Lever::Dimm, &failed, 4096).unwrap().to_string();
+        assert!(
+            text.starts_with("partial: the configuration has 4 GiB, QEMU has 3.5 GiB"),
+            "{text}"
+        );
+        assert_eq!(outcome(Lever::Dimm, &failed, 3584), None);
+        assert_eq!(outcome(Lever::Balloon, &failed, 4096), None);
+        // After a successful command, another `memory` is an edit by an admin.
+        assert_eq!(outcome(Lever::Dimm, &CommandResult::Returned, 4096), None);
     }
 
     /// The outcome of a growth that had no effect, and whose command failed with `cause`.
