@@ -172,6 +172,7 @@ async fn release_vm(
         released.warn(pending.into_iter().map(waits));
         if found.running {
             released.warn(kept_modules(vm, &found.config, own));
+            released.warn(auto_ballooning(vm, &found.config, own));
             released.warn(lost_modules(executor, vm, &found.config).await);
         }
     }
@@ -187,6 +188,13 @@ fn kept_modules(vm: VmId, config: &VmConfig, own: &OwnerSettings) -> Option<Rele
         owner: own.memory,
         command: step.command(GuestKind::Qemu, vm),
     })
+}
+
+/// The warning about a running VM that had no auto-ballooning with the settings `own`, and gets it with more memory.
+fn auto_ballooning(vm: VmId, config: &VmConfig, own: &OwnerSettings) -> Option<ReleaseWarning> {
+    let was_all_memory = own.balloon == Some(own.memory) && own.shares != Some(0);
+    (was_all_memory && own.memory < config.memory)
+        .then_some(ReleaseWarning::AutoBallooning(vm, own.memory))
 }
 
 /// The warning about a running VM that gave a module up after `qm` had stopped waiting. `qm` cannot plug that module again.

@@ -45,6 +45,8 @@ pub enum ReleaseWarning {
         /// The command that restores the memory of the stopped VM.
         command: String,
     },
+    /// The owner's `balloon` was all memory. With the modules that the VM keeps, that size switches auto-ballooning on.
+    AutoBallooning(VmId, Mib),
     /// A running VM has less memory in QEMU than in its configuration.
     ModulesLost {
         /// The memory in QEMU.

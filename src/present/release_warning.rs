@@ -15,6 +15,7 @@ impl fmt::Display for ReleaseWarning {
             Self::LimitKept { vm, has: Some(has), owner, why } => write!(f, "memory stays at {has} instead of {owner}: {why}; {}", release_again(*vm)),
             Self::LimitKept { vm, has: None, owner, why } => write!(f, "memory is not restored to {owner}: {why}; {}", release_again(*vm)),
             Self::ModulesKept { has, owner, command } => write!(f, "memory stays at {has} (it was {owner}): a release unplugs no modules of a running VM; after a shutdown: {command}"),
+            Self::AutoBallooning(vm, least) => write!(f, "balloon is now below memory, so Proxmox VE can shrink the guest to {least} when the node is short of memory; to prevent that: qm set {vm} --delete balloon"),
             Self::ModulesLost { has, configured } => write!(f, "the VM has {has} of memory, and gets the {configured} of its configuration only with a power cycle"),
             Self::ModulesMissing { owner, why, command } => write!(f, "memory is not restored to {owner}: {why}; to try again: {command}"),
             Self::Refused { command, why } => write!(f, "Proxmox VE refuses `{command}`: {why}"),

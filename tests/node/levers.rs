@@ -65,6 +65,8 @@ fn memory_beyond_the_balloon_comes_in_modules() {
     assert!(!node.conf(101).contains("memory: 2048\n"), "{released}");
     let line = "after a shutdown: qm set 101 --memory 2048\n";
     assert!(released.contains(line), "{released}");
+    let warns = |vm| released.contains(&format!("to prevent that: qm set {vm} --delete balloon"));
+    assert!(warns(101) && !warns(102), "{released}");
 }
 
 #[test]
