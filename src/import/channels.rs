@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use reqwest::Url;
+
 use super::convert::{Converter, listed};
 use super::draft::{OldKey, Value, from, quoted};
 use super::old::{Flag, Number, Words};
@@ -42,6 +44,28 @@ impl Channel<'_> {
     fn text(&mut self, key: &str, old: Option<&Spanned<Words>>) {
         if let Some(old) = self.value(old) {
             self.add(key, quoted(&old.value.0), from(old), None);
+        }
+    }
+
+    /// Adds the URL of a server. A login in the URL is removed, because the command prints the new file.
+    fn url(&mut self, old: Option<&Spanned<Words>>) {
+        let Some(old) = self.value(old) else {
+            return;
+        };
+        let Some(url) = without_login(&old.value.0) else {
+            return self.text("url", Some(old));
+        };
+        let why = "the URL has a login, and this command prints no secrets: add the login to the new file yourself";
+        let value = Value::new(self.key("url"), quoted(url.as_str()), from(old));
+        self.converter.draft.add(value.incomplete(why).hidden());
+    }
+
+    /// Adds the recipients of e-mail, except those with an environment variable.
+    fn recipients(&mut self, old: Option<&Spanned<Vec<Spanned<Words>>>>) {
+        if let Some(old) = old {
+            let known = old.value.iter().filter_map(|one| self.value(Some(one)));
+            let items = listed(&known.collect::<Vec<_>>(), |one| quoted(&one.value.0));
+            self.add("to", items, from(old), None);
         }
     }
 
@@ -113,7 +137,7 @@ pub(super) fn convert_lxc_channels(
             converter: &mut *converter,
         };
         gotify.begin("gotify", url);
-        gotify.text("url", Some(url));
+        gotify.url(Some(url));
         gotify.secret("token", token.as_ref());
     } else if let Some(url) = &url {
         left_out(url, "gotify_token", converter);
@@ -131,10 +155,7 @@ pub(super) fn convert_lxc_channels(
         mail.text("username", user.as_ref());
         mail.secret("password", password.as_ref());
         mail.text("from", sender.as_ref());
-        if let Some(to) = &to {
-            let items = listed(&to.value, |item| quoted(&item.value.0));
-            mail.add("to", items, from(to), None);
-        }
+        mail.recipients(to.as_ref());
     } else if let Some(server) = &server {
         left_out(server, "smtp_username or smtp_password", converter);
     }
@@ -179,6 +200,14 @@ fn secret_value(key: String, path: PathBuf, old: &Spanned<Words>) -> Value {
         .with_explanation("moved to a file with mode 0600")
 }
 
+/// The URL `text` without its user name and password; `None` if it has neither, or is not a URL.
+fn without_login(text: &str) -> Option<Url> {
+    let old: Url = text.parse().ok()?;
+    let mut new = old.clone();
+    new.set_username("").and(new.set_password(None)).ok()?;
+    (new != old).then_some(new)
+}
+
 /// Whether `text` has a variable, such as `${TOKEN}` or `https://${HOST}`.
 fn is_variable(text: &str) -> bool {
     text.split_once("${")
@@ -211,7 +240,7 @@ fn gotify(mut section: Section<'_>, options: &Options, converter: &mut Converter
             converter,
         };
         channel.begin("gotify", &on);
-        channel.text("url", url.as_ref());
+        channel.url(url.as_ref());
         channel.secret("token", token.as_ref());
         if let Some(priority) = priority {
             let why = "for all messages; without this key the priority depends on the severity";
@@ -251,7 +280,9 @@ fn mail(mut section: Section<'_>, options: &Options, converter: &mut Converter) 
             channel.secret("password", password.as_ref());
         }
         // The predecessor has no key for the sender: it uses the user name.
-        let recipient = to.as_ref().and_then(|to| to.value.first());
+        let recipient = to
+            .as_ref()
+            .and_then(|to| to.value.iter().find(|one| !is_variable(&one.value.0)));
         let sender = user.filter(|user| user.value.0.contains('@'));
         match (&sender, recipient) {
             (None, Some(recipient)) => {
@@ -262,10 +293,7 @@ fn mail(mut section: Section<'_>, options: &Options, converter: &mut Converter) 
             }
             (sender, _) => channel.text("from", sender.as_ref()),
         }
-        if let Some(to) = &to {
-            let items = listed(&to.value, |item| quoted(&item.value.0));
-            channel.add("to", items, from(to), None);
-        }
+        channel.recipients(to.as_ref());
     }
     section.finish();
 }

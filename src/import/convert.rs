@@ -119,6 +119,16 @@ impl Converter {
 const LIMITS: [&str; 4] = ["cpu.min", "cpu.max", "memory.min", "memory.max"];
 /// The same keys in the old section `scaling_limits`.
 pub(super) const OLD_LIMITS: [&str; 4] = ["min_cores", "max_cores", "min_ram_mb", "max_ram_mb"];
+/// For the same keys, the built-in value of the predecessor (vm_manager.py) and that of this agent, where they differ.
+const BUILT_IN_LIMITS: [Option<(&str, &str)>; 4] = [
+    None,
+    Some(("8 cores", "the VM's configured cores")),
+    Some((
+        "512MiB",
+        "a quarter of the VM's memory, at least its balloon and 1GiB",
+    )),
+    Some(("16GiB", "the VM's configured memory")),
+];
 
 /// The reason why thresholds of memory have a new meaning.
 pub(super) const CACHE: &str = "percentage of the guest's memory, without page cache; the old rule counted page cache as \
@@ -143,6 +153,23 @@ fn limits(root: &mut Section<'_>, converter: &mut Converter) {
     section.finish();
     let flat = ["min_cores", "max_cores", "min_ram", "max_ram"];
     converter.limits(root, flat, owner, &mut converted);
+
+    // The built-in limits are not converted: they would shrink each larger VM, and plug modules into each smaller one.
+    for ((old, new), built_in) in OLD_LIMITS.into_iter().zip(LIMITS).zip(BUILT_IN_LIMITS) {
+        let Some((before, now)) = built_in.filter(|_| !converted.contains(new)) else {
+            continue;
+        };
+        converter.lines.push(Line {
+            line: None,
+            result: LineResult::NewMeaning,
+            old: format!("default of scaling_limits.{old}"),
+            new: None,
+            value: None,
+            why: Some(format!(
+                "the old agent used {before}; without {owner}.{new}, this agent uses {now}"
+            )),
+        });
+    }
 }
 
 fn mode(root: &mut Section<'_>, converter: &mut Converter) {
