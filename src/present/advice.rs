@@ -10,10 +10,13 @@ pub fn advice(event: &Event) -> String {
         EventKind::Changed(done) => match &done.outcome {
             Outcome::Applied => format!("no action is needed; `vm-autoscale explain {vm}` shows the decision."),
             Outcome::Partial(_) => format!("`vm-autoscale doctor {vm}` shows why the change is incomplete."),
-            Outcome::Pending(_) if done.change.lever.guest() == GuestKind::Lxc => "restart the container.".to_owned(),
+            // The agent reverts a pending value, so a restart alone does not make the change.
+            Outcome::Pending(_) if done.change.lever.guest() == GuestKind::Lxc => {
+                format!("`vm-autoscale doctor {vm}` shows the levers of the running container.")
+            }
             Outcome::Pending(_) => format!(
-                "shut the VM down and start it again; `vm-autoscale prepare {vm}` shows settings that allow such a change \
-                 without a power cycle."
+                "`vm-autoscale prepare {vm}` shows settings that allow such a change while the VM runs; new settings need one \
+                 power cycle."
             ),
             Outcome::Refused(_) | Outcome::Skipped(_) => {
                 format!("`vm-autoscale doctor {vm}` shows the obstacle. The agent tries again later.")

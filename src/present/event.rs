@@ -281,7 +281,10 @@ mod tests {
     fn the_advice_about_a_container_names_no_vm() {
         let why = || "EIO".to_owned().into();
         for (outcome, advice) in [
-            (Outcome::Pending(why()), "restart the container."),
+            (
+                Outcome::Pending(why()),
+                "`vm-autoscale doctor 101` shows the levers of the running container.",
+            ),
             (
                 Outcome::Unknown(why()),
                 "check the container: `pct status 101",
