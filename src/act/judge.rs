@@ -116,12 +116,13 @@ pub(super) fn unrecorded_modules(
         ran,
         CommandResult::Failed(_) | CommandResult::Declined(_) | CommandResult::Interrupted(_)
     );
-    let differs = change.lever == Lever::Dimm && plugged != configured;
+    let has_moved = change.lever == Lever::Dimm && Amount::Memory(plugged) != change.from;
     let cause = OutcomeCause::ModulesDiffer {
         configured,
         plugged,
     };
-    (has_failed && differs).then(|| Outcome::Partial(with_error(ran, cause)))
+    (has_failed && has_moved && plugged != configured)
+        .then(|| Outcome::Partial(with_error(ran, cause)))
 }
 
 /// Refuses a `change` whose lever has moved beyond the target since the decision. A growth would then take resources
@@ -316,16 +317,18 @@ mod tests {
     fn a_module_that_only_qemu_has_lost_makes_the_change_partial() {
         let [from, to] = [Mib(4096), Mib(3584)].map(Amount::Memory);
         let failed = CommandResult::Failed("error unplug memory module".to_owned().into());
-        let outcome = |lever, ran, configured| {
+        let outcome_at = |plugged, lever, ran, configured| {
             let change = Change {
                 lever,
                 from,
                 to,
                 ..vcpus(1, 1)
             };
-            let plugged = Reading::known(to, Moment::from_millis(0), Source::Qemu);
+            let plugged = Reading::known(plugged, Moment::from_millis(0), Source::Qemu);
             unrecorded_modules(&change, ran, &plugged, Mib(configured))
         };
+        assert_eq!(outcome_at(from, Lever::Dimm, &failed, 8192), None);
+        let outcome = |lever, ran, configured| outcome_at(to, lever, ran, configured);
         let text = outcome(Lever::Dimm, &failed, 4096).unwrap().to_string();
         assert!(
             text.starts_with("partial: the configuration has 4 GiB, QEMU has 3.5 GiB"),
