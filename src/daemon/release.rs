@@ -193,7 +193,10 @@ fn kept_modules(vm: VmId, config: &VmConfig, own: &OwnerSettings) -> Option<Rele
 /// The warning about a running VM that had no auto-ballooning with the settings `own`, and gets it with more memory.
 fn auto_ballooning(vm: VmId, config: &VmConfig, own: &OwnerSettings) -> Option<ReleaseWarning> {
     let was_all_memory = own.balloon == Some(own.memory) && own.shares != Some(0);
-    (was_all_memory && own.memory < config.memory)
+    // The release does not restore an option that has a pending value.
+    let is_restored =
+        config.balloon == own.balloon || !config.is_pending(SizeOption::Balloon.name());
+    (was_all_memory && is_restored && own.memory < config.memory)
         .then_some(ReleaseWarning::AutoBallooning(vm, own.memory))
 }
 
