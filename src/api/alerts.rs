@@ -67,8 +67,8 @@ struct PeerAnswer {
 
 impl ServerContext {
     /// Applies each valid alert. Alerts for guests of another node are passed on to the agent there, in one request. If
-    /// no alert is valid, returns the first problem. If a service or a node is unavailable, returns an error, so that
-    /// the sender repeats the request. An alert that is applied twice is one hint.
+    /// no alert is valid, returns the first problem. If a service or a node is unavailable, or an alert exceeds the rate
+    /// limit, returns 503, so that the sender repeats the request. An alert that is applied twice is one hint.
     pub(super) async fn follow_alerts(
         &self,
         caller: &Caller,
@@ -81,7 +81,7 @@ impl ServerContext {
 
         // Apply the alerts for this node, and group the others by node.
         let Sources { node, access, .. } = &*self.sources;
-        let (mut all, mut first) = (Vec::new(), None);
+        let (mut all, mut first, mut retry) = (Vec::new(), None, None);
         let mut by_other_node: BTreeMap<NodeName, Vec<Alert>> = BTreeMap::new();
         for alert in read(body)? {
             let followed = async {
@@ -103,23 +103,26 @@ impl ServerContext {
             });
             match problem {
                 Some(problem) if problem.code == ProblemCode::Unavailable => return Err(problem),
+                // Alertmanager repeats a request only after a status of 5xx (alertmanager: notify/webhook/webhook.go).
+                Some(problem) if problem.code == ProblemCode::TooMany => {
+                    retry = Some(Problem::new(ProblemCode::Unavailable, problem.message));
+                }
                 Some(problem) => first = first.or(Some(problem)),
                 None => {}
             }
         }
 
         // The result from another node replaces the provisional entry of each forwarded alert.
-        let mut silent = None;
         for (there, alerts) in by_other_node {
             match self.pass_alerts(there, headers, alerts).await {
                 Ok(there) => {
                     all.retain(|taken| !there.iter().any(|t| t.fingerprint == taken.fingerprint));
                     all.extend(there);
                 }
-                Err(problem) => silent = silent.or(Some(problem)),
+                Err(problem) => retry = retry.or(Some(problem)),
             }
         }
-        if let Some(problem) = silent {
+        if let Some(problem) = retry {
             return Err(problem);
         }
         answer_to_sender(&all, first)

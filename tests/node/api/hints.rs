@@ -189,6 +189,16 @@ fn an_alert_is_a_hint_until_it_is_resolved_and_needs_the_rights_of_one() {
     daemon.eventually("the need decides", |state| reason(state) != "hinted");
 }
 
+#[test]
+fn the_sender_is_asked_to_repeat_alerts_beyond_the_rate_limit() {
+    let (node, _daemon) = calm();
+    assert_eq!(alert(&node, "firing", &[101; 100]).status, 200);
+    // Alertmanager repeats a request only after a status of 5xx.
+    let partly_refused = alert(&node, "firing", &[101; 30]);
+    assert_eq!(partly_refused.status, 503, "{partly_refused:?}");
+    assert_eq!(alert(&node, "resolved", &[101]).status, 503);
+}
+
 /// The digits of the signature of `text`, by OpenSSL.
 fn signed(node: &Node, text: &str) -> String {
     node.write("signed", text);
