@@ -6,7 +6,7 @@ use std::io;
 use std::path::PathBuf;
 
 use crate::host::{self, LoadResult, OnDamage};
-use crate::model::{Event, EventKind};
+use crate::model::Event;
 use crate::paths::Layout;
 
 /// The history entry that each running command gets if it never ends, by the number of the command.
@@ -41,13 +41,11 @@ impl RunningCommands {
         host::save(&self.file, &self.entries)
     }
 
-    /// Removes the entry of a command if `event` is the end of that command.
-    pub(super) fn end(&mut self, event: &Event) -> io::Result<()> {
-        match &event.kind {
-            EventKind::Command(record) if self.entries.remove(&record.id).is_some() => {
-                host::save(&self.file, &self.entries)
-            }
-            _ => Ok(()),
+    /// Removes the entry of the command `id`, if it has one.
+    pub(super) fn end(&mut self, id: u64) -> io::Result<()> {
+        match self.entries.remove(&id) {
+            Some(_) => host::save(&self.file, &self.entries),
+            None => Ok(()),
         }
     }
 }

@@ -14,7 +14,7 @@ use super::DaemonError;
 use super::figures::FailureLog;
 use super::interrupted::RunningCommands;
 use super::startup::from_disk;
-use crate::model::{Boundary, Event, NodeName};
+use crate::model::{Boundary, Event, EventKind, NodeName};
 use crate::notify::{self, NodeContext, Notifier};
 use crate::paths::Layout;
 use crate::present::counted;
@@ -32,6 +32,8 @@ enum WriterTask {
     Record(Event),
     /// Keep this entry for the command with this number, in case the command never ends.
     BeginCommand(u64, Event),
+    /// Remove the entry of the command with this number.
+    EndCommand(u64),
     /// Record the commands that an earlier process did not finish.
     RecordInterrupted,
     Reload(notify::Settings),
@@ -118,6 +120,11 @@ impl Outlets {
     /// Keeps `entry` on disk until the command `id` ends. Does not wait.
     pub(super) fn begin_command(&mut self, id: u64, entry: Event) {
         self.enqueue(WriterTask::BeginCommand(id, entry));
+    }
+
+    /// Ends the command `id` without an event. Does not wait.
+    pub(super) fn discard_command(&mut self, id: u64) {
+        self.enqueue(WriterTask::EndCommand(id));
     }
 
     fn enqueue(&mut self, task: WriterTask) {
@@ -210,7 +217,12 @@ impl Writer {
                 if let Some(notifier) = &self.notifier {
                     notifier.notify(&event);
                 }
-                if let Err(why) = self.commands.end(&event) {
+                if let EventKind::Command(record) = &event.kind {
+                    self.carry_out(WriterTask::EndCommand(record.id));
+                }
+            }
+            WriterTask::EndCommand(id) => {
+                if let Err(why) = self.commands.end(id) {
                     self.failures.count(Boundary::Disk, &why.to_string());
                 }
             }

@@ -27,6 +27,7 @@ impl Agent {
         if let Err(problem) = self.check_command(vm, &request, now) {
             return self.refuse_command(vm, request, problem);
         }
+        self.note_command_start(&request);
         let users = self.users.clone();
         let (command, by) = (request.command.clone(), request.by.clone());
         let key = request.key.clone();
@@ -86,7 +87,9 @@ impl Agent {
         self.commands.need_decision |= changed.is_ok();
         match changed {
             Ok(true) => {
-                // The history already has the first request. The caller may have disconnected.
+                // The history already has the first request.
+                self.outlets.discard_command(request.id);
+                // The caller may have disconnected.
                 let _ = request.reply.send(Ok(answer));
             }
             changed => self.command_ended(request, changed.map(|_| answer)),

@@ -88,7 +88,7 @@ impl Agent {
     }
 
     /// Notes that the command of `request` begins to take effect, so that the command is recorded even after a kill.
-    pub(super) fn note_command_start(&mut self, request: &Request) {
+    pub(in crate::daemon) fn note_command_start(&mut self, request: &Request) {
         let interrupted = command_event(CommandRecord {
             id: request.id,
             by: request.by.clone(),

@@ -3,7 +3,10 @@
 use std::io::Write;
 use std::os::unix::net::UnixStream;
 
-use super::http::{answer, ask, connect, head};
+use nix::sys::stat::Mode;
+use nix::unistd::mkfifo;
+
+use super::http::{answer, ask, ask_as, connect, head};
 use super::{RECOMMEND, decided, last_command};
 use crate::support::{Daemon, Node, Vm, eventually, history_says};
 
@@ -78,6 +81,34 @@ fn the_start_after_a_kill_records_the_interrupted_command_once() {
     let history = node.agent(["history"]).succeeded().stdout;
     let entries = history.matches("apply by root@pam: failed: the agent ended");
     assert_eq!(entries.count(), 1, "{history}");
+}
+
+#[test]
+fn a_kill_records_the_interrupted_withdrawal_of_a_hint_but_no_repeated_request() {
+    let (node, daemon) = node();
+    let (hints, hint) = ("guests/qemu/101/hints", r#"{"cpu": 3, "for": 600}"#);
+    for _ in 0..2 {
+        let answer = ask_as(&node, "POST", hints, hint, &["Idempotency-Key: 7"]);
+        assert_eq!(answer.status, 200);
+    }
+
+    // The withdrawal hangs while it reads the stored hints.
+    let stored = node.path("etc/pve/vm-autoscale/users/101.json");
+    std::fs::remove_file(&stored).unwrap();
+    mkfifo(&stored, Mode::S_IRWXU).unwrap();
+    let _withdrawal = send(&node, "DELETE", "hints");
+    eventually("the command is noted", || {
+        std::fs::read_to_string(node.path("var/lib/vm-autoscale/commands.json"))
+            .is_ok_and(|noted| noted.contains("withdraw"))
+    });
+    daemon.crash();
+    std::fs::remove_file(&stored).unwrap();
+
+    let _daemon = node.daemon();
+    last_command(&node, "/order/command", "withdraw");
+    let history = node.agent(["history"]).succeeded().stdout;
+    let interrupted = history.matches("by root@pam: failed: the agent ended");
+    assert_eq!(interrupted.count(), 1, "{history}");
 }
 
 #[test]
