@@ -22,7 +22,7 @@ use super::publish::StatePublisher;
 use super::releases::Releases;
 use super::reports::reports;
 use super::runtimes::run_in_runtime;
-use super::spent::{SpentOnOtherNodes, read_ledger};
+use super::spent::{LedgerSums, SpentOnOtherNodes, read_ledger};
 use super::startup::{from_disk, name_of_node};
 use super::store::Store;
 use super::users::Users;
@@ -32,7 +32,7 @@ use crate::act::{Executor, Report};
 use crate::api::{Server, Sources};
 use crate::cluster::GuestSpent;
 use crate::decide::{self, Learned};
-use crate::history::{self, LastRead, Recorder, SpentHere};
+use crate::history::{self, LastRead, Recorder};
 use crate::metrics::Exporter;
 use crate::model::{ChangeResult, Event, EventKind, Moment, NodeName, Resource, VmId};
 use crate::observe::Observer;
@@ -74,8 +74,8 @@ pub(super) struct Agent {
     pub(super) outlets: Outlets,
     /// `None` for a single decision or a dry run.
     pub(super) samples: Option<Recorder>,
-    /// The sums of the ledger at the start. They are read only for a single decision or a dry run.
-    pub(super) spent_at_start: SpentHere,
+    /// The sums of the ledger. They are read only while `samples` is `None`.
+    pub(super) ledger: LedgerSums,
     /// The reason why pvedaemon does not answer permission requests for the API, if it does not.
     pub(super) pve_silence: Option<watch::Receiver<Option<String>>>,
     exporter: Exporter,
@@ -131,7 +131,7 @@ impl Agent {
             cluster: ClusterWorker::new(&layout, &node, users.clone(), spent.clone(), writes),
             outlets: Outlets::new(&layout, options.dry_run, &failures),
             samples: None,
-            spent_at_start: SpentHere::default(),
+            ledger: LedgerSums::default(),
             pve_silence: None,
             exporter: Exporter::new(layout.clone()),
             past_peaks: PastPeaks::new(&layout),
@@ -162,7 +162,8 @@ impl Agent {
     pub(super) async fn load_spent(&mut self) -> Result<(), DaemonError> {
         let zone = self.config.settings.zone.clone();
         let read = move |layout: &Layout| read_ledger(layout, &zone);
-        self.spent_at_start = from_disk(&self.layout.data_dir(), &self.layout, read).await?;
+        let read = from_disk(&self.layout.data_dir(), &self.layout, read).await?;
+        self.ledger.update(read);
         Ok(())
     }
 

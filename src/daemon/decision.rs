@@ -52,6 +52,10 @@ impl Agent {
             findings.pause.clone_from(&self.config.hold);
         }
         self.commands.hold(&mut findings.holds);
+        if self.samples.is_none() {
+            let zone = &self.config.settings.zone;
+            self.ledger.refresh(&self.layout, zone).await;
+        }
         self.add_to(&mut readings);
         let snapshot = readings.assemble(findings);
         let (settings, now) = (&self.config.settings, snapshot.at);
@@ -74,7 +78,7 @@ impl Agent {
         self.users.fill_in(readings);
         readings.added.spent = match &self.samples {
             Some(samples) => samples.spent(&readings.vms),
-            None => self.spent_at_start.by_vm(&readings.vms),
+            None => self.ledger.sums.by_vm(&readings.vms),
         };
         self.spent_here = spent::report(readings, &self.config.settings);
         self.spent_on_other_nodes.fill_in(readings);

@@ -6,13 +6,16 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use tokio::task::{JoinHandle, spawn_blocking};
+
 use crate::cluster::{AgentReport, GuestSpent, Mounted};
 use crate::history::{HistoryError, LEDGER_FILE, Reader, SpentHere};
 use crate::model::{Budgets, Moment, NodeName, Selection, Settings, VmView, Zone, lock};
 use crate::observe::Readings;
 use crate::paths::Layout;
+use crate::record::HourlyWarnings;
 
-/// The time between two readings of the reports.
+/// The time between two readings of the reports, or of the ledger.
 const READ_EVERY: Duration = Duration::from_secs(60);
 
 /// The reports of the other nodes, as last read.
@@ -77,16 +80,48 @@ impl SpentOnOtherNodes {
     }
 }
 
-/// The sums in the ledger, for a run that records no samples. An unreadable ledger gives a warning and no sums. Blocks.
-pub(super) fn read_ledger(layout: &Layout, zone: &Zone) -> SpentHere {
-    let ledger = Reader::open(&layout.data_dir().join(LEDGER_FILE));
-    let spent = ledger.and_then(|ledger| ledger.spent(Moment::now(), zone));
-    spent.unwrap_or_else(|e| {
-        if !matches!(e, HistoryError::Missing(_)) {
-            tracing::warn!("budgets do not count the use on this node: {e}");
+/// The sums in the ledger, for a run that records no samples. The daemon can add to the ledger during a dry run.
+#[derive(Debug, Default)]
+pub(super) struct LedgerSums {
+    pub(super) sums: SpentHere,
+    /// The start of the last read.
+    began: Option<Instant>,
+    reading: Option<JoinHandle<Result<SpentHere, HistoryError>>>,
+    warnings: HourlyWarnings,
+}
+
+impl LedgerSums {
+    /// Stores the result of [`read_ledger`]. An error gives a warning, and the previous sums stay valid.
+    pub(super) fn update(&mut self, read: Result<SpentHere, HistoryError>) {
+        match read {
+            Ok(sums) => self.sums = sums,
+            Err(HistoryError::Missing(_)) => self.sums = SpentHere::default(),
+            Err(e) => {
+                let line = format!("budgets do not count the present use on this node: {e}");
+                self.warnings.warn(&line);
+            }
         }
-        SpentHere::default()
-    })
+    }
+
+    /// Reads the sums again if they are old. Does not wait for the disk.
+    pub(super) async fn refresh(&mut self, layout: &Layout, zone: &Zone) {
+        if let Some(reading) = self.reading.take_if(|reading| reading.is_finished())
+            && let Ok(read) = reading.await
+        {
+            self.update(read);
+        }
+        let began = self.began.get_or_insert_with(Instant::now);
+        if self.reading.is_none() && began.elapsed() >= READ_EVERY {
+            *began = Instant::now();
+            let (layout, zone) = (layout.clone(), zone.clone());
+            self.reading = Some(spawn_blocking(move || read_ledger(&layout, &zone)));
+        }
+    }
+}
+
+/// Reads the sums of the current day and month from the ledger. Blocks.
+pub(super) fn read_ledger(layout: &Layout, zone: &Zone) -> Result<SpentHere, HistoryError> {
+    Reader::open(&layout.data_dir().join(LEDGER_FILE))?.spent(Moment::now(), zone)
 }
 
 /// Whether the report is about `vm`, and not about another VM with the same number.

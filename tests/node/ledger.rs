@@ -71,6 +71,17 @@ fn a_single_decision_keeps_the_budget() {
 }
 
 #[test]
+fn a_long_dry_run_follows_the_ledger() {
+    let node = with_used_up_budget();
+    charge_two_core_hours(&node, now() + HOUR);
+    let dry_run = node.daemon_with(["--dry-run"]);
+    // The dry run logs this line after its first read of the ledger.
+    dry_run.says("`vm-autoscale status` shows");
+    database(&node).execute("DELETE FROM ledger", []).unwrap();
+    dry_run.says("would change vCPUs");
+}
+
+#[test]
 fn a_used_up_budget_stops_growth_until_the_next_day() {
     let node = with_used_up_budget();
     let daemon = node.daemon_in(&zone_whose_day_ends_in(60));
