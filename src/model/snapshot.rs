@@ -327,8 +327,8 @@ pub struct MemoryView {
     pub offline: Option<Mib>,
     /// The need of the guest.
     pub need: Reading<MemoryNeed>,
-    /// The number of programs that the guest's kernel has killed since its start because the memory was short; `None` if
-    /// it is unknown.
+    /// A counter of the programs that the kernel has killed because the guest's memory was short; `None` if it is
+    /// unknown. Only its increase has a meaning.
     pub killed: Option<u64>,
 }
 

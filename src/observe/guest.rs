@@ -22,6 +22,10 @@ const DIRECT_RECLAIMS: u64 = 8192;
 pub(super) struct StatsTracker {
     last: Option<(Moment, GuestStats)>,
     signs: VmShortageSigns,
+    /// Whether an allocation stalled between the last two statistics.
+    has_stalled: bool,
+    /// See [`Self::kills`].
+    kills: u64,
     /// The memory that QEMU gives the guest, and the time since when.
     given: Option<(GivenMemory, Moment)>,
     /// The memory that the guest's kernel reserves and does not count, in MiB: the memory from QEMU without offline
@@ -44,7 +48,7 @@ pub(super) type GivenMemory = (Mib, Option<MemorySize>);
 pub(super) struct VmShortageSigns {
     /// Whether programs waited for memory, or pages were read back from disk.
     pub(super) pressure: bool,
-    /// Whether the kernel killed a program.
+    /// Whether the kernel killed a program because the whole guest had no memory left.
     pub(super) out_of_memory: bool,
 }
 
@@ -112,6 +116,13 @@ impl StatsTracker {
         (plugged == memory.plugged).then_some(offline)
     }
 
+    /// The number of programs that were killed since the first statistics because the whole guest had no memory left;
+    /// `None` if the guest does not count its kills.
+    pub(super) fn kills(&self) -> Option<u64> {
+        let (_, stats) = self.last.as_ref()?;
+        stats.oom_kills.map(|_| self.kills)
+    }
+
     /// The signs of shortage between the previous statistics and these.
     ///
     /// If the statistics have not changed, the result stays the same.
@@ -128,9 +139,20 @@ impl StatsTracker {
             _ => 0,
         };
         let faults = rise(stats.major_faults, before.major_faults) as f64;
+
+        // Linux also counts kills at the limit of a control group in the guest (mm/oom_kill.c: __oom_kill_process), where
+        // more memory does not help. Only a shortage of the whole guest stalls allocations before the kill (mm/vmscan.c:
+        // do_try_to_free_pages). The statistics can have been taken between the stall and the kill.
+        let has_stalled = rise(stats.alloc_stalls, before.alloc_stalls) > 0;
+        let had_stalled = std::mem::replace(&mut self.has_stalled, has_stalled);
+        let kills = match has_stalled || had_stalled || stats.alloc_stalls.is_none() {
+            true => rise(stats.oom_kills, before.oom_kills),
+            false => 0,
+        };
+        self.kills = self.kills.saturating_add(kills);
         self.signs = VmShortageSigns {
-            out_of_memory: rise(stats.oom_kills, before.oom_kills) > 0,
-            pressure: rise(stats.alloc_stalls, before.alloc_stalls) > 0
+            out_of_memory: kills > 0,
+            pressure: has_stalled
                 || rise(stats.direct_reclaims, before.direct_reclaims) > DIRECT_RECLAIMS
                 || rise(stats.swap_in, before.swap_in) > SWAP_IN_BYTES
                 || (seconds > 0.0 && faults / seconds > MAJOR_FAULTS_PER_S),

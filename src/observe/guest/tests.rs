@@ -165,8 +165,32 @@ fn every_sign_of_shortage_is_seen_and_an_oom_kill_is_the_worst() {
         let seen = after(change);
         assert!(seen.pressure && !seen.out_of_memory);
     }
-    let killed = after(|s| s.oom_kills = Some(1));
+    let killed = after(|s| (s.oom_kills, s.alloc_stalls) = (Some(1), None));
     assert!(killed.pressure && killed.out_of_memory);
+}
+
+#[test]
+fn a_kill_at_the_limit_of_a_control_group_in_the_guest_is_no_shortage() {
+    let mut tracker = StatsTracker::default();
+    let counters = [
+        // Measured on Linux 6.12: three kills at a `memory.max`, then two because the guest was full.
+        (0, 0, false),
+        (1, 0, false),
+        (3, 0, false),
+        (4, 102, true),
+        (5, 136, true),
+        // A kill whose stalls were in the previous statistics, then one more at the limit.
+        (5, 238, false),
+        (6, 238, true),
+        (7, 238, false),
+    ];
+    for ((kills, stalls, is_shortage), second) in counters.into_iter().zip((0..).step_by(2)) {
+        let mut stats = stats(second);
+        (stats.oom_kills, stats.alloc_stalls) = (Some(kills), Some(stalls));
+        let signs = tracker.signs(stats.last_update.unwrap(), &stats);
+        assert_eq!(signs.out_of_memory, is_shortage, "{kills}, {stalls}");
+    }
+    assert_eq!(tracker.kills(), Some(3));
 }
 
 #[test]

@@ -98,13 +98,13 @@ impl VmTracker {
             .and_then(|s| s.ok_or_else(|| CapabilityCause::NoBalloonDevice.to_string()));
         let modules = answers.memory.as_ref().ok().copied();
         memory.ceiling = known(answers.memory.map(MemorySize::total));
-        memory.killed = stats.as_ref().ok().and_then(|stats| stats.oom_kills);
         memory.balloon.actual = known(balloon.clone().map(|b| b.actual));
         // The guest's own statistics are the best source of the need; `reported_memory` is the fallback.
         memory.need = match (balloon, stats) {
             (Ok(balloon), Ok(stats)) => {
                 let given = (balloon.actual, modules);
                 let need = guest::need(given, &stats, point.own, &mut self.tracker);
+                memory.killed = self.tracker.kills();
                 memory.offline = modules.and_then(|modules| self.tracker.offline(modules));
                 match need {
                     Reading::Unknown(why) => self.reported_memory(&memory.resident, why),

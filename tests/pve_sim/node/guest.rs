@@ -180,6 +180,8 @@ impl Guest {
             self.short_s += dt;
             self.counters.stalls += 50.0 * dt;
             if !struck {
+                // At least one allocation stalls before each kill, however short the step is.
+                self.counters.stalls += 1.0;
                 self.oom_kills += 1;
                 self.peak = self.peak.max(Self::total(machine));
                 self.down_until = Some(now + self.spec.recovers_from_oom_s);
