@@ -15,7 +15,7 @@ use crate::model::{
     Settings, VmId, command_line, lock,
 };
 use crate::observe::Readings;
-use crate::present::failed_program;
+use crate::present::{failed_program, slow_program};
 use crate::pve::dialog::Dialog;
 use crate::record::HourlyWarnings;
 
@@ -146,6 +146,11 @@ impl Programs {
                     }
                 },
             };
+            // After a pause of the agent itself, the answers are outdated for one decision only.
+            let is_late = worker.has_answer_from_before(oldest);
+            if std::mem::replace(&mut worker.was_late, is_late) && is_late {
+                self.warnings.warn(&slow_program(&program));
+            }
             worker.question_count = questions.len();
             worker.queue_questions(questions);
         }
@@ -157,6 +162,8 @@ struct Worker {
     questions: SyncSender<Vec<ProgramQuestion>>,
     /// The number of questions in the last round.
     question_count: usize,
+    /// Whether the last decision found an outdated answer.
+    was_late: bool,
     answers: Arc<Mutex<Answers>>,
     thread: JoinHandle<()>,
 }
@@ -177,6 +184,7 @@ impl Worker {
         Ok(Self {
             questions: sender,
             question_count: 0,
+            was_late: false,
             answers,
             thread: thread::Builder::new().spawn(move || conversation.run(&questions))?,
         })
@@ -184,6 +192,13 @@ impl Worker {
 
     fn answers(&self) -> std::sync::MutexGuard<'_, Answers> {
         lock(&self.answers)
+    }
+
+    fn has_answer_from_before(&self, oldest: Moment) -> bool {
+        self.answers().values().any(|answer| match answer {
+            ProgramAnswer::Wants { asked, .. } | ProgramAnswer::Keeps { asked } => *asked < oldest,
+            ProgramAnswer::Failed { .. } => false,
+        })
     }
 
     fn queue_questions(&self, questions: Vec<ProgramQuestion>) {

@@ -21,7 +21,10 @@ impl fmt::Display for NoAnswer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotYet => f.write_str("has not answered yet"),
-            Self::Silent { seconds } => write!(f, "has not answered for {seconds} s"),
+            Self::Silent { seconds } => write!(
+                f,
+                "has answered no question of the last {seconds} s about this resource"
+            ),
             Self::Text(text) => f.write_str(text),
         }
     }
@@ -152,7 +155,7 @@ mod tests {
                 program,
                 "why",
                 json!({"silent": {"seconds": 9}}),
-                "has not answered for 9 s",
+                "has answered no question of the last 9 s about this resource",
             ),
             (
                 code("unmeasured"),

@@ -59,6 +59,15 @@ pub fn failed_program(command: &Argv, why: &str) -> String {
     format!("the policy program {program} {why}; the policy adaptive decides until it answers")
 }
 
+/// The warning about a policy program whose answers expire before it gives the next ones.
+pub fn slow_program(command: &Argv) -> String {
+    let program = command_line(command);
+    format!(
+        "the policy program {program} is too slow for its number of guests, so the policy adaptive decides between its \
+         answers; make the program faster, or raise check_interval"
+    )
+}
+
 /// The problem in a verdict, with the settings that can solve it; `None` if the verdict is no problem.
 pub fn verdict_problem(verdict: &Verdict, host: &HostLimits) -> Option<String> {
     Some(match &verdict.reason {

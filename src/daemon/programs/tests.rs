@@ -18,6 +18,7 @@ fn worker(answers: &[(u32, u32)]) -> Worker {
         ((id(*vm), Resource::Cpu), answer)
     };
     Worker {
+        was_late: false,
         questions: sync_channel(1).0,
         question_count: answers.len(),
         answers: Arc::new(Mutex::new(answers.iter().map(answer).collect())),

@@ -34,6 +34,15 @@ fn the_vm_gets_what_the_program_asks_for_within_its_limits() {
 }
 
 #[test]
+fn the_journal_warns_of_a_program_that_is_too_slow_for_all_its_vms() {
+    // Each answer is in time, but the 24 answers of a decision take more than seven seconds.
+    let node = Node::with((101..=112).map(|id| Vm::new(id).cores(2).vcpus(1).cpu(0.1)));
+    let script = answers("1").replace("echo", "sleep 0.3; echo");
+    node.write_config(&format!("{}    mode: observe\n", with_policy(&script)));
+    node.daemon().says("is too slow for its number of guests");
+}
+
+#[test]
 fn where_the_program_fails_adaptive_decides_and_the_journal_says_so_once() {
     for (script, why) in [
         ("read -r q; exit 3", "has ended"),
