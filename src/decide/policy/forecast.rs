@@ -179,7 +179,7 @@ impl Forecast {
 fn size_for(observation: &Observation<'_>, expected: Size) -> Size {
     let (has, size) = (observation.allocation, with_headroom(observation, expected));
     let grows_at = match observation.resource {
-        Resource::Cpu => (has - observation.overhead) * FULL,
+        Resource::Cpu => has * FULL,
         Resource::Memory => tight_from(observation),
     };
     match expected < grows_at {

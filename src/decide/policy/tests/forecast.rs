@@ -93,3 +93,13 @@ fn peaks_are_forgotten_after_two_weeks_without_measurements() {
         assert_eq!(vm.policy.peaks(Resource::Memory).len(), peaks, "{days}");
     }
 }
+
+#[test]
+fn an_expected_need_that_fits_the_lowest_cpu_limit_causes_no_growth() {
+    let mut vm = Vm::new(PolicyKind::Adaptive, Resource::Cpu);
+    (vm.now, vm.settings.predict) = (Moment::default(), true);
+    (vm.allocation, vm.limits, vm.overhead) = (0.5, (0.5, 8.0, 0.1), 0.2);
+    vm.policy
+        .learn_peaks((0..3 * 96).map(|quarter| (quarter * 900, Size(0.35))));
+    assert_eq!(vm.tick(0.35, false).amount, Size(0.5));
+}
