@@ -158,9 +158,9 @@ impl Evaluation<'_> {
         if !lever.shrinks_to(min) || matches!(lever.no_shrink, Some(Reason::NoLever { .. })) {
             (outlook.shrinks_below, outlook.shrink) = (None, None);
         }
-        // The policy knows only the lowest minimum of the schedule.
+        // The policy knows only the lowest minimum of the schedule, and the smallest step of the lever.
         if let Some(shrink) = &mut outlook.shrink {
-            shrink.to = lever.amount(min.max(shrink.to.into()));
+            shrink.to = lever.amount(lever.stops.stop_at_least(min.max(shrink.to.into())));
         }
         let watched_at = self.watch_end(vm, verdict.resource, learned);
         if let (Some(shrink), Some(watched_at)) = (&mut outlook.shrink, watched_at)
@@ -329,6 +329,7 @@ fn reason_to_keep(vm: &VmView, lever: &UsableLever, range: &Range, answer: Polic
             Reason::Fits,
             reason @ (Reason::PeakAhead { .. }
             | Reason::AskedByProgram { .. }
+            | Reason::GrowthDelayed { .. }
             | Reason::Hinted { .. }
             | Reason::KeepsCache { .. }
             | Reason::NoRoomForCache

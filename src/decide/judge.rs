@@ -163,6 +163,7 @@ fn wants_no_change(reason: &Reason) -> bool {
     matches!(
         reason,
         Reason::Fits
+            | Reason::GrowthDelayed { .. }
             | Reason::PeakAhead { .. }
             | Reason::AskedByProgram { .. }
             | Reason::InPlaceOfProgram { .. }

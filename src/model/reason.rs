@@ -173,6 +173,11 @@ pub enum Reason {
         /// The estimated need.
         wants: Amount,
     },
+    /// Usage is above the upper threshold, but `threshold.rate` or `threshold.stabilization` delays the growth.
+    GrowthDelayed {
+        /// The size that the thresholds ask for.
+        wants: Amount,
+    },
     /// Usage is low, but a shrink needs more than one low reading.
     FirstLowReading,
     /// One thread of the guest uses a whole vCPU while others are idle, so more vCPUs do not help.

@@ -77,6 +77,9 @@ impl Reason {
             Self::AtCeiling { .. } => {
                 return format!("the VM is configured with more {resource} and power cycled");
             }
+            Self::GrowthDelayed { .. } => {
+                "usage has been high for `threshold.stabilization.up`, and `threshold.rate` allows the next step"
+            }
             Self::FirstLowReading => "the next reading is low as well",
             Self::OneThread { .. } => "more than one thread of the guest has work",
             Self::UnconfirmedNeed { .. } => {

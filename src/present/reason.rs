@@ -155,6 +155,9 @@ impl Reason {
             Self::AtCeiling { ceiling, wants } => format!(
                 "at ceiling, wants about {wants}; the VM can have {ceiling} before a power cycle"
             ),
+            Self::GrowthDelayed { wants } => format!(
+                "wants {wants}, but threshold.rate or threshold.stabilization delays the growth"
+            ),
             Self::FirstLowReading => {
                 "usage is low in one reading; a second low reading is required".to_owned()
             }
@@ -294,6 +297,7 @@ impl Reason {
                 return (Tone::Stuck, format!("at ceiling, wants about {wants}"));
             }
             Self::UnconfirmedNeed { .. } => (Tone::Waits, "need not seen"),
+            Self::GrowthDelayed { .. } => (Tone::Waits, "growth delayed"),
             Self::FirstLowReading => (Tone::Calm, "low once"),
             Self::OneThread { .. } => (Tone::Waits, "one thread"),
             Self::GuestIgnores { .. } => (Tone::Stuck, "guest ignores"),

@@ -93,10 +93,12 @@ impl Policy for Threshold {
             amount,
             enough: self.enough_now(observation).min(amount),
             need: usage,
-            reason: if amount == observation.allocation {
-                Reason::Fits
-            } else {
-                reason
+            reason: match reason {
+                reason if amount != observation.allocation => reason,
+                _ if wanted >= amount + observation.grain => Reason::GrowthDelayed {
+                    wants: observation.resource.amount(wanted),
+                },
+                _ => Reason::Fits,
             },
             outlook: Some(self.outlook(observation)),
         }

@@ -265,6 +265,6 @@ fn allocation_for_peak(observation: &Observation<'_>, peak: Size) -> Size {
 fn wait_for_shrink(observation: &Observation<'_>, rule: &Rule, peak: Size) -> Option<Duration> {
     let excess = observation.allocation - allocation_for_peak(observation, peak);
     // The factor tolerates rounding errors.
-    let is_enough = excess >= rule.least.max(observation.grain) * 0.999;
+    let is_enough = excess >= rule.least.max(observation.grain).max(observation.step_down) * 0.999;
     is_enough.then(|| observation.settings.patience.mul_f64(rule.unit / excess))
 }

@@ -118,3 +118,18 @@ fn a_pending_memory_stops_the_balloon_and_brings_no_modules() {
         );
     }
 }
+
+#[test]
+fn the_outlook_promises_only_shrinks_by_whole_modules() {
+    // The VM has 4 GiB, and its last two modules have 1 GiB each.
+    for (need, expected) in [(3000, None), (2000, Some(memory(3072)))] {
+        let mut vm = hungry(need);
+        vm.memory.balloon.configured = None;
+        vm.can.sizes = [1024, 1536, 2048, 3072, 4096, 5120].map(Mib).into();
+        let mut story = Story::with_vms([vm]);
+        let own = &mut story.profile().memory;
+        (own.method, own.unplug) = (MemoryMethod::Dimm, true);
+        let outlook = story.tick().verdicts.remove(1).outlook.unwrap();
+        assert_eq!(outlook.shrink.map(|shrink| shrink.to), expected, "{need}");
+    }
+}

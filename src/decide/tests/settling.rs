@@ -281,3 +281,20 @@ fn after_a_gap_the_vm_is_observed_for_the_window_that_a_regret_lengthened() {
     assert_eq!(cpu_sizes(&mut story, 0.3, 59), [0.0; 0]);
     assert_eq!(cpu_sizes(&mut story, 0.3, 2), [1.0]);
 }
+
+#[test]
+fn a_busy_vm_whose_growth_is_delayed_is_not_said_to_fit() {
+    let delays: [fn(&mut VmSettings); 2] = [
+        |own| own.cpu.rule.damping.up = Duration::from_secs(600),
+        |own| {
+            let rate = &mut own.cpu.rule.damping.rate;
+            (rate.up, rate.period) = (Some(Percent::whole(10)), Duration::from_secs(600));
+        },
+    ];
+    for delay in delays {
+        let mut story = story(PolicyKind::Threshold, delay);
+        cpu_sizes(&mut story, 7.0, 2);
+        let reason = story.reason(101, Resource::Cpu);
+        assert!(matches!(reason, Reason::GrowthDelayed { .. }), "{reason}");
+    }
+}
