@@ -303,25 +303,19 @@ fn a_lone_peak_is_given_back_whole_also_by_a_balloon_that_goes_in_steps() {
 
 #[test]
 fn a_guest_short_of_memory_or_silent_about_its_cache_is_never_squeezed() {
-    let mut story = Story::with_vms([vm(101)]);
-    story.vm(101).memory.balloon.actual = Reading::known(Mib::gib(16), NOW, Source::Qemu);
-    let calm = story.vm(101).memory.need.clone();
-    for (cache, pressure) in [(true, false), (false, true)] {
-        story.vm(101).memory.need = calm.clone().map(|mut need| {
+    for (cache, pressure) in [(false, false), (true, false), (false, true)] {
+        let mut large = vm(101);
+        large.memory.balloon.actual = Reading::known(Mib::gib(16), NOW, Source::Qemu);
+        large.memory.need = memory_need(3550).map(|mut need| {
             (need.includes_cache, need.pressure) = (cache, pressure);
+            need.available = Some(Mib::gib(12));
             need
         });
-        story.snapshot = later(story.snapshot.clone(), TICK);
-        for _ in 0..200 {
-            let plan = story.step();
-            assert!(
-                plan.changes
-                    .iter()
-                    .all(|c| c.lever != Lever::Balloon || c.grows()),
-                "{:?}",
-                plan.changes
-            );
-        }
+        let mut story = Story::with_vms([large]);
+        // Four hours are longer than the window of the policy.
+        let mut changes = (0..4 * 3600 / TICK.as_secs()).flat_map(|_| story.step().changes);
+        let shrinks = changes.any(|change| change.lever == Lever::Balloon);
+        assert_eq!(shrinks, !cache && !pressure, "{cache}, {pressure}");
     }
 }
 

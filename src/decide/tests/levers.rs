@@ -200,16 +200,17 @@ fn a_manual_value_is_also_held_above_the_maximum() {
 
 #[test]
 fn a_balloon_that_was_given_to_pvestatd_is_left_alone_both_ways() {
-    let mut story = held_at_four(2.0);
-    story.vm(101).memory.balloon.actual = Reading::known(Mib::gib(12), NOW, Source::Qemu);
-    story.by_hand(SizeOption::Shares, Some(0), Some(500));
-    story.step();
-    for _ in 0..600 {
-        let plan = story.step();
-        assert!(
-            plan.changes.iter().all(|c| c.lever != Lever::Balloon),
-            "{plan:?}"
-        );
+    for need in [1500, 11_700] {
+        let mut story = held_at_four(2.0);
+        story.vm(101).memory.balloon.actual = Reading::known(Mib::gib(12), NOW, Source::Qemu);
+        story.vm(101).memory.need = memory_need(need);
+        story.by_hand(SizeOption::Shares, Some(0), Some(500));
+        let mut moves_balloon = || {
+            let mut changes = (0..600).flat_map(|_| story.step().changes);
+            changes.any(|change| change.lever == Lever::Balloon)
+        };
+        assert!(!moves_balloon(), "{need} MiB, in the first 50 minutes");
+        assert!(moves_balloon(), "{need} MiB, after the hour");
     }
 }
 

@@ -1,13 +1,14 @@
 //! Properties that hold for every node and every load.
 
 use crate::model::Limits;
-use crate::model::{Change, FailoverFit, HostLimits, OtherNode, Percent, Plan, VmId};
-use std::cell::Cell;
-use std::collections::BTreeMap;
+use crate::model::{Change, FailoverFit, HostLimits, OtherNode, Percent, Plan, PolicyKind, VmId};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 
 use super::*;
+use ChangeKind::{Growth, Reclaim, ShrinkByPolicy};
 
 prop_compose! {
     fn any_vm(id: u32)(
@@ -139,40 +140,58 @@ fn room(node: &Snapshot, limits: &HostLimits) -> (f64, f64) {
     )
 }
 
-/// Counts the changes in all cases of a property. A property of plans without changes proves nothing.
+/// The time between two ticks: longer than a cool-down, but no gap in the observation.
+const BETWEEN_TICKS: Duration = Duration::from_secs(290);
+/// The number of ticks of a story: four hours, so that the longest window of a policy ends.
+const TICKS: usize = 50;
+
+/// The kinds of changes in all cases of a property. A property of plans without changes proves nothing.
 #[derive(Debug, Default)]
-struct Made {
-    grown: Cell<usize>,
-    shrunk: Cell<usize>,
+struct ChangeKinds(RefCell<BTreeSet<(Resource, ChangeKind)>>);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum ChangeKind {
+    Growth,
+    ShrinkByPolicy,
+    Reclaim,
 }
 
-impl Made {
-    fn count(&self, plan: &Plan) {
-        let grown = plan.changes.iter().filter(|change| change.grows()).count();
-        self.grown.set(self.grown.get() + grown);
-        self.shrunk
-            .set(self.shrunk.get() + plan.changes.len() - grown);
+impl ChangeKinds {
+    fn add(&self, plan: &Plan) {
+        for change in &plan.changes {
+            let kind = match change.reason.cause() {
+                Reason::OutsideLimits { .. } => continue,
+                Reason::GivesWay { .. } => Reclaim,
+                _ if change.grows() => Growth,
+                _ => ShrinkByPolicy,
+            };
+            self.0.borrow_mut().insert((change.lever.resource(), kind));
+        }
     }
 
-    /// Fails unless there were growths and shrinks.
-    fn both_ways(&self) {
-        assert!(self.grown.get() > 0 && self.shrunk.get() > 0, "{self:?}");
+    /// Fails unless each of `kinds` occurred for each resource.
+    fn require(&self, kinds: &[ChangeKind]) {
+        for &kind in kinds {
+            let occurred = |resource| self.0.borrow().contains(&(resource, kind));
+            assert!(Resource::ALL.into_iter().all(occurred), "{self:?}");
+        }
     }
 }
 
 #[test]
 fn no_plan_leaves_the_limits_or_the_budget() {
-    let made = Made::default();
-    proptest!(|(node in any_node(), limits in any_limits(), ticks in 1usize..8)| {
+    let made = ChangeKinds::default();
+    let policies = prop_oneof![Just(PolicyKind::Adaptive), Just(PolicyKind::Threshold)];
+    proptest!(ProptestConfig::with_cases(1500), |(node in any_node(), limits in any_limits(), policy in policies)| {
         let mut story = Story::with_vms([]);
         story.snapshot = node;
         story.settings.host = limits;
-        for _ in 0..ticks {
-            // Longer than a cool-down, and long enough in total for a shrink of memory.
-            story.snapshot = later(story.snapshot.clone(), Duration::from_secs(60));
+        story.profile().policy = policy;
+        for _ in 0..TICKS {
+            story.snapshot = later(story.snapshot.clone(), BETWEEN_TICKS);
             let before = story.snapshot.clone();
             let plan = story.step();
-            made.count(&plan);
+            made.add(&plan);
             let (mut cpu, mut memory) = (0.0, 0.0);
             for change in &plan.changes {
                 let vm = &before.vms[&change.vm];
@@ -218,17 +237,17 @@ fn no_plan_leaves_the_limits_or_the_budget() {
             prop_assert_eq!(plan.verdicts.len(), 2 * before.vms.len());
         }
     });
-    made.both_ways();
+    made.require(&[Growth, ShrinkByPolicy, Reclaim]);
 }
 
-/// Runs `ticks` ticks about a minute apart and applies every change at once. Returns the plans.
-fn plans(snapshot: Snapshot, ticks: usize) -> Vec<Plan> {
+/// Runs [`TICKS`] ticks and applies every change at once. Returns the plans.
+fn plans(snapshot: Snapshot) -> Vec<Plan> {
     let mut story = Story::with_vms([]);
     story.snapshot = snapshot;
     let mut plans = Vec::new();
-    for _ in 0..ticks {
+    for _ in 0..TICKS {
         plans.push(story.step());
-        story.snapshot = later(story.snapshot.clone(), Duration::from_secs(60));
+        story.snapshot = later(story.snapshot.clone(), BETWEEN_TICKS);
     }
     plans
 }
@@ -241,11 +260,11 @@ fn by_name(plan: &Plan, names: &BTreeMap<VmId, u32>) -> BTreeMap<(u32, Lever), (
 
 #[test]
 fn unknown_never_takes_anything_away() {
-    let made = Made::default();
-    proptest!(ProptestConfig::with_cases(64), |(node in any_node())| {
+    let made = ChangeKinds::default();
+    proptest!(ProptestConfig::with_cases(256), |(node in any_node())| {
         let before = node.clone();
-        for plan in plans(node, 6) {
-            made.count(&plan);
+        for plan in plans(node) {
+            made.add(&plan);
             for change in plan.changes.iter().filter(|change| !change.grows()) {
                 let vm = &before.vms[&change.vm];
                 let known = match change.lever.resource() {
@@ -256,14 +275,14 @@ fn unknown_never_takes_anything_away() {
             }
         }
     });
-    made.both_ways();
+    made.require(&[Growth, ShrinkByPolicy]);
 }
 
 #[test]
 fn where_there_is_room_the_order_of_vms_does_not_matter() {
-    let made = Made::default();
+    let made = ChangeKinds::default();
     let vms = prop::collection::vec(any_vm(100), 1..6);
-    proptest!(ProptestConfig::with_cases(64), |(vms in vms)| {
+    proptest!(ProptestConfig::with_cases(256), |(vms in vms)| {
         let numbered = |number: &dyn Fn(u32) -> u32| {
             let mut names = BTreeMap::new();
             let renamed = vms.iter().zip(0..).map(|(vm, index)| {
@@ -279,21 +298,21 @@ fn where_there_is_room_the_order_of_vms_does_not_matter() {
         };
         let (forward, forward_names) = numbered(&|index| 100 + index);
         let (backward, backward_names) = numbered(&|index| 999 - index);
-        for (one, other) in plans(forward, 6).iter().zip(&plans(backward, 6)) {
-            made.count(one);
+        for (one, other) in plans(forward).iter().zip(&plans(backward)) {
+            made.add(one);
             prop_assert_eq!(by_name(one, &forward_names), by_name(other, &backward_names));
         }
     });
-    made.both_ways();
+    made.require(&[Growth, ShrinkByPolicy]);
 }
 
 #[test]
 fn the_same_input_gives_the_same_plans() {
-    let made = Made::default();
-    proptest!(ProptestConfig::with_cases(64), |(node in any_node())| {
-        let once = plans(node.clone(), 6);
-        once.iter().for_each(|plan| made.count(plan));
-        prop_assert_eq!(once, plans(node, 6));
+    let made = ChangeKinds::default();
+    proptest!(ProptestConfig::with_cases(256), |(node in any_node())| {
+        let once = plans(node.clone());
+        once.iter().for_each(|plan| made.add(plan));
+        prop_assert_eq!(once, plans(node));
     });
-    made.both_ways();
+    made.require(&[Growth, ShrinkByPolicy]);
 }

@@ -61,7 +61,7 @@ fn section(path: &str) -> Value {
     schema
 }
 
-/// Whether the section at `path` says where a secret stands.
+/// Whether the section at `path` names the source of a secret.
 fn is_secret(path: &str) -> bool {
     let keys = children(path).into_iter().map(|(name, ..)| name);
     keys.eq(["credential", "file"])
@@ -94,7 +94,7 @@ fn described(key: &str, known: &KeySpec) -> Value {
     let mut schema = match &known.form {
         Form::Section => section(key),
         Form::List(items) => json!({"type": ["array", "null"], "items": value(items)}),
-        // A secret, or the section that says where it stands; a policy, or the section that names a program.
+        // A secret, or the section that names its source; a policy, or the section that names a program.
         Form::Value(form) if !children(key).is_empty() => {
             json!({"anyOf": [value(form), section(key)]})
         }
@@ -116,7 +116,7 @@ fn described(key: &str, known: &KeySpec) -> Value {
     schema
 }
 
-/// A text, or the section that says where it stands.
+/// A text, or the section that names its source.
 fn text_or(section: Value) -> Value {
     json!({"anyOf": [value(&ValueForm::Text), section]})
 }
@@ -151,8 +151,9 @@ mod tests {
 
     /// A YAML file as an editor hands it to the schema: keys are text, anchors and merges are resolved.
     fn document(path: &PathBuf) -> Option<Value> {
+        let text = fs::read_to_string(path).unwrap();
         let mut value: serde_yaml::Value =
-            serde_yaml::from_str(&fs::read_to_string(path).ok()?).ok()?;
+            serde_yaml::from_str(text.trim_start_matches('\u{feff}')).ok()?;
         value.apply_merge().ok()?;
         Some(plain(value))
     }
@@ -185,9 +186,7 @@ mod tests {
         ]
         .map(PathBuf::from);
         for path in good.into_iter().chain(shipped) {
-            let Some(document) = document(&path) else {
-                continue;
-            };
+            let document = document(&path).unwrap_or_else(|| panic!("{path:?} is not YAML"));
             let faults: Vec<String> = validator
                 .iter_errors(&document)
                 .map(|e| format!("{}: {e}", e.instance_path()))

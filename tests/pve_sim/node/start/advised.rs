@@ -152,16 +152,13 @@ fn the_advised_configurations_of_recorded_vms_start() {
     }
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(4000))]
-
-    #[test]
-    fn every_advised_configuration_starts(text in any_config()) {
-        if let Some((config, _)) = followed(&text) {
-            let started = Machine::start(&config, 20_000, CPUS);
-            prop_assert!(started.is_ok(), "{:?}: {config:#?}", started.err());
-        }
-    }
+#[test]
+fn every_advised_configuration_starts() {
+    let advised = any_config().prop_filter_map("no advice", |text| followed(&text));
+    proptest!(ProptestConfig::with_cases(3000), |((config, _) in advised)| {
+        let started = Machine::start(&config, 20_000, CPUS);
+        prop_assert!(started.is_ok(), "{:?}: {config:#?}", started.err());
+    });
 }
 
 /// The CPU and memory part of the command line that Proxmox VE creates for `config`, for software emulation.
