@@ -117,6 +117,22 @@ fn a_release_warns_of_a_module_that_the_guest_gave_up_after_qm_had_ended() {
 }
 
 #[test]
+fn a_module_that_left_qemu_but_not_the_configuration_is_a_partial_change() {
+    let node = Node::with([Vm::new(101).memory(4096).balloon(4096).uses_memory(300.0)]);
+    node.faults("- {command: qm, args: set 101 --memory, times: 1, at: end, do: hang}\n");
+    let limits = "{min: 3584MiB, method: dimm, unplug: true}";
+    node.write_config(&format!("{QUICK}{GIVES_BACK}    memory: {limits}\n"));
+    let daemon = node.daemon();
+    eventually("the module is unplugged", || !node.fired().is_empty());
+
+    // The same state results if `qm` dies between the unplug and its write of the configuration.
+    node.set_conf(101, "memory", Some("4096"));
+    daemon.kill_commands();
+    assert_eq!(first_outcome(&daemon, 101, "memory"), "partial");
+    daemon.says("the configuration has 4 GiB, QEMU has 3.5 GiB");
+}
+
+#[test]
 fn a_stop_waits_while_qm_unplugs_many_modules() {
     let node = Node::with([Vm::new(101).memory(12288).balloon(12288).uses_memory(300.0)]);
     node.speed(50.0);

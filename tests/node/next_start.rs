@@ -49,6 +49,20 @@ fn new_modules_do_not_switch_auto_ballooning_on() {
 }
 
 #[test]
+fn a_release_warns_of_auto_ballooning_only_if_it_restores_the_balloon() {
+    for (pending, warns) in [("", true), ("\n[PENDING]\nballoon: 0\n", false)] {
+        let node = Node::with([Vm::new(101).memory(4096).balloon(4096)]);
+        scale(&node, 101, "memory", "{min: 6GiB, max: 6GiB}");
+        let file = "etc/pve/nodes/pve1/qemu-server/101.conf";
+        node.write(file, &(node.conf(101) + pending));
+        let run = node.agent(["release", "101", "--offline"]);
+        assert_eq!(node.conf(101).contains("\nballoon: 4096\n"), warns);
+        let has_warned = run.stdout.contains("balloon is now below memory");
+        assert_eq!(has_warned, warns, "{run:?}");
+    }
+}
+
+#[test]
 fn an_unplug_does_not_lower_the_minimum_of_auto_ballooning() {
     let vm = |id, balloon| Vm::new(id).memory(4096).balloon(balloon).uses_memory(300.0);
     let node = Node::with([vm(101, 4096), vm(102, 3584)]);

@@ -123,6 +123,19 @@ impl Daemon {
         self.child.id()
     }
 
+    /// Kills the child processes, such as a `qm` that hangs.
+    pub(crate) fn kill_commands(&self) {
+        let parent = format!("\nPPid:\t{}\n", self.pid());
+        for process in fs::read_dir("/proc").unwrap().flatten() {
+            let status = fs::read_to_string(process.path().join("status"));
+            if status.is_ok_and(|status| status.contains(&parent)) {
+                let pid = process.file_name().to_string_lossy().parse().unwrap();
+                // The process can have ended meanwhile.
+                let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+            }
+        }
+    }
+
     /// A size from the `status` of the process in proc(5), such as `VmRSS`.
     pub(crate) fn memory_kib(&self, key: &str) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap();
