@@ -125,7 +125,7 @@ notify:
         header: X-Signature-256
 
     # A program that gets the message as JSON on standard input. Exit code 75 requests another attempt later. Only root
-    # may have write access to the program and to the directories above it.
+    # may have write access to the program, to each path among its arguments, and to the directories above them.
     script:
       type: command
       program: /usr/local/sbin/on-vm-autoscale
