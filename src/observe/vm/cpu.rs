@@ -51,11 +51,13 @@ impl VmTracker {
         if let Some(limit) = cpu.limit.get() {
             self.meter.under_limit(limit);
         }
+        // Without a CPU limit, the programs of a busy guest wait inside it, where the node cannot see them.
+        let has_no_limit = cpu.limit.get() == Some(None);
         cpu.usage = match self.meter.read_out() {
             Some(usage) => Reading::known(
                 CpuUsage {
                     waiting,
-                    more_can_wait: share.waiting.is_none() || share.has_new_vcpus,
+                    more_can_wait: share.waiting.is_none() || share.has_new_vcpus || has_no_limit,
                     busiest_vcpu: share.busiest,
                     ..usage
                 },
