@@ -82,7 +82,7 @@ impl Lxc {
     /// Increases the memory: first in the kernel, at once, and then with `pct`, which needs a second to start.
     async fn grow(&self, vm: VmId, to: Mib) -> CommandResult {
         if let Err(e) = raise_limits(&self.group(vm), to).await {
-            tracing::debug!("CT {vm}: {e}; `pct set` sets the limits alone");
+            tracing::debug!("CT {vm}: {e}; the agent falls back to `pct set`");
         }
         self.set_memory(vm, to).await
     }
@@ -176,7 +176,7 @@ impl Lxc {
         {
             // A write that ends late is reverted by its thread, so the configuration must not keep the new size.
             let why = OutcomeCause::LimitNotSet(e.to_string());
-            return CommandResult::Failed(self.give_back(vm, group, from, why).await);
+            return CommandResult::Failed(self.undo_shrink(vm, group, from, why).await);
         }
         let why = match watch(group, &before, to).await {
             Ok(()) => return CommandResult::Returned,
@@ -184,11 +184,11 @@ impl Lxc {
             Err(CommandResult::Failed(e)) => OutcomeCause::NotWatched(Box::new(e)),
             Err(stopped) => return stopped,
         };
-        CommandResult::Undone(self.give_back(vm, group, from, why).await)
+        CommandResult::Undone(self.undo_shrink(vm, group, from, why).await)
     }
 
     /// Restores the previous memory of the container. Returns `why`, with the errors of the restoration.
-    async fn give_back(
+    async fn undo_shrink(
         &self,
         vm: VmId,
         group: &Group,

@@ -135,7 +135,7 @@ impl ServerContext {
     /// The other node that has `vm`. `None` if the guest is here or unknown, or if another agent has passed the request
     /// on.
     pub(super) fn node_of_guest(&self, headers: &HeaderMap, vm: VmId) -> Option<NodeName> {
-        if is_passed(headers) {
+        if is_forwarded(headers) {
             return None;
         }
         let state = self.state.borrow();
@@ -270,7 +270,7 @@ impl ServerContext {
 }
 
 /// Whether another agent has passed the request on.
-pub(super) fn is_passed(headers: &HeaderMap) -> bool {
+pub(super) fn is_forwarded(headers: &HeaderMap) -> bool {
     headers.contains_key(&HOP)
 }
 

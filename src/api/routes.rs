@@ -100,10 +100,10 @@ impl Report {
 /// The target of a row in [`ROUTES`].
 #[derive(Clone, Copy)]
 pub(super) enum RouteTarget {
-    Ask(Route),
-    AskOfVm(fn(VmId) -> Route),
-    Do(CommandKind),
-    DoWithVm(fn(VmId) -> CommandKind),
+    Read(Route),
+    ReadGuest(fn(VmId) -> Route),
+    Command(CommandKind),
+    GuestCommand(fn(VmId) -> CommandKind),
 }
 
 const GET: &str = "GET";
@@ -115,104 +115,116 @@ const DELETE: &str = "DELETE";
 /// a guest of that kind, and `{hook}` for a name in the section `hooks` of the configuration.
 pub(super) const ROUTES: &[(&str, &str, RouteTarget)] = {
     use PauseScope::{Cluster, Node};
-    use RouteTarget::{Ask, AskOfVm, Do, DoWithVm};
+    use RouteTarget::{Command, GuestCommand, Read, ReadGuest};
     &[
-        (GET, "health", Ask(Route::Health)),
-        (GET, "openapi.json", Ask(Route::Description)),
-        (GET, "metrics", Ask(Route::Metrics)),
-        (GET, "session", Ask(Route::Session)),
-        (POST, "session/renew", Ask(Route::Renewal)),
-        (GET, "node", Ask(Route::Node)),
-        (POST, "node/pause", Do(CommandKind::Pause(Node))),
-        (POST, "node/resume", Do(CommandKind::Resume(Node))),
-        (POST, "node/reload", Do(CommandKind::Reload)),
-        (GET, "cluster", Ask(Route::Report(Report::Cluster))),
-        (GET, "cluster/guests", Ask(Route::ClusterGuests)),
-        (POST, "cluster/pause", Do(CommandKind::Pause(Cluster))),
-        (POST, "cluster/resume", Do(CommandKind::Resume(Cluster))),
-        (POST, "cluster/releases", Do(CommandKind::ReleaseInCluster)),
-        (GET, "config", Ask(Route::Report(Report::Config))),
-        (PUT, "config", Do(CommandKind::Configure)),
+        (GET, "health", Read(Route::Health)),
+        (GET, "openapi.json", Read(Route::Description)),
+        (GET, "metrics", Read(Route::Metrics)),
+        (GET, "session", Read(Route::Session)),
+        (POST, "session/renew", Read(Route::Renewal)),
+        (GET, "node", Read(Route::Node)),
+        (POST, "node/pause", Command(CommandKind::Pause(Node))),
+        (POST, "node/resume", Command(CommandKind::Resume(Node))),
+        (POST, "node/reload", Command(CommandKind::Reload)),
+        (GET, "cluster", Read(Route::Report(Report::Cluster))),
+        (GET, "cluster/guests", Read(Route::ClusterGuests)),
+        (POST, "cluster/pause", Command(CommandKind::Pause(Cluster))),
+        (
+            POST,
+            "cluster/resume",
+            Command(CommandKind::Resume(Cluster)),
+        ),
+        (
+            POST,
+            "cluster/releases",
+            Command(CommandKind::ReleaseInCluster),
+        ),
+        (GET, "config", Read(Route::Report(Report::Config))),
+        (PUT, "config", Command(CommandKind::Configure)),
         (
             POST,
             "config/check",
-            Ask(Route::Report(Report::CheckConfig)),
+            Read(Route::Report(Report::CheckConfig)),
         ),
-        (GET, "doctor", Ask(Route::Report(Report::Doctor))),
-        (GET, "events", Ask(Route::AllEvents)),
-        (GET, "events/stream", Ask(Route::Stream)),
-        (GET, "ledger", Ask(Route::Ledger(None))),
-        (GET, "ledger.csv", Ask(Route::LedgerCsv(None))),
-        (GET, "recommendations", Ask(Route::Recommendations)),
-        (GET, "guests", Ask(Route::Guests)),
-        (GET, "guests/{kind}/{vmid}", AskOfVm(Route::Guest)),
+        (GET, "doctor", Read(Route::Report(Report::Doctor))),
+        (GET, "events", Read(Route::AllEvents)),
+        (GET, "events/stream", Read(Route::Stream)),
+        (GET, "ledger", Read(Route::Ledger(None))),
+        (GET, "ledger.csv", Read(Route::LedgerCsv(None))),
+        (GET, "recommendations", Read(Route::Recommendations)),
+        (GET, "guests", Read(Route::Guests)),
+        (GET, "guests/{kind}/{vmid}", ReadGuest(Route::Guest)),
         (
             GET,
             "guests/{kind}/{vmid}/doctor",
-            AskOfVm(|vm| Route::Report(Report::DoctorOf(vm))),
+            ReadGuest(|vm| Route::Report(Report::DoctorOf(vm))),
         ),
-        (GET, "guests/{kind}/{vmid}/events", AskOfVm(Route::Events)),
-        (GET, "guests/{kind}/{vmid}/history", AskOfVm(Route::Samples)),
-        (GET, "guests/{kind}/{vmid}/trends", AskOfVm(Route::Trends)),
+        (GET, "guests/{kind}/{vmid}/events", ReadGuest(Route::Events)),
+        (
+            GET,
+            "guests/{kind}/{vmid}/history",
+            ReadGuest(Route::Samples),
+        ),
+        (GET, "guests/{kind}/{vmid}/trends", ReadGuest(Route::Trends)),
         (
             GET,
             "guests/{kind}/{vmid}/ledger",
-            AskOfVm(|vm| Route::Ledger(Some(vm))),
+            ReadGuest(|vm| Route::Ledger(Some(vm))),
         ),
         (
             GET,
             "guests/{kind}/{vmid}/ledger.csv",
-            AskOfVm(|vm| Route::LedgerCsv(Some(vm))),
+            ReadGuest(|vm| Route::LedgerCsv(Some(vm))),
         ),
         (
             POST,
             "guests/{kind}/{vmid}/apply",
-            DoWithVm(CommandKind::Apply),
+            GuestCommand(CommandKind::Apply),
         ),
         (
             POST,
             "guests/{kind}/{vmid}/manage",
-            DoWithVm(CommandKind::Manage),
+            GuestCommand(CommandKind::Manage),
         ),
         (
             POST,
             "guests/{kind}/{vmid}/prepare",
-            DoWithVm(CommandKind::Prepare),
+            GuestCommand(CommandKind::Prepare),
         ),
         (
             POST,
             "guests/{kind}/{vmid}/release",
-            DoWithVm(CommandKind::Release),
+            GuestCommand(CommandKind::Release),
         ),
         (
             DELETE,
             "guests/{kind}/{vmid}/release",
-            DoWithVm(CommandKind::CancelRelease),
+            GuestCommand(CommandKind::CancelRelease),
         ),
-        (GET, "guests/{kind}/{vmid}/hints", AskOfVm(Route::Hints)),
+        (GET, "guests/{kind}/{vmid}/hints", ReadGuest(Route::Hints)),
         (
             POST,
             "guests/{kind}/{vmid}/hints",
-            DoWithVm(CommandKind::Hint),
+            GuestCommand(CommandKind::Hint),
         ),
         (
             DELETE,
             "guests/{kind}/{vmid}/hints",
-            DoWithVm(CommandKind::Withdraw),
+            GuestCommand(CommandKind::Withdraw),
         ),
-        (GET, "guests/{kind}/{vmid}/limits", AskOfVm(Route::Limits)),
+        (GET, "guests/{kind}/{vmid}/limits", ReadGuest(Route::Limits)),
         (
             PUT,
             "guests/{kind}/{vmid}/limits",
-            DoWithVm(CommandKind::Limit),
+            GuestCommand(CommandKind::Limit),
         ),
         (
             DELETE,
             "guests/{kind}/{vmid}/limits",
-            DoWithVm(CommandKind::Unlimit),
+            GuestCommand(CommandKind::Unlimit),
         ),
-        (POST, "hints/alertmanager", Ask(Route::Alerts)),
-        (POST, "hooks/{hook}", Ask(Route::Hook)),
+        (POST, "hints/alertmanager", Read(Route::Alerts)),
+        (POST, "hooks/{hook}", Read(Route::Hook)),
     ]
 };
 
@@ -235,10 +247,10 @@ impl RouteTarget {
         vmid: &str,
     ) -> Result<(Route, GuestInPath), Problem> {
         match self {
-            Self::Ask(route) => Ok((route, None)),
-            Self::Do(command) => Ok((Route::Command(command), None)),
-            Self::AskOfVm(route) => parse_vm(vmid).map(|vm| (route(vm), Some((kind, vm)))),
-            Self::DoWithVm(command) => {
+            Self::Read(route) => Ok((route, None)),
+            Self::Command(command) => Ok((Route::Command(command), None)),
+            Self::ReadGuest(route) => parse_vm(vmid).map(|vm| (route(vm), Some((kind, vm)))),
+            Self::GuestCommand(command) => {
                 parse_vm(vmid).map(|vm| (Route::Command(command(vm)), Some((kind, vm))))
             }
         }

@@ -60,7 +60,7 @@ impl ServerContext {
         let read = move |directory: &Path| match Reader::open(&directory.join(LEDGER_FILE)) {
             Err(HistoryError::Missing(_)) => Ok(None),
             reader => reader
-                .and_then(|reader| reader.has_number_since(&guest, Moment::now()))
+                .and_then(|reader| reader.vmid_assigned_at(&guest, Moment::now()))
                 .map_err(io::Error::other),
         };
         self.read(read).await

@@ -38,7 +38,7 @@ pub use ha::{HaStatus, may_fail_over};
 pub use lock::Lock;
 pub use member::Member;
 pub use mounted::Mounted;
-pub use notes::larger_by_notes;
+pub use notes::restore_command_from_notes;
 pub use overview::{NodeOverview, Overview, VmOverview};
 pub use read_only::{ReadOnly, Unwritten};
 pub use release_requests::{ReleaseRequest, end_release, request_release};

@@ -71,14 +71,14 @@ fn values(words: &str) -> impl Iterator<Item = (SizeOption, [SizeValue; 2])> {
 }
 
 /// The owner's values and the agent's values in the line, as text.
-fn own_and_set(notes: &str) -> (&str, &str) {
+fn owner_and_agent_values(notes: &str) -> (&str, &str) {
     let line = parts(notes).and_then(|(_, line, _)| line.split_once(SET));
     line.unwrap_or_default()
 }
 
 /// Whether the agent set `option` to `value`, according to `notes`.
 pub(super) fn was_set(notes: &str, option: SizeOption, value: SizeValue) -> bool {
-    let mut set = values(own_and_set(notes).1);
+    let mut set = values(owner_and_agent_values(notes).1);
     set.any(|(set, [new, _])| (set, new) == (option, value))
 }
 
@@ -88,7 +88,7 @@ pub(super) fn was_set(notes: &str, option: SizeOption, value: SizeValue) -> bool
 /// Users with few permissions can write notes. So a value from the notes counts only if it gives the guest no more than
 /// the guest has or could get through its tag.
 fn owners_values(is: OwnerSettings, notes: &str) -> Vec<(SizeOption, SizeValue, bool)> {
-    let (own, set) = own_and_set(notes);
+    let (own, set) = owner_and_agent_values(notes);
     let is_as_set = |option: SizeOption| {
         let has = is.get(option);
         values(set).any(|(set, [new, before])| {
@@ -122,7 +122,7 @@ pub(super) fn baseline_of_copy(config: &VmConfig, notes: &str) -> Baseline {
         if counts {
             settings.set(option, value);
         } else if option == SizeOption::Shares && is.shares == Some(0) {
-            // With the agent's 0, the guest would stay at its owner's smallest balloon for good.
+            // With the agent's `shares: 0`, the guest would permanently have only its owner's `balloon`.
             settings.set(option, None);
         }
     }
@@ -131,7 +131,7 @@ pub(super) fn baseline_of_copy(config: &VmConfig, notes: &str) -> Baseline {
 
 /// The command that restores the owner's sizes according to the notes of the guest `vm`, if they are larger than the
 /// present ones. Users with few permissions can write notes, so only an admin can judge whether they are true.
-pub fn larger_by_notes(vm: VmId, text: &str) -> Option<String> {
+pub fn restore_command_from_notes(vm: VmId, text: &str) -> Option<String> {
     let config = VmConfig::parse(text);
     let values = owners_values(config.owner_settings(), &read_notes(text)?);
     let larger = values.into_iter().filter(|(_, _, counts)| !counts);
@@ -240,13 +240,16 @@ mod tests {
         let text = copy("memory: 3328\ncores: 2\n");
         let known = baseline_of_copy(&VmConfig::parse(&text), &read_notes(&text).unwrap());
         assert_eq!(known.own, is.owner_settings());
-        let command = larger_by_notes("300".parse().unwrap(), &text);
+        let command = restore_command_from_notes("300".parse().unwrap(), &text);
         assert_eq!(
             command.as_deref(),
             Some("pct set 300 --memory 4096 --cores 4")
         );
         let enlarged = copy("memory: 4096\ncores: 4\n");
-        assert_eq!(larger_by_notes("300".parse().unwrap(), &enlarged), None);
+        assert_eq!(
+            restore_command_from_notes("300".parse().unwrap(), &enlarged),
+            None
+        );
     }
 
     #[test]

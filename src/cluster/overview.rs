@@ -146,7 +146,7 @@ fn nodes(
         NodeOverview {
             node: node.clone(),
             online,
-            agent: agent.map(AgentReport::for_people),
+            agent: agent.map(AgentReport::without_internal_fields),
             attention,
         }
     };

@@ -57,7 +57,7 @@ pub(super) fn for_node(
     files: &impl SharedFiles,
     node: &NodeName,
 ) -> Result<Vec<(VmId, ReleaseRequest)>, FilesError> {
-    let mut orders = Vec::new();
+    let mut requests = Vec::new();
     for vm in files.guests(&directory())? {
         // The request waits while the configuration is unreadable. The observer reports that.
         let exists = |path: &String| matches!(files.read(path), Ok(Some(_)));
@@ -75,7 +75,7 @@ pub(super) fn for_node(
             by: Actor::Root,
             since: Moment::default(),
         });
-        orders.push((vm, request));
+        requests.push((vm, request));
     }
-    Ok(orders)
+    Ok(requests)
 }

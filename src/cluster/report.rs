@@ -94,7 +94,7 @@ impl AgentReport {
     }
 
     /// The report without the data that only agents read.
-    pub(super) fn for_people(&self) -> Self {
+    pub(super) fn without_internal_fields(&self) -> Self {
         Self {
             spent: Vec::new(),
             ..self.clone()
@@ -104,7 +104,7 @@ impl AgentReport {
     /// Whether the report differs from `last`. The time does not count, and neither does a new load or resource use,
     /// which waits for the next regular report. The first load counts, and so does the use of a guest that has left the
     /// node.
-    fn is_news(&self, last: &Self) -> bool {
+    fn needs_publishing(&self, last: &Self) -> bool {
         let same = Self {
             written: last.written,
             load: last.load.clone().or_else(|| self.load.clone()),
@@ -168,7 +168,7 @@ impl Reporter {
         now: Moment,
     ) -> Result<(), FilesError> {
         let due = self.written.as_ref().is_none_or(|(when, last)| {
-            report.is_news(last) || at.saturating_sub(*when) >= REPORT_EVERY
+            report.needs_publishing(last) || at.saturating_sub(*when) >= REPORT_EVERY
         });
         if due {
             let report = AgentReport {
@@ -206,17 +206,23 @@ mod tests {
             });
             report
         };
-        assert!(!with(false, 2).is_news(&with(false, 1)));
-        assert!(with(true, 2).is_news(&with(false, 2)));
-        assert!(!with(true, 2).is_news(&with(true, 2)));
-        assert!(with(true, 3).is_news(&with(true, 2)), "its last minutes");
-        assert!(!with(false, 3).is_news(&with(true, 2)), "it has come back");
+        assert!(!with(false, 2).needs_publishing(&with(false, 1)));
+        assert!(with(true, 2).needs_publishing(&with(false, 2)));
+        assert!(!with(true, 2).needs_publishing(&with(true, 2)));
+        assert!(
+            with(true, 3).needs_publishing(&with(true, 2)),
+            "its last minutes"
+        );
+        assert!(
+            !with(false, 3).needs_publishing(&with(true, 2)),
+            "it has come back"
+        );
         let text = serde_json::to_string(&with(true, 1500)).unwrap();
         assert_eq!(
             serde_json::from_str::<AgentReport>(&text).unwrap(),
             with(true, 1500)
         );
-        assert!(with(true, 2).for_people().spent.is_empty());
+        assert!(with(true, 2).without_internal_fields().spent.is_empty());
     }
 
     #[test]
@@ -235,12 +241,15 @@ mod tests {
             });
             report
         };
-        assert!(!with(Some(4)).is_news(&with(Some(2))));
-        assert!(with(Some(4)).is_news(&with(None)), "the first load");
+        assert!(!with(Some(4)).needs_publishing(&with(Some(2))));
+        assert!(
+            with(Some(4)).needs_publishing(&with(None)),
+            "the first load"
+        );
         let stopped = AgentReport {
             running: false,
             ..with(Some(2))
         };
-        assert!(stopped.is_news(&with(Some(2))));
+        assert!(stopped.needs_publishing(&with(Some(2))));
     }
 }

@@ -56,7 +56,7 @@ impl Agent {
             let zone = &self.config.settings.zone;
             self.ledger.refresh(&self.layout, zone).await;
         }
-        self.add_to(&mut readings);
+        self.add_daemon_inputs(&mut readings);
         let snapshot = readings.assemble(findings);
         let (settings, now) = (&self.config.settings, snapshot.at);
         let mut plan = decide::plan(&snapshot, &mut self.learned, settings, now);
@@ -73,7 +73,7 @@ impl Agent {
     }
 
     /// Adds the answers of policy programs, the settings of users and the sums of the ledger to `readings`.
-    fn add_to(&mut self, readings: &mut Readings) {
+    fn add_daemon_inputs(&mut self, readings: &mut Readings) {
         self.programs.fill_in(readings, &self.config.settings);
         self.users.fill_in(readings);
         readings.added.spent = match &self.samples {

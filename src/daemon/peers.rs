@@ -30,6 +30,10 @@ pub(super) struct WebPeers {
 
 /// The address of a node, and the certificates in /etc/pve, in PEM.
 #[derive(Debug)]
+#[cfg_attr(
+    not(feature = "tls"),
+    expect(dead_code, reason = "only a connection reads the fields")
+)]
 struct PeerEndpoint {
     address: String,
     certificates: Vec<String>,
@@ -109,13 +113,10 @@ async fn request_over_tls(
 #[cfg(not(feature = "tls"))]
 async fn request_over_tls(
     _: &NodeName,
-    place: &PeerEndpoint,
+    _: &PeerEndpoint,
     _: PeerRequest,
 ) -> Result<(StatusCode, Bytes), String> {
     Err(format!(
-        "this program was built without TLS and cannot connect to {}:{WEB_PORT} within {} s ({} certificates)",
-        place.address,
-        CONNECT_WITHIN.as_secs(),
-        place.certificates.len()
+        "this program was built without TLS, so it cannot connect to port {WEB_PORT} of other nodes"
     ))
 }

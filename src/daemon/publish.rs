@@ -45,7 +45,13 @@ impl StatePublisher {
     /// Starts without a state. The state is written to `file`, if there is one.
     pub(super) fn new(file: Option<PathBuf>, failures: &FailureLog) -> Self {
         let file_feed = StateFeed::default();
-        let write = |file| tokio::spawn(keep_file(file_feed.subscribe(), file, failures.clone()));
+        let write = |file| {
+            tokio::spawn(write_state_files(
+                file_feed.subscribe(),
+                file,
+                failures.clone(),
+            ))
+        };
         Self {
             state: None,
             writing: file.map(write),
@@ -105,7 +111,7 @@ impl StatePublisher {
 }
 
 /// Writes the states of `feed` to `path`. If several arrive during a write, only the last one is written.
-async fn keep_file(
+async fn write_state_files(
     mut feed: watch::Receiver<Option<Arc<State>>>,
     path: PathBuf,
     failures: FailureLog,

@@ -68,7 +68,7 @@ pub(super) async fn nothing_to_release(
     if facts.is_some() || config.tags.iter().any(opted_in) {
         return Ok(None);
     }
-    let larger = executor.larger_by_notes(vm).await?;
+    let larger = executor.restore_command_from_notes(vm).await?;
     let larger = larger.map(ReleaseWarning::LargerInNotes);
     let larger = larger.map_or(String::new(), |warning| format!("; {warning}"));
     let kind = config.kind();
@@ -111,7 +111,7 @@ pub(super) async fn attempt(
     }
     executor.revert_interrupted(vm).await?;
     executor.record_real_cpu(vm).await?;
-    let larger = executor.larger_by_notes(vm).await?;
+    let larger = executor.restore_command_from_notes(vm).await?;
     let mut finished = match config.kind() {
         GuestKind::Qemu => release_vm(executor, layout, node, settings, vm).await?,
         GuestKind::Lxc => container(executor, layout, settings, vm).await?,

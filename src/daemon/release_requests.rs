@@ -58,19 +58,19 @@ impl Agent {
 
     /// Starts the releases that were requested on other nodes. If the file of a finished request still exists, the agent only
     /// tries again to remove the file.
-    pub(super) fn start_remote_releases(&mut self, orders: &[(VmId, ReleaseRequest)]) {
-        for (vm, order) in orders {
+    pub(super) fn start_remote_releases(&mut self, requests: &[(VmId, ReleaseRequest)]) {
+        for (vm, request) in requests {
             if self.commands.releases.contains(*vm) {
                 continue;
             }
-            if self.commands.releases.mark_accepted(*vm, order.since) {
+            if self.commands.releases.mark_accepted(*vm, request.since) {
                 self.end_release_request(*vm);
             } else {
                 let (reply, _) = oneshot::channel();
                 let request = Request {
-                    id: u64::try_from(order.since.as_millis()).unwrap_or(0),
+                    id: u64::try_from(request.since.as_millis()).unwrap_or(0),
                     command: Command::Release { vmid: *vm },
-                    by: order.by.clone(),
+                    by: request.by.clone(),
                     key: None,
                     reply,
                 };
@@ -79,7 +79,7 @@ impl Agent {
         }
     }
 
-    /// Removes the order of another node to release `vm`, if there is one. Only the node of the VM ends an order.
+    /// Removes the request of another node to release `vm`, if there is one. Only the VM's node removes a request.
     pub(super) fn end_release_request(&mut self, vm: VmId) {
         if !self.observer.is_here(vm) {
             return self.commands.releases.forget_requests(vm);
@@ -141,7 +141,7 @@ impl Agent {
                     return TaskResult::Attempt(vm, Err(why));
                 }
 
-                // From now on this node keeps the order of another node itself. If that order cannot be removed, it
+                // From now on this node keeps the request of another node itself. If that request cannot be removed, it
                 // is executed again.
                 let files = Mounted::new(layout.clone());
                 let _ = SHARED.run(move || cluster::end_release(&files, vm)).await;
@@ -341,7 +341,7 @@ pub(super) async fn store_release_request(
         let why = format!("the request to release VM {vm} is not confirmed: {why}");
         Problem::new(ProblemCode::Failed, why)
     };
-    let order = ReleaseRequest {
+    let request = ReleaseRequest {
         by,
         since: Moment::now(),
     };
@@ -353,7 +353,7 @@ pub(super) async fn store_release_request(
             return Err(Problem::new(ProblemCode::NotFound, why));
         };
         let files = Mounted::new(layout);
-        cluster::request_release(&files, vm, &order).map_err(|e| failed(e.to_string()))?;
+        cluster::request_release(&files, vm, &request).map_err(|e| failed(e.to_string()))?;
         Ok(ReleaseRequested {
             vmid: vm,
             node: guest.node.clone(),
@@ -365,13 +365,13 @@ pub(super) async fn store_release_request(
 /// Passes a release on to the agent of the node to which the VM has moved.
 async fn hand_over(layout: &Layout, vm: VmId, stored: &StoredRelease) {
     let layout = layout.clone();
-    let order = ReleaseRequest {
+    let request = ReleaseRequest {
         by: stored.by.clone(),
         since: stored.since,
     };
     let write = move || {
         if VmList::read(&layout).is_ok_and(|list| list.has(vm))
-            && let Err(why) = cluster::request_release(&Mounted::new(layout), vm, &order)
+            && let Err(why) = cluster::request_release(&Mounted::new(layout), vm, &request)
         {
             tracing::warn!("VM {vm}: the release could not be handed over to the VM's node: {why}");
         }

@@ -25,7 +25,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// The time within which a new release is stored. After 60 s, the API tells the caller that the agent continues.
 const STORE_WITHIN: Duration = Duration::from_secs(50);
 
-/// The time after which an order of another node counts as removed if no round has listed it.
+/// The time after which a request of another node counts as removed if no round has listed it.
 const UNLISTED: Duration = Duration::from_secs(30);
 
 /// The channel for the response to a command.

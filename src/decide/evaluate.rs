@@ -77,7 +77,7 @@ impl Evaluation<'_> {
             return Err(Reason::FirstLowReading);
         }
         let to = self.shrink(vm, lever, to, self.vm_settings().cooldown.down, learned)?;
-        let reason = range.reason_to_enter(lever, &self.current);
+        let reason = range.out_of_range_reason(lever, &self.current);
         Ok((to, reason.unwrap_or(answer.reason)))
     }
 
@@ -119,7 +119,7 @@ impl Evaluation<'_> {
             .map_or(to, |_| lever.stops.stop_at_most(owners));
 
         // A VM below its minimum does not wait for the cool-down.
-        let enters = range.reason_to_enter(lever, &self.current);
+        let enters = range.out_of_range_reason(lever, &self.current);
         let at_once = is_short || enters.is_some();
         let grown = self.grow(vm, lever, to.max(least), at_once, learned)?;
         let why = enters.unwrap_or(answer.reason);
@@ -128,7 +128,7 @@ impl Evaluation<'_> {
                 why: Box::new(why),
                 per,
             },
-            _ => range.reason_for_less(lever, wanted, why),
+            _ => range.with_growth_limit(lever, wanted, why),
         };
         Ok((grown, reason))
     }
@@ -336,7 +336,7 @@ fn reason_to_keep(vm: &VmView, lever: &UsableLever, range: &Range, answer: Polic
             | Reason::InPlaceOfProgram { .. }),
         ) => reason,
         (Reason::Fits, _) => usage::one_busy_thread(vm, lever)
-            .or_else(|| usage::unseen_claim(vm, lever))
+            .or_else(|| usage::unconfirmed_need(vm, lever))
             .unwrap_or(Reason::Fits),
         (reason, _) => reason,
     }

@@ -101,7 +101,7 @@ impl Range {
     }
 
     /// Adds to `reason` that the range limits the growth to less than `wanted`, if it does.
-    pub(super) fn reason_for_less(
+    pub(super) fn with_growth_limit(
         &self,
         lever: &UsableLever,
         wanted: Size,
@@ -120,7 +120,7 @@ impl Range {
     }
 
     /// The reason for a change of a VM whose present size is outside of the range.
-    pub(super) fn reason_to_enter(
+    pub(super) fn out_of_range_reason(
         &self,
         lever: &UsableLever,
         current: &CurrentSettings<'_>,

@@ -83,7 +83,7 @@ pub(super) fn measure(
 
             // The guest's report counts only as far as the node can confirm it.
             let claim = need.need;
-            let most = most_believed(vm)?;
+            let most = max_plausible_need(vm)?;
             let believed = claim.min(most);
             let sample = Sample {
                 at: now,
@@ -122,7 +122,7 @@ const RESERVED_LEAST: Mib = Mib(512);
 /// The largest plausible memory need: the memory that the guest has written to, as the node sees it, plus the kernel's
 /// reserve. A higher report does not enlarge the guest, so that no guest can take memory from others by a false report.
 /// An error says why the node does not see it.
-fn most_believed(vm: &VmView) -> Result<Mib, Missing> {
+fn max_plausible_need(vm: &VmView) -> Result<Mib, Missing> {
     match &vm.memory.touched {
         Reading::Known { value, .. } => Ok(*value + reserved(vm)),
         // The node's kernel itself measures the need of a container, and a pinned guest occupies all of its memory.
@@ -133,9 +133,9 @@ fn most_believed(vm: &VmView) -> Result<Mib, Missing> {
 
 /// Whether the node has seen that the guest used nearly all that it has, as one that is short of memory does. The peak
 /// counts as well: after its kernel has killed a program, a guest can give that memory back at once (free page reporting).
-fn has_used_all(vm: &VmView, most_believed: Mib) -> bool {
+fn has_used_all(vm: &VmView, max_plausible_need: Mib) -> bool {
     let peak = vm.memory.peak.unwrap_or_default() + reserved(vm);
-    most_believed.max(peak) >= usable_memory(vm)
+    max_plausible_need.max(peak) >= usable_memory(vm)
 }
 
 /// The memory that the guest's kernel can reserve without writing to it.
@@ -150,9 +150,9 @@ fn usable_memory(vm: &VmView) -> Mib {
 }
 
 /// The reason for a guest that does not grow because the node cannot confirm the reported need.
-pub(super) fn unseen_claim(vm: &VmView, lever: &UsableLever) -> Option<Reason> {
+pub(super) fn unconfirmed_need(vm: &VmView, lever: &UsableLever) -> Option<Reason> {
     let seen = vm.memory.touched.get()?;
-    let most = most_believed(vm).ok()?;
+    let most = max_plausible_need(vm).ok()?;
     let need = vm.memory.need.value();
     let need =
         need.filter(|need| lever.lever.resource() == Resource::Memory && need.need > most)?;

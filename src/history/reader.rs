@@ -88,7 +88,7 @@ impl Reader {
     ///
     /// # Errors
     /// The database is not readable.
-    pub fn has_number_since(
+    pub fn vmid_assigned_at(
         &self,
         guest: &Guest,
         now: Moment,

@@ -174,7 +174,7 @@ impl Recorder {
             false => milliseconds(LEDGER_EVERY),
         };
         if self.charged.is_none_or(|at| steady - at >= every) {
-            self.hand_on(snapshot.at, &settings.zone);
+            self.send_segments(snapshot.at, &settings.zone);
             self.charged = Some(steady);
         }
     }
@@ -191,7 +191,7 @@ impl Recorder {
     }
 
     /// Hands the segments to the thread.
-    fn hand_on(&mut self, now: Moment, zone: &Zone) {
+    fn send_segments(&mut self, now: Moment, zone: &Zone) {
         let page = Page {
             now,
             zone: zone.clone(),
@@ -222,7 +222,7 @@ impl Recorder {
         self.close(most);
         // A first page without VMs would end the gaps of all VMs.
         if self.has_charged {
-            self.hand_on(now, zone);
+            self.send_segments(now, zone);
         }
         self.entries = None;
         let Some(writer) = self.writer.take() else {

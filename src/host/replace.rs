@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use super::file::{ReadError, read_own};
 
-/// The options of [`write_whole`].
+/// The options of [`write_atomic`].
 #[derive(Debug, Clone, Copy)]
 pub struct WriteOptions {
     /// The file's permissions. They apply before the first byte is written. `None` leaves them to the file system.
@@ -25,15 +25,15 @@ pub struct WriteOptions {
 ///
 /// # Errors
 /// When the write failed. `path` is then unchanged, and the temporary file is removed if possible.
-pub fn write_whole(path: &Path, bytes: &[u8], how: WriteOptions) -> io::Result<()> {
-    write_through(&path.with_added_extension("new"), path, bytes, how)
+pub fn write_atomic(path: &Path, bytes: &[u8], how: WriteOptions) -> io::Result<()> {
+    write_atomic_via(&path.with_added_extension("new"), path, bytes, how)
 }
 
-/// As [`write_whole`], through the file `temporary`, which no other writer may use.
+/// As [`write_atomic`], through the file `temporary`, which no other writer may use.
 ///
 /// # Errors
-/// As [`write_whole`].
-pub fn write_through(
+/// As [`write_atomic`].
+pub fn write_atomic_via(
     temporary: &Path,
     path: &Path,
     bytes: &[u8],
@@ -85,7 +85,7 @@ pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
         to_disk: true,
         replace: true,
     };
-    write_whole(path, bytes, how)
+    write_atomic(path, bytes, how)
 }
 
 /// Replaces the file at `path` with `value` as JSON.

@@ -10,7 +10,7 @@ use vm_autoscale::cli::import_config::Args;
 use vm_autoscale::cli::output::OutputFormat;
 use vm_autoscale::cli::{Exit, for_terminal};
 use vm_autoscale::config::{self, LoadError};
-use vm_autoscale::host::{WriteOptions, write_whole};
+use vm_autoscale::host::{WriteOptions, write_atomic};
 use vm_autoscale::model::{GuestKind, NodeName, VmId};
 use vm_autoscale::paths::Layout;
 use vm_autoscale::pve::vmlist::{Guest, VmList};
@@ -93,7 +93,7 @@ fn write_files(args: &Args, import: &Import) -> anyhow::Result<()> {
             to_disk: true,
             replace: args.force,
         };
-        write_whole(path, content.as_bytes(), how)
+        write_atomic(path, content.as_bytes(), how)
             .map_err(|error| anyhow::anyhow!("cannot write {}: {error}", path.display()))?;
     }
     if args.output.is_none() {

@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 
 use super::{Counts, open_metrics, servers, to_prometheus_text};
 use crate::host::file::{ReadError, read_text, unless_missing};
-use crate::host::{WriteOptions, write_whole};
+use crate::host::{WriteOptions, write_atomic};
 use crate::model::MetricsSettings;
 use crate::paths::Layout;
 use crate::record::{HourlyWarnings, State};
@@ -113,7 +113,7 @@ fn write(path: &Path, text: &str) -> io::Result<()> {
         to_disk: false,
         replace: true,
     };
-    write_whole(path, text.as_bytes(), how)
+    write_atomic(path, text.as_bytes(), how)
 }
 
 /// The metric servers in the directory `pve`, each with its token. Blocks.

@@ -224,7 +224,7 @@ impl Command {
             Self::Prepare { .. } => "prepare",
             Self::Release { .. } => "release",
             Self::CancelRelease { .. } => "cancel release",
-            Self::OrderRelease { .. } => "order release",
+            Self::OrderRelease { .. } => "request release",
             Self::Hint { .. } => "hint",
             Self::Withdraw { .. } => "withdraw hint",
             Self::Limit { .. } => "set limits",

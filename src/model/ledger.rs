@@ -168,7 +168,7 @@ impl Period {
             _ if first > last => Err("the first day is after the last day"),
             Ok(most) if last > most => Err("a ledger has at most 366 days"),
             // The end of the last day is the start of the next one.
-            _ if last.tomorrow().is_err() => Err("the calendar ends before that day"),
+            _ if last.tomorrow().is_err() => Err("the date is out of range"),
             _ => Ok(Self { first, last }),
         }
     }

@@ -1,8 +1,9 @@
 //! The types that pass between the rooms: identifiers, quantities with units, guests, snapshots, settings, plans,
 //! reasons, outcomes and events.
 //!
-//! Quantities have their unit in the type. A failed reading is [`Reading::Unknown`], never zero. This room has no I/O,
-//! does not know the commands of Proxmox VE, and imports no other room.
+//! Quantities have their unit in the type. A failed reading is [`Reading::Unknown`], never zero. This room does not
+//! know the commands of Proxmox VE, and imports no other room. Its only I/O is in [`Moment::now`] and in the constructors of
+//! [`Zone`], which `decide` must not call.
 
 mod amount;
 mod capability;

@@ -101,7 +101,7 @@ impl Spool {
             to_disk: false,
             replace: true,
         };
-        let written = host::write_whole(&self.path, &line, how);
+        let written = host::write_atomic(&self.path, &line, how);
         self.size = line.len() as u64;
         self.fresh_size = self.size;
         if let Err(error) = written

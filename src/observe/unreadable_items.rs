@@ -53,7 +53,7 @@ pub fn unreadable_items(
 
 /// The reason why the configuration of an unmanaged VM is not reliable, if so.
 fn unreadable_config(layout: &Layout, node: &NodeName, vm: VmId) -> Option<String> {
-    const COUNTS: &str = "the VM counts with the most that its QEMU process can use";
+    const COUNTS: &str = "the agent assumes the largest size that the VM's QEMU process allows";
     match pmxcfs::read_vm_config(layout, node, vm) {
         Ok(Some(text)) => {
             let config = VmConfig::parse(&text);

@@ -162,7 +162,7 @@ fn cause_of(stderr: &str, code: i32) -> Cause {
     if let Some(cause) = running_vm_problem(stderr) {
         return cause;
     }
-    let words = own_words(stderr.lines());
+    let words = error_summary(stderr.lines());
     // A valid value that cannot be applied now also has the status 400 (LXC/Config.pm: vmconfig_hotplug_pending;
     // QemuServer.pm: vmconfig_apply_pending).
     let not_applied = ["unable to hotplug", "unable to apply pending change"];
@@ -187,7 +187,7 @@ fn running_vm_problem(text: &str) -> Option<Cause> {
     }
     if qmp {
         // "… failed - unable to connect to VM 101 qmp socket - Connection refused": the reason is the last part.
-        let words = own_words(text.lines());
+        let words = error_summary(text.lines());
         let reason = words.rsplit(" - ").next().unwrap_or(&words);
         return Some(Cause::QmpUnreachable(reason.to_owned()));
     }
@@ -208,14 +208,14 @@ fn hotplug_problem(stderr: &str) -> Option<(String, String)> {
     let lines = after
         .lines()
         .take_while(|line| !line.contains(": hotplug problem - "));
-    let words = own_words(lines);
+    let words = error_summary(lines);
     let repeated = format!("{option}: ");
     let message = words.strip_prefix(&repeated).unwrap_or(&words).to_owned();
     Some((option, message))
 }
 
 /// The informative lines, joined and safe to print.
-fn own_words<'a>(lines: impl Iterator<Item = &'a str>) -> String {
+fn error_summary<'a>(lines: impl Iterator<Item = &'a str>) -> String {
     const NOISE: [&str; 6] = [
         "400 Parameter verification failed.",
         "qm set <",

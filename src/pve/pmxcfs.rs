@@ -14,7 +14,7 @@ use nix::sys::statfs::{FUSE_SUPER_MAGIC, statfs};
 
 use super::vmlist::Members;
 use crate::host::file::{FILE_MAX, read_bytes, read_text, unless_missing};
-use crate::host::{ReadError, WriteOptions, write_through};
+use crate::host::{ReadError, WriteOptions, write_atomic_via};
 use crate::model::{NodeName, VmId};
 use crate::paths::Layout;
 
@@ -243,7 +243,7 @@ pub fn replace(layout: &Layout, path: &Path, bytes: &[u8]) -> Result<(), PmxcfsE
         replace: true,
     };
     fs::create_dir_all(directory)
-        .and_then(|()| write_through(&temporary_name(path), path, bytes, how))
+        .and_then(|()| write_atomic_via(&temporary_name(path), path, bytes, how))
         .map_err(|error| PmxcfsError::Write {
             path: path.to_owned(),
             error,

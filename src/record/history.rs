@@ -16,7 +16,7 @@ mod latest;
 mod tail;
 
 pub use latest::{Search, latest};
-pub use tail::{EventCursor, NewEvents, NoPlace, end, since};
+pub use tail::{EventCursor, InvalidEventId, NewEvents, end, since};
 
 use super::{HourlyWarnings, VmState};
 use crate::host::ReadError;

@@ -81,7 +81,7 @@ impl Page {
         let has = headers
             .get(IF_NONE_MATCH)
             .is_some_and(|tag| tag == file.tag.as_str());
-        let response = match (has, takes_packed(headers)) {
+        let response = match (has, accepts_gzip(headers)) {
             (true, _) => response.status(StatusCode::NOT_MODIFIED).body(Bytes::new()),
             (false, true) => response
                 .header(CONTENT_ENCODING, "gzip")
@@ -93,7 +93,7 @@ impl Page {
 }
 
 /// Whether the sender of `headers` accepts gzip, as every browser does.
-pub(super) fn takes_packed(headers: &HeaderMap) -> bool {
+pub(super) fn accepts_gzip(headers: &HeaderMap) -> bool {
     let accepts = headers
         .get(ACCEPT_ENCODING)
         .and_then(|value| value.to_str().ok());

@@ -20,7 +20,7 @@ use tokio::net::UnixStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
 use tokio::time::timeout;
 
-use super::page::{pack, takes_packed};
+use super::page::{accepts_gzip, pack};
 use super::server::full_body;
 
 /// The largest size of a body in bytes, and the time limit for receiving it. The agent has the same limits.
@@ -105,7 +105,7 @@ pub(super) async fn pass_on(
     from: IpAddr,
     places: &Arc<Semaphore>,
 ) -> Result<Response<ResponseBody>, PassError> {
-    let packs = takes_packed(request.headers());
+    let packs = accepts_gzip(request.headers());
     let asked = request_for_agent(request, from).await?;
     let place = Arc::clone(places).try_acquire_owned()?;
     let stream = UnixStream::connect(socket).await?;

@@ -12,7 +12,7 @@ use crate::act::judge::CommandResult;
 use crate::act::lxc::Group;
 use crate::cluster::restore::Step;
 use crate::cluster::{
-    VmFacts, end_release, larger_by_notes, read_config_text, remove_user_settings,
+    VmFacts, end_release, read_config_text, remove_user_settings, restore_command_from_notes,
 };
 use crate::model::{
     Change, GuestKind, Mib, Moment, Outcome, OutcomeCause, PendingOption, ReleaseWarning, VmId,
@@ -226,14 +226,14 @@ impl Executor {
     ///
     /// # Errors
     /// The configuration or the shared data cannot be read.
-    pub async fn larger_by_notes(&self, vm: VmId) -> Result<Option<String>, String> {
+    pub async fn restore_command_from_notes(&self, vm: VmId) -> Result<Option<String>, String> {
         let (files, node) = (self.files.clone(), self.node.clone());
         blocking(move || {
             let text = read_config_text(&files, &node, vm).map_err(|e| e.to_string())?;
             let facts = VmFacts::read(&files, vm).map_err(|e| e.to_string())?;
             Ok(match facts {
                 Some(_) => None,
-                None => larger_by_notes(vm, &text),
+                None => restore_command_from_notes(vm, &text),
             })
         })
         .await

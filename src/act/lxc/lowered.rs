@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::path::PathBuf;
 
 use super::Lxc;
-use crate::host::{WriteOptions, write_whole};
+use crate::host::{WriteOptions, write_atomic};
 use crate::model::VmId;
 use crate::pve::ContainerCgroup;
 
@@ -45,7 +45,7 @@ impl Lxc {
             to_disk: false,
             replace: true,
         };
-        write_whole(&self.lowered(vm), note.as_bytes(), how)
+        write_atomic(&self.lowered(vm), note.as_bytes(), how)
     }
 
     pub(super) fn forget_lowered(&self, vm: VmId) {

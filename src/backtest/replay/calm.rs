@@ -1,8 +1,8 @@
 //! Finds the next tick that matters for a VM whose size fits.
 //!
 //! The outlook of a verdict says at which usage the VM grows or shrinks, and when its next shrink is due. While the usage
-//! stays between these limits, a policy only collects peaks. A need that a later need reaches is no peak, so the next tick
-//! that matters is the last one of the highest need.
+//! stays between these limits, a policy only collects peaks. Only the last occurrence of the highest need affects the
+//! peak window, so that tick is the next one that matters.
 
 use std::ops::Range;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::VmFindings;
 use crate::cli::manage::unknown_profile;
 use crate::cluster::restore::{command, steps, steps_of_stopped};
-use crate::cluster::{CloneOrigin, Mounted, Sources, VmFacts, larger_by_notes};
+use crate::cluster::{CloneOrigin, Mounted, Sources, VmFacts, restore_command_from_notes};
 use crate::host::Threads;
 use crate::model::{GuestKind, Moment, NodeName, OwnerSettings, Settings, VmId};
 use crate::paths::Layout;
@@ -50,7 +50,7 @@ pub(super) async fn add(
 
         // With shared data, the notes only repeat them.
         if let Ok(None) = VmFacts::read(&files, vm) {
-            let larger = larger_by_notes(vm, &text);
+            let larger = restore_command_from_notes(vm, &text);
             notes.extend(larger.map(|command| {
                 let kind = config.kind();
                 format!(

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{Days, KnownPeak, Moment, Reason, Resource, Size};
 
-use super::memory::tight_from;
+use super::memory::growth_threshold;
 use super::{FULL, Observation, Want, clamp_size, round_up_to_step, with_headroom};
 
 const QUARTER: u32 = 15 * 60;
@@ -180,7 +180,7 @@ fn size_for(observation: &Observation<'_>, expected: Size) -> Size {
     let (has, size) = (observation.allocation, with_headroom(observation, expected));
     let grows_at = match observation.resource {
         Resource::Cpu => has * FULL,
-        Resource::Memory => tight_from(observation),
+        Resource::Memory => growth_threshold(observation),
     };
     match expected < grows_at {
         true => size.min(has),

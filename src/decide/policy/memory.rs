@@ -90,7 +90,7 @@ impl MemoryRule {
             grow,
             is_full,
             waited: None,
-            grows: (tight_from(observation), Duration::ZERO),
+            grows: (growth_threshold(observation), Duration::ZERO),
         };
         self.window.want(observation, &rule, demand)
     }
@@ -119,7 +119,7 @@ impl MemoryRule {
 }
 
 /// The need from which on a guest has too little free memory, and grows with every policy.
-pub(super) fn tight_from(observation: &Observation<'_>) -> Size {
+pub(super) fn growth_threshold(observation: &Observation<'_>) -> Size {
     let has = observation.allocation.to_mib();
     has.saturating_sub(least_free(observation.kind, has)).into()
 }

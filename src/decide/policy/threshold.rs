@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{Amount, Cores, Mib, Moment, Outlook, Percent, Reason, Resource, Size};
 
-use super::memory::tight_from;
+use super::memory::growth_threshold;
 use super::peaks::Peaks;
 use super::window::PeakWindow;
 use super::{
@@ -119,8 +119,8 @@ impl Threshold {
                 up.max(CPU_MEAN).max(length(observation.usage)),
             ),
             // The reserve applies at once.
-            Resource::Memory if tight_from(observation) <= high => {
-                (tight_from(observation), Duration::ZERO)
+            Resource::Memory if growth_threshold(observation) <= high => {
+                (growth_threshold(observation), Duration::ZERO)
             }
             Resource::Memory => (high, up),
         };

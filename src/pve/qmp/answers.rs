@@ -74,13 +74,17 @@ impl Answers {
     }
 
     /// Whether the timeout ended before all queries about memory were answered.
-    pub fn lack_memory(&self) -> bool {
+    pub fn memory_queries_timed_out(&self) -> bool {
         self.memory.as_ref().is_err_and(|why| why == LATE)
     }
 
     /// The error that counts as a failure of the monitor: a timeout before the memory was read, or unknown disk reads.
     pub fn failure(&self) -> Option<&String> {
-        let late = self.memory.as_ref().err().filter(|_| self.lack_memory());
+        let late = self
+            .memory
+            .as_ref()
+            .err()
+            .filter(|_| self.memory_queries_timed_out());
         late.or_else(|| self.disk_reads.as_ref()?.as_ref().err())
     }
 }

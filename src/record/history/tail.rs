@@ -39,12 +39,12 @@ impl fmt::Display for EventCursor {
 /// The text is not a valid [`EventCursor`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not the id of an event")]
-pub struct NoPlace;
+pub struct InvalidEventId;
 
 impl FromStr for EventCursor {
-    type Err = NoPlace;
+    type Err = InvalidEventId;
 
-    fn from_str(text: &str) -> Result<Self, NoPlace> {
+    fn from_str(text: &str) -> Result<Self, InvalidEventId> {
         let numbers: Result<Vec<u64>, _> = text.split('-').map(str::parse).collect();
         match numbers.as_deref() {
             Ok(&[inode, created, offset]) => Ok(Self {
@@ -52,7 +52,7 @@ impl FromStr for EventCursor {
                 created,
                 offset,
             }),
-            _ => Err(NoPlace),
+            _ => Err(InvalidEventId),
         }
     }
 }
@@ -228,7 +228,7 @@ mod tests {
             assert_eq!(added.end, Some(now));
         }
         for bad in ["", "7", "1-2", "a-b-c", "-1-2", "1-2-3-4"] {
-            assert_eq!(bad.parse::<EventCursor>(), Err(NoPlace), "{bad}");
+            assert_eq!(bad.parse::<EventCursor>(), Err(InvalidEventId), "{bad}");
         }
     }
 }

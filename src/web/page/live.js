@@ -243,7 +243,7 @@ export function useLive(session) {
         if (isOpen) setLive((old) => ({...old, at, interval: old.at ? Date.parse(at) - Date.parse(old.at) : undefined}));
         if (Date.now() - fetched > REFRESH) fetchState();
       });
-      for (const name of HAPPENS) stream.addEventListener(name, gather);
+      for (const name of REFRESH_EVENTS) stream.addEventListener(name, gather);
       // The stream does not have the events between the last request and its start.
       stream.onopen = gather;
       stream.onerror = () => {
@@ -277,7 +277,7 @@ export function useLive(session) {
 }
 
 /** The events after which the page must be refreshed. */
-const HAPPENS = [
+const REFRESH_EVENTS = [
   'changed', 'wants_more', 'host_limit', 'program_killed', 'breaker_opened', 'taken_over', 'by_hand', 'released', 'command',
   'config_loaded', 'config_rejected', 'degraded', 'recovered', 'started', 'stopped', 'lost',
 ];

@@ -16,7 +16,7 @@ fn is_released(stage: &Stage, node: usize, vm: u32) -> bool {
 /// The number of orders to release a VM that were given on `node`.
 fn orders_in_history(stage: &Stage, node: usize) -> usize {
     let history = stage.node(node).agent(["history"]).succeeded().stdout;
-    history.matches("order release by root@pam").count()
+    history.matches("request release by root@pam").count()
 }
 
 #[test]

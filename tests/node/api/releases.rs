@@ -294,7 +294,7 @@ fn an_order_is_stored_only_for_a_guest_that_exists_and_is_recorded() {
 
     let ordered = ask(&node, "POST", "cluster/releases", r#"{"vmid": 101}"#);
     assert_eq!(ordered.status, 200, "{ordered:?}");
-    daemon.says("order release by root@pam");
+    daemon.says("request release by root@pam");
     eventually("the agent carries the order out", || {
         node.vm(101).vcpus == 1
     });
