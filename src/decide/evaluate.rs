@@ -93,9 +93,8 @@ impl Evaluation<'_> {
     ) -> Result<(Size, Reason), Reason> {
         let resource = lever.lever.resource();
         let is_short = answer.short || answer.follows_kill;
-        // The limits do not override a value that an admin set by hand recently.
-        let needless = answer.wanted <= lever.allocation;
-        let forbids = |hold: HandHold| !is_short && (needless || hold.forbids(true));
+        // Only a shortage overrides a cut that an admin made by hand recently; the minimum does not.
+        let forbids = |hold: HandHold| !is_short && hold.forbids(true);
         if let Some(hold) = learned.hand_hold(vm.id, resource, self.now, forbids) {
             return Err(hold.reason(resource));
         }

@@ -196,3 +196,18 @@ fn a_minimum_above_the_ceiling_of_the_balloon_plugs_modules() {
         (Lever::Dimm, Amount::Memory(Mib::gib(8)))
     );
 }
+
+#[test]
+fn the_minimum_of_a_window_waits_for_a_cut_by_hand_but_not_for_an_increase() {
+    for (from, target) in [(4, None), (1, Some(Amount::vcpus(6)))] {
+        let mut story = story(Overrides {
+            cpu_min: Some(Cores::whole(6)),
+            ..Overrides::default()
+        });
+        story.profile().hand_hold = HOUR * 2;
+        story.by_hand(SizeOption::Vcpus, Some(from), Some(2));
+        story.step();
+        pass(&mut story, HOUR);
+        assert_eq!(story.tick().verdicts[0].target, target, "from {from}");
+    }
+}
