@@ -282,3 +282,33 @@ fn divide(left: &mut Size, requests: &[Request]) -> Vec<Size> {
     }
     granted
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The grants from `room` for requests, each with its amount and its step.
+    fn grants<const N: usize>(room: f64, requests: [(f64, f64); N]) -> Vec<f64> {
+        let requests = requests.map(|(extra, grain)| Request {
+            extra: Size(extra),
+            grain: Size(grain),
+            kind: GuestKind::Qemu,
+            urgent: false,
+            was_refused: false,
+        });
+        let mut left = Size(room);
+        let granted = divide(&mut left, &requests);
+        assert_eq!(left + granted.iter().copied().sum(), Size(room));
+        granted.iter().map(|size| size.0).collect()
+    }
+
+    #[test]
+    fn a_large_request_gets_the_part_that_a_small_one_does_not_need() {
+        assert_eq!(grants(8.0, [(7.0, 1.0), (1.0, 1.0)]), [7.0, 1.0]);
+    }
+
+    #[test]
+    fn a_balloon_gets_a_further_step_if_a_module_does_not_fit() {
+        assert_eq!(grants(384.0, [(256.0, 64.0), (512.0, 512.0)]), [256.0, 0.0]);
+    }
+}

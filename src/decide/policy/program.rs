@@ -182,4 +182,11 @@ mod tests {
             assert_eq!(amount(Some(answer), hour, 1.0), 1.0, "{answer:?}");
         }
     }
+
+    #[test]
+    fn an_answer_to_keep_the_size_applies_until_it_is_outdated() {
+        let keeps = ProgramAnswer::Keeps { asked: ASKED };
+        let after = |seconds| amount(Some(&keeps), Duration::from_secs(seconds), 12.0);
+        assert_eq!([10, 11].map(after), [8.0, 12.0]);
+    }
 }

@@ -69,3 +69,19 @@ fn a_container_that_got_its_memory_without_pct_can_grow_again_at_once() {
         .backs_off_until(done.change.vm, Lever::Limit, true, NOW);
     assert_eq!(end, None);
 }
+
+#[test]
+fn a_back_off_ends_within_an_hour_after_any_number_of_failures() {
+    let (mut story, done) = refused_often();
+    for _ in 0..50 {
+        let until = story.learned.record_outcome(&done);
+        assert_eq!(until, Some(NOW + Duration::from_secs(3600)));
+    }
+}
+
+#[test]
+fn a_success_restarts_the_count_of_failures() {
+    let (mut story, done) = refused_often();
+    story.apply(&done.change);
+    assert_eq!(story.learned.record_outcome(&done), None);
+}

@@ -51,3 +51,19 @@ fn a_report_that_the_node_cannot_check_changes_nothing() {
     vm.memory.pinned = true;
     assert!(grows(&vm, PolicyKind::Adaptive));
 }
+
+#[test]
+fn a_need_that_the_node_cannot_confirm_prevents_a_shrink() {
+    for (claim, shrinks) in [(1000, true), (3580, false)] {
+        let mut story = Story::with_vms([vm(101)]);
+        let memory = &mut story.vm(101).memory;
+        memory.touched = Reading::known(Mib(600), NOW, Source::Cgroup);
+        memory.need = memory_need(claim);
+        let mut changes = (0..4 * 3600 / TICK.as_secs()).flat_map(|_| story.step().changes);
+        assert_eq!(
+            changes.any(|c| c.lever == Lever::Balloon),
+            shrinks,
+            "{claim}"
+        );
+    }
+}

@@ -276,3 +276,28 @@ fn page_cache_and_faults_without_shortage_do_not_grow_memory() {
         plan.changes
     );
 }
+
+/// VM 101 with `vcpus` and with a CPU limit of three cores that its owner set.
+fn limited_to_three_cores(vcpus: u32, method: CpuMethod) -> Story {
+    let (mut vm, limit) = (vm(101), Some(Cores::whole(3)));
+    vm.owner_settings.cpulimit = limit;
+    vm.cpu.limit = Reading::known(limit, NOW, Source::Cgroup);
+    vm.cpu.vcpus = Reading::known(vcpus, NOW, Source::Qemu);
+    let mut story = Story::with_vms([vm]);
+    story.profile().cpu.method = method;
+    story
+}
+
+#[test]
+fn a_vm_gets_no_more_vcpus_than_its_cpu_limit_allows() {
+    let mut story = limited_to_three_cores(1, CpuMethod::Vcpus);
+    assert_eq!(story.tick().changes[0].to, Amount::vcpus(3));
+}
+
+#[test]
+fn a_lower_minimum_does_not_lower_the_owners_cpu_limit() {
+    let mut story = limited_to_three_cores(8, CpuMethod::Cpulimit);
+    let verdict = story.tick().verdicts.remove(0);
+    assert_eq!(verdict.min, Some(Amount::vcpus(3)));
+    assert_eq!(verdict.allocation.get(), Some(Amount::vcpus(3)));
+}

@@ -148,3 +148,24 @@ fn the_last_allowed_growth_of_a_cache_also_gets_only_spare_memory() {
     assert_eq!(sizes(&mut story, 10), NO_CHANGE);
     assert_eq!(story.reason(101, Resource::Memory), Reason::NoRoomForCache);
 }
+
+#[test]
+fn a_vm_above_its_owners_size_shrinks_only_to_that_size_while_it_keeps_its_cache() {
+    let mut story = Story::with_vms([reading(101, 10)]);
+    assert_eq!(sizes(&mut story, 300), [8192.0]);
+}
+
+#[test]
+fn a_growth_for_the_need_is_not_treated_as_a_growth_for_the_cache() {
+    let mut story = Story::with_vms([reading(101, 4)]);
+    story.vm(101).memory.need = memory_need(3800);
+    let reason = story.reason(101, Resource::Memory);
+    assert!(matches!(reason, Reason::NeedsMore { .. }), "{reason}");
+}
+
+#[test]
+fn a_cache_at_the_maximum_asks_for_no_more() {
+    let mut story = Story::with_vms([reading(101, 4)]);
+    story.profile().memory.max = Some(Mib::gib(4));
+    assert_eq!(story.reason(101, Resource::Memory), Reason::Fits);
+}

@@ -112,3 +112,15 @@ fn a_container_that_needed_all_its_memory_keeps_it_over_a_restart_of_the_agent()
     });
     assert!(shrinks, "after ten minutes");
 }
+
+#[test]
+fn the_own_size_returns_only_in_the_first_five_minutes_and_within_the_maximum() {
+    for (uptime, wanted) in [(299, 6), (300, 2)] {
+        let mut story = just_started();
+        story.profile().cpu.max = Some(Cores::whole(6));
+        story.vm(101).uptime = Reading::known(Duration::from_secs(uptime), NOW, Source::Proc);
+        let id = story.vm(101).id;
+        story.learned.start_cool_down(id, Resource::Cpu, NOW - HOUR);
+        assert_eq!(story.tick().verdicts[0].wanted, Some(Amount::vcpus(wanted)));
+    }
+}

@@ -117,6 +117,12 @@ mod tests {
     }
 
     #[test]
+    fn reads_that_have_ended_count_no_longer() {
+        let guest = |second: u64| [1024, 80, 40 * second.min(20)];
+        assert_eq!(measured(35, guest).0, Some(Mib::ZERO));
+    }
+
+    #[test]
     fn the_disks_of_a_guest_with_free_memory_are_not_queried() {
         assert_eq!(measured(300, |second| [4096, 400, 40 * second]), (None, 0));
     }

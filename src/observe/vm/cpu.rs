@@ -140,3 +140,60 @@ impl VmTracker {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::Mib;
+    use crate::model::fixture::vm;
+    use crate::observe::clock::OwnClock;
+    use crate::observe::meter::Counters;
+    use crate::observe::reader::SlowValues;
+
+    /// The usage after a second in which the only vCPU ran for half of the time, and waited for the other half.
+    fn half_waiting(limit: Option<Cores>, has_schedstat: bool) -> CpuUsage {
+        let (mut tracker, mut cpu) = (VmTracker::default(), vm(101).cpu);
+        let mut point = OwnClock::start().now();
+        for at in [10, 11].map(Duration::from_secs) {
+            let thread = VcpuThread {
+                index: 0,
+                thread_id: 2,
+                time: at / 2,
+                waited: has_schedstat.then_some(at / 2),
+            };
+            let process = ProcessNumbers {
+                pid: 1,
+                uptime: Ok(at),
+                threads: vec![thread],
+                stalled: (!has_schedstat).then_some(at / 2),
+                slow: SlowValues {
+                    at,
+                    limit: Ok(limit),
+                    memory: Err("not read".into()),
+                    swapped_or_merged: Mib::ZERO,
+                    memory_peak: None,
+                },
+            };
+            let counters = Counters {
+                used: at / 2,
+                ..Counters::default()
+            };
+            tracker.meter.sample(at, counters);
+            point.at = at;
+            let stat = Err("not read".into());
+            tracker.fill_cpu(point, &process, &CpuTime { at, stat }, &mut cpu);
+        }
+        cpu.usage.value().unwrap().clone()
+    }
+
+    #[test]
+    fn the_waiting_time_is_complete_only_under_a_cpu_limit_and_with_schedstat() {
+        let half = Some(Cores::milli(500));
+        for (limit, has_schedstat, more) in
+            [(half, true, false), (None, true, true), (half, false, true)]
+        {
+            let usage = half_waiting(limit, has_schedstat);
+            assert_eq!((usage.waiting, usage.more_can_wait), (half, more));
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! Tests of the reach of a hold after a change by hand.
+
+use super::*;
+
+/// VM 101, whose admin has just changed the vCPUs from `from` to two.
+fn set_to_two_vcpus(from: u64) -> Story {
+    let mut story = Story::with_vms([vm(101)]);
+    let own = story.profile();
+    (own.hand_hold, own.cooldown.up) = (Duration::from_secs(3600), Duration::ZERO);
+    story.by_hand(SizeOption::Vcpus, Some(from), Some(2));
+    story
+}
+
+/// The levers that the next tick moves.
+fn moved(story: &mut Story) -> Vec<Lever> {
+    story.tick().changes.iter().map(|c| c.lever).collect()
+}
+
+#[test]
+fn a_busy_vm_grows_further_after_an_increase_by_hand_but_not_after_a_cut() {
+    for (from, expected) in [(1, &[Lever::Vcpus][..]), (4, &[])] {
+        let mut story = set_to_two_vcpus(from);
+        story.vm(101).cpu.usage = cpu_usage(2.0);
+        assert_eq!(moved(&mut story), expected, "from {from}");
+    }
+}
+
+#[test]
+fn a_cut_of_the_vcpus_does_not_hold_the_memory() {
+    let mut story = set_to_two_vcpus(4);
+    story.vm(101).memory.need = memory_need(3700);
+    assert_eq!(moved(&mut story), [Lever::Balloon]);
+}
