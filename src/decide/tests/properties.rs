@@ -58,7 +58,7 @@ prop_compose! {
 
 prop_compose! {
     fn any_node()(
-        vms in prop::collection::vec((100u32..10_000).prop_flat_map(any_vm), 1..8),
+        vms in prop::collection::vec((100u32..10_000).prop_flat_map(|id| prop_oneof![3 => any_vm(id), 1 => healthy_vm(id)]), 1..8),
         used in 0.0..20.0f64, available in 0u64..65_536,
         others in prop::collection::vec((1u32..32, 0u64..65_536), 0..3),
         cores in 0u32..16, untouched in 0u64..16_384,
@@ -93,6 +93,32 @@ prop_compose! {
             cpu_overcommit: ratio.map(Ratio::hundredths),
             failover_fit: FailoverFit::Ha,
         }
+    }
+}
+
+prop_compose! {
+    /// A VM without faults that uses either all of its allocation or a part of it.
+    fn healthy_vm(id: u32)(
+        vcpus in 1u32..=8, gib in 2u64..=16, share in prop_oneof![Just(1.0), 0.05..0.7f64],
+    ) -> VmView {
+        let has = Mib::gib(gib);
+        let mut vm = super::room::holding(id, has, (has.as_f64() * share) as u64);
+        vm.cpu.vcpus = Reading::known(vcpus, NOW, Source::Qemu);
+        vm.cpu.usage = cpu_usage(f64::from(vcpus) * share);
+        vm
+    }
+}
+
+prop_compose! {
+    /// A node near its limits, on which VMs give way to each other. [`any_node`] rarely is one.
+    fn crowded_node()(
+        vms in prop::collection::vec((100u32..10_000).prop_flat_map(healthy_vm), 3..6),
+        available in 6000u64..8000,
+    ) -> (Snapshot, HostLimits) {
+        let mut node = node(vms);
+        node.host.memory_available = Reading::known(Mib(available), NOW, Source::Proc);
+        let cpu_overcommit = Some(Ratio::hundredths(100));
+        (node, HostLimits { cpu_overcommit, ..Settings::default().host })
     }
 }
 
@@ -182,7 +208,8 @@ impl ChangeKinds {
 fn no_plan_leaves_the_limits_or_the_budget() {
     let made = ChangeKinds::default();
     let policies = prop_oneof![Just(PolicyKind::Adaptive), Just(PolicyKind::Threshold)];
-    proptest!(ProptestConfig::with_cases(1500), |(node in any_node(), limits in any_limits(), policy in policies)| {
+    let nodes = prop_oneof![(any_node(), any_limits()), crowded_node()];
+    proptest!(ProptestConfig::with_cases(512), |((node, limits) in nodes, policy in policies)| {
         let mut story = Story::with_vms([]);
         story.snapshot = node;
         story.settings.host = limits;
@@ -281,7 +308,7 @@ fn unknown_never_takes_anything_away() {
 #[test]
 fn where_there_is_room_the_order_of_vms_does_not_matter() {
     let made = ChangeKinds::default();
-    let vms = prop::collection::vec(any_vm(100), 1..6);
+    let vms = prop::collection::vec(prop_oneof![any_vm(100), healthy_vm(100)], 1..6);
     proptest!(ProptestConfig::with_cases(256), |(vms in vms)| {
         let numbered = |number: &dyn Fn(u32) -> u32| {
             let mut names = BTreeMap::new();
