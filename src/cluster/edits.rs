@@ -84,17 +84,11 @@ impl Edits {
 }
 
 impl OwnedVm {
-    /// The owner's settings, if the VM has values that an agent set: those of a copy also before its first change.
-    pub(super) fn owners_settings(&self) -> Option<OwnerSettings> {
-        let copy = || {
-            let last_settings = self.edits.last_settings.as_ref()?;
-            last_settings
-                .agent_values()
-                .next()
-                .map(|_| last_settings.own)
-        };
-        let known = self.facts.as_ref().map(|facts| facts.baseline.own);
-        known.or_else(copy)
+    /// The baseline, if the VM has values that an agent set: that of a copy also before its first change.
+    pub(super) fn baseline(&self) -> Option<&Baseline> {
+        let copy = self.edits.last_settings.as_ref();
+        let copy = copy.filter(|copy| copy.agent_values().next().is_some());
+        self.facts.as_ref().map(|facts| &facts.baseline).or(copy)
     }
 
     /// Compares the configuration `is` with the values of the owner and the agent.

@@ -124,8 +124,14 @@ impl Member {
         }
         self.claim_all(files, &round.vms, clock, round.quorate, &mut view);
 
-        let owners = |(vm, own): (&VmId, &OwnedVm)| Some((*vm, own.owners_settings()?));
-        view.owners = self.own.iter().filter_map(owners).collect();
+        for (&vm, own) in &self.own {
+            if let Some(baseline) = own.baseline() {
+                view.owners.insert(vm, baseline.own);
+                let values = baseline.agent_values();
+                view.agent_values
+                    .extend(values.map(|(option, value)| ((vm, option), value)));
+            }
+        }
         if round.quorate {
             view.problem = self
                 .housekeeping(files, round.report, clock, &mut view)

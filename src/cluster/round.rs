@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::model::{
     ByHand, ChangeResult, ClusterFindings, Day, Hold, LearnedState, Moment, NodeName,
-    OwnerSettings, Pause, Resource, VmId, VmPresence,
+    OwnerSettings, Pause, Resource, SizeOption, SizeValue, VmId, VmPresence,
 };
 
 use super::copies::CloneOrigin;
@@ -63,6 +63,8 @@ pub struct View {
     pub holds: BTreeMap<VmId, Hold>,
     /// The owners' settings of VMs that agents have changed.
     pub owners: BTreeMap<VmId, OwnerSettings>,
+    /// The last values that an agent set, where they differ from the owner's.
+    pub agent_values: BTreeMap<(VmId, SizeOption), SizeValue>,
     /// The options that people changed by hand.
     pub by_hand: Vec<ByHand>,
     /// The changes that the agent may not know, with the start of their cool-down: those of an earlier process, and those
@@ -101,6 +103,7 @@ impl View {
             pause: pause.or_else(|| self.pause.clone()),
             holds: self.holds.clone(),
             owners: self.owners.clone(),
+            agent_values: self.agent_values.clone(),
             by_hand: self.by_hand.clone(),
             fails_over: fails_over.collect(),
         }

@@ -82,7 +82,11 @@ impl Evaluation<'_> {
         if let Some(reason) = gates::unmanageable(vm, self.snapshot) {
             return Err(reason);
         }
-        let levers = levers::usable(resource, vm, self.vm_settings(), self.now, self.oldest)?;
+        let levers = levers::usable(resource, vm, self.vm_settings(), self.now, self.oldest);
+        let levers = match self.previous_lever(vm, resource, levers.as_ref().ok()) {
+            Some(previous) => Levers::single_lever(previous),
+            None => levers?,
+        };
         Ok(levers.within_total_memory(|lever| self.limits(vm, lever).memory_max))
     }
 

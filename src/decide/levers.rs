@@ -99,6 +99,12 @@ impl UsableLever {
         }
     }
 
+    /// The ceiling, if the position of the lever must not exceed `most`.
+    pub(super) fn ceiling_within(&self, most: Size) -> Size {
+        let unusable = self.position_for(self.allocation) - self.allocation;
+        self.ceiling.min(most - unusable)
+    }
+
     /// The position of the lever that gives the VM `allocation`.
     pub(super) fn position_for(&self, allocation: Size) -> Size {
         match self.lever {
@@ -110,7 +116,7 @@ impl UsableLever {
 }
 
 impl Levers {
-    fn single_lever(first: UsableLever) -> Self {
+    pub(super) fn single_lever(first: UsableLever) -> Self {
         Self {
             first,
             beyond: None,
@@ -184,6 +190,22 @@ pub(super) fn usable(
     }
 }
 
+/// Whether only another method than the one in `settings` moves `lever`. False for `off`, which moves nothing.
+pub(super) fn is_of_other_method(lever: Lever, vm: &VmView, settings: &VmSettings) -> bool {
+    let (cpu, memory) = (settings.cpu.method, settings.memory.method);
+    match lever {
+        Lever::Vcpus => cpu == CpuMethod::Cpulimit,
+        Lever::Cores => matches!(cpu, CpuMethod::Cpulimit | CpuMethod::Auto),
+        Lever::Cpulimit | Lever::Quota => {
+            cpu == CpuMethod::Vcpus
+                || (cpu == CpuMethod::Auto && vm.owner_settings.cpulimit.is_none())
+        }
+        Lever::Balloon => memory == MemoryMethod::Dimm,
+        Lever::Dimm => memory == MemoryMethod::Balloon,
+        Lever::Limit => false,
+    }
+}
+
 /// The lever of a container for `resource`.
 fn container_lever(
     resource: Resource,
@@ -215,7 +237,7 @@ fn fixed(why: FixedBy) -> Reason {
 
 /// `lever`, if the VM has it and it can move now. An unknown size is reported first, because it can be the cause of
 /// the obstacle.
-fn usable_lever(
+pub(super) fn usable_lever(
     vm: &VmView,
     lever: Lever,
     now: Moment,
@@ -271,7 +293,14 @@ fn cpu_levers(
 
 /// Limits the growth of `lever`, which adds CPUs, to the CPU limit of the guest: the guest could not use more CPUs.
 fn within_quota(mut lever: UsableLever, vm: &VmView) -> UsableLever {
-    if let Some(quota) = vm.cpu.limit.get().flatten() {
+    let mut quota = vm.cpu.limit.get().flatten();
+    // A limit that the agent set follows the CPUs, up to the owner's limit: see `previous_lever`.
+    if vm.set_by_agent.iter().any(|lever| lever.limits_cpu_time()) {
+        quota = quota
+            .zip(vm.owner_settings.cpulimit)
+            .map(|(now, owners)| now.max(owners));
+    }
+    if let Some(quota) = quota {
         let more = Size::from(Cores::whole(quota.ceil())) - lever.allocation;
         lever.grow_at_most = lever.grow_at_most.min(more);
         if more <= Size::ZERO && lever.no_grow.is_none() {

@@ -17,6 +17,7 @@ mod levers;
 mod node_room;
 mod page_cache;
 pub mod policy;
+mod previous_lever;
 mod proposal;
 mod range;
 mod reclaim;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{ByHand, Hold, NodeName, OwnerSettings, Pause, VmId};
+use super::{ByHand, Hold, NodeName, OwnerSettings, Pause, SizeOption, SizeValue, VmId};
 
 /// The location of a managed guest, and whether this node's agent can claim it in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +29,8 @@ pub struct ClusterFindings {
     pub holds: BTreeMap<VmId, Hold>,
     /// The owners' settings of guests that the agent has changed.
     pub owners: BTreeMap<VmId, OwnerSettings>,
+    /// The last values that an agent set, where they differ from the owner's.
+    pub agent_values: BTreeMap<(VmId, SizeOption), SizeValue>,
     /// The options that people changed by hand.
     pub by_hand: Vec<ByHand>,
     /// The guests that high availability restarts on another node if this node fails.

@@ -93,6 +93,17 @@ impl Lever {
         }
     }
 
+    /// The most that this lever lets a guest have with the owner's configuration `own`; infinite if it sets no limit.
+    pub fn owners_limit(self, own: &OwnerSettings) -> Size {
+        match self {
+            Self::Vcpus | Self::Cores => self.size_at_start(own),
+            Self::Cpulimit | Self::Quota => own.cpulimit.map_or(Size::INFINITE, Size::from),
+            Self::Balloon if own.most_memory() < own.memory => own.most_memory().into(),
+            Self::Balloon => Size::INFINITE,
+            Self::Dimm | Self::Limit => own.memory.into(),
+        }
+    }
+
     /// The size that the programs of a guest find if it starts with the owner's configuration `own`.
     pub fn size_at_start(self, own: &OwnerSettings) -> Size {
         let vcpus = Cores::whole(own.vcpus.unwrap_or(own.max_vcpus));

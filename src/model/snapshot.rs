@@ -176,6 +176,8 @@ pub struct VmView {
     pub can: Capabilities,
     /// The states of the levers.
     pub levers: Vec<LeverState>,
+    /// The levers whose configured value is the agent's, and not the owner's.
+    pub set_by_agent: Vec<Lever>,
     /// The CPU of the guest.
     pub cpu: CpuView,
     /// The memory of the guest.

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use crate::model::{
-    ClusterFindings, ClusterView, Hint, HostView, Moment, NodeName, OtherNode, OwnerSettings,
-    Power, Reading, Snapshot, Spent, UserLimits, VmId, VmPresence, VmView,
+    ClusterFindings, ClusterView, Hint, HostView, Lever, Moment, NodeName, OtherNode,
+    OwnerSettings, Power, Reading, SizeOption, Snapshot, Spent, UserLimits, VmId, VmPresence,
+    VmView,
 };
 
 /// The readings of /etc/pve, the node and its guests, before the findings of the cluster are added.
@@ -65,6 +66,7 @@ impl Readings {
             vm.hold = cluster.holds.get(id).cloned();
             vm.fails_over = cluster.fails_over.contains(id);
             if let Some(owner) = cluster.owners.get(id) {
+                vm.set_by_agent = levers_set_by_agent(vm, &cluster);
                 // The agent never changes `cores` of a VM, so the present value is the owner's.
                 let max_vcpus = vm.owner_settings.max_vcpus;
                 vm.owner_settings = OwnerSettings {
@@ -93,6 +95,21 @@ impl Readings {
             spent: self.added.spent,
         }
     }
+}
+
+/// The levers of `vm` that still have the agent's value. `vm.owner_settings` must be the present configuration.
+fn levers_set_by_agent(vm: &VmView, cluster: &ClusterFindings) -> Vec<Lever> {
+    let is_agents = |option: &SizeOption| {
+        cluster.agent_values.get(&(vm.id, *option)) == Some(&vm.owner_settings.get(*option))
+    };
+    // `shares` is not a size: an admin can have set `balloon` after the agent set `shares`.
+    let sizes = SizeOption::ALL
+        .into_iter()
+        .filter(|option| *option != SizeOption::Shares);
+    sizes
+        .filter(is_agents)
+        .map(|option| option.lever_of(vm.kind()))
+        .collect()
 }
 
 #[cfg(test)]

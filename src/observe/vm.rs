@@ -378,6 +378,7 @@ impl VmView {
             pending: config.pending.clone(),
             hold: None,
             fails_over: false,
+            set_by_agent: Vec::new(),
             container: config.container.as_ref().map(|_| Default::default()),
         }
     }

@@ -310,6 +310,7 @@ pub(crate) fn view(
         pending: Vec::new(),
         hold: None,
         fails_over: false,
+        set_by_agent: Vec::new(),
         container: None,
     };
     view.levers = lever_states(&view, now);

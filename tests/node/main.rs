@@ -27,6 +27,7 @@ mod kills;
 mod ledger;
 mod levers;
 mod matrix;
+mod methods;
 mod month;
 mod next_start;
 mod nth_call;
