@@ -55,7 +55,7 @@ impl Evaluation<'_> {
             short: measured.short,
             follows_kill: false,
             is_tight: Size::from(usage.least) > lever.allocation,
-            ends_shortage: usage::ends_shortage(vm, &usage, resource, lever.allocation),
+            ends_shortage: usage::ends_shortage(vm, &usage, lever.lever, lever.allocation),
             read: usage.read,
         };
 

@@ -34,7 +34,7 @@ pub(super) fn wanted_stop(
     if to >= has {
         return to;
     }
-    let need = usage::current_usage(vm, lever.lever.resource()).max(answer.need);
+    let need = usage::current_usage(vm, lever.lever).max(answer.need);
     to.max(lever.stops.stop_at_least(need).min(has))
 }
 

@@ -11,7 +11,7 @@ use super::learned::Learned;
 use super::levers::Levers;
 use super::proposal::Proposal;
 use super::range::Range;
-use super::usage;
+use super::usage::{self, WITHOUT_CPU_LEVER};
 
 impl Evaluation<'_> {
     /// The proposal for the `findings` of [`Self::learn`].
@@ -33,8 +33,7 @@ impl Evaluation<'_> {
         };
 
         // Fill in the lever and the limits first, so that the verdict has them even if a reading is missing.
-        let mut proposal = Proposal::without_change(vm, resource, Reason::Fits);
-        proposal.verdict.lever = Some(levers.first().lever);
+        let mut proposal = Proposal::for_lever(vm, levers.first().lever);
         proposal.priority = self.vm_settings().priority;
         if resource == Resource::Memory {
             proposal.own_room = vm.memory.huge_pages_free.into();
@@ -77,8 +76,8 @@ impl Evaluation<'_> {
         }
         let has = Cores::whole(vm.cpu.vcpus.get()?);
         let max = Limits::new(self.vm_settings(), &vm.owner_settings).cpu_max;
-        let usage = usage::measure(vm, resource, self.now, self.oldest, None).ok()?;
-        let wants = usage::ends_shortage(vm, &usage, resource, has.into())?;
+        let usage = usage::measure(vm, WITHOUT_CPU_LEVER, self.now, self.oldest, None).ok()?;
+        let wants = usage::ends_shortage(vm, &usage, WITHOUT_CPU_LEVER, has.into())?;
         (has >= max).then(|| Reason::AtMax {
             max: Amount::Cpu(max),
             wants: Amount::vcpus(wants.0.ceil() as u32),

@@ -101,7 +101,7 @@ impl Evaluation<'_> {
         let resource = lever.lever.resource();
         let widest = as_configured(self.widest, self.vm_settings(), vm, lever);
         let range = Range::within_limits(&widest, lever, levers.ceiling());
-        let mut usage = usage::measure(vm, resource, self.now, self.oldest, state.undone)?;
+        let mut usage = usage::measure(vm, lever.lever, self.now, self.oldest, state.undone)?;
         // The usage of a VM also drops when the VM gets a new QEMU process.
         let started = vm.uptime.get().map(|uptime| self.now - uptime);
         let last_measured = state.last_measured();

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 
 use crate::model::{
-    Allow, Amount, Change, Cores, GrowthLimit, GuestKind, Moment, ProgramQuestion, Reading, Reason,
-    Resource, Size, Verdict, VmId, VmView,
+    Allow, Amount, Change, Cores, GrowthLimit, GuestKind, Lever, Moment, ProgramQuestion, Reading,
+    Reason, Resource, Size, Verdict, VmId, VmView,
 };
 
 use super::levers::UsableLever;
 use super::node_room::{NodeRoom, Request};
 use super::reclaim::Reclaimable;
+use super::usage::{WITHOUT_CPU_LEVER, cpu_need};
 
 /// The proposal for one resource of one VM, made without regard to the other VMs.
 pub(super) struct Proposal {
@@ -55,15 +56,24 @@ enum Urgency {
 }
 
 impl Proposal {
-    /// A proposal without a change.
+    /// A proposal for a resource that has no lever now.
     pub(super) fn without_change(vm: &VmView, resource: Resource, reason: Reason) -> Self {
+        Self::new(vm, resource, None, reason)
+    }
+
+    /// A proposal for the resource of `lever`, without a change so far.
+    pub(super) fn for_lever(vm: &VmView, lever: Lever) -> Self {
+        Self::new(vm, lever.resource(), Some(lever), Reason::Fits)
+    }
+
+    fn new(vm: &VmView, resource: Resource, lever: Option<Lever>, reason: Reason) -> Self {
         let verdict = Verdict {
             vm: vm.id,
             name: vm.name.clone(),
             resource,
-            need: need(vm, resource),
+            need: need(vm, resource, lever),
             allocation: allocation(vm, resource),
-            lever: None,
+            lever,
             min: None,
             max: None,
             wanted: None,
@@ -235,9 +245,12 @@ pub(super) fn urgent(proposals: &[Proposal]) -> BTreeSet<(VmId, Resource)> {
 }
 
 /// The present need, for the verdict.
-fn need(vm: &VmView, resource: Resource) -> Reading<Amount> {
+fn need(vm: &VmView, resource: Resource, lever: Option<Lever>) -> Reading<Amount> {
     match resource {
-        Resource::Cpu => vm.cpu.usage.as_ref().map(|usage| Amount::Cpu(usage.mean)),
+        Resource::Cpu => {
+            let need = |usage| Amount::Cpu(cpu_need(usage, lever.unwrap_or(WITHOUT_CPU_LEVER)));
+            vm.cpu.usage.as_ref().map(need)
+        }
         Resource::Memory => vm
             .memory
             .need

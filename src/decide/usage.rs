@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::model::{
-    Amount, Cores, CpuUsage, Lever, Mib, Missing, Moment, Percent, Reading, Reason, Resource, Size,
-    VmView,
+    Amount, Cores, CpuUsage, Lever, Mib, Missing, Moment, Percent, QEMU_THREADS, Reading, Reason,
+    Resource, Size, VmView,
 };
 
 use super::gates;
@@ -50,16 +50,16 @@ fn has_pressure_from_shrink(vm: &VmView, undone: Option<Moment>, now: Moment) ->
 /// which reading is missing.
 pub(super) fn measure(
     vm: &VmView,
-    resource: Resource,
+    lever: Lever,
     now: Moment,
     oldest: Duration,
     undone: Option<Moment>,
 ) -> Result<Usage, Missing> {
-    match resource {
+    match lever.resource() {
         Resource::Cpu => {
             let usage = gates::fresh_value(&vm.cpu.usage, now, oldest)?;
             Ok(Usage {
-                samples: samples(&usage, now),
+                samples: samples(&usage, lever, now),
                 read: reading_time(&vm.cpu.usage, now),
                 // If the VM is throttled in a tenth of the periods or more, the quota limits its usage.
                 short: usage.throttled.is_some_and(|share| share.fraction() >= 0.1),
@@ -163,14 +163,29 @@ pub(super) fn unconfirmed_need(vm: &VmView, lever: &UsableLever) -> Option<Reaso
     })
 }
 
-/// The present usage of `resource`; zero if it is unknown.
-pub(super) fn current_usage(vm: &VmView, resource: Resource) -> Size {
+/// The part of `usage` for which `lever` does not help. QEMU's own threads need no vCPU, but a CPU limit covers them. Up
+/// to [`QEMU_THREADS`] always count, so that small errors of the two counters do not hide a full vCPU.
+fn beside_lever(usage: &CpuUsage, lever: Lever) -> Cores {
+    let own = usage.qemu_threads.filter(|_| !lever.limits_cpu_time());
+    own.map_or(Cores::ZERO, |own| own.saturating_sub(QEMU_THREADS))
+}
+
+/// The mean of `usage` that `lever` must serve.
+pub(super) fn cpu_need(usage: &CpuUsage, lever: Lever) -> Cores {
+    usage.mean.saturating_sub(beside_lever(usage, lever))
+}
+
+/// The present usage that `lever` must serve; zero if it is unknown.
+pub(super) fn current_usage(vm: &VmView, lever: Lever) -> Size {
     let (usage, need) = (vm.cpu.usage.value(), vm.memory.need.value());
-    match resource {
-        Resource::Cpu => usage.map_or(Size::ZERO, |usage| usage.mean.into()),
+    match lever.resource() {
+        Resource::Cpu => usage.map_or(Size::ZERO, |usage| cpu_need(usage, lever).into()),
         Resource::Memory => need.map_or(Size::ZERO, |need| need.need.into()),
     }
 }
+
+/// The lever by which the usage of a VM without a lever for CPU is measured: its vCPUs are its limit.
+pub(super) const WITHOUT_CPU_LEVER: Lever = Lever::Vcpus;
 
 /// Usage of this share of the allocation counts as full.
 const NEARLY_FULL: f64 = 0.98;
@@ -178,14 +193,9 @@ const NEARLY_FULL: f64 = 0.98;
 const UNMEASURED_NEED_FACTOR: f64 = 1.25;
 
 /// The size that would end the shortage of a VM with the allocation `has`; `None` if it is not short.
-pub(super) fn ends_shortage(
-    vm: &VmView,
-    usage: &Usage,
-    resource: Resource,
-    has: Size,
-) -> Option<Size> {
-    let need = current_usage(vm, resource) + Size::from(usage.waiting.unwrap_or_default());
-    let uses_all = resource == Resource::Cpu && need >= has * NEARLY_FULL;
+pub(super) fn ends_shortage(vm: &VmView, usage: &Usage, lever: Lever, has: Size) -> Option<Size> {
+    let need = current_usage(vm, lever) + Size::from(usage.waiting.unwrap_or_default());
+    let uses_all = lever.resource() == Resource::Cpu && need >= has * NEARLY_FULL;
     (usage.short || uses_all).then(|| {
         need.max(usage.least.into())
             .max(has * UNMEASURED_NEED_FACTOR)
@@ -193,7 +203,8 @@ pub(super) fn ends_shortage(
 }
 
 /// The samples with their times; the last one ends now.
-fn samples(usage: &CpuUsage, now: Moment) -> Vec<Sample> {
+fn samples(usage: &CpuUsage, lever: Lever, now: Moment) -> Vec<Sample> {
+    let beside = beside_lever(usage, lever);
     let mut at = now;
     let from_the_last = usage.samples.iter().rev().map(|sample| {
         let end = at;
@@ -201,7 +212,7 @@ fn samples(usage: &CpuUsage, now: Moment) -> Vec<Sample> {
         Sample {
             at: end,
             span: sample.span,
-            value: sample.mean.into(),
+            value: sample.mean.saturating_sub(beside).into(),
         }
     });
     let mut samples: Vec<Sample> = from_the_last.collect();
@@ -227,7 +238,7 @@ pub(super) fn one_busy_thread(vm: &VmView, lever: &UsableLever) -> Option<Reason
         .busiest_vcpu
         .filter(|busiest| busiest.fraction() >= BUSY)?;
     let others = lever.allocation - Cores::whole(1).into();
-    let others_use = Size::from(usage.mean) - Size(busiest.fraction());
+    let others_use = current_usage(vm, lever.lever) - Size(busiest.fraction());
     let others_have_room = others > Size::ZERO && others_use < others * 0.5;
     others_have_room.then_some(Reason::OneThread { busiest })
 }

@@ -147,6 +147,7 @@ pub(crate) fn cpu_usage(cores: f64) -> Reading<CpuUsage> {
         waiting: None,
         more_can_wait: false,
         busiest_vcpu: None,
+        qemu_threads: None,
     };
     Reading::known(usage, NOW, Source::Cgroup)
 }

@@ -60,6 +60,12 @@ impl Cores {
     pub fn floor(self) -> u32 {
         self.0 / 1000
     }
+
+    /// The difference, or zero if `other` is larger.
+    #[must_use]
+    pub fn saturating_sub(self, other: Self) -> Self {
+        Self(self.0.saturating_sub(other.0))
+    }
 }
 
 impl Add for Cores {

@@ -273,6 +273,8 @@ pub struct CpuUsage {
     pub more_can_wait: bool,
     /// The usage of the busiest vCPU as a share of one core; `None` if the threads could not be read.
     pub busiest_vcpu: Option<Percent>,
+    /// The part of `mean` that QEMU's own threads used, for disks, network and backups; `None` if it is unknown.
+    pub qemu_threads: Option<Cores>,
 }
 
 /// The CPU usage between two readings of the counter, about a second apart. In a history, one sample covers the time in

@@ -109,6 +109,7 @@ impl CpuMeter {
             waiting: None,
             more_can_wait: false,
             busiest_vcpu: None,
+            qemu_threads: None,
         })
     }
 

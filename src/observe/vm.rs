@@ -34,6 +34,8 @@ pub(super) struct VmTracker {
     cache_misses: cache_misses::CacheMisses,
     /// The time of the last reading, and its vCPU threads, sorted by number.
     threads: Option<(Duration, Vec<VcpuThread>)>,
+    /// The time of the last reading of the threads, and the CPU time of the control group until then.
+    cpu_time: Option<(Duration, Duration)>,
     /// The time of the last reading, and the total waiting time of threads until then.
     stalled: Option<(Duration, Duration)>,
     /// The process at the last reading. A new process has new counters.

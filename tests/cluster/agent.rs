@@ -243,6 +243,7 @@ pub(crate) fn view(
             waiting: None,
             more_can_wait: false,
             busiest_vcpu: None,
+            qemu_threads: None,
         };
         Reading::known(usage, now, Source::Cgroup)
     };

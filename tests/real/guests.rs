@@ -335,3 +335,39 @@ fn statistics_are_read_while_other_clients_use_the_monitor() {
     }
     daemon.stop();
 }
+
+#[test]
+#[ignore = "needs QEMU, busybox, cpio and a kernel in target/guest"]
+fn a_backup_job_in_qemu_is_no_need_of_the_guest() {
+    let turn = turn();
+    let vm = Vm::new(101).cores(4).vcpus(1).memory(1024).balloon(1024);
+    let (node, _guest) = booted(vm.real(&turn));
+    // The disks have no data, so the job uses all the CPU time that its thread gets. Without a latency, it would
+    // block the monitor.
+    for name in ["from", "to"] {
+        let disk = json!({"driver": "null-co", "node-name": name, "size": 1_u64 << 44, "latency-ns": 1000});
+        node.monitor(101).get("blockdev-add", disk);
+    }
+    let job = json!({"job-id": "backup", "device": "from", "target": "to", "sync": "full", "x-perf": {"max-chunk": 65536}});
+    node.monitor(101).get("blockdev-backup", job);
+    node.write_config("");
+    let daemon = node.daemon();
+
+    let counter = || {
+        let stat = node.read("sys/fs/cgroup/qemu.slice/101.scope/cpu.stat");
+        let microseconds: f64 = stat.split_whitespace().nth(1).unwrap().parse().unwrap();
+        (std::time::Instant::now(), microseconds / 1e6)
+    };
+    let (mut needs, mut last, mut cores) = (Vec::new(), counter(), 0.0);
+    eventually("QEMU was busy at seven readings", || {
+        let need = resource_state(&daemon, "cpu")["need"].as_f64();
+        let (then, before) = std::mem::replace(&mut last, counter());
+        cores = (last.1 - before) / then.elapsed().as_secs_f64();
+        needs.extend(need.filter(|_| cores > 0.5));
+        needs.len() == 7
+    });
+    needs.sort_by(f64::total_cmp);
+    println!("needs: {needs:?}; QEMU uses {cores:.2} cores");
+    assert!(needs[3] < 0.5, "{needs:?}");
+    assert!(node.conf(101).contains("vcpus: 1\n"), "{}", daemon.log());
+}

@@ -130,6 +130,7 @@ pub(super) fn cpu_usage(
         waiting,
         more_can_wait: false,
         busiest_vcpu: None,
+        qemu_threads: None,
     };
     trace_reading(usage, now)
 }

@@ -37,6 +37,27 @@ fn a_vcpu_that_the_guest_ignores_is_reported_and_no_more_are_added() {
 }
 
 #[test]
+fn qemus_own_threads_count_only_for_a_cpu_limit() {
+    // The method, the usage of the two vCPUs beside two cores of QEMU, the need, and whether the VM is full.
+    for (method, guest, need, is_full) in [
+        (CpuMethod::Vcpus, 1.0, 1.2, false),
+        (CpuMethod::Vcpus, 2.0, 2.2, true),
+        (CpuMethod::Cpulimit, 1.0, 3.0, true),
+    ] {
+        let mut vm = vm(101);
+        vm.cpu.usage = cpu_usage(guest + 2.0).map(|usage| CpuUsage {
+            qemu_threads: Some(Cores::whole(2)),
+            ..usage
+        });
+        let mut story = Story::with_vms([vm]);
+        story.profile().cpu.method = method;
+        let verdict = story.tick().verdicts.remove(0);
+        assert_eq!(verdict.need.get(), Some(Amount::Cpu(Cores::from_f64(need))));
+        assert_eq!(verdict.reason != Reason::Fits, is_full, "{verdict:?}");
+    }
+}
+
+#[test]
 fn one_saturated_thread_is_distinguished_from_a_saturated_vm() {
     let mut vm = vm(101);
     vm.cpu.vcpus = Reading::known(2, NOW, Source::Qemu);

@@ -17,6 +17,8 @@ struct ThreadShares {
     waiting: Option<Cores>,
     /// Whether vCPUs came online between the readings. `waiting` then lacks their time.
     has_new_vcpus: bool,
+    /// The CPU time of the vCPUs that still exist; `None` if the threads are unknown.
+    used: Option<Duration>,
 }
 
 impl VmTracker {
@@ -45,6 +47,7 @@ impl VmTracker {
         let last = self.threads.as_ref().map_or(point.at, |(then, _)| *then);
         let since = point.at.saturating_sub(last);
         let share = self.thread_shares(point.at, threads);
+        let qemu_threads = self.qemu_threads(time, share.used);
         // If the threads do not report their waiting time, the time in which at least one of them waited is used.
         let stalled = process.stalled;
         let waiting = (share.waiting).or_else(|| self.stalled_share(point.at, stalled?));
@@ -59,6 +62,7 @@ impl VmTracker {
                     waiting,
                     more_can_wait: share.waiting.is_none() || share.has_new_vcpus || has_no_limit,
                     busiest_vcpu: share.busiest,
+                    qemu_threads,
                     ..usage
                 },
                 point.own_time(time.at),
@@ -93,7 +97,9 @@ impl VmTracker {
             return shares;
         }
         let mut waited: Option<Duration> = Some(Duration::ZERO);
+        let mut total: Duration = threads.iter().map(|thread| thread.time).sum();
         for (before, now) in pairs {
+            total = total.saturating_sub(before.time);
             let used = now.time.saturating_sub(before.time).as_secs_f64() / span;
             let busiest = shares.busiest.map_or(0.0, Percent::fraction);
             shares.busiest = Some(Percent::from_fraction(busiest.max(used)));
@@ -102,10 +108,19 @@ impl VmTracker {
                 Some(sum + waited)
             });
         }
+        shares.used = shares.busiest.map(|_| total);
         shares.waiting = waited
             .filter(|_| shares.busiest.is_some())
             .map(|waited| Cores::from_f64(waited.as_secs_f64() / span));
         shares
+    }
+
+    /// The usage of the control group since the last reading, without the time `of_vcpus`.
+    fn qemu_threads(&mut self, time: &CpuTime, of_vcpus: Option<Duration>) -> Option<Cores> {
+        let now = time.stat.as_ref().ok().map(|stat| (time.at, stat.usage));
+        let ((then, before), (at, total)) = std::mem::replace(&mut self.cpu_time, now).zip(now)?;
+        let used = total.saturating_sub(before).saturating_sub(of_vcpus?);
+        (at > then).then(|| Cores::from_f64(used.div_duration_f64(at.saturating_sub(then))))
     }
 
     /// The share of the time since the last reading in which any thread waited for a CPU, as cores. `total` is the
@@ -133,6 +148,7 @@ impl VmTracker {
                     waiting: None,
                     more_can_wait: false,
                     busiest_vcpu: None,
+                    qemu_threads: None,
                 };
                 Reading::known(usage, at, Source::Pvesh)
             }
@@ -149,6 +165,7 @@ mod tests {
     use crate::observe::clock::OwnClock;
     use crate::observe::meter::Counters;
     use crate::observe::reader::SlowValues;
+    use crate::pve::cgroup::CpuStat;
 
     /// The usage after a second in which the only vCPU ran for half of the time, and waited for the other half.
     fn half_waiting(limit: Option<Cores>, has_schedstat: bool) -> CpuUsage {
@@ -194,6 +211,38 @@ mod tests {
         {
             let usage = half_waiting(limit, has_schedstat);
             assert_eq!((usage.waiting, usage.more_can_wait), (half, more));
+        }
+    }
+
+    #[test]
+    fn the_time_of_qemus_own_threads_is_known_across_plugs_and_unplugs() {
+        let mut tracker = VmTracker::default();
+        // The second of the reading, the milliseconds of each vCPU and of the control group, and QEMU's millicores.
+        for (second, vcpus, group, expected) in [
+            (10, vec![5000], 9000, None),
+            (11, vec![5500], 11_500, Some(2000)),
+            (12, vec![6000, 300], 14_300, Some(2000)),
+            (14, vec![7000], 19_300, Some(2000)),
+            (15, vec![], 21_800, None),
+            (16, vec![8000], 24_300, None),
+        ] {
+            let thread = |(index, time): (u8, u64)| VcpuThread {
+                index: index.into(),
+                thread_id: index.into(),
+                time: Duration::from_millis(time),
+                waited: None,
+            };
+            let threads: Vec<_> = (0..).zip(vcpus).map(thread).collect();
+            let at = Duration::from_secs(second);
+            let stat = Ok(CpuStat {
+                usage: Duration::from_millis(group),
+                periods: 0,
+                throttled_periods: 0,
+                throttled: Duration::ZERO,
+            });
+            let of_vcpus = tracker.thread_shares(at, &threads).used;
+            let own = tracker.qemu_threads(&CpuTime { at, stat }, of_vcpus);
+            assert_eq!(own, expected.map(Cores::milli), "at {second} s");
         }
     }
 }

@@ -48,6 +48,31 @@ fn a_vm_whose_vcpu_waits_for_a_busy_node_counts_as_full() {
 }
 
 #[test]
+fn qemus_own_threads_get_a_higher_cpu_limit_but_no_vcpus() {
+    let vm = |id| {
+        Vm::new(id)
+            .cores(4)
+            .vcpus(4)
+            .cpu(0.05)
+            .load(|load| load.emulator_cpu = 2.0)
+    };
+    let node = Node::with([vm(101), vm(102).set("cpulimit", 1)]);
+    node.write_config(&format!("{QUICK}{GIVES_BACK}    memory: {{method: off}}\n"));
+    let daemon = node.daemon();
+    eventually(
+        "one VM has one vCPU, and the other is not throttled",
+        || {
+            let need = resource_state(&daemon, 101, "cpu")["need"].as_f64();
+            node.vm(101).vcpus == 1
+                && need.is_some_and(|need| need < 0.5)
+                && node.vm(102).cpu_limit.is_none_or(|limit| limit > 2.0)
+        },
+    );
+    node.set_load(101, |load| load.cpu = 4.0.into());
+    eventually("the busy guest gets vCPUs", || node.vm(101).vcpus > 1);
+}
+
+#[test]
 fn a_window_of_the_schedule_holds_while_it_is_open() {
     let node = Node::with([Vm::new(101).cores(8).vcpus(1).cpu(0.3)]);
     let always = "    schedule:\n      always: {from: '00:00', to: '24:00', cpu: {min: 4}}\n";

@@ -15,6 +15,8 @@ pub(crate) struct Demand {
     shmem: Series,
     /// The number of threads with CPU demand; `None` means the number of vCPUs.
     pub(crate) threads: Option<u32>,
+    /// See [`Load::emulator_cpu`].
+    pub(crate) emulator_cpu: f64,
     /// The size of the files that are read again and again, in MiB.
     pub(crate) files_mib: f64,
 }
@@ -27,6 +29,7 @@ impl Demand {
             memory: Series::new(&load.memory_mib)?,
             shmem: Series::new(&load.shmem_mib)?,
             threads: load.threads,
+            emulator_cpu: load.emulator_cpu.max(0.0),
             files_mib: load.files_mib.max(0.0),
         })
     }

@@ -9,8 +9,6 @@ use super::load::Demand;
 use super::machine::{Config, MIB, Machine};
 use super::scenario::{GuestSpec, Load, MonitorState};
 
-/// The CPU usage of QEMU's own threads while the guest runs, in cores.
-const EMULATOR_CPU: f64 = 0.01;
 /// The memory of QEMU itself in MiB. The recorded process had 170 MiB more than its guest.
 const EMULATOR_MIB: f64 = 170.0;
 
@@ -129,7 +127,7 @@ impl Vm {
     pub(crate) fn claim(&self, now: f64) -> Claim {
         let vcpus = f64::from(self.machine.online_vcpus());
         let own = if self.machine.running {
-            EMULATOR_CPU
+            self.demand.emulator_cpu
         } else {
             0.0
         };
@@ -151,7 +149,7 @@ impl Vm {
         }
         self.cpu_wanted = self.wanted_cpu(now);
         self.cpu_stat.advance(claim, used, self.quota.period, dt);
-        let own = used.min(EMULATOR_CPU);
+        let own = used.min(self.demand.emulator_cpu);
         self.emulator_s += own * dt;
         self.cpu_used = used - own;
         self.spread(claim.runnable - used, dt);

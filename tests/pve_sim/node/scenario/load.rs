@@ -12,6 +12,8 @@ pub(crate) struct Load {
     pub(crate) cpu: Curve,
     /// The number of threads with CPU demand; `None` means the number of vCPUs.
     pub(crate) threads: Option<u32>,
+    /// The CPU demand of QEMU's own threads while the guest runs, in cores.
+    pub(crate) emulator_cpu: f64,
     /// The memory of the processes without page cache and shared memory, in MiB.
     pub(crate) memory_mib: Curve,
     /// The shared memory and tmpfs in MiB. The kernel counts them as page cache, but cannot reclaim them.
@@ -25,6 +27,7 @@ impl Default for Load {
         Self {
             cpu: Curve::Constant(0.05),
             threads: None,
+            emulator_cpu: 0.01,
             memory_mib: Curve::Constant(256.0),
             shmem_mib: Curve::Constant(0.0),
             files_mib: 128.0,
