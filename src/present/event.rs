@@ -59,7 +59,7 @@ impl fmt::Display for EventKind {
             Self::BaselineStored { what } => {
                 write!(
                     f,
-                    "first change; settings before: {what}; `vm-autoscale release` restores them"
+                    "now managed; settings before: {what}; `vm-autoscale release` restores them"
                 )
             }
             Self::ByHand {

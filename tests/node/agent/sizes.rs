@@ -195,7 +195,7 @@ fn memory_follows_need_and_the_takeover_is_reported_once() {
     assert_eq!(node.vm(101).oom_kills, 0);
     let log = log_of(&node, daemon);
     assert_eq!(
-        log.matches("first change; settings before: ").count(),
+        log.matches("now managed; settings before: ").count(),
         1,
         "{log}"
     );
