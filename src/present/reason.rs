@@ -2,12 +2,15 @@
 
 use std::fmt;
 
+use serde::Serialize;
+
 use super::counted;
 use super::text::{remaining, span};
 use crate::model::{Amount, Moment, NoAnswer, Reason};
 
 /// The urgency of a text, which decides its colour.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Tone {
     /// No change is necessary.
     Calm,
@@ -271,6 +274,11 @@ impl Reason {
             Self::NoQuorum => "the cluster has no quorum".to_owned(),
             Self::Paused { by } => format!("{by} paused the agent"),
         }
+    }
+
+    /// The urgency of the reason, which does not depend on the time.
+    pub fn tone(&self) -> Tone {
+        self.short(Moment::default()).0
     }
 
     /// A few words for a column, with times counted from `now`.

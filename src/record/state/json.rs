@@ -6,6 +6,7 @@ use super::ResourceState;
 use crate::model::{
     Amount, ChangeResult, KnownPeak, Lever, Moment, Outlook, Reading, Reason, Resource,
 };
+use crate::present::Tone;
 
 /// The fields of a [`ResourceState`] in the state file.
 #[derive(Serialize, Deserialize)]
@@ -21,6 +22,8 @@ pub(super) struct ResourceJson {
     recommended: Option<f64>,
     why: String,
     reason: Reason,
+    #[serde(skip_deserializing)]
+    tone: Option<Tone>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     acts_when: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -63,6 +66,7 @@ impl From<ResourceState> for ResourceJson {
             target: state.target.map(Amount::value),
             recommended: state.recommended.map(Amount::value),
             why: state.why,
+            tone: Some(state.reason.tone()),
             reason: state.reason,
             acts_when: state.acts_when,
             outlook: state.outlook,

@@ -5,10 +5,8 @@ import {useData} from './live.js';
 import {Apply, resourceOf} from './actions.js';
 import {Gauge, Name, Notice, Reading, Time, amount, named, sentence, size, tagged} from './show.js';
 
-/** Reasons that need no attention. */
-const CALM = ['fits', 'at_min', 'one_thread', 'unseen', 'first_low_reading', 'keeps_margin'];
-/** Reasons that somebody wants: they are shown, but do not stand out. */
-const WANTED = ['fixed', 'unlimited', 'not_running', 'template'];
+/** Reasons that only say that the guest has what it needs. */
+const FITS = ['fits', 'at_min', 'first_low_reading', 'keeps_margin'];
 
 export function Overview({live, session}) {
   const {state, news} = live;
@@ -109,7 +107,7 @@ const ORDERS = {
   why: (vm) => -needsAttention(vm),
 };
 
-const isNotable = ({reason}) => !CALM.includes(reason.code) && !WANTED.includes(reason.code);
+const isNotable = ({tone}) => tone != 'calm';
 const needsAttention = (vm) => isNotable(vm.cpu) || isNotable(vm.memory) || vm.pending.length > 0;
 
 /**
@@ -155,7 +153,7 @@ export function Vms({vms, own}) {
 /** The reasons for which a VM does not have what it needs, and the settings that wait for a power cycle. */
 function Waiting({vm}) {
   const all = vm.cpu.why == vm.memory.why ? [['', vm.cpu]] : [['CPU: ', vm.cpu], ['Memory: ', vm.memory]];
-  const notable = all.filter(([, of]) => !CALM.includes(of.reason.code));
+  const notable = all.filter(([, of]) => !FITS.includes(of.reason.code));
   return html`${notable.map(([label, of]) => html`<p key=${label} class=${isNotable(of) ? '' : 'soft'}>${label}${label ? of.why : sentence(of.why)}</p>`)}
     ${vm.pending.length > 0 && html`<p>Waits for a power cycle: ${vm.pending.join(', ')}</p>`}
     ${!notable.length && !vm.pending.length && html`<p class="soft">Has what it needs</p>`}`;

@@ -5,6 +5,7 @@ mod alertmanager;
 mod browser;
 mod hygiene;
 mod lasting;
+mod overview;
 mod past;
 mod site;
 mod stories;
