@@ -11,6 +11,7 @@ use crate::agent::Agent;
 use crate::checks::{COOL_DOWN, COOL_UP, Ledger};
 use crate::faults::ForAgents;
 use crate::schedule::{Fault, Step, schedule};
+use crate::support::seed;
 use crate::world::{Fate, NODES, World};
 
 /// The interval between the decisions of an agent.
@@ -206,12 +207,6 @@ fn run(steps: &[Step], seed: u64) -> Result<Figures, String> {
 
 /// How many runs, and how many faults in each: 1,000 in all, unless PVE_FAULTS asks for more.
 const FAULTS_A_RUN: usize = 50;
-
-pub(crate) fn seed() -> u64 {
-    let seed = std::env::var("VM_AUTOSCALE_SEED").ok();
-    seed.and_then(|seed| seed.parse().ok())
-        .unwrap_or(20_261_124)
-}
 
 #[test]
 fn no_two_agents_change_a_vm_within_its_cool_down_whatever_happens() {

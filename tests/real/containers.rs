@@ -275,12 +275,8 @@ fn the_agent_gives_containers_of_a_real_kernel_what_they_need() {
 #[test]
 #[ignore = "needs QEMU, busybox, cpio and a kernel in target/guest"]
 fn random_shrinks_kill_no_process() {
-    let number = |name: &str, otherwise: u32| {
-        let text = std::env::var(name).ok();
-        text.map_or(otherwise, |text| text.parse().unwrap())
-    };
-    let seed = number("VM_AUTOSCALE_SEED", 1);
-    let times = number("VM_AUTOSCALE_SHRINKS", 10);
+    let seed = support::seed();
+    let times: u32 = std::env::var("VM_AUTOSCALE_SHRINKS").map_or(10, |text| text.parse().unwrap());
     let containers: Vec<(u32, u64)> = (200..250).map(|id| (id, 96)).collect();
     let mut stage = Stage::with(&containers);
     for (id, _) in &containers {

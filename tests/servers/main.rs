@@ -10,6 +10,8 @@ mod gotify;
 mod kill;
 mod notifier;
 mod programs;
+#[path = "../support/seed.rs"]
+mod seed;
 mod servers;
 mod smtp;
 #[cfg(feature = "tls")]

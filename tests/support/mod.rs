@@ -45,6 +45,7 @@ mod monitor;
 mod node;
 mod process;
 mod scratch;
+mod seed;
 pub(crate) mod terminal;
 mod vm;
 
@@ -57,6 +58,8 @@ pub(crate) use monitor::Monitor;
 pub(crate) use node::Node;
 pub(crate) use process::{Daemon, Run};
 pub(crate) use scratch::Scratch;
+#[allow(unused_imports, reason = "some test crates have no random story")]
+pub(crate) use seed::seed;
 pub(crate) use vm::Vm;
 
 /// The longest time that a test waits for a condition. It is long, because a busy machine is not a fault.
@@ -151,9 +154,4 @@ pub(crate) fn library(name: &str, dir: &Path) -> PathBuf {
         .arg(&library);
     Run::execute(compiler, "cc").succeeded();
     library
-}
-
-/// The seed of a random story: `VM_AUTOSCALE_SEED`, or else 1.
-pub(crate) fn seed() -> u64 {
-    std::env::var("VM_AUTOSCALE_SEED").map_or(1, |seed| seed.parse().unwrap())
 }
