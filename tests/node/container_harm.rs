@@ -6,6 +6,7 @@ use std::fs;
 use nix::sys::signal::Signal;
 
 use crate::containers::{code, guest_state, memory};
+use crate::half_done::first_outcome;
 use crate::support;
 use support::command::Command;
 use support::container::Ct;
@@ -236,4 +237,40 @@ fn memory_that_an_admin_gives_during_a_shrink_stays() {
     daemon.stop();
     assert!(node.ct_conf(200).contains("memory: 8192\n"));
     assert_eq!(node.ct(200).memory_mib, 8192.0);
+}
+
+#[test]
+fn a_pct_that_dies_after_lowering_the_kernels_limit_leaves_the_previous_limit() {
+    let node = Node::with_containers([Ct::new(200).set("memory", 4096).uses(0.2, 600.0)]);
+    let unchanged = node.ct_conf(200);
+    node.write_config(&memory("{min: 512MiB}"));
+    node.faults("- {command: pct, args: --memory, at: end, do: hang, times: 1}\n");
+    let daemon = node.daemon();
+    eventually("pct has lowered the limit", || {
+        !node.fired().is_empty() && node.ct(200).memory_mib < 4096.0
+    });
+    node.agent(["pause"]).succeeded();
+
+    // `pct` writes the configuration after the limit.
+    node.write("etc/pve/nodes/pve1/lxc/200.conf", &unchanged);
+    daemon.kill_commands();
+    assert_ne!(first_outcome(&daemon, 200, "memory"), "applied");
+    assert_eq!(node.truth_now().containers[&200].memory_mib, 4096.0);
+}
+
+#[test]
+fn a_harmful_shrink_is_undone_in_the_kernel_although_pct_fails() {
+    let (node, daemon) = just_shrunk();
+    node.faults(
+        "- {command: pct, args: --memory 4096, do: fail, text: 'no space left', code: 255}\n",
+    );
+    node.load_ct(200, |load| load.memory_mib = Curve::Constant(3900.0));
+    daemon.says("the container's configuration was not restored");
+    assert_eq!(node.truth_now().containers[&200].memory_mib, 4096.0);
+
+    // The container would start with the size at which a process was killed.
+    node.faults("");
+    eventually("the configuration has the previous size", || {
+        node.ct_conf(200).contains("memory: 4096\n")
+    });
 }

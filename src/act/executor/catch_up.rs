@@ -9,31 +9,39 @@ use tokio::time::sleep;
 use super::{Executor, Report};
 use crate::act::judge::CommandResult;
 use crate::act::lxc::Group;
-use crate::model::{Amount, Change, Lever, Outcome};
+use crate::model::{Amount, Change, Lever, Mib, Outcome};
 
 /// The pause before the first attempt, and the longest pause. An attempt that finds a lock starts no process.
 const PAUSE: Duration = Duration::from_secs(5);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
 impl Executor {
-    /// Starts the attempts if only the kernel has the new memory limit of `change`.
+    /// Starts the attempts if only the kernel may have the memory limit that `change` left: the new one, or the previous
+    /// one after a shrink that was undone.
     pub(super) fn catch_up(
         &self,
         change: &Change,
         outcome: &Outcome,
         reports: &mpsc::UnboundedSender<Report>,
     ) {
-        if change.lever == Lever::Limit && matches!(outcome, Outcome::Partial(_)) {
+        let limit = match outcome {
+            Outcome::Partial(_) => change.to,
+            Outcome::Undone(_) => change.from,
+            _ => return,
+        };
+        if let (Lever::Limit, Amount::Memory(size)) = (change.lever, limit) {
             let (executor, change, reports) = (self.clone(), change.clone(), reports.clone());
-            tokio::spawn(async move { executor.write_memory(&change, &reports).await });
+            tokio::spawn(async move { executor.write_memory(&change, size, &reports).await });
         }
     }
 
-    /// Retries until the configuration has the memory, or the container has another limit.
-    async fn write_memory(&self, change: &Change, reports: &mpsc::UnboundedSender<Report>) {
-        let Amount::Memory(size) = change.to else {
-            return;
-        };
+    /// Retries until the configuration has the memory `size`, or the container has another limit.
+    async fn write_memory(
+        &self,
+        change: &Change,
+        size: Mib,
+        reports: &mpsc::UnboundedSender<Report>,
+    ) {
         let (vm, group) = (change.vm, Group::new(&self.layout, change.vm));
         let mut pause = PAUSE;
         loop {
