@@ -218,6 +218,7 @@ mod tests {
             (hotplug, 3_000, "cpulimit", "3"),
             (hotplug, 4_000, "delete", "cpulimit"),
             ("cores: 2\n", 2_000, "delete", "cpulimit"),
+            ("cores: 2\n[PENDING]\ncores: 8\n", 2_000, "cpulimit", "2.2"),
         ] {
             let change = Change {
                 vm: "101".parse().unwrap(),
@@ -249,6 +250,18 @@ mod tests {
             // The same computation as in Perl: int($cpulimit * 100).
             let percent = (written * 100.0).trunc() / 100.0;
             assert!((percent - written).abs() < 1e-9, "{milli}: {written}");
+        }
+    }
+
+    #[test]
+    fn a_balloon_that_equals_the_configured_one_stops_just_before_its_target() {
+        for (configured, grows, set) in
+            [(2048, true, 2047), (2048, false, 2049), (1024, true, 2048)]
+        {
+            assert_eq!(
+                differing_from_configured(Mib(2048), grows, Some(Mib(configured))),
+                Mib(set)
+            );
         }
     }
 }

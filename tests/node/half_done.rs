@@ -86,6 +86,18 @@ fn a_release_removes_a_quota_that_only_the_kernel_has() {
 }
 
 #[test]
+fn a_release_keeps_a_quota_in_the_kernel_that_the_agent_never_set() {
+    let node = Node::with([Vm::new(101).cores(4).vcpus(4).cpu(0.1)]);
+    scale(&node, 101, "cpu", "{min: 1, method: cpulimit}");
+    // The same state results from `systemctl set-property 101.scope CPUQuota=50%`.
+    node.qm(["set", "101", "--cpulimit", "0.5"]).succeeded();
+    node.set_conf(101, "cpulimit", None);
+    node.agent(["release", "101", "--offline"]).succeeded();
+    assert_eq!(node.truth_now().vms[&101].cpu_limit, Some(0.5));
+    assert!(!node.conf(101).contains("\ncpulimit: "));
+}
+
+#[test]
 fn a_release_restores_the_quota_of_a_container_whose_configuration_was_not_written() {
     let node = Node::with_containers([Ct::new(200)
         .set("cores", 4)

@@ -44,3 +44,17 @@ fn a_hard_limit_must_leave_room_beside_the_memory_that_the_kernel_cannot_reclaim
     let refused = check_room(&memory(57), Mib(64));
     assert!(matches!(refused, Err(CommandResult::Undone(_))));
 }
+
+#[tokio::test]
+async fn a_growth_never_lowers_a_limit_that_an_admin_has_raised() {
+    let root = tempfile::tempdir().unwrap();
+    let (layout, vm) = (Layout::new(root.path()), "200".parse().unwrap());
+    let (directory, group) = (layout.container_group(vm), Group::new(&layout, vm));
+    std::fs::create_dir_all(&directory).unwrap();
+    std::fs::write(directory.join("memory.high"), "max\n").unwrap();
+    for (has, expected) in [(1, 2), (4, 4)] {
+        group.files.set_limits(Mib::gib(has)).unwrap();
+        raise_limits(&group, Mib::gib(2)).await.unwrap();
+        assert!(group.has_limit(Mib::gib(expected)).await, "from {has} GiB");
+    }
+}

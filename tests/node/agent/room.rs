@@ -62,3 +62,37 @@ fn the_memory_of_a_vm_that_did_not_opt_in_is_not_given_to_other_vms() {
     });
     assert_eq!(resource_state(&daemon, 101, "memory")["min"], 8192.0);
 }
+
+#[test]
+fn a_vm_that_is_bound_to_a_full_numa_node_grows_once_that_node_has_room() {
+    let vm = Vm::new(101)
+        .cores(2)
+        .vcpus(2)
+        .memory(4096)
+        .balloon(2048)
+        .set("shares", 0)
+        .without_hotplug();
+    let node = Node::with([vm]);
+    node.set_conf(101, "numa", Some("1"));
+    node.set_conf(
+        101,
+        "numa0",
+        Some("cpus=0-1,hostnodes=1,memory=4096,policy=bind"),
+    );
+    let set_free = |kib: u64| {
+        node.write(
+            "sys/devices/system/node/node1/meminfo",
+            &format!("Node 1 MemFree: {kib} kB\n"),
+        )
+    };
+    set_free(0);
+    node.write_config(&crate::containers::memory("{min: 3GiB}"));
+    let daemon = node.daemon();
+    eventually("the agent names the NUMA node", || {
+        super::code(&daemon, 101, "memory") == "memory_nodes_full"
+    });
+    set_free(8 << 20);
+    eventually("the VM has its minimum", || {
+        node.vm(101).balloon_mib == 3072
+    });
+}
