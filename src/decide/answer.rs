@@ -36,7 +36,7 @@ pub(super) struct PolicyAnswer {
 
 impl Evaluation<'_> {
     /// Raises the size that the policy wants where the policy does not decide: to the measured memory need, after a kill
-    /// or a start, for a hint, for the page cache, and after a change of the method.
+    /// or a start, for a hint, and for the page cache.
     pub(super) fn complete_answer(
         &self,
         vm: &VmView,
@@ -99,7 +99,6 @@ impl Evaluation<'_> {
         if let (Resource::Memory, Some(until)) = (resource, state.keep_cache_until) {
             self.follow_cache(vm, lever, until, &mut answer);
         }
-        self.follow_method(vm, lever, &mut answer);
         answer
     }
 

@@ -64,7 +64,7 @@ impl Evaluation<'_> {
         resource: Resource,
         learned: &mut Learned,
     ) -> Result<Findings, Reason> {
-        let levers = self.levers(vm, resource)?;
+        let levers = self.levers(vm, resource, learned)?;
         learned.track_identity(vm);
         if let Some(uptime) = vm.uptime.get() {
             learned.forget_failures_before(vm.id, self.now - uptime);
@@ -78,13 +78,13 @@ impl Evaluation<'_> {
     }
 
     /// The levers that can be moved now. An error says why there are none.
-    fn levers(&self, vm: &VmView, resource: Resource) -> Result<Levers, Reason> {
+    fn levers(&self, vm: &VmView, resource: Resource, learned: &Learned) -> Result<Levers, Reason> {
         if let Some(reason) = gates::unmanageable(vm, self.snapshot) {
             return Err(reason);
         }
         let levers = levers::usable(resource, vm, self.vm_settings(), self.now, self.oldest);
-        let levers = match self.previous_lever(vm, resource, levers.as_ref().ok()) {
-            Some(previous) => Levers::single_lever(previous),
+        let levers = match self.previous_lever(vm, resource, learned) {
+            Some(previous) => Levers::with_previous(previous, levers.ok()),
             None => levers?,
         };
         Ok(levers.within_total_memory(|lever| self.limits(vm, lever).memory_max))

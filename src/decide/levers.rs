@@ -116,11 +116,21 @@ impl UsableLever {
 }
 
 impl Levers {
-    pub(super) fn single_lever(first: UsableLever) -> Self {
+    fn single_lever(first: UsableLever) -> Self {
         Self {
             first,
             beyond: None,
         }
+    }
+
+    /// The lever of a `previous` method, and that of the `present` one. A CPU limit or a balloon moves first, as with `auto`.
+    pub(super) fn with_previous(previous: UsableLever, present: Option<Self>) -> Self {
+        let moves_first = previous.lever.limits_cpu_time() || previous.lever.moves_balloon();
+        let (first, beyond) = match present.map(|present| present.first) {
+            Some(present) if !moves_first => (present, Some(previous)),
+            present => (previous, present),
+        };
+        Self { first, beyond }
     }
 
     /// The lever that moves first. Its allocation and steps apply to the resource.
@@ -187,22 +197,6 @@ pub(super) fn usable(
                 _ => usable,
             }))
         }
-    }
-}
-
-/// Whether only another method than the one in `settings` moves `lever`. False for `off`, which moves nothing.
-pub(super) fn is_of_other_method(lever: Lever, vm: &VmView, settings: &VmSettings) -> bool {
-    let (cpu, memory) = (settings.cpu.method, settings.memory.method);
-    match lever {
-        Lever::Vcpus => cpu == CpuMethod::Cpulimit,
-        Lever::Cores => matches!(cpu, CpuMethod::Cpulimit | CpuMethod::Auto),
-        Lever::Cpulimit | Lever::Quota => {
-            cpu == CpuMethod::Vcpus
-                || (cpu == CpuMethod::Auto && vm.owner_settings.cpulimit.is_none())
-        }
-        Lever::Balloon => memory == MemoryMethod::Dimm,
-        Lever::Dimm => memory == MemoryMethod::Balloon,
-        Lever::Limit => false,
     }
 }
 

@@ -112,6 +112,8 @@ pub enum LeverObstacle {
     Offline(Mib),
     /// The balloon has `shares: 0`, so it gives memory back in place of the modules.
     OwnedBalloon,
+    /// The lever belongs to the method that the guest had before, so it only grows.
+    PreviousMethod,
     /// Another module would exceed the maximum, together with the memory in the balloon.
     MemoryInBalloon,
     /// Fewer modules would be less than this `balloon`, the minimum of auto-ballooning.

@@ -57,8 +57,6 @@ pub enum Reason {
     },
     /// The VM was started with a reduced size, and gets the size that its owner configured.
     JustStarted,
-    /// The agent had lowered a lever that the present method does not use, and raises it again.
-    MethodChanged,
     /// The guest gets less than the policy wants.
     CutShort {
         /// The reason of the policy.

@@ -100,7 +100,8 @@ impl Readings {
 /// The levers of `vm` that still have the agent's value. `vm.owner_settings` must be the present configuration.
 fn levers_set_by_agent(vm: &VmView, cluster: &ClusterFindings) -> Vec<Lever> {
     let is_agents = |option: &SizeOption| {
-        cluster.agent_values.get(&(vm.id, *option)) == Some(&vm.owner_settings.get(*option))
+        let value = vm.owner_settings.get(*option);
+        value.is_some() && cluster.agent_values.get(&(vm.id, *option)) == Some(&value)
     };
     // `shares` is not a size: an admin can have set `balloon` after the agent set `shares`.
     let sizes = SizeOption::ALL

@@ -34,7 +34,6 @@ macro_rules! just_changed {
             | Reason::CutShort { .. }
             | Reason::LastChange { .. }
             | Reason::JustStarted
-            | Reason::MethodChanged
             | Reason::ShortOfMemory { .. }
             | Reason::CacheTooSmall { .. }
             | Reason::AboveThreshold { .. }
@@ -92,7 +91,6 @@ impl Reason {
                 why.sentence(now)
             ),
             Self::JustStarted => "the VM was just started, so it grows towards its original size".to_owned(),
-            Self::MethodChanged => "the method was changed, so the agent undoes the shrink by the previous lever".to_owned(),
             Self::CutShort { why, wanted, by } => {
                 let asks = match why.as_ref() {
                     // This reason names the size itself.

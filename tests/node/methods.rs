@@ -47,7 +47,6 @@ fn a_vm_gets_its_cpu_back_after_a_change_of_the_method() {
                 && code(&daemon, 102, "cpu") == "at_ceiling"
         },
     );
-    daemon.says("vCPUs 1 → 2: the method was changed");
     assert_eq!(node.vm(103).cpu_limit, Some(0.5), "an admin set this limit");
 }
 
@@ -69,11 +68,16 @@ fn a_vm_gets_its_memory_back_after_a_change_of_the_method() {
     eventually("both VMs are smaller", || sizes() == [3584; 2]);
     daemon.stop();
 
+    for id in [101, 102] {
+        node.set_load(id, |load| load.memory_mib = 3100.0.into());
+    }
     let after = [(101, "method: dimm"), (102, "method: balloon, max: 8GiB")];
     let daemon = agent_with(&node, "", "memory", &after);
-    eventually("both VMs have their memory", || sizes() == [4096; 2]);
+    eventually("both VMs have more memory", || {
+        sizes().iter().all(|size| *size > 3584)
+    });
     daemon.stop();
-    assert_eq!(sizes(), [4096; 2]);
+    assert_eq!([101, 102].map(|id| node.vm(id).memory_mib), [4096; 2]);
 }
 
 #[test]
@@ -90,6 +94,9 @@ fn a_container_gets_its_cpu_back_after_a_change_of_the_method() {
     eventually("each container has one core", || sizes() == (Some(1.0), 1));
     daemon.stop();
 
+    for id in [200, 201] {
+        node.load_ct(id, |load| load.cpu = 2.0.into());
+    }
     let daemon = agent_with(&node, "", "cpu", &[(200, AUTO), (201, AUTO)]);
     eventually("both containers have their cores, without a limit", || {
         sizes() == (None, 2) && [200, 201].map(|id| code(&daemon, id, "cpu")) == ["unlimited"; 2]

@@ -1,60 +1,84 @@
 //! The lever of a previous method.
 
 use super::*;
+use crate::model::{LeverObstacle, MemoryMethod};
 
-/// A calm VM whose owner configured 8 vCPUs and no CPU limit. The agent has set `vcpus` and `limit`.
-fn lowered(vcpus: u32, limit: Option<u32>, method: CpuMethod) -> Story {
+/// A VM whose owner configured 6 of 8 vCPUs and no CPU limit. The agent has set 4 vCPUs and a limit of 2 cores.
+fn lowered(method: CpuMethod) -> Story {
     let mut vm = vm(101);
-    vm.owner_settings.vcpus = Some(8);
+    vm.owner_settings.vcpus = Some(6);
     vm.set_by_agent = vec![Lever::Vcpus, Lever::Cpulimit];
-    vm.cpu.vcpus = Reading::known(vcpus, NOW, Source::Qemu);
-    vm.cpu.limit = Reading::known(limit.map(Cores::whole), NOW, Source::Cgroup);
-    vm.cpu.usage = cpu_usage(0.5);
+    vm.cpu.vcpus = Reading::known(4, NOW, Source::Qemu);
+    vm.cpu.limit = Reading::known(Some(Cores::whole(2)), NOW, Source::Cgroup);
     let mut story = Story::with_vms([vm]);
     story.profile().cpu.method = method;
     story
 }
 
-/// The changes of the next two minutes.
-fn changes(story: &mut Story) -> Vec<(Lever, f64)> {
-    let changes = (0..24).flat_map(|_| story.step().changes);
-    changes
-        .map(|change| (change.lever, change.to.value()))
-        .collect()
+/// The cores that the VM can use after four hours in which it wants `demand`.
+fn cores_after(story: &mut Story, demand: f64) -> f64 {
+    let mut has = 0.0;
+    for _ in 0..4 * 3600 / TICK.as_secs() {
+        let cpu = &mut story.vm(101).cpu;
+        has = f64::from(cpu.vcpus.get().unwrap()).min(cpu.limit.get().flatten().unwrap().as_f64());
+        cpu.usage = cpu_usage(demand.min(has));
+        story.snapshot = later(story.snapshot.clone(), Duration::ZERO);
+        story.step();
+    }
+    has
 }
 
 #[test]
-fn the_previous_lever_is_raised_once_and_only_if_it_limits_the_vm() {
-    for (method, limit, expected) in [
-        (CpuMethod::Auto, Some(2), vec![(Lever::Cpulimit, 4.0)]),
-        (CpuMethod::Vcpus, Some(2), vec![(Lever::Cpulimit, 4.0)]),
-        (CpuMethod::Vcpus, Some(6), vec![]),
-        (CpuMethod::Cpulimit, None, vec![(Lever::Vcpus, 8.0)]),
-        (CpuMethod::Cpulimit, Some(2), vec![]),
-        (CpuMethod::Off, Some(2), vec![]),
+fn a_busy_vm_grows_by_the_previous_lever_up_to_its_owners_limit_and_its_maximum() {
+    for (method, max, owners_limit, expected) in [
+        (CpuMethod::Auto, 8, None, 8.0),
+        (CpuMethod::Vcpus, 8, None, 8.0),
+        (CpuMethod::Vcpus, 3, None, 3.0),
+        (CpuMethod::Vcpus, 8, Some(5), 5.0),
+        (CpuMethod::Cpulimit, 8, None, 6.0),
+        (CpuMethod::Cpulimit, 5, None, 5.0),
+        (CpuMethod::Off, 8, None, 2.0),
     ] {
+        let mut story = lowered(method);
+        story.profile().cpu.max = Some(Cores::whole(max));
+        story.vm(101).owner_settings.cpulimit = owners_limit.map(Cores::whole);
         assert_eq!(
-            changes(&mut lowered(4, limit, method)),
+            cores_after(&mut story, 16.0),
             expected,
-            "{method:?}, {limit:?}"
+            "{method:?}, {max}, {owners_limit:?}"
         );
     }
 }
 
 #[test]
-fn the_previous_lever_stays_within_the_maximum_and_the_owners_value() {
-    let mut story = lowered(2, None, CpuMethod::Cpulimit);
-    story.profile().cpu.max = Some(Cores::whole(5));
-    assert_eq!(changes(&mut story), [(Lever::Vcpus, 5.0)]);
+fn a_calm_vm_shrinks_only_by_the_present_lever() {
+    let mut story = lowered(CpuMethod::Cpulimit);
+    assert_eq!(cores_after(&mut story, 0.1), 1.0);
+    assert_eq!(story.vm(101).cpu.vcpus.get(), Some(4));
 
-    let mut story = lowered(4, Some(1), CpuMethod::Vcpus);
-    story.vm(101).owner_settings.cpulimit = Some(Cores::whole(3));
-    assert_eq!(changes(&mut story), [(Lever::Cpulimit, 3.0)]);
+    let mut story = lowered(CpuMethod::Vcpus);
+    assert_eq!(cores_after(&mut story, 0.1), 2.0);
+    assert_eq!(
+        story.reason(101, Resource::Cpu),
+        LeverObstacle::PreviousMethod.into()
+    );
+}
+
+#[test]
+fn the_balloon_of_a_vm_that_has_enough_memory_stays() {
+    let mut story = Story::with_vms([vm(101)]);
+    story.vm(101).set_by_agent = vec![Lever::Balloon];
+    story.profile().memory.method = MemoryMethod::Dimm;
+    let plan = story.tick();
+    assert_eq!(
+        (plan.verdicts[1].lever, plan.changes),
+        (Some(Lever::Balloon), vec![])
+    );
 }
 
 #[test]
 fn a_limit_that_the_agent_did_not_set_is_not_raised() {
-    let mut story = lowered(4, Some(2), CpuMethod::Vcpus);
+    let mut story = lowered(CpuMethod::Vcpus);
     story.vm(101).set_by_agent = vec![Lever::Vcpus];
-    assert_eq!(changes(&mut story), []);
+    assert_eq!(cores_after(&mut story, 16.0), 2.0);
 }
