@@ -120,6 +120,7 @@ impl SimulatedNode {
             pending: Vec::new(),
             hold: None,
             fails_over: false,
+            resumed: false,
             set_by_agent: Vec::new(),
             container: (kind == GuestKind::Lxc).then(ContainerView::default),
         };

@@ -94,7 +94,12 @@ impl Evaluation<'_> {
             answer.wanted = answer.wanted.max(range.top.min(limits.memory_min.into()));
         }
 
-        self.follow_start(vm, lever, (state.last_change, range.top), &mut answer);
+        self.follow_start(
+            vm,
+            lever,
+            (state.last_change_here(), range.top),
+            &mut answer,
+        );
         self.follow_hint(vm, lever, &mut answer);
         if let (Resource::Memory, Some(until)) = (resource, state.keep_cache_until) {
             self.follow_cache(vm, lever, until, &mut answer);

@@ -39,11 +39,15 @@ impl Evaluation<'_> {
         (last_change, top): (Option<Moment>, Size),
         answer: &mut PolicyAnswer,
     ) {
-        let Some(uptime) = vm.uptime.get() else {
+        let Some(uptime) = vm.uptime.get().filter(|_| !vm.resumed) else {
             return;
         };
         let started = self.now - uptime;
-        let was_changed_before = last_change.is_some_and(|at| at < started);
+        let was_changed_before = match last_change {
+            Some(at) => at < started,
+            // The VM comes from another node, or is a copy.
+            None => vm.set_by_agent.contains(&lever.lever),
+        };
         let own = lever.lever.size_at_start(&vm.owner_settings).min(top);
         if uptime >= STARTS || !was_changed_before || own <= lever.allocation.max(answer.wanted) {
             return;

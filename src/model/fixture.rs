@@ -98,6 +98,7 @@ pub(crate) fn vm(id: u32) -> VmView {
         pending: Vec::new(),
         hold: None,
         fails_over: false,
+        resumed: false,
         set_by_agent: Vec::new(),
         container: None,
     }

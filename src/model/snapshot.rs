@@ -168,6 +168,8 @@ pub struct VmView {
     pub lock: Option<String>,
     /// The time since the QEMU process or the container started.
     pub uptime: Reading<Duration>,
+    /// Whether the guest ran before its QEMU process started, as after a live migration.
+    pub resumed: bool,
     /// The reason why the configuration is not readable. The guest is not changed then.
     pub unreadable: Option<String>,
     /// The owner's configuration, before the agent changed it.

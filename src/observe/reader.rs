@@ -91,6 +91,7 @@ pub(super) struct Numbers {
 #[derive(Debug, Clone)]
 pub(super) struct ProcessNumbers {
     pub(super) pid: u32,
+    pub(super) resumed: bool,
     pub(super) uptime: Result<Duration, String>,
     pub(super) threads: Vec<VcpuThread>,
     /// The total time in which any thread waited for a CPU. Read only if the threads do not report it themselves.
@@ -158,6 +159,7 @@ impl Reader {
         let stalled = || cgroup.waited_for_cpu().ok();
         let numbers = ProcessNumbers {
             pid: listing.process.pid(),
+            resumed: listing.process.is_resumed(),
             uptime: (listing.uptime.clone()).map(|then| then + at.saturating_sub(listing.at)),
             threads,
             stalled: if has_thread_waits { None } else { stalled() },

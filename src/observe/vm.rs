@@ -254,6 +254,7 @@ impl VmTracker {
         }
         self.sample(time);
         view.power = self.power();
+        view.resumed = process.resumed;
         view.uptime = match &process.uptime {
             Ok(uptime) => Reading::known(*uptime, point.own, Source::Proc),
             Err(why) => Reading::unknown(why),
@@ -380,6 +381,7 @@ impl VmView {
             pending: config.pending.clone(),
             hold: None,
             fails_over: false,
+            resumed: false,
             set_by_agent: Vec::new(),
             container: config.container.as_ref().map(|_| Default::default()),
         }

@@ -16,6 +16,9 @@ pub struct Launch {
     /// Whether the guest occupies all of its memory from the start: huge pages, locked memory, or a passed-through
     /// device.
     pub pinned: bool,
+    /// Whether the guest continued instead of booting: after a live migration, a hibernation or a rollback with its memory
+    /// (`QemuServer/StateFile.pm: statefile_cmdline_option`).
+    pub resumed: bool,
 }
 
 impl Launch {
@@ -44,6 +47,7 @@ impl Launch {
                             .and_then(parse_size)
                             .unwrap_or_default();
                 }
+                "incoming" | "loadstate" => launch.resumed = true,
                 _ => {}
             }
             let passed_through = option == "device" && is_passthrough(value);
@@ -135,5 +139,16 @@ mod tests {
             assert!(launch(words).pinned, "{words}");
         }
         assert!(!launch("kvm -m 1024 -name vfio-pci -overcommit mem-lock=off").pinned);
+    }
+
+    #[test]
+    fn a_migrated_or_hibernated_guest_has_not_booted() {
+        for (words, resumed) in [
+            ("kvm -incoming unix:/run/qemu-server/101.migrate -S", true),
+            ("kvm -loadstate /dev/pve/vm-101-state", true),
+            ("kvm -name incoming -S", false),
+        ] {
+            assert_eq!(launch(words).resumed, resumed, "{words}");
+        }
     }
 }

@@ -18,6 +18,7 @@ pub struct QemuProcess {
     proc: PathBuf,
     pid: u32,
     started: u64,
+    resumed: bool,
 }
 
 /// The thread of a vCPU and its CPU time.
@@ -94,12 +95,18 @@ impl QemuProcess {
             proc,
             pid,
             started: stat.started,
+            resumed: Launch::parse(&cmdline).resumed,
         }))
     }
 
     /// The process ID.
     pub fn pid(&self) -> u32 {
         self.pid
+    }
+
+    /// See [`Launch::resumed`].
+    pub fn is_resumed(&self) -> bool {
+        self.resumed
     }
 
     /// Reads the options with which the process was started.

@@ -311,6 +311,7 @@ pub(crate) fn view(
         pending: Vec::new(),
         hold: None,
         fails_over: false,
+        resumed: false,
         set_by_agent: Vec::new(),
         container: None,
     };

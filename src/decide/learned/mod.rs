@@ -265,7 +265,7 @@ impl Learned {
             resource.reset_readings();
             resource.refused = None;
             resource.continue_watch();
-            resource.last_change = Some(now);
+            (resource.last_change, resource.taken_over) = (Some(now), Some(now));
             // Policy data with times ahead of this clock cannot be ordered with new measurements.
             if written > now + CLOCKS_AGREE {
                 resource.forget_policies();

@@ -37,6 +37,9 @@ pub(in crate::decide) struct ResourceLearned {
     /// The last change, in either direction, that had an effect.
     #[serde(default)]
     pub(in crate::decide) last_change: Option<Moment>,
+    /// The time at which this node took the VM over. It starts the cool-downs, as a change does.
+    #[serde(skip)]
+    pub(super) taken_over: Option<Moment>,
     /// The number of skipped changes in a row, and the time of the last one.
     #[serde(skip)]
     skipped: Option<(u32, Moment)>,
@@ -105,6 +108,11 @@ pub(in crate::decide) struct ReachedCap {
 }
 
 impl ResourceLearned {
+    /// The last change, unless this node took the VM over since.
+    pub(in crate::decide) fn last_change_here(&self) -> Option<Moment> {
+        self.last_change.filter(|at| Some(*at) != self.taken_over)
+    }
+
     /// Whether the node had no room recently.
     pub(in crate::decide) fn was_refused(&self, now: Moment) -> bool {
         self.refused.is_some_and(|at| now.since(at) < REFUSED)

@@ -48,6 +48,30 @@ fn a_vm_that_is_started_with_a_reduced_size_gets_its_own_back_first() {
 }
 
 #[test]
+fn a_vm_from_another_node_gets_its_own_size_only_if_it_boots_with_a_size_of_the_agent() {
+    for (resumed, set_by_agent, vcpus) in [
+        (false, vec![Lever::Vcpus], 8),
+        (true, vec![Lever::Vcpus], 2),
+        (false, vec![], 2),
+    ] {
+        let mut story = just_started();
+        story.vm(101).resumed = resumed;
+        story.vm(101).set_by_agent = set_by_agent;
+        story
+            .learned
+            .take_over(101.try_into().unwrap(), None, NOW, NOW);
+        for _ in 0..3 {
+            story.step();
+        }
+        assert_eq!(
+            story.vm(101).cpu.vcpus.get(),
+            Some(vcpus),
+            "resumed: {resumed}"
+        );
+    }
+}
+
+#[test]
 fn a_vm_that_was_not_changed_before_its_start_is_left_as_its_owner_started_it() {
     let reason = just_started().reason(101, Resource::Cpu);
     assert!(!matches!(reason, Reason::JustStarted), "{reason:?}");

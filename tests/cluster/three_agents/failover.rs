@@ -58,3 +58,37 @@ fn a_vm_whose_node_died_is_taken_over_where_it_was_started_again() {
     let since = stage.sets(103).into_iter().filter(|set| set.at_ms > died);
     assert!(since.clone().count() > 0 && since.clone().all(|set| set.node == 0));
 }
+
+#[test]
+#[ignore = "needs /dev/fuse and the right to mount"]
+fn a_reduced_vm_gets_its_own_size_after_a_failover_but_not_after_a_live_migration() {
+    let vms = [101, 102].map(|id| busy(id, 0.05).vcpus(2));
+    let stage = Stage::with([vec![], vec![], vms.into()]);
+    stage.change_settings(|text| text.replace("{max: 16}", "{max: 1}"));
+    stage.start_all();
+    eventually("the agent has reduced both VMs", || {
+        let is_stored = |vm| {
+            stage
+                .facts(vm)
+                .is_some_and(|facts| facts["changes"]["cpu"].is_object())
+        };
+        [101, 102]
+            .into_iter()
+            .all(|vm| stage.vcpus(2, vm) == 1 && is_stored(vm))
+    });
+    stage.change_settings(|text| text.replace("{max: 1}", "{max: 16}"));
+
+    stage.migrate(101, 0);
+    eventually("the migrated VM has a new owner", || {
+        stage.facts(101).unwrap()["owner"] == "pve1"
+    });
+    stage.power_off(2);
+    stage.recover(102, 0);
+    eventually("the VM that boots has its vCPUs", || {
+        stage
+            .log(0)
+            .contains("vCPUs 1 → 2: the VM was just started")
+            && stage.vcpus(0, 102) == 2
+    });
+    assert_eq!(stage.vcpus(0, 101), 1);
+}

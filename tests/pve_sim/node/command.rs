@@ -39,6 +39,11 @@ pub(crate) enum Command {
         /// VMID.
         vm: u32,
     },
+    /// Starts QEMU as the target of a live migration.
+    Receive {
+        /// VMID.
+        vm: u32,
+    },
     /// Ends QEMU, as after a shutdown or a crash, which look the same from outside.
     Stop {
         /// VMID.

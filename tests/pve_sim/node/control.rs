@@ -46,7 +46,9 @@ impl Node {
             }
             Command::Monitor { vm, state } => self.running(vm)?.monitor = state,
             Command::Start { vm } if self.is_container(vm) => self.start_container(vm)?,
-            Command::Start { vm } => self.start(vm, 0.0)?,
+            Command::Start { vm } => self.start(vm, 0.0, &[])?,
+            // qemu-server: QemuServer/StateFile.pm: statefile_cmdline_option
+            Command::Receive { vm } => self.start(vm, 0.0, &["-incoming", "defer", "-S"])?,
             Command::Stop { vm } => match self.containers.remove(&vm) {
                 Some(container) => container.stop(&self.layout),
                 None => self.stop(vm),

@@ -38,15 +38,18 @@ impl Default for Quota {
     }
 }
 
-/// Creates the files that exist while the VM runs. `boot` is the node's uptime at the start of QEMU.
-pub(crate) fn appear(layout: &Layout, vm: &Vm, config: &Config) -> Result<()> {
+/// Creates the files that exist while the VM runs. QEMU's command line ends with `options`.
+pub(crate) fn appear(layout: &Layout, vm: &Vm, config: &Config, options: &[&str]) -> Result<()> {
     let scope = layout.scope(vm.id);
     let process = layout.path(&format!("proc/{}", vm.pid));
     for dir in [&scope, &process] {
         fs::create_dir_all(dir).with_context(|| format!("making {}", dir.display()))?;
     }
     let pidfile = layout.runtime(vm.id, "pid");
-    layout.replace_at(&process.join("cmdline"), &command_line(vm, &pidfile))?;
+    layout.replace_at(
+        &process.join("cmdline"),
+        &command_line(vm, &pidfile, options),
+    )?;
     layout.replace_at(&process.join("comm"), "kvm\n")?;
     layout.replace_at(
         &process.join("cgroup"),
@@ -226,7 +229,7 @@ fn memory_stat(resident: u64) -> String {
 }
 
 /// A kvm command line in the form of Proxmox VE, with the options that identify the VM, separated by NUL.
-fn command_line(vm: &Vm, pidfile: &Path) -> String {
+fn command_line(vm: &Vm, pidfile: &Path, options: &[&str]) -> String {
     let machine = &vm.machine;
     let qmp = pidfile.with_extension("qmp");
     let name = format!("{},debug-threads=on", vm.name);
@@ -262,5 +265,5 @@ fn command_line(vm: &Vm, pidfile: &Path) -> String {
         &smp,
         "-nodefaults",
     ];
-    words.map(|word| format!("{word}\0")).concat()
+    [&words, options].concat().join("\0") + "\0"
 }

@@ -97,7 +97,7 @@ impl Node {
             };
             node.habits.insert(id, habits);
             if spec.running {
-                node.start(id, spec.uptime_s)?;
+                node.start(id, spec.uptime_s, &[])?;
                 if let Some(vm) = node.vms.get_mut(&id) {
                     vm.monitor = spec.monitor;
                     vm.machine.running = !spec.paused;
@@ -156,7 +156,8 @@ impl Node {
     }
 
     /// Starts QEMU for a stopped VM. The guest has already run for `age` seconds.
-    pub(crate) fn start(&mut self, id: u32, age: f64) -> Result<()> {
+    /// The command line of a simulated QEMU ends with `options`.
+    pub(crate) fn start(&mut self, id: u32, age: f64, options: &[&str]) -> Result<()> {
         if self.vms.contains_key(&id) || self.real.contains_key(&id) {
             bail!("VM {id} already running");
         }
@@ -178,7 +179,7 @@ impl Node {
         let now = self.now();
         let cpus = self.scenario.node.cpus;
         let vm = Vm::start(id, &config, &habits, (pid, cpus), (now, age))?;
-        files::appear(&self.layout, &vm, &config)?;
+        files::appear(&self.layout, &vm, &config, options)?;
         files::refresh(&self.layout, &vm, -UP_ALREADY)?;
         self.vms.insert(id, vm);
         Ok(())

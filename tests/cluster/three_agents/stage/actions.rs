@@ -36,7 +36,8 @@ impl Stage {
         replace(&source.path(&here), &format!("{text}lock: migrate\n")).unwrap();
         fs::rename(source.path(&here), source.path(&there)).unwrap();
         eventually("the target hears of it", || target.path(&there).exists());
-        self.run(to, vm);
+        self.load(to, vm);
+        target.control(&Command::Receive { vm });
         source.control(&Command::Stop { vm });
         let _lock = self.node(to).lock_config(vm);
         replace(&target.path(&there), &text).unwrap();
