@@ -89,6 +89,8 @@ fn learn_and_judge(
                     let findings = evaluation.learn(vm, resource, learned);
                     let mut proposal = evaluation.judge(vm, resource, findings, learned);
                     proposal.verdict.windows = evaluation.open_windows();
+                    proposal.verdict.misses_own_size =
+                        evaluation.misses_own_size(vm, &proposal.verdict);
                     proposal.verdict.allow = own.allow;
                     proposals.push(proposal);
                 }

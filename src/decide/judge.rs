@@ -1,6 +1,8 @@
 //! The second stage of a decision: the proposal for one resource of one VM. This stage only reads the learned state.
 
-use crate::model::{Amount, Cores, CpuMethod, Limits, Mode, Reason, Resource, Size, VmView};
+use crate::model::{
+    Amount, Cores, CpuMethod, LeverState, Limits, Mode, Reason, Resource, Size, Verdict, VmView,
+};
 
 use super::answer::PolicyAnswer;
 use super::engine::Evaluation;
@@ -59,6 +61,21 @@ impl Evaluation<'_> {
         }
         let answer = self.complete_answer(vm, levers.first(), measured, state);
         self.proposal_from_answer(proposal, vm, levers, answer, learned)
+    }
+
+    /// See [`Verdict::misses_own_size`].
+    pub(super) fn misses_own_size(&self, vm: &VmView, verdict: &Verdict) -> bool {
+        let is_short = |lever, has| {
+            usage::measure(vm, lever, self.now, self.oldest, None).map_or(true, |usage| {
+                Size::from(usage.least) > has
+                    || usage::ends_shortage(vm, &usage, lever, has).is_some()
+            })
+        };
+        let levers = vm.set_by_agent.iter().filter_map(|lever| vm.lever(*lever));
+        let mut levers = levers.filter(|state| state.lever.resource() == verdict.resource);
+        verdict.reason != Reason::Fits
+            && levers
+                .any(|state| reduced_size(vm, state).is_some_and(|has| is_short(state.lever, has)))
     }
 
     /// The reason for a VM without a lever for CPU that uses all the cores that it may have.
@@ -155,6 +172,17 @@ impl Evaluation<'_> {
         proposal.reclaimable = reclaimable.filter(|_| calm.readings >= LOW_READINGS);
         proposal
     }
+}
+
+/// The allocation of a lever, if its position is at least a step below the size that the VM would have without the agent.
+fn reduced_size(vm: &VmView, state: &LeverState) -> Option<Size> {
+    let own = &vm.owner_settings;
+    let original = match state.lever.resource() {
+        Resource::Cpu => state.lever.owners_limit(own).min(state.ceiling.into()),
+        Resource::Memory => own.most_memory().into(),
+    };
+    let is_reduced = Size::from(state.position.get()?) + state.stops.finest_step() <= original;
+    is_reduced.then_some(state.allocation.get()?.into())
 }
 
 /// Whether the VM keeps its size because its policy or a hint asks for this size, and not because of an obstacle.

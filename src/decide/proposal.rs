@@ -80,6 +80,7 @@ impl Proposal {
             target: None,
             recommended: None,
             reason,
+            misses_own_size: false,
             outlook: None,
             peaks: Vec::new(),
             windows: Vec::new(),

@@ -138,6 +138,9 @@ pub struct Verdict {
     pub recommended: Option<Amount>,
     /// The reason.
     pub reason: Reason,
+    /// Whether the agent has made the guest smaller than its owner configured it, and the guest is short or cannot be measured.
+    #[serde(skip)]
+    pub misses_own_size: bool,
     /// The next steps of the policy; `None` if the policy did not run or does not predict them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outlook: Option<Outlook>,

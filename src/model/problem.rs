@@ -19,6 +19,8 @@ pub enum Problem {
     AtCeiling(VmId, Resource),
     /// A VM needs more than another node could give it after a failover.
     NoFailoverFit(VmId, Resource),
+    /// A VM needs the size back that the agent took, and does not get it.
+    KeptSmall(VmId, Resource),
     /// A resource of a VM cannot be measured or changed.
     Unmeasured(VmId, Resource),
     /// A VM cannot be read, or its settings are invalid.
@@ -52,6 +54,7 @@ impl fmt::Display for Problem {
                 write!(f, "vm-{vm}-{}-failover", resource.key())
             }
             Self::Unmeasured(vm, resource) => write!(f, "vm-{vm}-{}-unmeasured", resource.key()),
+            Self::KeptSmall(vm, resource) => write!(f, "vm-{vm}-{}-reduced", resource.key()),
             Self::Unreadable(vm) => write!(f, "vm-{vm}-unreadable"),
             Self::Program(vm) => write!(f, "vm-{vm}-program"),
             Self::History => f.write_str("history"),
@@ -73,6 +76,7 @@ impl Problem {
             | Self::AtMax(_, resource)
             | Self::AtCeiling(_, resource)
             | Self::NoFailoverFit(_, resource)
+            | Self::KeptSmall(_, resource)
             | Self::Unmeasured(_, resource)
             | Self::ChangeBlocked(_, resource) => Some(*resource),
             Self::Quorum
@@ -115,6 +119,7 @@ impl FromStr for Problem {
             ["vm", id, key, "ceiling"] => Ok(Self::AtCeiling(vm(id)?, resource(key)?)),
             ["vm", id, key, "failover"] => Ok(Self::NoFailoverFit(vm(id)?, resource(key)?)),
             ["vm", id, key, "unmeasured"] => Ok(Self::Unmeasured(vm(id)?, resource(key)?)),
+            ["vm", id, key, "reduced"] => Ok(Self::KeptSmall(vm(id)?, resource(key)?)),
             ["vm", id, "unreadable"] => Ok(Self::Unreadable(vm(id)?)),
             ["vm", id, "program"] => Ok(Self::Program(vm(id)?)),
             ["pause"] => Ok(Self::Pause),
@@ -146,6 +151,7 @@ mod tests {
                 Problem::Unmeasured(vm, Resource::Memory),
                 "vm-101-memory-unmeasured",
             ),
+            (Problem::KeptSmall(vm, Resource::Cpu), "vm-101-cpu-reduced"),
             (Problem::Unreadable(vm), "vm-101-unreadable"),
             (Problem::Program(vm), "vm-101-program"),
             (Problem::History, "history"),

@@ -30,6 +30,9 @@ pub const VM_NOT_MANAGED: &str = "the VM is not managed any more";
 pub const VM_NOT_RUNNING: &str = "the VM is not running any more";
 /// The end of a problem whose VM has moved.
 pub const VM_ON_OTHER_NODE: &str = "the VM is on another node now";
+/// The end of a problem that another obstacle hides.
+pub const OTHER_OBSTACLE: &str =
+    "the VM keeps its size for another reason now, which `vm-autoscale explain` shows";
 
 /// The result of an `apply`: `vCPUs 1 → 4 applied, balloon 4 GiB → 6 GiB refused: the guest is locked`.
 pub fn applied(changes: &[ChangeResult]) -> String {

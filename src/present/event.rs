@@ -68,7 +68,9 @@ impl fmt::Display for EventKind {
                 to,
                 hold,
             } => {
-                let is_least = *option == SizeOption::Balloon && to.is_some_and(|to| to > 0);
+                let limit = to
+                    .filter(|to| *to > 0)
+                    .map_or("", |_| default_limit(*option));
                 let (from, to) = (option.show(*from), option.show(*to));
                 write!(f, "{} was changed by hand, {from} → {to}: ", option.name())?;
                 if !hold.is_zero() {
@@ -78,11 +80,7 @@ impl fmt::Display for EventKind {
                         "the agent does not reverse this change for {hold}, unless the VM is throttled or short of memory; "
                     )?;
                 }
-                write!(f, "`vm-autoscale release` restores {to} from now on")?;
-                if is_least {
-                    f.write_str(", and without memory.min the VM keeps at least this much")?;
-                }
-                Ok(())
+                write!(f, "`vm-autoscale release` restores {to} from now on{limit}")
             }
             Self::Released { what } => write!(f, "no longer managed; settings now: {what}"),
 
@@ -117,6 +115,16 @@ impl fmt::Display for EventKind {
     }
 }
 
+/// The end of a sentence about a new value of `option`, if the value is also a built-in limit.
+fn default_limit(option: SizeOption) -> &'static str {
+    match option {
+        SizeOption::Balloon => ", and without memory.min the VM keeps at least this much",
+        SizeOption::Memory => ", and without memory.max the VM gets at most this much",
+        SizeOption::Cores => ", and without cpu.max the VM gets at most this many",
+        SizeOption::Vcpus | SizeOption::Cpulimit | SizeOption::Shares => "",
+    }
+}
+
 /// The sentence about the end of the problem `what`.
 fn solved(what: &str) -> String {
     let Ok(problem) = what.parse() else {
@@ -132,6 +140,9 @@ fn solved(what: &str) -> String {
         }
         Problem::Unmeasured(_, resource) => {
             format!("the VM's {resource} can be measured and changed again")
+        }
+        Problem::KeptSmall(_, resource) => {
+            format!("no earlier shrink leaves the VM short of {resource}")
         }
         Problem::Unreadable(_) => "the VM can be read and its settings are valid again".to_owned(),
         Problem::Program(_) => "the VM's policy program answers again".to_owned(),

@@ -68,6 +68,39 @@ pub fn slow_program(command: &Argv) -> String {
     )
 }
 
+/// The problem of a guest that the agent made smaller and does not enlarge again; `None` if the guest has enough, or if
+/// the obstacle is a limit or has an event of its own.
+pub fn kept_small(verdict: &Verdict) -> Option<String> {
+    let Verdict {
+        vm,
+        resource,
+        reason,
+        ..
+    } = verdict;
+    let remedy = match reason {
+        _ if !verdict.misses_own_size => return None,
+        Reason::NotAutomatic { .. }
+        | Reason::Fixed { .. }
+        | Reason::NoLever { .. }
+        | Reason::Unmeasured { .. } => {
+            format!("`vm-autoscale release {vm}` restores the original settings")
+        }
+        Reason::Locked { .. } | Reason::Paused { .. } | Reason::GuestIgnores { .. } => {
+            format!("see `vm-autoscale explain {vm}`")
+        }
+        _ => return None,
+    };
+    let has = verdict.allocation.get()?;
+    let need = if verdict.need.value().is_some() && !matches!(reason, Reason::Unmeasured { .. }) {
+        "needs"
+    } else {
+        "may need"
+    };
+    Some(format!(
+        "the agent set the VM's {resource} below its original size; the VM {need} more than {has}, but does not grow ({reason}); {remedy}"
+    ))
+}
+
 /// The problem in a verdict, with the settings that can solve it; `None` if the verdict is no problem.
 pub fn verdict_problem(verdict: &Verdict, host: &HostLimits) -> Option<String> {
     Some(match &verdict.reason {

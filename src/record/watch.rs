@@ -1,5 +1,7 @@
 //! Turns verdicts into events: a problem is reported once when it has lasted, and once when it ends.
 
+mod absence;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -10,6 +12,7 @@ use crate::model::{
 use crate::present::{self, detail};
 
 use super::state::LastingProblem;
+use absence::{Absence, absence};
 
 /// The shortest time between two events about killed programs of a guest. The guest itself reports their number.
 const KILLS_EVERY: Duration = Duration::from_secs(60);
@@ -17,6 +20,8 @@ const KILLS_EVERY: Duration = Duration::from_secs(60);
 const SUSTAINED: Duration = Duration::from_secs(60);
 /// The time that a VM must be unmeasurable before it is reported: longer than a start, a stop or a migration takes.
 const UNMEASURED: Duration = Duration::from_secs(20);
+/// The time that a VM must miss its original size before it is reported. A short backup is no problem.
+const KEPT_SMALL: Duration = Duration::from_secs(600);
 /// If a problem returns within this time after its end, it counts as recurring. A recurring problem ends only after it
 /// was absent for as long.
 const RECURRENCE_WINDOW: Duration = Duration::from_secs(3600);
@@ -192,6 +197,7 @@ impl ProblemTracker {
                 // This problem concerns the node. After the VM has left, the node has room again.
                 Absence::NotJudged(_) if matches!(what, Problem::HostFull(_)) => None,
                 Absence::Hidden | Absence::Solved => None,
+                Absence::Replaced => Some(detail::OTHER_OBSTACLE.to_owned()),
                 Absence::NotJudged(why) => Some(why.to_owned()),
             };
             if problem.reported {
@@ -256,6 +262,15 @@ impl ProblemTracker {
 
         // Problems that the decisions reveal.
         for verdict in &plan.verdicts {
+            if let Some(why) = present::kept_small(verdict) {
+                degraded(
+                    Problem::KeptSmall(verdict.vm, verdict.resource),
+                    vm_ref(verdict.vm),
+                    why,
+                );
+            }
+        }
+        for verdict in &plan.verdicts {
             if let Some((what, kind)) = problem(verdict, settings) {
                 found.insert(what, (vm_ref(verdict.vm), kind));
             }
@@ -273,54 +288,13 @@ fn vm_ref(vm: &VmView) -> VmRef {
     }
 }
 
-/// The reason why a problem is not found any more.
-enum Absence {
-    /// The problem is solved.
-    Solved,
-    /// The VM is not judged any more, for this reason.
-    NotJudged(&'static str),
-    /// The VM cannot be judged for now, so the problem may still exist.
-    Hidden,
-}
-
-fn absence(problem: &Problem, vm: Option<&VmRef>, snapshot: &Snapshot, plan: &Plan) -> Absence {
-    let Some(vm) = vm else { return Absence::Solved };
-    if !snapshot.vms.contains_key(&vm.id) {
-        return Absence::NotJudged(detail::VM_NOT_MANAGED);
-    }
-    let resource = problem.resource().unwrap_or(Resource::Cpu);
-    let verdict = plan.verdict(vm.id, resource);
-    match verdict.map(|verdict| &verdict.reason) {
-        Some(Reason::NotRunning | Reason::Template) => Absence::NotJudged(detail::VM_NOT_RUNNING),
-        Some(Reason::OtherNode { .. }) => Absence::NotJudged(detail::VM_ON_OTHER_NODE),
-        Some(
-            Reason::Paused { .. }
-            | Reason::NoQuorum
-            | Reason::Locked { .. }
-            | Reason::HighAvailability { .. }
-            | Reason::HandOver { .. }
-            | Reason::Releasing { .. }
-            | Reason::Unreadable { .. }
-            | Reason::BadSettings { .. }
-            | Reason::NotExecuting { .. }
-            | Reason::InProgress
-            | Reason::WaitsForSlot
-            | Reason::CoolingDown { .. },
-        ) => Absence::Hidden,
-        // The VM still has no lever.
-        Some(Reason::AtMax { .. }) if verdict.is_some_and(|verdict| verdict.lever.is_none()) => {
-            Absence::Hidden
-        }
-        _ => Absence::Solved,
-    }
-}
-
 /// The time that a problem must last before it is reported.
 fn report_delay(problem: &Problem) -> Duration {
     match problem {
         // The parts that report the last two problems have already waited.
         Problem::Quorum | Problem::Pause | Problem::History | Problem::PveApi => Duration::ZERO,
         Problem::Unmeasured(..) | Problem::Unreadable(_) => UNMEASURED,
+        Problem::KeptSmall(..) => KEPT_SMALL,
         _ => SUSTAINED,
     }
 }

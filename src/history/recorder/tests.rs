@@ -50,6 +50,7 @@ fn decision(after: Duration, cpu: Option<f64>, memory: Option<f64>) -> (Snapshot
             target: None,
             recommended: None,
             reason: Reason::Fits,
+            misses_own_size: false,
             outlook: None,
             peaks: Vec::new(),
             windows: Vec::new(),

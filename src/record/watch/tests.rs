@@ -1,3 +1,5 @@
+mod obstacles;
+
 use super::*;
 use crate::decide::{self, Learned};
 use crate::model::fixture::{later, memory_need, node, vm, with_levers};
@@ -39,6 +41,7 @@ impl Life {
             target: None,
             recommended: None,
             reason: reason.clone(),
+            misses_own_size: false,
             outlook: None,
             peaks: Vec::new(),
             windows: Vec::new(),
