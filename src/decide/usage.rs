@@ -123,7 +123,13 @@ const RESERVED_LEAST: Mib = Mib(512);
 /// reserve. A higher report does not enlarge the guest, so that no guest can take memory from others by a false report.
 /// An error says why the node does not see it.
 fn max_plausible_need(vm: &VmView) -> Result<Mib, Missing> {
+    let original = vm.owner_settings.most_memory();
     match &vm.memory.touched {
+        // A migration does not copy pages that contain only zeros (QEMU, `migration/ram.c`), so the node cannot see that the
+        // guest uses them. Such a guest must still get the memory back that it would have without the agent.
+        Reading::Known { value, .. } if vm.resumed && usable_memory(vm) < original => {
+            Ok((*value + reserved(vm)).max(original))
+        }
         Reading::Known { value, .. } => Ok(*value + reserved(vm)),
         // The node's kernel itself measures the need of a container, and a pinned guest occupies all of its memory.
         Reading::Unknown(_) if vm.container.is_some() || vm.memory.pinned => Ok(Mib(u64::MAX)),

@@ -67,3 +67,18 @@ fn a_need_that_the_node_cannot_confirm_prevents_a_shrink() {
         );
     }
 }
+
+#[test]
+fn a_migrated_guest_is_believed_while_it_has_less_than_its_owners_memory() {
+    let mut vm = vm(101);
+    vm.memory.need = memory_need(4000);
+    vm.memory.touched = Reading::known(Mib(870), NOW, Source::Cgroup);
+    for (resumed, owners, expected) in [(false, 16, false), (true, 16, true), (true, 4, false)] {
+        (vm.resumed, vm.owner_settings.memory) = (resumed, Mib::gib(owners));
+        assert_eq!(
+            grows(&vm, PolicyKind::Adaptive),
+            expected,
+            "{resumed}, {owners} GiB"
+        );
+    }
+}
