@@ -8,6 +8,7 @@ use super::answer::PolicyAnswer;
 use super::engine::Evaluation;
 use super::learned::Learned;
 use super::levers::UsableLever;
+use super::range::Range;
 
 /// The time after the start of a VM in which it gets the size that its owner configured. Databases, Java and kubelet
 /// choose their sizes at their start, by the resources that they find.
@@ -43,13 +44,22 @@ impl Evaluation<'_> {
             return;
         };
         let started = self.now - uptime;
-        let was_changed_before = match last_change {
-            Some(at) => at < started,
+        let resource = lever.lever.resource();
+        let is_set_by_agent = (vm.set_by_agent.iter()).any(|set| set.resource() == resource);
+        let is_from_before = match last_change {
+            Some(at) if at < started => true,
+            // The return can take several changes. No shrink comes between them while the VM is watched.
+            Some(_) => is_set_by_agent && uptime < self.vm_settings().watch_first,
             // The VM comes from another node, or is a copy.
-            None => vm.set_by_agent.contains(&lever.lever),
+            None => is_set_by_agent,
         };
+        if uptime >= STARTS || !is_from_before {
+            return;
+        }
+        // `top` is the highest maximum of the schedule.
+        let top = Range::within_limits(&self.limits(vm, lever), lever, top).top;
         let own = lever.lever.size_at_start(&vm.owner_settings).min(top);
-        if uptime >= STARTS || !was_changed_before || own <= lever.allocation.max(answer.wanted) {
+        if !lever.grows_to(own) || own <= answer.wanted {
             return;
         }
         (answer.wanted, answer.enough) = (own, own);

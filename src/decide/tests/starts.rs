@@ -148,3 +148,18 @@ fn the_own_size_returns_only_in_the_first_five_minutes_and_within_the_maximum() 
         assert_eq!(story.tick().verdicts[0].wanted, Some(Amount::vcpus(wanted)));
     }
 }
+
+#[test]
+fn a_growth_that_was_cut_short_after_a_start_continues_within_the_present_maximum() {
+    for (max, wanted) in [(8, 8), (6, 6)] {
+        let mut story = just_started();
+        story.profile().watch_first = HOUR;
+        story.profile().cpu.max = Some(Cores::whole(max));
+        story.vm(101).set_by_agent = vec![Lever::Vcpus];
+        let id = story.vm(101).id;
+        story
+            .learned
+            .start_cool_down(id, Resource::Cpu, NOW - TICK * 2);
+        assert_eq!(story.tick().verdicts[0].target, Some(Amount::vcpus(wanted)));
+    }
+}
