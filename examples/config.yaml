@@ -99,7 +99,7 @@ profiles:
 
     # The maximum number of changes of a resource of a VM: 2 to 96, or unlimited. The last change is reserved for
     # growth, and gives the VM at least its original size. The limit does not apply to the growth of a guest that is
-    # short of memory, throttled by its CPU limit or below its minimum.
+    # short of memory, throttled by its CPU limit, or below its minimum or its original size.
     changes:
       # In any hour.
       per_hour: unlimited

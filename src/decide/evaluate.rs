@@ -217,6 +217,10 @@ impl Evaluation<'_> {
         if let Some(until) = state.cooldown_end(cooldown, self.now) {
             return Err(Reason::CoolingDown { until });
         }
+        // The room on the node or a second lever can have kept the last allowed growth below the original size.
+        if grows && lever.grows_to(lever.lever.size_at_start(&vm.owner_settings)) {
+            return Ok(());
+        }
         // A shrink must leave one change for a growth, so that a cap never keeps a VM small.
         let wanted = if grows { 1 } else { 2 };
         match state.capped(&self.vm_settings().changes, wanted, self.now) {

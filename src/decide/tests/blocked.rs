@@ -350,3 +350,20 @@ fn the_last_allowed_growth_restores_the_owners_memory_and_names_the_cap() {
         "{last}"
     );
 }
+
+#[test]
+fn a_reached_cap_does_not_keep_a_vm_below_its_original_size() {
+    for (owners, target) in [(8, Some(Amount::vcpus(8))), (2, None)] {
+        let mut busy = vm(101);
+        busy.cpu.usage = wants_four();
+        busy.owner_settings.vcpus = Some(owners);
+        let mut story = Story::with_vms([busy]);
+        story.profile().changes.per_day = Some(2);
+        let state = story
+            .learned
+            .state_mut(101.try_into().unwrap(), Resource::Cpu);
+        state.count_change(NOW);
+        state.count_change(NOW);
+        assert_eq!(story.tick().verdicts[0].target, target);
+    }
+}
