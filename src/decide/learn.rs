@@ -83,7 +83,8 @@ impl Evaluation<'_> {
             return Err(reason);
         }
         let levers = levers::usable(resource, vm, self.vm_settings(), self.now, self.oldest);
-        let levers = match self.previous_lever(vm, resource, learned) {
+        let is_only_limit = matches!(levers, Err(Reason::Unlimited));
+        let levers = match self.previous_lever(vm, resource, is_only_limit, learned) {
             Some(previous) => Levers::with_previous(previous, levers.ok()),
             None => levers?,
         };

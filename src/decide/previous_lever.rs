@@ -9,11 +9,13 @@ use super::levers::{UsableLever, usable_lever};
 use super::range::{Range, is_moved_by_proxmox};
 
 impl Evaluation<'_> {
-    /// The lever of a previous method, if it can grow now. It never shrinks, and its ceiling is the owner's limit.
+    /// The lever of a previous method, if it can grow now or `is_only_limit` of the guest. It never shrinks, and its
+    /// ceiling is the owner's limit.
     pub(super) fn previous_lever(
         &self,
         vm: &VmView,
         resource: Resource,
+        is_only_limit: bool,
         learned: &Learned,
     ) -> Option<UsableLever> {
         let can_grow = |lever: &UsableLever| {
@@ -24,6 +26,8 @@ impl Evaluation<'_> {
                     .backs_off_until(vm.id, lever.lever, true, self.now)
                     .is_none()
         };
+        let is_lowered =
+            |lever: &UsableLever| lever.grows_to(lever.lever.owners_limit(&vm.owner_settings));
         let levers = vm.set_by_agent.iter().copied();
         levers
             .filter(|lever| {
@@ -35,7 +39,8 @@ impl Evaluation<'_> {
                 no_shrink: Some(LeverObstacle::PreviousMethod.into()),
                 ..lever
             })
-            .find(can_grow)
+            .filter(|lever| can_grow(lever) || (is_only_limit && is_lowered(lever)))
+            .min_by_key(|lever| !can_grow(lever))
     }
 }
 

@@ -1,7 +1,8 @@
 //! The lever of a previous method.
 
 use super::*;
-use crate::model::{LeverObstacle, MemoryMethod};
+use crate::model::fixture::now;
+use crate::model::{Capabilities, LeverObstacle, MemoryMethod};
 
 /// A VM whose owner configured 6 of 8 vCPUs and no CPU limit. The agent has set 4 vCPUs and a limit of 2 cores.
 fn lowered(method: CpuMethod) -> Story {
@@ -81,4 +82,18 @@ fn a_limit_that_the_agent_did_not_set_is_not_raised() {
     let mut story = lowered(CpuMethod::Vcpus);
     story.vm(101).set_by_agent = vec![Lever::Vcpus];
     assert_eq!(cores_after(&mut story, 16.0), 2.0);
+}
+
+#[test]
+fn a_container_that_a_previous_limit_holds_at_its_maximum_is_not_called_unlimited() {
+    let mut story = lowered(CpuMethod::Auto);
+    story.profile().cpu.max = Some(Cores::whole(2));
+    let container = story.vm(101);
+    container.container = Some(Default::default());
+    container.can = Capabilities::none("it is a container");
+    container.can.container = [(Lever::Quota, now(Amount::vcpus(1), Amount::vcpus(4)))].into();
+    container.set_by_agent = vec![Lever::Quota];
+    container.cpu.usage = cpu_usage(2.0);
+    let reason = story.reason(101, Resource::Cpu);
+    assert!(matches!(reason, Reason::AtMax { .. }), "{reason:?}");
 }
