@@ -178,7 +178,14 @@ impl Evaluation<'_> {
 fn reduced_size(vm: &VmView, state: &LeverState) -> Option<Size> {
     let own = &vm.owner_settings;
     let original = match state.lever.resource() {
-        Resource::Cpu => state.lever.owners_limit(own).min(state.ceiling.into()),
+        Resource::Cpu => {
+            let limit = own.cpulimit.map_or(Size::INFINITE, Size::from);
+            state
+                .lever
+                .owners_limit(own)
+                .min(limit)
+                .min(state.ceiling.into())
+        }
         Resource::Memory => own.most_memory().into(),
     };
     let is_reduced = Size::from(state.position.get()?) + state.stops.finest_step() <= original;

@@ -69,7 +69,7 @@ pub fn slow_program(command: &Argv) -> String {
 }
 
 /// The problem of a guest that the agent made smaller and does not enlarge again; `None` if the guest has enough, or if
-/// the obstacle is a limit or has an event of its own.
+/// the obstacle is a limit, a full node or a wait that ends by itself.
 pub fn kept_small(verdict: &Verdict) -> Option<String> {
     let Verdict {
         vm,
@@ -131,9 +131,12 @@ pub fn verdict_problem(verdict: &Verdict, host: &HostLimits) -> Option<String> {
             format!("the NUMA nodes to which the VM is bound have {free} free")
         }
         Reason::Unmeasured { why } => unchanged_resource(verdict.resource, why),
-        // The built-in setting and the owner's minimum are no problems.
+        // The built-in setting, the owner's minimum and a change of the method are no problems.
         Reason::NoLever {
-            why: LeverObstacle::UnplugOff | LeverObstacle::BalloonMinimum(_),
+            why:
+                LeverObstacle::UnplugOff
+                | LeverObstacle::BalloonMinimum(_)
+                | LeverObstacle::PreviousMethod,
         } => return None,
         Reason::NoLever { why } => unchanged_resource(verdict.resource, why),
         Reason::Unreadable { why } | Reason::BadSettings { why } => unchanged(why),

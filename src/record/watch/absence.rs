@@ -32,7 +32,12 @@ pub(super) fn absence(
         Some(Reason::NotRunning | Reason::Template) => Absence::NotJudged(detail::VM_NOT_RUNNING),
         Some(Reason::OtherNode { .. }) => Absence::NotJudged(detail::VM_ON_OTHER_NODE),
         Some(reason) if matches!(problem, Problem::KeptSmall(..)) => match reason {
-            Reason::Unreadable { .. } | Reason::BadSettings { .. } => Absence::Hidden,
+            Reason::Unreadable { .. } | Reason::BadSettings { .. } | Reason::HandOver { .. } => {
+                Absence::Hidden
+            }
+            _ if verdict.is_some_and(|verdict| verdict.allocation.get().is_none()) => {
+                Absence::Hidden
+            }
             _ if verdict.is_some_and(|verdict| verdict.misses_own_size) => Absence::Replaced,
             _ => Absence::Solved,
         },

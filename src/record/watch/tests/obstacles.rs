@@ -69,7 +69,8 @@ fn a_vm_that_stays_short_at_a_size_of_the_agent_is_reported_after_ten_minutes() 
 
 #[test]
 fn the_agent_takes_no_blame_for_a_calm_vm_or_for_the_owners_size() {
-    let cases: [Obstacle; 3] = [
+    let cases: [Obstacle; 4] = [
+        |vm, _| vm.owner_settings.cpulimit = Some(Cores::whole(2)),
         |vm, _| vm.cpu.usage = cpu_usage(1.0),
         |vm, _| vm.set_by_agent.clear(),
         |vm, _| vm.owner_settings.vcpus = Some(1),
@@ -104,4 +105,25 @@ fn another_obstacle_does_not_mean_that_the_node_has_room_again() {
             "{ends:?}"
         );
     }
+}
+
+#[test]
+fn an_unknown_size_is_no_recovery() {
+    let mut node = Node::with_usage(2.0);
+    assert_eq!(node.events_after(OFF, 11, REDUCED).len(), 1);
+    let unknown: Obstacle = |vm, _| vm.cpu.vcpus = Reading::unknown("QEMU does not answer");
+    assert_eq!(node.events_after(unknown, 5, "recovered"), [""; 0]);
+}
+
+#[test]
+fn a_previous_lever_that_does_not_shrink_is_no_problem() {
+    let previous: Obstacle = |vm, _| {
+        vm.set_by_agent = vec![Lever::Cpulimit];
+        vm.cpu.vcpus = Reading::known(8, NOW, Source::Qemu);
+        vm.cpu.limit = Reading::known(Some(Cores::whole(4)), NOW, Source::Cgroup);
+    };
+    assert_eq!(
+        Node::with_usage(0.1).events_after(previous, 240, "CPU"),
+        [""; 0]
+    );
 }
