@@ -307,7 +307,7 @@ impl Reason {
             Self::UnconfirmedNeed { .. } => (Tone::Waits, "need not seen"),
             Self::GrowthDelayed { .. } => (Tone::Waits, "growth delayed"),
             Self::FirstLowReading => (Tone::Calm, "low once"),
-            Self::OneThread { .. } => (Tone::Waits, "one thread"),
+            Self::OneThread { .. } => (Tone::Calm, "one thread"),
             Self::GuestIgnores { .. } => (Tone::Stuck, "guest ignores"),
 
             // Blocked.
@@ -347,7 +347,7 @@ impl Reason {
             // The guest must not be changed.
             Self::OtherNode { node } => return (Tone::Calm, format!("on {node}")),
             Self::NotRunning => (Tone::Calm, "not running"),
-            Self::NotExecuting { state } => return (Tone::Calm, format!("QEMU {state}")),
+            Self::NotExecuting { state } => return (Tone::Waits, format!("QEMU {state}")),
             Self::Template => (Tone::Calm, "template"),
             Self::Locked { lock } => return (Tone::Waits, format!("locked: {lock}")),
             Self::Unreadable { .. } => (Tone::Stuck, "unreadable"),
