@@ -157,8 +157,9 @@ impl Member {
             .write_if_due(files, &self.node, report, clock.at, clock.now)
     }
 
-    /// Queues the learned state of `vm` after an edit by hand, so that the hold also applies after a migration.
-    pub fn note_edit(&mut self, vm: VmId, learned: LearnedState) {
+    /// Queues the learned state of `vm` after an edit by hand or an undone shrink, so that the hold also applies after a
+    /// migration.
+    pub fn note_hold(&mut self, vm: VmId, learned: LearnedState) {
         self.unstored_change(vm).learned = Some(learned);
     }
 

@@ -189,6 +189,8 @@ impl Agent {
             }
             let done = done.clone();
             self.cluster.queue_change(AppliedChange { done, learned });
+        } else if let Outcome::Undone(_) = done.outcome {
+            self.share_holds(vm);
         }
         if let Outcome::Skipped(why) = &done.outcome {
             // This is expected while a VM moves, is locked or is paused, and the verdict of the next tick has the

@@ -104,8 +104,8 @@ pub(super) struct ClusterWorker {
     covers: BTreeSet<VmId>,
     /// Changes that were not passed to the worker yet.
     notes: Vec<AppliedChange>,
-    /// The learned state after edits by hand that were not passed to the worker yet.
-    edits: BTreeMap<VmId, LearnedState>,
+    /// The learned state of VMs with new holds that were not passed to the worker yet.
+    new_holds: BTreeMap<VmId, LearnedState>,
     /// The managed VMs at the last round.
     vms: BTreeMap<VmId, VmPresence>,
     began: Instant,
@@ -134,7 +134,7 @@ impl ClusterWorker {
             last: None,
             covers: BTreeSet::new(),
             notes: Vec::new(),
-            edits: BTreeMap::new(),
+            new_holds: BTreeMap::new(),
             vms: BTreeMap::new(),
             began: Instant::now(),
         }
@@ -150,9 +150,9 @@ impl ClusterWorker {
         self.notes.push(note);
     }
 
-    /// Queues the learned state of `vm` after an edit by hand, so that the next round stores it for the other nodes.
-    pub(super) fn note_edit(&mut self, vm: VmId, learned: LearnedState) {
-        self.edits.insert(vm, learned);
+    /// Queues the learned state of `vm` with a new hold, so that the next round stores it for the other nodes.
+    pub(super) fn note_hold(&mut self, vm: VmId, learned: LearnedState) {
+        self.new_holds.insert(vm, learned);
     }
 
     /// Runs one round with the result of `readings`. `busy` are the VMs on which the agent itself is working. If the
@@ -166,9 +166,9 @@ impl ClusterWorker {
         self.vms = readings.presence();
 
         // A worker that is still in an earlier round starts no new one, so the notes stay queued.
-        let (mut notes, mut edits) = (Vec::new(), BTreeMap::new());
+        let (mut notes, mut new_holds) = (Vec::new(), BTreeMap::new());
         if self.worker.is_idle() {
-            edits = std::mem::take(&mut self.edits);
+            new_holds = std::mem::take(&mut self.new_holds);
             notes = take_free(&mut self.notes, busy);
             let free = self.vms.iter().filter(|(_, seen)| seen.free);
             self.covers = free.map(|(vm, _)| *vm).collect();
@@ -188,7 +188,7 @@ impl ClusterWorker {
         };
 
         let limit = self.last_round().map_or(FIRST_LIMIT, |_| ROUND_LIMIT);
-        let found = self.worker.read(limit, |w| w.round(round, edits)).await;
+        let found = self.worker.read(limit, |w| w.round(round, new_holds)).await;
         self.take_result(found)
     }
 
@@ -256,9 +256,9 @@ impl ClusterWorker {
             notes: std::mem::take(&mut self.notes),
             report,
         };
-        let edits = std::mem::take(&mut self.edits);
+        let new_holds = std::mem::take(&mut self.new_holds);
         let stop = |w: &mut Worker| {
-            w.note_edits(edits);
+            w.note_holds(new_holds);
             let _lock = w.files.lock_shared_data();
             let stopped = w.member.stop(&w.files, round);
             (stopped.map(|()| View::default()), None)
@@ -270,14 +270,14 @@ impl ClusterWorker {
 }
 
 impl Worker {
-    fn note_edits(&mut self, edits: BTreeMap<VmId, LearnedState>) {
-        for (vm, learned) in edits {
-            self.member.note_edit(vm, learned);
+    fn note_holds(&mut self, new_holds: BTreeMap<VmId, LearnedState>) {
+        for (vm, learned) in new_holds {
+            self.member.note_hold(vm, learned);
         }
     }
 
-    fn round(&mut self, mut round: Round, edits: BTreeMap<VmId, LearnedState>) -> RoundResult {
-        self.note_edits(edits);
+    fn round(&mut self, mut round: Round, new_holds: BTreeMap<VmId, LearnedState>) -> RoundResult {
+        self.note_holds(new_holds);
         let _lock = self.files.lock_shared_data();
         let pause = pause::effective_for_node(&self.pause_file);
         round.report.paused = pause.as_ref().map(|pause| pause.by.clone());

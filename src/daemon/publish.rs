@@ -16,7 +16,7 @@ use crate::decide::VmLearned;
 use crate::history::Recorder;
 use crate::host::notify_systemd;
 use crate::model::{
-    Boundary, EventKind, Figures, HeldByHand, Plan, Problem, Snapshot, UnresponsiveParts,
+    Boundary, EventKind, Figures, HeldByHand, Plan, Problem, Snapshot, UnresponsiveParts, VmId,
 };
 use crate::present::{counted, silent_pve_api};
 use crate::record::{AgentState, HourlyWarnings, State};
@@ -185,9 +185,14 @@ impl Agent {
             self.record_event(Some(change.vm), kind);
             // Neither a crash nor a migration may end the hold.
             self.store.note_change(change.vm);
-            if let Some(learned) = self.learned.vm_state(change.vm).and_then(VmLearned::packed) {
-                self.cluster.note_edit(change.vm, learned);
-            }
+            self.share_holds(change.vm);
+        }
+    }
+
+    /// Stores the learned state of `vm` in the cluster, so that a hold without a change also applies after a migration.
+    pub(super) fn share_holds(&mut self, vm: VmId) {
+        if let Some(learned) = self.learned.vm_state(vm).and_then(VmLearned::packed) {
+            self.cluster.note_hold(vm, learned);
         }
     }
 
