@@ -156,7 +156,6 @@ impl Executor {
                     (Outcome::Skipped(why), read_back)
                 }
             };
-            self.catch_up(&change, &outcome, &reports);
             let done = ChangeResult {
                 change,
                 outcome,
@@ -225,6 +224,7 @@ impl Executor {
         if pending {
             self.revert(change, option, &mut outcome).await;
         }
+        self.catch_up(change, config.memory, &outcome, reports);
         (outcome, read_back)
     }
 

@@ -44,6 +44,11 @@ fn a_program_killed_after_a_shrink_gets_its_memory_back_for_a_day() {
         code(&daemon, 200, "memory") == "memory_in_use" && explained.contains("for 24 h")
     });
     daemon.stop();
+    let shared = node.read("etc/pve/vm-autoscale/vms/200.json");
+    assert!(
+        shared.contains("hurt_until"),
+        "the next node needs the hold: {shared}"
+    );
 }
 
 #[test]
@@ -258,14 +263,20 @@ fn a_pct_that_dies_after_lowering_the_kernels_limit_leaves_the_previous_limit() 
     assert_eq!(node.truth_now().containers[&200].memory_mib, 4096.0);
 }
 
-#[test]
-fn a_harmful_shrink_is_undone_in_the_kernel_although_pct_fails() {
+/// A container whose harmful shrink was undone in the kernel only, because `pct` fails.
+fn undone_in_the_kernel() -> (Node, Daemon) {
     let (node, daemon) = just_shrunk();
     node.faults(
         "- {command: pct, args: --memory 4096, do: fail, text: 'no space left', code: 255}\n",
     );
     node.load_ct(200, |load| load.memory_mib = Curve::Constant(3900.0));
     daemon.says("the container's configuration was not restored");
+    (node, daemon)
+}
+
+#[test]
+fn a_harmful_shrink_is_undone_in_the_kernel_although_pct_fails() {
+    let (node, _daemon) = undone_in_the_kernel();
     assert_eq!(node.truth_now().containers[&200].memory_mib, 4096.0);
 
     // The container would start with the size at which a process was killed.
@@ -273,4 +284,21 @@ fn a_harmful_shrink_is_undone_in_the_kernel_although_pct_fails() {
     eventually("the configuration has the previous size", || {
         node.ct_conf(200).contains("memory: 4096\n")
     });
+}
+
+#[test]
+fn a_late_undo_keeps_the_size_that_an_admin_wrote_to_the_file() {
+    let (node, daemon) = undone_in_the_kernel();
+    let conf = node.ct_conf(200);
+    let shrunk = conf
+        .lines()
+        .find(|line| line.starts_with("memory: "))
+        .unwrap();
+    node.write(
+        "etc/pve/nodes/pve1/lxc/200.conf",
+        &conf.replace(shrunk, "memory: 3000"),
+    );
+    node.faults("");
+    daemon.says("memory was changed by hand");
+    assert!(node.ct_conf(200).contains("memory: 3000\n"));
 }

@@ -17,16 +17,19 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
 impl Executor {
     /// Starts the attempts if only the kernel may have the memory limit that `change` left: the new one, or the previous
-    /// one after a shrink that was undone.
+    /// one after a shrink that was undone or failed. `configured` is the memory in the configuration before the change.
     pub(super) fn catch_up(
         &self,
         change: &Change,
+        configured: Mib,
         outcome: &Outcome,
         reports: &mpsc::UnboundedSender<Report>,
     ) {
         let limit = match outcome {
             Outcome::Partial(_) => change.to,
-            Outcome::Undone(_) => change.from,
+            // An admin wrote the new size to the file.
+            _ if change.to == Amount::Memory(configured) => return,
+            Outcome::Undone(_) | Outcome::Refused(_) if !change.grows() => change.from,
             _ => return,
         };
         if let (Lever::Limit, Amount::Memory(size)) = (change.lever, limit) {
@@ -43,6 +46,10 @@ impl Executor {
         reports: &mpsc::UnboundedSender<Report>,
     ) {
         let (vm, group) = (change.vm, Group::new(&self.layout, change.vm));
+        // An undo replaces only the value of its shrink. Any other value is an admin's.
+        let is_undo = change.from == Amount::Memory(size);
+        let is_outdated =
+            |memory| memory != size && (!is_undo || change.to == Amount::Memory(memory));
         let mut pause = PAUSE;
         loop {
             sleep(pause).await;
@@ -57,7 +64,7 @@ impl Executor {
                 return;
             }
             match self.config(vm).await {
-                Ok(config) if config.memory == size => return,
+                Ok(config) if !is_outdated(config.memory) => return,
                 Ok(config) if config.lock.is_none() => {}
                 _ => continue,
             }
@@ -70,7 +77,11 @@ impl Executor {
                 continue;
             };
             // A change or a release can have set another limit during these waits.
-            if !group.has_limit(size).await || self.prepare(change, reports).await.is_err() {
+            if !group.has_limit(size).await {
+                continue;
+            }
+            let config = self.prepare(change, reports).await;
+            if !config.is_ok_and(|config| is_outdated(config.memory)) {
                 continue;
             }
             let set = slot.hold_during(self.lxc.set_memory(vm, size)).await;
