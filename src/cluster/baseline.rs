@@ -9,7 +9,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Change, Lever, Moment, OwnerSettings, SizeOption, SizeValue};
+use crate::model::{Change, GuestKind, Lever, Moment, OwnerSettings, SizeOption, SizeValue};
 
 use super::edits::Edit;
 
@@ -27,19 +27,18 @@ pub struct Baseline {
     reach: BTreeMap<SizeOption, (SizeValue, SizeValue)>,
 }
 
-/// A change of one option. While it runs, the value can be anything between `from` and `to`, because Proxmox VE plugs
-/// vCPUs and memory modules one by one and writes each step to the configuration. Afterwards both fields contain the
-/// result.
+/// A change of one option. After the change, `from` and `to` both contain the result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Intent {
     from: SizeValue,
     to: SizeValue,
     /// The time at which the intent was stored.
     pub(super) at: Moment,
-    /// Whether the value has reached `to`, if Proxmox VE writes it in one step. If the change was interrupted, the
-    /// configuration can still contain `from`; a person set any value between both.
+    /// Whether the change can leave only `from` or `to` in the configuration, so that a person set any value between both.
+    /// False for [`is_written_in_steps`], and for an intent that was reconstructed from the position of a lever.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    reached: bool,
+    #[serde(rename = "reached")]
+    is_exact: bool,
 }
 
 impl Intent {
@@ -48,7 +47,15 @@ impl Intent {
             from,
             to,
             at,
-            reached: false,
+            is_exact: false,
+        }
+    }
+
+    /// The intent of a command that sets `option` to `to` in the configuration `is`.
+    fn for_command(is: &OwnerSettings, option: SizeOption, to: SizeValue, at: Moment) -> Self {
+        Self {
+            is_exact: !is_written_in_steps(is.kind, option),
+            ..Self::new(is.get(option), to, at)
         }
     }
 
@@ -57,11 +64,17 @@ impl Intent {
     }
 
     fn covers(self, value: SizeValue) -> bool {
-        match self.reached {
+        match self.is_exact {
             true => value == self.from || value == self.to,
             false => is_between(value, self.from, self.to),
         }
     }
+}
+
+/// Whether Proxmox VE writes intermediate values of `option` to the configuration. It does so for the vCPUs and memory
+/// modules of a VM, which it plugs one by one (QemuServer.pm: qemu_cpu_hotplug; Memory.pm: qemu_memory_hotplug).
+fn is_written_in_steps(kind: GuestKind, option: SizeOption) -> bool {
+    kind == GuestKind::Qemu && matches!(option, SizeOption::Vcpus | SizeOption::Memory)
 }
 
 /// Whether `value` is one of the bounds or between them, in either order.
@@ -150,10 +163,9 @@ impl Baseline {
                 None if deleted(option) => None,
                 None => continue,
             };
-            let from = is.get(option);
             self.extend_reach(option, to);
             let intents = self.intents.get_or_insert_default();
-            intents.insert(option, Intent::new(from, to, at));
+            intents.insert(option, Intent::for_command(is, option, to, at));
         }
     }
 
@@ -191,15 +203,8 @@ impl Baseline {
     }
 
     /// Stores a change that the agent made and that ended at `at`. Its intent can be lost, because a delayed write of
-    /// the previous owner can have overwritten it. `applied` says whether the value reached its target. `is` is the
-    /// present configuration, if the VM is still on this node.
-    pub(super) fn note_change(
-        &mut self,
-        change: &Change,
-        applied: bool,
-        at: Moment,
-        is: Option<&OwnerSettings>,
-    ) {
+    /// the previous owner can have overwritten it. `is` is the present configuration, if the VM is still on this node.
+    pub(super) fn note_change(&mut self, change: &Change, at: Moment, is: Option<&OwnerSettings>) {
         // Translate the lever into options of the configuration. `cpulimit` is stored in thousandths of a core.
         let [from, to] = [change.from, change.to].map(|amount| amount.value());
         let made = match change.lever {
@@ -222,16 +227,12 @@ impl Baseline {
             // A release or a request can have replaced the value since the change.
             let is_replaced = is.is_some_and(|is| self.explains_value(option, is.get(option)));
             let intents = self.intents.get_or_insert_default();
-            let in_steps = matches!(option, SizeOption::Vcpus | SizeOption::Memory);
             match intents.get_mut(&option) {
-                Some(intent) if intent.covers(to) => {
-                    // A later intent belongs to the next change.
-                    let is_it = intent.to == to && intent.at <= at;
-                    intent.reached |= applied && is_it && !in_steps;
-                }
+                Some(intent) if intent.covers(to) => {}
                 _ if is_replaced || self.own.get(option) == to => {}
+                // The quota in the configuration is rounded up, so that it can differ from `to`.
+                Some(intent) if is_between(to, intent.from, intent.to) => intent.is_exact = false,
                 _ => {
-                    // The quota in the configuration is rounded up, so that it can differ from `to`.
                     intents.insert(option, Intent::new(from, to, at));
                 }
             }
@@ -315,7 +316,12 @@ impl Baseline {
     ) {
         let left = self.left_pending(is, next).into_iter();
         self.accept_configuration(is, edits, at);
-        let unfinished = |option| (option, Intent::new(is.get(option), next.get(option), at));
+        let unfinished = |option| {
+            (
+                option,
+                Intent::for_command(is, option, next.get(option), at),
+            )
+        };
         self.intents
             .get_or_insert_default()
             .extend(left.map(unfinished));

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    Amount, ChangeResult, LearnedState, Lever, MOST_CHANGES, Moment, NodeName, Outcome,
-    OwnerSettings, Resource, SizeOption, VmId, sanitize,
+    Amount, ChangeResult, LearnedState, Lever, MOST_CHANGES, Moment, NodeName, OwnerSettings,
+    Resource, SizeOption, VmId, sanitize,
 };
 use crate::pve::{VmConfig, read_notes};
 
@@ -324,8 +324,7 @@ impl VmFacts {
             from: change.from,
             to,
         };
-        let applied = done.outcome == Outcome::Applied;
-        self.baseline.note_change(change, applied, done.at, is);
+        self.baseline.note_change(change, done.at, is);
         self.changes.insert(change.lever.resource(), last);
         self.written = done.at;
         self.learned = learned.cloned();

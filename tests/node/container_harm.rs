@@ -296,9 +296,9 @@ fn a_late_undo_keeps_the_size_that_an_admin_wrote_to_the_file() {
         .unwrap();
     node.write(
         "etc/pve/nodes/pve1/lxc/200.conf",
-        &conf.replace(shrunk, "memory: 3000"),
+        &conf.replace(shrunk, "memory: 4000"),
     );
     node.faults("");
     daemon.says("memory was changed by hand");
-    assert!(node.ct_conf(200).contains("memory: 3000\n"));
+    assert!(node.ct_conf(200).contains("memory: 4000\n"));
 }

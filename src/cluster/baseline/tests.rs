@@ -45,6 +45,35 @@ fn a_value_within_an_open_change_is_the_agents_own() {
     assert!(!baseline.is_settled(&settings("vcpus: 6\n")), "it is open");
 }
 
+#[test]
+fn only_vcpus_and_modules_pass_through_other_values_during_a_change() {
+    use GuestKind::{Lxc, Qemu};
+    use SizeOption::{Balloon, Cores, Cpulimit, Memory, Vcpus};
+    for (kind, option, [from, between, to], is_edit) in [
+        (Qemu, Vcpus, [2, 4, 6], false),
+        (Qemu, Memory, [2048, 3072, 4096], false),
+        (Qemu, Balloon, [4096, 3500, 3072], true),
+        (Qemu, Cpulimit, [1000, 1500, 2000], true),
+        (Lxc, Memory, [4096, 4000, 3584], true),
+        (Lxc, Cores, [2, 3, 4], true),
+        (Lxc, Cpulimit, [1000, 1500, 2000], true),
+    ] {
+        let with = |value| {
+            let mut is = OwnerSettings {
+                kind,
+                ..settings("")
+            };
+            is.set(option, Some(value));
+            is
+        };
+        let mut baseline = Baseline::new(with(from));
+        let text = option.text(Some(to)).unwrap();
+        baseline.intend(&with(from), &[(option.name(), text)], NOW);
+        let found = [from, between, to].map(|is| !baseline.edits(&with(is), false).is_empty());
+        assert_eq!(found, [false, is_edit, false], "{kind} {option:?}");
+    }
+}
+
 fn change(lever: Lever, from: Amount, to: Amount) -> Change {
     Change {
         vm: "101".parse().unwrap(),
@@ -67,9 +96,7 @@ fn a_value_that_a_person_sets_right_after_a_change_is_not_the_agents() {
         Amount::Memory(Mib(3072)),
     );
     let person = "balloon: 2048\nshares: 0\n";
-    baseline.note_change(&change, false, NOW, None);
-    assert_eq!(edited(&baseline, person), [], "it did not get there");
-    baseline.note_change(&change, true, NOW, None);
+    baseline.note_change(&change, NOW, None);
     assert_eq!(
         edited(&baseline, person),
         [(SizeOption::Balloon, Some(2048))]
@@ -88,13 +115,8 @@ fn a_quota_that_is_rounded_up_and_a_vcpu_that_is_written_late_are_the_agents() {
     baseline.intend(&settings(before), &took, NOW);
     let cores = |cores| Amount::Cpu(Cores::milli(cores));
     let quota = change(Lever::Cpulimit, cores(5000), cores(2300));
-    baseline.note_change(&quota, true, NOW, None);
-    baseline.note_change(
-        &change(Lever::Vcpus, cores(4000), cores(2000)),
-        true,
-        NOW,
-        None,
-    );
+    baseline.note_change(&quota, NOW, None);
+    baseline.note_change(&change(Lever::Vcpus, cores(4000), cores(2000)), NOW, None);
     assert_eq!(edited(&baseline, "cpulimit: 2.31\nvcpus: 3\n"), []);
 }
 
