@@ -120,6 +120,8 @@ pub enum LeverObstacle {
     BalloonMinimum(Mib),
     /// This `memory` waits for a power cycle, and limits the balloon.
     PendingMemory(Mib),
+    /// `balloon` equals `memory`, and the agent cannot delete it because another value waits for a power cycle.
+    PendingBalloon,
     /// The obstacle that the reader of the guest found, as in its [`Capability`](super::Capability).
     #[serde(untagged)]
     Incapable(CapabilityCause),

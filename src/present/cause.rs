@@ -95,6 +95,9 @@ impl fmt::Display for LeverObstacle {
             ),
             Self::BalloonMinimum(least) => write!(f, "the VM keeps its modules, because its option `balloon` sets a minimum of {least}"),
             Self::PendingMemory(pending) => write!(f, "a `memory` of {pending} waits for a power cycle, and Proxmox VE refuses a larger balloon"),
+            Self::PendingBalloon => f.write_str(
+                "a new `balloon` waits for a power cycle; until then, the present `balloon` keeps all modules plugged",
+            ),
             Self::PreviousMethod => f.write_str(
                 "the lever of the previous method still limits the VM and only grows; release the VM and manage it again",
             ),

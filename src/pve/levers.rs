@@ -193,5 +193,11 @@ fn no_unplug(vm: &VmView) -> Option<Reason> {
     // With `shares: 0`, `balloon` is the size of the guest, and an unplug would leave the guest with less.
     let balloon = &vm.memory.balloon;
     let owned = balloon.device && balloon.shares == Some(0) && balloon.configured.is_some();
-    owned.then(|| Reason::from(LeverObstacle::OwnedBalloon))
+    if owned {
+        return Some(LeverObstacle::OwnedBalloon.into());
+    }
+    // Proxmox VE refuses a `memory` below `balloon`, and deleting `balloon` would discard the owner's pending value.
+    let is_pending = vm.pending.iter().any(|option| option == "balloon");
+    (is_pending && balloon.configured == Some(vm.memory.configured))
+        .then(|| LeverObstacle::PendingBalloon.into())
 }

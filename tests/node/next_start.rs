@@ -85,6 +85,20 @@ fn an_unplug_does_not_lower_the_minimum_of_auto_ballooning() {
 }
 
 #[test]
+fn no_unplug_is_tried_while_a_pending_balloon_makes_proxmox_refuse_it() {
+    let node = Node::with([Vm::new(101).memory(4096).balloon(4096).uses_memory(300.0)]);
+    node.qm(["set", "101", "--balloon", "0"]).succeeded();
+    let before = node.conf(101);
+    node.write_config(&memory("{min: 3GiB, method: dimm, unplug: true}"));
+    let _daemon = node.daemon();
+    eventually("the agent names the obstacle", || {
+        let explained = node.agent(["explain", "101"]).stdout;
+        explained.contains("a new `balloon` waits")
+    });
+    assert_eq!(node.conf(101), before);
+}
+
+#[test]
 fn a_container_without_cores_keeps_its_quota_for_a_larger_node() {
     let node = Node::shaped(
         |scenario| {
