@@ -3,6 +3,7 @@
 //! A round runs once per tick. A round without events only reads.
 
 mod adopt;
+mod departure;
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -112,13 +113,8 @@ impl Member {
             view.release_requests = release_requests::for_node(files, &self.node)?;
         }
 
-        // Forget the VMs that have left. Store changes before the claims, because an unstored change holds its VM.
-        self.own.retain(|vm, _| {
-            round
-                .vms
-                .get(vm)
-                .is_some_and(|seen| seen.owner == self.node)
-        });
+        self.forget_departed(files, &round.vms, clock.now, &mut view);
+        // Store changes before the claims, because an unstored change holds its VM.
         if round.quorate {
             self.store_changes(files, clock, &round.vms);
         }

@@ -82,6 +82,8 @@ pub struct View {
     pub copies: Vec<(VmId, CloneOrigin)>,
     /// VMs with the number of an earlier VM, whose data were removed.
     pub replaced: Vec<VmId>,
+    /// VMs of this node that are no longer selected and keep sizes that an agent set, with their owner's settings.
+    pub deselected: Vec<(VmId, OwnerSettings)>,
     /// Deleted VMs whose data were removed.
     pub cleared: Vec<VmId>,
     /// The daily summary, if this agent had to create it.

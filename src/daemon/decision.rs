@@ -112,7 +112,7 @@ impl Agent {
         }
     }
 
-    /// Logs and records the findings of a round: VMs that arrived, were copied, were replaced or were deleted, the
+    /// Logs and records the findings of a round: VMs that arrived or were copied, deselected, replaced or deleted, the
     /// daily summary, and problems with the shared files.
     fn record_cluster_findings(&mut self, view: View) {
         for arrival in view.arrivals.iter().filter(|a| a.from != self.node) {
@@ -127,6 +127,12 @@ impl Agent {
         for (vm, copied) in view.copies {
             let what = detail::cloned(&copied.own, copied.from);
             self.record_event(Some(vm), EventKind::BaselineStored { what });
+        }
+        for (vm, original) in view.deselected {
+            // A release also removes the tag, and reports its own result. Its last step deletes the learned state.
+            if !self.commands.work_on(vm) && self.learned.vm_state(vm).is_some() {
+                self.record_event(Some(vm), EventKind::Deselected { original });
+            }
         }
         for vm in view.replaced {
             // The last changes belong to the earlier VM.

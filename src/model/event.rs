@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{
     Amount, ChangeResult, CommandOutcome, CommandRecord, GuestKind, Lever, Moment, NodeName,
-    Outcome, Resource, SizeOption, SizeValue, Topic, VmId, VmName,
+    Outcome, OwnerSettings, Resource, SizeOption, SizeValue, Topic, VmId, VmName,
 };
 
 /// The severity of an event, in the terms of Proxmox VE's notification system.
@@ -117,6 +117,11 @@ pub enum EventKind {
         /// The settings and their present values.
         what: String,
     },
+    /// The configuration no longer selects the guest, and no release has restored its settings.
+    Deselected {
+        /// The owner's settings.
+        original: OwnerSettings,
+    },
     /// A command ended or waits.
     Command(Box<CommandRecord>),
     /// The agent uses a new configuration.
@@ -210,7 +215,7 @@ impl Event {
             | EventKind::HostLimit { .. }
             | EventKind::ProgramKilled { .. }
             | EventKind::BreakerOpened { .. } => Severity::Warning,
-            EventKind::Degraded { .. } => Severity::Warning,
+            EventKind::Degraded { .. } | EventKind::Deselected { .. } => Severity::Warning,
             EventKind::ConfigRejected { .. } => Severity::Error,
         }
     }
@@ -234,7 +239,7 @@ impl EventKind {
             Self::ProgramKilled { .. } => Topic::ProgramKilled,
             Self::BreakerOpened { .. } => Topic::BreakerOpened,
             Self::BaselineStored { .. } | Self::ByHand { .. } => Topic::TakenOver,
-            Self::Released { .. } => Topic::Released,
+            Self::Released { .. } | Self::Deselected { .. } => Topic::Released,
             Self::Command(_) => Topic::Command,
             Self::ConfigLoaded { .. } => Topic::ConfigLoaded,
             Self::ConfigRejected { .. } => Topic::ConfigRejected,
@@ -251,6 +256,7 @@ impl EventKind {
         match self {
             Self::Changed(_) => "changed",
             Self::ByHand { .. } => "by_hand",
+            Self::Deselected { .. } => "deselected",
             other => other.topic().into(),
         }
     }

@@ -30,7 +30,7 @@ pub enum Topic {
     BreakerOpened,
     /// The agent started to manage settings of a VM, or a person changed one of them by hand.
     TakenOver,
-    /// The agent restored the settings.
+    /// The agent no longer manages a VM: it restored the settings, or the VM lost its opt-in and keeps the agent's sizes.
     Released,
     /// A person gave a command: pause, resume, apply, prepare, release, reload.
     Command,

@@ -47,7 +47,7 @@ impl DedupKey {
             EventKind::Command(record) => record.id.to_string(),
             // Each daily report is sent, also with the same figures.
             EventKind::Daily(_) => event.at.as_millis().to_string(),
-            EventKind::Started { .. } => String::new(),
+            EventKind::Started { .. } | EventKind::Deselected { .. } => String::new(),
             EventKind::Stopped { why } => why.clone(),
         };
         Self(format!("{}/{vm}/{detail}", event.kind.topic()))

@@ -45,6 +45,7 @@ pub fn advice(event: &Event) -> String {
         EventKind::Daily(day) if day.faults > 0 => {
             "`vm-autoscale status --cluster` shows every node with its agent, and every VM.".to_owned()
         }
+        EventKind::Deselected { .. } => format!("`vm-autoscale release {vm}` restores the original settings."),
         EventKind::Stopped { .. } => {
             "the agent changes no VM until it runs again: `systemctl start vm-autoscale`.".to_owned()
         }

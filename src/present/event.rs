@@ -83,6 +83,10 @@ impl fmt::Display for EventKind {
                 write!(f, "`vm-autoscale release` restores {to} from now on{limit}")
             }
             Self::Released { what } => write!(f, "no longer managed; settings now: {what}"),
+            Self::Deselected { original } => write!(
+                f,
+                "no longer opted in, but the VM keeps the sizes that the agent set; `vm-autoscale release` restores {original}"
+            ),
 
             // Commands and the configuration.
             Self::Command(record) => record.fmt(f),

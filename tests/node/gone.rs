@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::kills::lines;
 use crate::support::command::Command;
-use crate::support::{Daemon, Node, Vm, eventually};
+use crate::support::{Daemon, Node, Vm, eventually, history_says};
 
 const FACTS: &str = "etc/pve/vm-autoscale/vms/101.json";
 
@@ -106,6 +106,7 @@ fn a_vm_whose_tag_was_removed_by_hand_is_named_by_doctor_and_released() {
     daemon.eventually("the guest is not managed", |state| {
         state["vms"].as_array().is_some_and(Vec::is_empty)
     });
+    history_says(&node, 101, "keeps the sizes that the agent set");
     let doctor = node.agent(["doctor"]);
     // A `qm set` could take memory that the running VM needs.
     let line = "still has sizes that an agent set: `vm-autoscale release 101`\n";

@@ -278,6 +278,6 @@ export function useLive(session) {
 
 /** The events after which the page must be refreshed. */
 const REFRESH_EVENTS = [
-  'changed', 'wants_more', 'host_limit', 'program_killed', 'breaker_opened', 'taken_over', 'by_hand', 'released', 'command',
+  'changed', 'wants_more', 'host_limit', 'program_killed', 'breaker_opened', 'taken_over', 'by_hand', 'released', 'deselected', 'command',
   'config_loaded', 'config_rejected', 'degraded', 'recovered', 'started', 'stopped', 'lost',
 ];

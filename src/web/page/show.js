@@ -166,7 +166,7 @@ export function eventMarker({event, change, outcome}) {
     return (to.cpu ?? to.memory) > (from.cpu ?? from.memory) ? {kind: 'grew', sign: '▲'} : {kind: 'shrank', sign: '▼'};
   }
   if (event == 'program_killed') return {kind: 'bad', sign: '☠\uFE0E'};
-  if (['by_hand', 'command', 'taken_over', 'released'].includes(event)) return {kind: 'person', sign: '◆'};
+  if (['by_hand', 'command', 'taken_over', 'released', 'deselected'].includes(event)) return {kind: 'person', sign: '◆'};
   if (event == 'recovered') return {kind: 'good', sign: '✓'};
   const isBad = ['degraded', 'config_rejected', 'wants_more', 'host_limit', 'breaker_opened'].includes(event);
   return isBad ? {kind: 'warn', sign: '!'} : {kind: 'info', sign: '·'};
