@@ -44,15 +44,14 @@ impl SetError {
     }
 }
 
-/// Adds the VM's notes to the command. The digest makes it fail if the configuration changed meanwhile.
-fn add_notes(options: &mut Vec<(&str, String)>, notes: String, digest: String) {
+/// Adds the VM's notes to the command.
+fn add_notes(options: &mut Vec<(&str, String)>, notes: String) {
     let deleted = options.iter_mut().find(|(option, _)| *option == "delete");
     match (notes.is_empty(), deleted) {
         (false, _) => options.push(("description", notes)),
         (true, Some((_, names))) => *names += ",description",
         (true, None) => options.push(("delete", "description".to_owned())),
     }
-    options.push(("digest", digest));
 }
 
 /// The text of a configuration that Proxmox VE has checked or written, and its fault if it has one.
@@ -190,8 +189,8 @@ impl Setter {
         }
     }
 
-    /// Stores that `qm set` is about to run with `options`. Returns the options, plus the VM's notes if the notes must
-    /// change.
+    /// Stores that `qm set` is about to run with `options`. Returns the options with the digest of the configuration, and
+    /// with the VM's notes if the notes must change.
     async fn intend<'a>(
         &self,
         vm: VmId,
@@ -208,14 +207,19 @@ impl Setter {
             let options: Vec<(&str, String)> = words.collect();
             cluster::intend(&files, &node, vm, &options, Moment::now()).map_err(|e| e.to_string())
         });
-        let IntentResult { edits, notes } = intended.await.map_err(SetError::NotStarted)?;
+        let IntentResult {
+            edits,
+            notes,
+            digest,
+        } = intended.await.map_err(SetError::NotStarted)?;
         let edits = edits.into_iter();
         self.edits_found()
             .extend(edits.filter_map(|edit| edit.by_hand(vm, true)));
         let mut options = options.to_vec();
-        if let Some((notes, digest)) = notes {
-            add_notes(&mut options, notes, digest);
+        if let Some(notes) = notes {
+            add_notes(&mut options, notes);
         }
+        options.extend(digest.map(|digest| ("digest", digest)));
         Ok(options)
     }
 

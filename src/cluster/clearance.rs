@@ -26,8 +26,10 @@ pub struct Clearance {
 pub struct IntentResult {
     /// The options that a person changed since the last comparison. They are part of the baseline now.
     pub edits: Vec<Edit>,
-    /// The new notes of the VM if they must change, and the digest of the configuration on which they are based.
-    pub notes: Option<(String, String)>,
+    /// The new notes of the VM if they must change.
+    pub notes: Option<String>,
+    /// The digest with which the command fails after another edit; `None` without shared data, or if the file is not UTF-8.
+    pub digest: Option<String>,
 }
 
 /// The reason for which a decided change is not made. This is not a failure: the situation changed after the decision.
@@ -129,12 +131,15 @@ pub fn intend(
     facts.baseline.adopt_pending(&is, &next, options);
     facts.baseline.intend(&is, options, now);
     facts.write(files, vm)?;
-    // Notes that are not valid text are not changed.
-    let notes = read_notes(&text).and_then(|now| {
-        let notes = notes::notes(&now, &facts.baseline);
-        (notes != now).then(|| (notes, digest(&text)))
-    });
-    Ok(IntentResult { edits, notes })
+    // `text` differs from a file that is not UTF-8, so Proxmox VE would refuse its digest every time.
+    let is_verbatim = !text.contains(char::REPLACEMENT_CHARACTER);
+    let digest = is_verbatim.then(|| digest(&text));
+    let notes = notes::notes_to_set(&text, &facts.baseline).filter(|_| is_verbatim);
+    Ok(IntentResult {
+        edits,
+        notes,
+        digest,
+    })
 }
 
 /// The digest by which Proxmox VE detects a concurrent change of the configuration (QemuServer.pm: parse_vm_config).

@@ -17,6 +17,15 @@ const END: &str = "-->";
 /// The longest notes that Proxmox VE accepts, in characters (QemuServer.pm: $confdesc).
 const LONGEST: usize = 8192;
 
+/// The notes to set in the configuration `text`; `None` if they are up to date, or if `qm set` cannot take them unchanged.
+pub(super) fn notes_to_set(text: &str, baseline: &Baseline) -> Option<String> {
+    let now = read_notes(text)?;
+    let new = notes(&now, baseline);
+    // An argument cannot contain NUL. Proxmox VE limits the length of the argument, but not that of the notes in the file.
+    let is_accepted = !new.contains('\0') && new.chars().count() <= LONGEST;
+    (is_accepted && new != now).then_some(new)
+}
+
 /// The new notes of the VM: with the line while values of the agent are set, otherwise as the owner wrote them.
 pub(super) fn notes(now: &str, baseline: &Baseline) -> String {
     let written = match parts(now) {
@@ -48,11 +57,18 @@ pub(super) fn notes(now: &str, baseline: &Baseline) -> String {
     }
 }
 
-/// The text before the line, its settings, and the text after it.
+/// The text before the line, its settings, and the text after it. A line without its end counts as the owner's text.
 fn parts(notes: &str) -> Option<(&str, &str, &str)> {
-    let (before, rest) = notes.split_once(BEGIN)?;
-    let (settings, after) = rest.split_once(END)?;
-    Some((before, settings, after))
+    notes.match_indices(BEGIN).find_map(|(start, _)| {
+        let rest = &notes[start + BEGIN.len()..];
+        // A search that ends at the next `<` keeps the time linear for any notes.
+        let (settings, _) = rest.split(['\n', '<']).next()?.split_once(END)?;
+        Some((
+            &notes[..start],
+            settings,
+            &rest[settings.len() + END.len()..],
+        ))
+    })
 }
 
 /// Reads values such as `vcpus=2`. An unfinished change has the new value and the one before: `vcpus=3..8`.
@@ -162,7 +178,14 @@ mod tests {
     #[test]
     fn the_notes_come_back_as_their_owner_wrote_them() {
         let scaled = baseline(OWN, SCALED);
-        for written in ["", "Web server", "# Web\n\n- owner: Ana", "a <!-- b --> c"] {
+        let damaged = format!("{BEGIN} vcpus=2\nThe owner wrote this. a --> b");
+        for written in [
+            "",
+            "Web server",
+            "# Web\n\n- owner: Ana",
+            "a <!-- b --> c",
+            &damaged,
+        ] {
             let ours = notes(written, &scaled);
             let line = "own settings: vcpus=2 balloon=1024 shares=; set: vcpus=6 balloon=5000 shares=0 -->";
             assert!(ours.ends_with(line), "{ours}");

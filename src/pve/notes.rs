@@ -8,7 +8,11 @@ use percent_encoding::percent_decode_str;
 /// parse_vm_config; pve-common: Tools.pm: encode_text). Lines after the first `[` belong to a snapshot.
 pub fn read_notes(text: &str) -> Option<String> {
     let active = text.lines().take_while(|line| !line.starts_with('['));
-    let encoded = active.filter_map(|line| line.strip_prefix('#'));
+    // Proxmox VE also reads the option `description` as notes (QemuServer.pm: parse_vm_config).
+    let encoded = active.filter_map(|line| {
+        let option = || line.strip_prefix("description:").map(str::trim);
+        line.strip_prefix('#').or_else(option)
+    });
     let lines: Result<Vec<_>, _> = encoded
         .map(|line| percent_decode_str(line).decode_utf8())
         .collect();

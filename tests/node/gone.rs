@@ -294,3 +294,26 @@ fn a_release_names_the_line_that_qm_would_delete_and_ends_when_it_is_corrected()
         lines(&node.conf(101)) == before && !node.path(FACTS).exists()
     });
 }
+
+#[test]
+fn notes_that_qm_cannot_be_given_neither_block_a_release_nor_get_lost() {
+    let too_long = format!("#{} Lager\n", "x".repeat(9000));
+    let notes: [&[u8]; 4] = [
+        b"#f\xfcr das Lager\n",
+        b"#a%00 Lager\n",
+        too_long.as_bytes(),
+        b"description: Lager\n",
+    ];
+    for note in notes {
+        let (node, _) = Scaled::new().without_agent(&[]);
+        let edited = [note, node.conf(101).as_bytes()].concat();
+        fs::write(node.path("etc/pve/nodes/pve1/qemu-server/101.conf"), edited).unwrap();
+        let run = node.agent(["release", "101", "--offline"]);
+        let conf = node.conf(101);
+        assert!(!node.path(FACTS).exists(), "{run:?}");
+        assert!(
+            conf.contains("\nvcpus: 2\n") && conf.contains("Lager"),
+            "{conf}"
+        );
+    }
+}

@@ -179,7 +179,7 @@ impl VmMethod {
         match self {
             Self::Status => vm_status(session, vmid),
             Self::Config => {
-                let (config, text) = store::load(session, vmid)?;
+                let (config, digest) = store::load(session, vmid)?;
                 let keys = if parsed.take_flag("current") {
                     config.active.clone()
                 } else {
@@ -189,12 +189,12 @@ impl VmMethod {
                     .iter()
                     .map(|(key, value)| (key.clone(), typed(key, value)))
                     .collect();
-                data.insert("digest".to_owned(), json!(store::digest(&text)));
+                data.insert("digest".to_owned(), json!(digest));
                 Ok(Value::Object(data))
             }
             Self::Pending => {
-                let (config, text) = store::load(session, vmid)?;
-                Ok(pending(session, &config, &store::digest(&text)))
+                let (config, digest) = store::load(session, vmid)?;
+                Ok(pending(session, &config, &digest))
             }
             Self::RrdData => rrd::data(session, vmid, parsed.take("timeframe")),
             Self::Update => {

@@ -40,24 +40,23 @@ pub(crate) fn local_vms(session: &Session) -> Vec<u32> {
     vms
 }
 
-/// The configuration, and the text of its file for the digest.
+/// The configuration, and the digest of its file.
 pub(crate) fn load(session: &Session, vmid: u32) -> Done<(VmConfig, String)> {
     let path = config_path(session.node(), vmid);
-    let text = fs::read(session.path("etc/pve").join(&path)).map_err(|_| Failure::Died {
+    let bytes = fs::read(session.path("etc/pve").join(&path)).map_err(|_| Failure::Died {
         message: format!("Configuration file '{path}' does not exist"),
         code: EARLY,
     })?;
-    let text = String::from_utf8_lossy(&text).into_owned();
-    let (config, warnings) = VmConfig::parse(vmid, &text);
+    let (config, warnings) = VmConfig::parse(vmid, &String::from_utf8_lossy(&bytes));
     for warning in warnings {
         session.warn(&format!("{warning}\n"));
     }
-    Ok((config, text))
+    Ok((config, digest(bytes)))
 }
 
-/// The SHA-1 of the file's text, with which `--digest` is compared.
-pub(crate) fn digest(text: &str) -> String {
-    sha1_smol::Sha1::from(text).digest().to_string()
+/// The SHA-1 of the file's bytes, with which `--digest` is compared (QemuServer.pm: parse_vm_config).
+pub(crate) fn digest(bytes: impl AsRef<[u8]>) -> String {
+    sha1_smol::Sha1::from(bytes).digest().to_string()
 }
 
 /// Replaces the configuration: writes `<file>.tmp.<PID>` beside it and renames it, as Proxmox VE does for all files in

@@ -112,11 +112,11 @@ impl Update {
     }
 
     fn load_and_check(&mut self, session: &Session, locked: bool) -> Done<()> {
-        let (config, text) = store::load(session, self.vmid)?;
+        let (config, present) = store::load(session, self.vmid)?;
         if self
             .digest
             .as_ref()
-            .is_some_and(|digest| *digest != store::digest(&text))
+            .is_some_and(|digest| *digest != present)
         {
             return Err(Failure::died(
                 "checksum mismatch (file change by other user?)",
