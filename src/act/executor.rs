@@ -32,6 +32,7 @@ use super::qemu::Qemu;
 use super::setter::{SetError, Setter};
 use super::slots::{QmSlots, Slot};
 use decision::Decision;
+pub use restore::RestoreError;
 
 /// A report of the executor to the daemon.
 #[derive(Debug, Clone, PartialEq)]
@@ -116,8 +117,8 @@ impl Executor {
         self.slots.in_use()
     }
 
-    /// Makes the changes of one VM in order and reports each. The first change uses `slot`; all others wait for a free
-    /// slot. `tags` are the VM's tags at the time of the decision: with other tags, the changes are skipped.
+    /// Makes the changes of one VM, at most one per lever, in order and reports each. The first change uses `slot`; all
+    /// others wait for a free slot. `tags` are the VM's tags at the time of the decision: with other tags, the changes are skipped.
     pub async fn carry_out(
         &self,
         mut slot: Option<Slot>,
@@ -125,8 +126,12 @@ impl Executor {
         tags: &[String],
         reports: mpsc::UnboundedSender<Report>,
     ) {
+        let at = Instant::now();
+        let Some(first) = changes.first() else { return };
+        let config = self.config(first.vm).await;
         let decision = Decision {
-            at: Instant::now(),
+            at,
+            sizes: &config.map(|config| config.owner_settings()),
             tags,
             is_outdated: &self.is_outdated,
         };
@@ -204,11 +209,9 @@ impl Executor {
         let read_back = read_until_target(actuator, change).await;
         let guest = await_guest(actuator, change, &read_back, &before).await;
         // Proxmox VE can store the option as pending, and an admin can overwrite it meanwhile.
-        let option = levers::option_name(change.lever);
         let after = self.config(change.vm).await.ok();
-        let pending = after
-            .as_ref()
-            .is_some_and(|after| after.is_pending(option) && !config.is_pending(option));
+        let left_pending = |after| levers::is_left_pending(change, &config, after);
+        let pending = after.as_ref().is_some_and(left_pending);
         let is_written = after
             .as_ref()
             .is_none_or(|after| levers::is_configured(change, after));
@@ -222,7 +225,7 @@ impl Executor {
             .unwrap_or_else(|| judge(change, &ran, &read_back, &guest, pending));
         // A value that stays pending would take effect at the next start, so it is reverted.
         if pending {
-            self.revert(change, option, &mut outcome).await;
+            self.revert(change, &mut outcome).await;
         }
         self.catch_up(change, config.memory, &outcome, reports);
         (outcome, read_back)
@@ -237,6 +240,8 @@ impl Executor {
         reports: &mpsc::UnboundedSender<Report>,
     ) -> Result<AttemptedChange<A::Before>, Outcome> {
         let decided_with = self.config(change.vm).await.map_err(Outcome::Skipped)?;
+        let unedited = decision.check_size(change, &decided_with.owner_settings());
+        unedited.map_err(Outcome::Skipped)?;
         let checked = self.setter(change.lever.guest()).check_lines(change.vm);
         checked.await.map_err(|error| match error {
             SetError::NotStarted(why) => Outcome::Skipped(why.into()),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::model::{
     Amount, CapabilityCause, Change, Cores, Lever, Mib, Moment, Outcome, OutcomeCause,
-    QEMU_THREADS, Reading, Source, VmId,
+    QEMU_THREADS, Reading, SizeOption, Source, VmId,
 };
 use crate::paths::Layout;
 use crate::pve::cgroup::Cgroup;
@@ -156,15 +156,21 @@ fn unreachable_pair(lever: Lever) -> Vec<(&'static str, String)> {
     Vec::new()
 }
 
-/// The option whose pending value shows that `lever` waits for a power cycle.
-pub(super) fn option_name(lever: Lever) -> &'static str {
+/// The option that holds the size of `lever`.
+pub(super) fn size_option(lever: Lever) -> SizeOption {
     match lever {
-        Lever::Vcpus => "vcpus",
-        Lever::Cpulimit | Lever::Quota => "cpulimit",
-        Lever::Balloon => "balloon",
-        Lever::Dimm | Lever::Limit => "memory",
-        Lever::Cores => "cores",
+        Lever::Vcpus => SizeOption::Vcpus,
+        Lever::Cpulimit | Lever::Quota => SizeOption::Cpulimit,
+        Lever::Balloon => SizeOption::Balloon,
+        Lever::Dimm | Lever::Limit => SizeOption::Memory,
+        Lever::Cores => SizeOption::Cores,
     }
+}
+
+/// Whether `change` has left its target waiting for a power cycle. Another pending value is an admin's.
+pub(super) fn is_left_pending(change: &Change, before: &VmConfig, after: &VmConfig) -> bool {
+    let option = size_option(change.lever).name();
+    after.is_pending(option) && !before.is_pending(option) && is_configured(change, after.next())
 }
 
 /// Reads the present position of the lever.

@@ -81,7 +81,11 @@ impl Lxc {
 
     /// Increases the memory: first in the kernel, at once, and then with `pct`, which needs a second to start.
     async fn grow(&self, vm: VmId, to: Mib) -> CommandResult {
-        if let Err(e) = raise_limits(&self.group(vm), to).await {
+        let group = self.group(vm);
+        if group.has_more_than(to).await {
+            return CommandResult::NothingSet(OutcomeCause::Edited);
+        }
+        if let Err(e) = group.raise_limits(to).await {
             tracing::debug!("CT {vm}: {e}; the agent falls back to `pct set`");
         }
         self.set_memory(vm, to).await
@@ -164,7 +168,8 @@ impl Lxc {
         let ran = self.set_memory(vm, to).await;
         if ran != CommandResult::Returned {
             // A failed `pct` may already have changed the kernel's limit, which it sets before the configuration.
-            if let Err(e) = raise_limits(group, from).await {
+            let is_admins = matches!(group.memory_limit().await, Ok(Some(has)) if has != to);
+            if !is_admins && let Err(e) = group.raise_limits(from).await {
                 tracing::warn!("CT {vm}: the agent cannot restore the memory limit of {from}: {e}");
             }
             return ran;
@@ -187,7 +192,7 @@ impl Lxc {
         CommandResult::Undone(self.undo_shrink(vm, group, from, why).await)
     }
 
-    /// Restores the previous memory of the container. Returns `why`, with the errors of the restoration.
+    /// Restores the previous memory, unless an admin gave more. Returns `why`, with the errors of the restoration.
     async fn undo_shrink(
         &self,
         vm: VmId,
@@ -195,8 +200,11 @@ impl Lxc {
         from: Mib,
         why: OutcomeCause,
     ) -> OutcomeCause {
+        if group.has_more_than(from).await {
+            return why.followed_by(OutcomeCause::Edited);
+        }
         // The kernel's limit is set first, because `pct` needs a second to start.
-        let mut result = match raise_limits(group, from).await {
+        let mut result = match group.raise_limits(from).await {
             Ok(()) => why,
             Err(e) => why.followed_by(OutcomeCause::PreviousLimitRejected(e.to_string())),
         };
@@ -249,14 +257,6 @@ fn check_room(memory: &ContainerMemory, limit: Mib) -> Result<(), CommandResult>
         return Err(CommandResult::Undone(OutcomeCause::MemoryInUse(occupied)));
     }
     Ok(())
-}
-
-/// Sets the limits unless the container has more, as after an edit by an admin. Only a watched shrink lowers a limit.
-async fn raise_limits(group: &Group, limit: Mib) -> io::Result<()> {
-    match group.memory_limit().await {
-        Ok(Some(has)) if has > limit => Ok(()),
-        _ => group.raise(move |files| files.set_limits(limit)).await,
-    }
 }
 
 /// Watches a container with the new `limit`. The error is [`CommandResult::Undone`] if the container needs more.

@@ -13,7 +13,7 @@ mod qemu;
 mod setter;
 mod slots;
 
-pub use executor::{Executor, Report};
+pub use executor::{Executor, Report, RestoreError};
 pub use levers::unplug_time;
 pub use setter::SetError;
 pub use slots::Slot;

@@ -35,6 +35,14 @@ impl SetError {
         }
     }
 
+    /// Whether the command was not started, or Proxmox VE declined it regardless of its values.
+    pub(super) fn is_declined(&self) -> bool {
+        match self {
+            Self::NotStarted(_) => true,
+            Self::Command(error) => error.cause.is_declined(),
+        }
+    }
+
     /// Whether QEMU or the guest refuses the value now. In a VM, it then waits for the next power cycle.
     pub(super) fn is_by_guest(&self) -> bool {
         let Self::Command(error) = self else {

@@ -38,7 +38,8 @@ impl Agent {
     pub(super) async fn decide(&mut self) -> (Snapshot, Plan) {
         let mut readings = self.observe().await;
         let report = self.own_report();
-        let busy = self.commands.busy(&self.executor);
+        let mut busy = self.commands.busy(&self.executor);
+        busy.extend(self.executor.setting_memory());
         let round = self.cluster.round(&readings, &busy, report);
         let (view, mut findings) = run_in_runtime(&self.tick_runtime, round).await;
         learn_from_cluster(&mut self.learned, &view, &self.node, readings.at);

@@ -4,7 +4,7 @@
 //! Each attempt starts from the present state and makes only the steps that remain, because an earlier attempt can have
 //! been interrupted at any point.
 
-use crate::act::Executor;
+use crate::act::{Executor, RestoreError};
 use crate::api::Released;
 use crate::cluster::Denied;
 use crate::cluster::restore::{
@@ -150,7 +150,8 @@ async fn release_vm(
                         the present one; if this lasts, stop the VM or set `balloon` yourself".to_owned());
         }
         if found.running && own.memory > found.config.memory {
-            plug_again(executor, &found.config, own, &mut released).await;
+            plug_again(executor, &found.config, own, &mut released).await?;
+            executor.check_unedited(vm, Some(*own)).await?;
             found.config = executor.config(vm).await?;
         }
         let (mut steps, kept) = match found.running {
@@ -206,16 +207,17 @@ async fn lost_modules(executor: &Executor, vm: VmId, config: &VmConfig) -> Optio
     (has < configured).then_some(ReleaseWarning::ModulesLost { has, configured })
 }
 
-/// Plugs the modules that the agent has unplugged. The release goes on without them if that fails.
+/// Plugs the modules that the agent has unplugged. The release goes on without them if `qm` fails. An error says why
+/// the command could not be tried.
 async fn plug_again(
     executor: &Executor,
     config: &VmConfig,
     own: &OwnerSettings,
     released: &mut Released,
-) {
+) -> Result<(), String> {
     let Released { vmid, kind, .. } = *released;
     let Some(step) = memory_step(config, own) else {
-        return;
+        return Ok(());
     };
     let (command, had) = (step.command(kind, vmid), own.memory);
     let why = if config.is_pending(SizeOption::Memory.name()) {
@@ -228,7 +230,8 @@ async fn plug_again(
         {
             Ok([]) => OutcomeCause::WaitsForPowerCycle,
             Ok([refused, ..]) => refused.to_string().into(),
-            Err(why) => why.clone().into(),
+            Err(RestoreError::Failed(why)) => why.clone().into(),
+            Err(RestoreError::Blocked(why)) => return Err(why.to_string()),
         }
     };
     match executor.config(vmid).await {
@@ -244,6 +247,7 @@ async fn plug_again(
             }]);
         }
     }
+    Ok(())
 }
 
 /// Ends a release whose settings are restored: removes the opt-in, and then the shared data, which a retry would need.

@@ -245,6 +245,18 @@ fn memory_that_an_admin_gives_during_a_shrink_stays() {
 }
 
 #[test]
+fn an_undo_does_not_take_the_memory_that_an_admin_gave_after_the_shrink() {
+    let (node, daemon) = just_shrunk();
+    node.agent(["pause"]).succeeded();
+    node.pct(["set", "200", "--memory", "8192"]).succeeded();
+    node.load_ct(200, |load| load.memory_mib = Curve::Constant(6000.0));
+    daemon.says("memory was changed by hand");
+    let ct = node.ct(200);
+    assert_eq!((ct.memory_mib, ct.oom_kills), (8192.0, 0));
+    assert!(node.ct_conf(200).contains("memory: 8192\n"));
+}
+
+#[test]
 fn a_pct_that_dies_after_lowering_the_kernels_limit_leaves_the_previous_limit() {
     let node = Node::with_containers([Ct::new(200).set("memory", 4096).uses(0.2, 600.0)]);
     let unchanged = node.ct_conf(200);

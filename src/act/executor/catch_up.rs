@@ -9,13 +9,19 @@ use tokio::time::sleep;
 use super::{Executor, Report};
 use crate::act::judge::CommandResult;
 use crate::act::lxc::Group;
-use crate::model::{Amount, Change, Lever, Mib, Outcome};
+use crate::model::{Amount, Change, Lever, Mib, Outcome, VmId};
 
 /// The pause before the first attempt, and the longest pause. An attempt that finds a lock starts no process.
 const PAUSE: Duration = Duration::from_secs(5);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
 impl Executor {
+    /// The containers whose memory the agent is setting, also after the end of their change. Their intents must stay open:
+    /// the late value would otherwise count as an admin's, and replace the owner's memory in the baseline.
+    pub fn setting_memory(&self) -> Vec<VmId> {
+        self.lxc.turns.containers()
+    }
+
     /// Starts the attempts if only the kernel may have the memory limit that `change` left: the new one, or the previous
     /// one after a shrink that was undone or failed. `configured` is the memory in the configuration before the change.
     pub(super) fn catch_up(

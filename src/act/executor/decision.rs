@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::model::{Change, OutcomeCause};
+use crate::act::levers::size_option;
+use crate::model::{Change, OutcomeCause, OwnerSettings};
 
 /// The age at which a shrink is dropped: its need can have grown since the decision.
 pub(super) const SHRINKS_EXPIRE_AFTER: Duration = Duration::from_secs(10);
@@ -17,6 +18,8 @@ const GROWTHS_EXPIRE_AFTER: Duration = Duration::from_secs(60);
 pub(super) struct Decision<'a> {
     /// The time of the decision.
     pub(super) at: Instant,
+    /// The configured sizes of the VM before its first change, or the reason why they are unknown.
+    pub(super) sizes: &'a Result<OwnerSettings, OutcomeCause>,
     /// The tags of the VM.
     pub(super) tags: &'a [String],
     /// Whether the agent has got other settings since the decision.
@@ -24,6 +27,19 @@ pub(super) struct Decision<'a> {
 }
 
 impl Decision<'_> {
+    /// Refuses a `change` whose option an admin has set while the change waited. `is` is the present configuration.
+    pub(super) fn check_size(
+        self,
+        change: &Change,
+        is: &OwnerSettings,
+    ) -> Result<(), OutcomeCause> {
+        let option = size_option(change.lever);
+        match self.sizes.clone()?.get(option) == is.get(option) {
+            true => Ok(()),
+            false => Err(OutcomeCause::Edited),
+        }
+    }
+
     /// Refuses a `change` whose decision is too old, or was made with other settings.
     pub(super) fn check(self, change: &Change) -> Result<(), OutcomeCause> {
         if self.is_outdated.load(Ordering::Relaxed) {

@@ -8,7 +8,7 @@ use crate::act::judge::QUOTA_TOLERANCE;
 use crate::cluster::restore::Step;
 use crate::cluster::{VmFacts, read_config_text};
 use crate::host::file::unless_missing;
-use crate::model::{Amount, Cores, GuestKind, Lever, Mib, SizeOption, VmId};
+use crate::model::{Amount, Cores, GuestKind, Lever, Mib, OutcomeCause, SizeOption, VmId};
 use crate::pve::cgroup::Cgroup;
 use crate::pve::{ContainerCgroup, Hotplug, VmConfig};
 
@@ -19,17 +19,12 @@ impl Executor {
     /// # Errors
     /// The configuration or the shared data of the VM cannot be read, or a value is still pending.
     pub async fn revert_interrupted(&self, vm: VmId) -> Result<String, String> {
-        let (files, node) = (self.files.clone(), self.node.clone());
-        let read = blocking(move || {
-            let text = read_config_text(&files, &node, vm).map_err(|e| e.to_string())?;
-            let facts = VmFacts::read(&files, vm).map_err(|e| e.to_string())?;
-            let left = facts.map(|facts| facts.left_pending(&text));
-            Ok((VmConfig::parse(&text).kind(), left.unwrap_or_default()))
-        });
-        let (kind, left) = read.await?;
+        let (kind, left) = self.left_pending(vm).await?;
         let mut results = Vec::new();
         for option in &left {
             let result = match self.slots.next_slot().await {
+                // An admin can have replaced the pending value during the wait.
+                Ok(_) if !self.left_pending(vm).await?.1.contains(option) => OutcomeCause::Edited,
                 Ok(slot) => {
                     slot.hold_during(self.setter(kind).revert(kind, vm, option.name()))
                         .await
@@ -43,6 +38,18 @@ impl Executor {
             true => Err(results.join("; ")),
             false => Ok(results.join("; ")),
         }
+    }
+
+    /// The kind of `vm`, and its options whose pending values are the agent's.
+    async fn left_pending(&self, vm: VmId) -> Result<(GuestKind, Vec<SizeOption>), String> {
+        let (files, node) = (self.files.clone(), self.node.clone());
+        let read = blocking(move || {
+            let text = read_config_text(&files, &node, vm).map_err(|e| e.to_string())?;
+            let facts = VmFacts::read(&files, vm).map_err(|e| e.to_string())?;
+            let left = facts.map(|facts| facts.left_pending(&text));
+            Ok((VmConfig::parse(&text).kind(), left.unwrap_or_default()))
+        });
+        read.await
     }
 
     /// Writes the real CPU sizes of a running guest into its configuration, where changes of the agent left a difference.

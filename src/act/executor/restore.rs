@@ -9,18 +9,44 @@ use super::Executor;
 use crate::act::blocking::blocking;
 use crate::act::guest::POLL_INTERVAL;
 use crate::act::judge::CommandResult;
+use crate::act::levers;
 use crate::act::lxc::Group;
 use crate::cluster::restore::Step;
 use crate::cluster::{
     VmFacts, end_release, read_config_text, remove_user_settings, restore_command_from_notes,
 };
 use crate::model::{
-    Change, GuestKind, Mib, Moment, Outcome, OutcomeCause, PendingOption, ReleaseWarning, VmId,
+    Change, GuestKind, Mib, Moment, Outcome, OutcomeCause, OwnerSettings, PendingOption,
+    ReleaseWarning, VmId,
 };
 use crate::pve::pmxcfs;
 
 /// The time limit for reading settings back.
 const SETTLE: Duration = Duration::from_secs(5);
+
+/// The reason why steps of a release were not made.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RestoreError {
+    /// A command was not started, or Proxmox VE declined it because of a lock, an edit or the quorum.
+    Blocked(OutcomeCause),
+    /// Commands failed, with these errors.
+    Failed(String),
+}
+
+impl<T: Into<OutcomeCause>> From<T> for RestoreError {
+    fn from(why: T) -> Self {
+        Self::Blocked(why.into())
+    }
+}
+
+impl From<RestoreError> for String {
+    fn from(error: RestoreError) -> Self {
+        match error {
+            RestoreError::Blocked(why) => why.into(),
+            RestoreError::Failed(errors) => errors,
+        }
+    }
+}
 
 impl Executor {
     /// Sets `options` of `vm` by order of its owner and adds them to the baseline.
@@ -54,15 +80,16 @@ impl Executor {
     }
 
     /// Reverts a value that waits for a power cycle, because the change was meant to take effect now.
-    pub(super) async fn revert(
-        &self,
-        change: &Change,
-        option: &'static str,
-        outcome: &mut Outcome,
-    ) {
+    pub(super) async fn revert(&self, change: &Change, outcome: &mut Outcome) {
         let (kind, vm) = (change.lever.guest(), change.vm);
+        let option = levers::size_option(change.lever).name();
         let reverted = match self.slots.next_slot().await {
             Ok(slot) => {
+                // An admin can have replaced the pending value during the wait.
+                let config = self.config(vm).await;
+                if config.is_ok_and(|config| !levers::is_configured(change, config.next())) {
+                    return;
+                }
                 slot.hold_during(self.setter(kind).revert(kind, vm, option))
                     .await
             }
@@ -87,38 +114,44 @@ impl Executor {
     /// its shrink was reverted. All other steps are done, or wait for a power cycle: see [`Executor::pending`].
     ///
     /// # Errors
-    /// The steps that failed for another reason. A retry can help.
+    /// The steps that failed for another reason, or an edit by an admin since the call. A retry with new steps can help.
     pub async fn run_restore_steps(
         &self,
         kind: GuestKind,
         vm: VmId,
         steps: &[Step],
-    ) -> Result<Vec<ReleaseWarning>, String> {
-        let setter = self.setter(kind);
-        let (mut refused, mut failed) = (Vec::new(), Vec::new());
-        if !steps.is_empty() {
-            let slot = self.slots.next_slot().await?;
-            let checked = slot.hold_during(setter.check_lines(vm)).await;
-            checked.map_err(|error| error.to_string())?;
+    ) -> Result<Vec<ReleaseWarning>, RestoreError> {
+        if steps.is_empty() {
+            return Ok(Vec::new());
         }
+        let (setter, own) = (self.setter(kind), self.baseline_settings(vm).await?);
+        let tags = self.config(vm).await?.tags_as_written;
+        let slot = self.slots.next_slot().await?;
+        let checked = slot.hold_during(setter.check_lines(vm)).await;
+        checked.map_err(|error| error.to_string())?;
 
         // A failed command does not stop the remaining steps.
+        let (mut refused, mut failed) = (Vec::new(), Vec::new());
         for step in steps {
             if let (GuestKind::Lxc, Some(memory)) = (kind, step.memory()) {
-                match self.restore_memory(vm, memory).await? {
+                match self.restore_memory(vm, memory, own).await? {
                     CommandResult::Returned => {}
                     CommandResult::Undone(why) => {
                         refused.push(self.memory_stays(vm, memory, why).await)
                     }
-                    CommandResult::NothingSet(why) => failed.push(why.into()),
-                    CommandResult::Failed(why)
+                    CommandResult::NothingSet(why)
+                    | CommandResult::Failed(why)
                     | CommandResult::Declined(why)
                     | CommandResult::Interrupted(why) => failed.push(why.into()),
                 }
                 continue;
             }
             let slot = self.slots.next_slot().await?;
+            self.check_unedited(vm, own).await?;
             let before = self.config(vm).await?;
+            if step.options().contains(&"tags") && before.tags_as_written != tags {
+                return Err(OutcomeCause::Edited.into());
+            }
             let Err(error) = slot
                 .hold_during(setter.restore(vm, &step.qm_options()))
                 .await
@@ -139,6 +172,7 @@ impl Executor {
                     why: why.to_owned(),
                 }),
                 None if error.is_by_guest() && self.has_pending_option(vm, step).await => {}
+                None if error.is_declined() => return Err(error.to_string().into()),
                 None => failed.push(error.to_string()),
             }
         }
@@ -146,19 +180,44 @@ impl Executor {
         if failed.is_empty() {
             Ok(refused)
         } else {
-            Err(failed.join("; "))
+            Err(RestoreError::Failed(failed.join("; ")))
         }
     }
 
     /// Restores the memory that the owner gave the container `vm`. The memory above that is removed in small steps. The
     /// slot is free for other changes between two steps.
-    async fn restore_memory(&self, vm: VmId, memory: Mib) -> Result<CommandResult, String> {
+    async fn restore_memory(
+        &self,
+        vm: VmId,
+        memory: Mib,
+        own: Option<OwnerSettings>,
+    ) -> Result<CommandResult, String> {
         loop {
             let slot = self.slots.next_slot().await?;
+            self.check_unedited(vm, own).await?;
             if let Some(ran) = slot.hold_during(self.lxc.restore_memory(vm, memory)).await {
                 return Ok(ran);
             }
         }
+    }
+
+    /// Checks that the owner's settings of `vm` are still those for which a release was `planned`.
+    ///
+    /// # Errors
+    /// An admin has changed a size, or the shared data cannot be read.
+    pub async fn check_unedited(
+        &self,
+        vm: VmId,
+        planned: Option<OwnerSettings>,
+    ) -> Result<(), String> {
+        match self.baseline_settings(vm).await?.zip(planned) {
+            Some((own, planned)) if own != planned => Err(OutcomeCause::Edited.into()),
+            _ => Ok(()),
+        }
+    }
+
+    async fn baseline_settings(&self, vm: VmId) -> Result<Option<OwnerSettings>, String> {
+        Ok(self.facts(vm).await?.map(|facts| facts.baseline.own))
     }
 
     /// Whether an option of `step` waits for a power cycle.

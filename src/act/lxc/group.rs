@@ -93,4 +93,17 @@ impl Group {
     pub(in crate::act) async fn has_limit(&self, size: Mib) -> bool {
         matches!(self.memory_limit().await, Ok(Some(limit)) if limit == size)
     }
+
+    /// Sets the limits unless the container has more, as after an edit by an admin. Only a watched shrink lowers a limit.
+    pub(super) async fn raise_limits(&self, limit: Mib) -> io::Result<()> {
+        match self.has_more_than(limit).await {
+            true => Ok(()),
+            false => self.raise(move |files| files.set_limits(limit)).await,
+        }
+    }
+
+    /// Whether the hard limit is known to be above `size`, so that `pct set` with `size` would take memory.
+    pub(super) async fn has_more_than(&self, size: Mib) -> bool {
+        matches!(self.memory_limit().await, Ok(Some(limit)) if limit > size)
+    }
 }

@@ -54,7 +54,7 @@ async fn a_growth_never_lowers_a_limit_that_an_admin_has_raised() {
     std::fs::write(directory.join("memory.high"), "max\n").unwrap();
     for (has, expected) in [(1, 2), (4, 4)] {
         group.files.set_limits(Mib::gib(has)).unwrap();
-        raise_limits(&group, Mib::gib(2)).await.unwrap();
+        group.raise_limits(Mib::gib(2)).await.unwrap();
         assert!(group.has_limit(Mib::gib(expected)).await, "from {has} GiB");
     }
 }

@@ -35,6 +35,13 @@ impl MemoryTurns {
         turn.map_err(|_| OutcomeCause::EarlierCommandRuns)
     }
 
+    /// The containers for which a task has the turn or waits for it.
+    pub(in crate::act) fn containers(&self) -> Vec<VmId> {
+        let all = lock(&self.0);
+        let used = all.iter().filter(|(_, turn)| Arc::strong_count(turn) > 1);
+        used.map(|(vm, _)| *vm).collect()
+    }
+
     fn mutex(&self, vm: VmId) -> Arc<tokio::sync::Mutex<()>> {
         let mut all = lock(&self.0);
         // A lock that no task holds or awaits is not needed.

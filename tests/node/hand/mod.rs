@@ -2,6 +2,7 @@
 //! `release` restores them.
 
 mod copies;
+mod meanwhile;
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;

@@ -25,7 +25,10 @@ fn change_memory(root: &Path, steps: &[(Lever, u64, u64)]) -> Vec<Outcome> {
         reason: Reason::Fits,
     });
     let (sender, mut reports) = tokio::sync::mpsc::unbounded_channel();
-    runtime().block_on(executor.carry_out(None, changes.collect(), &["autoscale".into()], sender));
+    let (runtime, tags) = (runtime(), ["autoscale".into()]);
+    for change in changes {
+        runtime.block_on(executor.carry_out(None, vec![change], &tags, sender.clone()));
+    }
     let mut outcomes = Vec::new();
     while let Ok(report) = reports.try_recv() {
         if let Report::Done(done) = report {
