@@ -22,7 +22,8 @@ use serde_json::{Value, json};
 use vm_autoscale::access::{Access, PveDaemon};
 use vm_autoscale::api::{Problem, ProblemCode, Server, Sources, StateFeed};
 use vm_autoscale::history::{FILE, Recorder, Sample};
-use vm_autoscale::model::{Mib, Moment, VmId, Zone};
+use vm_autoscale::host::clock;
+use vm_autoscale::model::{Mib, VmId, Zone};
 use vm_autoscale::record::State;
 
 #[cfg(feature = "tls")]
@@ -154,7 +155,7 @@ fn state(dir: &Path) -> State {
         vm["vmid"] = json!(id);
         vm
     };
-    state["at"] = json!(Moment::now());
+    state["at"] = json!(clock::now());
     state["vms"] = (1000..1000 + VMS).map(vm).collect();
     let path = dir.join("state.json");
     std::fs::write(&path, state.to_string()).expect("a file");
@@ -165,7 +166,7 @@ fn state(dir: &Path) -> State {
 fn write_samples(runtime: &tokio::runtime::Runtime, dir: &Path) {
     let vm: VmId = 1100_u32.try_into().expect("a VMID");
     let sample = Sample::from_amounts(vm, Some([1.5, 2.0]), Some([2000.0, 2400.0]), 0.0);
-    let begin = Moment::now() - Duration::from_secs(86_400);
+    let begin = clock::now() - Duration::from_secs(86_400);
     // The samples are written by the hour, because only a limited number of minutes can wait for the writing thread.
     for hour in 0..24 {
         let mut recorder = Recorder::start(dir.join(FILE)).expect("a thread");
@@ -178,7 +179,7 @@ fn write_samples(runtime: &tokio::runtime::Runtime, dir: &Path) {
                 Mib::gib(1),
             );
         }
-        runtime.block_on(recorder.stop(Moment::now(), Mib::gib(1), &Zone::default()));
+        runtime.block_on(recorder.stop(clock::now(), Mib::gib(1), &Zone::default()));
     }
 }
 

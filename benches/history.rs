@@ -11,6 +11,7 @@
 use std::time::{Duration, Instant};
 
 use vm_autoscale::history::{FILE, Reader, Recorder, Sample};
+use vm_autoscale::host::clock;
 use vm_autoscale::model::{Mib, Moment, VmId, Zone};
 
 const VMS: u32 = 200;
@@ -41,7 +42,7 @@ fn main() {
             spent += now.elapsed();
             decisions += 1;
         }
-        runtime.block_on(recorder.stop(Moment::now(), Mib::gib(1), &Zone::default()));
+        runtime.block_on(recorder.stop(clock::now(), Mib::gib(1), &Zone::default()));
         assert_eq!(
             recorder.dropped(),
             0,

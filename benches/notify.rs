@@ -10,7 +10,8 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use vm_autoscale::model::{Event, EventKind, Moment};
+use vm_autoscale::host::clock;
+use vm_autoscale::model::{Event, EventKind};
 use vm_autoscale::notify::{ChannelSettings, Command, Kind, NodeContext, Notifier, Settings};
 
 const BURST: u32 = 10_000;
@@ -35,7 +36,7 @@ fn settings() -> Settings {
 fn event(n: u32, important: bool) -> Event {
     let what = format!("problem-{n}");
     Event {
-        at: Moment::now(),
+        at: clock::now(),
         node: "pve1".parse().unwrap(),
         vm: None,
         kind: match important {

@@ -26,6 +26,7 @@ use std::time::{Duration, Instant};
 use support::guest::{Serial, Turn, turn};
 use support::scenario::Curve;
 use support::{Daemon, Node, Vm, pause};
+use vm_autoscale::host::clock;
 use vm_autoscale::model::{EventKind, Moment, Resource};
 use vm_autoscale::paths::Layout;
 use vm_autoscale::record::{ResourceState, State, history};
@@ -84,10 +85,10 @@ fn simulated(batch: u32) -> Vec<[f64; 5]> {
     let mut rounds = Vec::new();
     for id in ids {
         shift_phase(batch * ON_A_NODE + id);
-        let began = Moment::now();
+        let began = clock::now();
         node.set_load(id, |load| load.cpu = Curve::Constant(8.0));
         let saw = until(|| grows(&daemon, id, began));
-        let live = until(|| (node.vm(id).vcpus > 2).then(Moment::now));
+        let live = until(|| (node.vm(id).vcpus > 2).then(clock::now));
         let (started, ended) = until(|| life_of_the_change(&node, id, began));
         node.set_load(id, |load| load.cpu = Curve::Constant(0.2));
         rounds.push(parts(began, saw, (started, ended), live));
@@ -120,12 +121,12 @@ fn real(round: u32, turn: &Turn) -> [f64; 5] {
     await_need(&daemon);
     shift_phase(round);
 
-    let began = Moment::now();
+    let began = clock::now();
     // The agent's state is read from before the load begins, because the serial line of a loaded guest can be slow.
     let (saw, live) = std::thread::scope(|scope| {
         let saw = scope.spawn(|| until(|| grows(&daemon, 101, began)));
         guest.run("burn &");
-        let live = until(|| (guest.cpus() > 1).then(Moment::now));
+        let live = until(|| (guest.cpus() > 1).then(clock::now));
         (saw.join().unwrap(), live)
     });
     let qm = until(|| life_of_the_change(&node, 101, began));

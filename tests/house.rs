@@ -26,12 +26,15 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("decide", &["model"]),
     ("act", &["model", "paths", "host", "pve", "cluster"]),
     ("record", &["model", "host", "present"]),
-    ("history", &["model"]),
+    ("history", &["model", "host"]),
     ("notify", &["model", "host", "present", "pve", "config"]),
     ("backtest", &["model", "pve", "config", "decide"]),
     ("metrics", &["model", "paths", "host", "record"]),
     ("access", &["model"]),
-    ("api", &["model", "record", "history", "metrics", "access"]),
+    (
+        "api",
+        &["model", "host", "record", "history", "metrics", "access"],
+    ),
     ("web", &[]),
     (
         "daemon",
@@ -101,14 +104,15 @@ fn every_arrow_of_the_table_is_used() {
     assert!(unused.is_empty(), "{}", unused.join("\n"));
 }
 
-/// `model` offers the clock and the node's time zone to other rooms, so the table alone does not keep the decision pure.
+/// The table does not cover the standard library and other crates, so it alone does not keep these rooms pure.
 #[test]
-fn the_decision_reads_no_clock_no_file_and_no_random_number() {
+fn the_model_and_the_decision_read_no_clock_no_file_and_no_random_number() {
     let impure = [
         "::now(",
         ".elapsed(",
         "Zone::system",
-        "Zone::named",
+        "Zone::try_system",
+        "Zone::get",
         "std::fs",
         "std::io",
         "std::env",
@@ -121,7 +125,11 @@ fn the_decision_reads_no_clock_no_file_and_no_random_number() {
         "tokio",
         "tracing",
     ];
-    for file in files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/decide")) {
+    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    for file in ["model", "decide"]
+        .iter()
+        .flat_map(|room| files(&src.join(room)))
+    {
         let code = without_tests(&fs::read_to_string(&file).unwrap());
         let found = impure.iter().find(|word| code.contains(**word));
         assert_eq!(found, None, "{}", file.display());

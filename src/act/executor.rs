@@ -14,10 +14,10 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{self, Baseline, Mounted, pause};
-use crate::host::Threads;
+use crate::host::{Threads, clock};
 use crate::model::{
-    Amount, ByHand, Change, ChangeResult, GuestKind, Moment, NodeName, Outcome, OutcomeCause,
-    Reading, Slots, VmId,
+    Amount, ByHand, Change, ChangeResult, GuestKind, NodeName, Outcome, OutcomeCause, Reading,
+    Slots, VmId,
 };
 use crate::paths::Layout;
 use crate::pve::{CommandLimits, Qm, VmConfig, pmxcfs};
@@ -165,7 +165,7 @@ impl Executor {
                 change,
                 outcome,
                 now,
-                at: Moment::now(),
+                at: clock::now(),
                 took: started.elapsed(),
             };
             // Sending fails only while the daemon stops.
@@ -298,7 +298,7 @@ impl Executor {
         let clearance = blocking(move || {
             let _lock = files.lock_shared_data();
             Ok(match pause::for_node(&layout.pause_file()) {
-                Ok(None) => cluster::authorize(&files, &node, vm, Moment::now())
+                Ok(None) => cluster::authorize(&files, &node, vm, clock::now())
                     .map_err(OutcomeCause::from_error),
                 Ok(Some(_)) => Err(OutcomeCause::Paused),
                 Err(error) => Err(OutcomeCause::PauseUnknown(

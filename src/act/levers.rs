@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use crate::host::clock;
 use crate::model::{
-    Amount, CapabilityCause, Change, Cores, Lever, Mib, Moment, Outcome, OutcomeCause,
-    QEMU_THREADS, Reading, SizeOption, Source, VmId,
+    Amount, CapabilityCause, Change, Cores, Lever, Mib, Outcome, OutcomeCause, QEMU_THREADS,
+    Reading, SizeOption, Source, VmId,
 };
 use crate::paths::Layout;
 use crate::pve::cgroup::Cgroup;
@@ -175,7 +176,7 @@ pub(super) fn is_left_pending(change: &Change, before: &VmConfig, after: &VmConf
 
 /// Reads the present position of the lever.
 pub(super) async fn read(layout: &Layout, vm: VmId, lever: Lever) -> Reading<Amount> {
-    let now = Moment::now();
+    let now = clock::now();
     if lever == Lever::Cpulimit {
         let cgroup = Cgroup::new(layout, vm);
         let limit = read_process(vm, move || cgroup.cpu_limit().map_err(|e| e.to_string()));

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::host::Threads;
+use crate::host::{Threads, clock};
 use crate::model::{
-    Amount, Change, Cores, Lever, Mib, Moment, Outcome, OutcomeCause, Reading, Source, VmId,
+    Amount, Change, Cores, Lever, Mib, Outcome, OutcomeCause, Reading, Source, VmId,
 };
 use crate::paths::Layout;
 use crate::pve::container::{ContainerMemory, USED_CACHE};
@@ -319,7 +319,7 @@ impl Actuator for Lxc {
             },
         };
         match amount {
-            Ok(amount) => Reading::known(amount, Moment::now(), Source::Cgroup),
+            Ok(amount) => Reading::known(amount, clock::now(), Source::Cgroup),
             Err(e) => Reading::unknown(e.to_string()),
         }
     }

@@ -4,8 +4,9 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::cluster::{self, IntentResult, Mounted, VmFacts};
+use crate::host::clock;
 use crate::model::{
-    ByHand, GuestKind, Moment, NodeName, OutcomeCause, OwnerSettings, PendingOption, VmId, lock,
+    ByHand, GuestKind, NodeName, OutcomeCause, OwnerSettings, PendingOption, VmId, lock,
 };
 use crate::pve::qm::QmOutput;
 use crate::pve::{Cause, CommandError, Qm, VmConfig};
@@ -213,7 +214,7 @@ impl Setter {
             let _lock = files.lock_shared_data();
             let words = words.iter().map(|(o, value)| (o.as_str(), value.clone()));
             let options: Vec<(&str, String)> = words.collect();
-            cluster::intend(&files, &node, vm, &options, Moment::now()).map_err(|e| e.to_string())
+            cluster::intend(&files, &node, vm, &options, clock::now()).map_err(|e| e.to_string())
         });
         let IntentResult {
             edits,

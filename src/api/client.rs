@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::answer::{Problem, Waiting};
 use crate::access::http_exchange;
-use crate::model::Moment;
+use crate::host::clock;
 
 /// The time limit for a request. The server answers within 60 s.
 pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(65);
@@ -131,7 +131,7 @@ impl Client {
             .uri(format!("/api/v1/{path}"))
             .header(HOST, "localhost")
             .header(CONTENT_TYPE, "application/json")
-            .header(DEADLINE, (Moment::now() + COMMAND_TIMEOUT).as_millis())
+            .header(DEADLINE, (clock::now() + COMMAND_TIMEOUT).as_millis())
             .body(Full::new(Bytes::from(fields.to_string())))
             .map_err(|e| self.response_error(e.to_string()))?;
         let answered = http_exchange(stream, request, ANSWER_MAX).await;

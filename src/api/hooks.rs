@@ -22,6 +22,7 @@ use tokio::time::timeout;
 use super::answer::{Problem, ProblemCode};
 use super::repeats::request_key;
 use super::respond::{ApiResponse, ServerContext, TURN_WITHIN, unavailable};
+use crate::host::clock;
 use crate::model::{Actor, Command, Moment};
 
 /// The largest difference between the timestamp of a request and the time of the node.
@@ -47,7 +48,7 @@ impl ServerContext {
         headers: &HeaderMap,
         body: &Bytes,
     ) -> Result<ApiResponse, Problem> {
-        let now = Moment::now();
+        let now = clock::now();
         let signature = Signature::read(headers, now)?;
         let hook = self.sources.hooks.borrow().get(name).cloned();
         // The response does not reveal whether the hook exists.

@@ -15,6 +15,7 @@ use super::peers::{Missing, is_part, refusal, take_data};
 use super::respond::{ApiResponse, ServerContext, data, unavailable};
 use super::routes::Report;
 use crate::history::{Guest, HistoryError, Line, Past, Reader, ledger_csv};
+use crate::host::clock;
 use crate::model::{Moment, NodeName, VmId};
 use crate::record::history;
 
@@ -76,7 +77,7 @@ impl ServerContext {
         let state = self.state().ok();
         let kind = state.as_ref().and_then(|state| Some(state.vm(vm)?.kind));
         let most = state.map(|state| state.maximums_of(vm)).unwrap_or_default();
-        let now = Moment::now();
+        let now = clock::now();
         let own = self
             .samples(vm, move |reader| reader.trend_samples(vm, kind, now))
             .await;

@@ -1,5 +1,4 @@
-//! Creates the response of each route: from the daemon's state, from the history, from the output of a command of the
-//! program, or from the daemon's response to a command.
+//! Creates the response of each route: from the daemon's state, the history, a report or the result of a command.
 
 mod reads;
 
@@ -32,6 +31,7 @@ use super::server::{Request, Sources, StateFeed};
 use super::tenants::Allowances;
 use super::{openapi, stream};
 use crate::access::Denied;
+use crate::host::clock;
 use crate::metrics::Counts;
 use crate::model::{Actor, Command, GuestKind, Moment, RequestKey, VmId};
 use crate::record::{State, VmState};
@@ -91,7 +91,7 @@ impl ServerContext {
     /// Creates the shared data from `sources` and `state`. Also returns the receiver of the requested commands.
     pub(super) fn new(sources: Sources, state: &StateFeed) -> (Self, mpsc::Receiver<Request>) {
         let (commands, requests) = mpsc::channel(QUEUE);
-        let began = u64::try_from(Moment::now().as_millis()).unwrap_or(0);
+        let began = u64::try_from(clock::now().as_millis()).unwrap_or(0);
         let shared = Self {
             commands,
             state: state.subscribe(),
@@ -190,7 +190,7 @@ impl ServerContext {
             }
             Route::Events(vm) => self.events(&caller, &head, vm, only).await,
             Route::Samples(vm) => {
-                let range = Range::read(query, Moment::now())?;
+                let range = Range::read(query, clock::now())?;
                 self.all_samples(&caller, &head, vm, range).await
             }
             Route::Trends(vm) => self.trends(&caller, &head, vm).await,
@@ -236,7 +236,7 @@ impl ServerContext {
     ) -> Result<ApiResponse, Problem> {
         let Sources { node, access, .. } = &*self.sources;
         let command = order.read(sent)?;
-        check_deadline(headers, Moment::now())?;
+        check_deadline(headers, clock::now())?;
         let actor = caller.authorize_command(access, node, &command).await?;
         self.check_kind(named)?;
         let key = headers.get("idempotency-key");

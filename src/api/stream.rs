@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use super::answer::{Problem, ProblemCode};
 use super::caller::Caller;
 use super::respond::{ServerContext, unavailable};
+use crate::host::clock;
 use crate::model::{Moment, VmId};
 use crate::record::history::{self, EventCursor};
 
@@ -64,7 +65,7 @@ async fn run(
     caller: &Caller,
     mut out: Sender<Bytes>,
 ) -> Option<()> {
-    let began = Moment::now();
+    let began = clock::now();
     let mut state = shared.state.clone();
 
     // A client that reconnects resumes after its last event. A new client gets only new events.

@@ -14,6 +14,7 @@ use super::respond::ServerContext;
 use super::server::Sources;
 use crate::access::Right;
 use crate::history::{Guest, HistoryError, LEDGER_FILE, Reader};
+use crate::host::clock;
 use crate::model::{Actor, Moment, VmId, lock};
 
 /// The largest number of commands of one user for one guest within [`PERIOD`]. Each is an event, and most write to
@@ -60,7 +61,7 @@ impl ServerContext {
         let read = move |directory: &Path| match Reader::open(&directory.join(LEDGER_FILE)) {
             Err(HistoryError::Missing(_)) => Ok(None),
             reader => reader
-                .and_then(|reader| reader.vmid_assigned_at(&guest, Moment::now()))
+                .and_then(|reader| reader.vmid_assigned_at(&guest, clock::now()))
                 .map_err(io::Error::other),
         };
         self.read(read).await

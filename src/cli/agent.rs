@@ -11,7 +11,8 @@ use tokio::time::timeout;
 use super::status::{inactivity_reason, read_state};
 use super::{Failure, block_on};
 use crate::api::{Client, ClientError, Reply};
-use crate::model::{GuestKind, Moment, VmId, lock};
+use crate::host::clock;
+use crate::model::{GuestKind, VmId, lock};
 use crate::paths::Layout;
 use crate::record::State;
 
@@ -99,7 +100,7 @@ pub(super) fn client(layout: &Layout) -> Result<Client, Failure> {
     let state = read_state(layout).ok();
     // If the daemon does not run, the client reports this.
     let state = state.filter(State::has_process);
-    match state.and_then(|state| inactivity_reason(&state, Moment::now())) {
+    match state.and_then(|state| inactivity_reason(&state, clock::now())) {
         Some(why) => Err(Failure::attention(why)),
         None => Ok(Client::new(layout.api_socket())),
     }

@@ -7,7 +7,8 @@ use serde_json::json;
 use super::output::OutputFormat;
 use super::status::{inactivity_reason, read_state, warn_if_inactive};
 use super::{CommandResult, Exit, agent, show};
-use crate::model::{ChangeResult, Moment, Outcome, VmId};
+use crate::host::clock;
+use crate::model::{ChangeResult, Outcome, VmId};
 use crate::paths::Layout;
 use crate::present::sufficient_sizes;
 use crate::record::{Recommendation, VmState};
@@ -42,7 +43,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
 fn recommendations(layout: &Layout, format: OutputFormat) -> CommandResult {
     let state = read_state(layout)?;
     warn_if_inactive(&state, format);
-    let warning = inactivity_reason(&state, Moment::now());
+    let warning = inactivity_reason(&state, clock::now());
     let all = state.vms.iter().flat_map(VmState::recommendations);
     let all: Vec<Recommendation> = all.collect();
     let shown = show(format, &all, || {

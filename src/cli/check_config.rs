@@ -13,8 +13,9 @@ use super::output::OutputFormat;
 use super::{CommandResult, Exit, ended, etc_pve, limits_in_use, print_stderr};
 use crate::cluster::{self, Mounted, text_digest};
 use crate::config::{self, Effective, EffectiveWindow, Fault, LoadError, NoProfile, ValidConfig};
+use crate::host::clock;
 use crate::host::file::read_text;
-use crate::model::{Moment, VmId};
+use crate::model::VmId;
 use crate::notify;
 use crate::paths::Layout;
 use text::{
@@ -253,7 +254,7 @@ fn usable(
     // The schedule makes the settings of a VM depend on the time.
     let zone = &loaded.settings.zone;
     let asked = args.at.and_then(|time| zone.moment(time));
-    let at = asked.unwrap_or_else(Moment::now);
+    let at = asked.unwrap_or_else(clock::now);
     let (effective, windows) = match args.vm {
         None => (loaded.provenance.node().to_vec(), Vec::new()),
         Some(id) => {

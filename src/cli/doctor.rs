@@ -10,10 +10,11 @@ use super::status::{holds, inactivity_reason, read_state};
 use super::{CommandResult, block_on, print_stderr, read_active_settings, rights, show};
 use crate::cluster::{self, HaStatus, Mounted};
 use crate::daemon::offline;
+use crate::host::clock;
 use crate::metrics::skipped_servers;
 use crate::model::{
-    CapabilityCause, GuestKind, Moment, NodeName, Selection, Settings, Start, TrustTags, VmId,
-    VmName, VmPattern,
+    CapabilityCause, GuestKind, NodeName, Selection, Settings, Start, TrustTags, VmId, VmName,
+    VmPattern,
 };
 use crate::observe::{Inspection, inspect, unreadable_items};
 use crate::paths::Layout;
@@ -181,7 +182,7 @@ fn failed(message: String) -> Check {
 /// Returns the checks of the agent with the problems that it reports, the conditions that hold it back (the pause and
 /// unfinished releases), and the VMs with problems. With `only`, the first two are limited to this VM.
 fn agent(layout: &Layout, only: Option<VmId>) -> (Vec<Check>, Vec<String>, Vec<VmId>) {
-    let now = Moment::now();
+    let now = clock::now();
     let mut state = match read_state(layout) {
         Ok(state) => state,
         Err(failure) => return (vec![failed(failure.message)], Vec::new(), Vec::new()),

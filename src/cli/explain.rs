@@ -5,6 +5,7 @@ use std::io;
 use super::output::OutputFormat;
 use super::status::{inactivity_reason, is_at_limit, notices, read_state, warn_if_inactive};
 use super::{CommandResult, Failure, agent, etc_pve, manage, print_stderr, show, words};
+use crate::host::clock;
 use crate::model::{
     Actor, Amount, Event, EventKind, Moment, Outlook, Reading, Reason, VmId, sanitize,
 };
@@ -21,7 +22,7 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
-    let (state, now, id) = (read_state(layout)?, Moment::now(), args.vm);
+    let (state, now, id) = (read_state(layout)?, clock::now(), args.vm);
     // The state of an agent that has stopped deciding can lack a managed VM, so that case gets a warning.
     let Some(vm) = state.vm(id) else {
         let kind = etc_pve::kind(layout, id);

@@ -11,7 +11,8 @@ use super::output::OutputFormat;
 use super::{CommandResult, agent, show};
 use crate::api::Hinted;
 use crate::config::Scalar;
-use crate::model::{Cores, GuestKind, Hint, Mib, Moment, VmId};
+use crate::host::clock;
+use crate::model::{Cores, GuestKind, Hint, Mib, VmId};
 use crate::paths::Layout;
 use crate::present::span;
 
@@ -79,7 +80,7 @@ fn text(kind: GuestKind, hinted: &Hinted) -> String {
     if hinted.hints.is_empty() {
         return format!("{kind} {vm} has no hint.\n");
     }
-    let now = Moment::now();
+    let now = clock::now();
     let line = |hint: &Hint| {
         let left = span(hint.until.since(now));
         format!(

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::output::OutputFormat;
 use super::{CommandResult, agent, etc_pve, print_stderr, samples, show};
 use crate::api::MOST_EVENTS;
+use crate::host::clock;
 use crate::model::{Event, Moment, VmId};
 use crate::paths::Layout;
 use crate::present::counted;
@@ -37,7 +38,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         let span = args.since.unwrap_or(DAY);
         return samples::show_samples(vm, span, args.step, layout, format);
     }
-    let from = args.since.map(|span| Moment::now() - span);
+    let from = args.since.map(|span| clock::now() - span);
     let mut events = match from_agent(args, from, layout) {
         Some(events) => events,
         None => from_files(args, from, layout)?,

@@ -8,7 +8,8 @@ use super::output::OutputFormat;
 use super::table::{Table, terminal_width};
 use super::{CommandResult, etc_pve, print, read_active_settings, show};
 use crate::history::{LEDGER_FILE, Ledger, Reader, Total, ledger_csv};
-use crate::model::{Command, CommandOutcome, Event, EventKind, Moment, Period, VmId};
+use crate::host::clock;
+use crate::model::{Command, CommandOutcome, Event, EventKind, Period, VmId};
 use crate::paths::Layout;
 use crate::present::span;
 use crate::pve::node_name;
@@ -47,7 +48,7 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
     let settings = read_active_settings(layout)?;
-    let now = Moment::now();
+    let now = clock::now();
     // The default period is the current month in the node's time zone.
     let today = settings
         .zone

@@ -11,8 +11,9 @@ use super::output::OutputFormat;
 use super::{CommandResult, agent, show};
 use crate::api::LimitsSet;
 use crate::config::Scalar;
+use crate::host::clock;
 use crate::model::{
-    AllowedLimits, Amount, Cores, GuestKind, Mib, Moment, RequestedLimits, Span, UserLimit, VmId,
+    AllowedLimits, Amount, Cores, GuestKind, Mib, RequestedLimits, Span, UserLimit, VmId,
 };
 use crate::paths::Layout;
 
@@ -59,7 +60,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         (true, ..) => (Method::DELETE, json!({})),
         (false, None, None) => (Method::GET, json!({})),
         (false, cpu, memory) => {
-            let until = args.lasts.map(|lasts| Moment::now() + lasts);
+            let until = args.lasts.map(|lasts| clock::now() + lasts);
             let fields = json!({ "cpu": cpu, "memory": memory, "until": until });
             (Method::PUT, fields)
         }

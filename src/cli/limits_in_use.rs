@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::block_on;
 use super::status::{inactivity_reason, read_state};
 use crate::config::{Fault, Origin, Provenance, ValidConfig};
+use crate::host::clock;
 use crate::model::{Amount, Cores, Moment, NodeName, Selection, VmId, VmName, VmSettings};
 use crate::observe::inspect;
 use crate::paths::Layout;
@@ -32,7 +33,7 @@ pub(super) fn exceeded<N>(layout: &Layout, loaded: &ValidConfig<N>) -> Vec<Fault
     let (Ok(node), Ok(list)) = (crate::pve::node_name(layout), VmList::read(layout)) else {
         return Vec::new();
     };
-    let now = Moment::now();
+    let now = clock::now();
     // Without these data, VMs that a pool or a registered tag selects are not compared.
     let datacenter = Datacenter::read(layout).unwrap_or_default();
     let own = list.valid_guests().filter(|(_, guest)| guest.node == node);

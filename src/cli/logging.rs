@@ -11,7 +11,7 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::{format, time::FormatTime};
 use tracing_subscriber::prelude::*;
 
-use crate::model::Moment;
+use crate::host::clock;
 use crate::paths::Layout;
 
 use journal::{Journal, Journald};
@@ -94,6 +94,6 @@ struct UtcClock;
 
 impl FormatTime for UtcClock {
     fn format_time(&self, writer: &mut format::Writer<'_>) -> std::fmt::Result {
-        writer.write_str(&Moment::now().rfc3339())
+        writer.write_str(&clock::now().rfc3339())
     }
 }

@@ -14,6 +14,7 @@ use crate::api::FromAllNodes;
 use crate::history::{
     self, Columns, HistoryError, Month, Reader, ResourceMonth, Series, Trend, Trends,
 };
+use crate::host::clock;
 use crate::model::{Moment, Resource, VmId};
 use crate::paths::Layout;
 use crate::present::counted;
@@ -35,7 +36,7 @@ pub(super) fn show_samples(
     layout: &Layout,
     format: OutputFormat,
 ) -> CommandResult {
-    let now = Moment::now();
+    let now = clock::now();
     let mut route = format!(
         "history?from={}&to={}",
         (now - span).rfc3339(),
@@ -61,7 +62,7 @@ pub(super) fn trends(args: &TrendsArgs, layout: &Layout, format: OutputFormat) -
     let trends = fetch_or_read(layout, args.vm, "trends", |reader| {
         // Without a state the maximum is unknown; the other trends do not need it.
         let most = read_state(layout).map(|state| state.maximums_of(args.vm));
-        reader.trends(args.vm, &most.unwrap_or_default(), Moment::now())
+        reader.trends(args.vm, &most.unwrap_or_default(), clock::now())
     })?;
     Ok(show(format, &trends, || text(&trends.data)))
 }

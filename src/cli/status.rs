@@ -13,6 +13,7 @@ use super::{
     status_cluster, write,
 };
 use crate::cluster::pause;
+use crate::host::clock;
 use crate::model::{ChangeResult, GuestKind, Mib, Moment, Reason, VmId};
 use crate::paths::Layout;
 use crate::present::{counted, span};
@@ -53,7 +54,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         }
         let printed = write_screen(&state, layout, format);
         if !args.watch || printed.is_err() {
-            return Ok(ended(printed).or_attention(needs_attention(&state, Moment::now())));
+            return Ok(ended(printed).or_attention(needs_attention(&state, clock::now())));
         }
         sleep(state.agent.check_interval);
     }
@@ -62,7 +63,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
 /// Prints a state. The exit code shows whether the state needs attention.
 pub(super) fn print(state: &State, layout: &Layout, format: OutputFormat) -> Exit {
     let printed = write_screen(state, layout, format);
-    ended(printed).or_attention(needs_attention(state, Moment::now()))
+    ended(printed).or_attention(needs_attention(state, clock::now()))
 }
 
 fn write_screen(state: &State, layout: &Layout, format: OutputFormat) -> io::Result<()> {
@@ -72,7 +73,7 @@ fn write_screen(state: &State, layout: &Layout, format: OutputFormat) -> io::Res
             WIDE.. => samples::last_day(layout, state),
             _ => LastDay::new(),
         };
-        screen(state, Moment::now(), width, &last_day)
+        screen(state, clock::now(), width, &last_day)
     })
 }
 
@@ -132,7 +133,7 @@ pub(super) fn inactivity_reason(state: &State, now: Moment) -> Option<String> {
 /// Warns on standard error that the data for programs is old. Text has the warning in its first line.
 pub(super) fn warn_if_inactive(state: &State, format: OutputFormat) {
     if format != OutputFormat::Text
-        && let Some(why) = inactivity_reason(state, Moment::now())
+        && let Some(why) = inactivity_reason(state, clock::now())
     {
         print_stderr(why);
     }

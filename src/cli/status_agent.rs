@@ -5,13 +5,14 @@ use std::time::Duration;
 use super::output::OutputFormat;
 use super::status::{inactivity_reason, read_state, warn_if_inactive};
 use super::{CommandResult, show};
+use crate::host::clock;
 use crate::model::{Figures, Moment};
 use crate::paths::Layout;
 use crate::present::{counted, span};
 use crate::record::State;
 
 pub(super) fn run(layout: &Layout, format: OutputFormat) -> CommandResult {
-    let (state, now) = (read_state(layout)?, Moment::now());
+    let (state, now) = (read_state(layout)?, clock::now());
     warn_if_inactive(&state, format);
     let shown = show(format, &state.agent, || text(&state, now));
     Ok(shown.or_attention(inactivity_reason(&state, now).is_some()))

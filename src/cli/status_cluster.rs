@@ -7,7 +7,8 @@ use super::status::{inactivity_reason, read_state};
 use super::table::{Cell, Table, terminal_width};
 use super::{CommandResult, print_stderr, show};
 use crate::cluster::{Mounted, Overview};
-use crate::model::{Moment, sanitize};
+use crate::host::clock;
+use crate::model::sanitize;
 use crate::paths::Layout;
 use crate::present::span;
 use crate::pve::{Members, VmList};
@@ -15,7 +16,7 @@ use crate::pve::{Members, VmList};
 pub(super) fn run(layout: &Layout, format: OutputFormat) -> CommandResult {
     let files = Mounted::new(layout.clone());
     let (members, list) = (Members::read(layout)?, VmList::read(layout)?);
-    let overview = Overview::read(&files, &members, &list, Moment::now())
+    let overview = Overview::read(&files, &members, &list, clock::now())
         .map_err(|e| format!("the state of the cluster cannot be read: {e}"))?;
     // The shared report of this node can be two hours old. Its local state shows at once that its agent does not work.
     let warning = match read_state(layout) {
@@ -147,7 +148,7 @@ mod tests {
             r#"{"version":3,"ids":{"101":{"node":"pve2","type":"qemu","version":1},
                "102":{"node":"pve1","type":"qemu","version":2}}}"#,
         );
-        let now = serde_json::to_string(&Moment::now()).unwrap();
+        let now = serde_json::to_string(&clock::now()).unwrap();
         let report = |agent: &str, running: bool, config: &str| {
             format!(
                 r#"{{"version":1,"agent":"{agent}","running":{running},"started":{now},"written":{now},
@@ -176,7 +177,7 @@ mod tests {
             Members::read(layout).unwrap(),
             VmList::read(layout).unwrap(),
         );
-        Overview::read(&files, &members, &list, Moment::now()).unwrap()
+        Overview::read(&files, &members, &list, clock::now()).unwrap()
     }
 
     #[test]

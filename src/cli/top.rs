@@ -20,6 +20,7 @@ use signal_hook::consts::SIGTERM;
 use super::output::OutputFormat;
 use super::status::{self, inactivity_reason, read_state};
 use super::{CommandResult, Exit, explain};
+use crate::host::clock;
 use crate::model::{Event, Moment, VmId};
 use crate::paths::Layout;
 use crate::record::{State, VmState};
@@ -42,7 +43,7 @@ pub(super) fn run(layout: &Layout, format: OutputFormat) -> CommandResult {
     let watched = sigterm_flag().and_then(|end| watch(&mut terminal, layout, &mut top, &end));
     ratatui::restore();
     watched.map_err(|e| format!("the terminal failed: {e}"))?;
-    let is_old = inactivity_reason(&top.state, Moment::now()).is_some() || top.trouble.is_some();
+    let is_old = inactivity_reason(&top.state, clock::now()).is_some() || top.trouble.is_some();
     Ok(Exit::Done.or_attention(is_old))
 }
 
@@ -65,7 +66,7 @@ fn watch(
     while !end.load(Ordering::Relaxed) {
         let mut page = Page::default();
         terminal.draw(|frame| {
-            page = screen::draw(top, Moment::now(), frame.area(), frame.buffer_mut());
+            page = screen::draw(top, clock::now(), frame.area(), frame.buffer_mut());
         })?;
         top.page = page;
         if event::poll(EVERY.saturating_sub(read_at.elapsed()))?

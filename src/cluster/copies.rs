@@ -7,6 +7,7 @@
 
 use std::cell::OnceCell;
 
+use crate::host::clock;
 use crate::model::{Moment, NodeName, OwnerSettings, SizeOption, VmId};
 use crate::pve::VmConfig;
 
@@ -143,7 +144,7 @@ impl VmFacts {
         if found.is_some() || config.created.is_none() {
             return Ok(found);
         }
-        let traced = Sources::read(files)?.facts_of_copy(node, vm, &config, Moment::now());
+        let traced = Sources::read(files)?.facts_of_copy(node, vm, &config, clock::now());
         let Some((facts, _)) = traced else {
             return Ok(None);
         };

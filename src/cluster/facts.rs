@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
+use crate::host::clock;
 use crate::model::{
     Amount, ChangeResult, LearnedState, Lever, MOST_CHANGES, Moment, NodeName, OwnerSettings,
     Resource, SizeOption, VmId, sanitize,
@@ -155,7 +156,7 @@ impl VmFacts {
         let facts = Self::read(files, vm)?.filter(|facts| facts.matches_config(&config));
         Ok(facts.or_else(|| {
             let notes = read_notes(text)?;
-            let facts = Self::new(node.clone(), &config, &notes, Moment::now());
+            let facts = Self::new(node.clone(), &config, &notes, clock::now());
             facts.baseline.agent_values().next()?;
             Some(facts)
         }))

@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::config::{self, LoadError, NotifySection, ValidConfig};
+use crate::host::clock;
 use crate::host::file::read_own;
-use crate::model::{Moment, Pause};
+use crate::model::Pause;
 use crate::paths::Layout;
 
 use super::files::{CONFIG, FilesError, SharedFiles};
@@ -131,7 +132,7 @@ pub fn active_settings_with<N: NotifySection>(
     Ok(ActiveSettings {
         loaded,
         rejected,
-        hold: Some(Pause::new(&by, Moment::now(), why, true)),
+        hold: Some(Pause::new(&by, clock::now(), why, true)),
     })
 }
 

@@ -182,7 +182,8 @@ pub(super) fn overlapping_windows<'a>(
 /// The time zone of the node. If it is unknown and there are windows, a warning is reported.
 pub(super) fn zone(file: &File, report: &Report) -> Zone {
     let first = file.layers().flat_map(|layer| &layer.windows).next();
-    Zone::system_zone().unwrap_or_else(|why| {
+    let zone = jiff::tz::TimeZone::try_system();
+    zone.map(Zone::from).unwrap_or_else(|why| {
         if let Some(window) = first {
             let message = format!("the time zone of the node is unknown ({why}): windows use UTC");
             let hint = "set it with timedatectl set-timezone";

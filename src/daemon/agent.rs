@@ -33,6 +33,7 @@ use crate::api::{Server, Sources};
 use crate::cluster::GuestSpent;
 use crate::decide::{self, Learned};
 use crate::history::{self, LastRead, Recorder};
+use crate::host::clock;
 use crate::metrics::Exporter;
 use crate::model::{ChangeResult, Event, EventKind, Moment, NodeName, Resource, VmId};
 use crate::observe::Observer;
@@ -145,7 +146,7 @@ impl Agent {
             spent_here: Vec::new(),
             server: None,
             certificates: None,
-            started: Moment::now(),
+            started: clock::now(),
             began: Instant::now(),
             observed: Duration::ZERO,
             config,
@@ -300,7 +301,7 @@ impl Agent {
         if let Some(mut samples) = self.samples.take() {
             let settings = &self.config.settings;
             let most = settings.history.max_size;
-            samples.stop(Moment::now(), most, &settings.zone).await;
+            samples.stop(clock::now(), most, &settings.zone).await;
         }
         if !self.options.dry_run {
             let report = self.own_report();
@@ -338,7 +339,7 @@ impl Agent {
     /// An event with the present time.
     pub(super) fn event(&self, vm: Option<VmId>, kind: EventKind) -> Event {
         Event {
-            at: Moment::now(),
+            at: clock::now(),
             node: self.node.clone(),
             vm: vm.map(|id| self.observer.vm_ref(id)),
             kind,

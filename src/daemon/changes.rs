@@ -12,8 +12,9 @@ use super::agent::Agent;
 use crate::act::{Report, Slot, unplug_time};
 use crate::cluster::AppliedChange;
 use crate::decide::VmLearned;
+use crate::host::clock;
 use crate::model::{
-    Boundary, Change, ChangeResult, EventKind, Moment, Outcome, Plan, Reading, Reason, Resource,
+    Boundary, Change, ChangeResult, EventKind, Outcome, Plan, Reading, Reason, Resource,
     RunningChange, VmId,
 };
 
@@ -183,7 +184,7 @@ impl Agent {
                     Reading::Known { at, .. } => *at,
                     Reading::Unknown(_) => done.at,
                 };
-                let ago = Moment::now().since(read_at);
+                let ago = clock::now().since(read_at);
                 let elapsed = self.began.elapsed().saturating_sub(ago);
                 samples.changed(vm, lever.resource(), elapsed);
             }

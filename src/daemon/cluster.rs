@@ -11,6 +11,7 @@ use crate::cluster::{
     Unwritten, View, pause,
 };
 use crate::decide::Learned;
+use crate::host::clock;
 use crate::model::{
     ClusterFindings, HandOverGap, Hold, LearnedState, Moment, NodeName, Pause, Resource, VmId,
     VmPresence,
@@ -249,7 +250,7 @@ impl ClusterWorker {
             return;
         }
         let round = Round {
-            now: Moment::now(),
+            now: clock::now(),
             at: self.began.elapsed(),
             quorate: true,
             vms: self.vms.clone(),

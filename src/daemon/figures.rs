@@ -7,10 +7,9 @@ use std::time::Duration;
 use nix::sys::resource::{UsageWho, getrusage};
 use tokio::time::Instant;
 
-use crate::host::CounterFile;
+use crate::host::{CounterFile, clock};
 use crate::model::{
-    Ages, Boundary, Failures, Mib, Moment, Power, Snapshot, TICK_LIMITS, TickTimes, VmView, lock,
-    sanitize,
+    Ages, Boundary, Failures, Mib, Power, Snapshot, TICK_LIMITS, TickTimes, VmView, lock, sanitize,
 };
 
 /// The number of ticks for the mean and the longest duration: ten minutes at one tick per second.
@@ -25,7 +24,7 @@ pub(super) struct FailureLog(Arc<Mutex<BTreeMap<Boundary, Failures>>>);
 impl FailureLog {
     /// Counts a failure.
     pub(super) fn count(&self, boundary: Boundary, why: &str) {
-        let now = Moment::now();
+        let now = clock::now();
         // The map is consistent even after a panic.
         let mut all = lock(&self.0);
         let failures = all.entry(boundary).or_insert(Failures {

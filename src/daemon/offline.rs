@@ -13,8 +13,9 @@ use crate::api::{
 };
 use crate::cluster::{self, Mounted, SharedSettings, Sources, VmFacts};
 use crate::config::LoadError;
+use crate::host::clock;
 use crate::model::{
-    Actor, Command, CommandRecord, Event, EventKind, GuestKind, Moment, NodeName, PauseScope,
+    Actor, Command, CommandRecord, Event, EventKind, GuestKind, NodeName, PauseScope,
     ReleaseWarning, Selection, Settings, VmId, VmName, VmRef,
 };
 use crate::notify;
@@ -279,7 +280,7 @@ fn record(
 ) {
     let (outcome, detail) = outcome(result);
     let record = CommandRecord {
-        id: u64::try_from(Moment::now().as_millis()).unwrap_or(0),
+        id: u64::try_from(clock::now().as_millis()).unwrap_or(0),
         by: Actor::Root,
         order,
         outcome,
@@ -291,7 +292,7 @@ fn record(
 /// Adds an event to the journal, if the caller has set up logging to it, and to the history.
 fn add(layout: &Layout, node: &NodeName, vm: Option<VmRef>, kind: EventKind) {
     let event = Event {
-        at: Moment::now(),
+        at: clock::now(),
         node: node.clone(),
         vm,
         kind,

@@ -8,6 +8,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::decide::Learned;
 use crate::history::{FILE, Guest, Reader};
+use crate::host::clock;
 use crate::model::{Moment, Resource, Size, Snapshot, VmId, Zone};
 use crate::paths::Layout;
 
@@ -82,7 +83,7 @@ impl PastPeaks {
                 return Vec::new();
             };
             let peaks = new.into_iter().filter_map(|(vm, resource, guest)| {
-                let peaks = reader.peaks(&guest, resource, Moment::now()).ok()?;
+                let peaks = reader.peaks(&guest, resource, clock::now()).ok()?;
                 Some((vm, resource, peaks))
             });
             peaks.collect()

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::api::{Paused, Problem, ProblemCode, Resumed};
 use crate::cluster::{Mounted, pause};
-use crate::host::Threads;
-use crate::model::{Actor, Moment, NodeName, Pause, PauseScope};
+use crate::host::{Threads, clock};
+use crate::model::{Actor, NodeName, Pause, PauseScope};
 use crate::paths::Layout;
 
 /// The time limit for a change in /etc/pve. A write blocks while the cluster synchronises, and fails with "busy" after
@@ -33,7 +33,7 @@ pub(super) async fn begin(
 ) -> Result<Paused, Problem> {
     let order = Pause::new(
         &format!("{by} on {node}"),
-        Moment::now(),
+        clock::now(),
         &reason,
         scope == PauseScope::Cluster,
     );

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use crate::host::clock;
 use crate::model::{
     Amount, Argv, Moment, PolicyKind, ProgramAnswer, ProgramQuestion, Resource, Selection,
     Settings, VmId, command_line, lock,
@@ -140,7 +141,7 @@ impl Programs {
                         let why = format!("cannot be started: {e}");
                         self.warnings.warn(&failed_program(&program, &why));
                         let before = failed_before.get(&program);
-                        let failure = ProgramAnswer::after_answer(before, Err(why), Moment::now());
+                        let failure = ProgramAnswer::after_answer(before, Err(why), clock::now());
                         self.without_thread.insert(program, failure);
                         continue;
                     }

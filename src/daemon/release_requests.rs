@@ -14,10 +14,9 @@ use super::release::{self, ReleaseResult};
 use super::releases::{self, Release, Reply, StoredRelease};
 use crate::api::{Answer, Problem, ProblemCode, ReleaseRequested, Request, Waiting};
 use crate::cluster::{self, Mounted, ReleaseRequest};
-use crate::host::{self, Threads};
+use crate::host::{self, Threads, clock};
 use crate::model::{
-    Actor, Command, CommandOutcome, CommandRecord, EventKind, Moment, Reading, Reason, VmId,
-    sanitize,
+    Actor, Command, CommandOutcome, CommandRecord, EventKind, Reading, Reason, VmId, sanitize,
 };
 use crate::paths::Layout;
 use crate::present::detail;
@@ -48,7 +47,7 @@ impl Agent {
             let stored = StoredRelease {
                 id: request.id,
                 by: request.by,
-                since: Moment::now(),
+                since: clock::now(),
             };
             let release = Release::new(stored, Some(request.reply));
             self.commands.releases.insert(vm, release);
@@ -219,7 +218,7 @@ impl Agent {
         let waiting = Waiting {
             id: stored.id,
             why,
-            next_try: Some(Moment::now() + pause),
+            next_try: Some(clock::now() + pause),
         };
         if is_news || reply.is_some() {
             self.release_ended(vm, stored, reply, Ok(Answer::Waiting(waiting)));
@@ -343,7 +342,7 @@ pub(super) async fn store_release_request(
     };
     let request = ReleaseRequest {
         by,
-        since: Moment::now(),
+        since: clock::now(),
     };
     let write = move || {
         let list = VmList::read(&layout).map_err(|e| failed(e.to_string()))?;

@@ -10,7 +10,8 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::cluster::{AgentReport, GuestSpent, Mounted};
 use crate::history::{HistoryError, LEDGER_FILE, Reader, SpentHere};
-use crate::model::{Budgets, Moment, NodeName, Selection, Settings, VmView, Zone, lock};
+use crate::host::clock;
+use crate::model::{Budgets, NodeName, Selection, Settings, VmView, Zone, lock};
 use crate::observe::Readings;
 use crate::paths::Layout;
 use crate::record::HourlyWarnings;
@@ -121,7 +122,7 @@ impl LedgerSums {
 
 /// Reads the sums of the current day and month from the ledger. Blocks.
 pub(super) fn read_ledger(layout: &Layout, zone: &Zone) -> Result<SpentHere, HistoryError> {
-    Reader::open(&layout.data_dir().join(LEDGER_FILE))?.spent(Moment::now(), zone)
+    Reader::open(&layout.data_dir().join(LEDGER_FILE))?.spent(clock::now(), zone)
 }
 
 /// Whether the report is about `vm`, and not about another VM with the same number.
@@ -151,7 +152,7 @@ pub(super) fn report(readings: &Readings, settings: &Settings) -> Vec<GuestSpent
 mod tests {
     use super::*;
     use crate::model::fixture::{NOW, vm};
-    use crate::model::{Budget, Hours, Spent, Used, UsedSince};
+    use crate::model::{Budget, Hours, Moment, Spent, Used, UsedSince};
 
     fn spent(core_ms: i64) -> Spent {
         let since = |until: Moment| UsedSince {

@@ -6,7 +6,7 @@ use super::agent::Agent;
 use super::commands::TaskResult;
 use super::pausing::{WITHIN, blocking};
 use crate::api::{Answer, Hinted, LimitsSet, Problem, ProblemCode, Request};
-use crate::host::Threads;
+use crate::host::{Threads, clock};
 use crate::model::{
     Actor, Amount, Command, Hint, Moment, REASON_MAX, RequestKey, RequestedLimits, Resource,
     UserLimit, UserSettings, VmId, sanitize,
@@ -23,7 +23,7 @@ static TURN: Threads = Threads::new(1, WITHIN);
 impl Agent {
     /// Stores or removes hints or limits. The next decision follows them.
     pub(super) fn change_users(&mut self, vm: VmId, request: Request) {
-        let now = Moment::now();
+        let now = clock::now();
         if let Err(problem) = self.check_command(vm, &request, now) {
             return self.refuse_command(vm, request, problem);
         }
@@ -64,7 +64,7 @@ impl Agent {
         request: Request,
         changed: Result<bool, Problem>,
     ) {
-        let UserSettings { hints, limits, .. } = self.users.settings_of(vm, Moment::now());
+        let UserSettings { hints, limits, .. } = self.users.settings_of(vm, clock::now());
         self.shown.change(|state| {
             for shown in state.vms.iter_mut().filter(|shown| shown.vmid == vm) {
                 shown.hints.clone_from(&hints);

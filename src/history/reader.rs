@@ -8,6 +8,7 @@ use rusqlite::{Connection, OpenFlags};
 use super::store::limits::{self, LimitsSince};
 use super::store::{BUSY, Guest, LEVELS, VERSION, last_guest, row};
 use super::usage::Row;
+use crate::host::clock;
 use crate::model::{Moment, VmId};
 
 /// The reason why the database could not be queried.
@@ -111,7 +112,7 @@ impl Reader {
         let query = "SELECT max(t) FROM minute WHERE t <= ?1";
         let newest = self
             .db
-            .query_row(query, [seconds(Moment::now())], |row| row.get(0));
+            .query_row(query, [seconds(clock::now())], |row| row.get(0));
         newest.map_err(|why| self.unreadable(why))
     }
 
@@ -175,7 +176,7 @@ impl Reader {
             0 => to,
             _ => {
                 let last = "SELECT max(t) FROM minute WHERE t < ?1";
-                let until = to.max(seconds(Moment::now()) + 1);
+                let until = to.max(seconds(clock::now()) + 1);
                 let last: Option<i64> = self.db.query_row(last, [until], |row| row.get(0))?;
                 last.map_or(to, |last| LEVELS[level].batch_span(last).start)
                     .min(to)

@@ -1,8 +1,9 @@
 //! The node: its readings from /proc (CPU, memory with the reclaimable ARC, pressure), atomic replacement of files,
-//! threads for work that can hang, and systemd.
+//! threads for work that can hang, the clock, and systemd.
 //!
 //! This module does not depend on Proxmox VE. The caller passes all paths, so that any tree like /proc can be read.
 
+pub mod clock;
 mod counter_file;
 mod cpu;
 pub mod file;

@@ -2,8 +2,7 @@
 //! reasons, outcomes and events.
 //!
 //! Quantities have their unit in the type. A failed reading is [`Reading::Unknown`], never zero. This room does not
-//! know the commands of Proxmox VE, and imports no other room. Its only I/O is in [`Moment::now`] and in the constructors of
-//! [`Zone`], which `decide` must not call.
+//! know the commands of Proxmox VE, imports no other room and has no I/O.
 
 mod amount;
 mod capability;

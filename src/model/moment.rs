@@ -15,15 +15,6 @@ pub fn milliseconds(span: Duration) -> i64 {
 }
 
 impl Moment {
-    /// The present time. Pure rooms do not call this; they get the time as an argument.
-    #[allow(
-        clippy::disallowed_methods,
-        reason = "the only place that reads the clock"
-    )]
-    pub fn now() -> Self {
-        Self(jiff::Timestamp::now().as_millisecond())
-    }
-
     /// From milliseconds since 1970-01-01 UTC.
     pub const fn from_millis(millis: i64) -> Self {
         Self(millis)

@@ -27,23 +27,13 @@ impl Default for Zone {
     }
 }
 
+impl From<TimeZone> for Zone {
+    fn from(zone: TimeZone) -> Self {
+        Self(zone)
+    }
+}
+
 impl Zone {
-    /// The zone of this machine.
-    ///
-    /// # Errors
-    /// The zone is unknown, or not in the time zone database of the system.
-    pub fn system_zone() -> Result<Self, String> {
-        TimeZone::try_system().map(Self).map_err(|e| e.to_string())
-    }
-
-    /// The zone with this name, such as `Europe/Vienna`.
-    ///
-    /// # Errors
-    /// The system's time zone database does not contain it.
-    pub fn named(name: &str) -> Result<Self, String> {
-        TimeZone::get(name).map(Self).map_err(|e| e.to_string())
-    }
-
     /// The minute of the week in which `now` lies, from Monday 00:00 on.
     fn minute_of_week(&self, now: Moment) -> u16 {
         // A week has 10080 minutes, so the number fits.

@@ -57,7 +57,7 @@ pub use smtp::{Login, Smtp, SmtpTls};
 pub use template::TemplateError;
 pub use webhook::{Method, Signature, Webhook};
 
-use crate::model::Moment;
+use crate::host::clock;
 use channel::Attempt;
 
 /// The name of the heartbeat in `notify-test`. A channel cannot have this name.
@@ -85,7 +85,7 @@ pub async fn test(
     let mut answers = Vec::new();
     for (name, channel) in settings.channels.iter().filter(|(name, _)| wanted(name)) {
         let (zone, templates) = (TimeZone::system(), &channel.templates);
-        let answer = match Message::test(name, &node.node, Moment::now(), &zone, templates) {
+        let answer = match Message::test(name, &node.node, clock::now(), &zone, templates) {
             Ok(message) => {
                 let accepted = &mut Vec::new();
                 channel.send(&message, Attempt { node, accepted }).await

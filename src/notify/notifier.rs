@@ -19,6 +19,7 @@ use super::spool;
 use super::topic::recovery;
 use super::wording::bounded;
 use super::worker::{Worker, WorkerControl};
+use crate::host::clock;
 use crate::model::{Event, EventKind, Moment, lock};
 use crate::present::counted;
 
@@ -214,7 +215,7 @@ impl NotifierContext {
     /// of a problem goes only to the channels that reported its start or whose route accepts it.
     pub(super) fn report(&self, about: &str, kind: EventKind) {
         let event = Event {
-            at: Moment::now(),
+            at: clock::now(),
             node: self.context.node.clone(),
             vm: None,
             kind,

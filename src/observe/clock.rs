@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use crate::host::clock;
 use crate::model::{Moment, Reading, VmView};
 
 /// The deviation in milliseconds at which the node's clock counts as set.
@@ -35,7 +36,7 @@ impl OwnClock {
     pub(super) fn start() -> Self {
         Self {
             began: Instant::now(),
-            began_at: Moment::now(),
+            began_at: clock::now(),
             ahead: 0,
             reported: 0,
         }
@@ -55,7 +56,7 @@ impl OwnClock {
     /// Reads both clocks.
     pub(super) fn now(&mut self) -> TimePoint {
         let at = self.began.elapsed();
-        self.now_at(at, Moment::now())
+        self.now_at(at, clock::now())
     }
 
     fn now_at(&mut self, at: Duration, node: Moment) -> TimePoint {

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::model::{GuestKind, Moment, NodeName, OtherNode, Reading, Source, VmId};
+use crate::host::clock;
+use crate::model::{GuestKind, NodeName, OtherNode, Reading, Source, VmId};
 use crate::paths::Layout;
 use crate::pve::pmxcfs::{self, Counters};
 use crate::pve::vmlist::VmList;
@@ -99,7 +100,7 @@ impl Files {
             others: if needed.other_nodes {
                 self.others.read_nodes(&self.layout)
             } else {
-                Reading::known(Vec::new(), Moment::now(), Source::ConfigFile)
+                Reading::known(Vec::new(), clock::now(), Source::ConfigFile)
             },
             quorate: pmxcfs::quorate(&self.layout).map_err(|e| e.to_string()),
             vms,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::host::{CpuTimes, Threads};
+use crate::host::{CpuTimes, Threads, clock};
 use crate::model::{
     Capabilities, CpuMethod, GuestKind, Limits, MemoryMethod, Mib, Moment, NodeName, VmId, VmName,
     VmSettings,
@@ -91,7 +91,7 @@ pub async fn inspect(
         true => Some(monitor_answers(layout, vm).await),
         false => None,
     };
-    let now = Moment::now();
+    let now = clock::now();
     let running = answers.as_ref().map(|answers| Running {
         answers: answers.as_ref().map_err(String::as_str),
         vcpus: vcpus.filter(|n| *n > 0).or_else(|| {

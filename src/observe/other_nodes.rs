@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::model::{Cores, Moment, OtherNode, Reading, Source};
+use crate::host::clock;
+use crate::model::{Cores, OtherNode, Reading, Source};
 use crate::paths::Layout;
 use crate::pve::nodes;
 
@@ -50,6 +51,6 @@ fn read(layout: &Layout) -> Reading<Vec<OtherNode>> {
         Some(name) if others.is_empty() => {
             Reading::unknown(format!("node {name} is online but reported no status"))
         }
-        _ => Reading::known(others, Moment::now(), Source::Pvestatd),
+        _ => Reading::known(others, clock::now(), Source::Pvestatd),
     }
 }

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use vm_autoscale::host::clock;
 use vm_autoscale::model::{Argv, Moment, ProgramQuestion, Resource, VmName, VmSettings};
 use vm_autoscale::pve::dialog::Dialog;
 use vm_autoscale::{cli, config, notify};
@@ -256,7 +257,7 @@ fn the_example_of_a_policy_program_answers_what_the_agent_asks() {
         vm: "101".parse().unwrap(),
         name: VmName::new("web"),
         resource: Resource::Cpu,
-        time: Moment::now(),
+        time: clock::now(),
         allocation: Resource::Cpu.amount(2.0),
         min: Resource::Cpu.amount(1.0),
         max: Resource::Cpu.amount(8.0),

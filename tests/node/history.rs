@@ -16,6 +16,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rusqlite::{Connection, OpenFlags};
 use serde_json::Value;
 use vm_autoscale::history::{FILE, Recorder, Sample};
+use vm_autoscale::host::clock;
 use vm_autoscale::model::{EventKind, Mib, Moment, Zone};
 
 /// VM 101 has grown to four cores, and the agent has ended.
@@ -75,7 +76,7 @@ fn samples_last_changes_and_daily_peaks_outlive_the_agent() {
     assert!(trends.contains("unknown: two weeks of samples"), "{trends}");
 
     // Two weeks with a peak in each hour. The agent's learned state for these weeks is lost.
-    let quarter = Moment::now().as_millis() / 900_000 * 900;
+    let quarter = clock::now().as_millis() / 900_000 * 900;
     let past = "WITH RECURSIVE past(t) AS (SELECT ?1 - 14 * 86400 UNION ALL SELECT t + 900 FROM past WHERE t < ?1 - 900)
         INSERT OR REPLACE INTO quarter (guest, t, cpu_s, cpu, cpu_busy, cpu_peak, cpu_has)
         SELECT 1, t, 900, 900000, 1000, iif(t % 3600 = 0, 3000, 1000), 3600000 FROM past";
@@ -308,7 +309,7 @@ fn the_documented_query_answers_while_the_agent_writes() {
     let (query, _) = query.split_once('"').unwrap();
     let dir = crate::support::Scratch::new();
     let path = dir.path().join(FILE);
-    let minute = Moment::now().as_millis() / 60_000;
+    let minute = clock::now().as_millis() / 60_000;
     let mut process = Process::new(env!("CARGO_BIN_EXE_pve-sim"));
     process
         .args(["record", "--minute", &minute.to_string(), "--database"])

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use vm_autoscale::host::clock;
 use vm_autoscale::model::Moment;
 
 use crate::hand::decides;
@@ -18,7 +19,7 @@ fn database(node: &Node) -> rusqlite::Connection {
 
 /// Milliseconds since 1970.
 fn now() -> i64 {
-    Moment::now().as_millis()
+    clock::now().as_millis()
 }
 
 /// A time zone in which the day ends in `seconds`.

@@ -15,9 +15,10 @@ use crate::cluster::restore::Step;
 use crate::cluster::{
     VmFacts, end_release, read_config_text, remove_user_settings, restore_command_from_notes,
 };
+use crate::host::clock;
 use crate::model::{
-    Change, GuestKind, Mib, Moment, Outcome, OutcomeCause, OwnerSettings, PendingOption,
-    ReleaseWarning, VmId,
+    Change, GuestKind, Mib, Outcome, OutcomeCause, OwnerSettings, PendingOption, ReleaseWarning,
+    VmId,
 };
 use crate::pve::pmxcfs;
 
@@ -273,7 +274,7 @@ impl Executor {
             let facts = VmFacts::find_or_trace(&files, &node, vm, &text);
             let facts = facts.map_err(|e| e.to_string())?;
             Ok(facts.map(|mut facts| {
-                facts.accept(&text, Moment::now());
+                facts.accept(&text, clock::now());
                 facts
             }))
         })

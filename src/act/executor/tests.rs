@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use super::decision::SHRINKS_EXPIRE_AFTER;
 use super::*;
-use crate::model::{Cores, Lever, Mib, Reason, VmName};
+use crate::model::{Cores, Lever, Mib, Moment, Reason, VmName};
 
 /// The time after which a waiting command gives up.
 const PATIENCE: Duration = Duration::from_secs(15);

@@ -11,6 +11,7 @@ use super::*;
 use crate::access::{Access, Credential, PveDaemon};
 use crate::api::{PeerRequest, Peers, Pending, Sources, StateFeed};
 use crate::history::{FILE, Recorder, Sample};
+use crate::host::clock;
 use crate::model::{Mib, Zone};
 
 const BEGIN: Moment = Moment::from_millis(29_000_000 * 60_000);
@@ -55,7 +56,7 @@ impl Peers for Others {
                 json!(series.unwrap())
             }
             ("pve2", "101/trends") => {
-                json!(reader.trend_samples(vm(101), None, Moment::now()).unwrap())
+                json!(reader.trend_samples(vm(101), None, clock::now()).unwrap())
             }
             ("pve2", "101/events") => json!([{"at": BEGIN, "node": "pve2"}]),
             (_, "101/events") => json!([]),

@@ -20,8 +20,9 @@ use crate::api::fields::{self, VmFilter};
 use crate::api::routes::Report;
 use crate::api::{peers, visible};
 use crate::history::{Guest, HistoryError, Reader};
+use crate::host::clock;
 use crate::metrics;
-use crate::model::{Event, EventKind, Moment, VmId, lock};
+use crate::model::{Event, EventKind, VmId, lock};
 use crate::record::history::{self, Search, VmWithChanges};
 use crate::record::{Recommendation, State, VmState};
 
@@ -56,7 +57,7 @@ impl ServerContext {
     /// The time of the last decision. An error says that it is too long ago.
     pub(super) fn health(&self) -> Result<ApiResponse, Problem> {
         let state = self.state()?;
-        if state.is_old(Moment::now()) {
+        if state.is_old(clock::now()) {
             return Err(unavailable("the agent has made no decision for too long"));
         }
         data(&json!({ "at": state.at }))
@@ -232,7 +233,7 @@ impl ServerContext {
         vm: VmId,
         read: impl FnOnce(Reader) -> Result<T, HistoryError> + Send + 'static,
     ) -> Result<T, Problem> {
-        self.sources.last_read.mark_read(Moment::now());
+        self.sources.last_read.mark_read(clock::now());
         let present = self.present_guest(vm).ok();
         let asked = |directory: &Path| {
             let reader = Reader::open(&directory.join(crate::history::FILE));

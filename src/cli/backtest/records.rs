@@ -16,6 +16,7 @@ use crate::backtest::recorded::{self, Point};
 use crate::backtest::run::History;
 use crate::cluster::{Mounted, VmFacts};
 use crate::history::{self, Guest, Reader, Series};
+use crate::host::clock;
 use crate::model::{
     Cores, CpuMethod, GuestKind, Limits, Mib, Moment, NodeName, OwnerSettings, Selection, Settings,
     VmId, VmSettings,
@@ -146,7 +147,7 @@ fn owner_settings(layout: &Layout, node: &NodeName, vm: VmId, text: &str) -> Own
     // If the data of the agents cannot be read, the present sizes count.
     match VmFacts::find(&Mounted::new(layout.clone()), node, vm, text) {
         Ok(Some(mut facts)) => {
-            facts.accept(text, Moment::now());
+            facts.accept(text, clock::now());
             OwnerSettings {
                 max_vcpus: is.max_vcpus,
                 ..facts.baseline.own
@@ -214,7 +215,7 @@ fn samples(layout: &Layout, vm: &Recorded, timeframe: Timeframe) -> Option<Serie
         Timeframe::Year => (365, 3600),
     };
     let [span, step] = [days * 86_400, step].map(Duration::from_secs);
-    let now = Moment::now();
+    let now = clock::now();
     // If the samples cannot be read, the record of Proxmox VE is used. `history --samples` shows the error.
     let reader = Reader::open(&layout.data_dir().join(history::FILE)).ok()?;
     let reader = reader.restricted_to(Some(vm.guest.clone()));

@@ -7,8 +7,8 @@ use super::VmFindings;
 use crate::cli::manage::unknown_profile;
 use crate::cluster::restore::{command, steps, steps_of_stopped};
 use crate::cluster::{CloneOrigin, Mounted, Sources, VmFacts, restore_command_from_notes};
-use crate::host::Threads;
-use crate::model::{GuestKind, Moment, NodeName, OwnerSettings, Settings, VmId};
+use crate::host::{Threads, clock};
+use crate::model::{GuestKind, NodeName, OwnerSettings, Settings, VmId};
 use crate::paths::Layout;
 use crate::pve::container::ContainerRunState;
 use crate::pve::{ContainerCgroup, QemuProcess, VmConfig, VmList, pmxcfs};
@@ -95,7 +95,7 @@ impl Guest<'_> {
         match VmFacts::find(files, node, vm, text) {
             // The owner's settings are known.
             Ok(Some(mut facts)) => {
-                facts.accept(text, Moment::now());
+                facts.accept(text, clock::now());
                 let own = &facts.baseline.own;
                 match is_managed {
                     true => notes.extend(

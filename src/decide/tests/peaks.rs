@@ -11,7 +11,7 @@ fn story() -> Story {
     let mut calm = vm(101);
     calm.cpu.vcpus = Reading::known(1, NOW, Source::Qemu);
     let mut story = Story::with_vms([calm]);
-    story.settings.zone = Zone::named("Europe/Vienna").unwrap();
+    story.settings.zone = Zone::from(jiff::tz::TimeZone::get("Europe/Vienna").unwrap());
     set_predict(&mut story, true);
     story
 }

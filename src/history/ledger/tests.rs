@@ -35,7 +35,7 @@ impl World {
     fn new(zone: &str, begins: jiff::civil::DateTime) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(LEDGER_FILE);
-        let zone = Zone::named(zone).unwrap();
+        let zone = Zone::from(jiff::tz::TimeZone::get(zone).unwrap());
         let wall = zone.moment(begins).unwrap().as_millis();
         Self {
             store: Store::open_ledger(&path).unwrap(),

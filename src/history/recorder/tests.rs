@@ -13,6 +13,7 @@ use super::*;
 use crate::history::store::{LEVELS, Store};
 use crate::history::usage::{Row, Usage};
 use crate::history::{FILE, HistoryError, LEDGER_FILE, Reader};
+use crate::host::clock;
 use crate::model::fixture::{NOW, node, vm};
 use crate::model::{
     Allow, ContainerView, GuestKind, Reading, Reason, Resource, Source, Verdict, VmName,
@@ -243,7 +244,7 @@ fn another_vm_with_the_same_number_has_its_own_history() {
 #[test]
 fn a_minute_from_a_clock_that_was_ahead_does_not_change_the_others() {
     let (_dir, path) = file();
-    let now = Moment::now().as_millis().div_euclid(MINUTE_MS) * 60;
+    let now = clock::now().as_millis().div_euclid(MINUTE_MS) * 60;
     let mut store = Store::open(&path, now).unwrap();
     let guest = Guest {
         vmid: id(101),

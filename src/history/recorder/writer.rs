@@ -10,6 +10,7 @@ use crate::history::LEDGER_FILE;
 use crate::history::reader::seconds;
 use crate::history::segments::{Page, SpentHere};
 use crate::history::store::{Batch, Store, StoreError, set_aside};
+use crate::host::clock;
 use crate::model::{Mib, Moment, lock};
 
 /// The largest number of minutes that wait for the thread, and that the thread keeps while it cannot write.
@@ -144,7 +145,7 @@ impl Writer {
     /// Writes the minutes. Without any, it only opens the database, which checks it when the agent starts.
     fn write_minutes(&mut self, most: Mib) -> Result<(), String> {
         let minutes = &*self.minutes.make_contiguous();
-        let now = || seconds(Moment::now());
+        let now = || seconds(clock::now());
         let first = minutes.first().map_or_else(now, |first| first.t);
         let open = |path: &Path| Store::open(path, first);
         self.samples.write(open, |store| store.add(minutes, most))?;

@@ -11,7 +11,7 @@ use rusqlite::Connection;
 use super::{BUSY, LEVELS, Store, StoreError, VERSION, limits};
 use crate::history::rollup::roll_span;
 use crate::history::segments;
-use crate::model::Moment;
+use crate::host::clock;
 
 /// The name and the definition of a table.
 type Table = (&'static str, String);
@@ -145,7 +145,7 @@ pub(super) fn check(db: &Connection) -> Result<(), StoreError> {
 /// stay.
 pub(in crate::history) fn set_aside(path: &Path) -> io::Result<PathBuf> {
     // 2026-12-23T063501
-    let now = Moment::now().rfc3339().replace(':', "");
+    let now = clock::now().rfc3339().replace(':', "");
     let now: String = now.chars().take(17).collect();
     let aside = with_suffix(path, &format!(".damaged-{now}"));
     // The database is the last, because SQLite would add the log of an old database to a new one.

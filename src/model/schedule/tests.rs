@@ -10,7 +10,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 /// Daylight saving time begins on 2026-03-29 at 02:00, which becomes 03:00, and ends on 2026-10-25 at 03:00, which
 /// becomes 02:00.
 fn vienna() -> Zone {
-    Zone::named("Europe/Vienna").unwrap()
+    Zone::from(jiff::tz::TimeZone::get("Europe/Vienna").unwrap())
 }
 
 fn time(text: &str) -> TimeOfDay {

@@ -2,7 +2,7 @@
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
-use vm_autoscale::model::Moment;
+use vm_autoscale::host::clock;
 
 use super::NODES;
 use super::names::Names;
@@ -65,7 +65,7 @@ pub(crate) struct State {
 
 /// Milliseconds since 1970.
 pub(crate) fn now_ms() -> u64 {
-    u64::try_from(Moment::now().as_millis()).unwrap()
+    u64::try_from(clock::now().as_millis()).unwrap()
 }
 
 impl Default for Served {

@@ -3,7 +3,7 @@
 use std::process::Command as Process;
 
 use serde_json::{Value, json};
-use vm_autoscale::model::Moment;
+use vm_autoscale::host::clock;
 
 use super::http::{Answer, ask, ask_as};
 use super::{QUICK, decided, last_command};
@@ -252,7 +252,7 @@ fn a_signed_request_gives_the_hint_of_its_hook_once() {
         send("ci", body, &[&header]).body["data"]["hints"],
         json!([])
     );
-    let time = Moment::now().as_millis() / 1000;
+    let time = clock::now().as_millis() / 1000;
     let stamp = format!("X-Timestamp: {time}");
     let header = format!(
         "X-Signature-256: {}",

@@ -7,6 +7,7 @@ use vm_autoscale::backtest::bill::SizeHistory;
 use vm_autoscale::backtest::replay::Replay;
 use vm_autoscale::backtest::trace::{Demand, Trace};
 use vm_autoscale::history::{FILE, Recorder, Sample};
+use vm_autoscale::host::clock;
 use vm_autoscale::model::{Cores, GuestKind, Mib, Moment, Resource, Settings, VmSettings};
 
 use crate::support::{Node, Vm};
@@ -116,7 +117,7 @@ impl Repeated {
 
 /// Writes a week until now into the history of `node`, whose agent does not run yet.
 pub(super) fn write(node: &Node, vms: &[Repeated]) {
-    let now = Moment::now().as_millis() / 60_000 * 60_000;
+    let now = clock::now().as_millis() / 60_000 * 60_000;
     let begin = now - DAYS * DAY_MS;
     let path = node.path("var/lib/vm-autoscale").join(FILE);
     for part in 0..DAYS * 1440 / AT_ONCE + 1 {
@@ -128,7 +129,7 @@ pub(super) fn write(node: &Node, vms: &[Repeated]) {
                 .collect();
             recorder.record(at, &samples, MINUTE * 2, Mib::gib(1));
         }
-        crate::history::finish_writing(&mut recorder, Moment::now());
+        crate::history::finish_writing(&mut recorder, clock::now());
         assert_eq!(recorder.dropped(), 0);
     }
     let mut events: Vec<(i64, Value)> = (0..DAYS)

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use vm_autoscale::model::Moment;
+use vm_autoscale::host::clock;
 
 use super::browser::Browser;
 use super::site::{ROOT, Site};
@@ -19,7 +19,7 @@ const LEFT: &str = "\u{E012}";
 
 /// Events of VM 101 in the last hour: its kernel killed a program, it was short, and it needed more than its maximum.
 fn events() -> Vec<Value> {
-    let now = Moment::now();
+    let now = clock::now();
     let ago = |minutes: u64| now - Duration::from_secs(60 * minutes);
     let event = |minutes, more: Value| {
         let vm = json!({"id": 101, "name": "web", "tags": [], "kind": "qemu"});
