@@ -120,6 +120,12 @@ impl Layout {
         self.at("run/qemu-server").join(format!("{vm}.pid"))
     }
 
+    /// The file that Proxmox VE locks while it changes the VM (QemuConfig.pm: config_file_lock).
+    pub fn config_lock(&self, vm: VmId) -> PathBuf {
+        self.at("var/lock/qemu-server")
+            .join(format!("lock-{vm}.conf"))
+    }
+
     /// The socket of the VM's QEMU monitor.
     pub fn qmp_socket(&self, vm: VmId) -> PathBuf {
         self.at("run/qemu-server").join(format!("{vm}.qmp"))

@@ -5,6 +5,7 @@ mod catch_up;
 mod decision;
 mod leftovers;
 mod restore;
+mod unrecorded;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -2,8 +2,8 @@
 //!
 //! A gap of milliseconds remains. `qm` covers it: it refuses to change a VM on another node or with a lock.
 
-use crate::model::{Moment, NodeName, OutcomeCause, VmId};
-use crate::pve::{VmConfig, read_notes};
+use crate::model::{Moment, NodeName, OutcomeCause, SizeOption, VmId};
+use crate::pve::{VmConfig, read_notes, start_rules};
 
 use super::baseline::Baseline;
 use super::edits::Edit;
@@ -53,6 +53,9 @@ pub enum Denied {
     /// The VM is locked.
     #[error("the guest's configuration is locked ({0})")]
     Locked(String),
+    /// The configuration has changed since the caller read it.
+    #[error("another program has changed the guest's configuration meanwhile")]
+    Changed,
     /// The configuration of the VM is not readable.
     #[error("the guest's configuration is not readable: {0}")]
     Unreadable(String),
@@ -132,7 +135,7 @@ pub fn intend(
     facts.baseline.intend(&is, options, now);
     facts.write(files, vm)?;
     // `text` differs from a file that is not UTF-8, so Proxmox VE would refuse its digest every time.
-    let is_verbatim = !text.contains(char::REPLACEMENT_CHARACTER);
+    let is_verbatim = is_verbatim(&text);
     let digest = is_verbatim.then(|| digest(&text));
     let notes = notes::notes_to_set(&text, &facts.baseline).filter(|_| is_verbatim);
     Ok(IntentResult {
@@ -140,6 +143,49 @@ pub fn intend(
         notes,
         digest,
     })
+}
+
+/// Writes `size` as the active value of `option` into the configuration of `vm`, which must still be `expected`. The caller
+/// holds the VM's lock. Returns false, and writes nothing, if the file is not UTF-8, if the pending value is not the agent's, if an
+/// admin has written the active value, or if the VM would no longer start with its other pending values.
+///
+/// # Errors
+/// [`Denied`]: the file is unchanged.
+pub fn write_size(
+    files: &impl SharedFiles,
+    (node, vm): (&NodeName, VmId),
+    expected: &VmConfig,
+    option: SizeOption,
+    size: u64,
+) -> Result<bool, Denied> {
+    let (config, text) = unlocked_config_with_text(files, node, vm)?;
+    if config != *expected {
+        return Err(Denied::Changed);
+    }
+    let is_agents = VmFacts::read(files, vm)?.is_some_and(|facts| {
+        let edits = facts.baseline.edits(&config.owner_settings(), false);
+        facts.left_pending(&text).contains(&option)
+            && edits.iter().all(|edit| edit.option != option)
+    });
+    let new = VmConfig::text_with(&text, option.name(), size);
+    let starts = |active: &VmConfig| {
+        let mut next = config.next().clone();
+        match option {
+            SizeOption::Vcpus => next.vcpus = active.vcpus,
+            _ => next.memory = active.memory,
+        }
+        start_rules::refusal(&next).is_none()
+    };
+    if !is_verbatim(&text) || !is_agents || (starts(&config) && !starts(&VmConfig::parse(&new))) {
+        return Ok(false);
+    }
+    files.replace(&config_path(node, vm), &new)?;
+    Ok(true)
+}
+
+/// Whether `text` has the same bytes as the file from which it was read.
+fn is_verbatim(text: &str) -> bool {
+    !text.contains(char::REPLACEMENT_CHARACTER)
 }
 
 /// The digest by which Proxmox VE detects a concurrent change of the configuration (QemuServer.pm: parse_vm_config).

@@ -179,7 +179,14 @@ impl VmFacts {
         let config = VmConfig::parse(text);
         let is = config.owner_settings();
         let next = config.next().owner_settings();
-        self.baseline.left_pending(&is, &next)
+        let mut left = self.baseline.left_pending(&is, &next);
+        // `qm` removes a pending value with a write of its own, after the last vCPU or module.
+        left.extend(SizeOption::ALL.into_iter().filter(|option| {
+            self.baseline.was_set(*option)
+                && config.is_pending(option.name())
+                && next.get(*option) == is.get(*option)
+        }));
+        left
     }
 
     /// Whether the data can distinguish the VM from a later one with the same number.

@@ -29,6 +29,7 @@ mod user_settings;
 pub use baseline::Baseline;
 pub use clearance::{
     Clearance, Denied, IntentResult, adopt_requested_values, authorize, intend, read_config_text,
+    write_size,
 };
 pub use copies::{CloneOrigin, Sources};
 pub use edits::Edit;

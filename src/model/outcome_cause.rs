@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Amount, GuestKind, Mib, NodeName, VmId};
+use crate::model::{Amount, GuestKind, Mib, NodeName, SizeOption, VmId};
 
 /// The reason why a change was not applied as requested. Each `String` quotes an error of a program or of another room.
 ///
@@ -60,6 +60,12 @@ pub enum OutcomeCause {
     OtherValuePending,
     /// The agent reverted the pending value.
     Reverted,
+    /// The agent wrote the vCPUs or MiB that only QEMU had into the configuration.
+    Recorded(SizeOption, u64),
+    /// This command stored the balloon size or the CPU quota that only the running VM had.
+    RecordedBy(String),
+    /// The agent could not write the size that only QEMU has; with the reason.
+    NotRecorded(String),
     /// With the change and its pending values, the VM would not start; with the reason.
     WouldNotStart(String),
     /// The command that reverts the pending value failed.

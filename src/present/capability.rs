@@ -50,7 +50,7 @@ impl fmt::Display for CapabilityCause {
             Self::NoMemoryHotplug => f.write_str("the VM was started without memory hotplug"),
             Self::StartedWithoutSlots => f.write_str("QEMU was started before memory hotplug was switched on"),
             Self::DriverSilent { seconds } => write!(f, "the guest's balloon driver has been silent for {seconds} s"),
-            Self::VcpusDiffer { configured, plugged } => write!(f, "vCPUs are {configured} in the configuration and {plugged} in QEMU: a power cycle makes them agree"),
+            Self::VcpusDiffer { configured, plugged } => write!(f, "vCPUs are {configured} in the configuration and {plugged} in QEMU: power cycle the VM, or write `vcpus: {plugged}` into its configuration file"),
             Self::MemoryDiffers { configured, plugged } => write!(f, "the configuration says {configured} of memory, QEMU has {plugged}: a power cycle makes them agree"),
             Self::RawLimit { line } => write!(f, "the line {line} in the container's configuration sets the same limit: remove that line"),
             Self::TooMuchSwap { vm, allowed, of_node } => write!(f, "the container may swap {allowed}, and the node has {of_node} of swap: `pct set {vm} --swap {}`", of_node.0),

@@ -29,6 +29,9 @@ impl fmt::Display for OutcomeCause {
             Self::OtherValuePending => f.write_str("another value waits for a power cycle"),
             Self::WouldNotStart(why) => write!(f, "with this change and its pending options, the VM would not start again: {why}"),
             Self::Reverted => f.write_str("reverted the pending value"),
+            Self::Recorded(option, size) => write!(f, "wrote `{}: {size}` into the configuration, since QEMU has this size", option.name()),
+            Self::RecordedBy(command) => write!(f, "ran `{command}`, since the running VM has this size"),
+            Self::NotRecorded(why) => write!(f, "cannot write QEMU's size into the configuration ({why}); the agent tries again"),
             Self::RevertFailed(pending, why) => write!(f, "cannot revert the pending value ({why}); run: {}", revert(pending)),
             Self::RevertNotStarted(pending, why) => write!(f, "the pending value was not reverted ({why}); run: {}", revert(pending)),
 

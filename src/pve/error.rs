@@ -58,7 +58,7 @@ pub enum Cause {
     },
     /// The numbers of vCPUs in QEMU and in the configuration differ. Proxmox VE plugs no vCPU until they agree.
     #[error(
-        "the number of vCPUs in QEMU differs from the configuration; set vcpus to the number that QEMU runs, or \
+        "the number of vCPUs in QEMU differs from the configuration; write QEMU's number as vcpus into the file, or \
          power-cycle the VM"
     )]
     VcpuMismatch,

@@ -43,6 +43,8 @@ pub(crate) enum Point {
     Locked,
     /// All options are in `[PENDING]`, and none is applied.
     PendingWritten,
+    /// The running VM has a new size, and the configuration does not have it yet.
+    Unrecorded,
     /// Half of the vCPUs or memory modules are plugged or unplugged.
     HalfPlugged,
     /// All changes are made, but the command has not ended.

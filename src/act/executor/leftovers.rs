@@ -19,16 +19,18 @@ impl Executor {
     /// # Errors
     /// The configuration or the shared data of the VM cannot be read, or a value is still pending.
     pub async fn revert_interrupted(&self, vm: VmId) -> Result<String, String> {
-        let (kind, left) = self.left_pending(vm).await?;
+        let (_, left) = self.left_pending(vm).await?;
         let mut results = Vec::new();
         for option in &left {
             let result = match self.slots.next_slot().await {
-                // An admin can have replaced the pending value during the wait.
-                Ok(_) if !self.left_pending(vm).await?.1.contains(option) => OutcomeCause::Edited,
-                Ok(slot) => {
-                    slot.hold_during(self.setter(kind).revert(kind, vm, option.name()))
-                        .await
-                }
+                Ok(slot) => match self.left_pending(vm).await? {
+                    (config, left) if left.contains(option) => {
+                        slot.hold_during(self.record_and_revert(vm, *option, &config))
+                            .await
+                    }
+                    // An admin has replaced the pending value during the wait.
+                    _ => OutcomeCause::Edited,
+                },
                 Err(why) => why,
             };
             results.push(format!("{}: {result}", option.name()));
@@ -40,14 +42,14 @@ impl Executor {
         }
     }
 
-    /// The kind of `vm`, and its options whose pending values are the agent's.
-    async fn left_pending(&self, vm: VmId) -> Result<(GuestKind, Vec<SizeOption>), String> {
+    /// The configuration of `vm`, and its options whose pending values are the agent's.
+    async fn left_pending(&self, vm: VmId) -> Result<(VmConfig, Vec<SizeOption>), String> {
         let (files, node) = (self.files.clone(), self.node.clone());
         let read = blocking(move || {
             let text = read_config_text(&files, &node, vm).map_err(|e| e.to_string())?;
             let facts = VmFacts::read(&files, vm).map_err(|e| e.to_string())?;
             let left = facts.map(|facts| facts.left_pending(&text));
-            Ok((VmConfig::parse(&text).kind(), left.unwrap_or_default()))
+            Ok((VmConfig::parse(&text), left.unwrap_or_default()))
         });
         read.await
     }
@@ -93,7 +95,7 @@ impl Executor {
     }
 
     /// The quota in the control group, if it has one. `None` if the guest is stopped or the group cannot be read.
-    async fn real_quota(&self, kind: GuestKind, vm: VmId) -> Option<Option<Cores>> {
+    pub(super) async fn real_quota(&self, kind: GuestKind, vm: VmId) -> Option<Option<Cores>> {
         let group = match kind {
             GuestKind::Qemu => Cgroup::new(&self.layout, vm),
             GuestKind::Lxc => ContainerCgroup::new(&self.layout, vm).common,
@@ -115,7 +117,7 @@ impl Executor {
     }
 }
 
-fn is_same_quota(one: Option<Cores>, other: Option<Cores>) -> bool {
+pub(super) fn is_same_quota(one: Option<Cores>, other: Option<Cores>) -> bool {
     match one.zip(other) {
         Some((one, other)) => {
             one.as_milli().abs_diff(other.as_milli()) <= QUOTA_TOLERANCE.as_milli()

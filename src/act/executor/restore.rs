@@ -83,18 +83,17 @@ impl Executor {
     /// Reverts a value that waits for a power cycle, because the change was meant to take effect now.
     pub(super) async fn revert(&self, change: &Change, outcome: &mut Outcome) {
         let (kind, vm) = (change.lever.guest(), change.vm);
-        let option = levers::size_option(change.lever).name();
-        let reverted = match self.slots.next_slot().await {
-            Ok(slot) => {
-                // An admin can have replaced the pending value during the wait.
-                let config = self.config(vm).await;
-                if config.is_ok_and(|config| !levers::is_configured(change, config.next())) {
-                    return;
-                }
-                slot.hold_during(self.setter(kind).revert(kind, vm, option))
+        let option = levers::size_option(change.lever);
+        let ready = async { Ok((self.slots.next_slot().await?, self.config(vm).await?)) };
+        let reverted = match ready.await {
+            // An admin can have replaced the pending value during the wait.
+            Ok((_, config)) if !levers::is_configured(change, config.next()) => return,
+            Ok((slot, config)) => {
+                slot.hold_during(self.record_and_revert(vm, option, &config))
                     .await
             }
             Err(why) => {
+                let option = option.name();
                 OutcomeCause::RevertNotStarted(PendingOption { kind, vm, option }, Box::new(why))
             }
         };
@@ -105,7 +104,13 @@ impl Executor {
             | Outcome::Unknown(why) => {
                 *why = why.clone().followed_by(reverted);
             }
-            Outcome::Applied | Outcome::Undone(_) | Outcome::Skipped(_) => {}
+            Outcome::Applied | Outcome::Undone(_) | Outcome::Skipped(_) => {
+                tracing::info!(
+                    VMID = vm.get(),
+                    "{kind} {vm}: {}: {reverted}",
+                    option.name()
+                );
+            }
         }
     }
 
@@ -167,6 +172,7 @@ impl Executor {
                 }
                 continue;
             };
+            self.record_failed_step(vm, &before, step).await?;
             match error.refusal() {
                 Some(why) => refused.push(ReleaseWarning::Refused {
                     command: step.command(kind, vm),

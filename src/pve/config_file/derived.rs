@@ -202,6 +202,24 @@ impl VmConfig {
             })
     }
 
+    /// The configuration `text` with `value` as the active value of `option`. All other lines stay as they are.
+    pub fn text_with(text: &str, option: &str, value: u64) -> String {
+        let mut lines: Vec<&str> = text.split('\n').collect();
+        let first_section = lines.iter().position(|line| line.starts_with('['));
+        let active = &lines[..first_section.unwrap_or(lines.len())];
+        let new = format!("{option}: {value}");
+        // If an option has several lines, the last one counts.
+        let is_option = |line: &&str| key_value(line).is_some_and(|(key, _)| key == option);
+        match active.iter().rposition(is_option) {
+            Some(old) => lines[old] = &new,
+            None => {
+                let last = active.iter().rposition(|line| !line.is_empty());
+                lines.insert(last.map_or(0, |last| last + 1), &new);
+            }
+        }
+        lines.join("\n")
+    }
+
     /// The configurations in the VM's snapshots. `text` is the content of the file, as in [`VmConfig::parse`].
     pub fn at_snapshots(text: &str) -> Vec<Self> {
         let mut snapshots: Vec<String> = Vec::new();

@@ -303,3 +303,16 @@ fn only_active_values_show_that_a_command_had_its_effect() {
     assert!(!has("vcpus", "4") && !has("cpulimit", "1") && !has("tags", "a"));
     assert!(!has("delete", "shares,vcpus"));
 }
+
+#[test]
+fn a_new_active_value_leaves_notes_pending_values_and_snapshots_as_they_are() {
+    let sections = "\n[PENDING]\nvcpus: 4\n\n[old]\nvcpus: 1\n";
+    for (before, after) in [
+        ("vcpus: 2\ncores: 8\r\n", "vcpus: 3\ncores: 8\r\n"),
+        ("#vcpus: 2\ncores: 8\n", "#vcpus: 2\ncores: 8\nvcpus: 3\n"),
+        ("vcpus: 1\nvcpus: 2\n", "vcpus: 1\nvcpus: 3\n"),
+    ] {
+        let text = VmConfig::text_with(&format!("{before}{sections}"), "vcpus", 3);
+        assert_eq!(text, format!("{after}{sections}"));
+    }
+}

@@ -174,7 +174,7 @@ fn under_random_faults_no_two_agents_conflict_and_the_cluster_recovers() {
     if let Some((fault, node, _)) = fate.trouble {
         fate.mend(fault, node);
     }
-    all_is_well_again(&stage);
+    all_is_well_again(&stage, fate.losses > 0);
     let sets: BTreeMap<u32, Vec<Set>> = VMS.map(|vm| (vm, stage.sets(vm))).into();
     for of_vm in sets.values() {
         no_two_within_a_cool_down(of_vm);
@@ -185,14 +185,19 @@ fn under_random_faults_no_two_agents_conflict_and_the_cluster_recovers() {
 }
 
 /// Each VM has what it needs on its node, and its facts say that it is that node's.
-fn all_is_well_again(stage: &Stage) {
+fn all_is_well_again(stage: &Stage, lost_writes: bool) {
     for vm in VMS {
         let node = stage.served.owner(vm).unwrap();
         stage.set_load(node, vm, 2.5);
         eventually("its node's agent has it", || {
             stage.facts(vm).unwrap()["owner"] == NODES[node]
         });
-        eventually("the guest has what it needs", || stage.vcpus(node, vm) >= 3);
+        eventually("the guest has what it needs", || {
+            if lost_writes {
+                repair_as_admin(stage, node, vm);
+            }
+            stage.vcpus(node, vm) >= 3
+        });
         let facts = stage.facts(vm).unwrap();
         assert_eq!(
             facts["baseline"]["vcpus"], 1,
@@ -202,6 +207,23 @@ fn all_is_well_again(stage: &Stage) {
         assert_eq!(runs.collect::<Vec<_>>(), [node]);
     }
     eventually("all see the same", || stage.is_in_order());
+}
+
+/// Follows the agent's advice for a plug whose pending value the cluster has lost. The agent cannot distinguish the result
+/// from an edit of the file. If the agent has seen the pending value, it must repair the VM by itself.
+fn repair_as_admin(stage: &Stage, node: usize, vm: u32) {
+    if !stage.why(node, vm).contains("write `vcpus: 2`") {
+        return;
+    }
+    let machine = stage.node(node);
+    let _lock = machine.lock_config(vm);
+    let config = machine.conf(vm);
+    let reverts =
+        |(_, argv): &(u64, Vec<String>)| argv.join(" ").contains(&format!("{vm} --revert"));
+    if !config.contains("[PENDING]") && !machine.commands_with_times().iter().any(reverts) {
+        let file = format!("nodes/{}/qemu-server/{vm}.conf", NODES[node]);
+        stage.put(node, &file, &config.replace("vcpus: 1\n", "vcpus: 2\n"));
+    }
 }
 
 fn no_two_within_a_cool_down(of_vm: &[Set]) {

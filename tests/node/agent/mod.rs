@@ -9,6 +9,7 @@ mod room;
 mod sizes;
 mod time_limits;
 mod turns;
+mod unrecorded;
 mod waits_for_nothing;
 use crate::support;
 

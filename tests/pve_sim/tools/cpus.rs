@@ -58,6 +58,7 @@ pub(crate) fn hotplug(
                 format!("error unplugging cpu{id}")
             })?
         };
+        session.reach(Point::Unrecorded)?;
         config
             .active
             .insert("vcpus".to_owned(), reached.to_string());

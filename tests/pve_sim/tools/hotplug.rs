@@ -14,6 +14,7 @@ use super::memory;
 use super::monitor::Monitor;
 use super::session::Session;
 use super::store;
+use crate::faults::Point;
 use crate::vmconf::{VmConfig, schema};
 
 /// Options that do not concern QEMU, and therefore apply at once.
@@ -92,6 +93,7 @@ pub(crate) fn apply_pending(
             each(config, &option, &Change::Set(value))?;
         }
     }
+    session.reach(Point::Unrecorded)?;
     store::write(session, vmid, config)?;
     errors.sort();
     Ok(errors)

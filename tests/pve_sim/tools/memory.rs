@@ -173,6 +173,7 @@ fn grow(session: &Session, vmid: u32, config: &mut VmConfig, target: u64) -> Don
             let _ = monitor.command("object-del", json!({ "id": backend }));
             return Err(failure);
         }
+        session.reach(Point::Unrecorded)?;
         record(session, vmid, config, dimm.total_mib)?;
         if done + 1 == dimms.len().div_ceil(2) {
             session.reach(Point::HalfPlugged)?;
@@ -208,6 +209,7 @@ fn shrink(session: &Session, vmid: u32, config: &mut VmConfig, target: u64) -> D
         let name = format!("dimm{number}");
         session.print(&format!("try to unplug memory dimm {name}\n"));
         unplug(session, &monitor, number)?;
+        session.reach(Point::Unrecorded)?;
         current = current.saturating_sub(size_mib);
         let _ = monitor.command("object-del", json!({ "id": format!("mem-{name}") }));
         record(session, vmid, config, current)?;

@@ -1,0 +1,189 @@
+//! Completes the last step of an interrupted `qm set`.
+//!
+//! `qm` plugs or unplugs one vCPU or module, and then writes the new size to the configuration (QemuServer.pm:
+//! qemu_cpu_hotplug; Memory.pm: qemu_memory_hotplug). A lost quorum or a kill can prevent that write. Further plugs and live
+//! migrations then fail, and no command of Proxmox VE corrects the size. So this is the one place where the agent itself
+//! writes to the configuration of a VM. The balloon and the CPU quota have the same gap, which another `qm set` closes.
+
+use std::fs::{File, TryLockError};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::Executor;
+use super::leftovers::is_same_quota;
+use crate::act::actuator::Actuator;
+use crate::act::blocking::blocking;
+use crate::act::guest::POLL_INTERVAL;
+use crate::cluster::{self, restore::Step};
+use crate::model::{GuestKind, OutcomeCause, SizeOption, SizeValue, VmId};
+use crate::pve::VmConfig;
+
+/// The time for which `qm` waits for the lock of a VM (AbstractConfig.pm: lock_config).
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time for which `qm` waits for a busy monitor (QMPClient.pm).
+const MONITOR_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Executor {
+    /// Reverts the agent's pending value of `option` in `config`, after the configuration has got the size that QEMU reached.
+    ///
+    /// Only the pending value distinguishes an interrupted change from an admin's edit of the file. So the value stays
+    /// until a later attempt if the size cannot be written.
+    pub(super) async fn record_and_revert(
+        &self,
+        vm: VmId,
+        option: SizeOption,
+        config: &VmConfig,
+    ) -> OutcomeCause {
+        let kind = config.kind();
+        if let Some(value) = self.unrecorded_setting(vm, option, config).await {
+            // The command also replaces the pending value.
+            let step = Step::for_option(option, value);
+            match self.setter.set(vm, &step.qm_options()).await {
+                Ok(())
+                    if self
+                        .config(vm)
+                        .await
+                        .is_ok_and(|now| !now.is_pending(option.name())) =>
+                {
+                    return OutcomeCause::RecordedBy(step.command(kind, vm));
+                }
+                Ok(()) => {}
+                Err(error) if error.is_declined() => {
+                    return OutcomeCause::NotRecorded(error.to_string());
+                }
+                Err(error) => tracing::warn!(VMID = vm.get(), "{error}"),
+            }
+        }
+        let recorded = self.record_plugged(vm, option, config).await;
+        let revert = self.setter(kind).revert(kind, vm, option.name());
+        match recorded {
+            Ok(None) => revert.await,
+            Ok(Some(size)) => OutcomeCause::Recorded(option, size).followed_by(revert.await),
+            Err(why) => OutcomeCause::NotRecorded(why),
+        }
+    }
+
+    /// Writes the size that only QEMU has after a failed `step` of a release, which began with the configuration `before`.
+    ///
+    /// # Errors
+    /// There was such a size, so the release needs new steps; or the configuration cannot be read or written.
+    pub(super) async fn record_failed_step(
+        &self,
+        vm: VmId,
+        before: &VmConfig,
+        step: &Step,
+    ) -> Result<(), OutcomeCause> {
+        for option in [SizeOption::Vcpus, SizeOption::Memory] {
+            if !step.options().contains(&option.name()) || before.is_pending(option.name()) {
+                continue;
+            }
+            let config = self.config(vm).await?;
+            let recorded = self.record_plugged(vm, option, &config).await;
+            if let Some(size) = recorded.map_err(OutcomeCause::NotRecorded)? {
+                let (kind, recorded) = (config.kind(), OutcomeCause::Recorded(option, size));
+                tracing::info!(VMID = vm.get(), "{kind} {vm}: {recorded}");
+                return Err(recorded);
+            }
+        }
+        Ok(())
+    }
+
+    /// The balloon size or the CPU quota that only the running VM has. Proxmox VE applies only values that differ from the
+    /// configuration, so neither a change nor a release could restore the configured value.
+    async fn unrecorded_setting(
+        &self,
+        vm: VmId,
+        option: SizeOption,
+        config: &VmConfig,
+    ) -> Option<SizeValue> {
+        match (config.kind(), option) {
+            (GuestKind::Qemu, SizeOption::Balloon) if config.shares == Some(0) => {
+                let real = self.size_in_qemu(vm, option).await?;
+                (real != config.balloon.unwrap_or(config.memory).0).then_some(Some(real))
+            }
+            (GuestKind::Qemu, SizeOption::Cpulimit) => {
+                let (real, next) = (self.real_quota(GuestKind::Qemu, vm).await?, config.next());
+                is_same_quota(real, next.cpulimit).then(|| next.owner_settings().get(option))
+            }
+            _ => None,
+        }
+    }
+
+    /// Writes the vCPUs or the memory that only QEMU has, if there is such a size, and returns it. The pending value of
+    /// `option` in `config` must be the agent's.
+    async fn record_plugged(
+        &self,
+        vm: VmId,
+        option: SizeOption,
+        config: &VmConfig,
+    ) -> Result<Option<u64>, String> {
+        if self.unrecorded_size(vm, option, config).await.is_none() {
+            return Ok(None);
+        }
+        let lock = self.lock_config(vm).await?;
+        // Another command can have changed QEMU before the agent got the lock.
+        let Some(size) = self.unrecorded_size(vm, option, config).await else {
+            return Err("QEMU does not confirm its size".to_owned());
+        };
+        let (files, node, config) = (self.files.clone(), self.node.clone(), config.clone());
+        let write = blocking(move || {
+            // The lock also covers a write that outlasts the time limit.
+            let _lock = lock;
+            cluster::write_size(&files, (&node, vm), &config, option, size)
+                .map_err(|e| e.to_string())
+        });
+        Ok(write.await?.then_some(size))
+    }
+
+    /// The vCPUs or MiB in QEMU, if they have moved from the active value of `option` towards the pending value. `None` also
+    /// if QEMU does not answer: a value that stays pending would take effect at the next start.
+    async fn unrecorded_size(
+        &self,
+        vm: VmId,
+        option: SizeOption,
+        config: &VmConfig,
+    ) -> Option<u64> {
+        let size = |config: &VmConfig| match (config.kind(), option) {
+            (GuestKind::Qemu, SizeOption::Vcpus) => Some(config.plugged_vcpus().into()),
+            (GuestKind::Qemu, SizeOption::Memory) => Some(config.memory.0),
+            _ => None,
+        };
+        let (active, pending) = (size(config)?, size(config.next())?);
+        let real = self.size_in_qemu(vm, option).await?;
+        let is_between = (active.min(pending)..=active.max(pending)).contains(&real);
+        (is_between && real != active).then_some(real)
+    }
+
+    /// The vCPUs or MiB that QEMU has for `option`; `None` if the monitor stays busy.
+    async fn size_in_qemu(&self, vm: VmId, option: SizeOption) -> Option<u64> {
+        let deadline = Instant::now() + MONITOR_TIMEOUT;
+        loop {
+            match self.qemu.read(vm, option.lever()).await.get() {
+                Some(real) => return Some(real.value().round() as u64),
+                None if Instant::now() >= deadline => return None,
+                None => sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Takes the lock that Proxmox VE holds while it changes, starts or migrates `vm`. Closing the file releases the lock.
+    async fn lock_config(&self, vm: VmId) -> Result<File, String> {
+        let deadline = Instant::now() + LOCK_TIMEOUT;
+        let path = self.layout.config_lock(vm);
+        let failed = |why: String| format!("cannot lock {}: {why}", path.display());
+        let opened = path.clone();
+        let file = blocking(move || File::open(opened).map_err(|e| e.to_string()));
+        let file = file.await.map_err(failed)?;
+        loop {
+            match file.try_lock() {
+                Ok(()) => return Ok(file),
+                Err(TryLockError::Error(error)) => return Err(failed(error.to_string())),
+                Err(TryLockError::WouldBlock) if Instant::now() >= deadline => {
+                    return Err(failed("another command holds the lock".to_owned()));
+                }
+                Err(TryLockError::WouldBlock) => sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+}
