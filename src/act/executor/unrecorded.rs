@@ -36,32 +36,48 @@ impl Executor {
         config: &VmConfig,
     ) -> OutcomeCause {
         let kind = config.kind();
-        if let Some(value) = self.unrecorded_setting(vm, option, config).await {
-            // The command also replaces the pending value.
-            let step = Step::for_option(option, value);
-            match self.setter.set(vm, &step.qm_options()).await {
-                Ok(())
-                    if self
-                        .config(vm)
-                        .await
-                        .is_ok_and(|now| !now.is_pending(option.name())) =>
-                {
-                    return OutcomeCause::RecordedBy(step.command(kind, vm));
-                }
-                Ok(()) => {}
-                Err(error) if error.is_declined() => {
-                    return OutcomeCause::NotRecorded(error.to_string());
-                }
-                Err(error) => tracing::warn!(VMID = vm.get(), "{error}"),
+        let setting = self.unrecorded_setting(vm, option, config).await;
+        let plugged = match self.record_plugged(vm, option, config).await {
+            Ok(plugged) => plugged.map(|size| OutcomeCause::Recorded(option, size)),
+            Err(why) => return OutcomeCause::NotRecorded(why),
+        };
+
+        // An admin can have replaced the pending value while the agent waited for QEMU.
+        let pending = |config: &VmConfig| config.next().owner_settings().get(option);
+        let now = self.config(vm).await;
+        let result = if now.is_ok_and(|now| pending(&now) != pending(config)) {
+            OutcomeCause::Edited
+        } else if let Some(value) = setting {
+            self.replace_pending(vm, option, value).await
+        } else {
+            self.setter(kind).revert(kind, vm, option.name()).await
+        };
+        match plugged {
+            Some(recorded) => recorded.followed_by(result),
+            None => result,
+        }
+    }
+
+    /// Replaces the pending value of `option` by the active `value`. Reverts the pending value if Proxmox VE does not apply `value`.
+    async fn replace_pending(
+        &self,
+        vm: VmId,
+        option: SizeOption,
+        value: SizeValue,
+    ) -> OutcomeCause {
+        const KIND: GuestKind = GuestKind::Qemu;
+        let step = Step::for_option(option, value);
+        let set = self.setter.set(vm, &step.qm_options()).await;
+        let is_active = self.setter.has_options(vm, &step.qm_options()).await == Ok(true);
+        match set {
+            Ok(()) if is_active => return OutcomeCause::RecordedBy(step.command(KIND, vm)),
+            Ok(()) => {}
+            Err(error) if error.is_declined() => {
+                return OutcomeCause::NotRecorded(error.to_string());
             }
+            Err(error) => tracing::warn!(VMID = vm.get(), "{error}"),
         }
-        let recorded = self.record_plugged(vm, option, config).await;
-        let revert = self.setter(kind).revert(kind, vm, option.name());
-        match recorded {
-            Ok(None) => revert.await,
-            Ok(Some(size)) => OutcomeCause::Recorded(option, size).followed_by(revert.await),
-            Err(why) => OutcomeCause::NotRecorded(why),
-        }
+        self.setter.revert(KIND, vm, option.name()).await
     }
 
     /// Writes the size that only QEMU has after a failed `step` of a release, which began with the configuration `before`.
@@ -100,7 +116,9 @@ impl Executor {
         match (config.kind(), option) {
             (GuestKind::Qemu, SizeOption::Balloon) if config.shares == Some(0) => {
                 let real = self.size_in_qemu(vm, option).await?;
-                (real != config.balloon.unwrap_or(config.memory).0).then_some(Some(real))
+                let size = |config: &VmConfig| config.balloon.unwrap_or(config.memory).0;
+                // The guest reports this size, so only the range of the change counts.
+                is_progress(real, size(config), size(config.next())).then_some(Some(real))
             }
             (GuestKind::Qemu, SizeOption::Cpulimit) => {
                 let (real, next) = (self.real_quota(GuestKind::Qemu, vm).await?, config.next());
@@ -151,8 +169,7 @@ impl Executor {
         };
         let (active, pending) = (size(config)?, size(config.next())?);
         let real = self.size_in_qemu(vm, option).await?;
-        let is_between = (active.min(pending)..=active.max(pending)).contains(&real);
-        (is_between && real != active).then_some(real)
+        is_progress(real, active, pending).then_some(real)
     }
 
     /// The vCPUs or MiB that QEMU has for `option`; `None` if the monitor stays busy.
@@ -185,5 +202,25 @@ impl Executor {
                 Err(TryLockError::WouldBlock) => sleep(POLL_INTERVAL).await,
             }
         }
+    }
+}
+
+/// Whether the `real` size has left the `active` value towards the `pending` value, and has not passed it.
+fn is_progress(real: u64, active: u64, pending: u64) -> bool {
+    real != active && (active.min(pending)..=active.max(pending)).contains(&real)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_progress;
+
+    #[test]
+    fn a_size_outside_of_the_change_is_never_recorded() {
+        let recorded = |active, pending| {
+            Vec::from_iter((0..9).filter(|real| is_progress(*real, active, pending)))
+        };
+        assert_eq!(recorded(2, 4), [3, 4]);
+        assert_eq!(recorded(4, 2), [2, 3]);
+        assert!(recorded(2, 2).is_empty());
     }
 }
