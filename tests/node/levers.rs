@@ -335,7 +335,7 @@ fn a_vcpu_given_back_late_is_put_right_before_the_next_change() {
 }
 
 /// With the policy that takes memory at once; the other policy first watches for minutes.
-const UNPLUGS: &str = "check_interval: 1s
+pub(crate) const UNPLUGS: &str = "check_interval: 1s
 profiles:
   default:
     cooldown: {up: 1s, down: 1s}

@@ -6,17 +6,7 @@ use super::support::command::Command;
 use super::support::{Daemon, Node, Vm, eventually};
 use super::{QUICK, code};
 use crate::kills::{RESTLESS, all_is_as_it_was, lines};
-
-/// Settings with which the agent plugs and unplugs vCPUs and modules at once.
-const PLUGS: &str = "check_interval: 1s
-profiles:
-  default:
-    cooldown: {up: 1s, down: 1s}
-    watch_first: 0s
-    policy: threshold
-    threshold: {stabilization: {down: 0s}}
-    memory: {min: 1GiB, max: 8GiB, method: dimm, unplug: true}
-";
+use crate::levers::UNPLUGS;
 
 const RECOMMENDS: &str = "profiles: {default: {mode: recommend}}\n";
 
@@ -74,7 +64,7 @@ fn the_configuration_gets_each_kind_of_size_that_a_killed_qm_did_not_write() {
         (memory(4096, 300.0), "memory: 3584"),
     ] {
         let node = Node::with([vm]);
-        node.write_config(PLUGS);
+        node.write_config(&UNPLUGS.replace("min: 1GiB", "min: 1GiB, max: 8GiB"));
         let (option, _) = line.split_once(':').unwrap();
         strike(&node, option, "at: unrecorded, do: kill");
         let daemon = node.daemon();
@@ -187,7 +177,7 @@ fn the_configuration_gets_a_quota_that_only_the_kernel_has() {
 fn a_release_that_is_interrupted_during_a_plug_restores_all_modules() {
     let node = Node::with([Vm::new(101).without("balloon").uses_memory(300.0)]);
     let before = BTreeMap::from([(101, lines(&node.conf(101)))]);
-    node.write_config(PLUGS);
+    node.write_config(UNPLUGS);
     let daemon = node.daemon();
     eventually("a module is gone", || node.vm(101).memory_mib < 4096);
     assert!(daemon.stop().success());
