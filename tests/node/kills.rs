@@ -237,10 +237,11 @@ fn killed_at_a_thousand_instants_the_agent_loses_no_baseline() {
 }
 
 /// The steps of a `qm set` at which the agent is killed. `qm` itself goes on, or dies as well.
-const STEPS: [(&str, &str); 5] = [
+const STEPS: [(&str, &str); 6] = [
     ("start", "before qm does anything"),
     ("locked", "with the VM's lock held"),
     ("pending_written", "with the value pending"),
+    ("unrecorded", "with a vCPU that only QEMU has"),
     ("half_plugged", "with half of the vCPUs plugged"),
     ("end", "with all done, and the outcome not read"),
 ];

@@ -66,6 +66,8 @@ fn faults(dice: &mut Rng) -> String {
     for (args, at, action) in [
         ("set --vcpus", "half_plugged", "kill"),
         ("set --memory", "half_plugged", "kill"),
+        ("set --vcpus", "unrecorded", "kill"),
+        ("set --memory", "unrecorded", "kill"),
         ("set --balloon", "pending_written", "kill"),
         ("set", "start", "nothing"),
         ("set --vcpus", "start", "leave_pending"),

@@ -20,20 +20,26 @@ const EFFECTS: [&str; 9] = [
 const STOPPED: &str = "stopped";
 
 /// Where in the command, as the simulated node names the places.
-const PLACES: &[&str] = &["start", "locked", "pending_written", "half_plugged", "end"];
-/// The places in a command that plugs nothing.
+const PLACES: &[&str] = &[
+    "start",
+    "locked",
+    "pending_written",
+    "unrecorded",
+    "half_plugged",
+    "end",
+];
+/// The places in a `qm set` that makes its change in one step.
+const ONE_STEP_PLACES: &[&str] = &["start", "locked", "pending_written", "unrecorded", "end"];
+/// The places in a `pct set`.
 const PLAIN_PLACES: &[&str] = &["start", "locked", "end"];
 
 /// The commands of the agent, each with the places in it.
 const COMMANDS: [(&str, &[&str]); 11] = [
     ("qm config 101", &["start"]),
-    ("qm set 101 --cpulimit", PLAIN_PLACES),
-    ("qm set 101 --memory", PLAIN_PLACES),
+    ("qm set 101 --cpulimit", ONE_STEP_PLACES),
+    ("qm set 101 --memory", ONE_STEP_PLACES),
     ("qm set 101 --vcpus", PLACES),
-    (
-        "qm set 101 --balloon",
-        &["start", "locked", "pending_written", "end"],
-    ),
+    ("qm set 101 --balloon", ONE_STEP_PLACES),
     (REVERT, &["start", "end"]),
     ("pct set 200 --cpulimit", PLAIN_PLACES),
     ("pct set 200 --memory", PLAIN_PLACES),
