@@ -235,13 +235,31 @@ impl Setter {
     /// Sets `options` of `vm` by order of its owner and adds them to the baseline.
     ///
     /// # Errors
-    /// The command failed, or the options were set but not added to the baseline.
+    /// The configuration is no longer `before`, the command failed, or the options were set but not added to the baseline.
     pub(super) async fn set_owner_options(
         &self,
         vm: VmId,
+        before: &VmConfig,
         options: &[(&str, String)],
     ) -> Result<(), OutcomeCause> {
-        let set = self.run(vm, options, self.qm.set(vm, options)).await;
+        let text = self.configuration(vm).await?;
+        if VmConfig::parse(&text) != *before {
+            return Err(OutcomeCause::Outdated);
+        }
+        let mut with_digest = options.to_vec();
+        with_digest.extend(cluster::config_digest(&text).map(|digest| ("digest", digest)));
+        let set = self.run(vm, options, self.qm.set(vm, &with_digest)).await;
+
+        // A command that wrote nothing must not change the baseline.
+        match &set {
+            Err(error) if error.cause == Cause::ChecksumMismatch => {
+                return Err(OutcomeCause::Outdated);
+            }
+            Err(error) if self.configuration(vm).await == Ok(text) => {
+                return Err(OutcomeCause::from_error(error));
+            }
+            _ => {}
+        }
         let (files, node) = (self.files.clone(), self.node.clone());
         let names: Vec<String> = options.iter().map(|(name, _)| (*name).to_owned()).collect();
         let stored = blocking(move || {

@@ -28,7 +28,7 @@ pub struct IntentResult {
     pub edits: Vec<Edit>,
     /// The new notes of the VM if they must change.
     pub notes: Option<String>,
-    /// The digest with which the command fails after another edit; `None` without shared data, or if the file is not UTF-8.
+    /// The digest with which the command fails after another edit; see [`config_digest`].
     pub digest: Option<String>,
 }
 
@@ -121,8 +121,12 @@ pub fn intend(
     now: Moment,
 ) -> Result<IntentResult, Denied> {
     let (config, text) = unlocked_config_with_text(files, node, vm)?;
+    let digest = config_digest(&text);
     let Some(mut facts) = VmFacts::find(files, node, vm, &text)? else {
-        return Ok(IntentResult::default());
+        return Ok(IntentResult {
+            digest,
+            ..IntentResult::default()
+        });
     };
     // An admin can release a VM before the agent of this node has taken it over.
     if facts.owner != *node {
@@ -134,10 +138,7 @@ pub fn intend(
     facts.baseline.adopt_pending(&is, &next, options);
     facts.baseline.intend(&is, options, now);
     facts.write(files, vm)?;
-    // `text` differs from a file that is not UTF-8, so Proxmox VE would refuse its digest every time.
-    let is_verbatim = is_verbatim(&text);
-    let digest = is_verbatim.then(|| digest(&text));
-    let notes = notes::notes_to_set(&text, &facts.baseline).filter(|_| is_verbatim);
+    let notes = notes::notes_to_set(&text, &facts.baseline).filter(|_| is_verbatim(&text));
     Ok(IntentResult {
         edits,
         notes,
@@ -189,8 +190,9 @@ fn is_verbatim(text: &str) -> bool {
 }
 
 /// The digest by which Proxmox VE detects a concurrent change of the configuration (QemuServer.pm: parse_vm_config).
-fn digest(text: &str) -> String {
-    sha1_smol::Sha1::from(text).digest().to_string()
+/// `None` if the file is not UTF-8: `text` then differs from the file, and Proxmox VE would refuse its digest every time.
+pub fn config_digest(text: &str) -> Option<String> {
+    is_verbatim(text).then(|| sha1_smol::Sha1::from(text).digest().to_string())
 }
 
 /// Adds the values of `options` to the baseline of `vm`, because its owner requested them through the agent.

@@ -28,8 +28,8 @@ mod user_settings;
 
 pub use baseline::Baseline;
 pub use clearance::{
-    Clearance, Denied, IntentResult, adopt_requested_values, authorize, intend, read_config_text,
-    write_size,
+    Clearance, Denied, IntentResult, adopt_requested_values, authorize, config_digest, intend,
+    read_config_text, write_size,
 };
 pub use copies::{CloneOrigin, Sources};
 pub use edits::Edit;

@@ -55,7 +55,7 @@ pub(super) async fn manage(
     let step = Step::Set(vec![("tags".to_owned(), tags.join(";"))]);
     let command = step.command(config.kind(), vm);
     let set = executor
-        .set_owner_options(config.kind(), vm, &step.qm_options())
+        .set_owner_options(vm, &config, &step.qm_options())
         .await;
     set.map_err(|e| Problem::new(ProblemCode::Failed, e.to_string()))?;
     Ok(Managed {

@@ -6,7 +6,7 @@ use crate::act::Executor;
 use crate::api::Prepared;
 use crate::cluster::{self, Mounted};
 use crate::host::Threads;
-use crate::model::{GuestKind, NodeName, Setting, Settings, VmId, VmSettings};
+use crate::model::{NodeName, Setting, Settings, VmId, VmSettings};
 use crate::observe::inspect;
 use crate::paths::Layout;
 use crate::pve::{Datacenter, VmConfig, pmxcfs};
@@ -53,7 +53,7 @@ pub(super) async fn prepare(
             .map(|s| (s.option.as_str(), s.value.clone()))
             .collect();
         let set = executor
-            .set_owner_options(GuestKind::Qemu, vm, &options)
+            .set_owner_options(vm, &found.config, &options)
             .await;
         set.map_err(|e| e.to_string())?;
         prepared.done = true;

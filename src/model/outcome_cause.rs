@@ -14,6 +14,8 @@ use crate::model::{Amount, GuestKind, Mib, NodeName, SizeOption, VmId};
 pub enum OutcomeCause {
     /// A person or another program set a size of the guest before the change had finished.
     Edited,
+    /// The configuration changed after a command such as `manage` had read it.
+    Outdated,
     /// An earlier `pct set` of the agent is still setting the container's memory.
     EarlierCommandRuns,
     /// The lever has moved to this position since the decision.

@@ -10,6 +10,7 @@ impl fmt::Display for OutcomeCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Edited => f.write_str("another value was set before this change had finished"),
+            Self::Outdated => f.write_str("the guest's configuration has changed meanwhile, so the agent set nothing: run the command again"),
             Self::EarlierCommandRuns => f.write_str("an earlier `pct set` for this container has not ended"),
             Self::MovedMeanwhile(now) => write!(f, "the size has changed to {now} since the decision"),
             Self::Retagged => f.write_str("the guest's tags were changed after the decision"),

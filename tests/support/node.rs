@@ -114,7 +114,7 @@ impl Node {
         self.root().join(relative)
     }
 
-    fn state(&self, relative: &str) -> PathBuf {
+    pub(crate) fn state(&self, relative: &str) -> PathBuf {
         self.root().join(STATE_DIR).join(relative)
     }
 

@@ -20,7 +20,7 @@ use crate::model::{
     Change, GuestKind, Mib, Outcome, OutcomeCause, OwnerSettings, PendingOption, ReleaseWarning,
     VmId,
 };
-use crate::pve::pmxcfs;
+use crate::pve::{VmConfig, pmxcfs};
 
 /// The time limit for reading settings back.
 const SETTLE: Duration = Duration::from_secs(5);
@@ -50,31 +50,31 @@ impl From<RestoreError> for String {
 }
 
 impl Executor {
-    /// Sets `options` of `vm` by order of its owner and adds them to the baseline.
+    /// Sets `options` of `vm` by order of its owner and adds them to the baseline. The caller has derived the options from
+    /// the configuration `before`.
     ///
     /// # Errors
-    /// No slot was free, `qm` failed or changed nothing, or the baseline could not be written.
+    /// No slot was free, the configuration has changed, `qm` failed or changed nothing, or the baseline could not be written.
     pub async fn set_owner_options(
         &self,
-        kind: GuestKind,
         vm: VmId,
+        before: &VmConfig,
         options: &[(&str, String)],
     ) -> Result<(), OutcomeCause> {
         let slot = self.slots.next_slot().await?;
-        let setter = self.setter(kind);
+        let setter = self.setter(before.kind());
         let work = async {
             setter
                 .check_lines(vm)
                 .await
                 .map_err(OutcomeCause::from_error)?;
-            let before = self.config(vm).await?;
-            setter.set_owner_options(vm, options).await?;
+            setter.set_owner_options(vm, before, options).await?;
             let after = self.config(vm).await?;
             // The parsed configuration has only the names of the pending options, and not their values.
             let is_pending = |name: &String| options.iter().any(|(option, _)| option == name);
-            match after != before || after.pending.iter().any(is_pending) {
+            match after != *before || after.pending.iter().any(is_pending) {
                 true => Ok(()),
-                false => Err(OutcomeCause::NoEffect(kind)),
+                false => Err(OutcomeCause::NoEffect(before.kind())),
             }
         };
         slot.hold_during(work).await

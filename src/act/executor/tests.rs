@@ -31,13 +31,14 @@ async fn an_order_waits_for_a_slot_as_every_change_does() {
     let executor = executor(root.path());
     let taken: Vec<Slot> = std::iter::from_fn(|| executor.free_slot(false)).collect();
     let (vm, tags) = ("101".parse().unwrap(), [("tags", "autoscale".to_owned())]);
+    let config = VmConfig::default();
     let began = Instant::now();
-    let refused = executor.set_owner_options(GuestKind::Qemu, vm, &tags).await;
+    let refused = executor.set_owner_options(vm, &config, &tags).await;
     let refused = refused.unwrap_err().to_string();
     assert!(refused.contains("changing other VMs"), "{refused}");
     assert!(began.elapsed() >= PATIENCE);
     drop(taken);
-    let failed = executor.set_owner_options(GuestKind::Qemu, vm, &tags).await;
+    let failed = executor.set_owner_options(vm, &config, &tags).await;
     let failed = failed.unwrap_err().to_string();
     assert!(!failed.contains("changing other VMs"), "{failed}");
 }

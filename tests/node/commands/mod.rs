@@ -6,6 +6,7 @@
     reason = "what fails here fails the test"
 )]
 
+mod concurrent_edits;
 mod doctor;
 mod prepare_and_release;
 
