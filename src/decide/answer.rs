@@ -7,6 +7,7 @@ use super::gates::least_free;
 use super::learn::Measurement;
 use super::learned::ResourceLearned;
 use super::levers::UsableLever;
+use super::policy::SHORTAGE_FACTOR;
 use super::range::{Range, is_moved_by_proxmox};
 use super::usage::{self, Usage};
 
@@ -148,7 +149,10 @@ fn size_with_reserve(vm: &VmView, usage: &Usage, lever: &UsableLever, range: &Ra
     let (least, has) = (Size::from(usage.least), lever.allocation);
     let step = Size::from(least_free(vm.kind(), usage.least));
     let shrunk = least_after_shrink(vm, usage);
-    let size = if has < least {
+    let size = if has < least && usage.short {
+        // The need of a full guest is larger than the agent can measure.
+        (has + step).max(has * SHORTAGE_FACTOR)
+    } else if has < least {
         has + step
     } else if has < shrunk + step {
         has

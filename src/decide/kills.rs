@@ -25,6 +25,8 @@ const CONFIRMED_WITHIN: Duration = Duration::from_secs(15);
 pub(super) struct Kills {
     /// The need and the allocation at the previous tick.
     before: Option<(Size, Size)>,
+    /// The time of the guest's last statistics, and the allocation when the agent first saw them.
+    statistics: Option<(Moment, Size)>,
     /// The time of a kill that the guest has counted and the node has not confirmed yet.
     unconfirmed: Option<Moment>,
     /// The time of the last kill and the size that the guest should have after it, until the guest has this size.
@@ -32,6 +34,16 @@ pub(super) struct Kills {
 }
 
 impl Kills {
+    /// Removes the signs of a shortage from `usage` if the guest has grown since it reported them. QEMU repeats the last
+    /// statistics for two seconds or more.
+    pub(super) fn ignore_outdated_signs(&mut self, usage: &mut Usage, allocation: Size) {
+        self.statistics.take_if(|(read, _)| *read != usage.read);
+        let (_, had) = *self.statistics.get_or_insert((usage.read, allocation));
+        if allocation > had {
+            (usage.short, usage.killed) = (false, usage.killed.and(Some(false)));
+        }
+    }
+
     /// Adds the measurements of a tick. Returns whether they show a kill.
     pub(super) fn record(
         &mut self,

@@ -113,6 +113,7 @@ impl Evaluation<'_> {
         let short = usage.short;
         if resource == Resource::Memory {
             let kills = state.kills.get_or_insert_default();
+            kills.ignore_outdated_signs(&mut usage, lever.allocation);
             usage.short |= kills.record(self.now, &usage, lever.allocation, range.top);
             record_cache_misses(vm, state, self.now);
         }

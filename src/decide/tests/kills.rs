@@ -3,7 +3,7 @@
 use super::budget::{per_day, with_budget};
 use super::room::holding;
 use super::*;
-use crate::model::{Change, PolicyKind};
+use crate::model::{Change, PolicyKind, ProgramAnswer};
 
 const POLICIES: [PolicyKind; 3] = [
     PolicyKind::Adaptive,
@@ -182,4 +182,35 @@ fn the_drop_of_a_restart_is_no_kill() {
         story.vm(101).uptime = Reading::known(Duration::from_secs(uptime), NOW, Source::Proc);
         assert_eq!(growths(story, 0), expected, "{uptime}");
     }
+}
+
+#[test]
+fn statistics_from_before_a_growth_cause_no_second_growth() {
+    let mut story = Story::with_vms([holding(101, Mib::gib(4), 3000)]);
+    let killed = memory_need(3000).map(|mut need| {
+        need.out_of_memory = true;
+        need
+    });
+    let memory = &mut story.vm(101).memory;
+    (memory.killed, memory.peak) = (Some(1), Some(Mib::gib(16)));
+    memory.need = killed.clone();
+    assert_eq!(story.step().changes[0].to.value(), 6144.0);
+    story.vm(101).memory.need = killed;
+    assert_eq!(story.step().changes, []);
+    story.vm(101).memory.need = memory_need(3000);
+    assert_eq!(growths(story, 1), [0.0; 0]);
+}
+
+#[test]
+fn a_guest_that_is_short_grows_by_half_although_its_program_keeps_the_size() {
+    let mut story = Story::with_vms([holding(101, Mib::gib(8), 8100)]);
+    story.profile().policy = PolicyKind::Command;
+    let vm = story.vm(101);
+    vm.answers
+        .insert(Resource::Memory, ProgramAnswer::Keeps { asked: NOW });
+    vm.memory.need = memory_need(8100).map(|mut need| {
+        need.available = Some(Mib(92));
+        need
+    });
+    assert_eq!(story.step().changes[0].to.value(), 12_288.0);
 }
