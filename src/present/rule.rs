@@ -19,7 +19,7 @@ pub fn adaptive_rule(resource: Resource, window: Duration, patience: Duration) -
         Resource::Memory => (
             "With little free memory the VM grows at once",
             ("GiB", "GiB"),
-            "; a shrink removes at least the reserve, can take several changes, and waits three hours after a growth",
+            "; a shrink removes at least the reserve, can take several changes, and waits for the whole window after a growth",
             "an hour",
         ),
     };

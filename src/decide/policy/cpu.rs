@@ -55,7 +55,7 @@ impl CpuRule {
             per_regret: PER_REGRET,
             unit: Cores::whole(1).into(),
             least: LEAST.into(),
-            after_growth: Duration::ZERO,
+            keeps_growth: false,
         };
         let (most, full) = self.measure(observation);
         let is_full = full.is_some();
@@ -187,7 +187,7 @@ fn samples_with_waiting(observation: &Observation<'_>) -> Vec<Sample> {
 }
 
 /// The reason for the growth of a VM that uses its whole allocation, with the mean usage of that time.
-fn full_use(observation: &Observation<'_>, used: Size) -> Reason {
+pub(super) fn full_use(observation: &Observation<'_>, used: Size) -> Reason {
     let usage = observation.resource.amount(used);
     let least = observation.allocation * (1.0 - FULL);
     let waiting = observation

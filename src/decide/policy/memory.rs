@@ -2,7 +2,7 @@
 //!
 //! A guest always gets its need plus a reserve at once. If growths follow each other within a minute, each one adds
 //! twice as much as the one before. The guest shrinks to the peak of the last three hours plus headroom when one
-//! GiB above that was unused for the time `patience`, but not within three hours after a growth. If the guest needs
+//! GiB above that was unused for the time `patience`, but not within this window after a growth. If the guest needs
 //! more again within this window, the window is an hour longer for a day.
 //!
 //! A shortage of memory stalls or kills programs. So a guest that is short grows by half; its allocation before
@@ -59,7 +59,7 @@ impl MemoryRule {
             unit: Mib::gib(1).into(),
             // After a smaller shrink, a slow rise would undo it in many small steps.
             least: free(need),
-            after_growth: WINDOW,
+            keeps_growth: true,
         };
 
         // The real need is unknown in these cases: it was more than the allocation.

@@ -28,8 +28,8 @@ pub(super) struct Rule {
     pub(super) unit: Size,
     /// The smallest excess that leads to a shrink; at least one step of the lever.
     pub(super) least: Size,
-    /// The time after a growth in which the VM does not shrink.
-    pub(super) after_growth: Duration,
+    /// Whether the VM keeps a growth for the whole window, because the need behind it can exceed the measured peak.
+    pub(super) keeps_growth: bool,
 }
 
 /// The present need, as the rule of one resource judges it.
@@ -220,8 +220,13 @@ impl PeakWindow {
     fn next_shrink(&self, observation: &Observation<'_>, rule: &Rule) -> Option<NextShrink> {
         let grown = self.grown.unwrap_or_default();
         // A peak can have ended just before the observation began.
-        let observed = self.leaves_window(self.observed_since? - INSTANT, rule);
-        let earliest = observed.max(grown + rule.after_growth);
+        let start = self.observed_since?;
+        let start = if rule.keeps_growth {
+            start.max(grown)
+        } else {
+            start
+        };
+        let earliest = self.leaves_window(start - INSTANT, rule);
         // The excess above each peak begins when the next higher peak leaves the window. The first due excess decides.
         let higher = [None].into_iter().chain(self.peaks.iter().map(Some));
         let due = |((_, peak), higher): ((Moment, Size), Option<(Moment, Size)>)| {

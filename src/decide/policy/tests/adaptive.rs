@@ -288,3 +288,19 @@ fn the_steps_of_a_slow_balloon_are_one_growth() {
         assert!(wanted <= vm.allocation + 1024.0, "step {step}: {wanted}");
     }
 }
+
+#[test]
+fn after_a_regret_a_guest_keeps_its_growth_for_the_longer_window() {
+    let mut vm = calm_vm(Resource::Memory, 4000.0);
+    let mut shortages = 0;
+    // The job ends before the agent can measure its whole need, and comes back after more than three hours.
+    for _ in 0..6 {
+        shortages += u32::from(vm.allocation < 6500.0);
+        vm.live(6500.0);
+        sizes(&mut vm, 12_000, |_| 4000.0);
+    }
+    assert_eq!(
+        shortages, 2,
+        "the first job, and the one that is the regret"
+    );
+}
