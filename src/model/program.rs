@@ -45,6 +45,9 @@ pub struct ProgramQuestion {
     /// need.
     #[serde(serialize_with = "all_bare")]
     pub used: Vec<Amount>,
+    /// The mean number of vCPUs that waited for the node or for the CPU limit; `None` if unknown, and for memory.
+    #[serde(serialize_with = "optional_number")]
+    pub waiting: Option<Amount>,
     /// Whether the VM is short: its CPU limit throttles it, or the guest reports a shortage of memory.
     pub short: bool,
 }
@@ -109,4 +112,11 @@ fn serialize_number<S: Serializer>(amount: &Amount, serializer: S) -> Result<S::
 
 fn all_bare<S: Serializer>(amounts: &[Amount], serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_seq(amounts.iter().map(|amount| amount.value()))
+}
+
+fn optional_number<S: Serializer>(
+    amount: &Option<Amount>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    amount.map(Amount::value).serialize(serializer)
 }

@@ -224,6 +224,7 @@ fn the_page_of_the_policies_shows_the_question_that_the_agent_asks() {
         max: cores(8.0),
         step: cores(1.0),
         used: vec![cores(1.98)],
+        waiting: Some(cores(0.02)),
         short: false,
     };
     assert_eq!(shown, serde_json::to_value(question).unwrap());
@@ -263,6 +264,7 @@ fn the_example_of_a_policy_program_answers_what_the_agent_asks() {
         max: Resource::Cpu.amount(8.0),
         step: Resource::Cpu.amount(1.0),
         used: vec![Resource::Cpu.amount(used)],
+        waiting: None,
         short,
     };
     let python = std::env::split_paths(&std::env::var_os("PATH").unwrap())

@@ -114,6 +114,7 @@ fn question(vm: u32) -> ProgramQuestion {
         max: Amount::vcpus(8),
         step: Amount::vcpus(1),
         used: vec![Amount::vcpus(1)],
+        waiting: None,
         short: false,
     }
 }

@@ -37,6 +37,7 @@ pub(in crate::decide) fn question(
         used: (observation.usage.iter())
             .map(|sample| resource.amount(sample.value))
             .collect(),
+        waiting: observation.waiting.map(Amount::Cpu),
         short: observation.short,
     }
 }

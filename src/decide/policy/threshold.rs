@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{Amount, Cores, Mib, Moment, Outlook, Percent, Reason, Resource, Size};
 
+use super::cpu::full_use;
 use super::memory::growth_threshold;
 use super::peaks::Peaks;
 use super::window::PeakWindow;
@@ -64,6 +65,10 @@ impl Policy for Threshold {
         let is_new = ![Size::ZERO, observation.allocation].contains(&self.recent.1);
         let observation = &Observation {
             short: observation.short && !is_new,
+            // Only waiting for a busy node counts as need. A throttled VM grows by steps.
+            waiting: observation
+                .waiting
+                .filter(|_| !observation.short && !is_new),
             ..*observation
         };
         let Some(usage) = self.usage(observation) else {
@@ -76,8 +81,9 @@ impl Policy for Threshold {
             };
         };
         let share = usage / observation.allocation.max(Size(f64::EPSILON));
-        let is_full = observation.short || share >= FULL;
-        self.usages.record(observation, usage, is_full);
+        let need = with_waiting(observation, usage);
+        let is_full = observation.short || need >= observation.allocation * FULL;
+        self.usages.record(observation, need, is_full);
         let (wanted, reason) = by_thresholds(observation, usage, share);
         let wanted = wanted.clamp(observation.min.min(observation.max), observation.max);
         let (least, most) = self.stabilize(observation, wanted);
@@ -224,15 +230,17 @@ fn by_thresholds(observation: &Observation<'_>, usage: Size, share: f64) -> (Siz
     let shown = Percent::from_fraction(share);
     let tolerance = observation.settings.damping.tolerance.fraction();
     let size = observation.allocation - observation.overhead;
-    let needed = least_size(observation, usage);
+    let need = with_waiting(observation, usage);
+    let needed = least_size(observation, need);
     let above = share > high.fraction() * (1.0 + tolerance);
     // With its tolerance, the threshold can be above 100 %.
-    let is_saturated = observation.resource == Resource::Cpu && share >= FULL;
+    let is_saturated =
+        observation.resource == Resource::Cpu && need >= observation.allocation * FULL;
     if above || is_saturated || observation.short {
         let reason = match observation.resource.amount(usage) {
             _ if above => Reason::AboveThreshold { usage: shown, high },
             need @ Amount::Memory(_) => Reason::ShortOfMemory { need },
-            usage @ Amount::Cpu(_) if is_saturated => Reason::Saturated { usage },
+            Amount::Cpu(_) if is_saturated => full_use(observation, usage),
             usage @ Amount::Cpu(_) => Reason::Throttled {
                 usage,
                 held_back: observation.throttled.unwrap_or_default(),
@@ -261,6 +269,12 @@ fn by_thresholds(observation: &Observation<'_>, usage: Size, share: f64) -> (Siz
     } else {
         (observation.allocation, Reason::Fits)
     }
+}
+
+/// `usage` plus the time for which the vCPUs waited, up to the allocation.
+fn with_waiting(observation: &Observation<'_>, usage: Size) -> Size {
+    let waiting = Size::from(observation.waiting.unwrap_or_default());
+    (usage + waiting).min(observation.allocation).max(usage)
 }
 
 /// The smallest size at which `usage` leaves the headroom free and is not above `high`.

@@ -141,3 +141,28 @@ fn a_recommendation_distinguishes_a_measured_size_from_a_first_step() {
         assert_eq!(reported, expected, "{kind:?}, {resource}, {lived:?}");
     }
 }
+
+#[test]
+fn with_every_policy_a_vcpu_that_runs_or_waits_all_the_time_is_full() {
+    for kind in KINDS {
+        let mut vm = Vm::new(kind, Resource::Cpu);
+        (vm.allocation, vm.waiting) = (1.0, Some(0.3));
+        let want = (0..60).map(|_| vm.tick(0.7, false)).last().unwrap();
+        let (usage, waiting) = (cores(0.7), cores(0.3));
+        assert_eq!(
+            want.reason,
+            Reason::WaitsForCpu { usage, waiting },
+            "{kind}"
+        );
+        assert!(want.amount >= Size(2.0), "{kind}");
+    }
+}
+
+#[test]
+fn no_policy_takes_a_vcpu_that_waits_for_a_busy_node() {
+    for kind in KINDS {
+        let mut vm = Vm::new(kind, Resource::Cpu);
+        (vm.allocation, vm.waiting) = (2.0, Some(1.0));
+        assert!((0..2000).all(|_| vm.live(0.2) == 2.0), "{kind}");
+    }
+}
