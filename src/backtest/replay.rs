@@ -32,6 +32,10 @@ use calm::SteadyConditions;
 /// The longest time span for one tick. Policies that use the time of day have longer periods.
 const LONGEST_SPAN: Duration = Duration::from_secs(300);
 
+/// The longest time span for one tick while the size fits. An outlook does not contain the shrink that follows a later drop
+/// of the usage, so the span is shorter than the shortest window of `adaptive`.
+const LONGEST_CALM_SPAN: Duration = Duration::from_secs(25 * 60);
+
 /// The time after a change of CPU usage or allocation until `threshold` has a new mean: it ignores up to two seconds, and
 /// measures for three.
 const SETTLES: Duration = Duration::from_secs(5);
@@ -108,11 +112,16 @@ impl Replay<'_> {
         let Some(stage) = SimulatedNode::new(self.guest(), grid, start, self.own) else {
             return (SizeHistory::new(), None);
         };
+        let calm_settings = Settings {
+            check_interval: LONGEST_CALM_SPAN,
+            ..settings.clone()
+        };
         let held = stage.allocated_size();
         let run = Run {
             replay: self,
             tick: milliseconds(settings.check_interval).max(1),
             settings: &settings,
+            calm_settings: &calm_settings,
             stage,
             demand,
             meter: Meter::new(demand),
@@ -134,6 +143,8 @@ impl Replay<'_> {
 struct Run<'a> {
     replay: &'a Replay<'a>,
     settings: &'a Settings,
+    /// The settings for a tick after a long span, which must not count as a gap in the measurements.
+    calm_settings: &'a Settings,
     tick: i64,
     stage: SimulatedNode,
     demand: &'a Demand,
@@ -164,7 +175,7 @@ impl Run<'_> {
                 return (self.allocations, self.program.and_then(Result::err));
             }
             let plan = if let Some(tick) = self.next_calm_tick(end, longest_span) {
-                self.decide_at(tick)
+                self.decide_with(self.calm_settings, tick)
             } else {
                 let last = self.last_tick_of_span(next, longest_span).min(end - 1);
                 self.advance(next, next + (last - next).max(0) / self.tick * self.tick)
@@ -188,10 +199,10 @@ impl Run<'_> {
         let own = self.replay.own;
         let uses_clock =
             own.cpu.rule.predict || own.memory.rule.predict || !own.schedule.is_empty();
-        if self.in_flight.is_some() || !is_settled || uses_clock {
+        if self.in_flight.is_some() || !is_settled || uses_clock || longest_span <= self.tick {
             return None;
         }
-        let latest = (last_tick + longest_span).min(end - 1);
+        let latest = (last_tick + milliseconds(LONGEST_CALM_SPAN)).min(end - 1);
         (self.calm.as_ref()?).next_tick(self.demand, last_tick, latest, self.tick)
     }
 
@@ -277,6 +288,10 @@ impl Run<'_> {
 
     /// Runs the tick at `now` with the measurements since the last tick.
     fn decide_at(&mut self, now: i64) -> Plan {
+        self.decide_with(self.settings, now)
+    }
+
+    fn decide_with(&mut self, settings: &Settings, now: i64) -> Plan {
         let last_tick = self.last_tick.unwrap_or(now);
         let resource = self.replay.resource;
         self.meter.clear();
@@ -300,7 +315,7 @@ impl Run<'_> {
         self.last_tick = Some(now);
         let at = self.moment(now);
         let snapshot = self.stage.snapshot(at, &self.meter);
-        let plan = decide::plan(snapshot, &mut self.learned, self.settings, at);
+        let plan = decide::plan(snapshot, &mut self.learned, settings, at);
         let calm = |verdict| SteadyConditions::from_verdict(verdict, self.held, self.replay.begin);
         self.calm = plan.verdicts.iter().find_map(calm);
         for question in &plan.questions {
