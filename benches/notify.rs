@@ -34,7 +34,7 @@ fn settings() -> Settings {
 
 /// Each event is different, so that none is omitted as a repetition.
 fn event(n: u32, important: bool) -> Event {
-    let what = format!("problem-{n}");
+    let what = format!("problem-{n}").into();
     Event {
         at: clock::now(),
         node: "pve1".parse().unwrap(),

@@ -216,11 +216,11 @@ impl Agent {
             let news = samples.record_decision(snapshot, plan, longest, settings.history.max_size);
             samples.charge(snapshot, settings, self.observed, longest);
             match news {
-                Some(EventKind::Degraded { why, .. }) => {
+                Some(Err(why)) => {
                     self.failures.count(Boundary::Disk, &why);
                     self.watch.set_problem(Problem::History, Some(why));
                 }
-                Some(_) => self.watch.set_problem(Problem::History, None),
+                Some(Ok(())) => self.watch.set_problem(Problem::History, None),
                 None => {}
             }
         }

@@ -16,8 +16,8 @@ use super::meter::{ClockTimes, Meter, RunningVm};
 use super::segments::{Page, SpentHere};
 use super::store::{Batch, Guest};
 use crate::model::{
-    Cores, EventKind, Mib, Moment, Plan, Power, Problem, Resource, Selection, Settings, Snapshot,
-    Spent, VmId, VmView, Zone, lock, milliseconds,
+    Cores, Mib, Moment, Plan, Power, Resource, Selection, Settings, Snapshot, Spent, VmId, VmView,
+    Zone, lock, milliseconds,
 };
 pub use sample::Sample;
 use sample::Sums;
@@ -41,8 +41,8 @@ pub struct Recorder {
     writer: Option<JoinHandle<()>>,
     /// Messages from the thread: the error if it cannot write, and `Ok` when it can write again.
     news: Receiver<Result<(), String>>,
-    /// The time of the first failed write; `None` while writing works.
-    failing: Option<Moment>,
+    /// Whether the last write failed.
+    failing: bool,
     /// The time of the last decision.
     noted: Option<Moment>,
     /// The current minute, in minutes since 1970.
@@ -80,7 +80,7 @@ impl Recorder {
             entries: Some(entries),
             writer: Some(writer),
             news,
-            failing: None,
+            failing: false,
             noted: None,
             minute: 0,
             sums: BTreeMap::new(),
@@ -105,7 +105,7 @@ impl Recorder {
         plan: &Plan,
         longest: Duration,
         most: Mib,
-    ) -> Option<EventKind> {
+    ) -> Option<Result<(), String>> {
         let pairs = plan.verdicts.chunk_by(|a, b| a.vm == b.vm);
         let samples = pairs.filter_map(|pair| match (pair, snapshot.vms.get(&pair[0].vm)) {
             // The agents of other nodes record their own VMs.
@@ -119,14 +119,14 @@ impl Recorder {
 
     /// Records the readings of a decision at `now`. They apply to the time since the previous decision. If that is
     /// longer than `longest`, the agent slept or the clock was set, and the time is unknown. `most` is the largest size
-    /// of the database. Returns an event if writing the database fails or works again.
+    /// of the database. Returns the error when writing the database begins to fail, and `Ok` when it works again.
     pub fn record(
         &mut self,
         now: Moment,
         samples: &[Sample],
         longest: Duration,
         most: Mib,
-    ) -> Option<EventKind> {
+    ) -> Option<Result<(), String>> {
         let before = self.noted.replace(now);
         let known = |then: &Moment| *then <= now && now.since(*then) <= longest;
         let mut at = before.filter(known).unwrap_or(now).as_millis();
@@ -145,7 +145,7 @@ impl Recorder {
                 sums.add(sample, end - at);
             }
             if end == now.as_millis() {
-                return self.writer_event(now);
+                return self.writer_news();
             }
             at = end;
         }
@@ -256,25 +256,11 @@ impl Recorder {
         }
     }
 
-    /// The event for the oldest unread message of the thread.
-    fn writer_event(&mut self, now: Moment) -> Option<EventKind> {
-        let what = Problem::History.to_string();
-        match (self.news.try_recv().ok()?, self.failing) {
-            (Err(why), None) => {
-                self.failing = Some(now);
-                Some(EventKind::Degraded { what, why })
-            }
-            (Ok(()), Some(since)) => {
-                self.failing = None;
-                let after = now.since(since);
-                Some(EventKind::Recovered {
-                    what,
-                    after,
-                    why: None,
-                })
-            }
-            _ => None,
-        }
+    /// The oldest unread message of the thread, if writing has begun to fail or works again.
+    fn writer_news(&mut self) -> Option<Result<(), String>> {
+        let news = self.news.try_recv().ok()?;
+        let was_failing = std::mem::replace(&mut self.failing, news.is_err());
+        (was_failing != self.failing).then_some(news)
     }
 }
 

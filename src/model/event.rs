@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{
     Amount, ChangeResult, CommandOutcome, CommandRecord, GuestKind, Lever, Moment, NodeName,
-    Outcome, OwnerSettings, Resource, SizeOption, SizeValue, Topic, VmId, VmName,
+    Outcome, OwnerSettings, Problem, ProblemEnd, Resource, SizeOption, SizeValue, Topic, VmId,
+    VmName,
 };
 
 /// The severity of an event, in the terms of Proxmox VE's notification system.
@@ -136,21 +137,21 @@ pub enum EventKind {
     },
     /// A problem began: something that the agent needs does not work.
     Degraded {
-        /// The stable name of the problem: `quorum`, `vm-101-qmp`.
-        what: String,
+        /// The problem.
+        what: Problem,
         /// The cause, and the reaction of the agent.
         why: String,
     },
     /// A problem ended.
     Recovered {
-        /// The name of the problem.
-        what: String,
+        /// The problem.
+        what: Problem,
         /// The duration of the problem.
         #[serde(with = "crate::model::seconds")]
         after: Duration,
         /// The reason why the problem ended, if it was not solved: the VM was stopped, moved or released.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        why: Option<String>,
+        why: Option<ProblemEnd>,
     },
     /// The summary of the last day for the whole cluster. One agent reports it for all.
     Daily(Day),

@@ -77,7 +77,7 @@ pub use outlook::{NextShrink, Outlook};
 pub use owner::{OwnerSettings, SizeOption, SizeValue};
 pub use peak::KnownPeak;
 pub use plan::{ByHand, Change, HeldByHand, OpenWindow, Plan, Verdict};
-pub use problem::{Problem, UnknownProblem};
+pub use problem::{Problem, ProblemEnd};
 pub use program::{Argv, ProgramAnswer, ProgramQuestion, command_line};
 pub use quantity::{Cores, Mib, Percent, QuantityError, Ratio};
 pub use reading::{Reading, Source};

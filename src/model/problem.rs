@@ -1,13 +1,15 @@
 //! The stable names of problems: `vm-101-cpu-max`, `host-memory`, `quorum`, `notify-chat`.
 
 use std::fmt;
-use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
 
 use super::{Resource, VmId};
 
 /// A problem with a beginning and an end, each reported by one event. The `Display` form is its name in the history and
 /// in the JSON form of events.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
 pub enum Problem {
     /// The cluster has no quorum, or its file system cannot be read.
     Quorum,
@@ -41,6 +43,36 @@ pub enum Problem {
     ChangeBlocked(VmId, Resource),
     /// A notification channel does not work.
     Channel(String),
+    /// A problem that another version of the agent has recorded under this name.
+    Other(String),
+}
+
+/// The reason why a problem ended without being solved. The JSON form is the sentence, which is read back as [`Self::Text`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub enum ProblemEnd {
+    /// The VM was released or deleted.
+    NotManaged,
+    /// The VM has stopped.
+    NotRunning,
+    /// The VM has moved to another node.
+    Moved,
+    /// Another obstacle hides the problem.
+    OtherObstacle,
+    /// A sentence that was read from JSON.
+    Text(String),
+}
+
+impl From<String> for ProblemEnd {
+    fn from(text: String) -> Self {
+        Self::Text(text)
+    }
+}
+
+impl From<ProblemEnd> for String {
+    fn from(end: ProblemEnd) -> Self {
+        end.to_string()
+    }
 }
 
 impl fmt::Display for Problem {
@@ -64,6 +96,7 @@ impl fmt::Display for Problem {
             Self::Facts(vm) => write!(f, "vm-{vm}-facts"),
             Self::ChangeBlocked(vm, resource) => write!(f, "vm-{vm}-{}-blocked", resource.key()),
             Self::Channel(name) => write!(f, "notify-{name}"),
+            Self::Other(name) => f.write_str(name),
         }
     }
 }
@@ -87,47 +120,51 @@ impl Problem {
             | Self::Pause
             | Self::SharedFiles
             | Self::Facts(_)
-            | Self::Channel(_) => None,
+            | Self::Channel(_)
+            | Self::Other(_) => None,
+        }
+    }
+
+    fn from_name(word: &str) -> Option<Self> {
+        if let Some(name) = word.strip_prefix("notify-") {
+            return Some(Self::Channel(name.to_owned()));
+        }
+        let resource = |key: &str| match key {
+            "cpu" => Some(Resource::Cpu),
+            "memory" => Some(Resource::Memory),
+            _ => None,
+        };
+        let vm = |id: &str| id.parse::<VmId>().ok();
+        match word.split('-').collect::<Vec<_>>()[..] {
+            ["quorum"] => Some(Self::Quorum),
+            ["history"] => Some(Self::History),
+            ["pve", "api"] => Some(Self::PveApi),
+            ["host", key] => Some(Self::HostFull(resource(key)?)),
+            ["vm", id, key, "max"] => Some(Self::AtMax(vm(id)?, resource(key)?)),
+            ["vm", id, key, "ceiling"] => Some(Self::AtCeiling(vm(id)?, resource(key)?)),
+            ["vm", id, key, "failover"] => Some(Self::NoFailoverFit(vm(id)?, resource(key)?)),
+            ["vm", id, key, "unmeasured"] => Some(Self::Unmeasured(vm(id)?, resource(key)?)),
+            ["vm", id, key, "reduced"] => Some(Self::KeptSmall(vm(id)?, resource(key)?)),
+            ["vm", id, "unreadable"] => Some(Self::Unreadable(vm(id)?)),
+            ["vm", id, "program"] => Some(Self::Program(vm(id)?)),
+            ["pause"] => Some(Self::Pause),
+            ["shared", "files"] => Some(Self::SharedFiles),
+            ["vm", id, "facts"] => Some(Self::Facts(vm(id)?)),
+            ["vm", id, key, "blocked"] => Some(Self::ChangeBlocked(vm(id)?, resource(key)?)),
+            _ => None,
         }
     }
 }
 
-/// The text is not the name of a [`Problem`].
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("not a known problem")]
-pub struct UnknownProblem;
+impl From<String> for Problem {
+    fn from(name: String) -> Self {
+        Self::from_name(&name).unwrap_or(Self::Other(name))
+    }
+}
 
-impl FromStr for Problem {
-    type Err = UnknownProblem;
-
-    fn from_str(word: &str) -> Result<Self, UnknownProblem> {
-        if let Some(name) = word.strip_prefix("notify-") {
-            return Ok(Self::Channel(name.to_owned()));
-        }
-        let resource = |key: &str| match key {
-            "cpu" => Ok(Resource::Cpu),
-            "memory" => Ok(Resource::Memory),
-            _ => Err(UnknownProblem),
-        };
-        let vm = |id: &str| id.parse::<VmId>().map_err(|_| UnknownProblem);
-        match word.split('-').collect::<Vec<_>>()[..] {
-            ["quorum"] => Ok(Self::Quorum),
-            ["history"] => Ok(Self::History),
-            ["pve", "api"] => Ok(Self::PveApi),
-            ["host", key] => Ok(Self::HostFull(resource(key)?)),
-            ["vm", id, key, "max"] => Ok(Self::AtMax(vm(id)?, resource(key)?)),
-            ["vm", id, key, "ceiling"] => Ok(Self::AtCeiling(vm(id)?, resource(key)?)),
-            ["vm", id, key, "failover"] => Ok(Self::NoFailoverFit(vm(id)?, resource(key)?)),
-            ["vm", id, key, "unmeasured"] => Ok(Self::Unmeasured(vm(id)?, resource(key)?)),
-            ["vm", id, key, "reduced"] => Ok(Self::KeptSmall(vm(id)?, resource(key)?)),
-            ["vm", id, "unreadable"] => Ok(Self::Unreadable(vm(id)?)),
-            ["vm", id, "program"] => Ok(Self::Program(vm(id)?)),
-            ["pause"] => Ok(Self::Pause),
-            ["shared", "files"] => Ok(Self::SharedFiles),
-            ["vm", id, "facts"] => Ok(Self::Facts(vm(id)?)),
-            ["vm", id, key, "blocked"] => Ok(Self::ChangeBlocked(vm(id)?, resource(key)?)),
-            _ => Err(UnknownProblem),
-        }
+impl From<Problem> for String {
+    fn from(problem: Problem) -> Self {
+        problem.to_string()
     }
 }
 
@@ -167,10 +204,13 @@ mod tests {
         ];
         for (problem, word) in words {
             assert_eq!(problem.to_string(), word);
-            assert_eq!(word.parse(), Ok(problem));
+            assert_eq!(Problem::from(word.to_owned()), problem);
         }
         for word in ["", "vm-101", "vm-x-cpu-max", "vm-101-disk-max", "host-"] {
-            assert_eq!(word.parse::<Problem>(), Err(UnknownProblem), "{word}");
+            assert_eq!(
+                Problem::from(word.to_owned()),
+                Problem::Other(word.to_owned())
+            );
         }
     }
 }

@@ -17,7 +17,7 @@ use super::notifier::NotifierContext;
 use super::parse::secret;
 use super::secret::{SecretSource, Secrets};
 use crate::config::Section;
-use crate::model::{EventKind, lock};
+use crate::model::{EventKind, Problem, lock};
 
 /// Time limit for one call.
 const LIMIT: Duration = Duration::from_secs(10);
@@ -63,7 +63,7 @@ impl Heartbeat {
         let mut ticks = interval(self.every);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut failures, mut failing_since) = (0_u32, None);
-        let what = WHAT.to_owned();
+        let what = Problem::from(WHAT.to_owned());
         loop {
             let now = ticks.tick().await;
             let Some(shared) = shared.upgrade() else {

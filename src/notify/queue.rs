@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::channel::Answer;
 use super::settings::Route;
 use super::topic::{DedupKey, problems, recovery};
-use crate::model::{Event, Severity};
+use crate::model::{Event, Problem, Severity};
 use health::Health;
 
 /// The maximum number of waiting events. An event has a few kilobytes, so a channel that fails for days costs a few
@@ -76,7 +76,7 @@ pub(super) struct StoredQueue {
     /// Events that wait.
     pub(super) waiting: Vec<Item>,
     /// Problems that were reported and have not ended.
-    pub(super) open: BTreeSet<String>,
+    pub(super) open: BTreeSet<Problem>,
     /// Dropped events that no message has reported yet.
     pub(super) dropped: DropCounts,
     /// Events that were queued after the other fields were written.
@@ -119,7 +119,7 @@ pub(super) struct Rules {
 struct Sent {
     at: Instant,
     more: u32,
-    problems: Vec<String>,
+    problems: Vec<Problem>,
 }
 
 /// The waiting events of one channel.
@@ -131,7 +131,7 @@ pub(super) struct Queue {
     places: HashMap<DedupKey, (Severity, u64)>,
     dropped: DropCounts,
     sent: HashMap<DedupKey, Sent>,
-    open: BTreeSet<String>,
+    open: BTreeSet<Problem>,
     gathered: Instant,
     tokens: f64,
     counted: Instant,

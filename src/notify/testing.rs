@@ -98,7 +98,7 @@ pub(super) fn degraded(what: &str, why: &str) -> Event {
     event(
         None,
         EventKind::Degraded {
-            what: what.to_owned(),
+            what: what.to_owned().into(),
             why: why.to_owned(),
         },
     )
@@ -108,7 +108,7 @@ pub(super) fn recovered(what: &str, after: Duration) -> Event {
     event(
         None,
         EventKind::Recovered {
-            what: what.to_owned(),
+            what: what.to_owned().into(),
             after,
             why: None,
         },

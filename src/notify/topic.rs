@@ -36,9 +36,10 @@ impl DedupKey {
             EventKind::BreakerOpened { lever, .. } => lever.to_string(),
             EventKind::BaselineStored { what }
             | EventKind::Released { what }
-            | EventKind::ConfigLoaded { what }
-            | EventKind::Degraded { what, .. }
-            | EventKind::Recovered { what, .. } => what.clone(),
+            | EventKind::ConfigLoaded { what } => what.clone(),
+            EventKind::Degraded { what, .. } | EventKind::Recovered { what, .. } => {
+                what.to_string()
+            }
             EventKind::ByHand { option, to, .. } => {
                 format!("{} {}", option.name(), option.show(*to))
             }
@@ -63,9 +64,8 @@ fn change(done: &ChangeResult) -> String {
     }
 }
 
-/// The names of the problem that `event` starts. The [`EventKind::Recovered`] that ends the problem has one of these
-/// names.
-pub(super) fn problems(event: &Event) -> Vec<String> {
+/// The problems that `event` can start. The [`EventKind::Recovered`] at the end names one of them.
+pub(super) fn problems(event: &Event) -> Vec<Problem> {
     match &event.kind {
         EventKind::Degraded { what, .. } => vec![what.clone()],
         EventKind::WantsMore { resource, .. } => event
@@ -73,16 +73,16 @@ pub(super) fn problems(event: &Event) -> Vec<String> {
             .iter()
             .flat_map(|vm| {
                 [Problem::AtMax, Problem::AtCeiling, Problem::NoFailoverFit]
-                    .map(|problem| problem(vm.id, *resource).to_string())
+                    .map(|problem| problem(vm.id, *resource))
             })
             .collect(),
-        EventKind::HostLimit { resource, .. } => vec![Problem::HostFull(*resource).to_string()],
+        EventKind::HostLimit { resource, .. } => vec![Problem::HostFull(*resource)],
         _ => Vec::new(),
     }
 }
 
-/// The name of the problem that `event` ends.
-pub(super) fn recovery(event: &Event) -> Option<&str> {
+/// The problem that `event` ends.
+pub(super) fn recovery(event: &Event) -> Option<&Problem> {
     match &event.kind {
         EventKind::Recovered { what, .. } => Some(what),
         _ => None,
@@ -185,8 +185,12 @@ mod tests {
                 "vm-101-cpu-ceiling",
                 "vm-101-cpu-failover"
             ]
+            .map(|name| Problem::from(name.to_owned()))
         );
-        assert_eq!(problems(&degraded("quorum", "no quorum")), ["quorum"]);
+        assert_eq!(
+            problems(&degraded("quorum", "no quorum")),
+            [Problem::Quorum]
+        );
         assert!(problems(&refused(101, "no")).is_empty());
     }
 }

@@ -119,7 +119,7 @@ impl Worker {
 
     /// Reports the health of the channel `name` in the journal and through the other channels.
     fn announce(name: &str, shared: &NotifierContext, news: HealthChange) {
-        let what = Problem::Channel(name.to_owned()).to_string();
+        let what = Problem::Channel(name.to_owned());
         match news {
             HealthChange::Failing(why) => {
                 tracing::warn!("notification channel {name}: {why}; the agent tries again");

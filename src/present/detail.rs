@@ -24,16 +24,6 @@ pub const RELEASE_POSTPONED: &str =
 /// The result of a `release` that a newer `release` of the same guest replaced.
 pub const RELEASE_REPLACED: &str = "a newer release command replaced this one";
 
-/// The end of a problem whose VM was released or deleted.
-pub const VM_NOT_MANAGED: &str = "the VM is not managed any more";
-/// The end of a problem whose VM has stopped.
-pub const VM_NOT_RUNNING: &str = "the VM is not running any more";
-/// The end of a problem whose VM has moved.
-pub const VM_ON_OTHER_NODE: &str = "the VM is on another node now";
-/// The end of a problem that another obstacle hides.
-pub const OTHER_OBSTACLE: &str =
-    "the VM keeps its size for another reason now, which `vm-autoscale explain` shows";
-
 /// The result of an `apply`: `vCPUs 1 → 4 applied, balloon 4 GiB → 6 GiB refused: the guest is locked`.
 pub fn applied(changes: &[ChangeResult]) -> String {
     let each = changes

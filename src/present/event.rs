@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::{counted, span};
 use crate::model::{
-    Command, CommandOutcome, CommandRecord, Day, Event, EventKind, Problem, SizeOption,
+    Command, CommandOutcome, CommandRecord, Day, Event, EventKind, Problem, ProblemEnd, SizeOption,
 };
 
 impl fmt::Display for Event {
@@ -101,7 +101,9 @@ impl fmt::Display for EventKind {
             // Problems.
             Self::Degraded { why, .. } => f.write_str(why),
             Self::Recovered { what, after, why } => {
-                let end = why.clone().unwrap_or_else(|| solved(what));
+                let end = why
+                    .as_ref()
+                    .map_or_else(|| solved(what), ToString::to_string);
                 write!(f, "recovered after {}: {end}", span(*after))
             }
 
@@ -129,11 +131,22 @@ fn default_limit(option: SizeOption) -> &'static str {
     }
 }
 
-/// The sentence about the end of the problem `what`.
-fn solved(what: &str) -> String {
-    let Ok(problem) = what.parse() else {
-        return format!("the problem {what} has ended");
-    };
+impl fmt::Display for ProblemEnd {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NotManaged => "the VM is not managed any more",
+            Self::NotRunning => "the VM is not running any more",
+            Self::Moved => "the VM is on another node now",
+            Self::OtherObstacle => {
+                "the VM keeps its size for another reason now, which `vm-autoscale explain` shows"
+            }
+            Self::Text(text) => text,
+        })
+    }
+}
+
+/// The sentence about a solved `problem`.
+fn solved(problem: &Problem) -> String {
     match problem {
         Problem::Quorum => "the cluster has quorum again".to_owned(),
         Problem::HostFull(resource) => format!("the node has room for more {resource} again"),
@@ -157,6 +170,7 @@ fn solved(what: &str) -> String {
         Problem::Facts(_) => "the agent may change the VM again".to_owned(),
         Problem::ChangeBlocked(_, resource) => format!("the VM's {resource} can be changed again"),
         Problem::Channel(name) => format!("the notification channel {name} works again"),
+        Problem::Other(name) => format!("the problem {name} has ended"),
     }
 }
 

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::model::{
-    Event, EventKind, Hold, Moment, Plan, Problem, ProgramAnswer, Reason, Resource, Selection,
-    Settings, Snapshot, Verdict, VmId, VmRef, VmView,
+    Event, EventKind, Hold, Moment, Plan, Problem, ProblemEnd, ProgramAnswer, Reason, Resource,
+    Selection, Settings, Snapshot, Verdict, VmId, VmRef, VmView,
 };
-use crate::present::{self, detail};
+use crate::present;
 
 use super::state::LastingProblem;
 use absence::{Absence, absence};
@@ -197,13 +197,13 @@ impl ProblemTracker {
                 // This problem concerns the node. After the VM has left, the node has room again.
                 Absence::NotJudged(_) if matches!(what, Problem::HostFull(_)) => None,
                 Absence::Hidden | Absence::Solved => None,
-                Absence::Replaced => Some(detail::OTHER_OBSTACLE.to_owned()),
-                Absence::NotJudged(why) => Some(why.to_owned()),
+                Absence::Replaced => Some(ProblemEnd::OtherObstacle),
+                Absence::NotJudged(why) => Some(why),
             };
             if problem.reported {
                 ended.insert(what.clone(), now);
                 let kind = EventKind::Recovered {
-                    what: what.to_string(),
+                    what: what.clone(),
                     after: problem.last_found.since(problem.since),
                     why,
                 };
@@ -220,7 +220,7 @@ impl ProblemTracker {
         let vm_ref = |id: VmId| snapshot.vms.get(&id).map(vm_ref);
         let mut found = TickProblems::new();
         let mut degraded = |problem: Problem, vm: Option<VmRef>, why: String| {
-            let what = problem.to_string();
+            let what = problem.clone();
             found.insert(problem, (vm, EventKind::Degraded { what, why }));
         };
 
@@ -350,7 +350,7 @@ fn problem(verdict: &Verdict, settings: &Settings) -> Option<(Problem, EventKind
             why,
         },
         None => EventKind::Degraded {
-            what: problem.to_string(),
+            what: problem.clone(),
             why,
         },
     };

@@ -17,7 +17,7 @@ use rusqlite::{Connection, OpenFlags};
 use serde_json::Value;
 use vm_autoscale::history::{FILE, Recorder, Sample};
 use vm_autoscale::host::clock;
-use vm_autoscale::model::{EventKind, Mib, Moment, Zone};
+use vm_autoscale::model::{Mib, Moment, Zone};
 
 /// VM 101 has grown to four cores, and the agent has ended.
 fn after_a_growth() -> Node {
@@ -230,14 +230,10 @@ fn a_full_disk_is_reported_once_and_no_minute_is_lost_when_there_is_room_again()
     record_until(1);
     disk.resize("64m", MsFlags::MS_REMOUNT).unwrap();
     record_until(2);
-    let [
-        EventKind::Degraded { what, why },
-        EventKind::Recovered { .. },
-    ] = &events[..]
-    else {
+    let [Err(why), Ok(())] = &events[..] else {
         panic!("{events:?}");
     };
-    assert!(what == "history" && why.contains("full"), "{why}");
+    assert!(why.contains("full"), "{why}");
     finish_writing(&mut recorder, at(minute));
     assert_eq!(recorder.dropped(), 0);
     let db = Connection::open(&path).unwrap();

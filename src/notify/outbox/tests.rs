@@ -74,7 +74,7 @@ fn an_open_problem_is_kept_until_its_end_is_reported() {
         outbox.push(id, shared(event), now);
     }
     let open_problems = |outbox: Outbox| outbox.queue.saved().open;
-    let quorum = BTreeSet::from(["quorum".to_owned()]);
+    let quorum = BTreeSet::from([crate::model::Problem::Quorum]);
     assert_eq!(open_problems(open(dir.path())), quorum);
     // The open problems are also kept after all events are sent.
     for _ in 0..3 {

@@ -153,7 +153,7 @@ mod tests {
             kind: match n % 2 {
                 0 => EventKind::Stopped { why },
                 _ => EventKind::Degraded {
-                    what: "history".to_owned(),
+                    what: crate::model::Problem::History,
                     why,
                 },
             },

@@ -1,14 +1,15 @@
 //! Tells a problem that is solved from one that the decisions no longer show.
 
-use crate::model::{FixedBy, Plan, Problem, Reason, Resource, Snapshot, Verdict, VmRef};
-use crate::present::detail;
+use crate::model::{
+    FixedBy, Plan, Problem, ProblemEnd, Reason, Resource, Snapshot, Verdict, VmRef,
+};
 
 /// The reason why a problem is not found any more.
 pub(super) enum Absence {
     /// The problem is solved.
     Solved,
     /// The VM is not judged any more, for this reason.
-    NotJudged(&'static str),
+    NotJudged(ProblemEnd),
     /// The VM cannot be judged for now, so the problem may still exist.
     Hidden,
     /// The VM keeps its size for another reason, which can last.
@@ -24,13 +25,13 @@ pub(super) fn absence(
 ) -> Absence {
     let Some(vm) = vm else { return Absence::Solved };
     if !snapshot.vms.contains_key(&vm.id) {
-        return Absence::NotJudged(detail::VM_NOT_MANAGED);
+        return Absence::NotJudged(ProblemEnd::NotManaged);
     }
     let resource = problem.resource().unwrap_or(Resource::Cpu);
     let verdict = plan.verdict(vm.id, resource);
     match verdict.map(|verdict| &verdict.reason) {
-        Some(Reason::NotRunning | Reason::Template) => Absence::NotJudged(detail::VM_NOT_RUNNING),
-        Some(Reason::OtherNode { .. }) => Absence::NotJudged(detail::VM_ON_OTHER_NODE),
+        Some(Reason::NotRunning | Reason::Template) => Absence::NotJudged(ProblemEnd::NotRunning),
+        Some(Reason::OtherNode { .. }) => Absence::NotJudged(ProblemEnd::Moved),
         Some(reason) if matches!(problem, Problem::KeptSmall(..)) => match reason {
             Reason::Unreadable { .. } | Reason::BadSettings { .. } | Reason::HandOver { .. } => {
                 Absence::Hidden

@@ -93,15 +93,11 @@ async fn a_damaged_database_is_renamed_and_reported_once_and_a_newer_one_is_not_
     recorder
         .stop(Moment::from_millis(0), MOST, &Zone::default())
         .await;
-    let [
-        EventKind::Degraded { what, why },
-        EventKind::Recovered { .. },
-    ] = &events[..]
-    else {
+    let [Err(why), Ok(())] = &events[..] else {
         panic!("{events:?}");
     };
     assert!(
-        what == "history" && why.contains("renamed to") && why.contains("history.db.damaged"),
+        why.contains("renamed to") && why.contains("history.db.damaged"),
         "{why}"
     );
     assert!(Reader::open(&path).is_ok());
