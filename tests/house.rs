@@ -25,10 +25,10 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("observe", &["model", "paths", "host", "pve"]),
     ("decide", &["model"]),
     ("act", &["model", "paths", "host", "pve", "cluster"]),
-    ("record", &["model", "host", "present"]),
+    ("record", &["model", "paths", "host", "present"]),
     ("history", &["model", "host"]),
     ("notify", &["model", "host", "present", "pve", "config"]),
-    ("backtest", &["model", "pve", "config", "decide"]),
+    ("backtest", &["model", "present", "pve", "config", "decide"]),
     ("metrics", &["model", "paths", "host", "record"]),
     ("access", &["model"]),
     (

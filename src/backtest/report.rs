@@ -1,5 +1,9 @@
 //! The results of a backtest, for each VM and in total: the agent's allocations, compared with other ways of sizing.
 
+pub(crate) mod page;
+mod plot;
+pub(crate) mod text;
+
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 

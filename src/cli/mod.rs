@@ -16,7 +16,6 @@ pub mod import_config;
 mod ledger;
 mod limits;
 mod limits_in_use;
-mod logging;
 mod manage;
 mod metrics;
 mod notify_test;

@@ -4,11 +4,12 @@ use hyper::Method;
 use serde_json::json;
 
 use super::output::OutputFormat;
-use super::{CommandResult, agent, block_on, logging, show};
+use super::{CommandResult, agent, block_on, show};
 use crate::api::{Paused, Resumed};
 use crate::daemon::offline;
 use crate::model::{Pause, PauseScope};
 use crate::paths::Layout;
+use crate::record::logging;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {

@@ -9,8 +9,7 @@ use serde_json::{Value, json};
 
 use super::output::OutputFormat;
 use super::{
-    CommandResult, Exit, Failure, agent, block_on, etc_pve, logging, print_stderr, print_wrapped,
-    show,
+    CommandResult, Exit, Failure, agent, block_on, etc_pve, print_stderr, print_wrapped, show,
 };
 use crate::api::{ReleaseRequested, Released, Reply};
 use crate::daemon::offline::{self, NodeLock};
@@ -18,6 +17,7 @@ use crate::host::NodeMemory;
 use crate::model::{GuestKind, Mib, NodeName, VmId};
 use crate::paths::Layout;
 use crate::pve::{QemuProcess, VmConfig, VmList, pmxcfs};
+use crate::record::logging;
 
 #[derive(Debug, clap::Args)]
 // Without this, clap creates a group for the struct that contains every argument.

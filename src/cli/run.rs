@@ -3,9 +3,10 @@
 use tracing::Level;
 
 use super::output::OutputFormat;
-use super::{Exit, logging, status};
+use super::{Exit, status};
 use crate::daemon;
 use crate::paths::Layout;
+use crate::record::logging;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {

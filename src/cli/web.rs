@@ -20,7 +20,7 @@ pub(super) struct Args {
 
 #[cfg(feature = "tls")]
 pub(super) fn run(args: Args, layout: &Layout) -> CommandResult {
-    let _log = super::logging::start(tracing::Level::INFO);
+    let _log = crate::record::logging::start(tracing::Level::INFO);
     let options = crate::web::Options {
         socket: layout.api_socket(),
         certificate: layout.web_socket(),

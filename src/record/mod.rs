@@ -5,6 +5,7 @@
 pub mod history;
 mod hourly_warnings;
 pub mod journal;
+pub(crate) mod logging;
 mod state;
 mod watch;
 

@@ -1,18 +1,15 @@
 //! `vm-autoscale backtest`: simulates the agent on recorded histories.
 
-mod page;
-mod plot;
 mod progress;
 mod records;
 mod sources;
-mod text;
 
 use std::path::{Path, PathBuf};
 
 use super::output::OutputFormat;
 use super::table::terminal_width;
 use super::{CommandResult, print_stderr, show};
-use crate::backtest::report::Report;
+use crate::backtest::report::{Report, page, text};
 use crate::backtest::run;
 use crate::cluster::{self, SharedSettings};
 use crate::config::{self, LoadError};

@@ -2,9 +2,9 @@
 
 use anstyle::{AnsiColor, Style};
 
+use super::{Comparison, Report, SizingMethod, Summary, VmReport};
 use crate::backtest::bill::{Bill, SizeHistory};
 use crate::backtest::chart;
-use crate::backtest::report::{Comparison, Report, SizingMethod, Summary, VmReport};
 use crate::backtest::trace::Demand;
 use crate::model::{Resource, sanitize};
 use crate::present::counted;
@@ -17,7 +17,7 @@ const WIDEST: usize = 160;
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
 /// The whole report for a terminal of `width` columns.
-pub(super) fn text(report: &Report, width: usize) -> String {
+pub(crate) fn text(report: &Report, width: usize) -> String {
     let mut text: String = report
         .vms
         .iter()

@@ -4,7 +4,7 @@ use minijinja::{Environment, Error, Value, context};
 
 use super::plot::plot;
 use super::text::{length, percent, round, share_of_peak};
-use crate::backtest::report::{Comparison, Report, SizingMethod, Summary, VmReport};
+use super::{Comparison, Report, SizingMethod, Summary, VmReport};
 use crate::model::{Resource, sanitize};
 use crate::present::counted;
 
@@ -15,7 +15,7 @@ const HEADS: [&str; 5] = ["Allocated", "Slack", "Unmet", "Time short", "Changes"
 ///
 /// # Errors
 /// The template cannot be rendered.
-pub(super) fn page(report: &Report, origin: &str) -> Result<String, Error> {
+pub(crate) fn page(report: &Report, origin: &str) -> Result<String, Error> {
     let title = match report.vms.as_slice() {
         [vm] => format!("Backtest of {}", name(vm)),
         vms => format!("Backtest of {} VMs", vms.len()),

@@ -19,7 +19,7 @@ use queue::{Lines, Stderr};
 
 /// The log. Dropping it writes the last lines.
 #[must_use]
-pub(super) struct Log(Option<Lines>);
+pub(crate) struct Log(Option<Lines>);
 
 impl Drop for Log {
     fn drop(&mut self) {
@@ -30,7 +30,7 @@ impl Drop for Log {
 }
 
 /// Sets up logging for the process. `level` is the minimum level of the agent's lines.
-pub(super) fn start(level: Level) -> Log {
+pub(crate) fn start(level: Level) -> Log {
     let filter = Targets::new()
         .with_default(Level::WARN)
         .with_target("vm_autoscale", level);
@@ -66,7 +66,7 @@ pub(super) fn start(level: Level) -> Log {
 }
 
 /// Logs the work of a command without a daemon to the journal of the node.
-pub(super) fn to_journal(layout: &Layout) -> Log {
+pub(crate) fn to_journal(layout: &Layout) -> Log {
     // Another root directory has no journal.
     let journald = layout.is_system().then(Journald::connect).flatten();
     let lines = journald.and_then(|journald| Lines::for_sink(journald).ok());
