@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use vm_autoscale::access::{Access, PveDaemon};
-use vm_autoscale::api::{Problem, ProblemCode, Server, Sources, StateFeed};
+use vm_autoscale::api::{ApiProblem, ProblemCode, Server, Sources, StateFeed};
 use vm_autoscale::history::{FILE, Recorder, Sample};
 use vm_autoscale::host::clock;
 use vm_autoscale::model::{Mib, VmId, Zone};
@@ -53,7 +53,7 @@ fn main() {
     grant_all(&dir.path().join("pvedaemon"));
     let socket = dir.path().join("api.sock");
     let feed = StateFeed::new(Some(Arc::new(state(dir.path()))));
-    let refused = || Problem::new(ProblemCode::Conflict, "refused");
+    let refused = || ApiProblem::new(ProblemCode::Conflict, "refused");
     let sources = Sources {
         node: "pve1".parse().expect("a node's name"),
         access: Access::new(PveDaemon::new(Some(dir.path().join("pvedaemon")))),

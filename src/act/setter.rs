@@ -129,7 +129,7 @@ impl Setter {
     /// # Errors
     /// [`SetError`]: some options may be set nevertheless.
     pub(super) async fn set(&self, vm: VmId, options: &[(&str, String)]) -> Result<(), SetError> {
-        let with_notes = self.intend(vm, options).await?;
+        let with_notes = self.record_intent(vm, options).await?;
         self.run(vm, options, self.qm.set_once(vm, &with_notes))
             .await?;
         self.note_written(vm).await;
@@ -145,7 +145,7 @@ impl Setter {
         vm: VmId,
         options: &[(&str, String)],
     ) -> Result<(), SetError> {
-        let with_notes = self.intend(vm, options).await?;
+        let with_notes = self.record_intent(vm, options).await?;
         self.run(vm, options, self.qm.set(vm, &with_notes)).await?;
         self.note_written(vm).await;
         Ok(())
@@ -200,7 +200,7 @@ impl Setter {
 
     /// Stores that `qm set` is about to run with `options`. Returns the options with the digest of the configuration, and
     /// with the VM's notes if the notes must change.
-    async fn intend<'a>(
+    async fn record_intent<'a>(
         &self,
         vm: VmId,
         options: &[(&'a str, String)],
@@ -214,7 +214,8 @@ impl Setter {
             let _lock = files.lock_shared_data();
             let words = words.iter().map(|(o, value)| (o.as_str(), value.clone()));
             let options: Vec<(&str, String)> = words.collect();
-            cluster::intend(&files, &node, vm, &options, clock::now()).map_err(|e| e.to_string())
+            cluster::record_intent(&files, &node, vm, &options, clock::now())
+                .map_err(|e| e.to_string())
         });
         let IntentResult {
             edits,

@@ -8,7 +8,7 @@ use hyper::HeaderMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::answer::{Problem, ProblemCode};
+use super::answer::{ApiProblem, ProblemCode};
 use super::caller::Caller;
 use super::command::CommandKind;
 use super::respond::{ApiResponse, ServerContext, data, unavailable};
@@ -74,7 +74,7 @@ impl ServerContext {
         caller: &Caller,
         headers: &HeaderMap,
         body: &[u8],
-    ) -> Result<ApiResponse, Problem> {
+    ) -> Result<ApiResponse, ApiProblem> {
         if let Caller::Nobody = caller {
             return Err(Denied::Login.into());
         }
@@ -105,7 +105,7 @@ impl ServerContext {
                 Some(problem) if problem.code == ProblemCode::Unavailable => return Err(problem),
                 // Alertmanager repeats a request only after a status of 5xx (alertmanager: notify/webhook/webhook.go).
                 Some(problem) if problem.code == ProblemCode::TooMany => {
-                    retry = Some(Problem::new(ProblemCode::Unavailable, problem.message));
+                    retry = Some(ApiProblem::new(ProblemCode::Unavailable, problem.message));
                 }
                 Some(problem) => first = first.or(Some(problem)),
                 None => {}
@@ -137,7 +137,7 @@ impl ServerContext {
         node: NodeName,
         headers: &HeaderMap,
         alerts: Vec<Alert>,
-    ) -> Result<Vec<AlertResult>, Problem> {
+    ) -> Result<Vec<AlertResult>, ApiProblem> {
         let of_all = |why: &str| {
             let taken = alerts.iter().map(|alert| AlertResult {
                 fingerprint: alert.fingerprint(),
@@ -154,7 +154,7 @@ impl ServerContext {
             let parsed = serde_json::from_slice(&body).map(|PeerAnswer { data }| data);
             return parsed.map_err(|e| unavailable(&format!("the answer of the other agent: {e}")));
         }
-        match serde_json::from_slice::<Problem>(&body) {
+        match serde_json::from_slice::<ApiProblem>(&body) {
             // The other agent requests a retry.
             Ok(problem) if matches!(status.as_u16(), 429 | 503) => {
                 Err(unavailable(&problem.message))
@@ -166,14 +166,17 @@ impl ServerContext {
 }
 
 /// The response with the results of `all` alerts. If all were refused, the error is this node's `first` problem.
-fn answer_to_sender(all: &[AlertResult], first: Option<Problem>) -> Result<ApiResponse, Problem> {
+fn answer_to_sender(
+    all: &[AlertResult],
+    first: Option<ApiProblem>,
+) -> Result<ApiResponse, ApiProblem> {
     // The collection is `Some` only if no alert was accepted.
     let refused = all.iter().map(|taken| taken.problem.as_deref());
     match refused.collect::<Option<Vec<&str>>>() {
         // If this node found no problem, another node has refused all alerts.
         Some(whys) => Err(first.unwrap_or_else(|| {
             let why = whys.first().copied().unwrap_or_default();
-            Problem::new(ProblemCode::BadRequest, why.to_owned())
+            ApiProblem::new(ProblemCode::BadRequest, why.to_owned())
         })),
         None => data(&all),
     }
@@ -183,8 +186,8 @@ fn answer_to_sender(all: &[AlertResult], first: Option<Problem>) -> Result<ApiRe
 ///
 /// # Errors
 /// The body is not a webhook of Alertmanager, or has no alerts or too many.
-fn read(body: &[u8]) -> Result<Vec<Alert>, Problem> {
-    let refused = |why| Problem::new(ProblemCode::BadRequest, why);
+fn read(body: &[u8]) -> Result<Vec<Alert>, ApiProblem> {
+    let refused = |why| ApiProblem::new(ProblemCode::BadRequest, why);
     let webhook: Webhook = serde_json::from_slice(body).map_err(|e| {
         let why = sanitize(&e.to_string(), SHOWN);
         refused(format!("the body is not a webhook of Alertmanager: {why}"))
@@ -207,7 +210,7 @@ impl Alert {
     ///
     /// # Errors
     /// The alert names no VM, or its annotations are not a valid hint.
-    fn command(&self) -> Result<Command, Problem> {
+    fn command(&self) -> Result<Command, ApiProblem> {
         // Build the body of a hint request, so that an alert goes through the same parser.
         let annotations = self.annotations.iter();
         let mut fields: Map<String, Value> = annotations
@@ -253,13 +256,13 @@ impl Alert {
     }
 
     /// The VM in the label `vmid`, or in the label `id` of the agent's metrics and of the PVE exporter: `qemu/101`.
-    fn vm(&self) -> Result<VmId, Problem> {
+    fn vm(&self) -> Result<VmId, ApiProblem> {
         let label = |name: &str| self.labels.get(name).map(String::as_str);
         let id = label("vmid").or_else(|| label("id")?.rsplit('/').next());
-        let missing = || Problem::field("vmid", "the alert has no label vmid or id".to_owned());
+        let missing = || ApiProblem::field("vmid", "the alert has no label vmid or id".to_owned());
         let id = id.ok_or_else(missing)?;
         id.parse()
-            .map_err(|e| Problem::field("vmid", format!("{e}")))
+            .map_err(|e| ApiProblem::field("vmid", format!("{e}")))
     }
 }
 

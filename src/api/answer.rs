@@ -223,7 +223,7 @@ impl ProblemCode {
 /// The reason why a request was not processed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
-pub struct Problem {
+pub struct ApiProblem {
     /// A sentence for the user.
     pub message: String,
     /// The kind of problem.
@@ -236,7 +236,7 @@ pub struct Problem {
     pub data: Option<serde_json::Value>,
 }
 
-impl From<Denied> for Problem {
+impl From<Denied> for ApiProblem {
     fn from(denied: Denied) -> Self {
         let code = match denied {
             Denied::Malformed(_) => ProblemCode::BadRequest,
@@ -250,7 +250,7 @@ impl From<Denied> for Problem {
     }
 }
 
-impl From<HistoryError> for Problem {
+impl From<HistoryError> for ApiProblem {
     fn from(error: HistoryError) -> Self {
         let code = match &error {
             HistoryError::NoSamples(_) => ProblemCode::NotFound,
@@ -261,7 +261,7 @@ impl From<HistoryError> for Problem {
     }
 }
 
-impl Problem {
+impl ApiProblem {
     /// A problem with the sentence `message`.
     pub fn new(code: ProblemCode, message: impl Into<String>) -> Self {
         Self {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use hyper::{HeaderMap, Method};
 use serde::{Deserialize, Serialize};
 
-use super::answer::{Problem, ProblemCode};
+use super::answer::{ApiProblem, ProblemCode};
 use crate::access::{Access, Credential, Denied, Right};
 use crate::model::{Actor, Command, NodeName, PauseScope, Resource, VmId};
 
@@ -42,7 +42,7 @@ impl Caller {
         is_root: bool,
         method: &Method,
         headers: &HeaderMap,
-    ) -> Result<Self, Problem> {
+    ) -> Result<Self, ApiProblem> {
         let forwarded = headers.get("x-forwarded-for");
         if is_root && forwarded.is_none() {
             return Ok(Self::Root);
@@ -70,7 +70,7 @@ impl Caller {
         &self,
         access: &Access,
         right: &Right,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), ApiProblem> {
         match self {
             Self::Root => Ok(()),
             Self::User(credential, from) => {
@@ -81,7 +81,7 @@ impl Caller {
     }
 
     /// Whether the caller has a permission. An error says why this is unknown.
-    pub(super) async fn has(&self, access: &Access, right: &Right) -> Result<bool, Problem> {
+    pub(super) async fn has(&self, access: &Access, right: &Right) -> Result<bool, ApiProblem> {
         match self.require_right(access, right).await {
             Ok(()) => Ok(true),
             Err(no) if matches!(no.code, ProblemCode::Forbidden | ProblemCode::NotFound) => {
@@ -106,7 +106,7 @@ impl Caller {
         access: &Access,
         node: &NodeName,
         command: &Command,
-    ) -> Result<Actor, Problem> {
+    ) -> Result<Actor, ApiProblem> {
         match self {
             Self::Root => Ok(Actor::Root),
             Self::Nobody => Err(Denied::Login.into()),
@@ -124,7 +124,7 @@ impl Caller {
         access: &Access,
         node: &NodeName,
         vm: Option<VmId>,
-    ) -> Result<Session, Problem> {
+    ) -> Result<Session, ApiProblem> {
         let views = [
             ("status".to_owned(), Right::on_node(node, &["Sys.Audit"])),
             (
@@ -157,7 +157,7 @@ impl Caller {
     }
 
     /// A new ticket for the caller, whose present ticket is still valid.
-    pub(super) async fn renew(&self, access: &Access) -> Result<(Actor, String), Problem> {
+    pub(super) async fn renew(&self, access: &Access) -> Result<(Actor, String), ApiProblem> {
         match self {
             Self::User(credential, from) => {
                 let ticket = access.renew(credential, from).await?;
@@ -169,7 +169,10 @@ impl Caller {
     }
 
     /// The VMs that the caller has permission to see; `None` means all.
-    pub(super) async fn visible(&self, access: &Access) -> Result<Option<BTreeSet<VmId>>, Problem> {
+    pub(super) async fn visible(
+        &self,
+        access: &Access,
+    ) -> Result<Option<BTreeSet<VmId>>, ApiProblem> {
         match self {
             Self::Root => Ok(None),
             Self::User(credential, from) => Ok(Some(access.visible(credential, from).await?)),

@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-use super::answer::{Problem, Waiting};
+use super::answer::{ApiProblem, Waiting};
 use crate::access::http_exchange;
 use crate::host::clock;
 
@@ -66,7 +66,7 @@ pub enum ClientError {
     },
     /// The daemon refused the request, or the command failed.
     #[error("{0}")]
-    Refused(Problem),
+    Refused(ApiProblem),
 }
 
 impl Client {
@@ -93,7 +93,7 @@ impl Client {
         if status.is_success() {
             return Ok(Reply::Done(self.data(&body)?));
         }
-        match serde_json::from_slice::<Problem>(&body) {
+        match serde_json::from_slice::<ApiProblem>(&body) {
             Ok(problem) => Err(ClientError::Refused(problem)),
             Err(_) => Err(self.response_error(format!("status {status}"))),
         }
@@ -110,7 +110,7 @@ impl Client {
         )
         .await;
         let (status, body) = answered.map_err(|_| ClientError::Silent(COMMAND_TIMEOUT))??;
-        match serde_json::from_slice::<Problem>(&body) {
+        match serde_json::from_slice::<ApiProblem>(&body) {
             Ok(problem) if !status.is_success() => Err(ClientError::Refused(problem)),
             _ if !status.is_success() => Err(self.response_error(format!("status {status}"))),
             _ => Ok(String::from_utf8_lossy(&body).into_owned()),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::answer::Problem;
+use super::answer::ApiProblem;
 use super::fields::Fields;
 use crate::model::{Amount, Command, ExpectedChange, PauseScope, Resource, VmId};
 
@@ -30,7 +30,7 @@ impl CommandKind {
     ///
     /// # Errors
     /// The body is not a JSON object, or has an unknown field or an invalid value.
-    pub(super) fn read(self, body: &[u8]) -> Result<Command, Problem> {
+    pub(super) fn read(self, body: &[u8]) -> Result<Command, ApiProblem> {
         let mut fields = Fields::parse(body, self.fields())?;
         Ok(match self {
             Self::Pause(scope) => Command::Pause {
@@ -97,13 +97,13 @@ impl CommandKind {
 }
 
 /// Reads a hint for `vmid` from `fields`.
-fn hint(vmid: VmId, fields: &mut Fields) -> Result<Command, Problem> {
+fn hint(vmid: VmId, fields: &mut Fields) -> Result<Command, ApiProblem> {
     let cpu = fields.take_optional("cpu")?.map(Amount::Cpu);
     let memory = fields.take_optional("memory")?.map(Amount::Memory);
     let at_least: Vec<Amount> = cpu.into_iter().chain(memory).collect();
     if at_least.is_empty() {
         let why = "a hint needs the cores (cpu) or the MiB (memory) that the VM will need";
-        return Err(Problem::field("cpu", why.to_owned()));
+        return Err(ApiProblem::field("cpu", why.to_owned()));
     }
     Ok(Command::Hint {
         vmid,
@@ -115,14 +115,14 @@ fn hint(vmid: VmId, fields: &mut Fields) -> Result<Command, Problem> {
 }
 
 /// Reads the limits for `vmid` from `fields`.
-fn limit(vmid: VmId, fields: &mut Fields) -> Result<Command, Problem> {
+fn limit(vmid: VmId, fields: &mut Fields) -> Result<Command, ApiProblem> {
     let (cpu, memory) = (
         fields.take_optional("cpu")?,
         fields.take_optional("memory")?,
     );
     if cpu.is_none() && memory.is_none() {
         let why = "the request needs limits for cpu (cores) or memory (MiB)";
-        return Err(Problem::field("cpu", why.to_owned()));
+        return Err(ApiProblem::field("cpu", why.to_owned()));
     }
     Ok(Command::Limit {
         vmid,

@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use strum::VariantNames;
 
-use super::answer::{Problem, ProblemCode};
+use super::answer::{ApiProblem, ProblemCode};
 use crate::model::{Moment, Period, Reason, VmId, sanitize};
 use crate::record::VmState;
 use crate::record::history::Search;
@@ -22,14 +22,14 @@ pub(super) struct Range {
 
 impl Range {
     /// Reads `from`, `to` and `step` (in seconds) from a query. The default is the last day before `now`.
-    pub(super) fn read(query: Option<&str>, now: Moment) -> Result<Self, Problem> {
+    pub(super) fn read(query: Option<&str>, now: Moment) -> Result<Self, ApiProblem> {
         let mut fields = Fields::from_query(query, &["from", "to", "step"])?;
         let to = fields.take_optional("to")?.unwrap_or(now).min(now);
         let day = Duration::from_secs(86_400);
         let from = fields.take_optional("from")?.unwrap_or(to - day);
         if from >= to {
             let why = "must be before `to`, and `to` must not be in the future";
-            return Err(Problem::field("from", why.to_owned()));
+            return Err(ApiProblem::field("from", why.to_owned()));
         }
         let step = fields.number("step")?.map(Duration::from_secs);
         Ok(Self { from, to, step })
@@ -42,7 +42,7 @@ const EVENTS: u64 = 50;
 pub const MOST_EVENTS: u64 = 2000;
 
 /// Reads `from`, `to` and `last` from a query for events: of `vm`, or of all VMs.
-pub(super) fn events(query: Option<&str>, vm: Option<VmId>) -> Result<Search, Problem> {
+pub(super) fn events(query: Option<&str>, vm: Option<VmId>) -> Result<Search, ApiProblem> {
     let mut fields = Fields::from_query(query, &["from", "to", "last"])?;
     let last = fields.number("last")?.unwrap_or(EVENTS).min(MOST_EVENTS);
     Ok(Search {
@@ -55,20 +55,20 @@ pub(super) fn events(query: Option<&str>, vm: Option<VmId>) -> Result<Search, Pr
 }
 
 /// The VM with the number `id`.
-pub(super) fn parse_vm(id: &str) -> Result<VmId, Problem> {
+pub(super) fn parse_vm(id: &str) -> Result<VmId, ApiProblem> {
     id.parse()
-        .map_err(|e| Problem::field("vmid", format!("{e}")))
+        .map_err(|e| ApiProblem::field("vmid", format!("{e}")))
 }
 
 /// The VM in the field `vmid` of a query, if there is one.
-pub(super) fn vm_of(query: Option<&str>) -> Result<Option<VmId>, Problem> {
+pub(super) fn vm_of(query: Option<&str>) -> Result<Option<VmId>, ApiProblem> {
     let vmid = Fields::from_query(query, &["vmid"])?.take_optional::<String>("vmid")?;
     vmid.map(|id| parse_vm(&id)).transpose()
 }
 
 /// The days in a query for a ledger: `month`, such as `2026-12`, or `from` and `to`, such as `2026-12-01`. `None` means
 /// the present month.
-pub(super) fn period(query: Option<&str>) -> Result<Option<Period>, Problem> {
+pub(super) fn period(query: Option<&str>) -> Result<Option<Period>, ApiProblem> {
     let mut fields = Fields::from_query(query, &["month", "from", "to"])?;
     let month = fields.take_optional::<String>("month")?;
     let (first, last) = (
@@ -85,21 +85,21 @@ pub(super) fn period(query: Option<&str>) -> Result<Option<Period>, Problem> {
     };
     period
         .map(Some)
-        .map_err(|why| Problem::field(name, why.to_owned()))
+        .map_err(|why| ApiProblem::field(name, why.to_owned()))
 }
 
 /// Reads the required field `text` of a body.
-pub(super) fn text(body: &[u8]) -> Result<String, Problem> {
+pub(super) fn text(body: &[u8]) -> Result<String, ApiProblem> {
     Fields::parse(body, &["text"])?.required("text")
 }
 
 /// Checks that a body has no fields.
-pub(super) fn no_fields(body: &[u8]) -> Result<(), Problem> {
+pub(super) fn no_fields(body: &[u8]) -> Result<(), ApiProblem> {
     Fields::parse(body, &[]).map(|_| ())
 }
 
 /// Checks that a query has no fields.
-pub(super) fn no_query(query: Option<&str>) -> Result<(), Problem> {
+pub(super) fn no_query(query: Option<&str>) -> Result<(), ApiProblem> {
     Fields::from_query(query, &[]).map(|_| ())
 }
 
@@ -112,17 +112,17 @@ pub(super) struct VmFilter {
 
 impl VmFilter {
     /// Reads `tag`, `state` (the reason code of CPU or memory) and `q` (a part of the name or of the number).
-    pub(super) fn read(query: Option<&str>) -> Result<Self, Problem> {
+    pub(super) fn read(query: Option<&str>) -> Result<Self, ApiProblem> {
         let mut fields = Fields::from_query(query, &["tag", "state", "q"])?;
         let mut lower = |name| {
             let text = fields.take_optional::<String>(name)?;
-            Ok::<_, Problem>(text.map(|text| text.to_lowercase()))
+            Ok::<_, ApiProblem>(text.map(|text| text.to_lowercase()))
         };
         let [tag, state, text] = [lower("tag")?, lower("state")?, lower("q")?];
         if let Some(state) = &state
             && !Reason::VARIANTS.contains(&state.as_str())
         {
-            return Err(Problem::field(
+            return Err(ApiProblem::field(
                 "state",
                 unknown("code", state, Reason::VARIANTS),
             ));
@@ -146,13 +146,13 @@ pub(super) struct Fields(Map<String, Value>);
 
 impl Fields {
     /// Parses a JSON body, which may have only the fields in `allowed`. An empty body has no fields.
-    pub(super) fn parse(body: &[u8], allowed: &[&str]) -> Result<Self, Problem> {
+    pub(super) fn parse(body: &[u8], allowed: &[&str]) -> Result<Self, ApiProblem> {
         if body.iter().all(u8::is_ascii_whitespace) {
             return Ok(Self(Map::new()));
         }
         let fields: Map<String, Value> = serde_json::from_slice(body).map_err(|e| {
             let why = sanitize(&e.to_string(), 120);
-            Problem::new(
+            ApiProblem::new(
                 ProblemCode::BadRequest,
                 format!("the body is not a JSON object: {why}"),
             )
@@ -160,7 +160,7 @@ impl Fields {
         Self(fields).allow_only(allowed)
     }
 
-    fn allow_only(self, allowed: &[&str]) -> Result<Self, Problem> {
+    fn allow_only(self, allowed: &[&str]) -> Result<Self, ApiProblem> {
         match self.0.keys().find(|name| !allowed.contains(&name.as_str())) {
             None => Ok(self),
             Some(name) => Err(unknown_field(&sanitize(name, 40), allowed)),
@@ -168,27 +168,27 @@ impl Fields {
     }
 
     /// Parses a query. All its values are text.
-    fn from_query(query: Option<&str>, allowed: &[&str]) -> Result<Self, Problem> {
+    fn from_query(query: Option<&str>, allowed: &[&str]) -> Result<Self, ApiProblem> {
         let url = format!("http://localhost/?{}", query.unwrap_or_default());
         let url = reqwest::Url::parse(&url)
-            .map_err(|e| Problem::new(ProblemCode::BadRequest, format!("the query: {e}")))?;
+            .map_err(|e| ApiProblem::new(ProblemCode::BadRequest, format!("the query: {e}")))?;
         let pairs = url.query_pairs();
         let fields =
             pairs.map(|(name, value)| (name.into_owned(), Value::String(value.into_owned())));
         Self(fields.collect()).allow_only(allowed)
     }
 
-    fn number(&mut self, name: &str) -> Result<Option<u64>, Problem> {
+    fn number(&mut self, name: &str) -> Result<Option<u64>, ApiProblem> {
         let text = self.take_optional::<String>(name)?;
         let number = text.map(|text| text.parse());
         number
             .transpose()
-            .map_err(|_| Problem::field(name, "expected a whole number".to_owned()))
+            .map_err(|_| ApiProblem::field(name, "expected a whole number".to_owned()))
     }
 
     /// Reads the required field `name`.
-    pub(super) fn required<T: DeserializeOwned>(&mut self, name: &str) -> Result<T, Problem> {
-        let missing = || Problem::field(name, "missing".to_owned());
+    pub(super) fn required<T: DeserializeOwned>(&mut self, name: &str) -> Result<T, ApiProblem> {
+        let missing = || ApiProblem::field(name, "missing".to_owned());
         self.take_optional(name)?.ok_or_else(missing)
     }
 
@@ -196,17 +196,17 @@ impl Fields {
     pub(super) fn take_optional<T: DeserializeOwned>(
         &mut self,
         name: &str,
-    ) -> Result<Option<T>, Problem> {
+    ) -> Result<Option<T>, ApiProblem> {
         let Some(value) = self.0.remove(name) else {
             return Ok(None);
         };
         serde_json::from_value(value)
-            .map_err(|e| Problem::field(name, sanitize(&e.to_string(), 120)))
+            .map_err(|e| ApiProblem::field(name, sanitize(&e.to_string(), 120)))
     }
 }
 
-fn unknown_field(name: &str, allowed: &[&str]) -> Problem {
-    Problem::field(name, unknown("field", name, allowed))
+fn unknown_field(name: &str, allowed: &[&str]) -> ApiProblem {
+    ApiProblem::field(name, unknown("field", name, allowed))
 }
 
 /// The message that `word` is unknown, with the nearest known `kind`.

@@ -19,7 +19,7 @@ use sha2::Sha256;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::answer::{Problem, ProblemCode};
+use super::answer::{ApiProblem, ProblemCode};
 use super::repeats::request_key;
 use super::respond::{ApiResponse, ServerContext, TURN_WITHIN, unavailable};
 use crate::host::clock;
@@ -47,7 +47,7 @@ impl ServerContext {
         name: &str,
         headers: &HeaderMap,
         body: &Bytes,
-    ) -> Result<ApiResponse, Problem> {
+    ) -> Result<ApiResponse, ApiProblem> {
         let now = clock::now();
         let signature = Signature::read(headers, now)?;
         let hook = self.sources.hooks.borrow().get(name).cloned();
@@ -65,7 +65,7 @@ impl ServerContext {
         let secret = read.await.unwrap_or_else(|e| Err(io::Error::other(e)));
         let secret = secret.map_err(|e| {
             let why = format!("the secret of the hook cannot be read: {e}");
-            Problem::new(ProblemCode::Failed, why)
+            ApiProblem::new(ProblemCode::Failed, why)
         })?;
         if !signature.is_signed_with(&secret, body) {
             return Err(not_signed());
@@ -99,7 +99,7 @@ impl Signature {
     ///
     /// # Errors
     /// The signature is missing or malformed, or the timestamp is more than [`SKEW`] from `now`.
-    fn read(headers: &HeaderMap, now: Moment) -> Result<Self, Problem> {
+    fn read(headers: &HeaderMap, now: Moment) -> Result<Self, ApiProblem> {
         let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
         let (signature, stamp) = match (text("x-signature-256"), text("x-hub-signature-256")) {
             (Some(signature), _) => (signature, Some(text("x-timestamp").ok_or_else(not_signed)?)),
@@ -111,7 +111,7 @@ impl Signature {
             let sent = Moment::from_millis(sent.ok_or_else(not_signed)?);
             if now.since(sent) > SKEW || sent.since(now) > SKEW {
                 let why = "X-Timestamp is more than 5 minutes from the time of the node";
-                return Err(Problem::new(ProblemCode::Login, why.to_owned()));
+                return Err(ApiProblem::new(ProblemCode::Login, why.to_owned()));
             }
         }
         let digits = signature.strip_prefix("sha256=").unwrap_or(signature);
@@ -147,9 +147,9 @@ fn begins_with_stamp(body: &[u8]) -> bool {
     parts.next().is_some() && stamp.is_some_and(|stamp| stamp.parse::<i64>().is_ok())
 }
 
-fn not_signed() -> Problem {
+fn not_signed() -> ApiProblem {
     let why = "no hook has this name and this signature: see `hooks` in the configuration";
-    Problem::new(ProblemCode::Login, why.to_owned())
+    ApiProblem::new(ProblemCode::Login, why.to_owned())
 }
 
 /// Reads the secret in `file`, without white space at the end, such as the line break that an editor adds.
@@ -189,7 +189,7 @@ mod tests {
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    fn read(headers: &[(&'static str, String)]) -> Result<Signature, Problem> {
+    fn read(headers: &[(&'static str, String)]) -> Result<Signature, ApiProblem> {
         let headers = headers.iter().map(|(name, value)| {
             let name = hyper::header::HeaderName::from_static(name);
             (name, value.parse().unwrap())

@@ -24,8 +24,8 @@ mod tenants;
 mod visible;
 
 pub use answer::{
-    Answer, Hinted, LimitsSet, Managed, Paused, Prepared, Problem, ProblemCode, ReleaseRequested,
-    Released, Reloaded, Resumed, Waiting,
+    Answer, ApiProblem, Hinted, LimitsSet, Managed, Paused, Prepared, ProblemCode,
+    ReleaseRequested, Released, Reloaded, Resumed, Waiting,
 };
 pub use caller::Session;
 pub use client::{Client, ClientError, Reply};

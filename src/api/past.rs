@@ -8,13 +8,13 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::answer::{Problem, ProblemCode};
+use super::answer::{ApiProblem, ProblemCode};
 use super::caller::Caller;
 use super::fields::{self, Range};
 use super::peers::{Missing, is_part, refusal, take_data};
 use super::respond::{ApiResponse, ServerContext, data, unavailable};
 use super::routes::Report;
-use crate::history::{Guest, HistoryError, Line, Past, Reader, ledger_csv};
+use crate::history::{Guest, HistoryError, Line, Reader, TrendSamples, ledger_csv};
 use crate::host::clock;
 use crate::model::{Moment, NodeName, VmId};
 use crate::record::history;
@@ -43,7 +43,7 @@ impl ServerContext {
         head: &Parts,
         vm: VmId,
         Range { from, to, step }: Range,
-    ) -> Result<ApiResponse, Problem> {
+    ) -> Result<ApiResponse, ApiProblem> {
         let read = move |reader: Reader| reader.part(vm, from, to, step);
         let (mut series, mut is_known) = self.samples(vm, read).await?;
         // With the same step, the parts have the same time spans.
@@ -72,7 +72,7 @@ impl ServerContext {
         caller: &Caller,
         head: &Parts,
         vm: VmId,
-    ) -> Result<ApiResponse, Problem> {
+    ) -> Result<ApiResponse, ApiProblem> {
         // Before the first decision the maximum is unknown. The rest of the response does not need it.
         let state = self.state().ok();
         let kind = state.as_ref().and_then(|state| Some(state.vm(vm)?.kind));
@@ -97,7 +97,7 @@ impl ServerContext {
                 Some(past) => past.with(part),
             });
         }
-        let past: Past = past.ok_or_else(|| no_samples(vm, &missing))?;
+        let past: TrendSamples = past.ok_or_else(|| no_samples(vm, &missing))?;
         let trends = past.trends(vm, &most, now);
         data(&FromAllNodes {
             data: trends,
@@ -112,7 +112,7 @@ impl ServerContext {
         head: &Parts,
         vm: VmId,
         only: Option<Guest>,
-    ) -> Result<ApiResponse, Problem> {
+    ) -> Result<ApiResponse, ApiProblem> {
         let query = head.uri.query();
         let mut search = fields::events(query, Some(vm))?;
         search.from = search.from.max(self.events_from(only).await?);
@@ -148,7 +148,7 @@ impl ServerContext {
         head: &Parts,
         vm: Option<VmId>,
         only: Option<Guest>,
-    ) -> Result<Value, Problem> {
+    ) -> Result<Value, ApiProblem> {
         let period = fields::period(head.uri.query())?;
         let mut ledger = (self.report(Report::Ledger(vm, period), String::new())).await?;
         if let Some(guest) = only {
@@ -174,7 +174,7 @@ impl ServerContext {
         head: &Parts,
         vm: Option<VmId>,
         only: Option<Guest>,
-    ) -> Result<ApiResponse, Problem> {
+    ) -> Result<ApiResponse, ApiProblem> {
         let mut ledger = self.ledger(caller, head, vm, only).await?;
         if let Some(missing) = ledger["missing"].get(0) {
             let [node, why] = ["node", "why"].map(|key| missing[key].as_str().unwrap_or_default());
@@ -182,13 +182,17 @@ impl ServerContext {
             return Err(unavailable(&why));
         }
         let lines = serde_json::from_value::<Vec<Line>>(ledger["lines"].take());
-        let lines = lines.map_err(|e| Problem::new(ProblemCode::Failed, e.to_string()))?;
+        let lines = lines.map_err(|e| ApiProblem::new(ProblemCode::Failed, e.to_string()))?;
         let text = ledger_csv(&lines, ledger["currency"].as_str());
         Ok(ApiResponse::Text(CSV, text))
     }
 
     /// Removes the lines and hints that do not belong to `guest` from the ledger of its number.
-    async fn remove_earlier_guests(&self, guest: Guest, ledger: &mut Value) -> Result<(), Problem> {
+    async fn remove_earlier_guests(
+        &self,
+        guest: Guest,
+        ledger: &mut Value,
+    ) -> Result<(), ApiProblem> {
         if let Some(Value::Array(lines)) = ledger.get_mut("lines") {
             lines.retain(|line| line["uuid"].as_str() == guest.uuid());
         }
@@ -244,7 +248,7 @@ impl ServerContext {
 }
 
 /// The problem that no node has samples of `vm`, as far as they answered.
-fn no_samples(vm: VmId, missing: &[Missing]) -> Problem {
+fn no_samples(vm: VmId, missing: &[Missing]) -> ApiProblem {
     match missing.first() {
         Some(Missing { node, why }) => unavailable(&format!(
             "there are no samples of guest {vm} on this node, and {node} does not answer: {why}"

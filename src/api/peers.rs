@@ -15,7 +15,7 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::answer::{Problem, ProblemCode};
+use super::answer::{ApiProblem, ProblemCode};
 use super::caller::Caller;
 use super::client::COMMAND_TIMEOUT;
 use super::fields::VmFilter;
@@ -153,7 +153,7 @@ impl ServerContext {
         route: Route,
         head: &Parts,
         body: Bytes,
-    ) -> Result<ApiResponse, Problem> {
+    ) -> Result<ApiResponse, ApiProblem> {
         let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
         let request = PeerRequest::new(head.method.clone(), path.to_owned(), &head.headers, body);
         // Commands and the checks of `doctor` start processes.
@@ -179,7 +179,7 @@ impl ServerContext {
         path: String,
         headers: &HeaderMap,
         body: Bytes,
-    ) -> Result<(StatusCode, Bytes), Problem> {
+    ) -> Result<(StatusCode, Bytes), ApiProblem> {
         let request = PeerRequest::new(Method::POST, path, headers, body);
         self.ask_peer(node, request, COMMAND_TIMEOUT).await
     }
@@ -189,7 +189,7 @@ impl ServerContext {
         node: NodeName,
         request: PeerRequest,
         within: Duration,
-    ) -> Result<(StatusCode, Bytes), Problem> {
+    ) -> Result<(StatusCode, Bytes), ApiProblem> {
         let answer = timeout(
             within,
             self.sources.peers.send_request(node.clone(), request),
@@ -205,7 +205,7 @@ impl ServerContext {
         caller: &Caller,
         headers: &HeaderMap,
         query: Option<&str>,
-    ) -> Result<ApiResponse, Problem> {
+    ) -> Result<ApiResponse, ApiProblem> {
         let filter = VmFilter::read(query)?;
         let mut known = self.visible(caller).await?;
         known.retain(|vm| filter.fits(vm));
@@ -228,7 +228,7 @@ impl ServerContext {
         headers: &HeaderMap,
         path: String,
         read: fn(&NodeName, StatusCode, Value) -> Result<T, String>,
-    ) -> Result<(Vec<T>, Vec<Missing>), Problem> {
+    ) -> Result<(Vec<T>, Vec<Missing>), ApiProblem> {
         let names = timeout(QUERY_WITHIN, self.sources.peers.names()).await;
         let names = names.unwrap_or_else(|_| Err(no_answer(QUERY_WITHIN)));
         let names = names.map_err(|why| unavailable(&format!("the nodes are unknown: {why}")))?;
@@ -261,7 +261,7 @@ impl ServerContext {
             match ended {
                 Ok(Ok(part)) => parts.push(part),
                 Ok(Err(without)) => missing.push(without),
-                Err(e) => return Err(Problem::new(ProblemCode::Failed, e.to_string())),
+                Err(e) => return Err(ApiProblem::new(ProblemCode::Failed, e.to_string())),
             }
         }
         missing.sort_by(|one, other| one.node.cmp(&other.node));

@@ -19,7 +19,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
 
 use self::reads::LastBody;
-use super::answer::{Answer, Problem, ProblemCode, Waiting};
+use super::answer::{Answer, ApiProblem, ProblemCode, Waiting};
 use super::caller::Caller;
 use super::client::DEADLINE;
 use super::command::CommandKind;
@@ -117,7 +117,7 @@ impl ServerContext {
         named: GuestInPath,
         is_root: bool,
         request: hyper::Request<Body>,
-    ) -> Result<ApiResponse, Problem> {
+    ) -> Result<ApiResponse, ApiProblem> {
         let (head, sent) = request.into_parts();
         let (headers, query) = (&head.headers, head.uri.query());
         let Sources { node, access, .. } = &*self.sources;
@@ -164,7 +164,7 @@ impl ServerContext {
         caller: Caller,
         head: Parts,
         sent: Body,
-    ) -> Result<ApiResponse, Problem> {
+    ) -> Result<ApiResponse, ApiProblem> {
         let (headers, query) = (&head.headers, head.uri.query());
         let Sources { node, access, .. } = &*self.sources;
         // A VMID can be reused, so past data are limited to the guest that the caller may see.
@@ -219,7 +219,7 @@ impl ServerContext {
     }
 
     /// Renews the ticket of `caller`.
-    async fn renewal(&self, caller: &Caller, sent: Body) -> Result<ApiResponse, Problem> {
+    async fn renewal(&self, caller: &Caller, sent: Body) -> Result<ApiResponse, ApiProblem> {
         fields::no_fields(&body(sent).await?)?;
         let (user, ticket) = caller.renew(&self.sources.access).await?;
         Ok(ApiResponse::Ticket(json!({ "user": user }), ticket))
@@ -233,7 +233,7 @@ impl ServerContext {
         caller: &Caller,
         headers: &HeaderMap,
         sent: &[u8],
-    ) -> Result<ApiResponse, Problem> {
+    ) -> Result<ApiResponse, ApiProblem> {
         let Sources { node, access, .. } = &*self.sources;
         let command = order.read(sent)?;
         check_deadline(headers, clock::now())?;
@@ -245,13 +245,13 @@ impl ServerContext {
         self.submit_command(command, actor, key).await
     }
 
-    pub(super) fn state(&self) -> Result<Arc<State>, Problem> {
+    pub(super) fn state(&self) -> Result<Arc<State>, ApiProblem> {
         let state = self.state.borrow().clone();
-        state.ok_or_else(Problem::no_state_yet)
+        state.ok_or_else(ApiProblem::no_state_yet)
     }
 
     /// Checks that the path has the right kind for a managed guest. The caller must have permission to see the guest.
-    fn check_kind(&self, named: GuestInPath) -> Result<(), Problem> {
+    fn check_kind(&self, named: GuestInPath) -> Result<(), ApiProblem> {
         let Some((kind, id)) = named else {
             return Ok(());
         };
@@ -263,14 +263,14 @@ impl ServerContext {
                     GuestKind::Qemu => format!("{id} is a VM: guests/qemu/{id}"),
                     GuestKind::Lxc => format!("{id} is a container: guests/lxc/{id}"),
                 };
-                Err(Problem::new(ProblemCode::NotFound, why))
+                Err(ApiProblem::new(ProblemCode::NotFound, why))
             }
             _ => Ok(()),
         }
     }
 
     /// The managed VMs that the caller has permission to see.
-    pub(super) async fn visible(&self, caller: &Caller) -> Result<Vec<VmState>, Problem> {
+    pub(super) async fn visible(&self, caller: &Caller) -> Result<Vec<VmState>, ApiProblem> {
         let visible = caller.visible(&self.sources.access).await?;
         let is_visible =
             |vm: &&VmState| visible.as_ref().is_none_or(|seen| seen.contains(&vm.vmid));
@@ -284,22 +284,22 @@ impl ServerContext {
     }
 
     /// The state of a managed VM.
-    pub(super) fn guest_state(&self, vm: VmId) -> Result<VmState, Problem> {
+    pub(super) fn guest_state(&self, vm: VmId) -> Result<VmState, ApiProblem> {
         let state = self.state()?;
         let guest = state.vm(vm);
         guest.cloned().ok_or_else(|| {
-            Problem::new(ProblemCode::NotFound, format!("guest {vm} is not managed"))
+            ApiProblem::new(ProblemCode::NotFound, format!("guest {vm} is not managed"))
         })
     }
 
     /// The state of a managed VM of this node. Only the agent of its node knows the hints and limits of a VM.
-    fn own_guest(&self, vm: VmId) -> Result<VmState, Problem> {
+    fn own_guest(&self, vm: VmId) -> Result<VmState, ApiProblem> {
         let known = self.guest_state(vm)?;
         if known.node == self.sources.node {
             return Ok(known);
         }
         let why = format!("VM {vm} is on node {}: run the command there", known.node);
-        Err(Problem::new(ProblemCode::Conflict, why))
+        Err(ApiProblem::new(ProblemCode::Conflict, why))
     }
 
     /// Sends `command` to the daemon and waits for its result. A copy of a hint with the same `key` has no effect.
@@ -308,7 +308,7 @@ impl ServerContext {
         command: Command,
         by: Actor,
         key: Option<RequestKey>,
-    ) -> Result<ApiResponse, Problem> {
+    ) -> Result<ApiResponse, ApiProblem> {
         // The limit on commands and the bounded queue protect the daemon's loop from a flood.
         self.allowances.count_command(&by, command.vm())?;
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
@@ -344,11 +344,11 @@ impl ServerContext {
 }
 
 /// Refuses a command that was read after its deadline. Its sender has already reported that the agent does not respond.
-fn check_deadline(headers: &HeaderMap, now: Moment) -> Result<(), Problem> {
+fn check_deadline(headers: &HeaderMap, now: Moment) -> Result<(), ApiProblem> {
     let deadline = headers.get(DEADLINE).and_then(|text| text.to_str().ok());
     let deadline = deadline.and_then(|text| text.parse().ok());
     match deadline.map(Moment::from_millis) {
-        Some(deadline) if now > deadline => Err(Problem::new(
+        Some(deadline) if now > deadline => Err(ApiProblem::new(
             ProblemCode::Timeout,
             "the command arrived after its deadline and was not run",
         )),
@@ -357,44 +357,44 @@ fn check_deadline(headers: &HeaderMap, now: Moment) -> Result<(), Problem> {
 }
 
 /// The description of the API in the OpenAPI format.
-fn description() -> Result<ApiResponse, Problem> {
+fn description() -> Result<ApiResponse, ApiProblem> {
     openapi::description()
         .map(|text| ApiResponse::Text("application/json", text))
-        .map_err(|e| Problem::new(ProblemCode::Failed, e.to_string()))
+        .map_err(|e| ApiProblem::new(ProblemCode::Failed, e.to_string()))
 }
 
-pub(super) fn unavailable(message: &str) -> Problem {
-    Problem::new(ProblemCode::Unavailable, message)
+pub(super) fn unavailable(message: &str) -> ApiProblem {
+    ApiProblem::new(ProblemCode::Unavailable, message)
 }
 
-pub(super) fn data(data: &impl Serialize) -> Result<ApiResponse, Problem> {
+pub(super) fn data(data: &impl Serialize) -> Result<ApiResponse, ApiProblem> {
     Ok(ApiResponse::Json(StatusCode::OK, encode(data)?))
 }
 
-fn accepted(waiting: &Waiting) -> Result<ApiResponse, Problem> {
+fn accepted(waiting: &Waiting) -> Result<ApiResponse, ApiProblem> {
     Ok(ApiResponse::Json(StatusCode::ACCEPTED, encode(waiting)?))
 }
 
 /// The body of a successful response.
-fn encode(data: &impl Serialize) -> Result<Bytes, Problem> {
+fn encode(data: &impl Serialize) -> Result<Bytes, ApiProblem> {
     // Without a `Value` in between, which takes ten times as long for the state of 200 VMs.
     let body = serde_json::to_string(&BTreeMap::from([("data", data)]));
-    let body = body.map_err(|e| Problem::new(ProblemCode::Failed, e.to_string()))?;
+    let body = body.map_err(|e| ApiProblem::new(ProblemCode::Failed, e.to_string()))?;
     Ok((body + "\n").into())
 }
 
 /// Reads the whole body, with limits on size and time.
-async fn body(body: Body) -> Result<Bytes, Problem> {
+async fn body(body: Body) -> Result<Bytes, ApiProblem> {
     match timeout(BODY_WITHIN, Limited::new(body, BODY_MAX).collect()).await {
         Ok(Ok(collected)) => Ok(collected.to_bytes()),
         Ok(Err(e)) if e.is::<LengthLimitError>() => {
             let why = format!("the body is larger than {} KiB", BODY_MAX >> 10);
-            Err(Problem::new(ProblemCode::TooLarge, why))
+            Err(ApiProblem::new(ProblemCode::TooLarge, why))
         }
-        Ok(Err(e)) => Err(Problem::new(ProblemCode::BadRequest, e.to_string())),
+        Ok(Err(e)) => Err(ApiProblem::new(ProblemCode::BadRequest, e.to_string())),
         Err(_) => {
             let why = format!("the body did not arrive within {} s", BODY_WITHIN.as_secs());
-            Err(Problem::new(ProblemCode::Timeout, why))
+            Err(ApiProblem::new(ProblemCode::Timeout, why))
         }
     }
 }

@@ -14,7 +14,7 @@ use axum::{Extension, Router};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
 
-use super::answer::{Problem, ProblemCode};
+use super::answer::{ApiProblem, ProblemCode};
 use super::respond::{ApiResponse, ServerContext};
 use super::routes::{ROUTES, RouteTarget};
 use crate::model::{GuestKind, sanitize};
@@ -78,7 +78,7 @@ fn endpoint(kind: GuestKind, methods: Methods) -> MethodRouter<Arc<ServerContext
                 return Ok(wrong_method(request.method(), request.uri(), &methods));
             };
             let parameters =
-                parameters.map_err(|e| Problem::new(ProblemCode::BadRequest, e.body_text()))?;
+                parameters.map_err(|e| ApiProblem::new(ProblemCode::BadRequest, e.body_text()))?;
             let vmid = parameters.iter().find(|(name, _)| *name == "vmid");
             let (route, guest) = target.route(kind, vmid.map_or("", |(_, id)| id))?;
             let answered = shared.answer(route, guest, peer.is_root, request).await;
@@ -87,9 +87,9 @@ fn endpoint(kind: GuestKind, methods: Methods) -> MethodRouter<Arc<ServerContext
     )
 }
 
-async fn not_found(uri: Uri) -> Problem {
+async fn not_found(uri: Uri) -> ApiProblem {
     let path = sanitize(uri.path(), PATH_SHOWN);
-    Problem::new(ProblemCode::NotFound, format!("no route {path}"))
+    ApiProblem::new(ProblemCode::NotFound, format!("no route {path}"))
 }
 
 /// The response to a `method` that is not one of the `methods` of the path.
@@ -101,7 +101,7 @@ fn wrong_method(method: &Method, uri: &Uri, methods: &Methods) -> Response {
         allowed.join(" and "),
         sanitize(method.as_str(), METHOD_SHOWN)
     );
-    let problem = Problem::new(ProblemCode::MethodNotAllowed, message);
+    let problem = ApiProblem::new(ProblemCode::MethodNotAllowed, message);
     ([(ALLOW, allowed.join(", "))], problem).into_response()
 }
 
@@ -128,7 +128,7 @@ impl IntoResponse for ApiResponse {
     }
 }
 
-impl IntoResponse for Problem {
+impl IntoResponse for ApiProblem {
     fn into_response(self) -> Response {
         let status = StatusCode::from_u16(self.code.status());
         match (status, serde_json::to_string(&self)) {

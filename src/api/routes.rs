@@ -1,6 +1,6 @@
 //! The routes: the read request or the command for each method and path, and the permission that a read request needs.
 
-use super::answer::Problem;
+use super::answer::ApiProblem;
 use super::command::CommandKind;
 use super::fields::parse_vm;
 use crate::access::Right;
@@ -245,7 +245,7 @@ impl RouteTarget {
         self,
         kind: GuestKind,
         vmid: &str,
-    ) -> Result<(Route, GuestInPath), Problem> {
+    ) -> Result<(Route, GuestInPath), ApiProblem> {
         match self {
             Self::Read(route) => Ok((route, None)),
             Self::Command(command) => Ok((Route::Command(command), None)),

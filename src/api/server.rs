@@ -26,7 +26,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::answer::{Answer, Problem};
+use super::answer::{Answer, ApiProblem};
 use super::peers::Peers;
 use super::respond::ServerContext;
 use super::router::{EVENT_STREAM, SocketPeer, router};
@@ -63,7 +63,7 @@ pub struct Request {
     /// The key of a request for a hint, if it has one. A copy of the request has no effect.
     pub key: Option<RequestKey>,
     /// The channel for the response. The caller may have disconnected.
-    pub reply: oneshot::Sender<Result<Answer, Problem>>,
+    pub reply: oneshot::Sender<Result<Answer, ApiProblem>>,
 }
 
 /// The sender of the state that the API shows; `None` before the first decision.
@@ -97,7 +97,7 @@ pub struct Sources {
 
 /// JSON, or the reason why there is none: [`ProblemCode::Failed`](super::ProblemCode) if the command itself reported
 /// it.
-pub type ReportFuture = Pin<Box<dyn Future<Output = Result<Value, Problem>> + Send>>;
+pub type ReportFuture = Pin<Box<dyn Future<Output = Result<Value, ApiProblem>> + Send>>;
 
 impl Server {
     /// Listens on the socket `path` and replaces one that an earlier process left. The caller must hold the lock of the

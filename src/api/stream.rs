@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::answer::{Problem, ProblemCode};
+use super::answer::{ApiProblem, ProblemCode};
 use super::caller::Caller;
 use super::respond::{ServerContext, unavailable};
 use crate::host::clock;
@@ -32,14 +32,14 @@ pub(super) fn begin(
     shared: &Arc<ServerContext>,
     headers: &HeaderMap,
     caller: Caller,
-) -> Result<Channel<Bytes>, Problem> {
+) -> Result<Channel<Bytes>, ApiProblem> {
     let last = headers.get("last-event-id").map(|id| {
         let place = id
             .to_str()
             .ok()
             .and_then(|id| id.parse::<EventCursor>().ok());
         place.ok_or_else(|| {
-            Problem::new(
+            ApiProblem::new(
                 ProblemCode::BadRequest,
                 "Last-Event-ID is not the id of an event",
             )

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::answer::{Problem, ProblemCode};
+use super::answer::{ApiProblem, ProblemCode};
 use super::caller::Caller;
 use super::respond::ServerContext;
 use super::server::Sources;
@@ -26,14 +26,14 @@ const STREAMS: usize = 8;
 
 impl ServerContext {
     /// Whether `caller` may see the node: its events, and the past of guests that are gone.
-    pub(super) async fn audits_node(&self, caller: &Caller) -> Result<bool, Problem> {
+    pub(super) async fn audits_node(&self, caller: &Caller) -> Result<bool, ApiProblem> {
         let Sources { access, node, .. } = &*self.sources;
         let right = Right::on_node(node, &["Sys.Audit"]);
         caller.has(access, &right).await
     }
 
     /// The managed guest that has the number `vm` now.
-    pub(super) fn present_guest(&self, vm: VmId) -> Result<Guest, Problem> {
+    pub(super) fn present_guest(&self, vm: VmId) -> Result<Guest, ApiProblem> {
         let vm = self.guest_state(vm)?;
         Ok(Guest::new(vm.vmid, vm.kind, vm.uuid, &vm.name))
     }
@@ -47,7 +47,7 @@ impl ServerContext {
         &self,
         caller: &Caller,
         vm: VmId,
-    ) -> Result<Option<Guest>, Problem> {
+    ) -> Result<Option<Guest>, ApiProblem> {
         match self.audits_node(caller).await? {
             true => Ok(None),
             false => self.present_guest(vm).map(Some),
@@ -55,7 +55,10 @@ impl ServerContext {
     }
 
     /// The time from which the events of its number belong to the guest `only`; `None` if all events may be shown.
-    pub(super) async fn events_from(&self, only: Option<Guest>) -> Result<Option<Moment>, Problem> {
+    pub(super) async fn events_from(
+        &self,
+        only: Option<Guest>,
+    ) -> Result<Option<Moment>, ApiProblem> {
         let Some(guest) = only else { return Ok(None) };
         // The ledger outlasts the samples, which an admin may delete.
         let read = move |directory: &Path| match Reader::open(&directory.join(LEDGER_FILE)) {
@@ -88,7 +91,7 @@ impl Allowances {
     ///
     /// # Errors
     /// The user has sent too many commands for this guest.
-    pub(super) fn count_command(&self, by: &Actor, vm: Option<VmId>) -> Result<(), Problem> {
+    pub(super) fn count_command(&self, by: &Actor, vm: Option<VmId>) -> Result<(), ApiProblem> {
         let (Some(user), Some(vm)) = (limited_user(by), vm) else {
             return Ok(());
         };
@@ -104,7 +107,7 @@ impl Allowances {
             let why = format!(
                 "{user} has sent {COMMANDS} commands for guest {vm}: try again in {wait} s"
             );
-            return Err(Problem::new(ProblemCode::TooMany, why));
+            return Err(ApiProblem::new(ProblemCode::TooMany, why));
         }
         counted.commands += 1;
         Ok(())
@@ -114,7 +117,7 @@ impl Allowances {
     ///
     /// # Errors
     /// The user has too many streams.
-    pub(super) fn count_stream(&self, by: &Actor) -> Result<Option<Arc<str>>, Problem> {
+    pub(super) fn count_stream(&self, by: &Actor) -> Result<Option<Arc<str>>, ApiProblem> {
         let Some(user) = limited_user(by) else {
             return Ok(None);
         };
@@ -122,7 +125,7 @@ impl Allowances {
         all.retain(|stream| Arc::strong_count(stream) > 1);
         if all.iter().filter(|of| ***of == *user).count() == STREAMS {
             let why = format!("{user} has {STREAMS} event streams already: close a page");
-            return Err(Problem::new(ProblemCode::TooMany, why));
+            return Err(ApiProblem::new(ProblemCode::TooMany, why));
         }
         all.push(user.into());
         Ok(all.last().cloned())

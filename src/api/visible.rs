@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde_json::{Value, json};
 
-use super::answer::Problem;
+use super::answer::ApiProblem;
 use super::caller::Caller;
 use super::respond::ServerContext;
 use crate::access::Right;
@@ -25,7 +25,11 @@ const UNITS: [&str; 6] = ["ms", "s", "min", "h", "MiB", "GiB"];
 
 impl ServerContext {
     /// Removes the VMs that the caller has no permission to see from a report.
-    pub(super) async fn limit(&self, caller: &Caller, report: &mut Value) -> Result<(), Problem> {
+    pub(super) async fn limit(
+        &self,
+        caller: &Caller,
+        report: &mut Value,
+    ) -> Result<(), ApiProblem> {
         if let Some(seen) = self.visible_guests(caller, vms_in(report)).await? {
             limit_report(report, &seen);
         }
@@ -38,7 +42,7 @@ impl ServerContext {
         &self,
         caller: &Caller,
         mut vms: BTreeSet<VmId>,
-    ) -> Result<Option<BTreeSet<VmId>>, Problem> {
+    ) -> Result<Option<BTreeSet<VmId>>, ApiProblem> {
         let access = &self.sources.access;
         let Some(mut seen) = caller.visible(access).await? else {
             return Ok(None);

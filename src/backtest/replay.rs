@@ -336,7 +336,7 @@ impl Run<'_> {
         if let Err(why) = &answer {
             self.program = Some(Err(why.clone()));
         }
-        self.stage.answered(question, answer);
+        self.stage.record_answer(question, answer);
     }
 }
 

@@ -188,7 +188,11 @@ impl SimulatedNode {
     }
 
     /// Adds the policy program's answer to `question`.
-    pub(super) fn answered(&mut self, question: &ProgramQuestion, wants: Result<Amount, String>) {
+    pub(super) fn record_answer(
+        &mut self,
+        question: &ProgramQuestion,
+        wants: Result<Amount, String>,
+    ) {
         if let Some(vm) = self.snapshot.vms.get_mut(&self.id) {
             let before = vm.answers.get(&self.resource);
             let answer = ProgramAnswer::after_question(before, question, wants);

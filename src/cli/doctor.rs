@@ -94,7 +94,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     let settings = settings.map_err(|e| unread.extend(e.to_string().lines().map(str::to_owned)));
     let datacenter = Datacenter::read(layout).map_err(|e| unread.push(e.to_string()));
     let datacenter = datacenter.unwrap_or_default();
-    let managed = managed(layout, &node, settings.as_ref().ok(), &datacenter);
+    let managed = managed_vms(layout, &node, settings.as_ref().ok(), &datacenter);
     let vms = match args.vm {
         Some(vm) => vec![vm],
         None => managed.clone(),
@@ -103,7 +103,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
 
     // Check the agent, then the node (unless one VM was requested), then each VM.
     let report = block_on(async {
-        let (mut checks, attention, troubled) = agent(layout, args.vm);
+        let (mut checks, attention, troubled) = check_agent(layout, args.vm);
         checks.extend(unread.into_iter().map(failed));
         let mut notes = Vec::new();
         if args.vm.is_none() {
@@ -168,11 +168,11 @@ fn check_settings(
             Err(e) => checks.push(failed(e.to_string())),
         }
     }
-    match tags(settings, datacenter) {
+    match tag_opt_in_hint(settings, datacenter) {
         Ok(note) => notes.extend(note),
         Err(why) => checks.push(failed(why)),
     }
-    notes.extend(names(settings));
+    notes.extend(name_opt_in_hint(settings));
 }
 
 fn failed(message: String) -> Check {
@@ -181,7 +181,7 @@ fn failed(message: String) -> Check {
 
 /// Returns the checks of the agent with the problems that it reports, the conditions that hold it back (the pause and
 /// unfinished releases), and the VMs with problems. With `only`, the first two are limited to this VM.
-fn agent(layout: &Layout, only: Option<VmId>) -> (Vec<Check>, Vec<String>, Vec<VmId>) {
+fn check_agent(layout: &Layout, only: Option<VmId>) -> (Vec<Check>, Vec<String>, Vec<VmId>) {
     let now = clock::now();
     let mut state = match read_state(layout) {
         Ok(state) => state,
@@ -226,7 +226,7 @@ fn agent(layout: &Layout, only: Option<VmId>) -> (Vec<Check>, Vec<String>, Vec<V
 }
 
 /// A hint about the people who can opt a VM in by a tag. An error names the tags that opt no VM in.
-fn tags(settings: &Settings, datacenter: &Datacenter) -> Result<Option<String>, String> {
+fn tag_opt_in_hint(settings: &Settings, datacenter: &Datacenter) -> Result<Option<String>, String> {
     // Collect the tags that select a VM: the opt-in tags, their profile variants, and those in `select.vms`.
     let own = settings.select.tags.iter();
     let named = |tag: &String| {
@@ -264,7 +264,7 @@ fn tags(settings: &Settings, datacenter: &Datacenter) -> Result<Option<String>, 
 }
 
 /// A hint about the people who can opt a VM in or out by its name.
-fn names(settings: &Settings) -> Option<String> {
+fn name_opt_in_hint(settings: &Settings) -> Option<String> {
     let entries = settings.select.vms.iter().chain(&settings.select.exclude);
     let names = entries.filter_map(|entry| match entry {
         VmPattern::Name(pattern) => Some(format!("name:{pattern}")),
@@ -282,7 +282,7 @@ fn names(settings: &Settings) -> Option<String> {
 
 /// The managed VMs of this node; all of its VMs without `settings`. None if the list of VMs cannot be read, which the
 /// checks of the node report.
-fn managed(
+fn managed_vms(
     layout: &Layout,
     node: &NodeName,
     settings: Option<&Settings>,

@@ -60,12 +60,12 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
 pub(super) fn changes_of(layout: &Layout, vm: &VmState) -> io::Result<Vec<Event>> {
     /// The fields of [`history::VmWithChanges`] that are not in the state.
     #[derive(serde::Deserialize)]
-    struct Past {
+    struct RecentChanges {
         changes: Vec<Event>,
         history: Option<String>,
     }
     let path = format!("guests/{}/{}", vm.kind.key(), vm.vmid);
-    if let Some(Past {
+    if let Some(RecentChanges {
         changes,
         history: None,
     }) = agent::read(layout, &path)

@@ -149,7 +149,12 @@ impl Baseline {
     }
 
     /// Stores that the agent is about to run `qm set` with `options`. `is` is the present configuration.
-    pub(super) fn intend(&mut self, is: &OwnerSettings, options: &[(&str, String)], at: Moment) {
+    pub(super) fn record_intent(
+        &mut self,
+        is: &OwnerSettings,
+        options: &[(&str, String)],
+        at: Moment,
+    ) {
         let deleted = |option: SizeOption| {
             let names = options.iter().filter(|(name, _)| *name == "delete");
             names

@@ -113,7 +113,7 @@ pub fn authorize(
 ///
 /// # Errors
 /// [`Denied`]: nothing may be changed.
-pub fn intend(
+pub fn record_intent(
     files: &impl SharedFiles,
     node: &NodeName,
     vm: VmId,
@@ -136,7 +136,7 @@ pub fn intend(
     let edits = facts.accept(&text, now);
     let next = config.next().owner_settings();
     facts.baseline.adopt_pending(&is, &next, options);
-    facts.baseline.intend(&is, options, now);
+    facts.baseline.record_intent(&is, options, now);
     facts.write(files, vm)?;
     let notes = notes::notes_to_set(&text, &facts.baseline).filter(|_| is_verbatim(&text));
     Ok(IntentResult {

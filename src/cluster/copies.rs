@@ -236,7 +236,7 @@ mod tests {
         facts.baseline = Baseline::new(own);
         let set = [("vcpus", "6"), ("balloon", "5120"), ("shares", "0")];
         let set = set.map(|(option, value)| (option, value.to_owned()));
-        facts.baseline.intend(&own, &set, Moment::default());
+        facts.baseline.record_intent(&own, &set, Moment::default());
         facts.write(&files, vm).unwrap();
         Sources::read(&files).unwrap()
     }

@@ -28,8 +28,8 @@ mod user_settings;
 
 pub use baseline::Baseline;
 pub use clearance::{
-    Clearance, Denied, IntentResult, adopt_requested_values, authorize, config_digest, intend,
-    read_config_text, write_size,
+    Clearance, Denied, IntentResult, adopt_requested_values, authorize, config_digest,
+    read_config_text, record_intent, write_size,
 };
 pub use copies::{CloneOrigin, Sources};
 pub use edits::Edit;
@@ -41,7 +41,7 @@ pub use member::Member;
 pub use mounted::Mounted;
 pub use notes::restore_command_from_notes;
 pub use overview::{NodeOverview, Overview, VmOverview};
-pub use read_only::{ReadOnly, Unwritten};
+pub use read_only::{DryRunChanges, ReadOnly};
 pub use release_requests::{ReleaseRequest, end_release, request_release};
 pub use report::{AgentReport, GuestSpent, Load, LoadSum, digest};
 pub use round::{AppliedChange, Arrival, Round, View};

@@ -245,7 +245,7 @@ mod tests {
         let mut refused = baseline("vcpus: 2\n", "vcpus: 8\n");
         let at = crate::model::Moment::default();
         let is = config("vcpus: 8\n").owner_settings();
-        refused.intend(&is, &[("vcpus", "3".to_owned())], at);
+        refused.record_intent(&is, &[("vcpus", "3".to_owned())], at);
         let line = notes("", &refused);
         assert!(line.contains("; set: vcpus=3..8 -->"), "{line}");
         for has in ["vcpus: 8\n", "vcpus: 5\n", "vcpus: 3\n"] {

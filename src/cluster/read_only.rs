@@ -7,7 +7,7 @@ use super::files::{FilesError, SharedFiles};
 
 /// The changes of a dry run, by path. Without them, the dry run would find each arrival and each edit again and again.
 #[derive(Debug, Default)]
-pub struct Unwritten(RefCell<BTreeMap<String, FileChange>>);
+pub struct DryRunChanges(RefCell<BTreeMap<String, FileChange>>);
 
 /// The texts of a file; `None` stands for a missing file.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub struct ReadOnly<'a, F> {
     /// The real files.
     pub files: F,
     /// The changes so far.
-    pub unwritten: &'a Unwritten,
+    pub unwritten: &'a DryRunChanges,
 }
 
 impl<F: SharedFiles> ReadOnly<'_, F> {
@@ -93,7 +93,7 @@ mod tests {
         let layout = Layout::new(root.path());
         std::fs::create_dir_all(layout.pve()).unwrap();
         std::fs::write(layout.version(), "{}").unwrap();
-        let (files, unwritten) = (Mounted::new(layout), &Unwritten::default());
+        let (files, unwritten) = (Mounted::new(layout), &DryRunChanges::default());
         let (dry, path) = (ReadOnly { files, unwritten }, "vm-autoscale/file");
         dry.replace(path, "dry run").unwrap();
         assert_eq!(dry.read(path).unwrap().unwrap(), "dry run");

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::api::{Problem, ProblemCode};
+use crate::api::{ApiProblem, ProblemCode};
 use crate::model::{Change, Command, ExpectedChange};
 use crate::record::State;
 
@@ -15,7 +15,7 @@ pub(super) fn recommended(
     state: &State,
     planned: &[Change],
     command: &Command,
-) -> Result<Vec<Change>, Problem> {
+) -> Result<Vec<Change>, ApiProblem> {
     let Command::Apply {
         vmid,
         resource,
@@ -26,7 +26,7 @@ pub(super) fn recommended(
     };
     let Some(vm) = state.vm(*vmid) else {
         let why = format!("VM {vmid} is not managed");
-        return Err(Problem::new(ProblemCode::NotFound, why));
+        return Err(ApiProblem::new(ProblemCode::NotFound, why));
     };
     let shown: Vec<Change> = vm
         .recommendations()
@@ -45,13 +45,13 @@ pub(super) fn recommended(
             "nothing is recommended for {} {vmid}; CPU: {}; memory: {}",
             vm.kind, vm.cpu.why, vm.memory.why
         );
-        return Err(Problem::new(ProblemCode::Conflict, why));
+        return Err(ApiProblem::new(ProblemCode::Conflict, why));
     }
     Ok(changes)
 }
 
 /// Checks that the recommendation is still the one that the caller read. The error contains the present one.
-fn as_expected(changes: &[Change], expect: &[ExpectedChange]) -> Result<(), Problem> {
+fn as_expected(changes: &[Change], expect: &[ExpectedChange]) -> Result<(), ApiProblem> {
     let now: Vec<ExpectedChange> = changes
         .iter()
         .map(|change| ExpectedChange {
@@ -67,9 +67,9 @@ fn as_expected(changes: &[Change], expect: &[ExpectedChange]) -> Result<(), Prob
         true => "nothing is recommended any more".to_owned(),
         false => format!("the recommendation is now {}", words.join(", ")),
     };
-    Err(Problem {
+    Err(ApiProblem {
         data: Some(json!({ "recommended": now })),
-        ..Problem::new(
+        ..ApiProblem::new(
             ProblemCode::Changed,
             format!("the recommendation has changed: {now_is}"),
         )

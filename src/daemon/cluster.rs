@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use super::spent::SpentOnOtherNodes;
 use super::users::Users;
 use crate::cluster::{
-    AgentReport, AppliedChange, FilesError, Load, LoadSum, Member, Mounted, ReadOnly, Round,
-    Unwritten, View, pause,
+    AgentReport, AppliedChange, DryRunChanges, FilesError, Load, LoadSum, Member, Mounted,
+    ReadOnly, Round, View, pause,
 };
 use crate::decide::Learned;
 use crate::host::clock;
@@ -57,7 +57,7 @@ struct Worker {
     member: Member,
     files: Mounted,
     /// The changes that a dry run keeps in memory; `None` in the daemon.
-    unwritten: Option<Unwritten>,
+    unwritten: Option<DryRunChanges>,
     /// The file with the pause of this node.
     pause_file: PathBuf,
     users: Users,
@@ -123,7 +123,7 @@ impl ClusterWorker {
         let worker = Worker {
             member: Member::new(node.clone()),
             files: Mounted::new(layout.clone()),
-            unwritten: (!writes).then(Unwritten::default),
+            unwritten: (!writes).then(DryRunChanges::default),
             pause_file: layout.pause_file(),
             users,
             spent,

@@ -14,7 +14,7 @@ use super::configuration::Reread;
 use super::release::ReleaseResult;
 use super::releases::Releases;
 use crate::act::Executor;
-use crate::api::{Answer, Problem, Request};
+use crate::api::{Answer, ApiProblem, Request};
 use crate::model::{Change, ChangeResult, HandOverGap, Hold, VmId};
 use crate::record::{HourlyWarnings, OpenRelease};
 
@@ -29,7 +29,7 @@ const REPAIR_AGAIN: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(super) enum TaskResult {
     /// A command ended.
-    Command(Request, Result<Answer, Problem>),
+    Command(Request, Result<Answer, ApiProblem>),
     /// An attempt of a release ended. An error is the condition that the release waits for.
     Attempt(VmId, Result<ReleaseResult, String>),
     /// There is nothing to release; with the reason.
@@ -37,7 +37,7 @@ pub(super) enum TaskResult {
     /// The agent repaired the settings that an interrupted change left, as far as possible. The text is the result.
     Repair(VmId, String),
     /// The hints or limits of a VM were changed, or not. The value says whether the request was a copy of an earlier one.
-    UserSettings(VmId, Request, Result<bool, Problem>),
+    UserSettings(VmId, Request, Result<bool, ApiProblem>),
     /// The settings of the cluster were replaced.
     Configured(Request),
     /// The configuration was read again, with the command that requested this, if any.

@@ -3,28 +3,32 @@
 
 use serde_json::json;
 
-use crate::api::{Problem, ProblemCode};
+use crate::api::{ApiProblem, ProblemCode};
 use crate::cluster::{self, Mounted, SharedFiles, text_digest};
 use crate::config::{self, LoadError};
 use crate::notify;
 use crate::paths::Layout;
 
 /// Replaces the settings. `digest` is the digest of the text that the caller read, if there was one. Blocks.
-pub(super) fn configure(layout: &Layout, text: &str, digest: Option<&str>) -> Result<(), Problem> {
+pub(super) fn configure(
+    layout: &Layout,
+    text: &str,
+    digest: Option<&str>,
+) -> Result<(), ApiProblem> {
     let files = Mounted::new(layout.clone());
-    let unavailable = |why: String| Problem::new(ProblemCode::Unavailable, why);
+    let unavailable = |why: String| ApiProblem::new(ProblemCode::Unavailable, why);
     let old = cluster::read_settings(&files).map_err(|e| unavailable(e.to_string()))?;
     let now = old.as_deref().map(text_digest);
     if now.as_deref() != digest {
         let why = "the settings were changed since they were read: `digest` does not match";
-        return Err(Problem {
+        return Err(ApiProblem {
             data: Some(json!({ "digest": now })),
-            ..Problem::new(ProblemCode::Changed, why)
+            ..ApiProblem::new(ProblemCode::Changed, why)
         });
     }
-    check(layout, text).map_err(|error| Problem {
+    check(layout, text).map_err(|error| ApiProblem {
         data: Some(json!({ "faults": error.faults() })),
-        ..Problem::new(ProblemCode::BadRequest, error.to_string())
+        ..ApiProblem::new(ProblemCode::BadRequest, error.to_string())
     })?;
     let replaced = files.replace(cluster::CONFIG, text);
     replaced.map_err(|e| unavailable(format!("the settings cannot be written: {e}")))

@@ -2,7 +2,7 @@
 
 use super::release::without_opt_in;
 use crate::act::Executor;
-use crate::api::{Managed, Problem, ProblemCode};
+use crate::api::{ApiProblem, Managed, ProblemCode};
 use crate::cluster::restore::Step;
 use crate::model::{Candidate, Selection, Settings, VmId};
 use crate::pve::Datacenter;
@@ -18,8 +18,8 @@ pub(super) async fn manage(
     datacenter: &Datacenter,
     vm: VmId,
     profile: Option<&str>,
-) -> Result<Managed, Problem> {
-    let refused = |why: String| Problem::new(ProblemCode::Conflict, why);
+) -> Result<Managed, ApiProblem> {
+    let refused = |why: String| ApiProblem::new(ProblemCode::Conflict, why);
     let config = executor.config(vm).await;
     let config = config.map_err(|why| refused(why.into()))?;
     if let Some(fault) = config.fault(vm) {
@@ -57,7 +57,7 @@ pub(super) async fn manage(
     let set = executor
         .set_owner_options(vm, &config, &step.qm_options())
         .await;
-    set.map_err(|e| Problem::new(ProblemCode::Failed, e.to_string()))?;
+    set.map_err(|e| ApiProblem::new(ProblemCode::Failed, e.to_string()))?;
     Ok(Managed {
         vmid: vm,
         kind: config.kind(),

@@ -9,7 +9,7 @@ use super::commands::{command_event, outcome};
 use super::{DaemonError, instance, pausing, prepare, release, release_requests, releases};
 use crate::act::Executor;
 use crate::api::{
-    Answer, Paused, Prepared, Problem, ProblemCode, ReleaseRequested, Released, Resumed,
+    Answer, ApiProblem, Paused, Prepared, ProblemCode, ReleaseRequested, Released, Resumed,
 };
 use crate::cluster::{self, Mounted, SharedSettings, Sources, VmFacts};
 use crate::config::LoadError;
@@ -128,7 +128,7 @@ pub async fn release(_lock: &NodeLock, layout: &Layout, vm: VmId) -> Result<Rele
         tags: config.tags,
     };
     let refuse = |why: String| {
-        let problem = Err(Problem::new(ProblemCode::Conflict, why.clone()));
+        let problem = Err(ApiProblem::new(ProblemCode::Conflict, why.clone()));
         let order = Command::Release { vmid: vm };
         record(layout, &node, Some(about.clone()), order, &problem);
         DaemonError::Node(why)
@@ -182,7 +182,7 @@ fn record_release(
             Ok(finished.released)
         }
         Err(why) => {
-            let problem = Problem::new(ProblemCode::Failed, why.clone());
+            let problem = ApiProblem::new(ProblemCode::Failed, why.clone());
             record(layout, node, Some(about), order, &Err(problem));
             Err(DaemonError::Node(why))
         }
@@ -276,7 +276,7 @@ fn record(
     node: &NodeName,
     vm: Option<VmRef>,
     order: Command,
-    result: &Result<Answer, Problem>,
+    result: &Result<Answer, ApiProblem>,
 ) {
     let (outcome, detail) = outcome(result);
     let record = CommandRecord {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::api::{Paused, Problem, ProblemCode, Resumed};
+use crate::api::{ApiProblem, Paused, ProblemCode, Resumed};
 use crate::cluster::{Mounted, pause};
 use crate::host::{Threads, clock};
 use crate::model::{Actor, NodeName, Pause, PauseScope};
@@ -30,7 +30,7 @@ pub(super) async fn begin(
     scope: PauseScope,
     reason: String,
     by: Actor,
-) -> Result<Paused, Problem> {
+) -> Result<Paused, ApiProblem> {
     let order = Pause::new(
         &format!("{by} on {node}"),
         clock::now(),
@@ -59,7 +59,7 @@ pub(super) async fn begin(
 }
 
 /// Ends the pause of `scope`. Returns whether `scope` was paused, and the pause of the other scope, if any.
-pub(super) async fn end(layout: Layout, scope: PauseScope) -> Result<Resumed, Problem> {
+pub(super) async fn end(layout: Layout, scope: PauseScope) -> Result<Resumed, ApiProblem> {
     let other = match scope {
         PauseScope::Cluster => PauseScope::Node,
         PauseScope::Node => PauseScope::Cluster,
@@ -96,8 +96,8 @@ fn active_pause(layout: &Layout, scope: PauseScope) -> Result<Option<Pause>, Str
     }
 }
 
-fn failed(why: String) -> Problem {
-    Problem::new(ProblemCode::Failed, why)
+fn failed(why: String) -> ApiProblem {
+    ApiProblem::new(ProblemCode::Failed, why)
 }
 
 /// Runs `work`, which accesses /etc/pve, for a limited time, when it is its `turn`.

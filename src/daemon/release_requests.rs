@@ -12,7 +12,7 @@ use super::commands::{DETAIL_MAX, TaskResult};
 use super::pausing::WITHIN;
 use super::release::{self, ReleaseResult};
 use super::releases::{self, Release, Reply, StoredRelease};
-use crate::api::{Answer, Problem, ProblemCode, ReleaseRequested, Request, Waiting};
+use crate::api::{Answer, ApiProblem, ProblemCode, ReleaseRequested, Request, Waiting};
 use crate::cluster::{self, Mounted, ReleaseRequest};
 use crate::host::{self, Threads, clock};
 use crate::model::{
@@ -31,7 +31,7 @@ impl Agent {
     pub(super) fn release(&mut self, vm: VmId, request: Request) {
         let about = self.observer.candidate(vm);
         if let Some(why) = about.and_then(|vm| release::refusal(&self.config.settings, &vm)) {
-            let problem = Problem::new(ProblemCode::Conflict, why);
+            let problem = ApiProblem::new(ProblemCode::Conflict, why);
             return self.command_ended(request, Err(problem));
         }
         if let Some(open) = self.commands.releases.get_mut(vm) {
@@ -193,7 +193,7 @@ impl Agent {
         }
         for cancel in release.cancels {
             let why = format!("VM {vm} is released already");
-            self.command_ended(cancel, Err(Problem::new(ProblemCode::Conflict, why)));
+            self.command_ended(cancel, Err(ApiProblem::new(ProblemCode::Conflict, why)));
         }
         // After another opt-in, the VM is watched first again.
         self.store.delete_learned(&mut self.learned, vm);
@@ -210,7 +210,7 @@ impl Agent {
         };
         release.runs = false;
         if !release.cancels.is_empty() {
-            return self.release_cancelled(vm, Problem::new(ProblemCode::Failed, why));
+            return self.release_cancelled(vm, ApiProblem::new(ProblemCode::Failed, why));
         }
         let (is_news, pause) = release.failed(why.clone());
         let stored = release.stored.clone();
@@ -229,7 +229,7 @@ impl Agent {
     /// records that it cancelled the release.
     pub(super) fn release_given_up(&mut self, vm: VmId, why: String) {
         if let Some(release) = self.end_release(vm) {
-            let problem = Err(Problem::new(ProblemCode::NotFound, why.clone()));
+            let problem = Err(ApiProblem::new(ProblemCode::NotFound, why.clone()));
             match release.reply {
                 Some(_) => self.release_ended(vm, release.stored, release.reply, problem),
                 None => self.record(CommandRecord {
@@ -251,14 +251,14 @@ impl Agent {
         match self.commands.releases.get_mut(vm) {
             None => {
                 let why = format!("VM {vm} is not being released");
-                self.command_ended(request, Err(Problem::new(ProblemCode::NotFound, why)));
+                self.command_ended(request, Err(ApiProblem::new(ProblemCode::NotFound, why)));
             }
             Some(release) => {
                 let why = detail::release_cancelled(&request.by);
                 release.cancels.push(request);
                 // An attempt that is running must end first.
                 if !release.runs {
-                    self.release_cancelled(vm, Problem::new(ProblemCode::Conflict, why));
+                    self.release_cancelled(vm, ApiProblem::new(ProblemCode::Conflict, why));
                     self.show_releases();
                 }
             }
@@ -266,7 +266,7 @@ impl Agent {
     }
 
     /// Ends a cancelled release. If its caller still waits, the response is `problem`.
-    fn release_cancelled(&mut self, vm: VmId, problem: Problem) {
+    fn release_cancelled(&mut self, vm: VmId, problem: ApiProblem) {
         let Some(release) = self.end_release(vm) else {
             return;
         };
@@ -297,7 +297,7 @@ impl Agent {
         vm: VmId,
         stored: StoredRelease,
         reply: Option<Reply>,
-        result: Result<Answer, Problem>,
+        result: Result<Answer, ApiProblem>,
     ) {
         let order = Command::Release { vmid: vm };
         self.record_command(stored.id, stored.by, order, &result);
@@ -334,11 +334,11 @@ pub(super) async fn store_release_request(
     layout: Layout,
     vm: VmId,
     by: Actor,
-) -> Result<ReleaseRequested, Problem> {
+) -> Result<ReleaseRequested, ApiProblem> {
     static THREAD: Threads = Threads::new(1, WITHIN);
     let failed = move |why: String| {
         let why = format!("the request to release VM {vm} is not confirmed: {why}");
-        Problem::new(ProblemCode::Failed, why)
+        ApiProblem::new(ProblemCode::Failed, why)
     };
     let request = ReleaseRequest {
         by,
@@ -349,7 +349,7 @@ pub(super) async fn store_release_request(
         // A request without a guest would release the next guest with this VMID.
         let Some(guest) = list.get(vm) else {
             let why = format!("there is no VM or container {vm} in this cluster");
-            return Err(Problem::new(ProblemCode::NotFound, why));
+            return Err(ApiProblem::new(ProblemCode::NotFound, why));
         };
         let files = Mounted::new(layout);
         cluster::request_release(&files, vm, &request).map_err(|e| failed(e.to_string()))?;

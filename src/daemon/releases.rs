@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::api::{Answer, Problem, Request};
+use crate::api::{Answer, ApiProblem, Request};
 use crate::host::{self, LoadResult, OnDamage};
 use crate::model::{Actor, Moment, VmId};
 use crate::present::detail;
@@ -29,7 +29,7 @@ const STORE_WITHIN: Duration = Duration::from_secs(50);
 const UNLISTED: Duration = Duration::from_secs(30);
 
 /// The channel for the response to a command.
-pub(super) type Reply = oneshot::Sender<Result<Answer, Problem>>;
+pub(super) type Reply = oneshot::Sender<Result<Answer, ApiProblem>>;
 
 /// A requested release, as stored in its file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

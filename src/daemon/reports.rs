@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::api::{Problem, ProblemCode, ReportFuture};
+use crate::api::{ApiProblem, ProblemCode, ReportFuture};
 use crate::paths::Layout;
 use crate::pve::command::{self, CommandOutput, Termination};
 
@@ -33,10 +33,10 @@ pub(super) fn reports(
 }
 
 /// The JSON output of the command, whatever its exit code is; otherwise its error text.
-fn parse_output(finished: &CommandOutput) -> Result<Value, Problem> {
+fn parse_output(finished: &CommandOutput) -> Result<Value, ApiProblem> {
     if let Termination::TimedOut = finished.ended {
         let why = format!("the report was not made within {} s", WITHIN.as_secs());
-        return Err(Problem::new(ProblemCode::Unavailable, why));
+        return Err(ApiProblem::new(ProblemCode::Unavailable, why));
     }
     serde_json::from_str(&finished.stdout).map_err(|_| {
         let message = finished.stderr.trim();
@@ -46,6 +46,6 @@ fn parse_output(finished: &CommandOutput) -> Result<Value, Problem> {
         } else {
             message
         };
-        Problem::new(ProblemCode::Failed, message)
+        ApiProblem::new(ProblemCode::Failed, message)
     })
 }

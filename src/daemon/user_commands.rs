@@ -5,7 +5,7 @@ mod checks;
 use super::agent::Agent;
 use super::commands::TaskResult;
 use super::pausing::{WITHIN, blocking};
-use crate::api::{Answer, Hinted, LimitsSet, Problem, ProblemCode, Request};
+use crate::api::{Answer, ApiProblem, Hinted, LimitsSet, ProblemCode, Request};
 use crate::host::{Threads, clock};
 use crate::model::{
     Actor, Amount, Command, Hint, Moment, REASON_MAX, RequestKey, RequestedLimits, Resource,
@@ -49,7 +49,7 @@ impl Agent {
                 let why = format!(
                     "/etc/pve has not confirmed the command, which can still take effect: {why}"
                 );
-                Problem::new(ProblemCode::Unavailable, why)
+                ApiProblem::new(ProblemCode::Unavailable, why)
             };
             let changed = blocking(&TURN, change).await.map_err(unavailable).flatten();
             TaskResult::UserSettings(vm, request, changed)
@@ -62,7 +62,7 @@ impl Agent {
         &mut self,
         vm: VmId,
         request: Request,
-        changed: Result<bool, Problem>,
+        changed: Result<bool, ApiProblem>,
     ) {
         let UserSettings { hints, limits, .. } = self.users.settings_of(vm, clock::now());
         self.shown.change(|state| {
@@ -97,7 +97,7 @@ impl Agent {
     }
 
     /// Whether the agent can follow the command.
-    fn check_command(&self, vm: VmId, request: &Request, now: Moment) -> Result<(), Problem> {
+    fn check_command(&self, vm: VmId, request: &Request, now: Moment) -> Result<(), ApiProblem> {
         let is_removal = matches!(
             request.command,
             Command::Withdraw { .. } | Command::Unlimit { .. }
@@ -106,7 +106,7 @@ impl Agent {
             let why = format!(
                 "VM {vm} is being released: `vm-autoscale release {vm} --cancel` cancels the release"
             );
-            return Err(Problem::new(ProblemCode::Conflict, why));
+            return Err(ApiProblem::new(ProblemCode::Conflict, why));
         }
         let state = self.shown.state();
         match &request.command {
@@ -124,7 +124,7 @@ impl Agent {
     }
 
     /// Answers a command that the agent cannot follow. A VM that it does not know can be on another node.
-    fn refuse_command(&mut self, vm: VmId, request: Request, problem: Problem) {
+    fn refuse_command(&mut self, vm: VmId, request: Request, problem: ApiProblem) {
         if problem.code != ProblemCode::NotFound {
             return self.command_ended(request, Err(problem));
         }
@@ -141,13 +141,13 @@ impl Agent {
 ///
 /// # Errors
 /// The key was used for another request.
-fn is_known(settings: &UserSettings, key: Option<&RequestKey>) -> Result<bool, Problem> {
+fn is_known(settings: &UserSettings, key: Option<&RequestKey>) -> Result<bool, ApiProblem> {
     let Some(key) = key else { return Ok(false) };
     let mut requests = settings.requests.iter();
     match requests.find(|(_, known)| known.key == key.key) {
         Some((_, known)) if known.content != key.content => {
             let why = "this Idempotency-Key was used for another request within a day";
-            Err(Problem::new(ProblemCode::Conflict, why))
+            Err(ApiProblem::new(ProblemCode::Conflict, why))
         }
         known => Ok(known.is_some()),
     }
@@ -166,7 +166,7 @@ fn apply_user_command(
     command: Command,
     by: &Actor,
     now: Moment,
-) -> Result<(), Problem> {
+) -> Result<(), ApiProblem> {
     let UserSettings { hints, limits, .. } = settings;
     match command {
         Command::Hint {
@@ -191,7 +191,7 @@ fn apply_user_command(
             hints.extend(new);
             if hints.len() > HINTS {
                 let why = format!("VM {vmid} has {HINTS} hints already");
-                return Err(Problem::new(ProblemCode::Conflict, why));
+                return Err(ApiProblem::new(ProblemCode::Conflict, why));
             }
         }
         Command::Withdraw {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use crate::api::{Problem, ProblemCode};
+use crate::api::{ApiProblem, ProblemCode};
 use crate::cluster::{Denied, FilesError, Mounted, change_user_settings, read_user_settings};
 use crate::model::{Moment, NodeName, UserSettings, VmId, lock};
 use crate::observe::Readings;
@@ -88,8 +88,8 @@ impl Users {
         &self,
         vm: VmId,
         now: Moment,
-        change: impl FnOnce(&mut UserSettings) -> Result<(), Problem>,
-    ) -> Result<(), Problem> {
+        change: impl FnOnce(&mut UserSettings) -> Result<(), ApiProblem>,
+    ) -> Result<(), ApiProblem> {
         let _lock = self.files.lock_shared_data();
         let changed = change_user_settings(&self.files, &self.node, vm, |settings| {
             *settings = settings.at(now);
@@ -100,7 +100,7 @@ impl Users {
     }
 }
 
-impl From<Denied> for Problem {
+impl From<Denied> for ApiProblem {
     fn from(denied: Denied) -> Self {
         let code = match denied {
             Denied::Files(FilesError::NoQuorum | FilesError::Busy | FilesError::NotMounted(_)) => {

@@ -21,7 +21,7 @@ pub use recorder::{LastRead, Recorder, Sample};
 pub use segments::SpentHere;
 pub use series::{Columns, Series};
 pub use store::Guest;
-pub use trends::{FixedSize, Month, Past, ResourceMonth, Trend, Trends};
+pub use trends::{FixedSize, Month, ResourceMonth, Trend, TrendSamples, Trends};
 
 /// The name of the database of samples in the agent's data directory.
 pub const FILE: &str = "history.db";

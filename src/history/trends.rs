@@ -94,7 +94,7 @@ pub struct ResourceMonth {
 
 /// The samples of one VM from which its trends are computed. After a migration, each node has a part of them.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Past {
+pub struct TrendSamples {
     kind: GuestKind,
     /// The need and the allocation by day, and in each quarter of an hour of the last [`SIZE_DAYS`], with the start in
     /// seconds since 1970. The current day comes in finer rows.
@@ -121,12 +121,12 @@ impl Reader {
         vm: VmId,
         managed: Option<GuestKind>,
         now: Moment,
-    ) -> Result<Past, HistoryError> {
+    ) -> Result<TrendSamples, HistoryError> {
         let now = seconds(now);
         let kind = match (self.guest(vm), managed) {
             (Err(HistoryError::NoSamples(_)), Some(kind)) => {
                 let (days, quarters) = (Vec::new(), Vec::new());
-                return Ok(Past {
+                return Ok(TrendSamples {
                     kind,
                     days,
                     quarters,
@@ -134,7 +134,7 @@ impl Reader {
             }
             (known, _) => known?.1.kind,
         };
-        Ok(Past {
+        Ok(TrendSamples {
             kind,
             days: self.rows(vm, 3, 0, now)?,
             quarters: self.rows(vm, 1, now - SIZE_DAYS * DAY, now)?,
@@ -142,7 +142,7 @@ impl Reader {
     }
 }
 
-impl Past {
+impl TrendSamples {
     /// These samples and those of another node.
     #[must_use]
     pub fn with(mut self, other: Self) -> Self {

@@ -54,7 +54,7 @@ pub struct QmOutput {
 pub struct Qm {
     program: PathBuf,
     limits: CommandLimits,
-    running: Running,
+    running: CommandMarkers,
 }
 
 impl Qm {
@@ -63,7 +63,7 @@ impl Qm {
         Self {
             program: layout.qm(),
             limits,
-            running: Running::new(layout),
+            running: CommandMarkers::new(layout),
         }
     }
 
@@ -72,7 +72,7 @@ impl Qm {
         Self {
             program: layout.pct(),
             limits,
-            running: Running::new(layout),
+            running: CommandMarkers::new(layout),
         }
     }
 
@@ -209,9 +209,9 @@ fn remove_notes(options: &mut Vec<(&str, String)>) {
 /// The guests with a running command. Each command holds a lock on a file of the guest through its standard input, and
 /// the kernel releases the lock when the last process of the command has ended.
 #[derive(Debug, Clone)]
-struct Running(PathBuf);
+struct CommandMarkers(PathBuf);
 
-impl Running {
+impl CommandMarkers {
     fn new(layout: &Layout) -> Self {
         Self(layout.run_dir().join("qm"))
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use vm_autoscale::cluster::{
-    AgentReport, AppliedChange, Member, Round, SharedFiles, authorize, intend,
+    AgentReport, AppliedChange, Member, Round, SharedFiles, authorize, record_intent,
 };
 use vm_autoscale::daemon::learn_from_cluster;
 use vm_autoscale::decide::{self, Learned, VmLearned};
@@ -116,7 +116,7 @@ impl Agent {
         let now = Moment::from_millis(world.borrow().clock_ms(self.node));
         let options = [("vcpus", (change.to.value() as u32).to_string())];
         let cleared = authorize(files, &self.name, change.vm, now)
-            .and_then(|_| intend(files, &self.name, change.vm, &options, now));
+            .and_then(|_| record_intent(files, &self.name, change.vm, &options, now));
         if world.borrow().fate[self.node].dead {
             return false;
         }

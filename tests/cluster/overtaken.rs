@@ -4,7 +4,9 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vm_autoscale::cluster::{AgentReport, AppliedChange, Member, Round, View, authorize, intend};
+use vm_autoscale::cluster::{
+    AgentReport, AppliedChange, Member, Round, View, authorize, record_intent,
+};
 use vm_autoscale::daemon::learn_from_cluster;
 use vm_autoscale::decide::{Learned, VmLearned};
 use vm_autoscale::model::{
@@ -104,14 +106,14 @@ impl Pair {
 
     /// The agent of the first node stores its intent and sets the vCPUs.
     fn set_vcpus(&self, vcpus: u32) {
-        self.intend("vcpus", &vcpus.to_string());
+        self.record_intent("vcpus", &vcpus.to_string());
         self.world.borrow_mut().qm_set_vcpus(0, VM, vcpus).unwrap();
     }
 
-    fn intend(&self, option: &str, value: &str) {
+    fn record_intent(&self, option: &str, value: &str) {
         let (world, now) = (&self.world, self.now(0));
         let options = [(option, value.to_owned())];
-        intend(&Handle { world, node: 0 }, &name(0), vm(), &options, now).unwrap();
+        record_intent(&Handle { world, node: 0 }, &name(0), vm(), &options, now).unwrap();
     }
 
     fn migrate(&mut self, to: usize) {
@@ -177,7 +179,7 @@ fn a_change_that_is_stored_after_an_unfinished_release_makes_no_edit_of_the_owne
     pair.set_vcpus(4);
     // The release restores the vCPUs, and its next command fails.
     pair.set_vcpus(1);
-    pair.intend("delete", "tags");
+    pair.record_intent("delete", "tags");
     assert_eq!(pair.round(0, Some(late)).by_hand, []);
     assert_eq!(pair.round(0, None).by_hand, []);
     assert_eq!(pair.last(), ("pve1".to_owned(), Amount::vcpus(4)));

@@ -20,7 +20,7 @@ use tokio::sync::mpsc::Receiver;
 use tokio::time::timeout;
 use vm_autoscale::access::{Access, PveDaemon};
 use vm_autoscale::api::{
-    PeerRequest, Peers, Pending, Problem, ProblemCode, Request, Server, Sources, StateFeed,
+    ApiProblem, PeerRequest, Peers, Pending, ProblemCode, Request, Server, Sources, StateFeed,
 };
 use vm_autoscale::model::{Amount, Cores, Hook, NodeName, VmId};
 use vm_autoscale::record::State;
@@ -137,8 +137,8 @@ impl Agent {
     }
 }
 
-fn refused() -> Problem {
-    Problem::new(ProblemCode::Conflict, "refused")
+fn refused() -> ApiProblem {
+    ApiProblem::new(ProblemCode::Conflict, "refused")
 }
 
 /// The head and the body of an input.

@@ -75,7 +75,7 @@ async fn moved() -> ([TempDir; 2], ServerContext) {
     let [here, there] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     record(there.path(), BEGIN, 1.0).await;
     record(here.path(), BEGIN + HOUR, 2.0).await;
-    let refused = || Problem::new(ProblemCode::Failed, "no report");
+    let refused = || ApiProblem::new(ProblemCode::Failed, "no report");
     let sources = Sources {
         node: "pve1".parse().unwrap(),
         access: Access::new(PveDaemon::new(None)),
@@ -100,7 +100,7 @@ fn asked(id: u32, route: &str, hop: Option<&str>) -> (Caller, Parts) {
     (Caller::User(token, "192.0.2.1".to_owned()), head)
 }
 
-fn json_in(answered: Result<ApiResponse, Problem>) -> Result<Value, Problem> {
+fn json_in(answered: Result<ApiResponse, ApiProblem>) -> Result<Value, ApiProblem> {
     match answered? {
         ApiResponse::Json(_, body) => Ok(take_data(&mut serde_json::from_slice(&body).unwrap())),
         _ => panic!("no JSON"),

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::{ApiResponse, ServerContext, TURN_WITHIN, body, data, encode, unavailable};
 use crate::access::Right;
-use crate::api::answer::{Hinted, LimitsSet, Problem, ProblemCode};
+use crate::api::answer::{ApiProblem, Hinted, LimitsSet, ProblemCode};
 use crate::api::caller::Caller;
 use crate::api::fields::{self, VmFilter};
 use crate::api::routes::Report;
@@ -40,8 +40,8 @@ impl<P: PartialEq> LastBody<P> {
         &self,
         state: &Arc<State>,
         part: P,
-        encode: impl FnOnce(&P) -> Result<Bytes, Problem>,
-    ) -> Result<ApiResponse, Problem> {
+        encode: impl FnOnce(&P) -> Result<Bytes, ApiProblem>,
+    ) -> Result<ApiResponse, ApiProblem> {
         // A panic leaves the earlier body, which is valid.
         let mut last = lock(&self.0);
         let state = Arc::downgrade(state);
@@ -55,7 +55,7 @@ impl<P: PartialEq> LastBody<P> {
 
 impl ServerContext {
     /// The time of the last decision. An error says that it is too long ago.
-    pub(super) fn health(&self) -> Result<ApiResponse, Problem> {
+    pub(super) fn health(&self) -> Result<ApiResponse, ApiProblem> {
         let state = self.state()?;
         if state.is_old(clock::now()) {
             return Err(unavailable("the agent has made no decision for too long"));
@@ -64,7 +64,7 @@ impl ServerContext {
     }
 
     /// The whole state, without the VMs that the caller has no permission to see.
-    pub(super) async fn node_state(&self, caller: &Caller) -> Result<ApiResponse, Problem> {
+    pub(super) async fn node_state(&self, caller: &Caller) -> Result<ApiResponse, ApiProblem> {
         let visible = caller.visible(&self.sources.access).await?;
         let state = self.state()?;
         self.last_state.answer(&state, visible, |visible| {
@@ -81,7 +81,7 @@ impl ServerContext {
         &self,
         vm: VmId,
         only: Option<Guest>,
-    ) -> Result<ApiResponse, Problem> {
+    ) -> Result<ApiResponse, ApiProblem> {
         let guest = self.guest_state(vm)?;
         let is_change = |kind: &EventKind| matches!(kind, EventKind::Changed(_));
         let read =
@@ -101,7 +101,7 @@ impl ServerContext {
         caller: &Caller,
         headers: &HeaderMap,
         query: Option<&str>,
-    ) -> Result<ApiResponse, Problem> {
+    ) -> Result<ApiResponse, ApiProblem> {
         let filter = VmFilter::read(query)?;
         let visible = caller.visible(&self.sources.access).await?;
         let state = self.state()?;
@@ -122,20 +122,20 @@ impl ServerContext {
     }
 
     /// The recommendations for the guests that `caller` may see.
-    pub(super) async fn recommendations(&self, caller: &Caller) -> Result<ApiResponse, Problem> {
+    pub(super) async fn recommendations(&self, caller: &Caller) -> Result<ApiResponse, ApiProblem> {
         let vms = self.visible(caller).await?;
         let all = vms.iter().flat_map(VmState::recommendations);
         data(&all.collect::<Vec<Recommendation>>())
     }
 
     /// The hints of a guest of this node.
-    pub(super) fn hints(&self, vm: VmId) -> Result<ApiResponse, Problem> {
+    pub(super) fn hints(&self, vm: VmId) -> Result<ApiResponse, ApiProblem> {
         let hints = self.own_guest(vm)?.hints;
         data(&Hinted { vmid: vm, hints })
     }
 
     /// The limits that users set for a guest of this node, and their allowed range.
-    pub(super) fn limits(&self, vm: VmId) -> Result<ApiResponse, Problem> {
+    pub(super) fn limits(&self, vm: VmId) -> Result<ApiResponse, ApiProblem> {
         let VmState { limits, allow, .. } = self.own_guest(vm)?;
         data(&LimitsSet {
             vmid: vm,
@@ -149,7 +149,7 @@ impl ServerContext {
         &self,
         caller: &Caller,
         query: Option<&str>,
-    ) -> Result<ApiResponse, Problem> {
+    ) -> Result<ApiResponse, ApiProblem> {
         let events = self
             .all_events(caller, fields::events(query, None)?)
             .await?;
@@ -163,7 +163,7 @@ impl ServerContext {
         caller: &Caller,
         report: Report,
         sent: Body,
-    ) -> Result<ApiResponse, Problem> {
+    ) -> Result<ApiResponse, ApiProblem> {
         if report == Report::CheckConfig {
             let text = fields::text(&body(sent).await?)?;
             return data(&self.report(report, text).await?);
@@ -188,7 +188,7 @@ impl ServerContext {
         &self,
         caller: &Caller,
         mut search: Search,
-    ) -> Result<Vec<Event>, Problem> {
+    ) -> Result<Vec<Event>, ApiProblem> {
         loop {
             let wanted = search.clone();
             let read = move |directory: &Path| history::latest(directory, &wanted, |_| true);
@@ -211,7 +211,7 @@ impl ServerContext {
     pub(in crate::api) async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
-    ) -> Result<T, Problem> {
+    ) -> Result<T, ApiProblem> {
         let turn = timeout(TURN_WITHIN, Arc::clone(&self.reads).acquire_owned()).await;
         let turn = turn.map_err(|_| unavailable("the disk does not answer"))?;
         let sources = Arc::clone(&self.sources);
@@ -223,7 +223,7 @@ impl ServerContext {
         let read = read.await.unwrap_or_else(|e| Err(io::Error::other(e)));
         read.map_err(|e| {
             let why = format!("the history cannot be read: {e}");
-            Problem::new(ProblemCode::Failed, why)
+            ApiProblem::new(ProblemCode::Failed, why)
         })
     }
 
@@ -232,7 +232,7 @@ impl ServerContext {
         &self,
         vm: VmId,
         read: impl FnOnce(Reader) -> Result<T, HistoryError> + Send + 'static,
-    ) -> Result<T, Problem> {
+    ) -> Result<T, ApiProblem> {
         self.sources.last_read.mark_read(clock::now());
         let present = self.present_guest(vm).ok();
         let asked = |directory: &Path| {
@@ -243,7 +243,7 @@ impl ServerContext {
     }
 
     /// The metrics, in the format that the client prefers.
-    pub(super) async fn metrics(&self, headers: &HeaderMap) -> Result<ApiResponse, Problem> {
+    pub(super) async fn metrics(&self, headers: &HeaderMap) -> Result<ApiResponse, ApiProblem> {
         let state = self.state()?;
         let counts = Arc::clone(&self.counts);
         // The lock is not held while the disk is read. After a panic, the earlier counts are valid.
@@ -270,7 +270,7 @@ impl ServerContext {
         &self,
         report: Report,
         input: String,
-    ) -> Result<Value, Problem> {
+    ) -> Result<Value, ApiProblem> {
         // A process that hangs while it reads /etc/pve cannot be killed, and the unit has room for only a few
         // processes.
         if self.state()?.agent.figures.silent.etc_pve {
@@ -281,7 +281,7 @@ impl ServerContext {
         let made = (self.sources.report)(report.command_arguments(), input).await;
         made.map_err(|problem| match (report, problem.code) {
             // The VM is not on this node.
-            (Report::DoctorOf(_), ProblemCode::Failed) => Problem {
+            (Report::DoctorOf(_), ProblemCode::Failed) => ApiProblem {
                 code: ProblemCode::NotFound,
                 ..problem
             },

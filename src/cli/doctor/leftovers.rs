@@ -34,7 +34,7 @@ pub(super) async fn add(
             continue;
         };
         let (config, is_managed) = (VmConfig::parse(&text), managed.contains(&vm));
-        let runs = runs(layout, vm, config.kind()).await;
+        let runs = is_running(layout, vm, config.kind()).await;
         if !is_managed && let Some(why) = unknown_profile(settings, &config.tags) {
             notes.push(format!("{} {vm}: {why}", config.kind()));
         }
@@ -102,7 +102,7 @@ impl Guest<'_> {
                         copy(sources, vm, config, own).map(|copy| copy.possible_copy_note(runs)),
                     ),
                     // The next power cycle applies pending values, so the comparison includes them.
-                    false => attention.extend(abandoned(vm, runs, config.next(), own)),
+                    false => attention.extend(abandoned_warning(vm, runs, config.next(), own)),
                 }
             }
             // The owner's settings are unknown, but the VM can be a clone with sizes that an agent set.
@@ -139,7 +139,7 @@ fn merge(findings: &mut Vec<VmFindings>, new: VmFindings) {
 }
 
 /// Whether `vm` runs. A VM of which this is unknown counts as running.
-async fn runs(layout: &Layout, vm: VmId, kind: GuestKind) -> bool {
+async fn is_running(layout: &Layout, vm: VmId, kind: GuestKind) -> bool {
     static THREADS: Threads = Threads::new(256, Duration::from_secs(2));
     let layout = layout.clone();
     let is_stopped = move || match kind {
@@ -162,8 +162,13 @@ fn remedy(vm: VmId, runs: bool, line: &str) -> String {
 }
 
 /// The warning about a VM that is not managed and does not have the settings `own` of its owner.
-fn abandoned(vm: VmId, runs: bool, config: &VmConfig, own: &OwnerSettings) -> Option<String> {
-    let remedy = remedy(vm, runs, &restoring(vm, config, own)?);
+fn abandoned_warning(
+    vm: VmId,
+    runs: bool,
+    config: &VmConfig,
+    own: &OwnerSettings,
+) -> Option<String> {
+    let remedy = remedy(vm, runs, &restore_command(vm, config, own)?);
     Some(format!(
         "is not managed but still has sizes that an agent set: {remedy}"
     ))
@@ -194,7 +199,7 @@ fn copy(
         vm,
         from,
         is_certain,
-        line: restoring(vm, config, &own)?,
+        line: restore_command(vm, config, &own)?,
     })
 }
 
@@ -219,7 +224,7 @@ impl ClonedGuest {
 }
 
 /// The command that restores the settings `own`, if the VM has others.
-fn restoring(vm: VmId, config: &VmConfig, own: &OwnerSettings) -> Option<String> {
+fn restore_command(vm: VmId, config: &VmConfig, own: &OwnerSettings) -> Option<String> {
     let (steps, _) = match config.kind() {
         GuestKind::Qemu => steps_of_stopped(vm, config, own),
         GuestKind::Lxc => steps(vm, config, own, None),

@@ -8,11 +8,11 @@ fn tags_and_names_in_the_list_of_vms_are_reported_as_those_of_the_opt_in() {
         VmPattern::Name("web-*".to_owned()),
     ];
     let datacenter = Datacenter::default();
-    let open = tags(&settings, &datacenter).unwrap().unwrap();
+    let open = tag_opt_in_hint(&settings, &datacenter).unwrap().unwrap();
     assert!(open.contains("autoscale, prod;"), "{open}");
     settings.select.trust_tags = TrustTags::Registered;
-    let unusable = tags(&settings, &datacenter).unwrap_err();
+    let unusable = tag_opt_in_hint(&settings, &datacenter).unwrap_err();
     assert!(unusable.contains("autoscale, prod;"), "{unusable}");
-    assert!(names(&settings).unwrap().ends_with("name:web-*"));
-    assert_eq!(names(&Settings::default()), None);
+    assert!(name_opt_in_hint(&settings).unwrap().ends_with("name:web-*"));
+    assert_eq!(name_opt_in_hint(&Settings::default()), None);
 }

@@ -18,7 +18,7 @@ fn set(options: &[(&'static str, &str)]) -> Vec<(&'static str, String)> {
 /// A VM with 2 vCPUs to which the agent gives 6.
 fn growing() -> Baseline {
     let mut baseline = Baseline::new(settings("vcpus: 2\n"));
-    baseline.intend(&settings("vcpus: 2\n"), &set(&[("vcpus", "6")]), NOW);
+    baseline.record_intent(&settings("vcpus: 2\n"), &set(&[("vcpus", "6")]), NOW);
     baseline
 }
 
@@ -68,7 +68,7 @@ fn only_vcpus_and_modules_pass_through_other_values_during_a_change() {
         };
         let mut baseline = Baseline::new(with(from));
         let text = option.text(Some(to)).unwrap();
-        baseline.intend(&with(from), &[(option.name(), text)], NOW);
+        baseline.record_intent(&with(from), &[(option.name(), text)], NOW);
         let found = [from, between, to].map(|is| !baseline.edits(&with(is), false).is_empty());
         assert_eq!(found, [false, is_edit, false], "{kind} {option:?}");
     }
@@ -89,7 +89,7 @@ fn change(lever: Lever, from: Amount, to: Amount) -> Change {
 fn a_value_that_a_person_sets_right_after_a_change_is_not_the_agents() {
     let mut baseline = Baseline::new(settings("balloon: 1024\n"));
     let took = set(&[("shares", "0"), ("balloon", "3072")]);
-    baseline.intend(&settings("balloon: 1024\n"), &took, NOW);
+    baseline.record_intent(&settings("balloon: 1024\n"), &took, NOW);
     let change = change(
         Lever::Balloon,
         Amount::Memory(Mib(1024)),
@@ -112,7 +112,7 @@ fn a_quota_that_is_rounded_up_and_a_vcpu_that_is_written_late_are_the_agents() {
     let before = "cpulimit: 5\nvcpus: 4\n";
     let mut baseline = Baseline::new(settings(before));
     let took = set(&[("cpulimit", "2.31"), ("vcpus", "2")]);
-    baseline.intend(&settings(before), &took, NOW);
+    baseline.record_intent(&settings(before), &took, NOW);
     let cores = |cores| Amount::Cpu(Cores::milli(cores));
     let quota = change(Lever::Cpulimit, cores(5000), cores(2300));
     baseline.note_change(&quota, NOW, None);
@@ -137,7 +137,7 @@ fn after_a_change_only_the_resulting_value_counts_as_set_by_the_agent() {
 fn a_manual_edit_becomes_the_owners_setting_and_the_rest_of_the_baseline_stays() {
     let mut baseline = Baseline::new(settings("balloon: 1024\nvcpus: 2\n"));
     let took = set(&[("shares", "0"), ("balloon", "3072")]);
-    baseline.intend(&settings("balloon: 1024\nvcpus: 2\n"), &took, NOW);
+    baseline.record_intent(&settings("balloon: 1024\nvcpus: 2\n"), &took, NOW);
     let ours = settings("balloon: 3072\nshares: 0\nvcpus: 2\n");
     baseline.accept_configuration(&ours, &[], NOW);
     let is = settings("balloon: 3072\nshares: 500\nvcpus: 2\n");
@@ -173,7 +173,7 @@ fn vcpus_are_compared_by_their_number_where_they_were_not_set() {
 #[test]
 fn with_more_cores_by_order_the_owner_keeps_the_vcpus_of_before() {
     let mut baseline = Baseline::new(settings(""));
-    baseline.intend(&settings(""), &set(&[("vcpus", "2")]), NOW);
+    baseline.record_intent(&settings(""), &set(&[("vcpus", "2")]), NOW);
     baseline.accept_configuration(&settings("vcpus: 2\n"), &[], NOW);
     baseline.adopt_owner_options(&settings("vcpus: 2\n"), &["cores", "hotplug"]);
     assert_eq!(baseline.own.vcpus, Some(8));
@@ -186,7 +186,7 @@ fn with_more_cores_by_order_the_owner_keeps_the_vcpus_of_before() {
 fn a_snapshot_or_a_backup_brings_values_of_the_agent_back() {
     let mut baseline = growing();
     baseline.accept_configuration(&settings("vcpus: 6\n"), &[], NOW);
-    baseline.intend(&settings("vcpus: 6\n"), &set(&[("vcpus", "3")]), NOW);
+    baseline.record_intent(&settings("vcpus: 6\n"), &set(&[("vcpus", "3")]), NOW);
     baseline.accept_configuration(&settings("vcpus: 3\n"), &[], NOW);
     let back = |text| baseline.edits(&settings(text), true).len();
     assert_eq!(
@@ -230,7 +230,7 @@ fn a_change_that_only_waits_for_a_power_cycle_is_found() {
 fn shares_that_a_person_sets_during_a_change_are_not_the_agents() {
     let with = |shares: &str| VmConfig::parse(&format!("memory: 4096\n{shares}")).owner_settings();
     let mut baseline = Baseline::new(with(""));
-    baseline.intend(&with(""), &[("shares", "0".to_owned())], NOW);
+    baseline.record_intent(&with(""), &[("shares", "0".to_owned())], NOW);
     let edits = |shares| baseline.edits(&with(shares), false).len();
     assert_eq!(["", "shares: 0\n", "shares: 500\n"].map(edits), [0, 0, 1]);
 }

@@ -9,7 +9,7 @@ fn changed(text: impl Fn(&str) -> String, option: &str, own: &str, set: &[&str])
     let mut is = before.owner_settings();
     for value in set {
         let options = [(option, (*value).to_owned())];
-        facts.baseline.intend(&is, &options, NOW);
+        facts.baseline.record_intent(&is, &options, NOW);
         assert_eq!(facts.accept(&text(value), NOW), []);
         is = VmConfig::parse(&text(value)).owner_settings();
     }
@@ -74,7 +74,7 @@ fn a_value_that_the_agent_left_pending_stays_the_agents_during_other_changes() {
     let own = facts.baseline.own;
     facts
         .baseline
-        .intend(&own, &[("vcpus", "2".to_owned())], NOW);
+        .record_intent(&own, &[("vcpus", "2".to_owned())], NOW);
     let interrupted = text("4") + "\n[PENDING]\nvcpus: 2\n";
     assert_eq!(facts.accept(&interrupted, NOW), []);
     assert_eq!(facts.left_pending(&interrupted), [SizeOption::Vcpus]);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Applying, DECISION_VALID, Event, TaskResult};
-use crate::api::{Answer, Problem, ProblemCode, Reloaded, Request};
+use crate::api::{Answer, ApiProblem, ProblemCode, Reloaded, Request};
 use crate::daemon::agent::Agent;
 use crate::daemon::configuration::Reread;
 use crate::daemon::configure::configure;
@@ -97,7 +97,7 @@ impl Agent {
                     .await;
                 let failed = |e| {
                     let why = format!("the new settings are not confirmed: {e}");
-                    Problem::new(ProblemCode::Failed, why)
+                    ApiProblem::new(ProblemCode::Failed, why)
                 };
                 match written.map_err(failed).flatten() {
                     Ok(()) => TaskResult::Configured(request),
@@ -158,7 +158,7 @@ impl Agent {
         self.record_event(None, event);
         if let Some(request) = request {
             let result = entered.map(|()| Answer::Reloaded(Reloaded { origin }));
-            let result = result.map_err(|why| Problem::new(ProblemCode::Failed, why));
+            let result = result.map_err(|why| ApiProblem::new(ProblemCode::Failed, why));
             self.command_ended(request, result);
         }
     }
@@ -185,10 +185,10 @@ impl Agent {
     }
 
     /// The changes of an `apply`. The command does not wait for a change in progress, which outdates the recommendation.
-    fn recommended(&self, vm: VmId, command: &Command) -> Result<Vec<Change>, Problem> {
+    fn recommended(&self, vm: VmId, command: &Command) -> Result<Vec<Change>, ApiProblem> {
         self.is_free(vm)?;
         let Some(state) = self.shown.state() else {
-            return Err(Problem::no_state_yet());
+            return Err(ApiProblem::no_state_yet());
         };
         apply::recommended(state, &self.commands.recommended, command)
     }
@@ -206,7 +206,7 @@ impl Agent {
     /// Stops accepting commands, and answers those that have not started. A release continues at the next start.
     pub(in crate::daemon) fn close_commands(&mut self) {
         for request in self.commands.close() {
-            let problem = Problem::new(ProblemCode::Unavailable, detail::NOT_STARTED);
+            let problem = ApiProblem::new(ProblemCode::Unavailable, detail::NOT_STARTED);
             self.command_ended(request, Err(problem));
         }
         self.postpone_releases();
@@ -218,7 +218,7 @@ impl Agent {
     }
 
     /// Checks that nothing is changing or releasing `vm`.
-    fn is_free(&self, vm: VmId) -> Result<(), Problem> {
+    fn is_free(&self, vm: VmId) -> Result<(), ApiProblem> {
         let why = if self.commands.releases.contains(vm) {
             "is being released"
         } else if self.is_changing(vm) {
@@ -228,7 +228,7 @@ impl Agent {
         };
         let kind = self.observer.vm_ref(vm).kind;
         let message = format!("{kind} {vm} {why}");
-        Err(Problem::new(ProblemCode::Conflict, message))
+        Err(ApiProblem::new(ProblemCode::Conflict, message))
     }
 
     /// Adds the result of a change to the `apply` that the change belongs to, if any.
@@ -272,7 +272,7 @@ impl Agent {
                 return self.command_ended(request, Err(problem));
             }
             if let Some(why) = self.not_quorate() {
-                let problem = Problem::new(ProblemCode::Unavailable, why);
+                let problem = ApiProblem::new(ProblemCode::Unavailable, why);
                 return self.command_ended(request, Err(problem));
             }
             self.commands.preparing.insert(vm);
@@ -285,7 +285,7 @@ impl Agent {
             let prepared = prepare(executor.as_ref(), &layout, &node, &settings, vm).await;
             let result = prepared
                 .map(Answer::Prepared)
-                .map_err(|why| Problem::new(ProblemCode::Failed, why));
+                .map_err(|why| ApiProblem::new(ProblemCode::Failed, why));
             TaskResult::Command(request, result)
         });
     }

@@ -1,6 +1,6 @@
 //! The end of a command: its answer, and its entry in the journal and the history.
 
-use crate::api::{Answer, Problem, ProblemCode, Request};
+use crate::api::{Answer, ApiProblem, ProblemCode, Request};
 use crate::daemon::agent::Agent;
 use crate::model::{
     Actor, Command, CommandOutcome, CommandRecord, EventKind, Outcome, REASON_MAX, Resource,
@@ -16,7 +16,7 @@ impl Agent {
     pub(in crate::daemon) fn command_ended(
         &mut self,
         request: Request,
-        result: Result<Answer, Problem>,
+        result: Result<Answer, ApiProblem>,
     ) {
         let Request {
             id,
@@ -26,7 +26,7 @@ impl Agent {
             ..
         } = request;
         let result = result.map_err(|problem| match command.vm() {
-            Some(vm) => Problem {
+            Some(vm) => ApiProblem {
                 message: (self.observer.vm_ref(vm).kind).reword_about(vm, &problem.message),
                 ..problem
             },
@@ -65,7 +65,7 @@ impl Agent {
         id: u64,
         by: Actor,
         order: Command,
-        result: &Result<Answer, Problem>,
+        result: &Result<Answer, ApiProblem>,
     ) {
         let (outcome, detail) = outcome(result);
         if let (Command::Release { vmid } | Command::CancelRelease { vmid }, true) =
@@ -127,7 +127,7 @@ pub(in crate::daemon) fn command_event(mut record: CommandRecord) -> EventKind {
 }
 
 /// The outcome of a command, with a short detail.
-pub(in crate::daemon) fn outcome(result: &Result<Answer, Problem>) -> (CommandOutcome, String) {
+pub(in crate::daemon) fn outcome(result: &Result<Answer, ApiProblem>) -> (CommandOutcome, String) {
     let done = |detail: String| (CommandOutcome::Done, detail);
     match result {
         Ok(Answer::Applied(changes)) => {

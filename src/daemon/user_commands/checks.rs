@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::api::{Problem, ProblemCode};
+use crate::api::{ApiProblem, ProblemCode};
 use crate::model::{
     Allow, AllowedLimits, Amount, Cores, LONGEST_HINT, Mib, Moment, NodeName, Reason,
     RequestedLimits, Resource, Span, VmId,
@@ -12,23 +12,23 @@ use crate::pve::VmList;
 use crate::record::{State, VmState};
 
 /// The problem that `vm` is on another node than `node`, if it is. Blocks.
-pub(super) fn on_other_node(layout: &Layout, node: &NodeName, vm: VmId) -> Option<Problem> {
+pub(super) fn on_other_node(layout: &Layout, node: &NodeName, vm: VmId) -> Option<ApiProblem> {
     let list = VmList::read(layout).ok()?;
     let there = &list.get(vm)?.node;
     (there != node).then(|| is_on(there, vm))
 }
 
-fn is_on(node: &NodeName, vm: VmId) -> Problem {
+fn is_on(node: &NodeName, vm: VmId) -> ApiProblem {
     let why = format!("VM {vm} is on node {node}: run the command there");
-    Problem::new(ProblemCode::Conflict, why)
+    ApiProblem::new(ProblemCode::Conflict, why)
 }
 
-fn refused<T>(code: ProblemCode, why: String) -> Result<T, Problem> {
-    Err(Problem::new(code, why))
+fn refused<T>(code: ProblemCode, why: String) -> Result<T, ApiProblem> {
+    Err(ApiProblem::new(code, why))
 }
 
 /// Checks that `vm` is not known to be on another node.
-pub(super) fn check_here(vm: VmId, state: Option<&State>) -> Result<(), Problem> {
+pub(super) fn check_here(vm: VmId, state: Option<&State>) -> Result<(), ApiProblem> {
     match state.and_then(|state| state.vm(vm).filter(|known| known.node != state.node)) {
         Some(known) => Err(is_on(&known.node, vm)),
         None => Ok(()),
@@ -36,9 +36,9 @@ pub(super) fn check_here(vm: VmId, state: Option<&State>) -> Result<(), Problem>
 }
 
 /// The state of `vm`, if the agent of this node manages it.
-fn managed(vm: VmId, state: Option<&State>) -> Result<&VmState, Problem> {
+fn managed(vm: VmId, state: Option<&State>) -> Result<&VmState, ApiProblem> {
     let why = format!("VM {vm} is not managed; opt it in: `vm-autoscale manage {vm}`");
-    let state = state.ok_or_else(Problem::no_state_yet)?;
+    let state = state.ok_or_else(ApiProblem::no_state_yet)?;
     match state.vm(vm) {
         Some(known) if known.node == state.node => Ok(known),
         Some(known) => Err(is_on(&known.node, vm)),
@@ -52,7 +52,7 @@ pub(super) fn check_hint(
     at_least: Amount,
     lasts: Duration,
     state: Option<&State>,
-) -> Result<(), Problem> {
+) -> Result<(), ApiProblem> {
     // These checks need no state, so they also work before the first tick.
     if at_least.value() <= 0.0 {
         let why = "a hint needs a size above 0";
@@ -85,7 +85,7 @@ pub(super) fn check_limits(
     until: Option<Moment>,
     state: Option<&State>,
     now: Moment,
-) -> Result<(), Problem> {
+) -> Result<(), ApiProblem> {
     if until.is_some_and(|until| until <= now) {
         let why = "the end of the limits is in the past";
         return refused(ProblemCode::BadRequest, why.to_owned());
@@ -105,7 +105,7 @@ fn check<T: Copy + Ord + Into<Amount>>(
     asked: RequestedLimits<T>,
     allowed: AllowedLimits<T>,
     resource: Resource,
-) -> Result<(), Problem> {
+) -> Result<(), ApiProblem> {
     let key = resource.key();
     let (min, max) = (asked.min, asked.max);
     // The request must be consistent in itself.

@@ -153,7 +153,7 @@ async fn a_line_that_proxmox_ve_would_delete_is_reported_by_its_own_words() {
 #[test]
 fn only_the_marks_of_running_commands_stay() {
     let dir = tempfile::tempdir().unwrap();
-    let running = Running::new(&Layout::new(dir.path()));
+    let running = CommandMarkers::new(&Layout::new(dir.path()));
     let [ended, runs] = ["101", "102"].map(|vm| vm.parse().unwrap());
     // Closing is not enough: a process that another test starts shares the open file for a moment.
     running.marker(ended).unwrap().unlock().unwrap();

@@ -6,7 +6,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use vm_autoscale::cluster::{AgentReport, AppliedChange, Member, Round, authorize, intend};
+use vm_autoscale::cluster::{AgentReport, AppliedChange, Member, Round, authorize, record_intent};
 use vm_autoscale::daemon::learn_from_cluster;
 use vm_autoscale::decide::{self, Learned, VmLearned};
 use vm_autoscale::model::{Amount, Change, ChangeResult, Outcome, Reading, Settings, Source};
@@ -312,7 +312,7 @@ fn check_last(
     let hand = ModelFiles::new(around.shared, node, answers, around.mutation);
     let options = [("vcpus", to.to_string())];
     let cleared = authorize(&hand, &name(node), vm(), time(now))
-        .and_then(|_| intend(&hand, &name(node), vm(), &options, time(now)));
+        .and_then(|_| record_intent(&hand, &name(node), vm(), &options, time(now)));
     let Stepped {
         answers,
         waits,
