@@ -156,7 +156,7 @@ fn not_signed() -> ApiProblem {
 fn secret(file: &Path) -> io::Result<Vec<u8>> {
     // Reading a FIFO could block forever.
     if !fs::metadata(file)?.is_file() {
-        return Err(io::Error::other("it is not a regular file"));
+        return Err(io::Error::other("the path is not a regular file"));
     }
     let mut secret = Vec::new();
     fs::File::open(file)?
@@ -164,9 +164,9 @@ fn secret(file: &Path) -> io::Result<Vec<u8>> {
         .read_to_end(&mut secret)?;
     let secret = secret.trim_ascii_end().to_vec();
     match secret.len() {
-        0 => Err(io::Error::other("it is empty")),
+        0 => Err(io::Error::other("the file is empty")),
         1..=4096 => Ok(secret),
-        _ => Err(io::Error::other("it is larger than 4 KiB")),
+        _ => Err(io::Error::other("the file is larger than 4 KiB")),
     }
 }
 

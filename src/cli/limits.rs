@@ -81,7 +81,7 @@ fn text(kind: GuestKind, limited: &LimitsSet) -> String {
     lines.extend(allowed(&allow.cpu, "cpu"));
     lines.extend(allowed(&allow.memory, "memory"));
     if allow.is_nothing() {
-        lines.push("Its profile allows users to set no limits.".to_owned());
+        lines.push("The guest's profile does not allow users to set limits.".to_owned());
     }
     lines.join("\n") + "\n"
 }

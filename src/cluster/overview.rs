@@ -101,7 +101,7 @@ fn vm_overview(files: &impl SharedFiles, list: &VmList, vm: VmId) -> Option<VmOv
         (None, _) => attention
             .push("does not exist any more; the agents will remove its shared data".to_owned()),
         (Some(node), Some(owner)) if node != owner => {
-            attention.push(format!("not taken over from {owner} yet"));
+            attention.push(format!("the handover from {owner} is not complete"));
         }
         _ => {}
     }

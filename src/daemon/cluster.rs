@@ -218,7 +218,10 @@ impl ClusterWorker {
             // The worker is late. The previous findings apply while they are valid.
             None => match self.last_round() {
                 Some(last) => return (View::default(), last.findings_for(&self.vms)),
-                None => format!("it has not answered for {} s", FIRST_LIMIT.as_secs()),
+                None => format!(
+                    "the cluster file system has not answered for {} s",
+                    FIRST_LIMIT.as_secs()
+                ),
             },
         };
 

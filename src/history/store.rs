@@ -105,7 +105,7 @@ pub(super) struct Batch {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum StoreError {
     #[error(
-        "it was written by a newer version of vm-autoscale (format {0}, this one knows {VERSION})"
+        "the database was written by a newer version of vm-autoscale (format {0}, this one knows {VERSION})"
     )]
     Newer(i64),
     #[error("damaged: {0}")]

@@ -32,7 +32,7 @@ pub enum ReadError {
         error: io::Error,
     },
     /// The file is larger than the limit.
-    #[error("cannot read {}: it is larger than {} KiB", path.display(), most >> 10)]
+    #[error("cannot read {}: the file is larger than {} KiB", path.display(), most >> 10)]
     TooLarge {
         /// The file.
         path: PathBuf,

@@ -129,7 +129,7 @@ pub fn load<T: DeserializeOwned>(
     let why = match read_own(path) {
         Ok(bytes) => match serde_json::from_slice(&bytes) {
             Ok(value) if accept(&value) => return Ok(LoadResult::Value(value)),
-            Ok(_) => "it was written by another version".to_owned(),
+            Ok(_) => "the file was written by another version".to_owned(),
             Err(e) => e.to_string(),
         },
         Err(ReadError::Io { error, .. }) if error.kind() == io::ErrorKind::NotFound => {

@@ -98,7 +98,7 @@ impl Server {
             let mut addresses = lookup_host(self.address()).await.map_err(failed)?;
             let to = addresses
                 .next()
-                .ok_or("its host name resolves to no address")?;
+                .ok_or("the server's host name resolves to no address")?;
             let any = if to.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" };
             let socket = UdpSocket::bind(any).await.map_err(failed)?;
             socket.connect(to).await.map_err(failed)?;

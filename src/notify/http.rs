@@ -225,7 +225,7 @@ pub(super) async fn certificates(file: &Path) -> Result<Vec<Vec<u8>>, Answer> {
     const END: &str = "-----END CERTIFICATE-----";
     /// The maximum number of bytes that are read: many times all authorities of Debian.
     const CERTIFICATES: u64 = 4 << 20;
-    let unusable = |why| Answer::refused(format!("its ca_file {} {why}", file.display()));
+    let unusable = |why| Answer::refused(format!("the ca_file {} {why}", file.display()));
     let text = access(file, |file| read_start(file, CERTIFICATES)).await?;
     let text = text.map_err(|error| unusable(format!("cannot be read: {error}")))?;
     let text = String::from_utf8_lossy(&text);
@@ -243,7 +243,7 @@ pub(super) async fn certificates(file: &Path) -> Result<Vec<Vec<u8>>, Answer> {
 #[cfg(feature = "tls")]
 pub(super) fn invalid_certificate(file: &Path) -> Answer {
     Answer::refused(format!(
-        "its ca_file {} has an invalid certificate",
+        "the ca_file {} has an invalid certificate",
         file.display()
     ))
 }

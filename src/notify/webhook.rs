@@ -138,7 +138,7 @@ impl Webhook {
     pub(super) async fn send(&self, message: &Message, node: &NodeContext) -> Result<(), Answer> {
         let mut secrets = Secrets::new(node);
         let url = secrets.read(&self.url).await?.parse();
-        let url = url.map_err(|_| Answer::refused("its url is not a valid address"))?;
+        let url = url.map_err(|_| Answer::refused("the url is not a valid address"))?;
         let mut headers = http::headers(&self.headers, &mut secrets).await?;
 
         // A GET request has no body, and therefore no signature.

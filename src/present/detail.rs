@@ -7,7 +7,7 @@ pub const ALREADY_MANAGED: &str = "the guest was already managed";
 /// The result of a `prepare` that changed nothing.
 pub const NOTHING_TO_SET: &str = "there was nothing to set";
 /// The result of a `resume` that changed nothing.
-pub const NOT_PAUSED: &str = "was not paused";
+pub const NOT_PAUSED: &str = "no pause was active";
 /// The result of a command that was still waiting when the agent stopped.
 pub const NOT_STARTED: &str = "the agent stopped before the command began; run the command again";
 /// The result of a command whose end the agent did not see.
@@ -34,7 +34,7 @@ pub fn applied(changes: &[ChangeResult]) -> String {
 
 /// The result of a `release` that was passed on to the agent of `node`.
 pub fn release_requested(node: &NodeName) -> String {
-    format!("for the agent of node {node}")
+    format!("sent to the agent of node {node}")
 }
 
 /// The result of a `release` that the user `by` cancelled before its first attempt.
@@ -60,5 +60,5 @@ pub fn layered_files(own: &str, shared: &str) -> String {
 
 /// The owner's settings `own` of a clone, which the agent took from the VM `from`.
 pub fn cloned(own: &OwnerSettings, from: VmId) -> String {
-    format!("{own}, as VM {from}, from which it was cloned")
+    format!("{own}, copied from VM {from}, the source of this clone")
 }

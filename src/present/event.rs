@@ -159,7 +159,7 @@ fn solved(problem: &Problem) -> String {
             format!("the VM's {resource} can be measured and changed again")
         }
         Problem::KeptSmall(_, resource) => {
-            format!("no earlier shrink leaves the VM short of {resource}")
+            format!("the VM is no longer short of {resource} because of a shrink")
         }
         Problem::Unreadable(_) => "the VM can be read and its settings are valid again".to_owned(),
         Problem::Program(_) => "the VM's policy program answers again".to_owned(),

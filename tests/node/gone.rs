@@ -250,7 +250,7 @@ fn an_agent_that_finds_a_clone_without_notes_takes_the_settings_of_its_source_fo
     // The source keeps its sizes.
     node.write_config("profiles: {default: {mode: observe}}\n");
     let daemon = node.daemon();
-    let text = "as VM 101, from which it was cloned";
+    let text = "copied from VM 101, the source of this clone";
     eventually("the log names the origin", || daemon.log().contains(text));
     let facts: Value =
         serde_json::from_str(&node.read("etc/pve/vm-autoscale/vms/102.json")).unwrap();

@@ -94,7 +94,9 @@ impl Store {
         match missing.first() {
             Some(_) if version == 0 && missing.len() == tables.len() => create(&mut db, tables)?,
             Some(name) => {
-                return Err(StoreError::Damaged(format!("it has no table {name}")));
+                return Err(StoreError::Damaged(format!(
+                    "the database has no table {name}"
+                )));
             }
             None => {
                 check(&db)?;

@@ -53,7 +53,7 @@ fn pause_and_resume_show_in_status_at_once_and_name_their_actor() {
     eventually("the agent goes on", || node.vm(101).vcpus > 1);
     let again = node.agent(["resume"]).succeeded().stdout;
     assert!(again.contains("was not paused"), "{again}");
-    last_command(&node, "/detail", "was not paused");
+    last_command(&node, "/detail", "no pause was active");
 }
 
 #[test]

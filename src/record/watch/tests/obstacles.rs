@@ -63,7 +63,7 @@ fn a_vm_that_stays_short_at_a_size_of_the_agent_is_reported_after_ten_minutes() 
         assert_eq!(node.events_after(obstacle, 9, REDUCED), [""; 0]);
         assert_eq!(node.events_after(obstacle, 30, REDUCED).len(), 1);
         let calm: Obstacle = |vm, _| vm.cpu.usage = cpu_usage(1.0);
-        assert_eq!(node.events_after(calm, 2, "no earlier shrink").len(), 1);
+        assert_eq!(node.events_after(calm, 2, "no longer short of").len(), 1);
     }
 }
 
