@@ -130,7 +130,7 @@ fn override_lines(vm: &VmState, now: Moment) -> Vec<String> {
         let ends = span(hint.until.since(now));
         let reason = match hint.reason.as_str() {
             "" => String::new(),
-            reason => format!(" ({reason})"),
+            reason => format!(" (“{reason}”)"),
         };
         lines.push(format!(
             "Hint by {}: at least {} for another {ends}{reason}",

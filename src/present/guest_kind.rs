@@ -3,8 +3,17 @@
 use crate::model::{GuestKind, VmId};
 
 impl GuestKind {
-    /// `text`, reworded for a guest of this kind. Sentences about a guest call it "the VM".
+    /// `text`, reworded for a guest of this kind. Sentences about a guest call it "the VM". The words of a user, which are
+    /// in “quotes”, stay as they are.
     pub fn reword(self, text: &str) -> String {
+        let reword = |part: &str| match part.ends_with('”') {
+            true => part.to_owned(),
+            false => self.replace_phrases(part),
+        };
+        text.split_inclusive(['“', '”']).map(reword).collect()
+    }
+
+    fn replace_phrases(self, text: &str) -> String {
         match self {
             Self::Qemu => text.to_owned(),
             Self::Lxc => {
@@ -61,6 +70,10 @@ mod tests {
             (
                 "the guest does not execute: QEMU is frozen",
                 "the guest does not execute: frozen",
+            ),
+            (
+                "the VM (“QEMU build for the VM team”), the VM",
+                "the container (“QEMU build for the VM team”), the container",
             ),
             ("hint: stop the containers", "hint: stop the containers"),
             ("Waits for a power cycle: arch", "Waits for a restart: arch"),

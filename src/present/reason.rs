@@ -117,7 +117,7 @@ impl Reason {
             } => {
                 let why = match why.as_str() {
                     "" => String::new(),
-                    why => format!(" ({why})"),
+                    why => format!(" (“{why}”)"),
                 };
                 format!("{by} asks for at least {at_least}{why} {}", until(*end))
             }

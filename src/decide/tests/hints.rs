@@ -28,7 +28,7 @@ fn a_hint_raises_the_size_of_a_vm_only_until_the_hint_expires() {
     assert_eq!(story.vm(101).cpu.vcpus.get(), Some(6));
     let text = story.reason(101, Resource::Cpu).to_string();
     assert!(
-        text.starts_with("ci@pve!build asks for at least 6 cores (nightly build) until"),
+        text.starts_with("ci@pve!build asks for at least 6 cores (“nightly build”) until"),
         "{text}"
     );
     for _ in 0..100 {

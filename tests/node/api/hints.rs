@@ -41,7 +41,7 @@ fn a_hint_is_followed_explained_and_kept_over_a_restart_until_it_is_withdrawn() 
         "{output}"
     );
     eventually("the VM has them", || node.vm(101).vcpus == 6);
-    let asked = "root@pam asks for at least 6 cores (nightly build)";
+    let asked = "root@pam asks for at least 6 cores (“nightly build”)";
     eventually("explain names the hint", || {
         let text = node.agent(["explain", "101"]).succeeded().stdout;
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
