@@ -110,10 +110,11 @@ impl Evaluation<'_> {
             kills.forget_usage();
         }
         state.watch(self.now, self.longest_gap);
-        let short = usage.short;
+        let mut short = usage.short;
         if resource == Resource::Memory {
             let kills = state.kills.get_or_insert_default();
             kills.ignore_outdated_signs(&mut usage, lever.allocation);
+            short = usage.short;
             usage.short |= kills.record(self.now, &usage, lever.allocation, range.top);
             record_cache_misses(vm, state, self.now);
         }
