@@ -41,6 +41,9 @@ const MIXED: Duration = Duration::from_secs(2);
 pub struct Threshold {
     /// The recent CPU samples at the present allocation, and that allocation.
     recent: (Vec<Sample>, Size),
+    /// The waiting vCPUs of the same time.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    waited: Vec<Sample>,
     /// The wanted sizes of the window for shrinking.
     largest: Peaks,
     /// The wanted sizes of the window for growth, negated, so that the peak is the smallest size.
@@ -65,10 +68,7 @@ impl Policy for Threshold {
         let is_new = ![Size::ZERO, observation.allocation].contains(&self.recent.1);
         let observation = &Observation {
             short: observation.short && !is_new,
-            // Only waiting for a busy node counts as need. A throttled VM grows by steps.
-            waiting: observation
-                .waiting
-                .filter(|_| !observation.short && !is_new),
+            waiting: self.mean_waiting(observation, is_new),
             ..*observation
         };
         let Some(usage) = self.usage(observation) else {
@@ -171,6 +171,20 @@ impl Threshold {
         };
         keep_last(samples, observation.now, CPU_MEAN);
         used
+    }
+
+    /// The vCPUs that waited for a busy node, as a mean over the same time as the usage. A throttled VM grows by steps
+    /// instead, and the waiting time at a size that `is_new` can belong to the old size.
+    fn mean_waiting(&mut self, observation: &Observation<'_>, is_new: bool) -> Option<Cores> {
+        let (at, span) = (observation.now, length(observation.usage));
+        let counts = !observation.short && !is_new;
+        let value = observation
+            .waiting
+            .map(|waiting| if counts { waiting.into() } else { Size::ZERO })?;
+        self.waited.retain(|sample| sample.at <= at && !is_new);
+        keep_last(&mut self.waited, at, CPU_MEAN);
+        self.waited.push(Sample { at, span, value });
+        Some(Cores::from_f64(mean(&self.waited).0))
     }
 
     /// Stores the wanted size. Returns the smallest size of the window for growth and the largest size of the window

@@ -166,3 +166,14 @@ fn no_policy_takes_a_vcpu_that_waits_for_a_busy_node() {
         assert!((0..2000).all(|_| vm.live(0.2) == 2.0), "{kind}");
     }
 }
+
+#[test]
+fn one_second_of_waiting_is_no_reason_for_threshold_to_grow() {
+    let mut vm = Vm::new(PolicyKind::Threshold, Resource::Cpu);
+    (vm.allocation, vm.interval) = (4.0, Duration::from_secs(1));
+    for second in 0..120 {
+        let waiting = if second == 100 { 2.0 } else { 0.0 };
+        vm.waiting = Some(waiting);
+        assert_eq!(vm.live(3.0 - waiting), 4.0, "second {second}");
+    }
+}
