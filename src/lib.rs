@@ -21,6 +21,7 @@ pub mod cluster;
 pub mod config;
 pub mod daemon;
 pub mod decide;
+mod diagnose;
 pub mod history;
 pub mod host;
 pub mod metrics;

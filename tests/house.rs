@@ -37,6 +37,13 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("web", &[]),
     (
+        "diagnose",
+        &[
+            "model", "paths", "host", "present", "pve", "config", "cluster", "observe", "record",
+            "notify", "metrics",
+        ],
+    ),
+    (
         "daemon",
         &[
             "model", "paths", "host", "present", "pve", "config", "cluster", "observe", "decide",
@@ -47,7 +54,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "cli",
         &[
             "model", "paths", "host", "present", "pve", "config", "cluster", "observe", "record",
-            "history", "notify", "backtest", "metrics", "api", "daemon", "web",
+            "history", "notify", "backtest", "api", "daemon", "web", "diagnose",
         ],
     ),
     // A module of the executable.
@@ -180,7 +187,8 @@ fn the_daemon_has_a_thread_for_each_kind_of_work_even_if_all_others_hang() {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     // The commands are processes of their own.
     let of_daemon = files(&source).into_iter();
-    let of_daemon = of_daemon.filter(|file| !file.starts_with(source.join("cli")));
+    let of_commands = ["cli", "diagnose"].map(|room| source.join(room));
+    let of_daemon = of_daemon.filter(|file| !of_commands.iter().any(|room| file.starts_with(room)));
     let code: String = of_daemon
         .map(|file| without_tests(&fs::read_to_string(file).unwrap()))
         .collect();

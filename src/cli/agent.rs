@@ -8,9 +8,10 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::status::{inactivity_reason, read_state};
+use super::status::read_state;
 use super::{Failure, block_on};
 use crate::api::{Client, ClientError, Reply};
+use crate::diagnose::inactivity_reason;
 use crate::host::clock;
 use crate::model::{GuestKind, VmId, lock};
 use crate::paths::Layout;

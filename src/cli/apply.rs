@@ -5,8 +5,9 @@ use hyper::Method;
 use serde_json::json;
 
 use super::output::OutputFormat;
-use super::status::{inactivity_reason, read_state, warn_if_inactive};
+use super::status::{read_state, warn_if_inactive};
 use super::{CommandResult, Exit, agent, show};
+use crate::diagnose::inactivity_reason;
 use crate::host::clock;
 use crate::model::{ChangeResult, Outcome, VmId};
 use crate::paths::Layout;

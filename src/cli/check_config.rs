@@ -1,8 +1,6 @@
 //! `check-config`: the faults of the configuration file, and the active settings with the place of each.
 
-mod secrets;
 mod text;
-mod unused;
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -10,9 +8,11 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 
 use super::output::OutputFormat;
-use super::{CommandResult, Exit, ended, etc_pve, limits_in_use, print_stderr};
+use super::status::read_state;
+use super::{CommandResult, Exit, block_on, ended, etc_pve, print_stderr};
 use crate::cluster::{self, Mounted, text_digest};
 use crate::config::{self, Effective, EffectiveWindow, Fault, LoadError, NoProfile, ValidConfig};
+use crate::diagnose::{exceeded_maximums, missing_secrets, unused_vmids};
 use crate::host::clock;
 use crate::host::file::read_text;
 use crate::model::VmId;
@@ -133,12 +133,13 @@ pub(super) fn command(args: &CheckConfig, layout: &Layout, format: OutputFormat)
     let in_use_now = |loaded: &ValidConfig<_>| match answers {
         Ok(()) => {
             // On standard error, so that programs can parse standard output.
-            for note in unused::unused(layout, &loaded.settings) {
+            for note in unused_vmids(layout, &loaded.settings) {
                 print_stderr(format_args!("note: {note}"));
             }
+            let exceeded = exceeded_maximums(layout, loaded, read_state(layout).ok());
             [
-                secrets::missing(loaded),
-                limits_in_use::exceeded(layout, loaded),
+                missing_secrets(loaded),
+                block_on(exceeded).unwrap_or_default(),
             ]
             .concat()
         }

@@ -3,8 +3,9 @@
 use std::io;
 
 use super::output::OutputFormat;
-use super::status::{inactivity_reason, is_at_limit, notices, read_state, warn_if_inactive};
+use super::status::{is_at_limit, notices, read_state, warn_if_inactive};
 use super::{CommandResult, Failure, agent, etc_pve, manage, print_stderr, show, words};
+use crate::diagnose::inactivity_reason;
 use crate::host::clock;
 use crate::model::{
     Actor, Amount, Event, EventKind, Moment, Outlook, Reading, Reason, VmId, sanitize,

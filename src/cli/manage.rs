@@ -6,7 +6,8 @@ use serde_json::json;
 use super::output::OutputFormat;
 use super::{CommandResult, agent, etc_pve, read_active_settings, show};
 use crate::api::Managed;
-use crate::model::{Settings, VmId};
+use crate::diagnose::unknown_profile;
+use crate::model::VmId;
 use crate::paths::Layout;
 use crate::pve::{VmConfig, VmList, pmxcfs};
 
@@ -25,24 +26,6 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     let fields = json!({ "profile": args.profile });
     let managed: Managed = agent::send_command(layout, Method::POST, &path, fields)?;
     Ok(show(format, &managed, || text(&managed)))
-}
-
-/// The sentence about a tag that begins like an opt-in tag but names no profile, if one of `tags` does: it opts no VM in.
-pub(super) fn unknown_profile(settings: &Settings, tags: &[String]) -> Option<String> {
-    let begins = |tag: &String| {
-        let mut own = settings.select.tags.iter();
-        own.any(|own| {
-            tag.strip_prefix(own.as_str())
-                .is_some_and(|rest| rest.starts_with('-'))
-        })
-    };
-    let is_unknown = |tag: &&String| begins(tag) && settings.profile_of_tag(tag).is_none();
-    let tag = tags.iter().find(is_unknown)?;
-    let profiles: Vec<&str> = settings.profiles.keys().map(String::as_str).collect();
-    Some(format!(
-        "the tag {tag} names no profile and does not opt in; profiles: {}",
-        profiles.join(", ")
-    ))
 }
 
 /// The message about a tag of `vm` that names an unknown profile; `None` without such a tag or a readable configuration.
@@ -69,24 +52,5 @@ fn text(managed: &Managed) -> String {
              `vm-autoscale explain {vm}` shows what the agent does and why; `vm-autoscale release {vm}` undoes the \
              changes.\n"
         ),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_mistyped_profile_is_reported_and_other_tags_are_not() {
-        let reported = |tag: &str| unknown_profile(&Settings::default(), &[tag.to_owned()]);
-        assert_eq!(
-            reported("autoscale-databse").as_deref(),
-            Some(
-                "the tag autoscale-databse names no profile and does not opt in; profiles: default"
-            )
-        );
-        for other in ["web", "autoscale", "autoscale-default", "autoscaler"] {
-            assert_eq!(reported(other), None, "{other}");
-        }
     }
 }

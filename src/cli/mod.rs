@@ -15,7 +15,6 @@ mod history;
 pub mod import_config;
 mod ledger;
 mod limits;
-mod limits_in_use;
 mod manage;
 mod metrics;
 mod notify_test;

@@ -13,6 +13,7 @@ use super::{
     status_cluster, write,
 };
 use crate::cluster::pause;
+use crate::diagnose::{holds, inactivity_reason};
 use crate::host::clock;
 use crate::model::{ChangeResult, GuestKind, Mib, Moment, Reason, VmId};
 use crate::paths::Layout;
@@ -109,27 +110,6 @@ pub(super) fn read_state(layout: &Layout) -> Result<State, Failure> {
     }
 }
 
-/// The reason why the daemon that wrote `state` no longer works: it has stopped, or it hangs.
-pub(super) fn inactivity_reason(state: &State, now: Moment) -> Option<String> {
-    let age = span(now.since(state.at));
-    if !state.has_process() {
-        return Some(format!(
-            "The agent does not run (last decision {age} ago) and changes nothing: `systemctl start vm-autoscale`; \
-             `journalctl -u vm-autoscale` shows why it stopped."
-        ));
-    }
-    state.is_old(now).then(|| match state.at > now {
-        true => {
-            "The agent has decided nothing since the clock was set back; if this continues, the agent is stuck \
-                 (`systemctl restart vm-autoscale`)."
-                .to_owned()
-        }
-        false => format!(
-            "The agent hangs: it has decided nothing for {age} (`systemctl restart vm-autoscale`)."
-        ),
-    })
-}
-
 /// Warns on standard error that the data for programs is old. Text has the warning in its first line.
 pub(super) fn warn_if_inactive(state: &State, format: OutputFormat) {
     if format != OutputFormat::Text
@@ -175,28 +155,6 @@ pub(super) fn notices(state: &State, now: Moment) -> Vec<String> {
     let mut lines = warnings(state, now);
     if state.vms.is_empty() {
         lines.push("No VM is managed. Opt one in: vm-autoscale manage VMID".to_owned());
-    }
-    lines
-}
-
-/// The pause, and the releases that are not finished: the agent does not change these VMs.
-pub(super) fn holds(state: &State, now: Moment) -> Vec<String> {
-    let mut lines = Vec::new();
-    if let Some(pause) = &state.pause {
-        let ago = match pause.is_in_doubt() {
-            true => String::new(),
-            false => format!(" {} ago", span(now.since(pause.since))),
-        };
-        let line = format!("Paused by {}{ago}: {}", pause.by, pause.reason);
-        lines.push(line.trim_end_matches([':', ' ']).to_owned());
-    }
-    for release in &state.releases {
-        let (vm, by, why) = (release.vmid, &release.by, &release.why);
-        let kind = state.kind(vm);
-        lines.push(format!(
-            "{kind} {vm} is being released by {by}; not finished yet: {why}; `vm-autoscale release {vm} --cancel` \
-             cancels the release"
-        ));
     }
     lines
 }

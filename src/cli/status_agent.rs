@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use super::output::OutputFormat;
-use super::status::{inactivity_reason, read_state, warn_if_inactive};
+use super::status::{read_state, warn_if_inactive};
 use super::{CommandResult, show};
+use crate::diagnose::inactivity_reason;
 use crate::host::clock;
 use crate::model::{Figures, Moment};
 use crate::paths::Layout;

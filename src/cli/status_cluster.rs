@@ -3,10 +3,11 @@
 use anstyle::{AnsiColor, Style};
 
 use super::output::OutputFormat;
-use super::status::{inactivity_reason, read_state};
+use super::status::read_state;
 use super::table::{Cell, Table, terminal_width};
 use super::{CommandResult, print_stderr, show};
 use crate::cluster::{Mounted, Overview};
+use crate::diagnose::inactivity_reason;
 use crate::host::clock;
 use crate::model::sanitize;
 use crate::paths::Layout;

@@ -18,8 +18,9 @@ use ratatui::crossterm::event::{self, Event as TerminalEvent, KeyCode, KeyEvent,
 use signal_hook::consts::SIGTERM;
 
 use super::output::OutputFormat;
-use super::status::{self, inactivity_reason, read_state};
+use super::status::{self, read_state};
 use super::{CommandResult, Exit, explain};
+use crate::diagnose::inactivity_reason;
 use crate::host::clock;
 use crate::model::{Event, Moment, VmId};
 use crate::paths::Layout;

@@ -23,8 +23,6 @@ use crate::paths::Layout;
 use crate::pve::{CommandLimits, Datacenter, PmxcfsError, Qm, VmConfig, VmList, pmxcfs};
 use crate::record::{History, journal};
 
-pub use super::prepare::command;
-
 /// The lock of the node. While this value exists, this process is the only writer.
 #[derive(Debug)]
 pub struct NodeLock {

@@ -6,10 +6,10 @@ use crate::act::Executor;
 use crate::api::Prepared;
 use crate::cluster::{self, Mounted};
 use crate::host::Threads;
-use crate::model::{NodeName, Setting, Settings, VmId, VmSettings};
+use crate::model::{NodeName, Settings, VmId, VmSettings};
 use crate::observe::inspect;
 use crate::paths::Layout;
-use crate::pve::{Datacenter, VmConfig, pmxcfs};
+use crate::pve::{Datacenter, VmConfig, pmxcfs, set_command};
 
 /// Returns the settings that `vm` needs to grow while it runs. `executor` makes them; without an executor they are only
 /// shown.
@@ -34,7 +34,7 @@ pub(super) async fn prepare(
     let set = advice.settings();
     let mut prepared = Prepared {
         vmid: vm,
-        command: (!set.is_empty()).then(|| command(vm, &set)),
+        command: (!set.is_empty()).then(|| set_command(vm, &set)),
         done: false,
         pending: found.pending,
         set,
@@ -57,7 +57,7 @@ pub(super) async fn prepare(
             .await;
         set.map_err(|e| e.to_string())?;
         prepared.done = true;
-        let ran = command(vm, &prepared.set);
+        let ran = set_command(vm, &prepared.set);
         let unread = |why| format!("`{ran}` succeeded, but the pending options are unknown: {why}");
         let found = inspect(layout, node, vm, &own, fails_over).await;
         prepared.pending = found.map_err(unread)?.pending;
@@ -90,10 +90,4 @@ async fn read_shared(
     let config = text.map(|text| VmConfig::parse(&text)).unwrap_or_default();
     let own = settings.after_opt_in(&datacenter.candidate(vm, &config))?;
     Ok((own.clone(), fails_over))
-}
-
-/// The command line that makes the settings `set`.
-pub fn command(vm: VmId, set: &[Setting]) -> String {
-    let words = set.iter().map(|s| format!(" --{} {}", s.option, s.value));
-    format!("qm set {vm}{}", words.collect::<String>())
 }

@@ -49,7 +49,7 @@ pub use pmxcfs::PmxcfsError;
 pub use pressure_alarm::PressureAlarm;
 pub use process::{QemuProcess, VcpuThread};
 pub use pvesh::{GuestResources, Pvesh};
-pub use qm::{CommandLimits, Qm, QmOutput};
+pub use qm::{CommandLimits, Qm, QmOutput, set_command};
 pub use qmp::QmpError;
 pub use rrd::{RrdPoint, Timeframe};
 pub use start_rules::StartNode;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::command;
 use super::error::{Cause, CommandError, check};
-use crate::model::{VmId, sanitize};
+use crate::model::{Setting, VmId, sanitize};
 use crate::paths::Layout;
 
 /// The timeouts and retries of commands.
@@ -281,6 +281,12 @@ impl Tries {
         self.pause = pause.saturating_mul(2);
         Some(pause)
     }
+}
+
+/// The command line with which an admin gives `vm` the settings `set`.
+pub fn set_command(vm: VmId, set: &[Setting]) -> String {
+    let words = set.iter().map(|s| format!(" --{} {}", s.option, s.value));
+    format!("qm set {vm}{}", words.collect::<String>())
 }
 
 #[cfg(test)]

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::block_on;
-use super::status::{inactivity_reason, read_state};
+use super::inactivity_reason;
 use crate::config::{Fault, Origin, Provenance, ValidConfig};
 use crate::host::clock;
 use crate::model::{Amount, Cores, Moment, NodeName, Selection, VmId, VmName, VmSettings};
 use crate::observe::inspect;
 use crate::paths::Layout;
 use crate::pve::{CommandLimits, Datacenter, GuestResources, Pvesh, VmConfig, VmList, pmxcfs};
+use crate::record::State;
 
 /// The known needs of VMs.
 type Needs = BTreeMap<VmId, Vec<Amount>>;
@@ -29,7 +29,12 @@ struct VmWithMaximum {
 }
 
 /// A warning for each maximum that a VM of this node exceeds now. A VM that cannot be read or measured has none.
-pub(super) fn exceeded<N>(layout: &Layout, loaded: &ValidConfig<N>) -> Vec<Fault> {
+/// `state` is the state of the daemon, if there is one.
+pub(crate) async fn exceeded_maximums<N>(
+    layout: &Layout,
+    loaded: &ValidConfig<N>,
+    state: Option<State>,
+) -> Vec<Fault> {
     let (Ok(node), Ok(list)) = (crate::pve::node_name(layout), VmList::read(layout)) else {
         return Vec::new();
     };
@@ -49,11 +54,11 @@ pub(super) fn exceeded<N>(layout: &Layout, loaded: &ValidConfig<N>) -> Vec<Fault
         (!maximums.is_empty()).then_some(VmWithMaximum { vm, name, maximums })
     });
     let limited: Vec<VmWithMaximum> = limited.collect();
-    let mut needs = measured_by_agent(layout, now);
+    let mut needs = measured_by_agent(state, now);
     let others = limited.iter().map(|limited| limited.vm);
     let others: Vec<VmId> = others.filter(|vm| !needs.contains_key(vm)).collect();
     if !others.is_empty() {
-        needs.extend(block_on(measure(layout, &node, &others)).unwrap_or_default());
+        needs.extend(measure(layout, &node, &others).await);
     }
     let warnings = limited.iter().flat_map(|vm| vm.warnings(&needs));
     warnings.collect()
@@ -84,8 +89,7 @@ fn maximums(
 }
 
 /// The needs that the agent measures. Empty if the agent does not work.
-fn measured_by_agent(layout: &Layout, now: Moment) -> Needs {
-    let state = read_state(layout).ok();
+fn measured_by_agent(state: Option<State>, now: Moment) -> Needs {
     let state = state.filter(|state| inactivity_reason(state, now).is_none());
     let vms = state.into_iter().flat_map(|state| state.vms);
     let needs = vms.map(|vm| {

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use super::VmFindings;
-use crate::cli::manage::unknown_profile;
+use super::guest::VmFindings;
+use super::unknown_profile;
 use crate::cluster::restore::{command, steps, steps_of_stopped};
 use crate::cluster::{CloneOrigin, Mounted, Sources, VmFacts, restore_command_from_notes};
 use crate::host::{Threads, clock};

@@ -8,7 +8,7 @@ use crate::pve::{Datacenter, VmConfig, VmList, pmxcfs};
 
 /// A sentence about each VMID in the configuration whose guest does not exist, or has settings but is not selected.
 /// The list is empty if the cluster cannot be read.
-pub(super) fn unused(layout: &Layout, settings: &Settings) -> Vec<String> {
+pub(crate) fn unused_vmids(layout: &Layout, settings: &Settings) -> Vec<String> {
     let (Ok(list), Ok(datacenter)) = (VmList::read(layout), Datacenter::read(layout)) else {
         return Vec::new();
     };
@@ -66,7 +66,7 @@ mod tests {
             settings.vms.insert(vm, entry);
         }
         settings.select.vms = vec![VmPattern::Ids(missing, missing)];
-        let reported = unused(&layout, &settings).join("\n");
+        let reported = unused_vmids(&layout, &settings).join("\n");
         assert!(!reported.contains("101"), "{reported}");
         for words in [
             "VM 555, but",

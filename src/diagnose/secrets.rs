@@ -9,7 +9,7 @@ use crate::config::{ConfigLayer, Fault, Place, ValidConfig};
 use crate::notify;
 
 /// A warning for each file that the configuration names for a secret and that is missing or empty.
-pub(super) fn missing(loaded: &ValidConfig<notify::Settings>) -> Vec<Fault> {
+pub(crate) fn missing_secrets(loaded: &ValidConfig<notify::Settings>) -> Vec<Fault> {
     // The secrets themselves are redacted in this form, and the names of their files are not.
     let notify = serde_json::to_value(&loaded.notify).unwrap_or_default();
     let hooks = loaded.settings.hooks.iter();
@@ -70,7 +70,10 @@ mod tests {
              headers: {{X-Key: {{file: {gone}}}}}\nhooks:\n  ci: {{secret_file: {gone}.ci, vm: 101, cpu: 2, for: 1h}}\n"
         );
         let loaded = crate::config::read(text.as_bytes(), Path::new("config.yaml")).unwrap();
-        let faults: Vec<String> = missing(&loaded).iter().map(Fault::to_string).collect();
+        let faults: Vec<String> = missing_secrets(&loaded)
+            .iter()
+            .map(Fault::to_string)
+            .collect();
         let why = "cannot be read: No such file or directory (os error 2)";
         assert_eq!(
             faults,
@@ -83,7 +86,7 @@ mod tests {
         );
         std::fs::write(there.to_string(), "").unwrap();
         assert_eq!(
-            missing(&loaded).len(),
+            missing_secrets(&loaded).len(),
             3,
             "an empty file has no secret either"
         );

@@ -1,0 +1,100 @@
+//! The checks of the daemon, from its state.
+
+use super::failed;
+use crate::host::clock;
+use crate::model::{GuestKind, Moment, VmId};
+use crate::present::span;
+use crate::pve::health::Check;
+use crate::record::State;
+
+/// The reason why the daemon that wrote `state` no longer works: it has stopped, or it hangs.
+pub(crate) fn inactivity_reason(state: &State, now: Moment) -> Option<String> {
+    let age = span(now.since(state.at));
+    if !state.has_process() {
+        return Some(format!(
+            "The agent does not run (last decision {age} ago) and changes nothing: `systemctl start vm-autoscale`; \
+             `journalctl -u vm-autoscale` shows why it stopped."
+        ));
+    }
+    state.is_old(now).then(|| match state.at > now {
+        true => {
+            "The agent has decided nothing since the clock was set back; if this continues, the agent is stuck \
+                 (`systemctl restart vm-autoscale`)."
+                .to_owned()
+        }
+        false => format!(
+            "The agent hangs: it has decided nothing for {age} (`systemctl restart vm-autoscale`)."
+        ),
+    })
+}
+
+/// The pause, and the releases that are not finished: the agent does not change these VMs.
+pub(crate) fn holds(state: &State, now: Moment) -> Vec<String> {
+    let mut lines = Vec::new();
+    if let Some(pause) = &state.pause {
+        let ago = match pause.is_in_doubt() {
+            true => String::new(),
+            false => format!(" {} ago", span(now.since(pause.since))),
+        };
+        let line = format!("Paused by {}{ago}: {}", pause.by, pause.reason);
+        lines.push(line.trim_end_matches([':', ' ']).to_owned());
+    }
+    for release in &state.releases {
+        let (vm, by, why) = (release.vmid, &release.by, &release.why);
+        let kind = state.kind(vm);
+        lines.push(format!(
+            "{kind} {vm} is being released by {by}; not finished yet: {why}; `vm-autoscale release {vm} --cancel` \
+             cancels the release"
+        ));
+    }
+    lines
+}
+
+/// Returns the checks of the agent with the problems that it reports, the conditions that hold it back (the pause and
+/// unfinished releases), and the VMs with problems. With `only`, the first two are limited to this VM.
+pub(super) fn check_agent(
+    state: Result<State, String>,
+    only: Option<VmId>,
+) -> (Vec<Check>, Vec<String>, Vec<VmId>) {
+    let now = clock::now();
+    let mut state = match state {
+        Ok(state) => state,
+        Err(why) => return (vec![failed(why)], Vec::new(), Vec::new()),
+    };
+    let concerns = |vm: VmId| only.is_none_or(|only| only == vm);
+    state.releases.retain(|release| concerns(release.vmid));
+    let attention = holds(&state, now);
+    let works = match (inactivity_reason(&state, now), &state.agent.config_rejected) {
+        (Some(why), _) => failed(why),
+        // The faults of the file are findings of their own.
+        (None, Some(_)) => {
+            failed("the agent rejected the configuration file and uses the previous one".to_owned())
+        }
+        (None, None) => Check {
+            ok: true,
+            message: format!("the agent decided {} ago", span(now.since(state.at))),
+        },
+    };
+
+    // Each open problem is a failed check.
+    let mut checks = vec![works];
+    for problem in &state.problems {
+        if only.is_some() && problem.vm != only {
+            continue;
+        }
+        let kind = problem.vm.map_or(GuestKind::Qemu, |vm| state.kind(vm));
+        let vm = match (problem.vm, only) {
+            (Some(vm), None) => format!("{kind} {vm}: "),
+            _ => String::new(),
+        };
+        let how = match problem.comes_and_goes {
+            true => "comes and goes for",
+            false => "for",
+        };
+        let since = span(now.since(problem.since));
+        let why = kind.reword(&problem.why);
+        checks.push(failed(format!("{vm}{why} ({how} {since})")));
+    }
+    let troubled = state.problems.iter().filter_map(|problem| problem.vm);
+    (checks, attention, troubled.collect())
+}

@@ -1,0 +1,142 @@
+//! The checks of one guest: its settings, its levers, and its pending options.
+
+use serde::Serialize;
+
+use crate::cluster::{self, Mounted};
+use crate::model::{
+    CapabilityCause, GuestKind, NodeName, Selection, Settings, Start, VmId, VmName,
+};
+use crate::observe::{Inspection, inspect};
+use crate::paths::Layout;
+use crate::pve::{Datacenter, VmConfig, VmList, pmxcfs, set_command};
+
+/// The findings about one VM.
+#[derive(Serialize)]
+pub(crate) struct VmFindings {
+    pub(crate) vmid: VmId,
+    #[serde(skip)]
+    pub(crate) kind: GuestKind,
+    #[serde(skip)]
+    pub(crate) name: VmName,
+    #[serde(flatten, skip_serializing_if = "Option::is_none")]
+    pub(crate) found: Option<Inspection>,
+    /// Why the agent cannot manage the VM, one sentence each.
+    pub(crate) faults: Vec<String>,
+    /// The conditions that limit the agent, one sentence each.
+    pub(crate) attention: Vec<String>,
+    /// Whether the checks of the agent name a problem of the VM.
+    #[serde(skip)]
+    pub(super) has_problem: bool,
+}
+
+impl VmFindings {
+    /// Whether no check found anything about the VM.
+    pub(crate) fn is_clean(&self) -> bool {
+        self.faults.is_empty() && self.attention.is_empty() && !self.has_problem
+    }
+}
+
+/// The managed VMs of this node; all of its VMs without `settings`. None if the list of VMs cannot be read, which the
+/// checks of the node report.
+pub(super) fn managed_vms(
+    layout: &Layout,
+    node: &NodeName,
+    settings: Option<&Settings>,
+    datacenter: &Datacenter,
+) -> Vec<VmId> {
+    let Ok(list) = VmList::read(layout) else {
+        return Vec::new();
+    };
+    let own = list.valid_guests().filter(|(_, guest)| guest.node == *node);
+    let opted_in = |vm: &VmId| {
+        let Some(settings) = settings else {
+            return true;
+        };
+        let config = match pmxcfs::read_vm_config(layout, node, *vm) {
+            Ok(Some(text)) => VmConfig::parse(&text),
+            Ok(None) => return false,
+            // The checks of the VM report this fault.
+            Err(_) => return true,
+        };
+        settings.selection(&datacenter.candidate(*vm, &config)) != Selection::No
+    };
+    own.map(|(vm, _)| vm).filter(opted_in).collect()
+}
+
+/// Inspects `vm` with the settings that it has, or would have after an opt-in.
+pub(super) async fn examine(
+    layout: &Layout,
+    node: &NodeName,
+    settings: &Settings,
+    datacenter: &Datacenter,
+    vm: VmId,
+) -> VmFindings {
+    let fallback = crate::model::VmSettings::default();
+    let mut faults = Vec::new();
+    // A VM with unusable settings is still examined, with the built-in ones.
+    let text = pmxcfs::read_vm_config(layout, node, vm).ok().flatten();
+    let config = text.map(|text| VmConfig::parse(&text)).unwrap_or_default();
+    let own = settings.after_opt_in(&datacenter.candidate(vm, &config));
+    let own = own.unwrap_or_else(|why| {
+        faults.push(why);
+        &fallback
+    });
+    // A failed inspection is a finding about this VM and does not end the command.
+    let fails_over = cluster::may_fail_over(&Mounted::new(layout.clone()), vm);
+    let (found, attention) = match inspect(layout, node, vm, own, fails_over).await {
+        Ok(found) => {
+            let attention = warnings(&found);
+            (Some(found), attention)
+        }
+        Err(why) => {
+            faults.push(why);
+            (None, Vec::new())
+        }
+    };
+    VmFindings {
+        vmid: vm,
+        kind: config.kind(),
+        name: config.name,
+        found,
+        faults,
+        attention,
+        has_problem: false,
+    }
+}
+
+/// The conditions that limit the agent with this VM, one sentence each.
+fn warnings(found: &Inspection) -> Vec<String> {
+    let mut all = found.can.disagreements.clone();
+    if !found.pending.is_empty() {
+        let pending = found.pending.join(", ");
+        let waits = format!("waits for a power cycle: {pending}");
+        all.push(found.kind.reword(&waits));
+    }
+    let set = found.advice.settings();
+    if !set.is_empty() {
+        let command = set_command(found.vmid, &set);
+        let unknown = found.advice.not_known.iter();
+        let unknown: String = unknown.map(|what| format!("; unknown: {what}")).collect();
+        let purpose = match found.advice.start {
+            Start::NeedsRepair => "the VM does not start with its current settings; to repair them",
+            _ => "one power cycle would allow more live changes",
+        };
+        all.push(format!("{purpose}: `{command}`{unknown}"));
+    }
+    if matches!(found.advice.start, Start::Refused | Start::Unknown) {
+        all.extend(found.advice.not_advised.iter().cloned());
+    }
+    if !found.running || found.config.container.is_some() {
+        return all;
+    }
+    let obstacle = found.can.balloon.obstacle();
+    let unmeasured = obstacle.filter(|why| match why {
+        CapabilityCause::NoDriver
+        | CapabilityCause::DriverSilent { .. }
+        | CapabilityCause::NoMemoryStatistics => true,
+        CapabilityCause::Text(error) => error.contains(crate::pve::qmp::LATE),
+        _ => false,
+    });
+    all.extend(unmeasured.map(|why| format!("{why}: the VM's memory cannot be measured")));
+    all
+}

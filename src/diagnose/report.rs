@@ -1,0 +1,133 @@
+//! The report of `doctor`: the checks of the agent, of the node and of each guest.
+
+use serde::Serialize;
+
+use super::agent::check_agent;
+use super::guest::{VmFindings, examine, managed_vms};
+use super::opt_in::{name_opt_in_hint, tag_opt_in_hint};
+use super::{failed, leftovers};
+use crate::cluster::{self, HaStatus, Mounted};
+use crate::metrics::skipped_servers;
+use crate::model::{NodeName, Settings, VmId};
+use crate::notify;
+use crate::observe::unreadable_items;
+use crate::paths::Layout;
+use crate::pve::health::{self, Check};
+use crate::pve::{CommandLimits, Datacenter, Pvesh, pmxcfs};
+use crate::record::State;
+
+/// All findings.
+#[derive(Serialize)]
+pub(crate) struct Report {
+    pub(crate) node: Vec<Check>,
+    /// Hints about the node, one sentence each.
+    pub(crate) notes: Vec<String>,
+    /// The pause and the unfinished releases, one sentence each.
+    pub(crate) attention: Vec<String>,
+    pub(crate) vms: Vec<VmFindings>,
+    pub(crate) summary: Summary,
+}
+
+/// The number of findings of each kind: checks of the node, faults and limits of VMs, and VMs without findings.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Summary {
+    pub(crate) pass: usize,
+    pub(crate) warn: usize,
+    pub(crate) fail: usize,
+}
+
+impl Summary {
+    fn count(node: &[Check], attention: &[String], vms: &[VmFindings]) -> Self {
+        let passed = node.iter().filter(|check| check.ok).count();
+        let clean = vms.iter().filter(|vm| vm.is_clean()).count();
+        Self {
+            pass: passed + clean,
+            warn: attention.len() + vms.iter().map(|vm| vm.attention.len()).sum::<usize>(),
+            fail: node.len() - passed + vms.iter().map(|vm| vm.faults.len()).sum::<usize>(),
+        }
+    }
+}
+
+impl Report {
+    /// Checks `node` and its managed guests, or `only` one guest. `state` is the state of the daemon, or the reason why
+    /// there is none.
+    pub(crate) async fn collect(
+        layout: &Layout,
+        node: &NodeName,
+        only: Option<VmId>,
+        state: Result<State, String>,
+    ) -> Self {
+        // Data that cannot be read is a finding. The other checks continue without it.
+        let mut unread = Vec::new();
+        let settings =
+            cluster::read_active_settings::<notify::Settings>(layout).map(|loaded| loaded.settings);
+        let settings =
+            settings.map_err(|e| unread.extend(e.to_string().lines().map(str::to_owned)));
+        let datacenter = Datacenter::read(layout).map_err(|e| unread.push(e.to_string()));
+        let datacenter = datacenter.unwrap_or_default();
+        let managed = managed_vms(layout, node, settings.as_ref().ok(), &datacenter);
+        let vms = match only {
+            Some(vm) => vec![vm],
+            None => managed.clone(),
+        };
+        let settings = settings.unwrap_or_default();
+
+        // Check the agent, then the node (unless one VM was requested), then each VM.
+        let (mut checks, attention, troubled) = check_agent(state, only);
+        checks.extend(unread.into_iter().map(failed));
+        let mut notes = Vec::new();
+        if only.is_none() {
+            checks.extend(check_node(layout, node, &vms).await);
+            check_settings(layout, &settings, &datacenter, &mut checks, &mut notes);
+        }
+        let mut findings = Vec::new();
+        for vm in &vms {
+            findings.push(examine(layout, node, &settings, &datacenter, *vm).await);
+        }
+        let vms = (managed.as_slice(), only);
+        notes.extend(leftovers::add(&mut findings, layout, node, &settings, vms).await);
+        for vm in &mut findings {
+            vm.has_problem = troubled.contains(&vm.vmid);
+        }
+        Self {
+            notes,
+            summary: Summary::count(&checks, &attention, &findings),
+            attention,
+            node: checks,
+            vms: findings,
+        }
+    }
+}
+
+/// Checks the services of the node, the files of `vms`, and the status of HA.
+async fn check_node(layout: &Layout, node: &NodeName, vms: &[VmId]) -> Vec<Check> {
+    let pvesh = Pvesh::new(layout, CommandLimits::default());
+    let mut checks = health::checks(layout, &pvesh).await;
+    let unreadable = unreadable_items(layout, node, |vm| vms.contains(&vm));
+    checks.extend(unreadable.into_iter().map(failed));
+    let ha = HaStatus::read(&Mounted::new(layout.clone()));
+    let ha = ha.map_or_else(|e| Some(e.to_string()), |ha| ha.problem());
+    checks.extend(ha.map(failed));
+    checks
+}
+
+/// Compares the settings with those of the datacenter: its metric servers and its registered tags.
+fn check_settings(
+    layout: &Layout,
+    settings: &Settings,
+    datacenter: &Datacenter,
+    checks: &mut Vec<Check>,
+    notes: &mut Vec<String>,
+) {
+    if settings.metrics.pve_servers {
+        match pmxcfs::read_settled(layout, &layout.pve().join("status.cfg")) {
+            Ok(servers) => notes.extend(skipped_servers(&servers.unwrap_or_default())),
+            Err(e) => checks.push(failed(e.to_string())),
+        }
+    }
+    match tag_opt_in_hint(settings, datacenter) {
+        Ok(note) => notes.extend(note),
+        Err(why) => checks.push(failed(why)),
+    }
+    notes.extend(name_opt_in_hint(settings));
+}
