@@ -52,10 +52,29 @@ pub struct Fault {
     pub message: String,
     /// The correction, if known.
     pub hint: Option<String>,
+    /// The kind, for code that treats some faults differently.
+    #[serde(skip)]
+    pub kind: FaultKind,
+}
+
+/// The kinds of faults that the import of another tool's file distinguishes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FaultKind {
+    /// A section has the same key twice.
+    DuplicateKey,
+    /// The key is unknown, and the hint names a similar key of its section.
+    MistypedKey,
+    /// The key is unknown, and a hint can name the keys of other sections.
+    UnknownKey,
+    /// A text is in the place of a section. The message can quote the text.
+    TextForSection,
+    /// Any other fault.
+    Other,
 }
 
 impl Fault {
-    pub(super) fn new(
+    /// A fault of the kind [`FaultKind::Other`].
+    pub(crate) fn new(
         place: Place,
         path: &str,
         message: impl Into<String>,
@@ -66,7 +85,12 @@ impl Fault {
             path: path.to_owned(),
             message: message.into(),
             hint: hint.map(str::to_owned),
+            kind: FaultKind::Other,
         }
+    }
+
+    pub(super) fn with_kind(self, kind: FaultKind) -> Self {
+        Self { kind, ..self }
     }
 }
 

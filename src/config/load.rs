@@ -182,14 +182,10 @@ pub fn not_utf8(bytes: &[u8], error: Utf8Error) -> Fault {
     let line_start = valid.iter().rposition(|b| *b == b'\n').map_or(0, |n| n + 1);
     let line = valid.iter().filter(|b| **b == b'\n').count() + 1;
     let before = String::from_utf8_lossy(&valid[line_start..]);
-    Fault {
-        place: Place {
-            layer: ConfigLayer::Node,
-            line,
-            column: before.chars().count() + 1,
-        },
-        path: String::new(),
-        message: "not UTF-8 text".to_owned(),
-        hint: Some("save the file as UTF-8".to_owned()),
-    }
+    let place = Place {
+        layer: ConfigLayer::Node,
+        line,
+        column: before.chars().count() + 1,
+    };
+    Fault::new(place, "", "not UTF-8 text", Some("save the file as UTF-8"))
 }

@@ -23,7 +23,7 @@ mod section;
 mod units;
 mod windows;
 
-pub use fault::{ConfigLayer, Fault, Invalid, LoadError, Place, SHOWN, Source};
+pub use fault::{ConfigLayer, Fault, FaultKind, Invalid, LoadError, Place, SHOWN, Source};
 pub use file::{MOST_VMS, known_keys};
 pub use form::{Form, KeySpec, ValueForm};
 pub(crate) use keys::{CORES, MEMORY};

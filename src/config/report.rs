@@ -4,7 +4,7 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use super::fault::{ConfigLayer, Fault, Place, Source, SourceFile, lines};
+use super::fault::{ConfigLayer, Fault, FaultKind, Place, Source, SourceFile, lines};
 use super::form::KeySpec;
 use super::load::Text;
 use super::units::nearest;
@@ -81,7 +81,7 @@ impl Report {
         self.every_key.get_or_init(self.schema)
     }
 
-    /// Adds a fault.
+    /// Adds a fault of the kind [`FaultKind::Other`].
     pub(super) fn fault(
         &self,
         place: Place,
@@ -89,9 +89,14 @@ impl Report {
         message: impl Into<String>,
         hint: Option<&str>,
     ) {
+        self.add_fault(Fault::new(place, path, message, hint));
+    }
+
+    /// Adds a fault of any kind.
+    pub(super) fn add_fault(&self, fault: Fault) {
         let mut findings = self.findings.borrow_mut();
-        findings.at_fault.insert(path.to_owned());
-        findings.faults.push(Fault::new(place, path, message, hint));
+        findings.at_fault.insert(fault.path.clone());
+        findings.faults.push(fault);
     }
 
     /// Adds a warning about a setting that is probably not intended.
@@ -137,7 +142,7 @@ impl Report {
             String::new()
         };
         let message = format!("duplicate key{key}, already on line {first}");
-        self.fault(place, "", message, None);
+        self.add_fault(Fault::new(place, "", message, None).with_kind(FaultKind::DuplicateKey));
     }
 
     /// Adds a known key with its expected value.
@@ -226,19 +231,29 @@ impl Unknown {
             true => "unknown key".to_owned(),
             false => format!("unknown key {:?}", sanitize(&self.key, QUOTE)),
         };
-        let hint = keys.map(|keys| self.hint(keys));
-        Fault::new(self.place, &self.path, message, hint.as_deref())
+        let meant = keys
+            .filter(|keys| !self.is_for_other_type(keys))
+            .and_then(|_| nearest(&self.key, self.siblings.iter().copied()));
+        let (kind, hint) = match meant {
+            Some(meant) => (
+                FaultKind::MistypedKey,
+                Some(format!("did you mean {meant:?}?")),
+            ),
+            None => (FaultKind::UnknownKey, keys.map(|keys| self.hint(keys))),
+        };
+        Fault::new(self.place, &self.path, message, hint.as_deref()).with_kind(kind)
     }
 
-    /// A hint: a similar key, the section of this key, or all known keys of the section.
+    /// Whether the section would know the key if it had another `type`.
+    fn is_for_other_type(&self, keys: &BTreeMap<String, KeySpec>) -> bool {
+        keys.contains_key(&path_of(&self.pattern, &self.key))
+    }
+
+    /// A hint: the section of this key, or all known keys of the section.
     fn hint(&self, keys: &BTreeMap<String, KeySpec>) -> String {
-        let siblings = self.siblings.iter().copied();
         let here = || format!("known keys: {}", self.siblings.join(", "));
-        if keys.contains_key(&path_of(&self.pattern, &self.key)) {
+        if self.is_for_other_type(keys) {
             return format!("this key is valid for another type; {}", here());
-        }
-        if let Some(meant) = nearest(&self.key, siblings) {
-            return format!("did you mean {meant:?}?");
         }
 
         // The key can be misplaced: look for it in the sections below this one, then anywhere.

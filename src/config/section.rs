@@ -19,7 +19,7 @@ use std::ops::RangeInclusive;
 
 pub use spanned::{Spanned, SpannedList, ValueOrSection};
 
-use super::fault::{ConfigLayer, Place};
+use super::fault::{ConfigLayer, Fault, FaultKind, Place};
 use super::form::{Form, KeySpec};
 use super::parse::{Entry, Node, Value};
 use super::report::{QUOTE, Report, Unknown, path_of};
@@ -332,18 +332,18 @@ impl<'a> Section<'a> {
     }
 
     fn with_entries_of(mut self, node: Option<&'a Node>) -> Self {
+        let expected = "a section with keys and values";
         match node.map(|node| (&node.value, node)) {
             None | Some((Value::Null, _)) => {}
             Some((Value::Map(entries), _)) => self.entries = entries,
-            Some((_, node)) => {
-                let hint = match &node.value {
-                    Value::Scalar(text) if text.contains(':') => {
-                        Some("add a space after the colon")
-                    }
-                    _ => None,
-                };
-                self.wrong_kind(node, &self.path, "a section with keys and values", hint);
+            Some((Value::Scalar(text), node)) => {
+                let hint = text.contains(':').then_some("add a space after the colon");
+                let message = self.mismatch_message(&format!("expected {expected}"), text);
+                let fault = Fault::new(node.place, &self.path, message, hint);
+                self.report
+                    .add_fault(fault.with_kind(FaultKind::TextForSection));
             }
+            Some((_, node)) => self.wrong_kind(node, &self.path, expected, None),
         }
         self
     }

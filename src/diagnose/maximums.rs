@@ -133,17 +133,15 @@ impl VmWithMaximum {
             let Origin::File { path, place } = from else {
                 return None;
             };
-            (need.value() > max.value()).then(|| Fault {
-                place: *place,
-                path: path.clone(),
-                message: format!(
+            (need.value() > max.value()).then(|| {
+                let message = format!(
                     "VM {} ({}) needs {need}, and {}.max allows {max}: the VM shrinks to this maximum only as its need \
                      falls",
                     self.vm,
                     self.name,
                     resource.key()
-                ),
-                hint: None,
+                );
+                Fault::new(*place, path, message, None)
             })
         });
         warnings.collect()

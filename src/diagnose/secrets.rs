@@ -32,12 +32,9 @@ pub(crate) fn missing_secrets(loaded: &ValidConfig<notify::Settings>) -> Vec<Fau
             line: 1,
             column: 1,
         };
-        Some(Fault {
-            place: loaded.source.place_of(&file).unwrap_or(first),
-            path,
-            message: format!("the secret in {file} cannot be read: {why}"),
-            hint: None,
-        })
+        let place = loaded.source.place_of(&file).unwrap_or(first);
+        let message = format!("the secret in {file} cannot be read: {why}");
+        Some(Fault::new(place, &path, message, None))
     };
     files.into_iter().filter_map(warning).collect()
 }

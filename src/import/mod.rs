@@ -20,7 +20,7 @@ mod report;
 use std::path::{Path, PathBuf};
 
 use vm_autoscale::config::{
-    ConfigLayer, Fault, Invalid, OldTool, Section, Source, known_keys, tree,
+    ConfigLayer, Fault, FaultKind, Invalid, OldTool, Section, Source, known_keys, tree,
 };
 use vm_autoscale::model::VmId;
 use vm_autoscale::notify::{self, Secret};
@@ -170,6 +170,5 @@ pub(crate) fn import(bytes: &[u8], file: &Path, options: &Options) -> Result<Imp
 /// equal keys, which can be a whole section.
 fn may_have_prevented_changes(fault: &Fault) -> bool {
     let is_at = |key: &&str| fault.path.contains(key);
-    fault.message.starts_with("duplicate key")
-        || ["dry_run", "ignore_lxc", "_scaling"].iter().any(is_at)
+    fault.kind == FaultKind::DuplicateKey || ["dry_run", "ignore_lxc", "_scaling"].iter().any(is_at)
 }

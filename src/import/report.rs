@@ -3,7 +3,7 @@
 use serde::Serialize;
 use strum::VariantArray;
 
-use vm_autoscale::config::Fault;
+use vm_autoscale::config::{Fault, FaultKind};
 
 /// The result for a setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -67,22 +67,21 @@ pub(crate) struct Line {
 impl Line {
     /// The line for a fault in the old file.
     pub(super) fn fault(mut fault: Fault) -> Self {
-        // A text in place of a section can be a secret with the wrong indentation.
-        if fault.message.starts_with("expected a section")
-            && let Some(text) = fault.message.find(", got \"")
-        {
-            fault.message.truncate(text);
+        match fault.kind {
+            // The text can be a secret with the wrong indentation.
+            FaultKind::TextForSection => {
+                fault.message = "expected a section with keys and values".to_owned()
+            }
+            // The hint can name keys of the new file.
+            FaultKind::UnknownKey => fault.hint = None,
+            FaultKind::DuplicateKey => {
+                let used = "the first one is used here, while the old tool used the last one";
+                fault.hint = Some(used.to_owned());
+            }
+            FaultKind::MistypedKey | FaultKind::Other => {}
         }
-        // For an unknown key, keep only the hint "did you mean": other hints can name keys of the new file.
-        let near = |hint: &String| {
-            !fault.message.starts_with("unknown key") || hint.starts_with("did you mean")
-        };
-        let why = match fault.hint.as_ref().filter(|hint| near(hint)) {
+        let why = match fault.hint {
             Some(hint) => format!("{}; {hint}", fault.message),
-            None if fault.message.starts_with("duplicate key") => format!(
-                "{}; the first one is used here, while the old tool used the last one",
-                fault.message
-            ),
             None => fault.message,
         };
         Self {
