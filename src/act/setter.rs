@@ -270,9 +270,7 @@ impl Setter {
         });
         let stored = stored.await;
         set.map_err(OutcomeCause::from_error)?;
-        stored.map_err(|why| {
-            format!("the options were set, but not stored as original settings: {why}")
-        })?;
+        stored.map_err(OutcomeCause::NotInBaseline)?;
         self.note_written(vm).await;
         Ok(())
     }

@@ -9,7 +9,7 @@ use super::{CommandResult, print_stderr, show};
 use crate::cluster::{Mounted, Overview};
 use crate::diagnose::inactivity_reason;
 use crate::host::clock;
-use crate::model::sanitize;
+use crate::model::{ClusterWarning, sanitize};
 use crate::paths::Layout;
 use crate::present::span;
 use crate::pve::{Members, VmList};
@@ -59,10 +59,15 @@ fn screen(overview: &Overview, width: usize) -> String {
     text
 }
 
-fn attention(found: &[String]) -> Cell {
+fn joined(warnings: &[ClusterWarning]) -> String {
+    let texts: Vec<String> = warnings.iter().map(ToString::to_string).collect();
+    texts.join("; ")
+}
+
+fn attention(found: &[ClusterWarning]) -> Cell {
     match found {
         [] => Cell::new("-", Style::new()),
-        found => Cell::new(found.join("; "), AnsiColor::Yellow.on_default()),
+        found => Cell::new(joined(found), AnsiColor::Yellow.on_default()),
     }
 }
 
@@ -185,7 +190,7 @@ mod tests {
     fn agents_that_are_missing_old_stopped_or_configured_otherwise_are_named() {
         let (_dir, layout) = cluster();
         let seen = overview(&layout);
-        let found: Vec<String> = seen.nodes.iter().map(|n| n.attention.join("; ")).collect();
+        let found: Vec<String> = seen.nodes.iter().map(|n| joined(&n.attention)).collect();
         assert_eq!(found[0], "", "the node that asks is the measure");
         assert_eq!(
             found[1],
@@ -193,7 +198,7 @@ mod tests {
         );
         assert_eq!(found[2], "agent was stopped");
         assert_eq!(found[3], "node is offline; no agent");
-        assert!(seen.vms[0].attention[0].contains("101.json is damaged"));
+        assert!(joined(&seen.vms[0].attention).contains("101.json is damaged"));
     }
 
     #[test]

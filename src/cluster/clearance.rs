@@ -42,28 +42,28 @@ pub enum Denied {
     #[error(transparent)]
     Facts(#[from] FactsError),
     /// An admin paused the cluster.
-    #[error("{0} paused the cluster")]
+    #[error("{}", OutcomeCause::ClusterPaused(.0.clone()))]
     Paused(String),
     /// High availability works on the VM.
-    #[error("the guest's HA state is {0}")]
+    #[error("{}", OutcomeCause::HaState(.0.clone()))]
     Ha(String),
     /// The VM is no longer on this node.
     #[error("{}", OutcomeCause::LeftNode(.0.clone()))]
     Moved(NodeName),
     /// The VM is locked.
-    #[error("the guest's configuration is locked ({0})")]
+    #[error("{}", OutcomeCause::Locked(.0.clone()))]
     Locked(String),
     /// The configuration has changed since the caller read it.
-    #[error("another program has changed the guest's configuration meanwhile")]
+    #[error("{}", OutcomeCause::ConfigChanged)]
     Changed,
     /// The configuration of the VM is not readable.
-    #[error("the guest's configuration is not readable: {0}")]
+    #[error("{}", OutcomeCause::ConfigUnreadable(.0.clone()))]
     Unreadable(String),
     /// The shared data belong to an earlier VM with the same number. The next round removes them.
-    #[error("the shared data for this VMID belong to an earlier guest")]
+    #[error("{}", OutcomeCause::EarlierGuest)]
     Earlier,
     /// The agent of another node manages the VM.
-    #[error("the agent of node {0} manages the guest")]
+    #[error("{}", OutcomeCause::OtherOwner(.0.clone()))]
     NotOwner(NodeName),
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use crate::model::{GuestKind, Moment, NodeName, Pause, VmId, sanitize};
+use crate::model::{ClusterWarning, GuestKind, Moment, NodeName, Pause, VmId, sanitize};
 use crate::pve::{Members, VmList};
 
 use super::facts::{LastChange, VmFacts};
@@ -34,8 +34,8 @@ pub struct NodeOverview {
     pub online: bool,
     /// The last report of the agent.
     pub agent: Option<AgentReport>,
-    /// The problems, in a few words each.
-    pub attention: Vec<String>,
+    /// The problems.
+    pub attention: Vec<ClusterWarning>,
 }
 
 /// One VM.
@@ -51,8 +51,8 @@ pub struct VmOverview {
     pub owner: Option<NodeName>,
     /// The last change that took effect, of either resource.
     pub changed: Option<LastChange>,
-    /// The problems, in a few words each.
-    pub attention: Vec<String>,
+    /// The problems.
+    pub attention: Vec<ClusterWarning>,
 }
 
 impl Overview {
@@ -88,7 +88,7 @@ fn vm_overview(files: &impl SharedFiles, list: &VmList, vm: VmId) -> Option<VmOv
     let facts = match VmFacts::read(files, vm) {
         Ok(facts) => Some(facts?),
         Err(why) => {
-            attention.push(why.to_string());
+            attention.push(ClusterWarning::Text(why.to_string()));
             None
         }
     };
@@ -96,12 +96,11 @@ fn vm_overview(files: &impl SharedFiles, list: &VmList, vm: VmId) -> Option<VmOv
     let owner = facts.as_ref().map(|facts| facts.owner.clone());
     match (&node, &owner) {
         (None, _) if list.has(vm) => {
-            attention.push("its entry in /etc/pve/.vmlist cannot be read".to_owned());
+            attention.push(ClusterWarning::EntryUnreadable);
         }
-        (None, _) => attention
-            .push("does not exist any more; the agents will remove its shared data".to_owned()),
+        (None, _) => attention.push(ClusterWarning::GuestGone),
         (Some(node), Some(owner)) if node != owner => {
-            attention.push(format!("the handover from {owner} is not complete"));
+            attention.push(ClusterWarning::HandoverFrom(owner.clone()));
         }
         _ => {}
     }
@@ -134,13 +133,13 @@ fn nodes(
         let agent = report_of(node);
         let mut attention = Vec::new();
         if !online {
-            attention.push("node is offline".to_owned());
+            attention.push(ClusterWarning::NodeOffline);
         }
         match agent {
             None if reports.contains_key(node) => {
-                attention.push("report is not readable".to_owned());
+                attention.push(ClusterWarning::ReportUnreadable);
             }
-            None => attention.push("no agent".to_owned()),
+            None => attention.push(ClusterWarning::NoAgent),
             Some(agent) => agent_problems(agent, here, now, &mut attention),
         }
         NodeOverview {
@@ -158,26 +157,23 @@ fn agent_problems(
     agent: &AgentReport,
     here: Option<&AgentReport>,
     now: Moment,
-    found: &mut Vec<String>,
+    found: &mut Vec<ClusterWarning>,
 ) {
     if !agent.running {
-        found.push("agent was stopped".to_owned());
+        found.push(ClusterWarning::AgentStopped);
     } else if !agent.is_recent(now) {
-        found.push("agent does not report".to_owned());
+        found.push(ClusterWarning::AgentSilent);
     }
     if let Some(here) = here {
         if agent.agent != here.agent {
-            found.push(format!(
-                "version differs from {}",
-                sanitize(&here.agent, 20)
-            ));
+            found.push(ClusterWarning::VersionDiffers(sanitize(&here.agent, 20)));
         }
         if agent.config != here.config {
-            found.push("configuration differs".to_owned());
+            found.push(ClusterWarning::ConfigDiffers);
         }
     }
     if let Some(by) = &agent.paused {
-        found.push(format!("paused by {by}"));
+        found.push(ClusterWarning::PausedBy(by.clone()));
     }
-    found.extend(agent.problem.clone());
+    found.extend(agent.problem.clone().map(ClusterWarning::Text));
 }

@@ -9,6 +9,7 @@ mod capability;
 mod capability_cause;
 mod cause;
 mod cluster;
+mod cluster_warning;
 mod command;
 mod event;
 mod figures;
@@ -53,6 +54,7 @@ pub use cause::{
     BudgetUnit, FixedBy, GrowthLimit, HandOverGap, LeverObstacle, Missing, NoAnswer, Per,
 };
 pub use cluster::{ClusterFindings, VmPresence};
+pub use cluster_warning::ClusterWarning;
 pub use command::{
     Actor, Command, CommandOutcome, CommandRecord, ExpectedChange, PauseScope, REASON_MAX,
 };

@@ -34,6 +34,22 @@ pub enum OutcomeCause {
         /// The time for which the agent waited.
         seconds: u64,
     },
+    /// This user has paused the cluster.
+    ClusterPaused(String),
+    /// High availability works on the guest, which has this state.
+    HaState(String),
+    /// The configuration has this lock.
+    Locked(String),
+    /// The configuration has changed since the agent read it.
+    ConfigChanged,
+    /// The configuration has this fault.
+    ConfigUnreadable(String),
+    /// The shared data belong to an earlier guest with the same number.
+    EarlierGuest,
+    /// The agent of this other node manages the guest.
+    OtherOwner(NodeName),
+    /// The options of the owner were set, but this error kept them out of the baseline.
+    NotInBaseline(String),
     /// The node is paused.
     Paused,
     /// The agent cannot read this file, which says whether the node is paused.

@@ -18,6 +18,7 @@ use super::parse::secret;
 use super::secret::{SecretSource, Secrets};
 use crate::config::Section;
 use crate::model::{EventKind, Problem, lock};
+use crate::present::failed_heartbeat;
 
 /// Time limit for one call.
 const LIMIT: Duration = Duration::from_secs(10);
@@ -92,7 +93,7 @@ impl Heartbeat {
             failures = failures.saturating_add(1);
             let since = *failing_since.get_or_insert(now);
             if failures >= REPORTED_AFTER && lock(&shared.heartbeat_outage).failed(since, now) {
-                let (what, why) = (what.clone(), format!("the heartbeat {why}"));
+                let (what, why) = (what.clone(), failed_heartbeat(&why));
                 tracing::warn!("{why}");
                 report(shared, EventKind::Degraded { what, why }).await;
             }

@@ -14,7 +14,7 @@ use super::notifier::{ChannelState, NotifierContext};
 use super::queue::{Batch, HealthChange, Next};
 use super::settings::ChannelSettings;
 use crate::model::{EventKind, Problem};
-use crate::present::{counted, span};
+use crate::present::{counted, failed_channel, span};
 
 /// The settings of a worker, and whether it must end.
 #[derive(Debug, Clone)]
@@ -122,8 +122,8 @@ impl Worker {
         let what = Problem::Channel(name.to_owned());
         match news {
             HealthChange::Failing(why) => {
-                tracing::warn!("notification channel {name}: {why}; the agent tries again");
-                let why = format!("notification channel {name}: {why}");
+                let why = failed_channel(name, &why);
+                tracing::warn!("{why}; the agent tries again");
                 shared.report(name, EventKind::Degraded { what, why });
             }
             HealthChange::Works(after) => {

@@ -4,6 +4,7 @@ mod advice;
 mod capability;
 mod cause;
 mod change;
+mod cluster_warning;
 pub mod detail;
 mod event;
 mod guest_kind;
@@ -18,8 +19,9 @@ mod text;
 pub use advice::advice;
 pub use next_change::{CHANGE_IN_PROGRESS, outlook, sufficient_sizes};
 pub use problem::{
-    blocked_change, failed_program, kept_small, outdated_shared_files, possible_pause,
-    quorum_problem, silent_pve_api, slow_program, unchanged, verdict_problem,
+    blocked_change, failed_channel, failed_heartbeat, failed_program, kept_small,
+    outdated_shared_files, possible_pause, quorum_problem, silent_pve_api, slow_program, unchanged,
+    verdict_problem,
 };
 pub use reason::Tone;
 pub use rule::{adaptive_rule, cache_rule};

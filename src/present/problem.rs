@@ -38,6 +38,16 @@ pub fn silent_pve_api(why: &str) -> String {
     format!("only root can use the agent's API: {why}")
 }
 
+/// A heartbeat that fails: `why` continues the sentence.
+pub fn failed_heartbeat(why: &str) -> String {
+    format!("the heartbeat {why}")
+}
+
+/// The notification channel `name`, which fails because of `why`.
+pub fn failed_channel(name: &str, why: &str) -> String {
+    format!("notification channel {name}: {why}")
+}
+
 /// A VM that the agent does not change, because of `why`.
 pub fn unchanged(why: impl Display) -> String {
     format!("the agent does not change the VM: {why}")

@@ -135,7 +135,7 @@ fn each_kind() -> Vec<Event> {
                 faults: 2,
                 attention: vec![
                     "pve3: agent does not report".to_owned(),
-                    "VM 101: not taken over from pve3 yet".to_owned(),
+                    "VM 101: the handover from pve3 is not complete".to_owned(),
                 ],
             }),
         ),
