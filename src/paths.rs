@@ -30,7 +30,7 @@ impl Layout {
         self.root == Path::new("/")
     }
 
-    fn at(&self, relative: &str) -> PathBuf {
+    fn below_root(&self, relative: &str) -> PathBuf {
         self.root.join(relative)
     }
 }
@@ -39,47 +39,47 @@ impl Layout {
 impl Layout {
     /// The cluster file system.
     pub fn pve(&self) -> PathBuf {
-        self.at("etc/pve")
+        self.below_root("etc/pve")
     }
 
     /// The link to this node's directory.
     pub fn pve_local(&self) -> PathBuf {
-        self.at("etc/pve/local")
+        self.below_root("etc/pve/local")
     }
 
     /// The list of all guests of the cluster.
     pub fn vmlist(&self) -> PathBuf {
-        self.at("etc/pve/.vmlist")
+        self.below_root("etc/pve/.vmlist")
     }
 
     /// The list of the cluster's nodes.
     pub fn members(&self) -> PathBuf {
-        self.at("etc/pve/.members")
+        self.below_root("etc/pve/.members")
     }
 
     /// The last status that pvestatd of each node reported.
     pub fn rrd(&self) -> PathBuf {
-        self.at("etc/pve/.rrd")
+        self.below_root("etc/pve/.rrd")
     }
 
     /// Users, their permissions, and the VMs of each resource pool.
     pub fn user_config(&self) -> PathBuf {
-        self.at("etc/pve/user.cfg")
+        self.below_root("etc/pve/user.cfg")
     }
 
     /// The datacenter options, which include the registered tags.
     pub fn datacenter_config(&self) -> PathBuf {
-        self.at("etc/pve/datacenter.cfg")
+        self.below_root("etc/pve/datacenter.cfg")
     }
 
     /// The change counters of the cluster file system.
     pub fn version(&self) -> PathBuf {
-        self.at("etc/pve/.version")
+        self.below_root("etc/pve/.version")
     }
 
     /// The directory of `node` in the cluster file system.
     fn node_dir(&self, node: &NodeName) -> PathBuf {
-        self.at("etc/pve/nodes").join(node.as_str())
+        self.below_root("etc/pve/nodes").join(node.as_str())
     }
 
     /// The configuration of `vm` while it belongs to `node`.
@@ -96,64 +96,64 @@ impl Layout {
 
     /// The kernel's process file system.
     pub fn proc(&self) -> PathBuf {
-        self.at("proc")
+        self.below_root("proc")
     }
 
     /// The kernel's sysfs, with devices and control groups.
     pub fn sys(&self) -> PathBuf {
-        self.at("sys")
+        self.below_root("sys")
     }
 
     /// The control group of `vm`, a systemd scope in `qemu.slice` (QemuServer.pm: vm_start_nolock).
     pub fn scope(&self, vm: VmId) -> PathBuf {
-        self.at("sys/fs/cgroup/qemu.slice")
+        self.below_root("sys/fs/cgroup/qemu.slice")
             .join(format!("{vm}.scope"))
     }
 
     /// The control group of the container `vm`, which holds its limits (pve-container: LXC.pm).
     pub fn container_group(&self, vm: VmId) -> PathBuf {
-        self.at("sys/fs/cgroup/lxc").join(vm.to_string())
+        self.below_root("sys/fs/cgroup/lxc").join(vm.to_string())
     }
 
     /// The file with the process ID of the VM's QEMU.
     pub fn pid_file(&self, vm: VmId) -> PathBuf {
-        self.at("run/qemu-server").join(format!("{vm}.pid"))
+        self.below_root("run/qemu-server").join(format!("{vm}.pid"))
     }
 
     /// The file that Proxmox VE locks while it changes the VM (QemuConfig.pm: config_file_lock).
     pub fn config_lock(&self, vm: VmId) -> PathBuf {
-        self.at("var/lock/qemu-server")
+        self.below_root("var/lock/qemu-server")
             .join(format!("lock-{vm}.conf"))
     }
 
     /// The socket of the VM's QEMU monitor.
     pub fn qmp_socket(&self, vm: VmId) -> PathBuf {
-        self.at("run/qemu-server").join(format!("{vm}.qmp"))
+        self.below_root("run/qemu-server").join(format!("{vm}.qmp"))
     }
 
     /// The socket of pvedaemon on a simulated node. On a real node, pvedaemon listens on 127.0.0.1:85.
     pub fn pvedaemon_socket(&self) -> Option<PathBuf> {
-        (!self.is_system()).then(|| self.at("run/pvedaemon.sock"))
+        (!self.is_system()).then(|| self.below_root("run/pvedaemon.sock"))
     }
 
     /// The administrator's settings for the web server of Proxmox VE.
     pub fn pveproxy_defaults(&self) -> PathBuf {
-        self.at("etc/default/pveproxy")
+        self.below_root("etc/default/pveproxy")
     }
 
     /// The command that changes a VM.
     pub fn qm(&self) -> PathBuf {
-        self.at("usr/sbin/qm")
+        self.below_root("usr/sbin/qm")
     }
 
     /// The command that changes a container.
     pub fn pct(&self) -> PathBuf {
-        self.at("usr/sbin/pct")
+        self.below_root("usr/sbin/pct")
     }
 
     /// The command that sends requests to the API of Proxmox VE.
     pub fn pvesh(&self) -> PathBuf {
-        self.at("usr/bin/pvesh")
+        self.below_root("usr/bin/pvesh")
     }
 }
 
@@ -161,42 +161,42 @@ impl Layout {
 impl Layout {
     /// The agent's configuration directory.
     pub fn config_dir(&self) -> PathBuf {
-        self.at("etc/vm-autoscale")
+        self.below_root("etc/vm-autoscale")
     }
 
     /// The configuration file, which the administrator writes.
     pub fn config_file(&self) -> PathBuf {
-        self.at("etc/vm-autoscale/config.yaml")
+        self.below_root("etc/vm-autoscale/config.yaml")
     }
 
     /// The directory for files that the agent needs only while it runs.
     pub fn run_dir(&self) -> PathBuf {
-        self.at("run/vm-autoscale")
+        self.below_root("run/vm-autoscale")
     }
 
     /// The current state of the daemon, which the commands read.
     pub fn state_file(&self) -> PathBuf {
-        self.at("run/vm-autoscale/state.json")
+        self.below_root("run/vm-autoscale/state.json")
     }
 
     /// The socket of the agent's API.
     pub fn api_socket(&self) -> PathBuf {
-        self.at("run/vm-autoscale/api.sock")
+        self.below_root("run/vm-autoscale/api.sock")
     }
 
     /// The socket from which the web page's process reads the node's certificate.
     pub fn web_socket(&self) -> PathBuf {
-        self.at("run/vm-autoscale/web.sock")
+        self.below_root("run/vm-autoscale/web.sock")
     }
 
     /// The directory for files that the agent keeps permanently.
     pub fn data_dir(&self) -> PathBuf {
-        self.at("var/lib/vm-autoscale")
+        self.below_root("var/lib/vm-autoscale")
     }
 
     /// The metrics file for node_exporter, in the directory that Debian's package reads.
     pub fn metrics_file(&self) -> PathBuf {
-        self.at("var/lib/prometheus/node-exporter/vm-autoscale.prom")
+        self.below_root("var/lib/prometheus/node-exporter/vm-autoscale.prom")
     }
 
     /// The directory of unfinished releases, one file each. It is on disk because releases continue after a restart of
@@ -214,12 +214,12 @@ impl Layout {
     /// The file that exists while changes on this node are paused. It is on disk because the pause continues after a
     /// reboot.
     pub fn pause_file(&self) -> PathBuf {
-        self.at("var/lib/vm-autoscale/pause.json")
+        self.below_root("var/lib/vm-autoscale/pause.json")
     }
 
     /// The last valid settings of the cluster. The agent uses them if the current ones cannot be read or are faulty.
     pub fn last_good_config(&self) -> PathBuf {
-        self.at("var/lib/vm-autoscale/cluster-config.json")
+        self.below_root("var/lib/vm-autoscale/cluster-config.json")
     }
 }
 

@@ -81,7 +81,7 @@ impl Replay<'_> {
 
     /// The size at the start, within the limits at that time.
     pub fn start(&self, demand: &Demand) -> f64 {
-        let active = self.own.at(self.begin, &self.settings.zone);
+        let active = self.own.scheduled_at(self.begin, &self.settings.zone);
         Grid::from_settings(self.resource, &active.settings).start(self.resource, demand)
     }
 

@@ -75,14 +75,15 @@ impl Mounted {
         lock(&TURN)
     }
 
-    fn at(&self, path: &str) -> PathBuf {
+    fn full_path(&self, path: &str) -> PathBuf {
         self.layout.pve().join(path)
     }
 
     /// Converts the error of a failed change of `path`.
     fn refused(&self, path: &str, error: &io::Error) -> FilesError {
-        kind(error)
-            .unwrap_or_else(|| FilesError::Failed(format!("{}: {error}", self.at(path).display())))
+        kind(error).unwrap_or_else(|| {
+            FilesError::Failed(format!("{}: {error}", self.full_path(path).display()))
+        })
     }
 
     /// Sets both times, as Proxmox VE does (utime 0, at). libfuse 2 ignores a call that sets only one of them and
@@ -90,7 +91,7 @@ impl Mounted {
     fn utime(&self, path: &str, at: TimeSpec) -> Result<(), Errno> {
         utimensat(
             AT_FDCWD,
-            &self.at(path),
+            &self.full_path(path),
             &TimeSpec::new(0, 0),
             &at,
             UtimensatFlags::FollowSymlink,
@@ -124,7 +125,7 @@ impl From<PmxcfsError> for FilesError {
 
 impl SharedFiles for Mounted {
     fn read(&self, path: &str) -> Result<Option<String>, FilesError> {
-        Ok(pmxcfs::read(&self.at(path))?)
+        Ok(pmxcfs::read(&self.full_path(path))?)
     }
 
     fn read_settled(&self, path: &str) -> Result<Option<String>, FilesError> {
@@ -133,11 +134,11 @@ impl SharedFiles for Mounted {
             pmxcfs::check_mounted(&self.layout)?;
             return Ok(text);
         }
-        Ok(pmxcfs::read_settled(&self.layout, &self.at(path))?)
+        Ok(pmxcfs::read_settled(&self.layout, &self.full_path(path))?)
     }
 
     fn list(&self, directory: &str) -> Result<Vec<String>, FilesError> {
-        let entries = match fs::read_dir(self.at(directory)) {
+        let entries = match fs::read_dir(self.full_path(directory)) {
             Ok(entries) => entries,
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             Err(e) => return Err(self.refused(directory, &e)),
@@ -154,19 +155,19 @@ impl SharedFiles for Mounted {
     fn replace(&self, path: &str, text: &str) -> Result<(), FilesError> {
         Ok(pmxcfs::replace(
             &self.layout,
-            &self.at(path),
+            &self.full_path(path),
             text.as_bytes(),
         )?)
     }
 
     fn remove(&self, path: &str) -> Result<bool, FilesError> {
         pmxcfs::check_mounted(&self.layout)?;
-        file_existed(fs::remove_file(self.at(path))).map_err(|e| self.refused(path, &e))
+        file_existed(fs::remove_file(self.full_path(path))).map_err(|e| self.refused(path, &e))
     }
 
     fn make_dir(&self, path: &str) -> Result<bool, FilesError> {
         pmxcfs::check_mounted(&self.layout)?;
-        let full = self.at(path);
+        let full = self.full_path(path);
         let made = match fs::create_dir(&full) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => full
                 .parent()
@@ -183,7 +184,7 @@ impl SharedFiles for Mounted {
 
     fn remove_dir(&self, path: &str) -> Result<bool, FilesError> {
         pmxcfs::check_mounted(&self.layout)?;
-        file_existed(fs::remove_dir(self.at(path))).map_err(|e| self.refused(path, &e))
+        file_existed(fs::remove_dir(self.full_path(path))).map_err(|e| self.refused(path, &e))
     }
 
     fn ask_to_expire(&self, path: &str) {
@@ -213,9 +214,9 @@ mod tests {
     fn a_pass_waits_only_for_shared_data_that_exist_or_are_being_replaced() {
         let root = tempfile::tempdir().unwrap();
         let files = Mounted::new(Layout::new(root.path()));
-        fs::create_dir_all(files.at(VMS)).unwrap();
+        fs::create_dir_all(files.full_path(VMS)).unwrap();
         for name in ["101.json", "102.json.tmp.7.0"] {
-            fs::write(files.at(VMS).join(name), "").unwrap();
+            fs::write(files.full_path(VMS).join(name), "").unwrap();
         }
         let waits = |files: &Mounted| {
             [101, 102, 103].map(|vm| !files.is_unlisted(&format!("{VMS}/{vm}.json")))

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Amount, Moment, NodeName, Spent, VmId, sanitize};
+use crate::model::{Amount, BudgetUse, Moment, NodeName, VmId, sanitize};
 
 use super::files::{FilesError, NODES, SharedFiles, report_path};
 
@@ -54,7 +54,7 @@ pub struct GuestSpent {
     pub is_on_other_node: bool,
     /// The use in the current day and month.
     #[serde(flatten)]
-    pub spent: Spent,
+    pub spent: BudgetUse,
 }
 
 /// All managed guests of a node.
@@ -185,21 +185,21 @@ impl Reporter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Cores, Used, UsedSince};
+    use crate::model::{Consumption, Cores, PeriodConsumption};
 
     #[test]
     fn the_use_of_a_guest_is_reported_at_once_only_when_the_guest_leaves() {
         let with = |is_on_other_node, core_ms| {
-            let since = UsedSince {
+            let since = PeriodConsumption {
                 until: Moment::from_millis(1000),
-                used: Used { core_ms, mib_s: 0 },
+                used: Consumption { core_ms, mib_s: 0 },
             };
             let mut report = AgentReport::new("1", Moment::default(), "same".to_owned(), None);
             report.spent.push(GuestSpent {
                 vmid: VmId::try_from(101).unwrap(),
                 uuid: None,
                 is_on_other_node,
-                spent: Spent {
+                spent: BudgetUse {
                     day: since,
                     month: since,
                 },

@@ -73,7 +73,7 @@ impl<'a> Section<'a> {
     /// The value of `key`; `None` if the key is missing or faulty.
     pub fn value<T: Scalar>(&mut self, key: &'static str) -> Option<Spanned<T>> {
         let node = self.lookup_key(key, T::expected, || Form::Value(T::form()))?;
-        self.scalar(node, self.at(key), &T::expected())
+        self.scalar(node, self.key_path(key), &T::expected())
     }
 
     /// The value of `key` within `range`; `None` if the key is missing or faulty.
@@ -85,7 +85,7 @@ impl<'a> Section<'a> {
         let limits = || format!("{} to {}", range.start().show(), range.end().show());
         let expected = || format!("{}, {}", T::expected(), limits());
         let node = self.lookup_key(key, expected, || Form::Value(T::form()))?;
-        let written: Spanned<T> = self.scalar(node, self.at(key), &expected())?;
+        let written: Spanned<T> = self.scalar(node, self.key_path(key), &expected())?;
         if range.contains(&written.value) {
             return Some(written);
         }
@@ -99,7 +99,7 @@ impl<'a> Section<'a> {
     pub fn list<T: Scalar>(&mut self, key: &'static str) -> Option<SpannedList<T>> {
         let expected = || format!("a list, each item {}", T::expected());
         let node = self.lookup_key(key, expected, || Form::List(T::form()))?;
-        let path = self.at(key);
+        let path = self.key_path(key);
         let items = match &node.value {
             Value::Null => &[][..],
             Value::List(items) => items,
@@ -241,7 +241,7 @@ impl<'a> Section<'a> {
                 Some(node),
             ))),
             _ => self
-                .scalar(node, self.at(key), &T::expected())
+                .scalar(node, self.key_path(key), &T::expected())
                 .map(ValueOrSection::Value),
         }
     }
@@ -249,12 +249,12 @@ impl<'a> Section<'a> {
     /// Reports a fault of `key`, at the place of the key or else of the section. Only the first fault of a key is
     /// reported.
     pub fn fault(&self, key: &str, message: impl Into<String>) {
-        if self.report.has_fault_in(&self.at(key)) {
+        if self.report.has_fault_in(&self.key_path(key)) {
             return;
         }
         let entry = self.entries.iter().find(|entry| entry.key == key);
         let place = entry.map_or(self.place, |entry| entry.value.place);
-        self.report.fault(place, &self.at(key), message, None);
+        self.report.fault(place, &self.key_path(key), message, None);
     }
 
     /// Reports a fault at a place.
@@ -314,7 +314,7 @@ impl<'a> Section<'a> {
         Some(&entry.value)
     }
 
-    fn at(&self, key: &str) -> String {
+    fn key_path(&self, key: &str) -> String {
         path_of(&self.path, key)
     }
 
@@ -322,7 +322,7 @@ impl<'a> Section<'a> {
         let empty = Section {
             entries: &[],
             place: node.map_or(self.place, |node| node.place),
-            path: self.at(key),
+            path: self.key_path(key),
             pattern: path_of(&self.pattern, placeholder),
             secret: self.secret,
             report: self.report,

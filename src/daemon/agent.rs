@@ -14,7 +14,6 @@ use super::cluster::ClusterWorker;
 use super::commands::{self, Commands};
 use super::configuration::Configuration;
 use super::figures::{FailureLog, TickMeter};
-use super::outlets::Outlets;
 use super::past_peaks::PastPeaks;
 use super::peers::WebPeers;
 use super::programs::Programs;
@@ -22,7 +21,8 @@ use super::publish::StatePublisher;
 use super::releases::Releases;
 use super::reports::reports;
 use super::runtimes::run_in_runtime;
-use super::spent::{LedgerSums, SpentOnOtherNodes, read_ledger};
+use super::sinks::EventSinks;
+use super::spent::{LedgerSums, RemoteBudgetUse, read_ledger};
 use super::startup::{from_disk, name_of_node};
 use super::store::Store;
 use super::users::Users;
@@ -72,7 +72,7 @@ pub(super) struct Agent {
     pub(super) last: BTreeMap<(VmId, Resource), ChangeResult>,
     pub(super) watch: ProblemTracker,
     pub(super) cluster: ClusterWorker,
-    pub(super) outlets: Outlets,
+    pub(super) sinks: EventSinks,
     /// `None` for a single decision or a dry run.
     pub(super) samples: Option<Recorder>,
     /// The sums of the ledger. They are read only while `samples` is `None`.
@@ -87,7 +87,7 @@ pub(super) struct Agent {
     pub(super) ticks: TickMeter,
     pub(super) failures: FailureLog,
     pub(super) users: Users,
-    pub(super) spent_on_other_nodes: SpentOnOtherNodes,
+    pub(super) spent_on_other_nodes: RemoteBudgetUse,
     /// The resource use of the VMs with a budget on this node, for the report to the other nodes.
     pub(super) spent_here: Vec<GuestSpent>,
     /// `None` for a single decision or a dry run, which accept no commands.
@@ -122,7 +122,7 @@ impl Agent {
             qm.clean_up();
         }
         let users = Users::new(&layout, &node);
-        let spent = SpentOnOtherNodes::new(&layout, &node);
+        let spent = RemoteBudgetUse::new(&layout, &node);
         Ok(Self {
             observer: Observer::new(layout.clone(), node.clone()),
             executor: Executor::new(layout.clone(), node.clone(), qm),
@@ -130,7 +130,7 @@ impl Agent {
             last,
             watch: ProblemTracker::default(),
             cluster: ClusterWorker::new(&layout, &node, users.clone(), spent.clone(), writes),
-            outlets: Outlets::new(&layout, options.dry_run, &failures),
+            sinks: EventSinks::new(&layout, options.dry_run, &failures),
             samples: None,
             ledger: LedgerSums::default(),
             pve_silence: None,
@@ -178,7 +178,7 @@ impl Agent {
         self.recover().await;
         if !self.options.dry_run {
             let notify = &self.config.notify;
-            self.outlets.open(notify, &self.layout, &self.node).await?;
+            self.sinks.open(notify, &self.layout, &self.node).await?;
         }
         let readings = self.observe().await;
         let presence = readings.presence();
@@ -327,13 +327,13 @@ impl Agent {
         tokio::join!(
             self.store.close(&self.learned),
             self.shown.close(),
-            self.outlets.close()
+            self.sinks.close()
         );
     }
 
     /// Records an event about a VM, or about the agent.
     pub(super) fn record_event(&mut self, vm: Option<VmId>, kind: EventKind) {
-        self.outlets.dispatch_event(&self.event(vm, kind));
+        self.sinks.dispatch_event(&self.event(vm, kind));
     }
 
     /// An event with the present time.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use super::spent::SpentOnOtherNodes;
+use super::spent::RemoteBudgetUse;
 use super::users::Users;
 use crate::cluster::{
     AgentReport, AppliedChange, DryRunChanges, FilesError, Load, LoadSum, Member, Mounted,
@@ -61,7 +61,7 @@ struct Worker {
     /// The file with the pause of this node.
     pause_file: PathBuf,
     users: Users,
-    spent: SpentOnOtherNodes,
+    spent: RemoteBudgetUse,
 }
 
 /// The findings of a round, and the pause of this node.
@@ -117,7 +117,7 @@ impl ClusterWorker {
         layout: &Layout,
         node: &NodeName,
         users: Users,
-        spent: SpentOnOtherNodes,
+        spent: RemoteBudgetUse,
         writes: bool,
     ) -> Self {
         let worker = Worker {

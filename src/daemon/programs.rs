@@ -49,7 +49,7 @@ impl Programs {
             let Selection::Managed(own) = settings.selection(&vm.candidate()) else {
                 continue;
             };
-            let own = own.at(now, &settings.zone).settings;
+            let own = own.scheduled_at(now, &settings.zone).settings;
             if own.policy != PolicyKind::Command {
                 continue;
             }

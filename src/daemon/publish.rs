@@ -140,7 +140,7 @@ impl Agent {
         self.report_edits(plan);
         self.note_pve_silence();
         for event in self.watch.events(snapshot, plan, &self.config.settings) {
-            self.outlets.dispatch_event(&event);
+            self.sinks.dispatch_event(&event);
         }
         // A dry run only logs the changes; it writes no samples and no state.
         if self.options.dry_run {
@@ -170,7 +170,7 @@ impl Agent {
                 .write_due(&mut self.learned, |vm| observer.exists(vm));
         }
         // The heartbeat stops without this report.
-        self.outlets.healthy();
+        self.sinks.healthy();
     }
 
     /// Reports the edits by hand in `plan`, and stores their holds.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::cluster::{AgentReport, GuestSpent, Mounted};
-use crate::history::{HistoryError, LEDGER_FILE, Reader, SpentHere};
+use crate::history::{HistoryError, LEDGER_FILE, LocalBudgetUse, Reader};
 use crate::host::clock;
 use crate::model::{Budgets, NodeName, Selection, Settings, VmView, Zone, lock};
 use crate::observe::Readings;
@@ -21,7 +21,7 @@ const READ_EVERY: Duration = Duration::from_secs(60);
 
 /// The reports of the other nodes, as last read.
 #[derive(Debug, Clone)]
-pub(super) struct SpentOnOtherNodes {
+pub(super) struct RemoteBudgetUse {
     files: Mounted,
     node: NodeName,
     known: Arc<Mutex<LastReading>>,
@@ -33,7 +33,7 @@ struct LastReading {
     guests: Vec<GuestSpent>,
 }
 
-impl SpentOnOtherNodes {
+impl RemoteBudgetUse {
     pub(super) fn new(layout: &Layout, node: &NodeName) -> Self {
         Self {
             files: Mounted::new(layout.clone()),
@@ -84,19 +84,19 @@ impl SpentOnOtherNodes {
 /// The sums in the ledger, for a run that records no samples. The daemon can add to the ledger during a dry run.
 #[derive(Debug, Default)]
 pub(super) struct LedgerSums {
-    pub(super) sums: SpentHere,
+    pub(super) sums: LocalBudgetUse,
     /// The start of the last read.
     began: Option<Instant>,
-    reading: Option<JoinHandle<Result<SpentHere, HistoryError>>>,
+    reading: Option<JoinHandle<Result<LocalBudgetUse, HistoryError>>>,
     warnings: HourlyWarnings,
 }
 
 impl LedgerSums {
     /// Stores the result of [`read_ledger`]. An error gives a warning, and the previous sums stay valid.
-    pub(super) fn update(&mut self, read: Result<SpentHere, HistoryError>) {
+    pub(super) fn update(&mut self, read: Result<LocalBudgetUse, HistoryError>) {
         match read {
             Ok(sums) => self.sums = sums,
-            Err(HistoryError::Missing(_)) => self.sums = SpentHere::default(),
+            Err(HistoryError::Missing(_)) => self.sums = LocalBudgetUse::default(),
             Err(e) => {
                 let line = format!("budgets do not count the present use on this node: {e}");
                 self.warnings.warn(&line);
@@ -121,7 +121,7 @@ impl LedgerSums {
 }
 
 /// Reads the sums of the current day and month from the ledger. Blocks.
-pub(super) fn read_ledger(layout: &Layout, zone: &Zone) -> Result<SpentHere, HistoryError> {
+pub(super) fn read_ledger(layout: &Layout, zone: &Zone) -> Result<LocalBudgetUse, HistoryError> {
     Reader::open(&layout.data_dir().join(LEDGER_FILE))?.spent(clock::now(), zone)
 }
 
@@ -152,14 +152,14 @@ pub(super) fn report(readings: &Readings, settings: &Settings) -> Vec<GuestSpent
 mod tests {
     use super::*;
     use crate::model::fixture::{NOW, vm};
-    use crate::model::{Budget, Hours, Moment, Spent, Used, UsedSince};
+    use crate::model::{Budget, BudgetUse, Consumption, Hours, Moment, PeriodConsumption};
 
-    fn spent(core_ms: i64) -> Spent {
-        let since = |until: Moment| UsedSince {
+    fn spent(core_ms: i64) -> BudgetUse {
+        let since = |until: Moment| PeriodConsumption {
             until,
-            used: Used { core_ms, mib_s: 0 },
+            used: Consumption { core_ms, mib_s: 0 },
         };
-        Spent {
+        BudgetUse {
             day: since(NOW + Duration::from_secs(60)),
             month: since(NOW + Duration::from_secs(3600)),
         }
@@ -173,7 +173,7 @@ mod tests {
         }
         readings.vms.get_mut(&id(104)).unwrap().owner = "pve2".parse().unwrap();
         readings.added.spent.insert(id(101), spent(10));
-        let other_nodes = SpentOnOtherNodes::new(&Layout::new("/nowhere"), &readings.node);
+        let other_nodes = RemoteBudgetUse::new(&Layout::new("/nowhere"), &readings.node);
         let reported = |vm, uuid: &str| GuestSpent {
             vmid: id(vm),
             uuid: Some(uuid.to_owned()),

@@ -88,7 +88,7 @@ impl Agent {
         match changed {
             Ok(true) => {
                 // The history already has the first request.
-                self.outlets.discard_command(request.id);
+                self.sinks.discard_command(request.id);
                 // The caller may have disconnected.
                 let _ = request.reply.send(Ok(answer));
             }
@@ -257,7 +257,7 @@ mod tests {
         remember(&mut settings, None, NOW);
         let there = elsewhere(&settings);
         assert!(!there.is_empty(), "the file stays without a valid hint");
-        let known = |at| is_known(&there.at(at), first.as_ref());
+        let known = |at| is_known(&there.valid_at(at), first.as_ref());
         assert_eq!(known(NOW + REMEMBERED), Ok(true));
         assert_eq!(known(NOW + REMEMBERED + Duration::from_secs(1)), Ok(false));
         let other = is_known(&there, key("build 7", "[]").as_ref());

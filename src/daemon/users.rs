@@ -63,7 +63,7 @@ impl Users {
             if !settings.matches_uuid(vm.uuid.as_deref()) {
                 continue;
             }
-            let valid = settings.at(readings.at);
+            let valid = settings.valid_at(readings.at);
             readings.added.hints.extend(valid.hints);
             if !valid.limits.is_empty() {
                 readings.added.limits.insert(*id, valid.limits);
@@ -75,7 +75,7 @@ impl Users {
     pub(super) fn settings_of(&self, vm: VmId, now: Moment) -> UserSettings {
         let known = lock(&self.known);
         match known.get(&vm) {
-            Some(Ok(settings)) => settings.at(now),
+            Some(Ok(settings)) => settings.valid_at(now),
             _ => UserSettings::default(),
         }
     }
@@ -92,7 +92,7 @@ impl Users {
     ) -> Result<(), ApiProblem> {
         let _lock = self.files.lock_shared_data();
         let changed = change_user_settings(&self.files, &self.node, vm, |settings| {
-            *settings = settings.at(now);
+            *settings = settings.valid_at(now);
             change(settings)
         })?;
         lock(&self.known).insert(vm, Ok(changed));

@@ -76,7 +76,7 @@ fn learn_and_judge(
                 let own = users.map_or(Cow::Borrowed(own), |users| own.with_limits(users));
                 let evaluation = Evaluation {
                     snapshot,
-                    current: own.at(now, &settings.zone),
+                    current: own.scheduled_at(now, &settings.zone),
                     widest: Limits::widest(&own, &vm.owner_settings),
                     now,
                     second_of_week: settings.zone.second_of_week(now),

@@ -47,7 +47,7 @@ pub(super) fn hold_levers_moved_by_hand(
             continue;
         };
         if let Selection::Managed(own) = settings.selection(&vm.candidate()) {
-            let hold = own.at(now, &settings.zone).settings.hand_hold;
+            let hold = own.scheduled_at(now, &settings.zone).settings.hand_hold;
             learned.hold(vm, change, hold, now);
             let change = *change;
             settled.extend(change.settled.then_some(HeldByHand { change, hold }));

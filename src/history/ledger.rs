@@ -15,7 +15,7 @@ use super::reader::{HistoryError, Reader};
 use super::recorder::LEDGER_EVERY;
 use super::store;
 use crate::model::{
-    GuestKind, LedgerSettings, Moment, NodeName, Period, Prices, Settings, Used, VmId, Zone,
+    Consumption, GuestKind, LedgerSettings, Moment, NodeName, Period, Prices, Settings, VmId, Zone,
 };
 pub use csv::ledger_csv;
 pub use money::Money;
@@ -71,7 +71,7 @@ pub struct Line {
 pub struct Total {
     /// The resource use.
     #[serde(flatten)]
-    pub used: Used,
+    pub used: Consumption,
     /// Seconds in which the VM ran, and its CPU and its memory were known.
     pub seconds: i64,
     /// Seconds in which the VM may have run, but its CPU or its memory was not known. An unknown resource costs
@@ -351,7 +351,7 @@ impl Sums {
     fn close(self, line: Line) -> Option<Line> {
         let thousandth = |sum: i64| (sum + 500) / 1000;
         let total = Total {
-            used: Used {
+            used: Consumption {
                 core_ms: thousandth(self.core_us),
                 mib_s: thousandth(self.mib_ms),
             },

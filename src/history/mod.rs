@@ -18,7 +18,7 @@ mod usage;
 pub use ledger::{Ledger, Line, Money, Total, ledger_csv};
 pub use reader::{HistoryError, Reader};
 pub use recorder::{LastRead, Recorder, Sample};
-pub use segments::SpentHere;
+pub use segments::LocalBudgetUse;
 pub use series::{Columns, Series};
 pub use store::Guest;
 pub use trends::{FixedSize, Month, ResourceMonth, Trend, TrendSamples, Trends};

@@ -13,11 +13,11 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use super::meter::{ClockTimes, Meter, RunningVm};
-use super::segments::{Page, SpentHere};
+use super::segments::{LocalBudgetUse, Page};
 use super::store::{Batch, Guest};
 use crate::model::{
-    Cores, Mib, Moment, Plan, Power, Resource, Selection, Settings, Snapshot, Spent, VmId, VmView,
-    Zone, lock, milliseconds,
+    BudgetUse, Cores, Mib, Moment, Plan, Power, Resource, Selection, Settings, Snapshot, VmId,
+    VmView, Zone, lock, milliseconds,
 };
 pub use sample::Sample;
 use sample::Sums;
@@ -57,7 +57,7 @@ pub struct Recorder {
     has_charged: bool,
     /// The resource use of each VM in the current day and month, from the last written page. Empty while the database
     /// cannot be written.
-    spent: Arc<Mutex<SpentHere>>,
+    spent: Arc<Mutex<LocalBudgetUse>>,
     last_read: LastRead,
 }
 
@@ -186,7 +186,7 @@ impl Recorder {
 
     /// The resource use of each of `vms` on this node in the current day and month, up to five minutes old. A VM that
     /// has moved to another node still has one. Empty while the database cannot be written.
-    pub fn spent(&self, vms: &BTreeMap<VmId, VmView>) -> BTreeMap<VmId, Spent> {
+    pub fn spent(&self, vms: &BTreeMap<VmId, VmView>) -> BTreeMap<VmId, BudgetUse> {
         lock(&self.spent).by_vm(vms)
     }
 

@@ -9,7 +9,7 @@ use rusqlite::{Connection, OptionalExtension, Transaction, params};
 use super::meter::Segment;
 use super::reader::{HistoryError, Reader};
 use super::store::{Guest, Store, StoreError, guest_id, kind};
-use crate::model::{Moment, Spent, Used, UsedSince, VmId, VmView, Zone};
+use crate::model::{BudgetUse, Consumption, Moment, PeriodConsumption, VmId, VmView, Zone};
 
 /// The key starts with the time, because the segments of the current day, which are written again and again, then share
 /// a few pages.
@@ -25,11 +25,11 @@ const WRITE: &str =
 
 /// The resource use on this node in the current day and month, with the VM that had the number last.
 #[derive(Debug, Default)]
-pub struct SpentHere(pub(super) BTreeMap<VmId, (Guest, Spent)>);
+pub struct LocalBudgetUse(pub(super) BTreeMap<VmId, (Guest, BudgetUse)>);
 
-impl SpentHere {
+impl LocalBudgetUse {
     /// The resource use of each of `vms`, without that of earlier guests with the same number.
-    pub fn by_vm(&self, vms: &BTreeMap<VmId, VmView>) -> BTreeMap<VmId, Spent> {
+    pub fn by_vm(&self, vms: &BTreeMap<VmId, VmView>) -> BTreeMap<VmId, BudgetUse> {
         let of = |(id, vm): (&VmId, &VmView)| {
             let (guest, spent) = self.0.get(id)?;
             guest.is(&Guest::from(vm)).then_some((*id, *spent))
@@ -43,7 +43,7 @@ impl Reader {
     ///
     /// # Errors
     /// The database is not readable.
-    pub fn spent(&self, now: Moment, zone: &Zone) -> Result<SpentHere, HistoryError> {
+    pub fn spent(&self, now: Moment, zone: &Zone) -> Result<LocalBudgetUse, HistoryError> {
         spent(&self.db, now, zone).map_err(|why| self.unreadable(why))
     }
 }
@@ -74,7 +74,7 @@ impl Page {
 impl Store {
     /// Writes a page in one transaction. A page can be written again. Returns the resource use of all VMs in the current
     /// day and month.
-    pub(super) fn charge(&mut self, page: &Page) -> Result<SpentHere, StoreError> {
+    pub(super) fn charge(&mut self, page: &Page) -> Result<LocalBudgetUse, StoreError> {
         let now = page.now.as_millis();
         let tx = self.db.transaction()?;
         let mut here = BTreeSet::new();
@@ -141,17 +141,17 @@ fn end_gaps_of_absent_vms(
 }
 
 /// The resource use of each VM on this node in the day and the month of `now`, also of VMs that have left the node.
-fn spent(db: &Connection, now: Moment, zone: &Zone) -> rusqlite::Result<SpentHere> {
+fn spent(db: &Connection, now: Moment, zone: &Zone) -> rusqlite::Result<LocalBudgetUse> {
     let Some([month, next_month, day, next_day]) = periods(now, zone) else {
-        return Ok(SpentHere::default());
+        return Ok(LocalBudgetUse::default());
     };
     // If several VMs had the same VMID, the newest is the last row and replaces the others in the map.
     let sums = "SELECT g.vmid, g.kind, g.uuid, g.name, sum(core_us), sum(mib_ms),
           sum(iif(t >= ?3 AND t < ?4, core_us, 0)), sum(iif(t >= ?3 AND t < ?4, mib_ms, 0))
         FROM ledger CROSS JOIN guest g ON g.id = ledger.guest WHERE t >= ?1 AND t < ?2 GROUP BY g.id ORDER BY g.id";
-    let since = |until, core_us: i64, mib_ms: i64| UsedSince {
+    let since = |until, core_us: i64, mib_ms: i64| PeriodConsumption {
         until,
-        used: Used {
+        used: Consumption {
             core_ms: core_us / 1000,
             mib_s: mib_ms / 1000,
         },
@@ -166,13 +166,13 @@ fn spent(db: &Connection, now: Moment, zone: &Zone) -> rusqlite::Result<SpentHer
             uuid: row.get(2)?,
             name: row.get(3)?,
         };
-        let spent = Spent {
+        let spent = BudgetUse {
             day: since(next_day, row.get(6)?, row.get(7)?),
             month: since(next_month, row.get(4)?, row.get(5)?),
         };
         Ok((guest.vmid, (guest, spent)))
     })?;
-    rows.collect::<Result<_, _>>().map(SpentHere)
+    rows.collect::<Result<_, _>>().map(LocalBudgetUse)
 }
 
 /// The start and the end of the month of `now`, and those of its day.

@@ -11,7 +11,7 @@ use super::{BudgetUnit, Moment, Per, Reason, Resource};
 
 /// The resource use of a VM: allocation × time, as integers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Used {
+pub struct Consumption {
     /// Core-milliseconds.
     #[serde(
         rename = "core_seconds",
@@ -33,7 +33,7 @@ fn from_seconds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<i64, D::Er
     Ok((f64::deserialize(deserializer)? * 1000.0).round() as i64)
 }
 
-impl AddAssign for Used {
+impl AddAssign for Consumption {
     fn add_assign(&mut self, other: Self) {
         self.core_ms += other.core_ms;
         self.mib_s += other.mib_s;
@@ -42,23 +42,23 @@ impl AddAssign for Used {
 
 /// The resource use of a VM since the start of a day or a month.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UsedSince {
+pub struct PeriodConsumption {
     /// The end of the day or the month.
     pub until: Moment,
     /// The resource use.
-    pub used: Used,
+    pub used: Consumption,
 }
 
 /// The resource use of a VM in the current day and month.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Spent {
+pub struct BudgetUse {
     /// The current day.
-    pub day: UsedSince,
+    pub day: PeriodConsumption,
     /// The current month.
-    pub month: UsedSince,
+    pub month: PeriodConsumption,
 }
 
-impl Spent {
+impl BudgetUse {
     /// Adds the resource use on another node, as far as its day and its month have not ended at `now`.
     pub fn add(&mut self, other: &Self, now: Moment) {
         let periods = [(&mut self.day, other.day), (&mut self.month, other.month)];
@@ -85,7 +85,7 @@ pub struct Budget {
 
 impl Budget {
     /// The reason why `resource` must not grow at `now`; `None` if the budget is not used up.
-    pub fn used_up(&self, spent: &Spent, resource: Resource, now: Moment) -> Option<Reason> {
+    pub fn used_up(&self, spent: &BudgetUse, resource: Resource, now: Moment) -> Option<Reason> {
         // If both budgets are used up, the reason names the month, because it ends later.
         let periods = [
             (self.per_month, spent.month, Per::Month),
@@ -252,11 +252,11 @@ mod tests {
     #[test]
     fn the_use_on_another_node_counts_until_its_day_or_month_ends() {
         let spent = |day: i64, month: i64| {
-            let since = |until, mib_s| UsedSince {
+            let since = |until, mib_s| PeriodConsumption {
                 until: Moment::from_millis(until),
-                used: Used { core_ms: 0, mib_s },
+                used: Consumption { core_ms: 0, mib_s },
             };
-            Spent {
+            BudgetUse {
                 day: since(day, 1),
                 month: since(month, 10),
             }

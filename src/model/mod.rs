@@ -67,7 +67,9 @@ pub use hint::{Hint, LONGEST_HINT, REMEMBERED, RequestKey};
 pub use hook::Hook;
 pub use ids::{InvalidId, NodeName, VmId, VmName, sanitize, with_causes};
 pub use learned_state::LearnedState;
-pub use ledger::{Budget, Hours, LedgerSettings, Period, Price, Prices, Spent, Used, UsedSince};
+pub use ledger::{
+    Budget, BudgetUse, Consumption, Hours, LedgerSettings, Period, PeriodConsumption, Price, Prices,
+};
 pub use lever::{Lever, QEMU_THREADS};
 pub use lever_state::{LeverState, Stops};
 pub use limits::Limits;

@@ -327,7 +327,7 @@ impl CurrentSettings<'_> {
 
 impl VmSettings {
     /// The settings at `now` in `zone`.
-    pub fn at(&self, now: Moment, zone: &Zone) -> CurrentSettings<'_> {
+    pub fn scheduled_at(&self, now: Moment, zone: &Zone) -> CurrentSettings<'_> {
         let open = |window| Some((window, Window::open_until(window, now, zone)?));
         let windows: Vec<(&Window, Moment)> = self.schedule.iter().filter_map(open).collect();
         let mut settings = Cow::Borrowed(self);

@@ -105,7 +105,7 @@ pub struct VmSettings {
     pub allow: Allow,
     /// The priority when the node has too little room; higher numbers come first.
     pub priority: u32,
-    /// The schedule. Use [`VmSettings::at`] for the settings at a certain time.
+    /// The schedule. Use [`VmSettings::scheduled_at`] for the settings at a certain time.
     pub schedule: Vec<Window>,
 }
 

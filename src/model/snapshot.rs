@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    Amount, ByHand, Candidate, Capabilities, CapabilityCause, Cores, GuestKind, HandOverGap, Hint,
-    Lever, LeverState, Membership, Mib, Moment, NodeName, OwnerSettings, Percent, ProgramAnswer,
-    Reading, Resource, Spent, UserLimits, VmId, VmName,
+    Amount, BudgetUse, ByHand, Candidate, Capabilities, CapabilityCause, Cores, GuestKind,
+    HandOverGap, Hint, Lever, LeverState, Membership, Mib, Moment, NodeName, OwnerSettings,
+    Percent, ProgramAnswer, Reading, Resource, UserLimits, VmId, VmName,
 };
 
 /// The readings of one tick.
@@ -32,7 +32,7 @@ pub struct Snapshot {
     /// The CPU and memory that each VM has used in the present day and month, from the ledger of this node and the reports
     /// of the others. A budget does not limit a VM without an entry.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub spent: BTreeMap<VmId, Spent>,
+    pub spent: BTreeMap<VmId, BudgetUse>,
 }
 
 /// The state of the cluster.

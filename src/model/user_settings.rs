@@ -140,7 +140,7 @@ impl UserLimits {
     }
 
     /// The limits that are valid at `now`.
-    pub fn at(&self, now: Moment) -> Self {
+    pub fn valid_at(&self, now: Moment) -> Self {
         Self {
             cpu: self.cpu.clone().filter(|limit| !limit.has_ended(now)),
             memory: self.memory.clone().filter(|limit| !limit.has_ended(now)),
@@ -150,10 +150,10 @@ impl UserLimits {
 
 impl UserSettings {
     /// The settings that are valid at `now`.
-    pub fn at(&self, now: Moment) -> Self {
+    pub fn valid_at(&self, now: Moment) -> Self {
         let mut valid = self.clone();
         valid.hints.retain(|hint| hint.until > now);
-        valid.limits = self.limits.at(now);
+        valid.limits = self.limits.valid_at(now);
         (valid.requests).retain(|(at, _)| now.since(*at) <= REMEMBERED);
         valid
     }
@@ -279,10 +279,10 @@ mod tests {
         if let Some(limit) = &mut limits.cpu {
             limit.until = Some(NOW);
         }
-        assert!(limits.at(NOW).is_empty());
+        assert!(limits.valid_at(NOW).is_empty());
         assert!(
             !limits
-                .at(NOW - std::time::Duration::from_secs(1))
+                .valid_at(NOW - std::time::Duration::from_secs(1))
                 .is_empty()
         );
         let settings = UserSettings {

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::model::{
-    ClusterFindings, ClusterView, Hint, HostView, Lever, Moment, NodeName, OtherNode,
-    OwnerSettings, Power, Reading, SizeOption, Snapshot, Spent, UserLimits, VmId, VmPresence,
-    VmView,
+    BudgetUse, ClusterFindings, ClusterView, Hint, HostView, Lever, Moment, NodeName, OtherNode,
+    OwnerSettings, Power, Reading, SizeOption, Snapshot, UserLimits, VmId, VmPresence, VmView,
 };
 
 /// The readings of /etc/pve, the node and its guests, before the findings of the cluster are added.
@@ -35,7 +34,7 @@ pub struct DaemonInputs {
     /// See [`Snapshot::limits`].
     pub limits: BTreeMap<VmId, UserLimits>,
     /// See [`Snapshot::spent`].
-    pub spent: BTreeMap<VmId, Spent>,
+    pub spent: BTreeMap<VmId, BudgetUse>,
 }
 
 impl Readings {

@@ -82,7 +82,7 @@ impl MemoryUse {
 
 impl Cgroup {
     /// The control group at `path`.
-    pub(super) fn at(path: PathBuf) -> Self {
+    pub(super) fn from_path(path: PathBuf) -> Self {
         Self {
             path,
             files: Arc::default(),
@@ -91,7 +91,7 @@ impl Cgroup {
 
     /// The scope of `vm`.
     pub fn new(layout: &Layout, vm: VmId) -> Self {
-        Self::at(layout.scope(vm))
+        Self::from_path(layout.scope(vm))
     }
 
     /// Reads the file `name`. `expected` names the content that `parse` needs.

@@ -101,7 +101,7 @@ impl ContainerCgroup {
     pub fn new(layout: &Layout, vm: VmId) -> Self {
         let path = layout.container_group(vm);
         Self {
-            common: Cgroup::at(path.clone()),
+            common: Cgroup::from_path(path.clone()),
             path,
         }
     }

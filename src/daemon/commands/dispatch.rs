@@ -147,7 +147,7 @@ impl Agent {
             self.commands.need_decision = true;
         }
         self.programs.stop_unused(&self.config.settings);
-        self.outlets.reload(&self.config.notify);
+        self.sinks.reload(&self.config.notify);
         let origin = self.config.origin();
         let event = match entered.clone() {
             Ok(()) => EventKind::ConfigLoaded {

@@ -97,7 +97,7 @@ impl Agent {
             detail: detail::INTERRUPTED.to_owned(),
         });
         let entry = self.event(request.command.vm(), interrupted);
-        self.outlets.begin_command(request.id, entry);
+        self.sinks.begin_command(request.id, entry);
     }
 }
 

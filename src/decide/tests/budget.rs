@@ -1,7 +1,7 @@
 //! Tests of VMs whose budget is used up.
 
 use super::*;
-use crate::model::{Budget, Hours, Per, Spent, Used, UsedSince};
+use crate::model::{Budget, BudgetUse, Consumption, Hours, Per, PeriodConsumption};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -13,12 +13,12 @@ pub(super) fn with_budget(budget: Budget) -> Story {
     let mut story = Story::with_vms([busy]);
     let own = story.profile();
     (own.budget.cpu, own.budget.memory) = (budget, budget);
-    let used = Used {
+    let used = Consumption {
         core_ms: 2 * 3_600_000,
         mib_s: 2 * 1024 * 3600,
     };
-    let since = |until| UsedSince { until, used };
-    let spent = Spent {
+    let since = |until| PeriodConsumption { until, used };
+    let spent = BudgetUse {
         day: since(NOW + HOUR),
         month: since(NOW + HOUR * 48),
     };

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::history::LEDGER_FILE;
 use crate::history::meter::{Charge, ClockTimes, Meter, RunningVm, Segment};
-use crate::history::segments::{Page, SpentHere};
+use crate::history::segments::{LocalBudgetUse, Page};
 use crate::history::store::{Guest, Store};
 use crate::model::GuestKind;
 
@@ -82,7 +82,7 @@ impl World {
         }
     }
 
-    fn write(&mut self) -> SpentHere {
+    fn write(&mut self) -> LocalBudgetUse {
         self.written = self.steady;
         let page = Page {
             now: Moment::from_millis(self.wall),

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::history::LEDGER_FILE;
 use crate::history::reader::seconds;
-use crate::history::segments::{Page, SpentHere};
+use crate::history::segments::{LocalBudgetUse, Page};
 use crate::history::store::{Batch, Store, StoreError, set_aside};
 use crate::host::clock;
 use crate::model::{Mib, Moment, lock};
@@ -55,7 +55,7 @@ pub(super) struct Writer {
     pub(super) minutes: VecDeque<Batch>,
     /// The segments that are not written yet.
     pub(super) page: Option<Page>,
-    pub(super) spent: Arc<Mutex<SpentHere>>,
+    pub(super) spent: Arc<Mutex<LocalBudgetUse>>,
     pub(super) dropped: Arc<AtomicU64>,
     pub(super) last_read: LastRead,
 }
@@ -137,7 +137,7 @@ impl Writer {
         let samples = self.write_minutes(most);
         let ledger = self.write_page();
         if ledger.is_err() {
-            self.set_spent(SpentHere::default());
+            self.set_spent(LocalBudgetUse::default());
         }
         samples.and(ledger)
     }
@@ -162,7 +162,7 @@ impl Writer {
         Ok(())
     }
 
-    fn set_spent(&self, spent: SpentHere) {
+    fn set_spent(&self, spent: LocalBudgetUse) {
         *lock(&self.spent) = spent;
     }
 }

@@ -155,13 +155,13 @@ fn the_open_windows_override_the_settings_and_the_later_window_wins() {
         ..VmSettings::default()
     };
     let (zone, noon) = (vienna(), at("2026-11-20T12:30:00+01:00"));
-    let now = own.at(noon, &zone);
+    let now = own.scheduled_at(noon, &zone);
     assert_eq!(now.settings.cpu.min, Some(Cores::whole(2)), "the later one");
     assert_eq!(now.settings.mode, Mode::Observe);
     assert_eq!(now.window_that_limits(Resource::Cpu, true), Some("lunch"));
     assert_eq!(now.window_that_limits(Resource::Cpu, false), None);
     assert_eq!(own.changes_at(noon, &zone), Some(noon + HOUR / 2));
-    let night = own.at(noon - HOUR * 12, &zone);
+    let night = own.scheduled_at(noon - HOUR * 12, &zone);
     assert!(night.windows.is_empty() && matches!(night.settings, Cow::Borrowed(_)));
     let widest = Limits::widest(&own, &OwnerSettings::default());
     assert_eq!(widest.memory_max, Mib::gib(32));
@@ -211,7 +211,7 @@ proptest! {
         let edge = own.changes_at(now, &zone).unwrap();
         prop_assert!(edge > now && edge.since(now) <= HOUR * (15 * 24 + 1));
         let between = now + edge.since(now).mul_f64(share * 0.999);
-        prop_assert_eq!(own.at(now, &zone), own.at(between, &zone));
+        prop_assert_eq!(own.scheduled_at(now, &zone), own.scheduled_at(between, &zone));
     }
 
     #[test]

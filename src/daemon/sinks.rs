@@ -49,7 +49,7 @@ struct Writer {
 }
 
 /// All recipients of events.
-pub(super) struct Outlets {
+pub(super) struct EventSinks {
     /// `None` in a dry run, which writes nothing, and after [`Self::close`].
     tasks: Option<mpsc::Sender<WriterTask>>,
     writing: Option<JoinHandle<()>>,
@@ -60,10 +60,10 @@ pub(super) struct Outlets {
     failures: FailureLog,
 }
 
-impl Outlets {
-    /// Creates the outlets with the journal, and with the history unless this is a dry run.
+impl EventSinks {
+    /// Creates the sinks with the journal, and with the history unless this is a dry run.
     pub(super) fn new(layout: &Layout, dry_run: bool, failures: &FailureLog) -> Self {
-        let mut outlets = Self {
+        let mut sinks = Self {
             tasks: None,
             writing: None,
             notifier: None,
@@ -72,9 +72,9 @@ impl Outlets {
             failures: failures.clone(),
         };
         if !dry_run {
-            outlets.write_with(layout, None);
+            sinks.write_with(layout, None);
         }
-        outlets
+        sinks
     }
 
     /// Adds the notification channels.
