@@ -30,31 +30,35 @@ pub(crate) fn run(
     settings: &Settings,
     done: impl Fn(usize) + Sync,
 ) -> Vec<VmReport> {
-    let next = AtomicUsize::new(0);
-    let through = AtomicUsize::new(0);
-    let reports = Mutex::new(Vec::with_capacity(histories.len()));
-    let work = || {
-        while let Some((index, history)) = next_history(&next, histories) {
-            let report = history.run(settings);
-            lock(&reports).push((index, report));
-            done(through.fetch_add(1, Ordering::Relaxed) + 1);
+    let finished = AtomicUsize::new(0);
+    map_in_parallel(histories, |history| {
+        let report = history.run(settings);
+        done(finished.fetch_add(1, Ordering::Relaxed) + 1);
+        report
+    })
+}
+
+/// The results of `work` for all `items`, in their order. Each core runs one thread, which takes the next free item.
+pub(crate) fn map_in_parallel<T: Sync, R: Send>(
+    items: &[T],
+    work: impl Fn(&T) -> R + Sync,
+) -> Vec<R> {
+    let mut results: Vec<Option<R>> = items.iter().map(|_| None).collect();
+    let queue = Mutex::new(items.iter().zip(&mut results));
+    let next = || lock(&queue).next();
+    let worker = || {
+        while let Some((item, result)) = next() {
+            *result = Some(work(item));
         }
     };
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
-        for _ in 1..threads.min(histories.len()) {
-            scope.spawn(work);
+        for _ in 1..threads.min(items.len()) {
+            scope.spawn(worker);
         }
-        work();
+        worker();
     });
-    let mut reports = reports.into_inner().unwrap_or_else(|e| e.into_inner());
-    reports.sort_by_key(|(index, _)| *index);
-    reports.into_iter().map(|(_, report)| report).collect()
-}
-
-fn next_history<'a>(next: &AtomicUsize, histories: &'a [History]) -> Option<(usize, &'a History)> {
-    let index = next.fetch_add(1, Ordering::Relaxed);
-    histories.get(index).map(|history| (index, history))
+    results.into_iter().flatten().collect()
 }
 
 impl History {

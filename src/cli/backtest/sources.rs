@@ -6,7 +6,7 @@ use std::io::Read;
 use std::path::Path;
 
 use super::{Args, printable_name, records};
-use crate::backtest::run::History;
+use crate::backtest::run::{History, map_in_parallel};
 use crate::backtest::trace::Trace;
 use crate::config::DEFAULT_PROFILE;
 use crate::model::{Mib, Settings, VmEntry, VmId, VmSettings, sanitize};
@@ -39,8 +39,8 @@ pub(super) fn read(args: &Args, layout: &Layout, settings: &Settings) -> Result<
         histories: Vec::new(),
         notes: Vec::new(),
     };
-    for file in &args.trace {
-        let trace = from_file(file)?;
+    for trace in map_in_parallel(&args.trace, |file| from_file(file)) {
+        let trace = trace?;
         let (own, note) = sized_by(&trace.name, args.profile.as_deref(), settings)?;
         let history = History::new(trace, &with_methods(own.clone(), args));
         sources.histories.push(history);
