@@ -298,3 +298,12 @@ fn a_busy_vm_whose_growth_is_delayed_is_not_said_to_fit() {
         assert!(matches!(reason, Reason::GrowthDelayed { .. }), "{reason}");
     }
 }
+
+#[test]
+fn a_program_gets_the_waiting_time_of_the_vcpus() {
+    let mut story = story(PolicyKind::Command, |_| {});
+    story.vm(101).cpu.usage = wants_four();
+    let questions = story.tick().questions.into_iter();
+    let waiting: Vec<_> = questions.map(|question| question.waiting).collect();
+    assert_eq!(waiting, [Some(Amount::Cpu(Cores::whole(1))), None]);
+}
