@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Amount, Cores, Mib, Moment, Outlook, Percent, Reason, Resource, Size};
+use crate::model::{
+    Amount, Cores, GuestKind, Mib, Moment, Outlook, Percent, Reason, Resource, Size,
+};
 
 use super::cpu::full_use;
 use super::memory::growth_threshold;
@@ -173,11 +175,16 @@ impl Threshold {
         used
     }
 
-    /// The vCPUs that waited for a busy node, as a mean over the same time as the usage. A throttled VM grows by steps
-    /// instead, and the waiting time at a size that `is_new` can belong to the old size.
+    /// The vCPUs that waited for a busy node, as a mean over the same time as the usage. The waiting time at a size that
+    /// `is_new` can belong to the old size.
     fn mean_waiting(&mut self, observation: &Observation<'_>, is_new: bool) -> Option<Cores> {
         let (at, span) = (observation.now, length(observation.usage));
-        let counts = !observation.short && !is_new;
+        // A throttled VM also waits for its own limit, and the processes of a container wait for each other.
+        let is_throttled = observation.short
+            || observation
+                .throttled
+                .is_some_and(|share| share.fraction() > 0.0);
+        let counts = observation.kind == GuestKind::Qemu && !is_throttled && !is_new;
         let value = observation
             .waiting
             .map(|waiting| if counts { waiting.into() } else { Size::ZERO })?;

@@ -177,3 +177,20 @@ fn one_second_of_waiting_is_no_reason_for_threshold_to_grow() {
         assert_eq!(vm.live(3.0 - waiting), 4.0, "second {second}");
     }
 }
+
+#[test]
+fn threshold_ignores_a_waiting_time_that_may_not_come_from_a_busy_node() {
+    for (kind, throttled, grows) in [
+        (GuestKind::Qemu, 0, true),
+        // The vCPUs wait for their own CPU limit.
+        (GuestKind::Qemu, 7, false),
+        // The processes of a container also wait for each other.
+        (GuestKind::Lxc, 0, false),
+    ] {
+        let mut guest = Vm::new(PolicyKind::Threshold, Resource::Cpu);
+        (guest.kind, guest.throttled) = (kind, Some(Percent::whole(throttled)));
+        (guest.allocation, guest.waiting) = (1.0, Some(0.5));
+        let has_grown = (0..20).any(|_| guest.live(0.5) > 1.0);
+        assert_eq!(has_grown, grows, "{kind}, throttled for {throttled} %");
+    }
+}
