@@ -81,7 +81,7 @@ fn work_through(row: &str, expected: &[String]) -> Vec<String> {
                 node.commands().iter().any(|argv| argv[0] == "pvesh")
             });
         }
-        let mut outcome = outcome(&node, expected.get(at));
+        let mut outcome = outcome(&node, &daemon, expected.get(at));
         if *effect == "do: hang" {
             // The guest keeps what it got before its command hung, which depends on the moment.
             for whom in [&mut outcome.cpu, &mut outcome.memory] {

@@ -337,7 +337,7 @@ fn work_through(file: &str, expected: &[String], damages: &[Damage], restart: bo
             outlast_last_answer(&daemon);
         }
         rise(&node);
-        let outcome = outcome(&node, expected);
+        let outcome = outcome(&node, &daemon, expected);
         // The agent does not start without its settings or its lock.
         if !(restart && [OWN_CONFIG, LOCK].contains(&file)) {
             check_promises(&node, &mut daemon, &name);

@@ -253,7 +253,7 @@ fn served(stage: &Stage) -> Served {
 }
 
 /// The resources that the VMs get during a fault: `expected` if that state is reached, or else the final state.
-fn outcome(stage: &Stage, expected: Option<&String>) -> Served {
+fn outcome(stage: &Stage, daemon: &Daemon, expected: Option<&String>) -> Served {
     let all = Served {
         cpu: Whom::All,
         memory: Whom::All,
@@ -265,11 +265,27 @@ fn outcome(stage: &Stage, expected: Option<&String>) -> Served {
         // A guest that must not grow is watched for a while. A guest that must grow may take long.
         let settled =
             now == all || waited > WATCHED_FOR && expected.is_some_and(|cell| now.meets(cell));
-        if settled || waited > SERVED_WITHIN {
+        if settled {
+            return now;
+        }
+        if waited > SERVED_WITHIN {
+            // The page is compared at the end, when this node is gone.
+            eprintln!("{now} instead of {expected:?}{}", reasons(daemon));
             return now;
         }
         pause(Duration::from_millis(100));
     }
+}
+
+/// The agent's reasons for the sizes of all guests, one in each line.
+fn reasons(daemon: &Daemon) -> String {
+    let state = daemon.state().unwrap_or_default();
+    let guests = state["vms"].as_array().into_iter().flatten();
+    let lines = guests.flat_map(|guest| {
+        ["cpu", "memory"]
+            .map(|name| format!("\n  {} {name}: {}", guest["vmid"], guest[name]["why"]))
+    });
+    lines.collect()
 }
 
 /// Checks the invariants that hold at every moment, during any fault.

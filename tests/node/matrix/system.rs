@@ -240,7 +240,7 @@ fn work_through(name: &str, expected: Option<&String>) -> String {
     }
     let repair = strike(&system, &daemon);
     rise(&system.stage);
-    let outcome = outcome(&system.stage, expected);
+    let outcome = outcome(&system.stage, &daemon, expected);
     check_promises(&system.stage, &mut daemon, name);
     repair();
     check_recovery(&system.stage, name);
