@@ -1,10 +1,11 @@
 //! Queries QEMU over QMP. The monitor serves one client at a time, and Proxmox VE needs it, too. So each connection
 //! waits for the greeting, sends the queries and closes within a fraction of a second. A monitor without a greeting is
-//! busy.
+//! busy. A slow QEMU gets the queries over several connections.
 //!
 //! This module only reads. Changes are made through `qm`.
 
 mod answers;
+mod connection;
 mod session;
 
 use std::io;
@@ -14,11 +15,9 @@ use std::time::Duration;
 pub use answers::{
     Answer, Answers, Balloon, GuestStats, LATE, MemorySize, Questions, Status, Vcpu,
 };
-use session::Session;
-use tokio::net::UnixStream;
-use tokio::time::{Instant, timeout_at};
+use connection::Connection;
 
-/// The longest time for which the agent uses the monitor. Measured on small shared machines: a whole visit takes 1.5 to
+/// The longest time of one connection to the monitor. Measured on small shared machines: a whole visit takes 1.5 to
 /// 3.5 ms, and 44 ms at the 99th percentile of a busy one. The clients of Proxmox VE wait at least 3 s for the monitor
 /// (QMPClient.pm).
 pub const BORROW: Duration = Duration::from_millis(200);
@@ -52,7 +51,7 @@ pub enum QmpError {
     },
 }
 
-/// Sends [`Questions::SIZES`] to the QEMU at `socket`, within `limit` (usually [`BORROW`]).
+/// Sends [`Questions::SIZES`] to the QEMU at `socket`, as [`query_monitor_for`] does.
 ///
 /// # Errors
 /// As [`query_monitor_for`].
@@ -60,7 +59,8 @@ pub async fn query_monitor(socket: &Path, limit: Duration) -> Result<Answers, Qm
     query_monitor_for(Questions::SIZES, socket, limit).await
 }
 
-/// Sends `questions` to the QEMU at `socket`, within `limit` (usually [`BORROW`]).
+/// Sends `questions` to the QEMU at `socket`. Each connection ends within `limit` (usually [`BORROW`]). A slow QEMU gets
+/// up to five connections, one after the other.
 ///
 /// The answers are independent: if one query fails or exceeds the limit, the other answers stay valid.
 ///
@@ -71,35 +71,8 @@ pub async fn query_monitor_for(
     socket: &Path,
     limit: Duration,
 ) -> Result<Answers, QmpError> {
-    let deadline = Instant::now() + limit;
-    let busy = || QmpError::Busy {
-        socket: socket.to_owned(),
-        limit,
-    };
-    let stream = match timeout_at(deadline, UnixStream::connect(socket)).await {
-        Ok(Ok(stream)) => stream,
-        // The queue of waiting clients is full.
-        Ok(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => return Err(busy()),
-        Ok(Err(error)) => {
-            return Err(QmpError::Unreachable {
-                socket: socket.to_owned(),
-                error,
-            });
-        }
-        Err(_) => return Err(busy()),
-    };
-    let mut session = Session::new(stream);
-    match timeout_at(deadline, session.greet()).await {
-        Ok(Ok(())) => {}
-        Ok(Err(why)) => {
-            return Err(QmpError::Protocol {
-                socket: socket.to_owned(),
-                why,
-            });
-        }
-        Err(_) => return Err(busy()),
-    }
-    Ok(answers::collect(&mut session, questions, deadline).await)
+    let connection = Connection::open(socket, limit).await?;
+    Ok(answers::collect(connection, questions).await)
 }
 
 #[cfg(test)]

@@ -3,9 +3,9 @@
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
-use tokio::time::{Instant, timeout_at};
 
-use super::session::{Refusal, Session};
+use super::connection::Connection;
+use super::session::Refusal;
 use crate::model::{Mib, Moment, sanitize};
 use crate::pve::pvesh::word;
 
@@ -15,7 +15,7 @@ pub type Answer<T> = Result<T, String>;
 /// The reason if the timeout ended before a query was answered.
 pub const LATE: &str = "no answer in time";
 
-/// The optional queries of one connection.
+/// The optional queries of one visit to the monitor.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Questions {
     /// Whether to query the vCPUs. Their threads can usually be counted without QEMU.
@@ -36,7 +36,7 @@ impl Questions {
     };
 }
 
-/// The answers of one connection to QEMU's monitor. Each answer can fail on its own.
+/// The answers of one visit to QEMU's monitor. Each answer can fail on its own.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Answers {
     /// Whether the guest runs.
@@ -175,35 +175,27 @@ impl MemorySize {
     }
 }
 
-/// Sends the queries one after the other, until `deadline`.
-pub(super) async fn collect(
-    session: &mut Session,
-    questions: Questions,
-    deadline: Instant,
-) -> Answers {
-    let mut visit = QueryConnection {
-        session,
-        deadline,
-        over: None,
-    };
+/// Sends the queries one after the other.
+pub(super) async fn collect(mut connection: Connection<'_>, questions: Questions) -> Answers {
     let balloon_stats = r#"{"path":"/machine/peripheral/balloon0","property":"guest-stats"}"#;
     // The most important queries are the first, in case that the time is too short for all.
-    let status = visit.run_query("query-status", None).await;
-    let guest_stats = visit.run_query("qom-get", Some(balloon_stats)).await;
+    let status = connection.query("query-status", None).await;
+    let guest_stats = connection.next_query("qom-get", Some(balloon_stats)).await;
     let balloon: Answer<Option<Balloon>> =
-        unless_no_device(visit.run_query("query-balloon", None).await);
+        unless_no_device(connection.next_query("query-balloon", None).await);
     let total = balloon.as_ref().ok().and_then(|it| it.as_ref()?.max_mem);
+    // The balloon and the memory come from one connection, so that no module is plugged between the two answers.
     let memory = match questions.memory {
         Some(last) if total == Some(last.total()) => Ok(last),
-        _ => parse_answer(visit.run_query("query-memory-size-summary", None).await),
+        _ => parse_answer(connection.query("query-memory-size-summary", None).await),
     };
     let vcpus = match questions.vcpus {
-        true => parse_answer(visit.run_query("query-cpus-fast", None).await),
+        true => parse_answer(connection.next_query("query-cpus-fast", None).await),
         false => Err("QEMU was not asked for its vCPUs".to_owned()),
     };
     let disks: Option<Answer<Vec<Disk>>> = match questions.disk_reads {
         true => Some(parse_answer(
-            visit.run_query("query-blockstats", None).await,
+            connection.next_query("query-blockstats", None).await,
         )),
         false => None,
     };
@@ -219,31 +211,6 @@ pub(super) async fn collect(
         balloon,
         guest_stats: unless_no_device(guest_stats).map(|raw: Option<RawStats>| raw.map(Into::into)),
         memory,
-    }
-}
-
-/// The state of one connection. After the deadline or a connection error, all further queries fail.
-struct QueryConnection<'a> {
-    session: &'a mut Session,
-    deadline: Instant,
-    over: Option<String>,
-}
-
-impl QueryConnection<'_> {
-    async fn run_query(
-        &mut self,
-        command: &'static str,
-        arguments: Option<&'static str>,
-    ) -> Result<Box<RawValue>, Refusal> {
-        if let Some(why) = &self.over {
-            return Err(Refusal::Broken(why.clone()));
-        }
-        let answer = timeout_at(self.deadline, self.session.command(command, arguments)).await;
-        let answer = answer.unwrap_or_else(|_| Err(Refusal::Broken(LATE.to_owned())));
-        if let Err(Refusal::Broken(why)) = &answer {
-            self.over = Some(why.clone());
-        }
-        answer
     }
 }
 

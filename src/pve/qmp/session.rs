@@ -71,9 +71,10 @@ impl Session {
         name: &'static str,
         arguments: Option<&'static str>,
     ) -> Result<Box<RawValue>, Refusal> {
-        // QEMU repeats the id in its answer, which shows that the answer belongs to this command.
+        // QEMU repeats the id in its answer, which shows that the answer belongs to this command. The id is short,
+        // because QEMU reads a request byte by byte (monitor/monitor.c: monitor_can_read).
         self.next_id += 1;
-        let id = format!(r#""vm-autoscale-{}""#, self.next_id);
+        let id = self.next_id.to_string();
         let mut request = format!(r#"{{"execute":"{name}","id":{id}"#);
         if let Some(arguments) = arguments {
             request.extend([r#","arguments":"#, arguments]);

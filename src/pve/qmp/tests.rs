@@ -14,7 +14,7 @@ const GREETING: &str =
     r#"{"QMP": {"version": {"qemu": {"micro": 2, "minor": 2, "major": 10}}, "capabilities": []}}"#;
 
 /// A monitor that serves one client. It sends a greeting, and answers every command with the next entry of a script.
-/// `{ID}` in an entry is replaced by the command's id; an entry can have several lines.
+/// `"{ID}"` in an entry is replaced by the command's id; an entry can have several lines.
 struct Monitor {
     _dir: tempfile::TempDir,
     socket: PathBuf,
@@ -39,7 +39,7 @@ fn monitor(greeting: &str, script: Vec<String>) -> Monitor {
             let Some(answer) = script.pop_front() else {
                 break;
             };
-            let answer = answer.replace("{ID}", command["id"].as_str().unwrap());
+            let answer = answer.replace(r#""{ID}""#, &command["id"].to_string());
             if writing.write_all(answer.as_bytes()).await.is_err() {
                 break;
             }
@@ -219,6 +219,51 @@ async fn a_qemu_that_hangs_half_way_times_out_and_its_earlier_answers_count() {
     assert_eq!(answers.vcpus, Err("no answer in time".to_owned()));
     assert!(answers.are_cut_off());
     assert_eq!(monitor.asked.await.unwrap().len(), 4);
+}
+
+/// Serves the recorded answers to one client after the other, and lets `delay` of virtual time pass before each line.
+/// Returns the length of each connection.
+async fn serve_slowly(listener: UnixListener, delay: Duration) -> Vec<Duration> {
+    let mut script = VecDeque::from(recorded_101());
+    let negotiated = script.pop_front().unwrap();
+    let mut lengths = Vec::new();
+    while !script.is_empty() {
+        let (reading, mut writing) = listener.accept().await.unwrap().0.into_split();
+        let began = tokio::time::Instant::now();
+        script.push_front(negotiated.clone());
+        tokio::time::advance(delay).await;
+        writing.write_all(greeting().as_bytes()).await.unwrap();
+        let mut lines = BufReader::new(reading).lines();
+        while let Ok(Some(line)) = lines.next_line().await {
+            let id = serde_json::from_str::<Value>(&line).unwrap()["id"].to_string();
+            let answer = script.pop_front().unwrap().replace(r#""{ID}""#, &id);
+            tokio::time::advance(delay).await;
+            writing.write_all(answer.as_bytes()).await.ok();
+        }
+        lengths.push(began.elapsed());
+    }
+    lengths
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_qemu_answers_all_queries_and_no_connection_exceeds_the_limit() {
+    // While a blocking task runs, only the monitor advances the virtual time.
+    let (_running, ended) = std::sync::mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || ended.recv_timeout(LONG));
+    for (delay_ms, connections) in [(1, 1), (45, 4)] {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("101.qmp");
+        let listener = UnixListener::bind(&socket).unwrap();
+        let served = tokio::spawn(serve_slowly(listener, Duration::from_millis(delay_ms)));
+        let answers = query_monitor(&socket, BORROW).await.unwrap();
+        assert!(
+            answers.memory.is_ok() && answers.vcpus.is_ok(),
+            "{answers:?}"
+        );
+        let lengths = served.await.unwrap();
+        assert_eq!(lengths.len(), connections);
+        assert!(lengths.iter().all(|length| *length < BORROW), "{lengths:?}");
+    }
 }
 
 #[tokio::test]
