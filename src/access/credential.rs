@@ -6,7 +6,7 @@ use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, COOKIE, HOST, ORIGIN};
 use percent_encoding::percent_decode_str;
 
-use super::Denied;
+use super::AccessError;
 
 /// The largest length of a credential, in bytes; a ticket has about 400.
 const MOST: usize = 2048;
@@ -33,7 +33,7 @@ impl Credential {
     ///
     /// # Errors
     /// The headers have two credentials, or a malformed one.
-    pub fn read(headers: &HeaderMap) -> Result<Option<Self>, Denied> {
+    pub fn read(headers: &HeaderMap) -> Result<Option<Self>, AccessError> {
         // A value that is not ASCII becomes a NUL, which no credential may contain.
         let text = |value: &hyper::header::HeaderValue| value.to_str().unwrap_or("\0").to_owned();
         let cookies: Vec<String> = headers.get_all(COOKIE).iter().map(text).collect();
@@ -61,12 +61,12 @@ impl Credential {
             (Some(ticket), None, None, _) => ticket,
             (None, Some(Some(token)), _, None) => token,
             (None, Some(None), ..) => {
-                return Err(Denied::Malformed(
+                return Err(AccessError::Malformed(
                     "expected \"Authorization: PVEAPIToken USER@REALM!ID=SECRET\"",
                 ));
             }
             _ => {
-                return Err(Denied::Malformed(
+                return Err(AccessError::Malformed(
                     "send one ticket or one API token, not both",
                 ));
             }
@@ -75,7 +75,7 @@ impl Credential {
         // Proxmox VE reads a token up to a semicolon.
         let is_sound = |c: char| c.is_ascii_graphic() && c != ';';
         if found.text().len() > MOST || !found.text().chars().all(is_sound) {
-            return Err(Denied::Malformed(
+            return Err(AccessError::Malformed(
                 "this is neither a ticket nor an API token of Proxmox VE",
             ));
         }

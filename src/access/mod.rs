@@ -90,7 +90,7 @@ impl Right {
 
 /// The reason why a request is denied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Denied {
+pub enum AccessError {
     /// The header is not a credential of Proxmox VE, or there are two credentials.
     #[error("{0}")]
     Malformed(&'static str),
@@ -125,7 +125,7 @@ pub enum Denied {
 
 /// The key of a remembered answer: the digest of the credential, and the query. The credential itself is not stored.
 type CacheKey = ([u8; 32], String);
-type Answer = Result<BTreeSet<String>, Denied>;
+type Answer = Result<BTreeSet<String>, AccessError>;
 
 /// Sends permission requests to pvedaemon and remembers the answers for a few seconds.
 #[derive(Debug)]
@@ -156,15 +156,15 @@ impl Access {
     }
 
     /// Counts unanswered requests and reports when Proxmox VE stops answering and when it answers again.
-    fn track_availability<T>(&self, answer: Result<T, Denied>) -> Result<T, Denied> {
+    fn track_availability<T>(&self, answer: Result<T, AccessError>) -> Result<T, AccessError> {
         match &answer {
-            Err(Denied::Silent(why)) => {
+            Err(AccessError::Silent(why)) => {
                 if self.open.fetch_add(1, Ordering::Relaxed) + 1 == SILENT {
                     self.silence.send_replace(Some(why.clone()));
                 }
             }
             // No request was sent, so this says nothing about Proxmox VE.
-            Err(Denied::Busy) => {}
+            Err(AccessError::Busy) => {}
             _ => {
                 self.open.store(0, Ordering::Relaxed);
                 self.silence.send_if_modified(|why| why.take().is_some());
@@ -177,14 +177,14 @@ impl Access {
     /// remembered grant.
     ///
     /// # Errors
-    /// [`Denied`].
+    /// [`AccessError`].
     pub async fn require_right(
         &self,
         credential: &Credential,
         from: &str,
         right: &Right,
         skip_cache: bool,
-    ) -> Result<(), Denied> {
+    ) -> Result<(), AccessError> {
         let query = format!("access/permissions?path={}", right.path);
         let has = self
             .cached_or_fetched(credential, from, query, skip_cache, |body| {
@@ -198,10 +198,10 @@ impl Access {
             .filter(|privilege| !has.contains(**privilege));
         let missing: Vec<&str> = missing.copied().collect();
         match right.vm {
-            _ if right.only_root && credential.user() != "root@pam" => Err(Denied::OnlyRoot),
+            _ if right.only_root && credential.user() != "root@pam" => Err(AccessError::OnlyRoot),
             _ if missing.is_empty() => Ok(()),
-            Some(vm) if !has.contains("VM.Audit") => Err(Denied::Unseen(vm)),
-            _ => Err(Denied::Missing {
+            Some(vm) if !has.contains("VM.Audit") => Err(AccessError::Unseen(vm)),
+            _ => Err(AccessError::Missing {
                 privileges: missing,
                 path: right.path.clone(),
             }),
@@ -211,20 +211,22 @@ impl Access {
     /// Returns a new ticket for the owner of a valid one. Proxmox VE accepts the old ticket in place of a password.
     ///
     /// # Errors
-    /// [`Denied::Malformed`] for an API token, which needs no renewal; otherwise the errors of [`Self::require_right`].
-    pub async fn renew(&self, credential: &Credential, from: &str) -> Result<String, Denied> {
+    /// [`AccessError::Malformed`] for an API token, which needs no renewal; otherwise the errors of [`Self::require_right`].
+    pub async fn renew(&self, credential: &Credential, from: &str) -> Result<String, AccessError> {
         #[derive(Deserialize)]
         struct Login {
             ticket: String,
         }
         let Some(ticket) = credential.ticket() else {
-            return Err(Denied::Malformed("an API token needs no renewal"));
+            return Err(AccessError::Malformed("an API token needs no renewal"));
         };
         let _turn = self.senders.acquire_permit(from).await?;
         let ticket = match self.pve.log_in(&credential.user(), &ticket, from).await {
             Ok((200, body)) => match serde_json::from_slice::<Data<Login>>(&body) {
                 Ok(Data { data }) => Ok(data.ticket),
-                Err(_) => Err(Denied::Silent("the answer cannot be understood".to_owned())),
+                Err(_) => Err(AccessError::Silent(
+                    "the answer cannot be understood".to_owned(),
+                )),
             },
             Ok((status, _)) => Err(self.refused(status, from)),
             Err(denied) => Err(denied),
@@ -233,23 +235,23 @@ impl Access {
     }
 
     /// The error for a status other than 200. A rejected login is counted for the address.
-    fn refused(&self, status: u16, from: &str) -> Denied {
+    fn refused(&self, status: u16, from: &str) -> AccessError {
         if status != 401 {
-            return Denied::Silent(format!("the answer has the status {status}"));
+            return AccessError::Silent(format!("the answer has the status {status}"));
         }
         self.senders.reject(from);
-        Denied::Login
+        AccessError::Login
     }
 
     /// The VMs that the owner of `credential` has permission to see.
     ///
     /// # Errors
-    /// [`Denied`], except [`Denied::Missing`] and [`Denied::Unseen`].
+    /// [`AccessError`], except [`AccessError::Missing`] and [`AccessError::Unseen`].
     pub async fn visible(
         &self,
         credential: &Credential,
         from: &str,
-    ) -> Result<BTreeSet<VmId>, Denied> {
+    ) -> Result<BTreeSet<VmId>, AccessError> {
         let query = "cluster/resources?type=vm".to_owned();
         let seen = self
             .cached_or_fetched(credential, from, query, false, vms)
@@ -278,14 +280,14 @@ impl Access {
         let _turn = self.senders.acquire_permit(from).await?;
         let answer = match self.pve.get(&question.1, credential, from).await {
             Ok((200, body)) => read(&body)
-                .ok_or_else(|| Denied::Silent("the answer cannot be understood".to_owned())),
+                .ok_or_else(|| AccessError::Silent("the answer cannot be understood".to_owned())),
             Ok((status, _)) => Err(self.refused(status, from)),
             Err(denied) => Err(denied),
         };
         let answer = self.track_availability(answer);
 
         // Cache grants and refusals, but not a failure to get an answer.
-        if !matches!(answer, Err(Denied::Busy | Denied::Silent(_))) {
+        if !matches!(answer, Err(AccessError::Busy | AccessError::Silent(_))) {
             let mut answers = lock(&self.answers);
             if answers.len() >= REMEMBERED {
                 answers.clear();

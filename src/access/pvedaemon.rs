@@ -15,7 +15,7 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::{Credential, Denied, http_exchange};
+use super::{AccessError, Credential, http_exchange};
 
 /// The time limit for an answer. pvedaemon answers a rejected login after 3 s (pve-http-server, AnyEvent.pm).
 const WITHIN: Duration = Duration::from_secs(6);
@@ -48,7 +48,7 @@ impl PveDaemon {
         query: &str,
         credential: &Credential,
         from: &str,
-    ) -> Result<(u16, Bytes), Denied> {
+    ) -> Result<(u16, Bytes), AccessError> {
         let (name, value) = credential.header();
         let request = Request::get(format!("/api2/json/{query}")).header(name, value);
         self.call_pvedaemon(request, String::new(), from).await
@@ -60,7 +60,7 @@ impl PveDaemon {
         user: &str,
         password: &str,
         from: &str,
-    ) -> Result<(u16, Bytes), Denied> {
+    ) -> Result<(u16, Bytes), AccessError> {
         let encode = |text| utf8_percent_encode(text, NON_ALPHANUMERIC);
         let form = format!("username={}&password={}", encode(user), encode(password));
         let request = Request::post("/api2/json/access/ticket")
@@ -73,10 +73,10 @@ impl PveDaemon {
         request: request::Builder,
         body: String,
         from: &str,
-    ) -> Result<(u16, Bytes), Denied> {
+    ) -> Result<(u16, Bytes), AccessError> {
         // A full queue does not mean that pvedaemon is silent. The semaphore is never closed.
         let Ok(Ok(_slot)) = timeout(WITHIN, self.slots.acquire()).await else {
-            return Err(Denied::Busy);
+            return Err(AccessError::Busy);
         };
         let asked = async {
             let request = request
@@ -92,7 +92,7 @@ impl PveDaemon {
         let silent = || format!("pvedaemon did not answer within {} s", WITHIN.as_secs());
         let asked = timeout(WITHIN, asked).await;
         let asked = asked.unwrap_or_else(|_| Err(silent()));
-        asked.map_err(Denied::Silent)
+        asked.map_err(AccessError::Silent)
     }
 }
 
@@ -119,7 +119,7 @@ mod tests {
         for n in 0..5 {
             let credential = Credential::Token(format!("alice@pve!x={n}"));
             let seen = access.visible(&credential, "192.0.2.1").await;
-            assert_eq!(seen, Err(Denied::Busy));
+            assert_eq!(seen, Err(AccessError::Busy));
         }
         assert_eq!(*access.watch_outage().borrow(), None);
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use super::{Denied, lock};
+use super::{AccessError, lock};
 
 /// The largest number of rejected logins per address within [`MINUTE`] that are passed to Proxmox VE. Its log can be
 /// used to ban an address.
@@ -41,7 +41,10 @@ impl Default for Sender {
 
 impl Senders {
     /// Waits until a request of `from` may be sent to Proxmox VE. The turn lasts until the returned value is dropped.
-    pub(super) async fn acquire_permit(&self, from: &str) -> Result<OwnedSemaphorePermit, Denied> {
+    pub(super) async fn acquire_permit(
+        &self,
+        from: &str,
+    ) -> Result<OwnedSemaphorePermit, AccessError> {
         let turns = {
             let mut senders = lock(&self.0);
             senders.retain(|_, sender| {
@@ -52,13 +55,13 @@ impl Senders {
         };
         // The semaphore is never closed.
         let Ok(Ok(turn)) = timeout(TURN_WITHIN, turns.acquire_owned()).await else {
-            return Err(Denied::Busy);
+            return Err(AccessError::Busy);
         };
         // The requests before this one can have been rejected meanwhile.
         let senders = lock(&self.0);
         let sender = senders.get(&network(from));
         match sender.is_some_and(|sender| sender.rejected.len() >= FAILURES) {
-            true => Err(Denied::TooMany),
+            true => Err(AccessError::TooMany),
             false => Ok(turn),
         }
     }

@@ -16,7 +16,7 @@ fn headers(lines: &[(&'static str, &str)]) -> HeaderMap {
     lines.iter().map(line).collect()
 }
 
-fn read(lines: &[(&'static str, &str)]) -> Result<Option<Credential>, Denied> {
+fn read(lines: &[(&'static str, &str)]) -> Result<Option<Credential>, AccessError> {
     Credential::read(&headers(lines))
 }
 
@@ -84,14 +84,16 @@ async fn wrong_logins_of_one_network_at_the_same_time_are_counted_as_one_after_a
         });
     }
     let tries = tries.join_all().await;
-    let refused = tries.iter().filter(|one| **one == Err(Denied::TooMany));
+    let refused = tries
+        .iter()
+        .filter(|one| **one == Err(AccessError::TooMany));
     let (refused, asked) = (refused.count(), asked.load(Ordering::Relaxed));
     // Ten requests may fail. Three more may have been sent at the same time as the tenth.
     assert!((10..=13).contains(&asked), "{asked} were asked");
     assert_eq!(refused, 32 - asked);
     let credential = Credential::Token("alice@pve!x=1".to_owned());
     let elsewhere = access.visible(&credential, "2001:db8:1::1").await;
-    assert_eq!(elsewhere, Err(Denied::Login));
+    assert_eq!(elsewhere, Err(AccessError::Login));
     server.abort();
 }
 
@@ -108,7 +110,10 @@ fn two_credentials_foreign_schemes_and_long_or_odd_ones_are_refused() {
         &[("cookie", "PVEAuthCookie=PVE:a b")],
     ];
     for case in cases {
-        assert!(matches!(read(case), Err(Denied::Malformed(_))), "{case:?}");
+        assert!(
+            matches!(read(case), Err(AccessError::Malformed(_))),
+            "{case:?}"
+        );
     }
 }
 

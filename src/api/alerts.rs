@@ -13,7 +13,7 @@ use super::caller::Caller;
 use super::command::CommandKind;
 use super::respond::{ApiResponse, ServerContext, data, unavailable};
 use super::server::Sources;
-use crate::access::Denied;
+use crate::access::AccessError;
 use crate::model::{Command, NodeName, VmId, sanitize};
 
 /// The largest number of alerts in one request.
@@ -76,7 +76,7 @@ impl ServerContext {
         body: &[u8],
     ) -> Result<ApiResponse, ApiProblem> {
         if let Caller::Nobody = caller {
-            return Err(Denied::Login.into());
+            return Err(AccessError::Login.into());
         }
 
         // Apply the alerts for this node, and group the others by node.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::access::Denied;
+use crate::access::AccessError;
 use crate::history::HistoryError;
 use crate::model::{
     Allow, ChangeResult, GuestKind, Hint, Moment, NodeName, Pause, ReleaseWarning, Setting, Start,
@@ -236,15 +236,15 @@ pub struct ApiProblem {
     pub data: Option<serde_json::Value>,
 }
 
-impl From<Denied> for ApiProblem {
-    fn from(denied: Denied) -> Self {
+impl From<AccessError> for ApiProblem {
+    fn from(denied: AccessError) -> Self {
         let code = match denied {
-            Denied::Malformed(_) => ProblemCode::BadRequest,
-            Denied::Login => ProblemCode::Login,
-            Denied::Missing { .. } | Denied::OnlyRoot => ProblemCode::Forbidden,
-            Denied::Unseen(_) => ProblemCode::NotFound,
-            Denied::TooMany => ProblemCode::TooMany,
-            Denied::Busy | Denied::Silent(_) => ProblemCode::Unavailable,
+            AccessError::Malformed(_) => ProblemCode::BadRequest,
+            AccessError::Login => ProblemCode::Login,
+            AccessError::Missing { .. } | AccessError::OnlyRoot => ProblemCode::Forbidden,
+            AccessError::Unseen(_) => ProblemCode::NotFound,
+            AccessError::TooMany => ProblemCode::TooMany,
+            AccessError::Busy | AccessError::Silent(_) => ProblemCode::Unavailable,
         };
         Self::new(code, denied.to_string())
     }

@@ -6,7 +6,7 @@ use hyper::{HeaderMap, Method};
 use serde::{Deserialize, Serialize};
 
 use super::answer::{ApiProblem, ProblemCode};
-use crate::access::{Access, Credential, Denied, Right};
+use crate::access::{Access, AccessError, Credential, Right};
 use crate::model::{Actor, Command, NodeName, PauseScope, Resource, VmId};
 
 /// The sender of a request.
@@ -60,7 +60,7 @@ impl Caller {
         };
         if method != Method::GET && !credential.is_own_request(headers) {
             let why = "a request with a cookie must come from a page of this server, as JSON";
-            return Err(Denied::Malformed(why).into());
+            return Err(AccessError::Malformed(why).into());
         }
         Ok(Self::User(credential, from))
     }
@@ -76,7 +76,7 @@ impl Caller {
             Self::User(credential, from) => {
                 Ok(access.require_right(credential, from, right, false).await?)
             }
-            Self::Nobody => Err(Denied::Login.into()),
+            Self::Nobody => Err(AccessError::Login.into()),
         }
     }
 
@@ -109,7 +109,7 @@ impl Caller {
     ) -> Result<Actor, ApiProblem> {
         match self {
             Self::Root => Ok(Actor::Root),
-            Self::Nobody => Err(Denied::Login.into()),
+            Self::Nobody => Err(AccessError::Login.into()),
             Self::User(credential, from) => {
                 let right = right_to(command, node);
                 access.require_right(credential, from, &right, true).await?;
@@ -141,14 +141,16 @@ impl Caller {
         for (word, right) in views.into_iter().chain(all) {
             let answer = match self {
                 Self::Root => Ok(()),
-                Self::Nobody => Err(Denied::Login),
+                Self::Nobody => Err(AccessError::Login),
                 Self::User(credential, from) => {
                     access.require_right(credential, from, &right, false).await
                 }
             };
             match answer {
                 Ok(()) => may.push(word),
-                Err(Denied::Missing { .. } | Denied::Unseen(_) | Denied::OnlyRoot) => {}
+                Err(
+                    AccessError::Missing { .. } | AccessError::Unseen(_) | AccessError::OnlyRoot,
+                ) => {}
                 Err(denied) => return Err(denied.into()),
             }
         }
@@ -163,8 +165,8 @@ impl Caller {
                 let ticket = access.renew(credential, from).await?;
                 Ok((Actor::from(credential.user()), ticket))
             }
-            Self::Root => Err(Denied::Malformed("only a ticket can be renewed").into()),
-            Self::Nobody => Err(Denied::Login.into()),
+            Self::Root => Err(AccessError::Malformed("only a ticket can be renewed").into()),
+            Self::Nobody => Err(AccessError::Login.into()),
         }
     }
 
@@ -176,7 +178,7 @@ impl Caller {
         match self {
             Self::Root => Ok(None),
             Self::User(credential, from) => Ok(Some(access.visible(credential, from).await?)),
-            Self::Nobody => Err(Denied::Login.into()),
+            Self::Nobody => Err(AccessError::Login.into()),
         }
     }
 }

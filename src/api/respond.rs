@@ -30,7 +30,7 @@ use super::routes::{GuestInPath, Route};
 use super::server::{Request, Sources, StateFeed};
 use super::tenants::Allowances;
 use super::{openapi, stream};
-use crate::access::Denied;
+use crate::access::AccessError;
 use crate::host::clock;
 use crate::metrics::Counts;
 use crate::model::{Actor, Command, GuestKind, Moment, RequestKey, VmId};
@@ -209,7 +209,7 @@ impl ServerContext {
             Route::Report(report) => self.visible_report(&caller, report, sent).await,
             Route::Command(order) => {
                 if let Caller::Nobody = caller {
-                    return Err(Denied::Login.into());
+                    return Err(AccessError::Login.into());
                 }
                 let sent = body(sent).await?;
                 self.handle_command(order, named, &caller, headers, &sent)
