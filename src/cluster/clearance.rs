@@ -41,30 +41,9 @@ pub enum Denied {
     /// The shared data of the VM are not usable.
     #[error(transparent)]
     Facts(#[from] FactsError),
-    /// An admin paused the cluster.
-    #[error("{}", OutcomeCause::ClusterPaused(.0.clone()))]
-    Paused(String),
-    /// High availability works on the VM.
-    #[error("{}", OutcomeCause::HaState(.0.clone()))]
-    Ha(String),
-    /// The VM is no longer on this node.
-    #[error("{}", OutcomeCause::LeftNode(.0.clone()))]
-    Moved(NodeName),
-    /// The VM is locked.
-    #[error("{}", OutcomeCause::Locked(.0.clone()))]
-    Locked(String),
-    /// The configuration has changed since the caller read it.
-    #[error("{}", OutcomeCause::ConfigChanged)]
-    Changed,
-    /// The configuration of the VM is not readable.
-    #[error("{}", OutcomeCause::ConfigUnreadable(.0.clone()))]
-    Unreadable(String),
-    /// The shared data belong to an earlier VM with the same number. The next round removes them.
-    #[error("{}", OutcomeCause::EarlierGuest)]
-    Earlier,
-    /// The agent of another node manages the VM.
-    #[error("{}", OutcomeCause::OtherOwner(.0.clone()))]
-    NotOwner(NodeName),
+    /// The state of the VM or of the cluster forbids the change: a lock, a pause, a migration.
+    #[error("{0}")]
+    State(OutcomeCause),
 }
 
 /// Checks whether `node` may change `vm` at `now`. Stores the owner's settings before the first change of the VM.
@@ -81,10 +60,10 @@ pub fn authorize(
         return Err(FilesError::NoQuorum.into());
     }
     if let Some(pause) = pause::for_cluster(files)? {
-        return Err(Denied::Paused(pause.by));
+        return Err(Denied::State(OutcomeCause::ClusterPaused(pause.by)));
     }
     if let Some(state) = HaStatus::read(files)?.blocking_state(vm) {
-        return Err(Denied::Ha(state));
+        return Err(Denied::State(OutcomeCause::HaState(state)));
     }
 
     // The shared data must belong to this VM, not to an earlier one with its VMID, and must name this node.
@@ -92,9 +71,11 @@ pub fn authorize(
     let (config, text) = unlocked_config_with_text(files, node, vm)?;
     let notes = read_notes(&text).unwrap_or_default();
     let new_baseline = match facts {
-        Some(facts) if !facts.matches_config(&config) => return Err(Denied::Earlier),
+        Some(facts) if !facts.matches_config(&config) => {
+            return Err(Denied::State(OutcomeCause::EarlierGuest));
+        }
         Some(facts) if facts.owner == *node => None,
-        Some(facts) => return Err(Denied::NotOwner(facts.owner)),
+        Some(facts) => return Err(Denied::State(OutcomeCause::OtherOwner(facts.owner))),
         None => {
             // The settings must be stored before the first change.
             let facts = VmFacts::new(node.clone(), &config, &notes, now);
@@ -161,7 +142,7 @@ pub fn write_size(
 ) -> Result<bool, Denied> {
     let (config, text) = unlocked_config_with_text(files, node, vm)?;
     if config != *expected {
-        return Err(Denied::Changed);
+        return Err(Denied::State(OutcomeCause::ConfigChanged));
     }
     let is_agents = VmFacts::read(files, vm)?.is_some_and(|facts| {
         let edits = facts.baseline.edits(&config.owner_settings(), false);
@@ -234,10 +215,10 @@ pub(super) fn unlocked_config_with_text(
     let text = read_config_text(files, node, vm)?;
     let config = VmConfig::parse(&text);
     if let Some(lock) = config.lock {
-        return Err(Denied::Locked(lock));
+        return Err(Denied::State(OutcomeCause::Locked(lock)));
     }
     match config.fault(vm) {
-        Some(problem) => Err(Denied::Unreadable(problem)),
+        Some(problem) => Err(Denied::State(OutcomeCause::ConfigUnreadable(problem))),
         None => Ok((config, text)),
     }
 }
@@ -260,5 +241,5 @@ pub fn read_config_text(
         },
         text => text,
     };
-    text.ok_or_else(|| Denied::Moved(node.clone()))
+    text.ok_or_else(|| Denied::State(OutcomeCause::LeftNode(node.clone())))
 }

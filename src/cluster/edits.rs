@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::model::{ByHand, NodeName, OwnerSettings, SizeOption, SizeValue, VmId};
+use crate::model::{ByHand, NodeName, OutcomeCause, OwnerSettings, SizeOption, SizeValue, VmId};
 use crate::pve::VmConfig;
 
 use super::baseline::Baseline;
@@ -168,7 +168,7 @@ impl OwnedVm {
             .as_ref()
             .is_some_and(|facts| !facts.matches_config(config))
         {
-            return Err(Denied::Earlier);
+            return Err(Denied::State(OutcomeCause::EarlierGuest));
         }
         Ok(())
     }

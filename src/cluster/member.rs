@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::model::{
-    ChangeResult, HandOverGap, Hold, LearnedState, Moment, NodeName, Pause, Resource, VmId,
-    VmPresence,
+    ChangeResult, HandOverGap, Hold, LearnedState, Moment, NodeName, OutcomeCause, Pause, Resource,
+    VmId, VmPresence,
 };
 use crate::pve::VmConfig;
 
@@ -307,7 +307,7 @@ impl Member {
                 facts.record_learned(unstored.learned.as_ref(), clock.now);
             }
             let is = match read_config_text(files, &self.node, vm) {
-                Err(Denied::Moved(_)) => None,
+                Err(Denied::State(OutcomeCause::LeftNode(_))) => None,
                 text => Some(VmConfig::parse(&text?).owner_settings()),
             };
             for (resource, done) in &unstored.done {

@@ -6,7 +6,6 @@
 
 use crate::act::{Executor, RestoreError};
 use crate::api::Released;
-use crate::cluster::Denied;
 use crate::cluster::restore::{
     Step, container_steps, memory_step, steps, steps_of_stopped, takes_memory,
 };
@@ -104,7 +103,7 @@ pub(super) async fn attempt(
 ) -> Result<ReleaseResult, String> {
     let config = executor.config(vm).await?;
     if let Some(lock) = &config.lock {
-        return Err(Denied::Locked(lock.clone()).to_string());
+        return Err(OutcomeCause::Locked(lock.clone()).to_string());
     }
     if let Some(fault) = config.fault(vm) {
         return Err(fault);

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::api::{ApiProblem, ProblemCode};
 use crate::cluster::{Denied, FilesError, Mounted, change_user_settings, read_user_settings};
-use crate::model::{Moment, NodeName, UserSettings, VmId, lock};
+use crate::model::{Moment, NodeName, OutcomeCause, UserSettings, VmId, lock};
 use crate::observe::Readings;
 use crate::paths::Layout;
 use crate::record::HourlyWarnings;
@@ -106,7 +106,7 @@ impl From<Denied> for ApiProblem {
             Denied::Files(FilesError::NoQuorum | FilesError::Busy | FilesError::NotMounted(_)) => {
                 ProblemCode::Unavailable
             }
-            Denied::Moved(_) => ProblemCode::Conflict,
+            Denied::State(OutcomeCause::LeftNode(_)) => ProblemCode::Conflict,
             _ => ProblemCode::Failed,
         };
         Self::new(code, format!("nothing was changed: {denied}"))
