@@ -95,8 +95,20 @@ async fn shrink(
         while group.memory_limit()? != Some(whole) {
             change(&executor, vm, to, whole).await?;
         }
+        wait_until_configured(&executor, vm, whole).await;
     }
     Ok(tally)
+}
+
+/// Waits up to two minutes until the configuration has `size`. After a slow `pct set`, the executor repeats the write of a
+/// growth, and skips a shrink that overlaps this write. In the agent, the cool-down separates the two.
+async fn wait_until_configured(executor: &Executor, vm: VmId, size: Mib) {
+    for _second in 0..120 {
+        if executor.config(vm).await.is_ok_and(|it| it.memory == size) {
+            return;
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
 }
 
 /// Whether a change was skipped for one of the time limits of the executor.
@@ -108,10 +120,11 @@ fn is_late(why: &OutcomeCause) -> bool {
     }
 }
 
-/// Whether the `pct config` before a change exceeded its time limit. The executor has set nothing then.
+/// Whether `pct config` or a read of the control group exceeded its time limit. The executor has set no hard limit then.
 fn is_late_check(why: &OutcomeCause) -> bool {
     let why = why.to_string();
     why.starts_with("pct config") && why.contains("did not end in time")
+        || why.starts_with("cannot read") && why.contains("no answer within")
 }
 
 /// Makes a change as soon as a slot is free. A growth can use the slot for urgent changes.
