@@ -180,8 +180,7 @@ impl Threshold {
     fn mean_waiting(&mut self, observation: &Observation<'_>, is_new: bool) -> Option<Cores> {
         let (at, span) = (observation.now, length(observation.usage));
         // A throttled VM also waits for its own limit, and the processes of a container wait for each other.
-        let is_throttled = observation.short
-            || observation
+        let is_throttled = observation
                 .throttled
                 .is_some_and(|share| share.fraction() > 0.0);
         let counts = observation.kind == GuestKind::Qemu && !is_throttled && !is_new;
