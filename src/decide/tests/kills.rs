@@ -202,6 +202,29 @@ fn statistics_from_before_a_growth_cause_no_second_growth() {
 }
 
 #[test]
+fn a_shortage_from_before_a_growth_does_not_end_the_cool_down() {
+    let mut story = Story::with_vms([holding(101, Mib::gib(4), 4000)]);
+    story.profile().cooldown.up = Duration::from_secs(600);
+    story.profile().policy = PolicyKind::Command;
+    let short = memory_need(4000).map(|mut need| {
+        need.available = Some(Mib(96));
+        need
+    });
+    let memory = &mut story.vm(101).memory;
+    (memory.need, memory.peak) = (short.clone(), Some(Mib::gib(16)));
+    assert_eq!(story.step().changes[0].to.value(), 6144.0);
+
+    // QEMU repeats the statistics, while the policy wants still more.
+    let vm = story.vm(101);
+    vm.memory.need = short;
+    let (amount, asked) = (Amount::Memory(Mib::gib(8)), NOW);
+    vm.answers
+        .insert(Resource::Memory, ProgramAnswer::Wants { amount, asked });
+    let reason = story.reason(101, Resource::Memory);
+    assert!(matches!(reason, Reason::CoolingDown { .. }), "{reason:?}");
+}
+
+#[test]
 fn a_guest_that_is_short_grows_by_half_although_its_program_keeps_the_size() {
     let mut story = Story::with_vms([holding(101, Mib::gib(8), 8100)]);
     story.profile().policy = PolicyKind::Command;

@@ -164,3 +164,17 @@ fn a_vm_that_the_file_selects_is_released_offline_and_managed_again_later() {
     let text = run.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(text.contains(room), "{run:?}");
 }
+
+#[test]
+fn a_prepare_that_fails_leaves_the_settings_of_the_owner_for_the_release() {
+    let vm = Vm::new(101).cores(4).without("vcpus").cpu(3.5);
+    let node = Node::with([vm.memory(8192).balloon(1024).uses_memory(3000.0)]);
+    node.write_config(&format!("{QUICK}{MORE_OF_BOTH}"));
+    node.faults("- {command: qm, args: --cores, do: fail, text: no space, code: 255}\n");
+    let daemon = node.daemon();
+    eventually("the VM grows", || daemon.log().contains("applied"));
+    let failed = node.agent(["prepare", "101", "--yes"]);
+    assert!(failed.stderr.contains("no space"), "{failed:?}");
+    node.agent(["release", "101"]).succeeded();
+    assert!(!node.conf(101).contains("vcpus:"), "{}", node.conf(101));
+}
