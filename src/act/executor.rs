@@ -245,7 +245,7 @@ impl Executor {
         unedited.map_err(Outcome::Skipped)?;
         let checked = self.setter(change.lever.guest()).check_lines(change.vm);
         checked.await.map_err(|error| match error {
-            SetError::NotStarted(why) => Outcome::Skipped(why.into()),
+            SetError::NotStarted(why) => Outcome::Skipped(why),
             // Without a back-off, each decision would start the failing command again.
             SetError::Command(error) => Outcome::Refused(OutcomeCause::from_error(error)),
         })?;
@@ -298,7 +298,7 @@ impl Executor {
         );
         let clearance = blocking(move || {
             let _lock = files.lock_shared_data();
-            Ok(match pause::for_node(&layout.pause_file()) {
+            match pause::for_node(&layout.pause_file()) {
                 Ok(None) => cluster::authorize(&files, &node, vm, clock::now())
                     .map_err(OutcomeCause::from_error),
                 Ok(Some(_)) => Err(OutcomeCause::Paused),
@@ -306,9 +306,9 @@ impl Executor {
                     layout.pause_file(),
                     error.to_string(),
                 )),
-            })
+            }
         });
-        let clearance = clearance.await??;
+        let clearance = clearance.await?;
         if let Some(baseline) = clearance.new_baseline {
             let _ = reports.send(Report::BaselineStored {
                 vm,
@@ -322,10 +322,11 @@ impl Executor {
     ///
     /// # Errors
     /// The configuration of the VM cannot be read.
-    pub async fn is_here(&self, vm: VmId) -> Result<bool, String> {
+    pub async fn is_here(&self, vm: VmId) -> Result<bool, OutcomeCause> {
         let (layout, node) = (self.layout.clone(), self.node.clone());
         blocking(move || {
-            let text = pmxcfs::read_vm_config(&layout, &node, vm).map_err(|e| e.to_string())?;
+            let text =
+                pmxcfs::read_vm_config(&layout, &node, vm).map_err(OutcomeCause::from_error)?;
             Ok(text.is_some())
         })
         .await
@@ -338,14 +339,15 @@ impl Executor {
     pub async fn config(&self, vm: VmId) -> Result<VmConfig, OutcomeCause> {
         let (layout, node) = (self.layout.clone(), self.node.clone());
         blocking(move || {
-            if !pmxcfs::quorate(&layout).map_err(|e| e.to_string())? {
-                return Ok(Err(OutcomeCause::NoQuorum));
+            if !pmxcfs::quorate(&layout).map_err(OutcomeCause::from_error)? {
+                return Err(OutcomeCause::NoQuorum);
             }
-            let text = pmxcfs::read_vm_config(&layout, &node, vm).map_err(|e| e.to_string())?;
+            let text =
+                pmxcfs::read_vm_config(&layout, &node, vm).map_err(OutcomeCause::from_error)?;
             let config = text.map(|text| VmConfig::parse(&text));
-            Ok(config.ok_or(OutcomeCause::LeftNode(node)))
+            config.ok_or(OutcomeCause::LeftNode(node))
         })
-        .await?
+        .await
     }
 
     /// The guests on which a `qm` or `pct` of an earlier process is still running.

@@ -71,7 +71,7 @@ pub(super) async fn guest_reaction(
             let (layout, vm) = (layout.clone(), change.vm);
             let seen =
                 read_process(vm, move || Ok(reaction_to_vcpus(&layout, vm, to.ceil()))).await;
-            seen.unwrap_or_else(|why| GuestReaction::Unreported(why.into()))
+            seen.unwrap_or_else(GuestReaction::Unreported)
         }
         (Lever::Dimm, Amount::Memory(from), Amount::Memory(to)) => {
             let plugged = to.saturating_sub(from);
@@ -84,18 +84,18 @@ pub(super) async fn guest_reaction(
 /// Runs `read`, which reads files of the process or the control group of `vm`, in a thread that may block.
 pub(super) async fn read_process<T: Send + 'static>(
     vm: VmId,
-    read: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
+    read: impl FnOnce() -> Result<T, OutcomeCause> + Send + 'static,
+) -> Result<T, OutcomeCause> {
     static THREADS: Threads = Threads::new(48, Duration::from_secs(2));
     let read = THREADS.run_for(vm, read).await;
-    read.map_err(|_| "reading its files in /proc and /sys/fs/cgroup takes too long".to_owned())?
+    read.map_err(|_| OutcomeCause::ProcessFilesSilent)?
 }
 
 /// Checks that Proxmox VE finds the process of `vm`. Otherwise `qm set` takes the VM for a stopped one and changes only
 /// its configuration, which then differs from QEMU until a power cycle.
 pub(super) async fn check_process(layout: &Layout, vm: VmId) -> Result<(), OutcomeCause> {
     let layout = layout.clone();
-    let find = move || QemuProcess::find(&layout, vm).map_err(|e| e.to_string());
+    let find = move || QemuProcess::find(&layout, vm).map_err(OutcomeCause::from_error);
     match read_process(vm, find).await? {
         Some(_) => Ok(()),
         None => Err(OutcomeCause::ProcessEnded),
@@ -160,7 +160,7 @@ pub(super) struct MemoryReading {
 
 async fn read_memory(layout: &Layout, vm: VmId) -> Result<MemoryReading, OutcomeCause> {
     let answers = qmp::query_monitor(&layout.qmp_socket(vm), qmp::BORROW).await;
-    let answers = answers.map_err(|e| e.to_string())?;
+    let answers = answers.map_err(OutcomeCause::from_error)?;
     let in_qemu = answers.memory?.total();
     let inflated = answers
         .balloon?

@@ -33,7 +33,7 @@ impl CommandResult {
     pub(super) fn from_set(result: Result<(), SetError>) -> Self {
         let error = match result {
             Ok(()) => return Self::Returned,
-            Err(SetError::NotStarted(why)) => return Self::Declined(why.into()),
+            Err(SetError::NotStarted(why)) => return Self::Declined(why),
             Err(SetError::Command(error)) => error,
         };
         match error.cause {

@@ -179,12 +179,14 @@ pub(super) async fn read(layout: &Layout, vm: VmId, lever: Lever) -> Reading<Amo
     let now = clock::now();
     if lever == Lever::Cpulimit {
         let cgroup = Cgroup::new(layout, vm);
-        let limit = read_process(vm, move || cgroup.cpu_limit().map_err(|e| e.to_string()));
+        let limit = read_process(vm, move || {
+            cgroup.cpu_limit().map_err(OutcomeCause::from_error)
+        });
         match limit.await {
             Ok(Some(limit)) => return Reading::known(Amount::Cpu(limit), now, Source::Cgroup),
             // Without a quota the number of vCPUs is the limit.
             Ok(None) => {}
-            Err(why) => return Reading::Unknown(why),
+            Err(why) => return Reading::unknown(why),
         }
     }
 

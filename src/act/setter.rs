@@ -18,7 +18,7 @@ use super::blocking::blocking;
 pub enum SetError {
     /// `qm set` was not started; with the reason.
     #[error("{0}")]
-    NotStarted(String),
+    NotStarted(OutcomeCause),
     /// `qm` failed.
     #[error(transparent)]
     Command(#[from] CommandError),
@@ -106,21 +106,23 @@ impl Setter {
                 fault
             }
         };
-        fault.map_or(Ok(()), |why| Err(SetError::NotStarted(why)))
+        fault.map_or(Ok(()), |why| Err(SetError::NotStarted(why.into())))
     }
 
     /// The stored settings of the owner of `vm`, if there are any.
     pub(super) async fn owner_settings(&self, vm: VmId) -> Result<Option<OwnerSettings>, SetError> {
         let files = self.files.clone();
-        let read = blocking(move || VmFacts::read(&files, vm).map_err(|e| e.to_string()));
+        let read = blocking(move || VmFacts::read(&files, vm).map_err(OutcomeCause::from_error));
         let facts = read.await.map_err(SetError::NotStarted)?;
         Ok(facts.map(|facts| facts.baseline.own))
     }
 
-    async fn configuration(&self, vm: VmId) -> Result<String, String> {
+    async fn configuration(&self, vm: VmId) -> Result<String, OutcomeCause> {
         let (files, node) = (self.files.clone(), self.node.clone());
-        blocking(move || cluster::read_config_text(&files, &node, vm).map_err(|e| e.to_string()))
-            .await
+        blocking(move || {
+            cluster::read_config_text(&files, &node, vm).map_err(OutcomeCause::from_error)
+        })
+        .await
     }
 
     /// Sets `options` of `vm` in one call, without a retry after a lock timeout, because the decision is valid only
@@ -184,7 +186,7 @@ impl Setter {
         &self,
         vm: VmId,
         options: &[(&str, String)],
-    ) -> Result<bool, String> {
+    ) -> Result<bool, OutcomeCause> {
         Ok(VmConfig::has_options(
             &self.configuration(vm).await?,
             options,
@@ -215,7 +217,7 @@ impl Setter {
             let words = words.iter().map(|(o, value)| (o.as_str(), value.clone()));
             let options: Vec<(&str, String)> = words.collect();
             cluster::record_intent(&files, &node, vm, &options, clock::now())
-                .map_err(|e| e.to_string())
+                .map_err(OutcomeCause::from_error)
         });
         let IntentResult {
             edits,
@@ -266,11 +268,12 @@ impl Setter {
         let stored = blocking(move || {
             let _lock = files.lock_shared_data();
             let names: Vec<&str> = names.iter().map(String::as_str).collect();
-            cluster::adopt_requested_values(&files, &node, vm, &names).map_err(|e| e.to_string())
+            cluster::adopt_requested_values(&files, &node, vm, &names)
+                .map_err(OutcomeCause::from_error)
         });
         let stored = stored.await;
         set.map_err(OutcomeCause::from_error)?;
-        stored.map_err(OutcomeCause::NotInBaseline)?;
+        stored.map_err(|why| OutcomeCause::NotInBaseline(Box::new(why)))?;
         self.note_written(vm).await;
         Ok(())
     }

@@ -49,7 +49,7 @@ pub enum OutcomeCause {
     /// The agent of this other node manages the guest.
     OtherOwner(NodeName),
     /// The options of the owner were set, but this error kept them out of the baseline.
-    NotInBaseline(String),
+    NotInBaseline(Box<Self>),
     /// The node is paused.
     Paused,
     /// The agent cannot read this file, which says whether the node is paused.
@@ -83,7 +83,24 @@ pub enum OutcomeCause {
     /// This command stored the balloon size or the CPU quota that only the running VM had.
     RecordedBy(String),
     /// The agent could not write the size that only QEMU has; with the reason.
-    NotRecorded(String),
+    NotRecorded(Box<Self>),
+    /// A second reading of QEMU did not show the size of the first one.
+    SizeUnconfirmed,
+    /// The agent cannot lock this file, for this cause.
+    NotLocked(PathBuf, Box<Self>),
+    /// Another command holds the lock file of the guest.
+    LockInUse,
+    /// This command succeeded and left the configuration as it was.
+    CommandWithoutEffect(String),
+    /// An access to /etc/pve exceeded its time limit.
+    EtcPveSilent {
+        /// The time limit.
+        seconds: u64,
+    },
+    /// An access to /etc/pve ended without a result.
+    EtcPveFailed,
+    /// A read of the guest's files in /proc or /sys/fs/cgroup exceeded its time limit.
+    ProcessFilesSilent,
     /// With the change and its pending values, the VM would not start; with the reason.
     WouldNotStart(String),
     /// The command that reverts the pending value failed.

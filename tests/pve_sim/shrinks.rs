@@ -113,11 +113,10 @@ async fn wait_until_configured(executor: &Executor, vm: VmId, size: Mib) {
 
 /// Whether a change was skipped for one of the time limits of the executor.
 fn is_late(why: &OutcomeCause) -> bool {
-    match why {
-        OutcomeCause::Expired { .. } => true,
-        OutcomeCause::Text(error) => error.contains("did not answer within"),
-        _ => false,
-    }
+    matches!(
+        why,
+        OutcomeCause::Expired { .. } | OutcomeCause::EtcPveSilent { .. }
+    )
 }
 
 /// Whether `pct config` or a read of the control group exceeded its time limit. The executor has set no hard limit then.

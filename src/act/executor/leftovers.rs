@@ -43,11 +43,11 @@ impl Executor {
     }
 
     /// The configuration of `vm`, and its options whose pending values are the agent's.
-    async fn left_pending(&self, vm: VmId) -> Result<(VmConfig, Vec<SizeOption>), String> {
+    async fn left_pending(&self, vm: VmId) -> Result<(VmConfig, Vec<SizeOption>), OutcomeCause> {
         let (files, node) = (self.files.clone(), self.node.clone());
         let read = blocking(move || {
-            let text = read_config_text(&files, &node, vm).map_err(|e| e.to_string())?;
-            let facts = VmFacts::read(&files, vm).map_err(|e| e.to_string())?;
+            let text = read_config_text(&files, &node, vm).map_err(OutcomeCause::from_error)?;
+            let facts = VmFacts::read(&files, vm).map_err(OutcomeCause::from_error)?;
             let left = facts.map(|facts| facts.left_pending(&text));
             Ok((VmConfig::parse(&text), left.unwrap_or_default()))
         });
@@ -100,7 +100,7 @@ impl Executor {
             GuestKind::Qemu => Cgroup::new(&self.layout, vm),
             GuestKind::Lxc => ContainerCgroup::new(&self.layout, vm).common,
         };
-        let read = move || unless_missing(group.cpu_limit()).map_err(|e| e.to_string());
+        let read = move || unless_missing(group.cpu_limit()).map_err(OutcomeCause::from_error);
         read_process(vm, read).await.unwrap_or_else(|why| {
             tracing::warn!(
                 VMID = vm.get(),

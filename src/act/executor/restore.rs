@@ -167,8 +167,7 @@ impl Executor {
                 let is_same = after.owner_settings() == before.owner_settings()
                     && after.tags_as_written == before.tags_as_written;
                 if is_same && !self.has_pending_option(vm, step).await {
-                    let command = step.command(kind, vm);
-                    failed.push(format!("`{command}` reported success and changed nothing"));
+                    failed.push(OutcomeCause::CommandWithoutEffect(step.command(kind, vm)).into());
                 }
                 continue;
             };
@@ -198,7 +197,7 @@ impl Executor {
         vm: VmId,
         memory: Mib,
         own: Option<OwnerSettings>,
-    ) -> Result<CommandResult, String> {
+    ) -> Result<CommandResult, OutcomeCause> {
         loop {
             let slot = self.slots.next_slot().await?;
             self.check_unedited(vm, own).await?;
@@ -216,14 +215,14 @@ impl Executor {
         &self,
         vm: VmId,
         planned: Option<OwnerSettings>,
-    ) -> Result<(), String> {
+    ) -> Result<(), OutcomeCause> {
         match self.baseline_settings(vm).await?.zip(planned) {
-            Some((own, planned)) if own != planned => Err(OutcomeCause::Edited.into()),
+            Some((own, planned)) if own != planned => Err(OutcomeCause::Edited),
             _ => Ok(()),
         }
     }
 
-    async fn baseline_settings(&self, vm: VmId) -> Result<Option<OwnerSettings>, String> {
+    async fn baseline_settings(&self, vm: VmId) -> Result<Option<OwnerSettings>, OutcomeCause> {
         Ok(self.facts(vm).await?.map(|facts| facts.baseline.own))
     }
 
@@ -249,7 +248,7 @@ impl Executor {
     ///
     /// # Errors
     /// The settings cannot be read back.
-    pub async fn pending(&self, vm: VmId, steps: &[Step]) -> Result<Vec<String>, String> {
+    pub async fn pending(&self, vm: VmId, steps: &[Step]) -> Result<Vec<String>, OutcomeCause> {
         let deadline = Instant::now() + SETTLE;
         loop {
             let config = self.config(vm).await?;
@@ -271,14 +270,15 @@ impl Executor {
     ///
     /// # Errors
     /// The data cannot be read.
-    pub async fn facts(&self, vm: VmId) -> Result<Option<VmFacts>, String> {
+    pub async fn facts(&self, vm: VmId) -> Result<Option<VmFacts>, OutcomeCause> {
         let (files, layout, node) = (self.files.clone(), self.layout.clone(), self.node.clone());
         blocking(move || {
             let _lock = files.lock_shared_data();
-            let text = pmxcfs::read_vm_config(&layout, &node, vm).map_err(|e| e.to_string())?;
+            let text =
+                pmxcfs::read_vm_config(&layout, &node, vm).map_err(OutcomeCause::from_error)?;
             let text = text.unwrap_or_default();
             let facts = VmFacts::find_or_trace(&files, &node, vm, &text);
-            let facts = facts.map_err(|e| e.to_string())?;
+            let facts = facts.map_err(OutcomeCause::from_error)?;
             Ok(facts.map(|mut facts| {
                 facts.accept(&text, clock::now());
                 facts
@@ -292,11 +292,14 @@ impl Executor {
     ///
     /// # Errors
     /// The configuration or the shared data cannot be read.
-    pub async fn restore_command_from_notes(&self, vm: VmId) -> Result<Option<String>, String> {
+    pub async fn restore_command_from_notes(
+        &self,
+        vm: VmId,
+    ) -> Result<Option<String>, OutcomeCause> {
         let (files, node) = (self.files.clone(), self.node.clone());
         blocking(move || {
-            let text = read_config_text(&files, &node, vm).map_err(|e| e.to_string())?;
-            let facts = VmFacts::read(&files, vm).map_err(|e| e.to_string())?;
+            let text = read_config_text(&files, &node, vm).map_err(OutcomeCause::from_error)?;
+            let facts = VmFacts::read(&files, vm).map_err(OutcomeCause::from_error)?;
             Ok(match facts {
                 Some(_) => None,
                 None => restore_command_from_notes(vm, &text),
@@ -316,13 +319,13 @@ impl Executor {
     ///
     /// # Errors
     /// The data could not be removed.
-    pub async fn delete_vm_data(&self, vm: VmId) -> Result<(), String> {
+    pub async fn delete_vm_data(&self, vm: VmId) -> Result<(), OutcomeCause> {
         let files = self.files.clone();
         blocking(move || {
             let _lock = files.lock_shared_data();
-            end_release(&files, vm).map_err(|e| e.to_string())?;
-            remove_user_settings(&files, vm).map_err(|e| e.to_string())?;
-            VmFacts::remove(&files, vm).map_err(|e| e.to_string())
+            end_release(&files, vm).map_err(OutcomeCause::from_error)?;
+            remove_user_settings(&files, vm).map_err(OutcomeCause::from_error)?;
+            VmFacts::remove(&files, vm).map_err(OutcomeCause::from_error)
         })
         .await
     }

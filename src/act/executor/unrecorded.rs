@@ -39,7 +39,7 @@ impl Executor {
         let setting = self.unrecorded_setting(vm, option, config).await;
         let plugged = match self.record_plugged(vm, option, config).await {
             Ok(plugged) => plugged.map(|size| OutcomeCause::Recorded(option, size)),
-            Err(why) => return OutcomeCause::NotRecorded(why),
+            Err(why) => return OutcomeCause::NotRecorded(Box::new(why)),
         };
 
         // An admin can have replaced the pending value while the agent waited for QEMU.
@@ -73,7 +73,7 @@ impl Executor {
             Ok(()) if is_active => return OutcomeCause::RecordedBy(step.command(KIND, vm)),
             Ok(()) => {}
             Err(error) if error.is_declined() => {
-                return OutcomeCause::NotRecorded(error.to_string());
+                return OutcomeCause::NotRecorded(Box::new(OutcomeCause::from_error(error)));
             }
             Err(error) => tracing::warn!(VMID = vm.get(), "{error}"),
         }
@@ -96,7 +96,7 @@ impl Executor {
             }
             let config = self.config(vm).await?;
             let recorded = self.record_plugged(vm, option, &config).await;
-            if let Some(size) = recorded.map_err(OutcomeCause::NotRecorded)? {
+            if let Some(size) = recorded.map_err(|why| OutcomeCause::NotRecorded(Box::new(why)))? {
                 let (kind, recorded) = (config.kind(), OutcomeCause::Recorded(option, size));
                 tracing::info!(VMID = vm.get(), "{kind} {vm}: {recorded}");
                 return Err(recorded);
@@ -135,21 +135,21 @@ impl Executor {
         vm: VmId,
         option: SizeOption,
         config: &VmConfig,
-    ) -> Result<Option<u64>, String> {
+    ) -> Result<Option<u64>, OutcomeCause> {
         if self.unrecorded_size(vm, option, config).await.is_none() {
             return Ok(None);
         }
         let lock = self.lock_config(vm).await?;
         // Another command can have changed QEMU before the agent got the lock.
         let Some(size) = self.unrecorded_size(vm, option, config).await else {
-            return Err("QEMU does not confirm its size".to_owned());
+            return Err(OutcomeCause::SizeUnconfirmed);
         };
         let (files, node, config) = (self.files.clone(), self.node.clone(), config.clone());
         let write = blocking(move || {
             // The lock also covers a write that outlasts the time limit.
             let _lock = lock;
             cluster::write_size(&files, (&node, vm), &config, option, size)
-                .map_err(|e| e.to_string())
+                .map_err(OutcomeCause::from_error)
         });
         Ok(write.await?.then_some(size))
     }
@@ -185,19 +185,21 @@ impl Executor {
     }
 
     /// Takes the lock that Proxmox VE holds while it changes, starts or migrates `vm`. Closing the file releases the lock.
-    async fn lock_config(&self, vm: VmId) -> Result<File, String> {
+    async fn lock_config(&self, vm: VmId) -> Result<File, OutcomeCause> {
         let deadline = Instant::now() + LOCK_TIMEOUT;
         let path = self.layout.config_lock(vm);
-        let failed = |why: String| format!("cannot lock {}: {why}", path.display());
+        let failed = |why| OutcomeCause::NotLocked(path.clone(), Box::new(why));
         let opened = path.clone();
-        let file = blocking(move || File::open(opened).map_err(|e| e.to_string()));
+        let file = blocking(move || File::open(opened).map_err(OutcomeCause::from_error));
         let file = file.await.map_err(failed)?;
         loop {
             match file.try_lock() {
                 Ok(()) => return Ok(file),
-                Err(TryLockError::Error(error)) => return Err(failed(error.to_string())),
+                Err(TryLockError::Error(error)) => {
+                    return Err(failed(OutcomeCause::from_error(error)));
+                }
                 Err(TryLockError::WouldBlock) if Instant::now() >= deadline => {
-                    return Err(failed("another command holds the lock".to_owned()));
+                    return Err(failed(OutcomeCause::LockInUse));
                 }
                 Err(TryLockError::WouldBlock) => sleep(POLL_INTERVAL).await,
             }

@@ -181,8 +181,8 @@ impl Threshold {
         let (at, span) = (observation.now, length(observation.usage));
         // A throttled VM also waits for its own limit, and the processes of a container wait for each other.
         let is_throttled = observation
-                .throttled
-                .is_some_and(|share| share.fraction() > 0.0);
+            .throttled
+            .is_some_and(|share| share.fraction() > 0.0);
         let counts = observation.kind == GuestKind::Qemu && !is_throttled && !is_new;
         let value = observation
             .waiting
