@@ -1,9 +1,9 @@
 //! Stories of `prepare`, which makes a VM ready for the agent, and of `release`, which restores its settings.
 
 use super::*;
-use crate::support::MORE_OF_BOTH;
 use crate::support::history_says;
 use crate::support::scenario::Curve;
+use crate::support::{GIVES_BACK, MORE_OF_BOTH};
 
 #[test]
 fn prepare_shows_first_then_sets_and_a_power_cycle_does_the_rest() {
@@ -167,12 +167,13 @@ fn a_vm_that_the_file_selects_is_released_offline_and_managed_again_later() {
 
 #[test]
 fn a_prepare_that_fails_leaves_the_settings_of_the_owner_for_the_release() {
-    let vm = Vm::new(101).cores(4).without("vcpus").cpu(3.5);
-    let node = Node::with([vm.memory(8192).balloon(1024).uses_memory(3000.0)]);
-    node.write_config(&format!("{QUICK}{MORE_OF_BOTH}"));
+    let node = Node::with([Vm::new(101).cores(4).without("vcpus").cpu(0.2)]);
+    node.write_config(&format!(
+        "{QUICK}{GIVES_BACK}    cpu: {{max: 8, method: vcpus}}\n"
+    ));
     node.faults("- {command: qm, args: --cores, do: fail, text: no space, code: 255}\n");
     let daemon = node.daemon();
-    eventually("the VM grows", || daemon.log().contains("applied"));
+    eventually("the VM shrinks", || daemon.log().contains("vCPUs 4 →"));
     let failed = node.agent(["prepare", "101", "--yes"]);
     assert!(failed.stderr.contains("no space"), "{failed:?}");
     node.agent(["release", "101"]).succeeded();
