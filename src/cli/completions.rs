@@ -12,10 +12,10 @@ use std::time::Duration;
 use clap::Arg;
 use clap_complete::engine::{ArgValueCandidates, CompletionCandidate, complete};
 
-use super::{Exit, etc_pve, print};
+use super::{Exit, print};
 use crate::host::Threads;
 use crate::paths::Layout;
-use crate::pve::VmList;
+use crate::pve::{VmList, probe};
 use crate::record::State;
 
 /// A supported shell.
@@ -124,7 +124,7 @@ type Words = Vec<(String, Option<String>)>;
 /// The VMs and containers of the node of `state`, managed or not; none if /etc/pve hangs.
 fn guest_candidates(layout: &Layout, state: &State) -> Words {
     static THREAD: Threads = Threads::new(1, PATIENCE);
-    let answers = etc_pve::answers_within(layout, PATIENCE);
+    let answers = probe::answers_within(layout, PATIENCE);
     let layout = layout.clone();
     let read = || super::block_on(THREAD.run(move || VmList::read(&layout)));
     let Some(Ok(Ok(Ok(list)))) = answers.then(read) else {

@@ -1,10 +1,7 @@
-//! Checks whether /etc/pve answers. A command that reads /etc/pve while pmxcfs hangs would hang too, and could not be
-//! killed: the kernel does not interrupt a request that pmxcfs has accepted (linux: fs/fuse/dev.c:
-//! request_wait_answer). So another process reads first.
+//! The time limits and the messages of commands that read /etc/pve, which can hang.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::status::read_state;
 use super::{block_on, print_stderr, sleep};
@@ -12,6 +9,7 @@ use crate::history::Guest;
 use crate::host::{Threads, hanging_read, watch_reads};
 use crate::model::{GuestKind, VmId};
 use crate::paths::Layout;
+use crate::pve::probe::answers_within;
 use crate::pve::{VmConfig, VmList, node_name, pmxcfs};
 
 /// The time limit for reading. A busy pmxcfs needs milliseconds.
@@ -19,8 +17,6 @@ const WITHIN: Duration = Duration::from_secs(3);
 /// The time limit for a command that is already at work. A write fails with "busy" after 10 s while the cluster
 /// synchronises (pve-cluster: dfsm.c: dfsm_send_message_full).
 const AT_WORK: Duration = Duration::from_secs(15);
-/// The longest pause before the other process is checked again.
-const CHECK_AGAIN: Duration = Duration::from_millis(20);
 
 /// Tries to read /etc/pve within the time limit. The command itself reports all faults other than a hanging /etc/pve.
 ///
@@ -69,31 +65,6 @@ fn no_answer(path: &Path, limit: Duration) -> String {
         path.display(),
         limit.as_secs()
     )
-}
-
-/// Whether /etc/pve does not hang for longer than `limit`.
-pub(super) fn answers_within(layout: &Layout, limit: Duration) -> bool {
-    let tried = Command::new("/bin/cat")
-        .args([layout.version(), layout.members()])
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .current_dir("/")
-        .spawn();
-    // If `cat` cannot be started, the command itself reads /etc/pve and reports the error.
-    let Ok(mut reader) = tried else { return true };
-    let until = Instant::now() + limit;
-    let mut pause = Duration::from_millis(1);
-    while let Ok(None) = reader.try_wait() {
-        if Instant::now() >= until {
-            // The process may not react to any signal: do not wait for it.
-            let _ = reader.kill();
-            return false;
-        }
-        sleep(pause);
-        pause = (pause * 2).min(CHECK_AGAIN);
-    }
-    true
 }
 
 /// Runs `work` with a time limit. A write to /etc/pve or a read in /proc can hang although [`check_answers`] passed.

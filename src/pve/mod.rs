@@ -22,6 +22,7 @@ pub mod nodes;
 mod notes;
 pub mod pmxcfs;
 mod pressure_alarm;
+pub mod probe;
 pub mod process;
 pub mod pvesh;
 pub mod qm;
