@@ -1,8 +1,9 @@
 //! Daily peaks, which are added to the size that a rule wants.
 //!
 //! For each quarter of an hour, the peaks of the last three days are stored, for working days and weekends separately.
-//! With `predict`, the VM grows two minutes before a quarter to the size that all three days needed. One day without
-//! the peak ends this. The peaks are also learned without `predict`.
+//! With `predict`, the VM grows two minutes before a quarter to the size that all three days needed, and does not
+//! shrink below this need in the half hour before. One day without the peak ends this.
+//! The peaks are also learned without `predict`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -67,6 +68,7 @@ impl Forecast {
         if !observation.settings.predict {
             return want;
         }
+        self.limit_shrink(observation, &mut want);
         let ahead = [
             observation.second_of_week,
             observation.second_of_week + LEAD,
@@ -91,11 +93,22 @@ impl Forecast {
         }
         want.amount = without_small_shrink(observation, want.amount.max(amount));
         want.enough = amount;
-        want.reason = Reason::PeakAhead {
-            expected: observation.resource.amount(expected),
-            at: clock(expecting),
-        };
+        want.reason = peak_ahead(observation, expected, expecting);
         want
+    }
+
+    /// Limits a shrink that a peak of the next two quarters would reverse. The VM can still give way to another VM.
+    fn limit_shrink(&self, observation: &Observation<'_>, want: &mut Want) {
+        let most = observation.allocation.min(observation.max);
+        for coming in [1, 2].map(|n| quarter(observation.second_of_week + n * QUARTER)) {
+            if let Some(expected) = self.expected(coming)
+                && want.amount < expected.min(most)
+            {
+                let size = with_headroom(observation, expected);
+                want.amount = without_small_shrink(observation, size).min(most);
+                want.reason = peak_ahead(observation, expected, coming);
+            }
+        }
     }
 
     /// Adds the need to the present quarter, or starts the next quarter.
@@ -194,6 +207,14 @@ fn without_small_shrink(observation: &Observation<'_>, size: Size) -> Size {
     let has = observation.allocation;
     let is_small = size + observation.overhead > has * (1.0 - LEAST_SHRINK);
     if is_small { size.max(has) } else { size }
+}
+
+/// The reason for a size that covers the `expected` need of `quarter`.
+fn peak_ahead(observation: &Observation<'_>, expected: Size, quarter: u32) -> Reason {
+    Reason::PeakAhead {
+        expected: observation.resource.amount(expected),
+        at: clock(quarter),
+    }
 }
 
 /// The start of a quarter as text: `09:00`.

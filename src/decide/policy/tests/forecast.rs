@@ -103,3 +103,16 @@ fn an_expected_need_that_fits_the_lowest_cpu_limit_causes_no_growth() {
         .learn_peaks((0..3 * 96).map(|quarter| (quarter * 900, Size(0.35))));
     assert_eq!(vm.tick(0.35, false).amount, Size(0.5));
 }
+
+#[test]
+fn a_shrink_waits_in_the_half_hour_before_an_expected_peak() {
+    // The first shrink is due three hours after the first measurement.
+    for (minutes_before, shrinks) in [(35, true), (25, false), (5, false)] {
+        let mut vm = with_morning_peak();
+        vm.now = vm.now + Duration::from_secs((6 * 60 - minutes_before) * 60);
+        let has_shrunk = (0..3 * 60 + minutes_before).any(|_| vm.live(2000.0) < 8192.0);
+        assert_eq!(has_shrunk, shrinks, "{minutes_before} min before the peak");
+        // The peak does not occur.
+        assert!((0..4 * 60).any(|_| vm.live(2000.0) < 4096.0));
+    }
+}
