@@ -130,12 +130,15 @@ fn warnings(found: &Inspection) -> Vec<String> {
         return all;
     }
     let obstacle = found.can.balloon.obstacle();
-    let unmeasured = obstacle.filter(|why| match why {
-        CapabilityCause::NoDriver
-        | CapabilityCause::DriverSilent { .. }
-        | CapabilityCause::NoMemoryStatistics => true,
-        CapabilityCause::Text(error) => error.contains(crate::pve::qmp::LATE),
-        _ => false,
+    // A cause in the form of a text is the error of a query to QEMU.
+    let unmeasured = obstacle.filter(|why| {
+        matches!(
+            why,
+            CapabilityCause::NoDriver
+                | CapabilityCause::DriverSilent { .. }
+                | CapabilityCause::NoMemoryStatistics
+                | CapabilityCause::Text(_)
+        )
     });
     all.extend(unmeasured.map(|why| format!("{why}: the VM's memory cannot be measured")));
     all

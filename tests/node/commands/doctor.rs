@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::support::MORE_OF_BOTH;
+use crate::support::scenario::MonitorState;
 
 #[test]
 fn doctor_finds_a_prepared_vm_well_and_says_what_each_lever_does() {
@@ -101,4 +102,27 @@ fn doctor_ends_with_the_counts_of_its_findings() {
     let json = node.agent(["doctor", "--output-format", "json"]).json();
     let summary = serde_json::json!({"pass": pass, "warn": warn, "fail": fail});
     assert_eq!(json["summary"], summary);
+}
+
+#[test]
+fn doctor_warns_about_each_vm_whose_monitor_gives_no_statistics() {
+    use MonitorState::{Answers, CutOff, Fails, Garbage, Hangs, Refuses};
+    let states = [Answers, Hangs, Refuses, Garbage, Fails, CutOff];
+    let node = Node::with(
+        (101..)
+            .zip(states)
+            .map(|(id, state)| Vm::new(id).monitor(state)),
+    );
+    node.write_config(QUICK);
+    let json = node.agent(["doctor", "--output-format", "json"]).json();
+    let warned = json["vms"].as_array().unwrap().iter().map(|vm| {
+        vm["attention"]
+            .to_string()
+            .contains("the VM's memory cannot be measured")
+    });
+    assert_eq!(
+        Vec::from_iter(warned),
+        [false, true, true, true, true, true],
+        "{json}"
+    );
 }
