@@ -191,20 +191,19 @@ pub(super) async fn read(layout: &Layout, vm: VmId, lever: Lever) -> Reading<Amo
     }
 
     // All other positions come from QEMU.
-    let answers = match qmp::query_monitor(&layout.qmp_socket(vm), qmp::BORROW).await {
-        Ok(answers) => answers,
-        Err(e) => return Reading::unknown(e.to_string()),
-    };
+    let socket = layout.qmp_socket(vm);
     let amount = match lever {
-        Lever::Vcpus | Lever::Cpulimit => answers
-            .vcpus
+        Lever::Vcpus | Lever::Cpulimit => qmp::query_vcpus(&socket)
+            .await
             .map(|v| Amount::Cpu(Cores::whole(v.len() as u32))),
-        Lever::Balloon => match answers.balloon {
+        Lever::Balloon => match qmp::query_balloon(&socket).await {
             Ok(Some(balloon)) => Ok(Amount::Memory(balloon.actual)),
             Ok(None) => Err(CapabilityCause::NoBalloonDevice.to_string()),
             Err(why) => Err(why),
         },
-        Lever::Dimm => answers.memory.map(|memory| Amount::Memory(memory.total())),
+        Lever::Dimm => qmp::query_memory(&socket)
+            .await
+            .map(|memory| Amount::Memory(memory.total())),
         Lever::Quota | Lever::Limit | Lever::Cores => Err(format!("a VM has no {lever}")),
     };
     match amount {

@@ -7,15 +7,15 @@
 mod answers;
 mod connection;
 mod session;
+mod single;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub use answers::{
-    Answer, Answers, Balloon, GuestStats, LATE, MemorySize, Questions, Status, Vcpu,
-};
+pub use answers::{Answer, Answers, Balloon, GuestStats, MemorySize, Questions, Status, Vcpu};
 use connection::Connection;
+pub use single::{query_balloon, query_memory, query_vcpus};
 
 /// The longest time of one connection to the monitor. Measured on small shared machines: a whole visit takes 1.5 to
 /// 3.5 ms, and 44 ms at the 99th percentile of a busy one. The clients of Proxmox VE wait at least 3 s for the monitor

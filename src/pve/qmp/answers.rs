@@ -13,7 +13,7 @@ use crate::pve::pvesh::word;
 pub type Answer<T> = Result<T, String>;
 
 /// The reason if the timeout ended before a query was answered.
-pub const LATE: &str = "no answer in time";
+pub(super) const LATE: &str = "no answer in time";
 
 /// The optional queries of one visit to the monitor.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -214,7 +214,9 @@ pub(super) async fn collect(mut connection: Connection<'_>, questions: Questions
     }
 }
 
-fn parse_answer<T: DeserializeOwned>(answer: Result<Box<RawValue>, Refusal>) -> Answer<T> {
+pub(super) fn parse_answer<T: DeserializeOwned>(
+    answer: Result<Box<RawValue>, Refusal>,
+) -> Answer<T> {
     match answer {
         Ok(json) => {
             serde_json::from_str(json.get()).map_err(|error| sanitize(&error.to_string(), 200))
@@ -224,7 +226,7 @@ fn parse_answer<T: DeserializeOwned>(answer: Result<Box<RawValue>, Refusal>) -> 
 }
 
 /// As [`parse_answer`], but a missing device is a valid answer (recorded in qmp-no-balloon-device.json).
-fn unless_no_device<T: DeserializeOwned>(
+pub(super) fn unless_no_device<T: DeserializeOwned>(
     answer: Result<Box<RawValue>, Refusal>,
 ) -> Answer<Option<T>> {
     match answer {

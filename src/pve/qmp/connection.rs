@@ -11,8 +11,9 @@ use serde_json::value::RawValue;
 use tokio::net::UnixStream;
 use tokio::time::{Instant, timeout_at};
 
+use super::QmpError;
+use super::answers::LATE;
 use super::session::{Refusal, Session};
-use super::{LATE, QmpError};
 
 /// A connection with a deadline. After the deadline or a connection error, all further queries fail.
 pub(super) struct Connection<'a> {

@@ -1,0 +1,41 @@
+//! Visits with a single query, to read back one size. A slow QEMU can answer one query in time, although not all.
+
+use std::path::Path;
+
+use serde_json::value::RawValue;
+
+use super::BORROW;
+use super::answers::{Answer, Balloon, MemorySize, Vcpu, parse_answer, unless_no_device};
+use super::connection::Connection;
+use super::session::Refusal;
+
+/// The vCPUs of the QEMU at `socket`.
+///
+/// # Errors
+/// QEMU gave no valid answer within [`BORROW`].
+pub async fn query_vcpus(socket: &Path) -> Answer<Vec<Vcpu>> {
+    parse_answer(query(socket, "query-cpus-fast").await)
+}
+
+/// The balloon of the QEMU at `socket`; `None` without a balloon device.
+///
+/// # Errors
+/// As [`query_vcpus`].
+pub async fn query_balloon(socket: &Path) -> Answer<Option<Balloon>> {
+    unless_no_device(query(socket, "query-balloon").await)
+}
+
+/// The memory of the QEMU at `socket`.
+///
+/// # Errors
+/// As [`query_vcpus`].
+pub async fn query_memory(socket: &Path) -> Answer<MemorySize> {
+    parse_answer(query(socket, "query-memory-size-summary").await)
+}
+
+async fn query(socket: &Path, command: &'static str) -> Result<Box<RawValue>, Refusal> {
+    match Connection::open(socket, BORROW).await {
+        Ok(mut connection) => connection.query(command, None).await,
+        Err(error) => Err(Refusal::Broken(error.to_string())),
+    }
+}
