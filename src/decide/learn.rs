@@ -103,10 +103,11 @@ impl Evaluation<'_> {
         let widest = as_configured(self.widest, self.vm_settings(), vm, lever);
         let range = Range::within_limits(&widest, lever, levers.ceiling());
         let mut usage = usage::measure(vm, lever.lever, self.now, self.oldest, state.undone)?;
-        // The usage of a VM also drops when the VM gets a new QEMU process.
+        // The usage of a VM also drops when the VM gets a new QEMU process. After a gap, a drop need not be sudden.
         let started = vm.uptime.get().map(|uptime| self.now - uptime);
         let last_measured = state.last_measured();
-        if let Some(kills) = state.kills.as_mut().filter(|_| started > last_measured) {
+        let is_interrupted = started.max(Some(self.now - self.longest_gap)) > last_measured;
+        if let Some(kills) = state.kills.as_mut().filter(|_| is_interrupted) {
             kills.forget_usage();
         }
         state.watch(self.now, self.longest_gap);

@@ -237,3 +237,15 @@ fn a_guest_that_is_short_grows_by_half_although_its_program_keeps_the_size() {
     });
     assert_eq!(story.step().changes[0].to.value(), 12_288.0);
 }
+
+#[test]
+fn a_drop_during_a_gap_in_the_readings_is_no_kill() {
+    for (minutes, expected) in [(1, &[12_288.0][..]), (30, &[])] {
+        let mut story = Story::with_vms([holding(101, Mib::gib(8), 7800)]);
+        story.vm(101).uptime = Reading::known(Duration::from_secs(86_400), NOW, Source::Proc);
+        story.vm(101).lock = Some("backup".into());
+        story.step();
+        story.vm(101).memory.need = memory_need(3000);
+        assert_eq!(growths(story, minutes), expected);
+    }
+}
