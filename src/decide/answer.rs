@@ -1,4 +1,4 @@
-//! The size that a VM should have: the answer of its policy, and what applies to every policy.
+//! The size that a VM should have: the answer of its policy, and the rules for all policies.
 
 use crate::model::{Hint, Limits, Moment, Outlook, Reason, Resource, Size, VmView};
 
@@ -11,7 +11,7 @@ use super::policy::SHORTAGE_FACTOR;
 use super::range::{Range, is_moved_by_proxmox};
 use super::usage::{self, Usage};
 
-/// The size that a VM should have, by its policy and by what applies to every policy, and the measurements behind it.
+/// The size that a VM should have, by its policy and by the rules for all policies, and the measurements behind it.
 pub(super) struct PolicyAnswer {
     /// The wanted size; the present size if nothing is to change.
     pub(super) wanted: Size,
@@ -33,6 +33,20 @@ pub(super) struct PolicyAnswer {
     pub(super) ends_shortage: Option<Size>,
     /// The time of the measurements.
     pub(super) read: Moment,
+}
+
+impl PolicyAnswer {
+    /// Corrects the outlook for a VM that keeps the size `least` up to the time `until`.
+    pub(super) fn limit_next_shrink(&mut self, lever: &UsableLever, least: Size, until: Moment) {
+        let Some(shrink) = self.outlook.as_mut().and_then(|next| next.shrink.as_mut()) else {
+            return;
+        };
+        if lever.allocation <= least {
+            shrink.not_before = shrink.not_before.max(until);
+        } else if shrink.not_before < until {
+            shrink.to = lever.amount(least.max(shrink.to.into()));
+        }
+    }
 }
 
 impl Evaluation<'_> {
@@ -59,6 +73,12 @@ impl Evaluation<'_> {
             ends_shortage: usage::ends_shortage(vm, &usage, lever.lever, lever.allocation),
             read: usage.read,
         };
+
+        if let Some(outlook) = &mut answer.outlook
+            && usage::fills_all_vcpus(vm, &usage, lever.lever)
+        {
+            outlook.upper = None;
+        }
 
         // No policy may leave a guest less memory than its need plus a free reserve.
         let least = Size::from(usage.least);
@@ -118,6 +138,7 @@ impl Evaluation<'_> {
         };
         let at_least = Size::from(hint.at_least);
         answer.enough = answer.enough.max(at_least);
+        answer.limit_next_shrink(lever, lever.stop_for(at_least), hint.until);
         // The VM can have part of a step more than the hint requires.
         let is_for_hint =
             answer.reason == Reason::Fits && answer.wanted <= lever.stop_for(at_least);
@@ -131,10 +152,6 @@ impl Evaluation<'_> {
             by: hint.by.to_string(),
             why: hint.reason.clone(),
         };
-        let outlook = answer.outlook.as_mut();
-        if let Some(shrink) = outlook.and_then(|outlook| outlook.shrink.as_mut()) {
-            shrink.not_before = shrink.not_before.max(hint.until);
-        }
     }
 }
 

@@ -111,15 +111,7 @@ impl Evaluation<'_> {
         } else if answer.wanted < has {
             (answer.wanted, answer.reason) = (has, Reason::KeepsCache { until });
         }
-
-        let outlook = answer.outlook.as_mut();
-        if let Some(shrink) = outlook.and_then(|outlook| outlook.shrink.as_mut()) {
-            if has <= most {
-                shrink.not_before = shrink.not_before.max(until);
-            } else if shrink.not_before < until {
-                shrink.to = lever.amount(most.max(shrink.to.into()));
-            }
-        }
+        answer.limit_next_shrink(lever, most, until);
     }
 
     /// The next size of a guest whose cache is too small, up to `most`; `None` if there is no room for it.

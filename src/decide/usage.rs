@@ -208,6 +208,14 @@ pub(super) fn ends_shortage(vm: &VmView, usage: &Usage, lever: Lever, has: Size)
     })
 }
 
+/// Whether each plugged vCPU runs or waits. The node cannot see how much more the guest needs then.
+pub(super) fn fills_all_vcpus(vm: &VmView, usage: &Usage, lever: Lever) -> bool {
+    let both = usage.waiting.zip(vm.cpu.vcpus.get());
+    both.is_some_and(|(waiting, vcpus)| {
+        current_usage(vm, lever) + waiting.into() >= Size::from(Cores::whole(vcpus)) * NEARLY_FULL
+    })
+}
+
 /// The samples with their times; the last one ends now.
 fn samples(usage: &CpuUsage, lever: Lever, now: Moment) -> Vec<Sample> {
     let beside = beside_lever(usage, lever);

@@ -68,3 +68,13 @@ fn a_hint_lifts_no_limit_and_takes_nothing() {
         "the mode leaves changes to people"
     );
 }
+
+#[test]
+fn the_outlook_names_the_size_to_which_a_hint_limits_the_next_shrink() {
+    let mut story = hinted(4);
+    story.vm(101).cpu.vcpus = Reading::known(8, NOW, Source::Qemu);
+    let outlook = story.step().verdicts[0].outlook.clone().unwrap();
+    let mut changes = (0..700).flat_map(|_| story.step().changes);
+    let shrink = changes.find(|change| change.lever == Lever::Vcpus).unwrap();
+    assert_eq!(outlook.shrink.unwrap().to, shrink.to);
+}

@@ -97,3 +97,20 @@ fn a_container_that_a_previous_limit_holds_at_its_maximum_is_not_called_unlimite
     let reason = story.reason(101, Resource::Cpu);
     assert!(matches!(reason, Reason::AtMax { .. }), "{reason:?}");
 }
+
+#[test]
+fn the_need_behind_a_cpu_limit_is_unknown_if_all_plugged_vcpus_run_or_wait() {
+    for (waiting, is_known) in [(500, true), (1000, false)] {
+        let mut limited = vm(101);
+        limited.cpu.limit = Reading::known(Some(Cores::whole(1)), NOW, Source::Cgroup);
+        limited.cpu.usage = cpu_usage(1.0).map(|usage| CpuUsage {
+            waiting: Some(Cores::milli(waiting)),
+            ..usage
+        });
+        limited.owner_settings.cpulimit = Some(Cores::whole(1));
+        let mut story = Story::with_vms([limited]);
+        story.profile().cpu.max = Some(Cores::whole(8));
+        let outlook = story.tick().verdicts[0].outlook.clone().unwrap();
+        assert_eq!(outlook.upper.is_some(), is_known, "{outlook:?}");
+    }
+}
