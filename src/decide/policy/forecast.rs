@@ -102,7 +102,8 @@ impl Forecast {
         let most = observation.allocation.min(observation.max);
         for coming in [1, 2].map(|n| quarter(observation.second_of_week + n * QUARTER)) {
             if let Some(expected) = self.expected(coming)
-                && want.amount < expected.min(most)
+                && want.amount < most
+                && expected >= grows_at(observation, want.amount)
             {
                 let size = with_headroom(observation, expected);
                 want.amount = without_small_shrink(observation, size).min(most);
@@ -165,25 +166,42 @@ impl Forecast {
         (peaks.len() == DAYS).then(|| peaks.iter().copied().fold(Size::INFINITE, Size::min))
     }
 
-    /// The expected peaks, in the order of the day.
+    /// The largest expected peaks, in the order of the day.
     pub(super) fn peaks(&self, resource: Resource) -> Vec<KnownPeak> {
-        let rise = |quarter: &u32| {
-            let expected = self.expected(*quarter)?;
-            // Midnight follows the last quarter of the same kind of day.
-            let day = quarter - quarter % QUARTERS;
-            let before = self.expected(day + (quarter + QUARTERS - 1) % QUARTERS)?;
-            (expected > before * RISE).then(|| KnownPeak {
-                at: clock(*quarter),
-                days: if *quarter < QUARTERS {
-                    Days::WEEKDAYS
-                } else {
-                    Days::WEEKEND
-                }
-                .to_string(),
-                needs: resource.amount(expected),
-            })
+        let rise = |quarter: &u32| Some((*quarter, self.expected_rise(*quarter)?));
+        let mut rises = Vec::from_iter(self.quarters.keys().filter_map(rise));
+        rises.sort_by(|(_, one), (_, other)| other.0.total_cmp(&one.0));
+        rises.truncate(LISTED);
+        rises.sort_by_key(|(quarter, _)| *quarter);
+        let describe = |(quarter, expected)| KnownPeak {
+            at: clock(quarter),
+            days: match quarter < QUARTERS {
+                true => Days::WEEKDAYS.to_string(),
+                false => Days::WEEKEND.to_string(),
+            },
+            needs: resource.amount(expected),
         };
-        self.quarters.keys().filter_map(rise).take(LISTED).collect()
+        rises.into_iter().map(describe).collect()
+    }
+
+    /// The expected need of `quarter`, if a peak begins in it.
+    fn expected_rise(&self, quarter: u32) -> Option<Size> {
+        // Midnight follows the last quarter of the same kind of day.
+        let previous = quarter - quarter % QUARTERS + (quarter + QUARTERS - 1) % QUARTERS;
+        let before = match self.quarters.contains_key(&previous) {
+            true => self.expected(previous)?,
+            // The VM has never run at that time.
+            false => Size::ZERO,
+        };
+        self.expected(quarter).filter(|need| *need > before * RISE)
+    }
+}
+
+/// The need at which a VM with `size` grows.
+fn grows_at(observation: &Observation<'_>, size: Size) -> Size {
+    match observation.resource {
+        Resource::Cpu => size * FULL,
+        Resource::Memory => growth_threshold(observation.kind, size),
     }
 }
 
@@ -191,10 +209,7 @@ impl Forecast {
 /// the reserve. Otherwise a slow rise would cause a small growth in every quarter.
 fn size_for(observation: &Observation<'_>, expected: Size) -> Size {
     let (has, size) = (observation.allocation, with_headroom(observation, expected));
-    let grows_at = match observation.resource {
-        Resource::Cpu => has * FULL,
-        Resource::Memory => growth_threshold(observation),
-    };
+    let grows_at = grows_at(observation, has);
     match expected < grows_at {
         true => size.min(has),
         false => size.max(has + (has - grows_at)),

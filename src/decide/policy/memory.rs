@@ -1,7 +1,7 @@
 //! The rule of `adaptive` for memory.
 //!
-//! A guest always gets its need plus a reserve at once. If growths follow each other within a minute, each one adds
-//! twice as much as the one before. The guest shrinks to the peak of the last three hours plus headroom when one
+//! A guest always gets its need plus a reserve at once. If growths follow each other within a minute, each one doubles
+//! this reserve, up to 16 times its size. The guest shrinks to the peak of the last three hours plus headroom when one
 //! GiB above that was unused for the time `patience`, but not within this window after a growth. If the guest needs
 //! more again within this window, the window is an hour longer for a day.
 //!
@@ -15,7 +15,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::decide::gates::{least_free, memory_margin};
-use crate::model::{Mib, Moment, Reason, Size};
+use crate::model::{GuestKind, Mib, Moment, Reason, Size};
 
 use super::window::{Demand, PeakWindow, Rule};
 use super::{FULL, Observation, SHORTAGE_FACTOR, Want, clamp_size, with_headroom};
@@ -90,7 +90,10 @@ impl MemoryRule {
             grow,
             is_full,
             waited: None,
-            grows: (growth_threshold(observation), Duration::ZERO),
+            grows: (
+                growth_threshold(observation.kind, allocation),
+                Duration::ZERO,
+            ),
         };
         self.window.want(observation, &rule, demand)
     }
@@ -118,8 +121,10 @@ impl MemoryRule {
     }
 }
 
-/// The need from which on a guest has too little free memory, and grows with every policy.
-pub(super) fn growth_threshold(observation: &Observation<'_>) -> Size {
-    let has = observation.allocation.to_mib();
-    has.saturating_sub(least_free(observation.kind, has)).into()
+/// The need above which a guest with `size` has too little free memory, and grows with every policy.
+pub(super) fn growth_threshold(kind: GuestKind, size: Size) -> Size {
+    // The reserve depends on the need. Each round leaves at most a tenth of the error.
+    let has = size.to_mib();
+    let closer = |need, _round| has.saturating_sub(least_free(kind, need));
+    (0..3).fold(has, closer).into()
 }

@@ -127,10 +127,10 @@ impl Threshold {
                 up.max(CPU_MEAN).max(length(observation.usage)),
             ),
             // The reserve applies at once.
-            Resource::Memory if growth_threshold(observation) <= high => {
-                (growth_threshold(observation), Duration::ZERO)
-            }
-            Resource::Memory => (high, up),
+            Resource::Memory => match growth_threshold(observation.kind, observation.allocation) {
+                tight if tight <= high => (tight, Duration::ZERO),
+                _ => (high, up),
+            },
         };
         // The next smaller size must still have room for the margin.
         let smaller = (observation.allocation - step(resource)).max(observation.min);

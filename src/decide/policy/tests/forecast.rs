@@ -116,3 +116,61 @@ fn a_shrink_waits_in_the_half_hour_before_an_expected_peak() {
         assert!((0..4 * 60).any(|_| vm.live(2000.0) < 4096.0));
     }
 }
+
+#[test]
+fn a_vm_does_not_shrink_to_a_size_that_its_expected_peak_would_fill() {
+    // Without the forecast, the VMs would shrink to 1 core and to 3776 MiB at about 08:50.
+    for (resource, has, usual, peak, minutes_before) in [
+        (Resource::Cpu, 2.0, 0.2, 1.0, 70),
+        (Resource::Memory, 4608.0, 3000.0, 3500.0, 190),
+    ] {
+        let mut vm = Vm::new(PolicyKind::Adaptive, resource);
+        vm.now = Moment::default() + Duration::from_secs((9 * 60 - minutes_before) * 60);
+        (vm.interval, vm.allocation, vm.settings.predict) = (Duration::from_secs(60), has, true);
+        let need = |quarter| Size(if quarter % 96 == 36 { peak } else { usual });
+        vm.policy
+            .learn_peaks((0..3 * 96).map(|quarter| (quarter * 900, need(quarter))));
+        assert!(
+            (0..minutes_before).all(|_| vm.live(usual) == has),
+            "{resource}"
+        );
+        assert!((0..30).any(|_| vm.live(usual) < has), "{resource}");
+    }
+}
+
+#[test]
+fn a_vm_that_is_kept_for_an_expected_peak_can_give_way() {
+    let mut vm = with_morning_peak();
+    vm.now = vm.now + Duration::from_secs((5 * 60 + 40) * 60);
+    let at_ten_to_nine = (0..190).map(|_| vm.tick(2000.0, false)).last().unwrap();
+    let Want {
+        amount,
+        enough,
+        reason,
+        ..
+    } = at_ten_to_nine;
+    assert!(matches!(reason, Reason::PeakAhead { .. }), "{reason:?}");
+    assert_eq!((amount.0, enough.0), (8192.0, 2512.0));
+}
+
+#[test]
+fn the_need_of_a_vm_that_is_started_each_morning_is_listed() {
+    let mut policy = State::new(PolicyKind::Adaptive);
+    let running = (0..3 * 96).filter(|quarter| (32..72).contains(&(quarter % 96)));
+    policy.learn_peaks(running.map(|quarter| (quarter * 900, Size(6.0))));
+    let times = policy.peaks(Resource::Cpu).into_iter().map(|peak| peak.at);
+    assert_eq!(Vec::from_iter(times), ["08:00"]);
+}
+
+#[test]
+fn small_hourly_peaks_do_not_hide_a_large_peak_at_night() {
+    let need = |quarter| match quarter % 96 {
+        92 => 6.0,
+        quarter if quarter % 4 == 0 => 1.0,
+        _ => 0.5,
+    };
+    let mut policy = State::new(PolicyKind::Adaptive);
+    policy.learn_peaks((0..3 * 96).map(|quarter| (quarter * 900, Size(need(quarter)))));
+    let peaks = policy.peaks(Resource::Cpu);
+    assert_eq!((peaks.len(), peaks[19].at.as_str()), (20, "23:00"));
+}
