@@ -35,7 +35,7 @@ pub struct Outlook {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lower: Option<Amount>,
     /// The size for the highest need of the last 24 hours, with headroom. `None` if this need is unknown, because the guest
-    /// used its whole allocation.
+    /// reached its allocation or its maximum.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upper: Option<Amount>,
 }

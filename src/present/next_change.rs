@@ -23,7 +23,7 @@ pub fn sufficient_sizes(
             "at least {lower}; the VM used its whole allocation, so its need is unknown and this change is a first step"
         ),
         None => format!(
-            "at least {lower} for the last 10 minutes; the VM used its whole allocation in the last 24 hours, so its \
+            "at least {lower} for the last 10 minutes; the VM reached its allocation or maximum in the last 24 hours, so its \
              highest need is unknown"
         ),
     })

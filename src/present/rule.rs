@@ -10,7 +10,7 @@ use crate::model::{Reason, Resource};
 pub fn adaptive_rule(resource: Resource, window: Duration, patience: Duration) -> String {
     let (growth, (unit, units), conditions, extension) = match resource {
         Resource::Cpu => (
-            "At full usage the VM grows to its need plus headroom if waiting threads show that need, and \
+            "At full usage or when throttled, the VM grows to its need plus headroom if waiting threads show that need, and \
              otherwise to four times its size or its last higher need, whichever is more",
             ("core", "cores"),
             "",

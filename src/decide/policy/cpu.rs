@@ -1,7 +1,7 @@
 //! The rule of `adaptive` for CPU.
 //!
-//! A VM that uses all its cores for a second grows to its need plus headroom if waiting threads show that need, and
-//! otherwise to four times its size or its last higher need, whichever is more.
+//! A VM that uses all its cores for a second, or is throttled, grows to its need plus headroom if waiting threads show
+//! that need, and otherwise to four times its size or its last higher need, whichever is more.
 //! The VM shrinks to the peak of the last 30 minutes plus headroom when one core above that was unused for the time
 //! `patience`, or two cores for half of it. If the VM needs more again within this window, the window is 30 minutes
 //! longer for a day.

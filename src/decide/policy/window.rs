@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::{Amount, Moment, NextShrink, Outlook, Reason, Size};
 
 use super::peaks::Peaks;
-use super::{ENOUGH_WINDOW, Observation, Want, clamp_size, round_up_to_step, with_headroom};
+use super::{ENOUGH_WINDOW, FULL, Observation, Want, clamp_size, round_up_to_step, with_headroom};
 
 /// The longest window. Older data is not stored.
 const LONGEST: Duration = Duration::from_secs(24 * 3600);
@@ -94,7 +94,7 @@ impl PeakWindow {
     }
 
     /// The sizes for the highest needs of the last ten minutes and of the last 24 hours. The second one is unknown if
-    /// the VM used its whole allocation at that need.
+    /// that need reached the allocation or the maximum.
     pub(super) fn bounds(
         &self,
         observation: &Observation<'_>,
@@ -103,17 +103,17 @@ impl PeakWindow {
         let Some(now) = self.last else {
             return (None, None);
         };
+        let need = |span| self.peak(now, span).max(waited.unwrap_or_default());
         let size = |span| {
-            let need = self.peak(now, span).max(waited.unwrap_or_default());
             observation
                 .resource
-                .amount(size_for_peak(observation, need))
+                .amount(size_for_peak(observation, need(span)))
         };
         let is_measured =
             waited.is_some() || self.full.highest_since(now - LONGEST) < self.peak(now, LONGEST);
         (
             Some(size(ENOUGH_WINDOW)),
-            is_measured.then(|| size(LONGEST)),
+            (is_measured && need(LONGEST) < observation.max * FULL).then(|| size(LONGEST)),
         )
     }
 

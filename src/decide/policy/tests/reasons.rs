@@ -194,3 +194,29 @@ fn threshold_ignores_a_waiting_time_that_may_not_come_from_a_busy_node() {
         assert_eq!(has_grown, grows, "{kind}, throttled for {throttled} %");
     }
 }
+
+#[test]
+fn a_guest_grows_at_the_need_that_its_outlook_names() {
+    for (kind, has) in [(GuestKind::Lxc, 2048.0), (GuestKind::Qemu, 131_072.0)] {
+        let mut vm = Vm::new(PolicyKind::Adaptive, Resource::Memory);
+        (vm.kind, vm.allocation, vm.limits.1) = (kind, has, 2.0 * has);
+        let named = vm.tick(100.0, false).outlook.unwrap().grows_at.unwrap();
+        let grows = [-2.0, 2.0].map(|mib| vm.tick(named.value() + mib, false).amount.0 > has);
+        assert_eq!(grows, [false, true], "{named} of {has} MiB");
+    }
+}
+
+#[test]
+fn the_maximum_is_not_called_enough_for_a_need_above_it() {
+    for kind in KINDS {
+        for (used, enough) in [(3.0, Some(cores(4.0))), (6.0, None)] {
+            let mut vm = Vm::new(kind, Resource::Cpu);
+            vm.limits.1 = 4.0;
+            assert_eq!(
+                vm.tick(used, false).outlook.unwrap().upper,
+                enough,
+                "{kind}"
+            );
+        }
+    }
+}
