@@ -10,7 +10,7 @@ _vm_autoscale() {
             words+=("$word")
         fi
     done
-    # It replaces only what stands after the "=".
+    # bash replaces only the text after the "=".
     [[ ${words[-1]} == --*=* && $COMP_WORDBREAKS == *=* ]] && prefix=${words[-1]%%=*}=
 
     COMPREPLY=()
@@ -19,7 +19,7 @@ _vm_autoscale() {
         COMPREPLY+=("${line#"$prefix"}")
     done < <(command vm-autoscale __complete "$((${#words[@]} - 1))" -- "${words[@]}" 2>/dev/null)
 
-    # The name of a file may need quotes; the way on from a directory, or to an option's value, is no space.
+    # A file name may need quotes. No space follows a directory or the "=" of an option.
     local IFS=
     [[ "${COMPREPLY[*]}" == *[!a-zA-Z0-9_.,:=+-]* ]] && compopt -o filenames
     [[ ${#COMPREPLY[@]} -eq 1 && ${COMPREPLY[0]} == */ ]] && compopt -o nospace

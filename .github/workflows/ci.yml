@@ -1,4 +1,4 @@
-# The same command as at the desk: .ci/run installs what it needs and runs every check.
+# Runs .ci/run, as on a developer's machine. The script installs its tools and runs every check.
 name: CI
 on:
   push:
@@ -27,7 +27,7 @@ jobs:
           key: ci-${{ hashFiles('Cargo.lock') }}
           restore-keys: ci-
       - run: git config --global --add safe.directory "$PWD"
-      # The image's own disk is an overlay, which can be no upper layer of the tests' roots.
+      # The container's disk is an overlay, which cannot be the upper layer of the tests' roots.
       - run: TMPDIR=$RUNNER_TEMP ROOTS=$PWD/target/debian-roots .ci/run
       # Needs the database of RustSec, which .ci/run does not fetch.
       - run: cargo deny --locked check advisories

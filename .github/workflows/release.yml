@@ -21,7 +21,7 @@ jobs:
       - name: Cargo.toml, debian/changelog, CHANGELOG.md and the tag agree
         run: .ci/version "$GITHUB_REF_NAME"
       - name: all checks, which also build the package
-        # The image's own disk is an overlay, which can be no upper layer of the tests' roots.
+        # The container's disk is an overlay, which cannot be the upper layer of the tests' roots.
         run: TMPDIR=$RUNNER_TEMP ROOTS=$PWD/target/debian-roots .ci/run
       - uses: actions/upload-artifact@v4
         with:
@@ -56,7 +56,7 @@ jobs:
           sed -n "/^## $version /,/^## /{/^## /d;p}" CHANGELOG.md >notes.md
           gh release create "$GITHUB_REF_NAME" new/*.deb --repo "$GITHUB_REPOSITORY" --title "vm-autoscale $version" --notes-file notes.md
       - name: the packages of all releases
-        # The releases are the archive: the repository is made anew from them each time.
+        # Each run rebuilds the repository from the packages of all releases.
         run: |
           mkdir -p debs
           gh api --paginate "repos/$GITHUB_REPOSITORY/releases" --jq '.[].tag_name' |

@@ -159,7 +159,7 @@ struct Run<'a> {
     in_flight: Option<(Change, i64)>,
     /// The conditions under which the VM keeps its size, by the last tick.
     calm: Option<SteadyConditions>,
-    /// The end of the current constant usage, and the time from which on ticks can be skipped.
+    /// The end of the current constant usage, and the time after which ticks can be skipped.
     constant: (i64, i64),
     /// The next time at which a window of the schedule opens or closes, if it was computed.
     window_changes: Option<i64>,

@@ -169,7 +169,8 @@ fn resource_lines(vm: VmId, state: &ResourceState, now: Moment) -> Vec<String> {
         .outlook
         .as_ref()
         .filter(|_| state.recommended.is_some());
-    let range = |seen: &Outlook| sufficient_sizes(seen.lower, seen.upper, state.is_first_step());
+    let range =
+        |outlook: &Outlook| sufficient_sizes(outlook.lower, outlook.upper, state.is_first_step());
     if let Some(range) = outlook.and_then(range) {
         lines.push(format!("  enough     {range}"));
     }

@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_faulty_file_of_the_cluster_leaves_the_last_good_one_in_force() {
+    fn a_faulty_file_of_the_cluster_leaves_the_last_good_one_active() {
         let (_dir, layout) = node("check_interval: 7s\n");
         let good = text("host: {max_cpu: 70%}\n");
         let first = active_settings(&layout, &good).unwrap();

@@ -1,4 +1,4 @@
-//! Measures the agent itself: the duration of ticks, the missed ticks, and the failures of its surroundings.
+//! Measures the agent itself: the duration of ticks, the missed ticks, and the failures of its dependencies.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, LazyLock, Mutex};

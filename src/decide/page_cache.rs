@@ -17,7 +17,7 @@ use super::policy::SHORTAGE_FACTOR;
 use super::proposal::Proposal;
 use super::range::is_moved_by_proxmox;
 
-/// The reads per second from which on a full cache is too small: 256 pages of a database, which keep a hard disk busy.
+/// The reads per second at which a full cache is too small: 256 pages of a database, which keep a hard disk busy.
 const MANY_MISSES: Mib = Mib(2);
 /// The time for which a guest keeps its cache: the window of the policy `adaptive`.
 const KEPT: Duration = Duration::from_secs(3 * 3600);

@@ -353,7 +353,7 @@ impl ResourceState {
         let grows = self.recommended.zip(self.allocation.get());
         let grows = grows.is_some_and(|(to, has)| to.value() > has.value());
         let outlook = self.outlook.as_ref();
-        grows && outlook.is_some_and(|seen| seen.lower.is_some() && seen.upper.is_none())
+        grows && outlook.is_some_and(|outlook| outlook.lower.is_some() && outlook.upper.is_none())
     }
 
     /// The state of one resource of a guest of this `kind`, after the decision at `at`.

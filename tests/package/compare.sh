@@ -35,7 +35,7 @@ start_up() {
     echo $(((${EPOCHREALTIME/./} - from) / 100))' start "$@" | awk '{printf "%.1f", $1 / 1000}'
 }
 
-# Resident memory of a daemon that has run for 15 s, in MiB: its own pages, and with what it maps of its file.
+# Resident memory of a daemon that has run for 15 s, in MiB: its own pages, and the total with mapped files.
 resident() {
   # shellcheck disable=SC2016
   in_root bash -c '

@@ -3,14 +3,14 @@
 # A story is a function whose name begins with "it_" and reads as a sentence about the package. `run_stories` runs each
 # in a fresh root; a story fails when one of its commands does, and is skipped when it calls `skip`.
 #
-# Needs root, and what tests/package/run puts into place: $DEB, $OLD_DEB, $PVE_SIM, $ROOTS, $SUITE.
+# Needs root, and these variables from tests/package/run: $DEB, $OLD_DEB, $PVE_SIM, $ROOTS, $SUITE.
 # shellcheck shell=bash
 
 set -euo pipefail
 
 here=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
 base=$ROOTS/$SUITE
-# A root is a directory of changes over the base, gone with the mount namespace that this script runs in.
+# A root is an overlay on the base system. The overlay ends with the mount namespace of this script.
 work=$(mktemp -d "${TMPDIR:-/tmp}/vm-autoscale-$SUITE.XXXXXX")
 root=$work/root
 
@@ -78,7 +78,7 @@ boot_systemd() {
   ' boot "$root") </dev/null >"$work/boot.log" 2>&1 &
   boot=$!
   eventually "systemd is up" is_up
-  # Mount units and propagation tests need what a real system has: shared mounts.
+  # Mount units and propagation tests need shared mounts, as on a real system.
   nsenter -t "$systemd_pid" -m -r -w mount --make-rshared /
 }
 
@@ -103,7 +103,7 @@ inside() {
     nsenter -t "$systemd_pid" -m -p -u -i -C -r -w "$@" </dev/null
 }
 
-# --- Checks. A check that fails prints what it found.
+# --- Checks. A check that fails prints the actual value.
 
 # Waits until a command succeeds.
 eventually() {
@@ -154,7 +154,7 @@ run_stories() {
   trap 'close_root; rm -rf "$work"' EXIT
   for story in $(sed -n 's/^\(it_[a-z0-9_]*\)() {$/\1/p' "$0"); do
     fresh_root
-    # Not within a condition: there, bash would go on after a command that failed.
+    # The story must not run in a condition, where bash would continue after a failed command.
     set +e
     (set -e; trap stop_systemd EXIT; "$story") >"$work/story.log" 2>&1
     code=$?

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Install, upgrade, remove, reinstall, purge: what is on the disk after each, in a root where no systemd runs.
+# Checks the files after install, upgrade, remove, reinstall and purge, in a root where no systemd runs.
 source "$(dirname "$0")/lib.sh"
 
 # The shipped configuration never changes. dpkg asks about a conffile that both sides changed; if no user can answer
@@ -21,7 +21,7 @@ pretend_proxmox() {
   ln -sfn nodes/pve1 "$root/etc/pve/local"
 }
 
-# Guest $1 runs on this node and has been taken over. A container has $2 = lxc.
+# Guest $1 runs on this node and has a baseline. A container has $2 = lxc.
 take_over() {
   touch "$root/etc/pve/nodes/pve1/${2:-qemu-server}/$1.conf"
   echo '{}' >"$root/etc/pve/vm-autoscale/vms/$1.json"
@@ -120,7 +120,7 @@ it_offers_on_a_terminal_to_give_back_what_guests_had() {
   local remove="unshare --mount --pid --fork --mount-proc=$root/proc chroot $root apt-get remove -qy vm-autoscale"
   echo y | env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin TERM=dumb script -qec "$remove" /dev/null >"$work/out"
   says 'Restore their original settings now\?' <"$work/out"
-  # No guest can be restored without Proxmox VE. The removal goes on, and says what is left.
+  # No guest can be restored without Proxmox VE. The removal continues, and names the remaining guests.
   says 'To restore their original settings' <"$work/out"
   gone usr/bin/vm-autoscale
 }

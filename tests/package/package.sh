@@ -1,5 +1,5 @@
 #!/bin/bash
-# The package as a file: what lintian says, what it depends on, that it can be built again to the same bytes.
+# Checks the package file: lintian, the dependencies and a reproducible build.
 source "$(dirname "$0")/lib.sh"
 
 unpacked() { dpkg-deb -x "$DEB" "$work/unpacked"; }
@@ -42,7 +42,7 @@ it_has_completions_that_the_shells_read() {
   bash -n "$work/unpacked/usr/share/bash-completion/completions/vm-autoscale"
   zsh -n "$work/unpacked/usr/share/zsh/vendor-completions/_vm-autoscale"
   fish -n "$work/unpacked/usr/share/fish/vendor_completions.d/vm-autoscale.fish"
-  # In each shell itself, with every command and option: tests/node/completions.rs.
+  # tests/node/completions.rs tests every command and option in the real shells.
   PATH=$work/unpacked/usr/bin:$PATH bash -c 'source "$1"; COMP_WORDS=(vm-autoscale che); COMP_CWORD=1; _vm_autoscale
     echo "${COMPREPLY[@]}"' - "$work/unpacked/usr/share/bash-completion/completions/vm-autoscale" | says '^check-config$'
 }
@@ -51,7 +51,7 @@ it_is_not_larger_than_an_admin_expects_of_a_small_daemon() {
   [ "$(stat -c %s "$DEB")" -lt $((4608 * 1024)) ] || { ls -l "$DEB"; return 1; }
 }
 
-# In another directory and with nothing built before. The slowest story of all.
+# The second build uses another, empty directory. This is the slowest story.
 it_is_the_same_to_the_byte_when_it_is_built_again_elsewhere() {
   [ -n "${BUILT_HERE:-}" ] || skip "TWICE=no, or a finished package is tested"
   mkdir "$work/elsewhere"

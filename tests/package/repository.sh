@@ -1,5 +1,5 @@
 #!/bin/bash
-# The apt repository that debian/publish makes: install, upgrade and purge by apt alone, and what apt must refuse.
+# Checks the apt repository of debian/publish: install, upgrade and purge with apt, and the refusal of untrusted files.
 source "$(dirname "$0")/lib.sh"
 
 gpg_home=$RESULTS.gpg-$SUITE
@@ -26,7 +26,7 @@ publish_as() {
   KEY=$(fingerprint "$holder") "$here/../../debian/publish" "$root/srv/repository" "$@"
 }
 
-# The root trusts the repository by what the repository itself offers, and knows no other source.
+# The root uses the key and the .sources file of the repository, and no other source.
 trust_repository() {
   rm -f "$root/etc/apt/sources.list" "$root/etc/apt/sources.list.d/"*
   install -D -m 644 "$root/srv/repository/vm-autoscale-archive-keyring.gpg" -t "$root/usr/share/keyrings"

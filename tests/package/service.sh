@@ -334,7 +334,7 @@ probe() {
 # --- The web page, a service of its own.
 
 web_unit=vm-autoscale-web.service
-# The kernel gives no user namespace to what runs in a changed root, as this systemd does: without PrivateUsers.
+# PrivateUsers is off here: this systemd runs in a chroot, where the kernel refuses user namespaces.
 
 it_serves_the_page_once_that_is_enabled_and_goes_on_when_the_page_is_killed() {
   simulate_node
@@ -364,7 +364,7 @@ it_serves_the_page_once_that_is_enabled_and_goes_on_when_the_page_is_killed() {
   inside systemctl show -P Wants "$web_unit" | does_not_say 'vm-autoscale.service'
 }
 
-# What the page's server answers to a GET. It listens on a port of its choice.
+# Prints the answer of the web server to a GET. The server chooses its port.
 page() {
   local port
   port=$(journal_of "${web_unit%.service}" | sed -n 's|.*https://127.0.0.1:\([0-9]*\).*|\1|p' | tail -n 1)

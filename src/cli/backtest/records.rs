@@ -253,7 +253,7 @@ fn memory_of(kind: GuestKind) -> &'static str {
     }
 }
 
-/// The note about the time from which on the agent's samples are used.
+/// The note about the time at which the agent's samples begin.
 fn since(name: &str, own: &Series, kind: GuestKind) -> String {
     let mut known = own
         .times()

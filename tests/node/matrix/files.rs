@@ -30,7 +30,7 @@ pub(super) enum Damage {
     Endless,
     Forbidden,
     Directory,
-    /// A pipe that nobody writes: who opens it waits.
+    /// A pipe without a writer, so that `open` blocks.
     Pipe,
     /// A link to itself.
     Circle,
