@@ -296,7 +296,7 @@ impl Executor {
             self.node.clone(),
             change.vm,
         );
-        let clearance = blocking(move || {
+        let authorization = blocking(move || {
             let _lock = files.lock_shared_data();
             match pause::for_node(&layout.pause_file()) {
                 Ok(None) => cluster::authorize(&files, &node, vm, clock::now())
@@ -308,14 +308,14 @@ impl Executor {
                 )),
             }
         });
-        let clearance = clearance.await?;
-        if let Some(baseline) = clearance.new_baseline {
+        let authorization = authorization.await?;
+        if let Some(baseline) = authorization.new_baseline {
             let _ = reports.send(Report::BaselineStored {
                 vm,
                 baseline: Box::new(baseline),
             });
         }
-        Ok(clearance.config)
+        Ok(authorization.config)
     }
 
     /// Whether `vm` is on this node.

@@ -11,8 +11,8 @@ use crate::host::clock;
 use crate::model::{Moment, NodeName, OwnerSettings, SizeOption, VmId};
 use crate::pve::VmConfig;
 
+use super::authorization::{Denied, unlocked_config_with_text};
 use super::baseline::Baseline;
-use super::clearance::{Denied, unlocked_config_with_text};
 use super::facts::{FactsError, VmFacts};
 use super::files::{FilesError, SharedFiles, VMS, config_path};
 use super::member::OwnedVm;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use crate::model::{ByHand, NodeName, OutcomeCause, OwnerSettings, SizeOption, SizeValue, VmId};
 use crate::pve::VmConfig;
 
+use super::authorization::{Denied, unlocked_config_with_text};
 use super::baseline::Baseline;
-use super::clearance::{Denied, unlocked_config_with_text};
 use super::facts::VmFacts;
 use super::files::SharedFiles;
 use super::janitor::Clock;

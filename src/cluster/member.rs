@@ -15,7 +15,7 @@ use crate::model::{
 };
 use crate::pve::VmConfig;
 
-use super::clearance::{Denied, read_config_text, unlocked_config};
+use super::authorization::{Denied, read_config_text, unlocked_config};
 use super::edits::Edits;
 use super::facts::{LastChange, VmFacts};
 use super::files::{FilesError, SharedFiles};

@@ -3,8 +3,8 @@
 //! The agents write only on events: a takeover, a change that took effect, a release, and one report per node and hour.
 //! This room does not decide sizes.
 
+mod authorization;
 mod baseline;
-mod clearance;
 mod copies;
 mod daily;
 mod edits;
@@ -26,11 +26,11 @@ mod round;
 mod settings;
 mod user_settings;
 
-pub use baseline::Baseline;
-pub use clearance::{
-    Clearance, Denied, IntentResult, adopt_requested_values, authorize, config_digest,
+pub use authorization::{
+    Authorization, Denied, IntentResult, adopt_requested_values, authorize, config_digest,
     read_config_text, record_intent, write_size,
 };
+pub use baseline::Baseline;
 pub use copies::{CloneOrigin, Sources};
 pub use edits::Edit;
 pub use facts::{FactsError, LastChange, VmFacts};

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use crate::model::{NodeName, UserSettings, VmId};
 use crate::pve::VmConfig;
 
-use super::clearance::{Denied, read_config_text};
+use super::authorization::{Denied, read_config_text};
 use super::files::{FilesError, SharedFiles, USERS};
 
 fn path(vm: VmId) -> String {

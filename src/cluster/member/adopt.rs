@@ -1,7 +1,7 @@
 //! Reads the shared data of a VM that runs on this node, and makes this agent the owner of the VM.
 
 use super::{Member, OwnedVm};
-use crate::cluster::clearance::{Denied, unlocked_config};
+use crate::cluster::authorization::{Denied, unlocked_config};
 use crate::cluster::facts::VmFacts;
 use crate::cluster::files::SharedFiles;
 use crate::cluster::janitor::Clock;

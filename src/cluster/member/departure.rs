@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Member;
-use crate::cluster::clearance::{Denied, read_config_text};
+use crate::cluster::authorization::{Denied, read_config_text};
 use crate::cluster::facts::VmFacts;
 use crate::cluster::files::SharedFiles;
 use crate::cluster::round::View;

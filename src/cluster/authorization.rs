@@ -14,7 +14,7 @@ use super::{notes, pause};
 
 /// The permission for one change.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Clearance {
+pub struct Authorization {
     /// The present configuration of the VM.
     pub config: VmConfig,
     /// The owner's settings if this is the first change of the VM. They are already stored for `release`.
@@ -55,7 +55,7 @@ pub fn authorize(
     node: &NodeName,
     vm: VmId,
     now: Moment,
-) -> Result<Clearance, Denied> {
+) -> Result<Authorization, Denied> {
     if !files.quorate()? {
         return Err(FilesError::NoQuorum.into());
     }
@@ -83,7 +83,7 @@ pub fn authorize(
             Some(facts.baseline)
         }
     };
-    Ok(Clearance {
+    Ok(Authorization {
         config,
         new_baseline,
     })
