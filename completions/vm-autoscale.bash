@@ -19,7 +19,7 @@ _vm_autoscale() {
         COMPREPLY+=("${line#"$prefix"}")
     done < <(command vm-autoscale __complete "$((${#words[@]} - 1))" -- "${words[@]}" 2>/dev/null)
 
-    # A file name may need quotes. No space follows a directory or the "=" of an option.
+    # A file name may need quotes. No space follows a directory.
     local IFS=
     [[ "${COMPREPLY[*]}" == *[!a-zA-Z0-9_.,:=+-]* ]] && compopt -o filenames
     [[ ${#COMPREPLY[@]} -eq 1 && ${COMPREPLY[0]} == */ ]] && compopt -o nospace

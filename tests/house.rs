@@ -202,7 +202,7 @@ fn the_daemon_has_a_thread_for_each_kind_of_work_even_if_all_others_hang() {
     assert!(pools > 0 && pools + 30 <= most, "{pools} of {most}");
 }
 
-/// The rooms with what each imports, and one place for each.
+/// The rooms with their imports, and one place for each import.
 fn rooms() -> BTreeMap<String, BTreeMap<String, String>> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut rooms = BTreeMap::new();

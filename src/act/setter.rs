@@ -193,7 +193,7 @@ impl Setter {
         ))
     }
 
-    /// Stores the present configuration as checked, because Proxmox VE understands what it has just written.
+    /// Stores the present configuration as checked, because Proxmox VE has just written it.
     async fn note_written(&self, vm: VmId) {
         if let Ok(text) = self.configuration(vm).await {
             self.checked().insert(vm, (text, None));

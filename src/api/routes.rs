@@ -273,7 +273,7 @@ impl Route {
     }
 
     /// The permission that a read request needs. `None` if it needs none, if the handler authorizes the request itself,
-    /// or if the response omits what the caller has no permission to see.
+    /// or if the response omits the items for which the caller has no permission.
     pub(super) fn right(&self, node: &NodeName) -> Option<Right> {
         match self {
             Self::Health

@@ -110,7 +110,7 @@ pub enum CheckError {
 /// The file name that means standard input.
 const STDIN: &str = "-";
 
-/// Runs the command: checks the file, and compares its maximums with what the VMs of this node need now.
+/// Runs the command: checks the file, and compares its maximums with the present needs of this node's VMs.
 pub(super) fn command(args: &CheckConfig, layout: &Layout, format: OutputFormat) -> CommandResult {
     let mut args = args.clone();
     let answers = etc_pve::check_and_watch(layout);

@@ -105,7 +105,7 @@ impl Agent {
         let writes = !options.dry_run;
         let config = Configuration::open(&layout, writes).await?;
         let node = name_of_node(&layout).await?;
-        // Load what an earlier process stored, so that cool-downs and releases survive a restart.
+        // Load the state of the previous process, so that cool-downs and releases survive a restart.
         let failures = FailureLog::default();
         let log = failures.clone();
         let read = move |layout: &Layout| {

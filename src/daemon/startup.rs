@@ -1,7 +1,7 @@
 //! Reads files at the start of the agent, with a time limit.
 //!
 //! If a file hangs, the agent ends with the reason, and systemd starts it again. An agent that went on without the file
-//! would later replace it, and lose what it contains.
+//! would later replace it, and lose its content.
 
 use std::path::Path;
 use std::time::Duration;

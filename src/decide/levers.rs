@@ -1,4 +1,4 @@
-//! Chooses the lever that moves a resource of a VM now, by the settings and by what the VM supports.
+//! Chooses the lever that moves a resource of a VM now, by the settings and the VM's capabilities.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `check-config` warns of configured maximums that are below what VMs need now, with or without a window of the
+//! `check-config` warns of configured maximums that are below the present needs of VMs, with or without a window of the
 //! schedule.
 //!
 //! The agent measures the VMs that it manages. Other VMs that the file selects are measured here.

@@ -70,7 +70,7 @@ impl Heartbeat {
             let Some(shared) = shared.upgrade() else {
                 return;
             };
-            // The missing call is what shows the receiver that the ticks have stopped.
+            // The missing call shows the receiver that the ticks have stopped.
             if !shared.healthy.swap(false, Ordering::Relaxed) {
                 continue;
             }

@@ -1,4 +1,4 @@
-//! One agent: its tick as the daemon does it, over models of what it reads and of `qm`.
+//! One agent: the tick of the daemon, with simulated readings and a simulated `qm`.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -48,7 +48,7 @@ pub(crate) struct Agent {
 }
 
 impl Agent {
-    /// Starts with what was stored on the node's own disk.
+    /// Starts with the state on the node's own disk.
     pub(crate) fn start(node: usize, stored: Learned, settings: Settings, now: Moment) -> Self {
         let name: NodeName = NODES[node].parse().unwrap();
         Self {

@@ -151,7 +151,7 @@ impl Ledger {
         }
     }
 
-    /// Whether every change that is not lost is in the facts, and every VM is with its owner and has what it needs.
+    /// Whether the facts contain every change that is not lost, and every VM is on its owner's node with enough resources.
     pub(crate) fn check_converged(&self, world: &mut World) {
         let agreed = world.fs.agreed();
         for (vm, guest) in world.guests.clone() {

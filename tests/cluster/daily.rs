@@ -16,7 +16,7 @@ const HOUR: u64 = 60;
 /// The time after which the VMs have another load: long enough for the agents to take back unused resources.
 const PHASE: u64 = 3 * HOUR;
 
-/// Three agents that look once a minute, which is often enough for what happens once a day.
+/// Three agents with one tick a minute, which is enough for a daily event.
 struct Days {
     world: RefCell<World>,
     agents: Vec<Agent>,

@@ -127,7 +127,7 @@ impl Pair {
         world.advance(5_000);
     }
 
-    /// The last change as all nodes know it: by which node, to what.
+    /// The node and the target of the last change that all nodes know.
     fn last(&self) -> (String, Amount) {
         let facts = self.world.borrow().agreed_facts(VM).unwrap();
         let change = &facts.changes[&CPU];
@@ -209,7 +209,7 @@ fn a_cool_down_that_a_crash_kept_from_the_disk_comes_from_the_shared_data() {
     expected.start_cool_down(vm(), CPU, note.done.at);
     pair.round(0, Some(note));
 
-    // The agent starts again, with what it had stored before the change.
+    // The agent restarts with the state that it stored before the change.
     pair.members[0] = Member::new(name(0));
     let mut learned = Learned::default();
     learned.resume(vm(), VmLearned::default());

@@ -19,7 +19,7 @@ const TICK_MS: u64 = 5_000;
 /// systemd starts an agent again after this time.
 const RESTART_MS: u64 = 5_000;
 
-/// A whole run: the cluster, its agents, and what they left on their disks.
+/// A whole run: the cluster, its agents, and their stored states.
 pub(crate) struct Simulation {
     pub(crate) world: RefCell<World>,
     agents: [Option<Agent>; 3],

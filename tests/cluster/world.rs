@@ -1,4 +1,4 @@
-//! Everything outside the agents: the shared files, the VMs and their QEMU, the clocks, and what really happened.
+//! Everything outside the agents: the shared files, the VMs and their QEMU, the clocks, and the record of real changes.
 
 use std::collections::BTreeMap;
 

@@ -66,7 +66,7 @@ fn is_word(word: &str, joint: char) -> bool {
         && word.contains(joint)
 }
 
-/// The words after `vm-autoscale` where a code begins with it, up to what ends the command.
+/// The arguments of a code sample that begins with `vm-autoscale`, up to the end of the command.
 fn call(code: &str) -> Option<Vec<&str>> {
     let mut words = code.split_whitespace();
     (words.next() == Some("vm-autoscale")).then(|| {
@@ -154,7 +154,7 @@ fn every_section_of_the_configuration_is_on_a_page() {
 #[test]
 fn every_snake_case_word_on_a_page_is_in_the_code() {
     let mut sources = String::new();
-    // Tests are named by what they show, also on pages.
+    // Pages also contain the names of tests.
     let mut directories = ["src", "tests", "contrib"]
         .map(|d| Path::new(env!("CARGO_MANIFEST_DIR")).join(d))
         .to_vec();

@@ -1,4 +1,4 @@
-//! The limits of the systemd unit fit what the agent uses.
+//! The limits of the systemd unit fit the agent's use of resources.
 
 const UNIT: &str = include_str!("../../debian/vm-autoscale.service");
 

@@ -1,4 +1,4 @@
-//! A program inside the guest that takes memory: `hog MIB MIB_PER_S`. It touches every page, then keeps what it has. It is
+//! A program inside the guest that takes memory: `hog MIB MIB_PER_S`. It touches every page, then keeps the memory. It is
 //! never faster than that: after the machine stood still, it does not make up for the time.
 
 use std::time::{Duration, Instant};

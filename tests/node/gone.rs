@@ -52,7 +52,7 @@ impl Scaled {
         }
     }
 
-    /// Ends the agent, and removes what `lost` names under the root.
+    /// Ends the agent, and removes the paths `lost` under the root.
     fn without_agent(self, lost: &[&str]) -> (Node, BTreeSet<String>) {
         assert!(self.daemon.stop().success());
         let has = lines(&self.node.conf(101));

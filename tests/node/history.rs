@@ -242,7 +242,7 @@ fn a_full_disk_is_reported_once_and_no_minute_is_lost_when_there_is_room_again()
     assert_eq!(written, minute - 1, "a minute ends at the next decision");
 }
 
-/// Kills a writing process so many times, and checks what it leaves.
+/// Kills a writing process repeatedly, and checks the database.
 fn kill_while_writing(times: u32) {
     let dir = crate::support::Scratch::new();
     let path = dir.path().join("history.db");

@@ -1,4 +1,4 @@
-//! Tables in docs/ that are made of what the stories test.
+//! Tables in docs/ that are generated from the cases of the stories.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Stories of what all nodes share, with a real agent on a simulated node.
+//! Stories of the cluster's shared files, with a real agent on a simulated node.
 
 #![allow(
     clippy::unwrap_used,

@@ -23,7 +23,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use serde::Deserialize;
 
-/// Reads a file that a test can have replaced by a pipe or by gigabytes, to see what the agent does. Both are errors here.
+/// Reads a file that a fault test can have replaced by a pipe or by gigabytes. Both are errors here.
 pub(crate) fn read_plain(path: impl AsRef<Path>) -> std::io::Result<String> {
     let file = fs::metadata(&path)?;
     if !file.is_file() || file.len() > 64 << 20 {

@@ -115,7 +115,7 @@ impl Stage {
     }
 }
 
-/// The guest's initial file system with the agent, the simulated `pct` and what both are linked to.
+/// The guest's initial file system with the agent, the simulated `pct` and their libraries.
 #[allow(
     clippy::disallowed_methods,
     reason = "a test waits for a program that ends at once"

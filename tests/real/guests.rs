@@ -268,7 +268,7 @@ fn page_cache_is_no_need_but_a_full_tmpfs_is_and_is_never_squeezed() {
         "page cache grew it from {before} to {}",
         actual(&node)
     );
-    // At the pace for which the margin is made: what is faster may be killed before anyone could help.
+    // The reserve is sized for this rate. The kernel may kill a faster program before the VM grows.
     guest.run(
         "for i in 1 2 3 4 5 6 7 8 9; do dd if=/dev/zero of=/ram/$i bs=1M count=100; sleep 1; done",
     );

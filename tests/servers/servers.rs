@@ -1,4 +1,4 @@
-//! Starting the servers, and reading what they were sent.
+//! Starts the servers, and reads the messages that they received.
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -95,7 +95,7 @@ impl Drop for Server {
     }
 }
 
-/// A certificate for 127.0.0.1 and localhost, its key, and what to trust for it.
+/// A certificate for 127.0.0.1 and localhost, its key, and its trust anchor.
 #[cfg(feature = "tls")]
 pub(crate) struct Certificate {
     dir: TempDir,

@@ -1,4 +1,4 @@
-//! Webhooks: what is sent, and what the answers of an awkward server mean.
+//! Webhooks: the requests, and the handling of unusual responses.
 
 use std::time::Duration;
 

@@ -32,7 +32,7 @@ impl VmLearned {
         (value.to_string().len() <= LEARNED_MAX).then(|| value.into())
     }
 
-    /// Reads what [`VmLearned::packed`] of any version wrote. `None` if even the state without the policies is not
+    /// Reads the output of [`VmLearned::packed`] of any version. `None` if even the state without the policies is not
     /// readable.
     pub fn unpacked(state: LearnedState) -> Option<Self> {
         let mut value = Value::from(state);

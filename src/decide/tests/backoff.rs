@@ -1,4 +1,4 @@
-//! Tests of what ends a back-off, and of what starts none.
+//! Tests of the start and the end of a back-off.
 
 use super::*;
 use crate::model::OutcomeCause;

@@ -38,7 +38,7 @@ impl Hash for AgentState {
     }
 }
 
-/// FNV-1a over what is printed.
+/// The FNV-1a hash of the printed text.
 struct Digest(u64);
 
 impl Write for Digest {
@@ -62,7 +62,7 @@ impl AgentState {
         })
     }
 
-    /// An agent that starts, with what is on its node's disk.
+    /// An agent that starts with the state on its node's disk.
     pub(crate) fn start(node: usize, learned: Learned) -> Arc<Self> {
         Self::new(Member::new(name(node)), learned, Vec::new())
     }

@@ -35,7 +35,7 @@ impl Tree {
 /// pmxcfs on all nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Shared {
-    /// The states after each write that not all nodes have seen yet; the last one is what all agreed on.
+    /// The states after each write that not all nodes have seen yet. The last one is the agreed state.
     states: Vec<Tree>,
     /// Which of them each node has seen.
     seen: [usize; NODES],

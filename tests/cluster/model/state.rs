@@ -173,7 +173,7 @@ impl State {
         }
     }
 
-    /// The configuration goes to another node without its lock, and the VM is started there with what it says.
+    /// The configuration moves to another node without its lock, and the VM starts there with that configuration.
     fn recovers(&mut self, to: usize) {
         let moved = self.shared.write(to, |tree| {
             tree.home = to;

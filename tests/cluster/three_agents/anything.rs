@@ -184,7 +184,7 @@ fn under_random_faults_no_two_agents_conflict_and_the_cluster_recovers() {
     few_writes(&fate, all.len());
 }
 
-/// Each VM has what it needs on its node, and its facts say that it is that node's.
+/// Each VM has enough resources, and its facts name its node as the owner.
 fn all_is_well_again(stage: &Stage, lost_writes: bool) {
     for vm in VMS {
         let node = stage.served.owner(vm).unwrap();

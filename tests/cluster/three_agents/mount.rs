@@ -32,7 +32,7 @@ pub(crate) struct Mount {
 }
 
 impl Mount {
-    /// Mounts what `node` sees at `at`.
+    /// Mounts the view of `node` at `at`.
     pub(crate) fn new(served: &Arc<Served>, node: usize, at: &Path) -> io::Result<Self> {
         let mut config = Config::default();
         config.mount_options = vec![

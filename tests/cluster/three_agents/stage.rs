@@ -1,4 +1,4 @@
-//! Three nodes, their agents and their VMs: their start, and what a test can read of them.
+//! Starts three nodes with their agents and VMs, and reads their state.
 
 mod actions;
 
@@ -196,7 +196,7 @@ impl Stage {
         why.unwrap_or_default().to_owned()
     }
 
-    /// Whether `vm` has what it needs, by the agent of `node`, and was left alone for longer than a cool-down.
+    /// Whether the agent of `node` finds that `vm` has enough, and has not changed the VM for longer than a cool-down.
     pub(crate) fn has_settled(&self, node: usize, vm: u32) -> bool {
         let last = self.sets(vm).last().map_or(0, |set| set.at_ms);
         self.why(node, vm) == "the allocation fits the need"

@@ -1,4 +1,4 @@
-//! The run of a rule of others: what it is shown, and when its answer is live.
+//! The simulation of other autoscalers' rules: their input, and the delay of their changes.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ fn setup(resource: Resource) -> Setup {
     }
 }
 
-/// Wants exactly what was used last.
+/// A rule that wants exactly the last usage.
 struct Mirror;
 
 impl Rule for Mirror {

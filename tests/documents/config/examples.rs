@@ -21,7 +21,7 @@ fn the_annotated_examples_have_every_key_and_only_known_ones() {
         let shown = written.contains(key) || written.contains(&in_profile) || source;
         assert!(shown, "the examples lack {key}");
     }
-    // That they have only known keys is what loading them says; here, that each is found under its own name.
+    // Loading an example rejects unknown keys. This test checks that each one is found under its own name.
     for key in &written {
         let free = FREE
             .iter()
@@ -30,7 +30,7 @@ fn the_annotated_examples_have_every_key_and_only_known_ones() {
     }
 }
 
-/// The sections whose keys are free to choose, and what stands for such a key in documentation.
+/// The sections whose keys the admin chooses, and their placeholders in the documentation.
 const FREE: [(&str, &str); 9] = [
     ("profiles", "NAME"),
     ("profiles.NAME.schedule", "NAME"),

@@ -1,4 +1,4 @@
-//! The configuration file as an admin meets it: faulty files with their messages, good files with what they mean.
+//! Tests of the configuration file: the messages for faulty files, and the settings of valid files.
 //!
 //! Each faulty file in `tests/data/config/bad` has beside it the text that it must give. After a deliberate change of
 //! a message, `UPDATE=1 cargo test --test documents` writes the texts anew; read the difference before committing it.

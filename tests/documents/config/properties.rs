@@ -9,7 +9,7 @@ use vm_autoscale::config::{self, LoadError};
 use vm_autoscale::model::{Settings, VmSettings};
 use vm_autoscale::notify;
 
-/// Reads `text` and checks what must be true of the result, whatever it is.
+/// Reads `text` and checks the invariants of every result.
 fn read(text: &str) {
     let file = Path::new("config.yaml");
     match config::read::<notify::Settings>(text.as_bytes(), file) {
@@ -60,7 +60,7 @@ fn within(text: &str, place: config::Place) {
     assert!(place.column >= 1, "{place:?}");
 }
 
-/// A change of a text: what is removed and what is put there.
+/// An edit of a text: the removed part and its replacement.
 #[derive(Debug, Clone)]
 struct Edit {
     at: Index,

@@ -1,4 +1,4 @@
-//! Windows in the configuration: whose values count, and how `check-config` shows what holds when.
+//! Schedule windows: their precedence, and their display in `check-config`.
 
 use vm_autoscale::model::Overrides;
 use vm_autoscale::notify;

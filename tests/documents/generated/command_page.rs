@@ -24,7 +24,7 @@ pub(crate) fn page() -> String {
     fill(&template, &parts)
 }
 
-/// One command: how to call it, what it does, its own options.
+/// One command: its usage, its description and its own options.
 fn section(command: &Command) -> String {
     let mut text = format!(".SS {}\n", escape(command.get_name()));
     let mut call = bold(&format!("vm-autoscale {}", command.get_name()));

@@ -1,4 +1,4 @@
-//! `vm-autoscale.yaml(5)`: every key that the code knows, what it expects and what is built in, with the explanation
+//! `vm-autoscale.yaml(5)`: every key that the code knows, its type and its default, with the explanation
 //! that the annotated example gives.
 
 use std::collections::BTreeMap;

@@ -211,7 +211,7 @@ fn read_crate(package: &Value) -> Crate {
     }
 }
 
-/// The copyright lines of a licence file, without what only the templates of the Apache licence say.
+/// The copyright lines of a licence file, without the template lines of the Apache licence.
 fn notices(text: &str) -> Vec<String> {
     let lines = text.lines().map(str::trim);
     let notice = lines.filter(|line| {

@@ -122,7 +122,7 @@ fn words(block: &str) -> String {
     text + &escape(&rest)
 }
 
-/// The text between two marks at the beginning of `text`, and what follows.
+/// The text between two marks at the beginning of `text`, and the rest.
 fn between<'t>(text: &'t str, begin: &str, end: &str) -> Option<(&'t str, &'t str)> {
     text.strip_prefix(begin)?.split_once(end)
 }

@@ -13,7 +13,7 @@ pub(crate) fn text() -> String {
     text
 }
 
-/// The schema. Draft 7 is what editors know.
+/// The schema, in draft 7, which editors support.
 pub(crate) fn schema() -> Value {
     let mut root = section("");
     let about = root.as_object_mut().unwrap();
@@ -131,7 +131,7 @@ fn value(form: &ValueForm) -> Value {
         ValueForm::NumberOrPattern(pattern) => {
             json!({"anyOf": [{"type": "number"}, {"type": "string", "pattern": pattern}]})
         }
-        // What a plain YAML scalar may turn out to be.
+        // The possible types of a plain YAML scalar.
         ValueForm::Text => json!({"type": ["string", "number", "boolean"]}),
     }
 }

@@ -75,7 +75,7 @@ fn an_admin_imports_the_old_file_on_the_node_and_looks_at_the_result() {
     assert!(!report.contains("hunter2"), "{report}");
     config::load::<notify::Settings>(&new).unwrap();
 
-    // What is there is not replaced unasked.
+    // The command replaces an existing file only on request.
     fs::write(&new, "precious").unwrap();
     let (code, _, report) = run(root.path(), "every-key.yaml", &["--output", output]);
     assert_eq!(code, 1);

@@ -1,4 +1,4 @@
-//! Files of the predecessor, and what is made of each.
+//! Files of the predecessor, and the result of each import.
 //!
 //! Beside each file in `tests/data/import` are the new file (`.new`) and the report, or the refusal (`.txt`). The first
 //! line can give options of the command. After a deliberate change, `UPDATE=1 cargo test --test documents` writes the texts

@@ -1,5 +1,5 @@
 //! The built-in settings: an empty configuration takes nothing from a VM before the VM was watched, and lets the VM grow
-//! to what its own configuration allows.
+//! to the limits of its own configuration.
 
 use super::support::{Node, Vm, eventually};
 use super::{log_of, resource_state};

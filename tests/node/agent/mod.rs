@@ -16,7 +16,7 @@ use crate::support;
 use serde_json::Value;
 use support::{Daemon, Node, QUICK};
 
-/// Stops the daemon and returns what it wrote.
+/// Stops the daemon and returns its output.
 fn log_of(node: &Node, daemon: Daemon) -> String {
     assert!(daemon.stop().success());
     node.read("var/lib/pve-sim/agent.log")

@@ -1,4 +1,4 @@
-//! HTTP by hand, so that a test can also send what no client would.
+//! A raw HTTP client, so that a test can also send invalid requests.
 
 use std::io::{Read, Write};
 use std::net::Shutdown;

@@ -1,4 +1,4 @@
-//! Each command through the socket: what it does, what it answers, and its entry in journal and history.
+//! Each command through the socket: its effect, its response, and its entry in journal and history.
 
 use std::io::Write;
 

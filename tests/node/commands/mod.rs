@@ -1,4 +1,4 @@
-//! Stories of the commands that an admin runs. This file has what they share: errors, help and output.
+//! Stories of the commands that an admin runs. This file tests their common parts: errors, help and output.
 
 #![allow(
     clippy::unwrap_used,

@@ -42,7 +42,7 @@ fn another_uuid_and_a_rollback_leave_the_baseline() {
     });
 }
 
-/// A VM that an agent had scaled, and what Proxmox VE made of it (tests/data/recordings/copies).
+/// A VM that an agent had scaled, and its copies by Proxmox VE (tests/data/recordings/copies).
 macro_rules! recorded {
     ($name:literal) => {
         include_str!(concat!("../../data/recordings/copies/", $name, ".conf"))

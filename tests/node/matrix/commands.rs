@@ -83,7 +83,7 @@ fn work_through(row: &str, expected: &[String]) -> Vec<String> {
         }
         let mut outcome = outcome(&node, &daemon, expected.get(at));
         if *effect == "do: hang" {
-            // The guest keeps what it got before its command hung, which depends on the moment.
+            // The guest keeps the size that it had when its command hung, which depends on timing.
             for whom in [&mut outcome.cpu, &mut outcome.memory] {
                 *whom = Whom::new(false, *whom != Whom::Nobody);
             }
@@ -99,7 +99,7 @@ fn work_through(row: &str, expected: &[String]) -> Vec<String> {
         if let Some(unread) = unread {
             unread.repair();
         }
-        // If the fault killed the agent, systemd starts it again. What the VMs had got until then depends on the moment.
+        // If the fault killed the agent, systemd starts it again. The sizes of the VMs at that point depend on timing.
         let outcome = match daemon.is_alive() {
             true => outcome.as_cell(expected.get(at)),
             false => {

@@ -109,7 +109,7 @@ const FILES: &[&str] = &[
     "sys/fs/cgroup/lxc/200/memory.pressure",
     "sys/fs/cgroup/lxc/200/memory.stat",
     "sys/fs/cgroup/lxc/200/memory.swap.current",
-    // What the agents share.
+    // The shared files of the agents.
     "etc/pve/vm-autoscale/vms/101.json",
     "etc/pve/vm-autoscale/users/101.json",
     "etc/pve/vm-autoscale/nodes/pve1.json",
@@ -194,7 +194,7 @@ impl<'a> Damaged<'a> {
         let is_other = !self.existed
             || self.aside.exists()
             || self.path.symlink_metadata().is_ok_and(|it| !it.is_file());
-        // What was frozen is still there, also a directory or a socket.
+        // A frozen file still exists, also a directory or a socket.
         if self.damage != Damage::Frozen && is_other {
             let damaged = kept_open(&self.path);
             fs::remove_file(&self.path)

@@ -4,7 +4,7 @@
 //!
 //! In each cell two VMs need more CPU and more memory while the thing is broken: VM 101, which it belongs to, and VM 102.
 //! Whatever was broken, the agent lives, no VM leaves its limits, no guest runs out of memory, and once the thing is
-//! repaired both VMs get what they need.
+//! repaired both VMs grow to their need.
 
 mod commands;
 mod files;
@@ -140,7 +140,7 @@ fn knows_both(daemon: &Daemon) {
     });
 }
 
-/// Waits until what the agent read before something hung is too old for it.
+/// Waits until the agent's last readings before a hang have expired.
 fn outlast_last_answer(daemon: &Daemon) {
     // It reads some of the files every ten seconds.
     outlast_ticks(daemon, 15);
@@ -315,7 +315,7 @@ fn check_promises(stage: &Stage, daemon: &mut Daemon, cell: &str) {
     }
 }
 
-/// After the repair both VMs get what they need. The agent gives up a `qm` that hangs after 120 s, and
+/// After the repair both VMs grow to their need. The agent gives up a `qm` that hangs after 120 s, and
 /// leaves a lever alone for five minutes after three failures.
 fn check_recovery(stage: &Stage, cell: &str) {
     eventually_within(

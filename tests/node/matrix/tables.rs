@@ -64,7 +64,7 @@ pub(super) fn check_page(found: &Rows, page: &Rows, columns: &str) {
     }
 }
 
-/// Adds what was `found` to the table `title`. A row that failed is left out, and so is the first one of the next run.
+/// Adds the `found` rows to the table `title`. A row that failed is left out, so the next run begins with it.
 pub(super) fn update(title: &str, rows: &[String], page: Rows, found: Rows) {
     let failed: Vec<&String> = rows
         .iter()

@@ -64,7 +64,7 @@ fn ignored() -> Outcome {
     })
 }
 
-/// A guest's total rises by what its balloon gives back, too: a module that it ignores must not be credited with that.
+/// A deflating balloon also raises the guest's total. That rise must not count for a module that the guest ignores.
 #[test]
 fn a_module_is_not_taken_for_used_because_the_balloon_gave_memory_back() {
     let steps = [

@@ -90,7 +90,7 @@ fn no_page_of_another_server_can_order() {
         status(&site.ask(&[&first, lines].concat(), "{}"))
     };
     assert_eq!(order(&[&own, json]), 403, "alice may not change VM 102");
-    // What browsers send for a page on another port of the same host, as measured: the cookie as well.
+    // Browsers send these headers, including the cookie, for a page on another port of the same host (measured).
     for foreign in [
         &[
             other,

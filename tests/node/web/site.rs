@@ -1,4 +1,4 @@
-//! A simulated node with the agent and its page, and a client that can also send what no browser would.
+//! A simulated node with the agent and its page, and a client that can also send invalid requests.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

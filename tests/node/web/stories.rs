@@ -23,7 +23,7 @@ vms:
   101: {cpu: {min: 4}}
 ";
 
-/// `later(60000)` does what the page does each second, as if a minute had passed. `asked` has each request.
+/// `later(60000)` runs the page's timer as if a minute had passed. `asked` has each request.
 const LATER: &str = "{
 const [clock, repeat, send, all] = [Date.now, setInterval, fetch, []];
 window.asked = [];

@@ -1,4 +1,4 @@
-//! `pct exec`: what programs in a container see of its size.
+//! `pct exec`: the size of a container as its programs see it.
 //!
 //! lxcfs shows the CPUs of the control group, and the memory and swap up to its limits. It shows no `cpulimit`, because
 //! Proxmox VE starts it without `--enable-cfs`. Source: `lxcfs: src/proc_fuse.c: proc_meminfo_read`;
@@ -71,7 +71,7 @@ fn cpuinfo(of_node: &str, cpus: &[usize]) -> String {
 /// The lines of `/proc/meminfo` that `free` reads.
 fn meminfo(of_node: &str, group: &Path) -> String {
     let read = |file: &str| fs::read_to_string(group.join(file)).unwrap_or_default();
-    // `max` is no number: then the limit is what the node has.
+    // Without a numeric limit (`max`), the size of the node applies.
     let kib = |file: &str| {
         read(file)
             .trim()

@@ -1,4 +1,4 @@
-//! Holding what the simulated commands did against what the real ones did.
+//! Compares the results of the simulated commands with the recordings.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! One recorded command: what was run, what it printed, what the VM's config and QEMU were before and after.
+//! One recorded command: its arguments, its output, and the VM's configuration and QEMU's state before and after.
 
 use std::fs;
 use std::path::{Path, PathBuf};

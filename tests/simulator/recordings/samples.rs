@@ -120,7 +120,7 @@ const CODES: &[(&str, i32)] = &[
     ("samples-base/pvesh-missing-vm.stderr", 2),
 ];
 
-/// Files that are the state in which others were recorded, or what these printed on stdout: nothing.
+/// Files that contain the initial state of other recordings, or their empty standard output.
 const BELONGING: &[&str] = &[
     "07-config-file-with-PENDING.conf",
     "15-config-after.conf",

@@ -16,9 +16,9 @@ use crate::support::{Node, eventually};
 
 /// How many times quicker than PVE the commands wait. A vCPU's unplug has 1.2 s at this speed.
 const SPEED: f64 = 5.0;
-/// pvestatd stays out of the way: what it does to balloons is no effect of a command.
+/// pvestatd must not move balloons, because the test would take that for the effect of a command.
 const NEVER_S: f64 = 1e9;
-/// Where its report is what a command shows, it comes often.
+/// pvestatd reports often if a command shows its report.
 const PVESTATD_S: f64 = 0.2;
 /// With this seed VM 102 is connected before 101, as in recording 41b: the wait for a place in the queue of 101 then
 /// costs 102 its time.
@@ -191,7 +191,7 @@ pub(crate) fn set_delays(node: &Node, speed: f64, hash_seed: Option<u64>) {
     node.write("var/lib/pve-sim/delays.yaml", &delays.to_string());
 }
 
-/// A guest that does at once what it is asked.
+/// A guest that follows each change at once.
 fn well_behaved() -> VmSpec {
     let mut spec = VmSpec::default();
     (spec.guest.vcpu_delay_s, spec.guest.memory_delay_s) = (0.0, 0.0);

@@ -94,7 +94,7 @@ fn a_guest_that_acts_late_leaves_config_and_qemu_apart() {
             "{line}: {status}"
         );
     }
-    // Repeating what failed now takes away too much: the config says one module more than there is.
+    // A repetition of the failed command removes too much, because the configuration has one module more than QEMU.
     step(node, "22-vcpus-1-after-divergence");
     step(node, "23-memory-2048-after-divergence");
     let after = recording("23-memory-2048-after-divergence")
@@ -201,7 +201,7 @@ fn die_at_the_second_vcpu(listener: &UnixListener) {
     }
 }
 
-/// Serves one client; false if QEMU died of what it asked.
+/// Serves one client; false if its request crashed QEMU.
 fn serve(mut stream: UnixStream, vcpus: &mut usize) -> bool {
     let lines = BufReader::new(stream.try_clone().unwrap()).lines();
     let mut send = |message: Value| writeln!(stream, "{message}").unwrap();

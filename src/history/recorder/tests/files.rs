@@ -235,6 +235,6 @@ fn a_hundred_vms_cost_at_most_30_mb_of_writes_a_day() {
     let a_day = (written() - before) * 4 / 1_000_000;
     assert!(received.try_recv().is_err(), "all was written");
     println!("{a_day} MB a day");
-    // What the agent learns of them adds 20 MB (`daemon::store`).
+    // Their learned state adds 20 MB (`daemon::store`).
     assert!((5..=30).contains(&a_day), "{a_day} MB");
 }
