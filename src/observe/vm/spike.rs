@@ -16,6 +16,8 @@ use crate::pve::VmConfig;
 const FREED_WITHIN: Duration = Duration::from_secs(20);
 /// The time for which a spike is reported, so that a growth can wait for a change in progress or for a lock.
 const REPORTED_FOR: Duration = Duration::from_secs(60);
+/// A peak during a longer gap in the readings is no spike, because its length is unknown.
+const LONGEST_GAP: Duration = Duration::from_secs(300);
 /// The guest has freed a peak if it occupies at most this share of it.
 const FREED: f64 = 0.85;
 /// A peak of this share of the guest's memory has left no free page.
@@ -54,7 +56,7 @@ impl HostMemorySample {
 /// The last reading, and the last peaks.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Spikes {
-    last: Option<HostMemorySample>,
+    last: Option<(HostMemorySample, Duration)>,
     /// The peak without file cache, and the time of its first reading.
     new_peak: Option<(Mib, Duration)>,
     /// The last spike, and the time at which it was found.
@@ -64,11 +66,11 @@ pub(super) struct Spikes {
 impl Spikes {
     /// Adds a reading. Returns the last peak that the guest has freed, for [`REPORTED_FOR`] after it was found.
     fn add(&mut self, at: Duration, now: HostMemorySample) -> Option<Mib> {
-        let before = self.last.replace(now)?;
+        let (before, then) = self.last.replace((now, at))?;
         if before.given != now.given {
             // A balloon frees memory too, and a peak of another size says nothing about this one.
             (self.new_peak, self.found) = (None, None);
-        } else if now.peak > before.peak {
+        } else if now.peak > before.peak && at <= then + LONGEST_GAP {
             self.new_peak = Some((before.without_cache(now.peak), at));
         }
         if let Some((peak, since)) = &mut self.new_peak {
@@ -114,6 +116,10 @@ mod tests {
 
     /// The spikes for readings of peak, cache, occupied and given memory, five seconds apart.
     fn spikes(readings: &[[u64; 4]]) -> Vec<Option<u64>> {
+        spikes_every(5, readings)
+    }
+
+    fn spikes_every(seconds: usize, readings: &[[u64; 4]]) -> Vec<Option<u64>> {
         let mut spikes = Spikes::default();
         let add = |(second, reading): (u64, &[u64; 4])| {
             let [peak, cache, occupied, given] = reading.map(Mib);
@@ -127,7 +133,7 @@ mod tests {
             let spike = spikes.add(Duration::from_secs(second), now);
             spike.map(|spike| spike.0)
         };
-        (0..).step_by(5).zip(readings).map(add).collect()
+        (0..).step_by(seconds).zip(readings).map(add).collect()
     }
 
     #[test]
@@ -143,6 +149,8 @@ mod tests {
         let slowly = spikes(&[calm, full, full, full, full, freed]);
         assert_eq!(slowly, [None; 6], "a program that ran for 20 s has ended");
         assert_eq!(spikes(&[calm, freed]), [None, spike]);
+        let after_gap = spikes_every(1800, &[calm, freed]);
+        assert_eq!(after_gap, [None; 2], "the peak can have lasted for minutes");
     }
 
     #[test]
