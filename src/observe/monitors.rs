@@ -171,7 +171,7 @@ impl Monitors {
         if let Some(query) = self.queries.get_mut(vm) {
             query.is_running = false;
             query.silent = match answers {
-                Ok(answers) if !answers.memory_queries_timed_out() => 0,
+                Ok(answers) if !answers.is_memory_cut_off() => 0,
                 _ => query.silent.saturating_add(1),
             };
         }

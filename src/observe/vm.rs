@@ -187,9 +187,7 @@ impl VmTracker {
         });
         // If a monitor is only busy now, its last answers stay valid until they are too old.
         let is_whole = |answers: &Result<Answers, String>| {
-            answers
-                .as_ref()
-                .is_ok_and(|it| !it.memory_queries_timed_out())
+            answers.as_ref().is_ok_and(|it| !it.is_memory_cut_off())
         };
         let kept = match &self.answers {
             Some((_, last @ Ok(_))) => answers.is_err() || is_whole(last) && !is_whole(&answers),

@@ -13,7 +13,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub use answers::{Answer, Answers, Balloon, GuestStats, MemorySize, Questions, Status, Vcpu};
+pub use answers::{
+    Answer, Answers, Balloon, CutOff, GuestStats, MemorySize, Questions, Status, Vcpu,
+};
 use connection::Connection;
 pub use single::{query_balloon, query_memory, query_vcpus};
 

@@ -21,7 +21,7 @@ fn a_visit_of_the_monitor_that_is_cut_off_does_not_make_a_tight_guest_calm() {
         ..GuestStats::default()
     };
     let whole = Answers {
-        disk_reads: None,
+        cut_off: None,
         guest_stats: Ok(Some(stats)),
         memory: Ok(MemorySize {
             base: Mib::gib(2),

@@ -25,6 +25,7 @@ fn answers(base: u64, modules: u64, silence: Option<u64>) -> Answers {
             max_mem: None,
         })),
         disk_reads: None,
+        cut_off: None,
         guest_stats: Ok(Some(GuestStats {
             last_update,
             total: Some(Mib(base + modules)),

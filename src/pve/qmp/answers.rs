@@ -12,9 +12,6 @@ use crate::pve::pvesh::word;
 /// One answer, or the reason why there is none.
 pub type Answer<T> = Result<T, String>;
 
-/// The reason if the timeout ended before a query was answered.
-pub(super) const LATE: &str = "no answer in time";
-
 /// The optional queries of one visit to the monitor.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Questions {
@@ -51,18 +48,29 @@ pub struct Answers {
     pub memory: Answer<MemorySize>,
     /// The bytes that the guest has read from its disks; `None` if they were not queried.
     pub disk_reads: Option<Answer<u64>>,
+    /// The point at which the connection timed out or broke; `None` if it lasted for all queries about sizes.
+    pub cut_off: Option<CutOff>,
+}
+
+/// The point at which a visit ended early.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CutOff {
+    /// The answers about the memory are incomplete.
+    AtMemory,
+    /// Only the vCPUs are missing.
+    AtVcpus,
 }
 
 impl Answers {
-    /// Whether the timeout ended before [`Questions::SIZES`] were answered. The query for the vCPUs is the last.
+    /// Whether the connection ended before [`Questions::SIZES`] were answered.
     pub fn are_cut_off(&self) -> bool {
-        self.vcpus.as_ref().is_err_and(|why| why == LATE)
+        self.cut_off.is_some()
     }
 
     /// The result of a visit whose timeout ended before the first answer.
     #[cfg(test)]
     pub(crate) fn timed_out() -> Self {
-        let late = || LATE.to_owned();
+        let late = || super::connection::LATE.to_owned();
         Self {
             status: Err(late()),
             vcpus: Err(late()),
@@ -70,21 +78,22 @@ impl Answers {
             guest_stats: Err(late()),
             memory: Err(late()),
             disk_reads: None,
+            cut_off: Some(CutOff::AtMemory),
         }
     }
 
-    /// Whether the timeout ended before all queries about memory were answered.
-    pub fn memory_queries_timed_out(&self) -> bool {
-        self.memory.as_ref().is_err_and(|why| why == LATE)
+    /// Whether the connection ended before all queries about memory were answered.
+    pub fn is_memory_cut_off(&self) -> bool {
+        self.cut_off == Some(CutOff::AtMemory)
     }
 
-    /// The error that counts as a failure of the monitor: a timeout before the memory was read, or unknown disk reads.
+    /// The error that counts as a failure of the monitor: a cut-off before the memory was read, or unknown disk reads.
     pub fn failure(&self) -> Option<&String> {
         let late = self
             .memory
             .as_ref()
             .err()
-            .filter(|_| self.memory_queries_timed_out());
+            .filter(|_| self.is_memory_cut_off());
         late.or_else(|| self.disk_reads.as_ref()?.as_ref().err())
     }
 }
@@ -189,10 +198,12 @@ pub(super) async fn collect(mut connection: Connection<'_>, questions: Questions
         Some(last) if total == Some(last.total()) => Ok(last),
         _ => parse_answer(connection.query("query-memory-size-summary", None).await),
     };
+    let cut_off = connection.is_closed().then_some(CutOff::AtMemory);
     let vcpus = match questions.vcpus {
         true => parse_answer(connection.next_query("query-cpus-fast", None).await),
         false => Err("QEMU was not asked for its vCPUs".to_owned()),
     };
+    let cut_off = cut_off.or(connection.is_closed().then_some(CutOff::AtVcpus));
     let disks: Option<Answer<Vec<Disk>>> = match questions.disk_reads {
         true => Some(parse_answer(
             connection.next_query("query-blockstats", None).await,
@@ -211,6 +222,7 @@ pub(super) async fn collect(mut connection: Connection<'_>, questions: Questions
         balloon,
         guest_stats: unless_no_device(guest_stats).map(|raw: Option<RawStats>| raw.map(Into::into)),
         memory,
+        cut_off,
     }
 }
 

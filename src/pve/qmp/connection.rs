@@ -12,8 +12,10 @@ use tokio::net::UnixStream;
 use tokio::time::{Instant, timeout_at};
 
 use super::QmpError;
-use super::answers::LATE;
 use super::session::{Refusal, Session};
+
+/// The reason if the deadline passed before a query was answered.
+pub(super) const LATE: &str = "no answer in time";
 
 /// A connection with a deadline. After the deadline or a connection error, all further queries fail.
 pub(super) struct Connection<'a> {
@@ -57,6 +59,11 @@ impl<'a> Connection<'a> {
             deadline,
             session: Ok(session),
         })
+    }
+
+    /// Whether a timeout or an error has closed the connection.
+    pub(super) fn is_closed(&self) -> bool {
+        self.session.is_err()
     }
 
     /// Replaces this connection if more than half of its time has passed. Another client can change the VM in between.

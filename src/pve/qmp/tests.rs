@@ -274,6 +274,7 @@ async fn a_qemu_that_goes_away_half_way_leaves_its_first_answers() {
     let answers = query_monitor(&monitor.socket, LONG).await.unwrap();
     assert!(answers.status.is_ok());
     assert!(answers.guest_stats.is_err() && answers.vcpus.is_err());
+    assert!(answers.are_cut_off() && answers.failure().is_some());
 }
 
 #[tokio::test]
