@@ -143,7 +143,8 @@ async fn release_vm(
         let own = &facts.baseline.own;
         // The need does not matter if the owner's balloon is at least as large as the present one.
         let kept_size = found.balloon.filter(|has| own.balloon >= Some(*has));
-        let floor = kept_size.or(found.need.map(|need| need + memory_margin(need)));
+        let need = found.need.as_ref().ok().copied();
+        let floor = kept_size.or(need.map(|need| need + memory_margin(need)));
         if found.running && floor.is_none() && takes_memory(&found.config, own) {
             return Err("the guest does not report how much memory it needs, and its owner's balloon is smaller than \
                         the present one; if this lasts, stop the VM or set `balloon` yourself".to_owned());

@@ -3,9 +3,7 @@
 use serde::Serialize;
 
 use crate::cluster::{self, Mounted};
-use crate::model::{
-    CapabilityCause, GuestKind, NodeName, Selection, Settings, Start, VmId, VmName,
-};
+use crate::model::{GuestKind, NodeName, Selection, Settings, Start, VmId, VmName};
 use crate::observe::{Inspection, inspect};
 use crate::paths::Layout;
 use crate::pve::{Datacenter, VmConfig, VmList, pmxcfs, set_command};
@@ -126,20 +124,13 @@ fn warnings(found: &Inspection) -> Vec<String> {
     if matches!(found.advice.start, Start::Refused | Start::Unknown) {
         all.extend(found.advice.not_advised.iter().cloned());
     }
-    if !found.running || found.config.container.is_some() {
-        return all;
+    // Without a configured balloon, the lever already names the obstacle.
+    let has_statistics = found.config.container.is_some() || found.config.has_balloon();
+    if let (Err(why), true) = (&found.need, found.running && has_statistics) {
+        all.push(format!(
+            "{why}: {}",
+            found.kind.reword("the VM's memory cannot be measured")
+        ));
     }
-    let obstacle = found.can.balloon.obstacle();
-    // A cause in the form of a text is the error of a query to QEMU.
-    let unmeasured = obstacle.filter(|why| {
-        matches!(
-            why,
-            CapabilityCause::NoDriver
-                | CapabilityCause::DriverSilent { .. }
-                | CapabilityCause::NoMemoryStatistics
-                | CapabilityCause::Text(_)
-        )
-    });
-    all.extend(unmeasured.map(|why| format!("{why}: the VM's memory cannot be measured")));
     all
 }

@@ -116,7 +116,7 @@ async fn measure(layout: &Layout, node: &NodeName, vms: &[VmId]) -> Needs {
         }
         let cores = guest.cpu_used().map(Cores::from_f64).map(Amount::Cpu);
         let found = inspect(layout, node, guest.vmid, &VmSettings::default(), false).await;
-        let memory = found.ok().and_then(|found| found.need);
+        let memory = found.and_then(|found| found.need).ok();
         let known = [cores, memory.map(Amount::Memory)].into_iter().flatten();
         needs.insert(guest.vmid, known.collect());
     }

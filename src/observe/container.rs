@@ -364,6 +364,7 @@ pub(super) fn inspect(
             .extend(why.map(|why| format!("the agent takes no memory from the container: {why}")));
     }
     can.disagreements = disagreements;
+    let memory = group.memory().map_err(|error| error.to_string());
     Ok(Some(Inspection {
         vmid: vm,
         kind: config.kind(),
@@ -372,7 +373,7 @@ pub(super) fn inspect(
         can,
         advice: Advice::default(),
         pending: config.pending.clone(),
-        need: group.memory().ok().map(|memory| memory.need()),
+        need: memory.map(|memory| memory.need()),
         balloon: None,
         hints: Vec::new(),
         config,

@@ -7,8 +7,8 @@ use serde::Serialize;
 
 use crate::host::{CpuTimes, Threads, clock};
 use crate::model::{
-    Capabilities, CpuMethod, GuestKind, Limits, MemoryMethod, Mib, Moment, NodeName, VmId, VmName,
-    VmSettings,
+    Capabilities, CapabilityCause, CpuMethod, GuestKind, Limits, MemoryMethod, Mib, Moment,
+    NodeName, Reading, VmId, VmName, VmSettings,
 };
 use crate::paths::Layout;
 use crate::pve::process::QemuProcess;
@@ -50,9 +50,9 @@ pub struct Inspection {
     pub advice: Advice,
     /// The options that already wait for a power cycle.
     pub pending: Vec<String>,
-    /// The present need of the guest, if it reports it.
+    /// The present need of the guest, or the reason why it is unknown.
     #[serde(skip)]
-    pub need: Option<Mib>,
+    pub need: Result<Mib, String>,
     /// The memory that the balloon leaves to a running VM, if QEMU reports it.
     #[serde(skip)]
     pub balloon: Option<Mib>,
@@ -109,7 +109,7 @@ pub async fn inspect(
         host_cpus: places.cpus().unwrap_or(1),
     };
     let can = capabilities(&config, running, wish);
-    let answers = answers.and_then(Result::ok);
+    let answers = answers.unwrap_or_else(|| Err(CapabilityCause::NotRunning.into()));
     let automatic = runs && config.is_auto_ballooned() && can.balloon.obstacle().is_none();
     Ok(Inspection {
         vmid: vm,
@@ -119,8 +119,8 @@ pub async fn inspect(
         can,
         advice: advise(config.next(), &places, wish, levers(own)),
         pending: config.pending.clone(),
-        hints: balloon_remarks(answers.as_ref(), automatic),
-        balloon: answers.as_ref().and_then(balloon_size),
+        hints: balloon_remarks(answers.as_ref().ok(), automatic),
+        balloon: answers.as_ref().ok().and_then(balloon_size),
         need: answers.and_then(|answers| need(answers, now)),
         config,
     })
@@ -246,11 +246,14 @@ async fn monitor_answers(layout: &Layout, vm: VmId) -> Result<Answers, String> {
 
 /// The least size of the balloon for the guest. It includes modules that the guest has not brought online, as the size
 /// of the balloon does.
-fn need(answers: Answers, now: Moment) -> Option<Mib> {
-    let (balloon, stats) = (answers.balloon.ok()??, answers.guest_stats.ok()??);
+fn need(answers: Answers, now: Moment) -> Result<Mib, String> {
+    let both = answers.balloon?.zip(answers.guest_stats?);
+    let (balloon, stats) = both.ok_or(CapabilityCause::NoBalloonDevice)?;
     let given = (balloon.actual, None);
-    let need = guest::need(given, &stats, now, &mut StatsTracker::default());
-    need.value().map(|need| need.need)
+    match guest::need(given, &stats, now, &mut StatsTracker::default()) {
+        Reading::Known { value, .. } => Ok(value.need),
+        Reading::Unknown(why) => Err(why),
+    }
 }
 
 #[cfg(test)]

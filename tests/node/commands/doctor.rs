@@ -126,3 +126,13 @@ fn doctor_warns_about_each_vm_whose_monitor_gives_no_statistics() {
         "{json}"
     );
 }
+
+#[test]
+fn doctor_warns_about_the_monitor_of_a_vm_whose_memory_is_pinned() {
+    let pinned = Vm::new(101).set("hostpci0", "0000:01:00.0");
+    let node = Node::with([pinned.monitor(MonitorState::Refuses)]);
+    node.write_config(QUICK);
+    let json = node.agent(["doctor", "--output-format", "json"]).json();
+    let warnings = json["vms"][0]["attention"].to_string();
+    assert!(warnings.contains("memory cannot be measured"), "{json}");
+}
