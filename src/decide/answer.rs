@@ -35,20 +35,6 @@ pub(super) struct PolicyAnswer {
     pub(super) read: Moment,
 }
 
-impl PolicyAnswer {
-    /// Corrects the outlook for a VM that keeps the size `least` up to the time `until`.
-    pub(super) fn limit_next_shrink(&mut self, lever: &UsableLever, least: Size, until: Moment) {
-        let Some(shrink) = self.outlook.as_mut().and_then(|next| next.shrink.as_mut()) else {
-            return;
-        };
-        if lever.allocation <= least {
-            shrink.not_before = shrink.not_before.max(until);
-        } else if shrink.not_before < until {
-            shrink.to = lever.amount(least.max(shrink.to.into()));
-        }
-    }
-}
-
 impl Evaluation<'_> {
     /// Raises the size that the policy wants where the policy does not decide: to the measured memory need, after a kill
     /// or a start, for a hint, and for the page cache.
@@ -106,6 +92,7 @@ impl Evaluation<'_> {
             let headroom = self.rule(resource).headroom.fraction();
             let keeps = (Size::from(claim) * (1.0 + headroom)).min(lever.allocation);
             (answer.wanted, answer.enough) = (answer.wanted.max(keeps), answer.enough.max(keeps));
+            answer.limit_next_shrink(lever, lever.stop_for(keeps), None);
         }
 
         // The first growth ends auto-ballooning. From then on the minimum applies, which would cause a second growth.
@@ -132,13 +119,19 @@ impl Evaluation<'_> {
     /// from hints.
     fn follow_hint(&self, vm: &VmView, lever: &UsableLever, answer: &mut PolicyAnswer) {
         let resource = lever.lever.resource();
-        let Some(hint) = Hint::largest_valid(&self.snapshot.hints, vm.id, resource, self.now)
-        else {
+        let hints = Hint::valid_by_size(&self.snapshot.hints, vm.id, resource, self.now);
+        for hint in hints.iter().rev() {
+            answer.limit_next_shrink(
+                lever,
+                lever.stop_for(hint.at_least.into()),
+                Some(hint.until),
+            );
+        }
+        let Some(hint) = hints.last() else {
             return;
         };
         let at_least = Size::from(hint.at_least);
         answer.enough = answer.enough.max(at_least);
-        answer.limit_next_shrink(lever, lever.stop_for(at_least), hint.until);
         // The VM can have part of a step more than the hint requires.
         let is_for_hint =
             answer.reason == Reason::Fits && answer.wanted <= lever.stop_for(at_least);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::model::{
     CurrentSettings, HostLimits, Limits, Moment, OpenWindow, Plan, Reason, Resource,
-    ResourceSettings, Selection, Settings, Size, Snapshot, VmSettings, VmView,
+    ResourceSettings, Selection, Settings, Size, Snapshot, VmSettings, VmView, Zone,
 };
 
 use super::gates;
@@ -76,6 +76,8 @@ fn learn_and_judge(
                 let own = users.map_or(Cow::Borrowed(own), |users| own.with_limits(users));
                 let evaluation = Evaluation {
                     snapshot,
+                    own: &own,
+                    zone: &settings.zone,
                     current: own.scheduled_at(now, &settings.zone),
                     widest: Limits::widest(&own, &vm.owner_settings),
                     now,
@@ -110,6 +112,9 @@ fn grant(proposals: &mut [Proposal], room: &mut NodeRoom) {
 /// The inputs that all evaluations of one VM share in one tick.
 pub(super) struct Evaluation<'a> {
     pub(super) snapshot: &'a Snapshot,
+    /// The settings of the VM without its schedule, and the time zone of that schedule.
+    pub(super) own: &'a VmSettings,
+    pub(super) zone: &'a Zone,
     /// The settings of the VM at this time of the day.
     pub(super) current: CurrentSettings<'a>,
     /// The widest limits of all schedule windows. Policies learn within these limits, so a window does not reset them.

@@ -2,16 +2,14 @@
 
 use std::time::Duration;
 
-use crate::model::{
-    Amount, Mib, Missing, Outlook, Reading, Reason, Resource, Size, Verdict, VmView,
-};
+use crate::model::{Amount, Mib, Missing, Reading, Reason, Resource, Size, VmView};
 
 use super::answer::PolicyAnswer;
 use super::engine::Evaluation;
 use super::failover_fit::{self, LargestFit};
 use super::gates::{self, LOW_READINGS};
 use super::learned::{HandHold, Learned, ReachedCap};
-use super::levers::{Levers, UsableLever};
+use super::levers::UsableLever;
 use super::range::Range;
 use super::usage;
 
@@ -130,44 +128,6 @@ impl Evaluation<'_> {
             _ => range.with_growth_limit(lever, wanted, why),
         };
         Ok((grown, reason))
-    }
-
-    /// The next steps of the policy, as far as the limits, the budget, the lever and `watch_first` allow them.
-    pub(super) fn outlook(
-        &self,
-        vm: &VmView,
-        verdict: &Verdict,
-        outlook: Option<Outlook>,
-        levers: &Levers,
-        learned: &Learned,
-    ) -> Option<Outlook> {
-        let mut outlook = outlook?;
-        let lever = levers.first();
-        let next = levers.lever_for_growth();
-        if verdict.max.is_some_and(|max| !lever.grows_to(max.into()))
-            || next.no_grow.is_some()
-            || learned
-                .backs_off_until(vm.id, next.lever, true, self.now)
-                .is_some()
-            || self.used_up_budget(vm, verdict.resource).is_some()
-        {
-            outlook.grows_at = None;
-        }
-        let min = verdict.min.map_or(Size::ZERO, Size::from);
-        if !lever.shrinks_to(min) || matches!(lever.no_shrink, Some(Reason::NoLever { .. })) {
-            (outlook.shrinks_below, outlook.shrink) = (None, None);
-        }
-        // The policy knows only the lowest minimum of the schedule, and the smallest step of the lever.
-        if let Some(shrink) = &mut outlook.shrink {
-            shrink.to = lever.amount(lever.stops.stop_at_least(min.max(shrink.to.into())));
-        }
-        let watched_at = self.watch_end(vm, verdict.resource, learned);
-        if let (Some(shrink), Some(watched_at)) = (&mut outlook.shrink, watched_at)
-            && shrink.not_before < watched_at
-        {
-            (shrink.not_before, shrink.watch_first) = (watched_at, true);
-        }
-        Some(outlook)
     }
 
     /// The reason why the VM's budget forbids a growth; `None` if it is not used up, or if the sums are unknown.

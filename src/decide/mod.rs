@@ -15,6 +15,7 @@ mod learn;
 mod learned;
 mod levers;
 mod node_room;
+mod outlook;
 mod page_cache;
 pub mod policy;
 mod previous_lever;

@@ -111,7 +111,7 @@ impl Evaluation<'_> {
         } else if answer.wanted < has {
             (answer.wanted, answer.reason) = (has, Reason::KeepsCache { until });
         }
-        answer.limit_next_shrink(lever, most, until);
+        answer.limit_next_shrink(lever, most, Some(until));
     }
 
     /// The next size of a guest whose cache is too small, up to `most`; `None` if there is no room for it.

@@ -134,6 +134,13 @@ impl Story {
         self.snapshot.vms.get_mut(&id.try_into().unwrap()).unwrap()
     }
 
+    /// The outlook of the first VM at the next tick.
+    fn outlook(&mut self, resource: Resource) -> crate::model::Outlook {
+        let mut verdicts = self.tick().verdicts.into_iter();
+        let verdict = verdicts.find(|verdict| verdict.resource == resource);
+        verdict.unwrap().outlook.unwrap()
+    }
+
     fn reason(&mut self, id: u32, resource: Resource) -> Reason {
         let plan = self.tick();
         let found = plan

@@ -47,16 +47,12 @@ impl Hint {
             == (other.vm, resource(other), &other.by, &other.name)
     }
 
-    /// The largest valid hint for `resource` of `vm` at `now`.
-    pub fn largest_valid(
-        hints: &[Self],
-        vm: VmId,
-        resource: Resource,
-        now: Moment,
-    ) -> Option<&Self> {
-        let of = hints.iter().filter(|hint| {
+    /// The hints for `resource` of `vm` that are valid at `now`, smallest first.
+    pub fn valid_by_size(hints: &[Self], vm: VmId, resource: Resource, now: Moment) -> Vec<&Self> {
+        let mut valid = Vec::from_iter(hints.iter().filter(|hint| {
             hint.vm == vm && hint.at_least.resource() == resource && hint.until > now
-        });
-        of.max_by(|a, b| a.at_least.value().total_cmp(&b.at_least.value()))
+        }));
+        valid.sort_by(|a, b| a.at_least.value().total_cmp(&b.at_least.value()));
+        valid
     }
 }

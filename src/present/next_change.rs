@@ -20,7 +20,7 @@ pub fn sufficient_sizes(
             format!("at least {lower} for the last 10 minutes, {upper} for the last 24 hours")
         }
         None if first_step => format!(
-            "at least {lower}; the VM used its whole allocation, so its need is unknown and this change is a first step"
+            "at least {lower}; the VM used its whole allocation, so it can need more after this change"
         ),
         None => format!(
             "at least {lower} for the last 10 minutes; the VM reached its allocation or maximum in the last 24 hours, so its \

@@ -56,7 +56,7 @@ fn a_recommendation_reports_whether_its_size_is_only_a_first_step() {
         ),
         (
             None,
-            "at least 3 cores; the VM used its whole allocation, so its need is unknown and this change is a first step",
+            "at least 3 cores; the VM used its whole allocation, so it can need more after this change",
         ),
     ] {
         let mut state = state();

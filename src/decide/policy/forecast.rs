@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Days, KnownPeak, Moment, Reason, Resource, Size};
+use crate::model::{Days, KnownPeak, Moment, NextShrink, Reason, Resource, Size};
 
 use super::memory::growth_threshold;
 use super::{FULL, Observation, Want, clamp_size, round_up_to_step, with_headroom};
@@ -99,17 +99,48 @@ impl Forecast {
 
     /// Limits a shrink that a peak of the next two quarters would reverse. The VM can still give way to another VM.
     fn limit_shrink(&self, observation: &Observation<'_>, want: &mut Want) {
-        let most = observation.allocation.min(observation.max);
         for coming in [1, 2].map(|n| quarter(observation.second_of_week + n * QUARTER)) {
-            if let Some(expected) = self.expected(coming)
-                && want.amount < most
-                && expected >= grows_at(observation, want.amount)
-            {
-                let size = with_headroom(observation, expected);
-                want.amount = without_small_shrink(observation, size).min(most);
-                want.reason = peak_ahead(observation, expected, coming);
+            if let Some((size, expected)) = self.kept_size(observation, coming, want.amount) {
+                (want.amount, want.reason) = (size, peak_ahead(observation, expected, coming));
             }
         }
+        if let Some(outlook) = &mut want.outlook {
+            let next = outlook.shrink.take();
+            outlook.shrink = next.and_then(|next| self.limit_next_shrink(observation, next));
+        }
+    }
+
+    /// Limits the announced shrink by the peaks around its time. `None` if they prevent the shrink.
+    fn limit_next_shrink(
+        &self,
+        observation: &Observation<'_>,
+        mut next: NextShrink,
+    ) -> Option<NextShrink> {
+        let wait = next.not_before.since(observation.now).as_secs() % u64::from(7 * DAY);
+        let then = observation.second_of_week + wait as u32;
+        for coming in [0, 1, 2].map(|n| quarter(then + n * QUARTER)) {
+            if let Some((size, _)) = self.kept_size(observation, coming, next.to.into()) {
+                next.to = observation
+                    .resource
+                    .amount(round_up_to_step(observation, size) + observation.overhead);
+            }
+        }
+        (Size::from(next.to) < observation.allocation).then_some(next)
+    }
+
+    /// The size that the VM keeps instead of `to` for the need of `quarter`, and that need. `None` if `to` is enough.
+    fn kept_size(
+        &self,
+        observation: &Observation<'_>,
+        quarter: u32,
+        to: Size,
+    ) -> Option<(Size, Size)> {
+        let (expected, most) = (
+            self.expected(quarter)?,
+            observation.allocation.min(observation.max),
+        );
+        let size = without_small_shrink(observation, with_headroom(observation, expected));
+        (to < most && expected >= grows_at(observation, to)).then(|| (size.min(most), expected))
     }
 
     /// Adds the need to the present quarter, or starts the next quarter.

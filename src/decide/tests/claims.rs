@@ -59,6 +59,7 @@ fn a_need_that_the_node_cannot_confirm_prevents_a_shrink() {
         let memory = &mut story.vm(101).memory;
         memory.touched = Reading::known(Mib(600), NOW, Source::Cgroup);
         memory.need = memory_need(claim);
+        assert_eq!(story.outlook(Resource::Memory).shrink.is_some(), shrinks);
         let mut changes = (0..4 * 3600 / TICK.as_secs()).flat_map(|_| story.step().changes);
         assert_eq!(
             changes.any(|c| c.lever == Lever::Balloon),

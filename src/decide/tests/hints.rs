@@ -73,7 +73,13 @@ fn a_hint_lifts_no_limit_and_takes_nothing() {
 fn the_outlook_names_the_size_to_which_a_hint_limits_the_next_shrink() {
     let mut story = hinted(4);
     story.vm(101).cpu.vcpus = Reading::known(8, NOW, Source::Qemu);
-    let outlook = story.step().verdicts[0].outlook.clone().unwrap();
+    // A larger hint ends before the shrink.
+    story.snapshot.hints.push(Hint {
+        at_least: Amount::vcpus(6),
+        until: NOW + HOUR / 12,
+        ..story.snapshot.hints[0].clone()
+    });
+    let outlook = story.outlook(Resource::Cpu);
     let mut changes = (0..700).flat_map(|_| story.step().changes);
     let shrink = changes.find(|change| change.lever == Lever::Vcpus).unwrap();
     assert_eq!(outlook.shrink.unwrap().to, shrink.to);

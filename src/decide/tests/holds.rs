@@ -31,3 +31,11 @@ fn a_cut_of_the_vcpus_does_not_hold_the_memory() {
     story.vm(101).memory.need = memory_need(3700);
     assert_eq!(moved(&mut story), [Lever::Balloon]);
 }
+
+#[test]
+fn the_outlook_promises_no_growth_after_a_cut() {
+    for (from, grows) in [(1, true), (4, false)] {
+        let outlook = set_to_two_vcpus(from).outlook(Resource::Cpu);
+        assert_eq!(outlook.grows_at.is_some(), grows, "from {from}");
+    }
+}

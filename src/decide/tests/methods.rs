@@ -110,7 +110,7 @@ fn the_need_behind_a_cpu_limit_is_unknown_if_all_plugged_vcpus_run_or_wait() {
         limited.owner_settings.cpulimit = Some(Cores::whole(1));
         let mut story = Story::with_vms([limited]);
         story.profile().cpu.max = Some(Cores::whole(8));
-        let outlook = story.tick().verdicts[0].outlook.clone().unwrap();
+        let outlook = story.outlook(Resource::Cpu);
         assert_eq!(outlook.upper.is_some(), is_known, "{outlook:?}");
     }
 }

@@ -211,3 +211,18 @@ fn the_minimum_of_a_window_waits_for_a_cut_by_hand_but_not_for_an_increase() {
         assert_eq!(story.tick().verdicts[0].target, target, "from {from}");
     }
 }
+
+#[test]
+fn the_outlook_uses_the_minimum_at_the_time_of_the_shrink() {
+    // The shrink is due 30 minutes after the first tick.
+    for (minutes, min, expected) in [(0, 4, Some(2)), (50, 4, Some(4)), (50, 8, None)] {
+        let mut story = story(Overrides {
+            cpu_min: Some(Cores::whole(min)),
+            ..Overrides::default()
+        });
+        story.vm(101).cpu.vcpus = Reading::known(8, NOW, Source::Qemu);
+        pass(&mut story, HOUR / 60 * minutes);
+        let shrink = story.outlook(Resource::Cpu).shrink;
+        assert_eq!(shrink.map(|next| next.to), expected.map(Amount::vcpus));
+    }
+}

@@ -174,3 +174,18 @@ fn small_hourly_peaks_do_not_hide_a_large_peak_at_night() {
     let peaks = policy.peaks(Resource::Cpu);
     assert_eq!((peaks.len(), peaks[19].at.as_str()), (20, "23:00"));
 }
+
+#[test]
+fn the_outlook_names_the_size_that_an_expected_peak_keeps() {
+    // At 05:45, the first shrink is due at 08:45.
+    for (has, expected) in [(16_384.0, Some(7552.0)), (8192.0, None)] {
+        let mut vm = with_morning_peak();
+        (vm.now, vm.allocation) = (vm.now + Duration::from_secs((5 * 60 + 44) * 60), has);
+        let announced = vm.tick(2000.0, false).outlook.unwrap().shrink;
+        let made = (0..190).map(|_| vm.live(2000.0)).find(|size| *size < has);
+        assert_eq!(
+            (announced.map(|next| next.to.value()), made),
+            (expected, expected)
+        );
+    }
+}
