@@ -319,9 +319,7 @@ fn work_through(file: &str, expected: &[String], damages: &[Damage], restart: bo
                 "while it runs"
             }
         );
-        if !restart {
-            end_need(&node, &daemon);
-        }
+        end_need(&node, &daemon);
         calm(&node);
         let damaged = Damaged::new(&node, &present(&node, file), *damage);
         if !restart && file == "etc/pve/.vmlist" {
