@@ -39,7 +39,9 @@ const SERVED_WITHIN: Duration = Duration::from_secs(30);
 const WATCHED_FOR: Duration = Duration::from_secs(6);
 /// The time between two steps of a simulated node. Each step writes all files, and many nodes share the machine.
 const UPDATE_MS: u64 = 250;
-/// The time between the starts of two nodes. If a hundred nodes start at once, a slow machine delays the simulated
+/// The nodes of each of the four tests. With 26, two cores sometimes delay the simulated monitors for minutes.
+const NODES: usize = 13;
+/// The time between the starts of two nodes. If all nodes start at once, a slow machine delays the simulated
 /// monitors beyond the 200 ms that the agent waits for them.
 const NODE_START_INTERVAL: Duration = Duration::from_secs(1);
 const CORES: u32 = 4;
@@ -334,7 +336,7 @@ fn in_parallel(rows: &[String], work: impl Fn(&str) -> Vec<String> + Sync) -> Ro
     let nodes = std::env::var("NODES")
         .ok()
         .and_then(|nodes| nodes.parse().ok())
-        .unwrap_or(26);
+        .unwrap_or(NODES);
     let first = seed() as usize % rows.len().max(1);
     let rows = rows[first..].iter().chain(&rows[..first]);
     let (next, done) = (Mutex::new(rows), Mutex::new(Rows::new()));
