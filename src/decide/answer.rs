@@ -120,6 +120,7 @@ impl Evaluation<'_> {
     fn follow_hint(&self, vm: &VmView, lever: &UsableLever, answer: &mut PolicyAnswer) {
         let resource = lever.lever.resource();
         let hints = Hint::valid_by_size(&self.snapshot.hints, vm.id, resource, self.now);
+        // The largest hint comes first, because it can delay the shrink until smaller hints have ended.
         for hint in hints.iter().rev() {
             answer.limit_next_shrink(
                 lever,

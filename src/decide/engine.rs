@@ -112,8 +112,9 @@ fn grant(proposals: &mut [Proposal], room: &mut NodeRoom) {
 /// The inputs that all evaluations of one VM share in one tick.
 pub(super) struct Evaluation<'a> {
     pub(super) snapshot: &'a Snapshot,
-    /// The settings of the VM without its schedule, and the time zone of that schedule.
+    /// The settings of the VM before any schedule window is applied.
     pub(super) own: &'a VmSettings,
+    /// The time zone of the schedule.
     pub(super) zone: &'a Zone,
     /// The settings of the VM at this time of the day.
     pub(super) current: CurrentSettings<'a>,

@@ -221,7 +221,7 @@ impl Forecast {
         let previous = quarter - quarter % QUARTERS + (quarter + QUARTERS - 1) % QUARTERS;
         let before = match self.quarters.contains_key(&previous) {
             true => self.expected(previous)?,
-            // The VM has never run at that time.
+            // The agent has never measured the VM at that time.
             false => Size::ZERO,
         };
         self.expected(quarter).filter(|need| *need > before * RISE)
