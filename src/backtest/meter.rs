@@ -48,7 +48,7 @@ impl<'a> Meter<'a> {
         self.per_millisecond(self.full_ms as f64)
     }
 
-    /// The mean need above the allocation in that time. Under a CPU limit, the threads of a VM wait for this much.
+    /// The mean need above the allocation in that time. Under a CPU limit, the threads of a guest wait for this much.
     pub(super) fn mean_unmet(&self) -> Cores {
         Cores::from_f64(self.per_millisecond(self.unmet))
     }

@@ -247,9 +247,8 @@ impl SimulatedNode {
                         .lever
                         .is_some_and(Lever::limits_cpu_time)
                         .then(|| Percent::from_fraction(meter.full_share()));
-                    // The kernel reports the waiting time of each thread only for the vCPUs of a VM.
-                    let waiting = (throttled.is_some() && vm.kind() == GuestKind::Qemu)
-                        .then(|| meter.mean_unmet());
+                    // Without a CPU limit, the programs wait inside the guest, where the node cannot see them.
+                    let waiting = throttled.map(|_| meter.mean_unmet());
                     vm.cpu.usage = cpu_usage(meter.samples(), throttled, waiting, now);
                 }
                 Resource::Memory => {

@@ -22,7 +22,7 @@ use crate::pve::{
 
 use super::clock::TimePoint;
 use super::inspect::Inspection;
-use super::meter::{Counters, CpuMeter};
+use super::meter::CpuMeter;
 use super::other_guests::growth_room;
 
 /// The container is short of memory if its processes wait for memory for more than this share of the time.
@@ -140,12 +140,7 @@ impl WatchedContainer {
                     (self.started, self.alarm) = (Some(point.own), None);
                 }
                 self.cpu_time = stat.usage;
-                let counters = Counters {
-                    used: stat.usage,
-                    periods: stat.periods,
-                    throttled: stat.throttled_periods,
-                };
-                self.meter.sample(point.at, counters);
+                self.meter.sample(point.at, stat);
                 None
             }
             Err(e) => Some(e.to_string()),
@@ -241,7 +236,8 @@ impl WatchedContainer {
         if let Some(limit) = view.cpu.limit.get() {
             self.meter.under_limit(limit);
         }
-        view.cpu.usage = self.cpu_usage(point, group, read_error);
+        let has_limit = view.cpu.limit.get().flatten().is_some();
+        view.cpu.usage = self.cpu_usage(point, group, has_limit, read_error);
     }
 
     /// Adds the memory limit, the occupied memory and the need to `view`.
@@ -272,9 +268,10 @@ impl WatchedContainer {
         &mut self,
         point: TimePoint,
         group: &ContainerCgroup,
+        has_limit: bool,
         read_error: Option<String>,
     ) -> Reading<CpuUsage> {
-        let waiting = group.common.waited_for_cpu().ok().and_then(|stalled| {
+        let any_waited = group.common.waited_for_cpu().ok().and_then(|stalled| {
             let (then, before) = self.stalled.replace((point.at, stalled))?;
             let span = point.at.saturating_sub(then).as_secs_f64();
             let waited = stalled.saturating_sub(before).as_secs_f64();
@@ -282,9 +279,10 @@ impl WatchedContainer {
         });
         match self.meter.read_out() {
             Some(usage) => {
+                // The throttled time counts each CPU. The pressure only says whether any thread waited.
                 let usage = CpuUsage {
-                    waiting,
-                    more_can_wait: true,
+                    waiting: usage.waiting.filter(|_| has_limit).max(any_waited),
+                    more_can_wait: !has_limit,
                     ..usage
                 };
                 Reading::known(usage, point.own, Source::Cgroup)

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use crate::model::{Cores, CpuSample, CpuUsage, Percent};
+use crate::pve::cgroup::CpuStat;
 
 use super::recent::RecentCounters;
 
@@ -16,28 +17,17 @@ const THROTTLED_IN: Duration = Duration::from_millis(2900);
 /// idle, so at least this number is assumed.
 const PERIODS: u64 = 30;
 
-/// The counters of one guest at one time.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Counters {
-    /// The used CPU time.
-    pub(super) used: Duration,
-    /// The number of quota periods in which the guest ran.
-    pub(super) periods: u64,
-    /// The number of quota periods in which the guest was throttled.
-    pub(super) throttled: u64,
-}
-
 /// The usage since the last result.
 #[derive(Debug, Clone)]
 pub(super) struct CpuMeter {
     /// The last sample and its time by a monotonic clock.
-    last: Option<(Duration, Counters)>,
+    last: Option<(Duration, CpuStat)>,
     /// The sample at the last result.
-    start: Option<(Duration, Counters)>,
+    start: Option<(Duration, CpuStat)>,
     /// The usage between the samples since the last result.
     samples: Vec<CpuSample>,
     /// The samples of the time over which throttling is counted.
-    recent: RecentCounters<Counters>,
+    recent: RecentCounters<CpuStat>,
     /// The CPU limit under which the guest was throttled, once it is known.
     limit: Option<Option<Cores>>,
 }
@@ -56,13 +46,13 @@ impl Default for CpuMeter {
 
 impl CpuMeter {
     /// Adds a sample.
-    pub(super) fn sample(&mut self, at: Duration, now: Counters) {
+    pub(super) fn sample(&mut self, at: Duration, now: CpuStat) {
         let Some((then, before)) = self.last else {
             self.restart(at, now);
             return;
         };
         // Counters that decrease belong to a new QEMU process, so the interval is unknown.
-        if now.used < before.used || now.periods < before.periods {
+        if now.usage < before.usage || now.periods < before.periods {
             self.restart(at, now);
             return;
         }
@@ -70,7 +60,7 @@ impl CpuMeter {
         if span < SHORTEST {
             return;
         }
-        let used = now.used.saturating_sub(before.used);
+        let used = now.usage.saturating_sub(before.usage);
         self.samples.push(CpuSample {
             span,
             mean: Cores::from_f64(used.as_secs_f64() / span.as_secs_f64()),
@@ -85,12 +75,13 @@ impl CpuMeter {
         let is_same = self.limit.is_none_or(|before| before == limit);
         self.limit = Some(limit);
         if let (false, Some((_, start)), Some((at, now))) = (is_same, &mut self.start, self.last) {
-            (start.periods, start.throttled) = (now.periods, now.throttled);
+            (start.periods, start.throttled_periods) = (now.periods, now.throttled_periods);
             self.recent.restart(at, now);
         }
     }
 
-    /// The usage since the last call; `None` if there is no new sample.
+    /// The usage since the last call; `None` if there is no new sample. `waiting` is the mean number of CPUs on which
+    /// the guest was throttled.
     pub(super) fn read_out(&mut self) -> Option<CpuUsage> {
         let (Some((from, before)), Some((to, now))) = (self.start, self.last) else {
             return None;
@@ -98,15 +89,15 @@ impl CpuMeter {
         if self.samples.is_empty() {
             return None;
         }
-        let used = now.used.saturating_sub(before.used);
-        let mean = Cores::from_f64(used.as_secs_f64() / to.saturating_sub(from).as_secs_f64());
+        let cores =
+            |time: Duration| Cores::from_f64(time.div_duration_f64(to.saturating_sub(from)));
         let throttled = self.throttled(before, now);
         self.start = self.last;
         Some(CpuUsage {
-            mean,
+            mean: cores(now.usage.saturating_sub(before.usage)),
             samples: std::mem::take(&mut self.samples),
             throttled,
-            waiting: None,
+            waiting: Some(cores(now.throttled.saturating_sub(before.throttled))),
             more_can_wait: false,
             busiest_vcpu: None,
             qemu_threads: None,
@@ -114,7 +105,7 @@ impl CpuMeter {
     }
 
     /// The share of quota periods with throttling, between `start` or an earlier sample and `now`.
-    fn throttled(&self, start: Counters, now: Counters) -> Option<Percent> {
+    fn throttled(&self, start: CpuStat, now: CpuStat) -> Option<Percent> {
         let recent = self.recent.first().unwrap_or(start);
         let before = if recent.periods < start.periods {
             recent
@@ -122,12 +113,14 @@ impl CpuMeter {
             start
         };
         let periods = now.periods - before.periods;
-        let held_back = now.throttled.saturating_sub(before.throttled);
+        let held_back = now
+            .throttled_periods
+            .saturating_sub(before.throttled_periods);
         let share = || held_back as f64 / periods.max(PERIODS) as f64;
         (periods > 0).then(|| Percent::from_fraction(share()))
     }
 
-    fn restart(&mut self, at: Duration, now: Counters) {
+    fn restart(&mut self, at: Duration, now: CpuStat) {
         self.last = Some((at, now));
         self.start = self.last;
         self.samples.clear();
@@ -139,10 +132,10 @@ impl CpuMeter {
 mod tests {
     use super::*;
 
-    fn counters(used_usec: u64) -> Counters {
-        Counters {
-            used: Duration::from_micros(used_usec),
-            ..Counters::default()
+    fn counters(used_usec: u64) -> CpuStat {
+        CpuStat {
+            usage: Duration::from_micros(used_usec),
+            ..CpuStat::default()
         }
     }
 
@@ -207,15 +200,16 @@ mod tests {
     /// number of ten periods was throttled.
     fn throttled(seconds: u64, read_outs: &[u64]) -> Vec<f64> {
         let mut meter = CpuMeter::default();
-        meter.sample(second(0), Counters::default());
+        meter.sample(second(0), CpuStat::default());
         let (mut at, mut throttled) = (0, 0);
         let mut one = |of_ten: &u64| {
             for _ in 0..seconds {
                 (at, throttled) = (at + 1, throttled + of_ten);
-                let now = Counters {
-                    used: second(at) / 2,
+                let now = CpuStat {
+                    usage: second(at) / 2,
                     periods: at * 10,
-                    throttled,
+                    throttled_periods: throttled,
+                    ..CpuStat::default()
                 };
                 meter.sample(second(at), now);
             }
@@ -236,10 +230,11 @@ mod tests {
         let mut throttled = Vec::new();
         for (at, limit) in [(0, 1), (1, 1), (2, 1), (3, 1), (4, 3), (5, 3), (6, 3)] {
             // All periods are throttled up to the fourth second, in which the limit rises.
-            let now = Counters {
-                used: second(at),
+            let now = CpuStat {
+                usage: second(at),
                 periods: at * 10,
-                throttled: at.min(4) * 10,
+                throttled_periods: at.min(4) * 10,
+                ..CpuStat::default()
             };
             meter.sample(second(at), now);
             meter.under_limit(Some(Cores::whole(limit)));
@@ -262,10 +257,11 @@ mod tests {
     fn a_vm_that_is_held_back_whenever_it_runs_shows_it() {
         let mut meter = CpuMeter::default();
         for at in 0..4 {
-            let now = Counters {
-                used: second(at) / 10,
+            let now = CpuStat {
+                usage: second(at) / 10,
                 periods: at,
-                throttled: at,
+                throttled_periods: at,
+                ..CpuStat::default()
             };
             meter.sample(second(at), now);
         }

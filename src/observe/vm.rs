@@ -20,7 +20,7 @@ use crate::pve::{GuestResources, Running, TargetSize, VmConfig, capabilities};
 
 use super::clock::TimePoint;
 use super::guest::{self, StatsTracker};
-use super::meter::{Counters, CpuMeter};
+use super::meter::CpuMeter;
 use super::monitors::{GuestState, Question};
 use super::reader::{CpuTime, ProcessNumbers};
 
@@ -78,12 +78,7 @@ impl VmTracker {
     /// Adds the CPU counters. If the control group is missing, the VM has stopped.
     pub(super) fn sample(&mut self, cpu: &CpuTime) {
         if let Ok(stat) = &cpu.stat {
-            let counters = Counters {
-                used: stat.usage,
-                periods: stat.periods,
-                throttled: stat.throttled_periods,
-            };
-            self.meter.sample(cpu.at, counters);
+            self.meter.sample(cpu.at, *stat);
         }
     }
 

@@ -22,7 +22,7 @@ pub struct Cgroup {
 }
 
 /// The counters in `cpu.stat`, since the scope was created at the VM's start.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CpuStat {
     /// The used CPU time.
     pub usage: Duration,
@@ -30,7 +30,8 @@ pub struct CpuStat {
     pub periods: u64,
     /// The number of quota periods in which the VM was throttled.
     pub throttled_periods: u64,
-    /// The total time for which the VM's threads were throttled.
+    /// The time for which the VM was throttled, added up over all CPUs on which a thread waited (Linux,
+    /// kernel/sched/fair.c: unthrottle_cfs_rq).
     pub throttled: Duration,
 }
 

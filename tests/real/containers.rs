@@ -30,6 +30,7 @@ profiles:
 vms:
   202: {policy: adaptive, memory: {max: 256MiB}}
   203: {cpu: {method: cpulimit, min: 0.5}}
+  207: {mode: recommend, policy: adaptive, cpu: {max: 2}, memory: {method: off}}
 host: {reserve_memory: 64MiB, max_memory: 100%, max_cpu: 100%}
 ";
 
@@ -254,17 +255,33 @@ fn a_quota_follows_the_load_and_is_released(stage: &mut Stage) {
     assert_eq!(quota(stage), "max 100000", "it had none before");
 }
 
+/// One busy thread waits under a limit of 0.1 cores. Without its throttled time, the policy would guess 0.4 cores. The story
+/// reads the wanted size, because the node can have less room than that.
+fn the_throttled_time_shows_the_need_of_a_container(stage: &mut Stage) {
+    let wanted = "vm-autoscale --root /node explain 207 --output-format json-pretty | grep -m1 '\"wanted\"' | tr -dc 0-9.; echo";
+    stage.eventually("the policy wants a whole CPU", |s| {
+        let cores = s.serial.run(wanted).parse::<f64>();
+        cores.is_ok_and(|cores| cores >= 1.0)
+    });
+    end(stage, 207);
+}
+
 #[test]
 #[ignore = "needs QEMU, busybox, cpio and a kernel in target/guest"]
 fn the_agent_gives_containers_of_a_real_kernel_what_they_need() {
-    let mut containers = vec![(200, 512), (201, 1600), (202, 256), (203, 256)];
+    let mut containers = vec![(200, 512), (201, 1600), (202, 256), (203, 256), (207, 256)];
     containers.extend(WAITING.map(|id| (id, 256)));
     let mut stage = Stage::with(&containers);
     stage
         .serial
         .run("inside 201 dd if=/dev/zero of=/ram/file bs=1M count=400");
+    stage
+        .serial
+        .run("/node/usr/sbin/pct set 207 --cpulimit 0.1");
+    stage.serial.run("inside 207 burn &");
     stage.agent();
     stage.eventually("the agent watches", |s| !s.log().is_empty());
+    the_throttled_time_shows_the_need_of_a_container(&mut stage);
     a_full_tmpfs_stays_with_its_container(&mut stage);
     memory_grows_ahead_of_a_program_that_takes_it(&mut stage);
     a_container_that_waits_for_memory_grows_within_a_second(&mut stage);

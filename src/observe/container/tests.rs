@@ -165,3 +165,31 @@ fn a_kill_that_a_sample_has_seen_reaches_the_next_decision_once() {
         assert_eq!(need.value().unwrap().out_of_memory, is_reported);
     }
 }
+
+/// The waiting threads, and whether more can wait, after a second in which four threads were busy under `cpu_max`.
+fn waiting_under(cpu_max: &str, throttled_ms: u32) -> (Option<Cores>, bool) {
+    let pressure = |ms: u32| format!("some avg10=0.00 avg60=0.00 avg300=0.00 total={ms}000\n");
+    let mut container = Container::stopped();
+    container.run(0);
+    container.write("cpu.max", cpu_max);
+    container.write("cpu.pressure", &pressure(0));
+    container.view();
+    let stat = format!("usage_usec 1005000\nthrottled_usec {throttled_ms}000\n");
+    container.write("cpu.stat", &stat);
+    container.write("cpu.pressure", &pressure(750));
+    let usage = container.view().cpu.usage.value().unwrap().clone();
+    (usage.waiting, usage.more_can_wait)
+}
+
+#[test]
+fn the_throttled_time_shows_how_many_threads_wait_for_the_cpu_limit() {
+    let waiting = waiting_under("100000 100000\n", 3000);
+    assert_eq!(waiting, (Some(Cores::whole(3)), false));
+}
+
+#[test]
+fn on_a_busy_node_the_pressure_shows_that_at_least_one_thread_waits() {
+    let one_thread = Some(Cores::milli(750));
+    assert_eq!(waiting_under("max 100000\n", 0), (one_thread, true));
+    assert_eq!(waiting_under("800000 100000\n", 0).0, one_thread);
+}

@@ -163,7 +163,6 @@ mod tests {
     use crate::model::Mib;
     use crate::model::fixture::vm;
     use crate::observe::clock::OwnClock;
-    use crate::observe::meter::Counters;
     use crate::observe::reader::SlowValues;
     use crate::pve::cgroup::CpuStat;
 
@@ -192,9 +191,9 @@ mod tests {
                     memory_peak: None,
                 },
             };
-            let counters = Counters {
-                used: at / 2,
-                ..Counters::default()
+            let counters = CpuStat {
+                usage: at / 2,
+                ..CpuStat::default()
             };
             tracker.meter.sample(at, counters);
             point.at = at;

@@ -77,7 +77,10 @@ fn a_guest_that_its_cpu_limit_throttles_gets_enough_in_one_change() {
         },
         [Vm::new(101).cores(8).vcpus(8).set("cpulimit", 1).cpu(2.5)],
     );
-    node.write_config(&format!("{QUICK}vms: {{201: {{mode: recommend}}}}\n"));
+    // With this headroom, the first change is enough even if a third of the counters is read late.
+    node.write_config(&format!(
+        "{QUICK}    cpu: {{headroom: 50%}}\nvms: {{201: {{mode: recommend}}}}\n"
+    ));
     let daemon = node.daemon();
     let recommended = || guest_state(&daemon, 201)["cpu"]["recommended"].as_f64();
     eventually("enough is recommended for CT 201", || {
