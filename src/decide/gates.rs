@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::model::{
-    GuestKind, Hold, MemoryNeed, Mib, Missing, Moment, Power, Reading, Reason, Settings, Snapshot,
-    VmView,
+    GuestKind, Hold, LONGEST_GAP, MemoryNeed, Mib, Missing, Moment, Power, Reading, Reason,
+    Settings, Snapshot, VmView,
 };
 
 pub use crate::model::memory_margin;
@@ -57,10 +57,9 @@ pub fn oldest_reading(settings: &Settings) -> Duration {
     (settings.check_interval * 2).max(Duration::from_secs(10))
 }
 
-/// The longest time between two ticks that does not interrupt the observation of a VM. A restart of the agent and a
-/// short backup take less.
+/// The longest time between two ticks that does not interrupt the observation of a VM.
 pub(super) fn longest_gap(settings: &Settings) -> Duration {
-    oldest_reading(settings).max(Duration::from_secs(300))
+    oldest_reading(settings).max(LONGEST_GAP)
 }
 
 /// The value of `reading` if it is recent enough at `now`. An error says why there is none.

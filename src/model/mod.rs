@@ -84,7 +84,7 @@ pub use plan::{ByHand, Change, HeldByHand, OpenWindow, Plan, Verdict};
 pub use problem::{Problem, ProblemEnd};
 pub use program::{Argv, ProgramAnswer, ProgramQuestion, command_line};
 pub use quantity::{Cores, Mib, Percent, QuantityError, Ratio};
-pub use reading::{Reading, Source};
+pub use reading::{LONGEST_GAP, Reading, Source};
 pub use reason::Reason;
 pub use release_warning::ReleaseWarning;
 pub use schedule::{CurrentSettings, Days, Overrides, TimeOfDay, Window, Zone};

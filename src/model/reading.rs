@@ -8,6 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use super::Moment;
 
+/// The longest time between two readings that does not interrupt the observation of a guest. A restart of the agent and
+/// a short backup take less.
+pub const LONGEST_GAP: Duration = Duration::from_secs(300);
+
 /// The source of a reading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

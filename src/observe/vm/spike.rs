@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::VmTracker;
-use crate::model::{MemoryView, Mib};
+use crate::model::{LONGEST_GAP, MemoryView, Mib};
 use crate::observe::reader::SlowValues;
 use crate::pve::VmConfig;
 
@@ -16,8 +16,6 @@ use crate::pve::VmConfig;
 const FREED_WITHIN: Duration = Duration::from_secs(20);
 /// The time for which a spike is reported, so that a growth can wait for a change in progress or for a lock.
 const REPORTED_FOR: Duration = Duration::from_secs(60);
-/// A peak during a longer gap in the readings is no spike, because its length is unknown.
-const LONGEST_GAP: Duration = Duration::from_secs(300);
 /// The guest has freed a peak if it occupies at most this share of it.
 const FREED: f64 = 0.85;
 /// A peak of this share of the guest's memory has left no free page.
@@ -71,6 +69,7 @@ impl Spikes {
             // A balloon frees memory too, and a peak of another size says nothing about this one.
             (self.new_peak, self.found) = (None, None);
         } else if now.peak > before.peak && at <= then + LONGEST_GAP {
+            // A peak during a longer gap is no spike, because its length is unknown.
             self.new_peak = Some((before.without_cache(now.peak), at));
         }
         if let Some((peak, since)) = &mut self.new_peak {
