@@ -214,8 +214,48 @@ pub(super) async fn read(layout: &Layout, vm: VmId, lever: Lever) -> Reading<Amo
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::UnixListener;
+
     use super::*;
     use crate::model::{Reason, VmName};
+
+    /// The commands of one connection to a monitor that answers each of them with an empty object.
+    async fn received_commands(monitor: &UnixListener) -> Vec<String> {
+        let (reading, mut writing) = monitor.accept().await.unwrap().0.into_split();
+        writing.write_all(b"{\"QMP\": {}}\n").await.unwrap();
+        let (mut lines, mut commands) = (BufReader::new(reading).lines(), Vec::new());
+        while let Some(line) = lines.next_line().await.unwrap() {
+            let command: serde_json::Value = serde_json::from_str(&line).unwrap();
+            commands.push(command["execute"].as_str().unwrap().to_owned());
+            let answer = format!("{{\"return\": {{}}, \"id\": {}}}\n", command["id"]);
+            writing.write_all(answer.as_bytes()).await.unwrap();
+        }
+        commands
+    }
+
+    /// A slow QEMU can answer one query in time, although not all.
+    #[tokio::test(start_paused = true)]
+    async fn a_read_back_sends_one_query() {
+        // While a blocking task runs, the virtual time stands still.
+        let (_running, ended) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || ended.recv_timeout(Duration::from_secs(60)));
+        let root = tempfile::tempdir().unwrap();
+        let (layout, vm) = (Layout::new(root.path()), "101".parse().unwrap());
+        let socket = layout.qmp_socket(vm);
+        std::fs::create_dir_all(socket.parent().unwrap()).unwrap();
+        let monitor = UnixListener::bind(socket).unwrap();
+        for (lever, query) in [
+            (Lever::Vcpus, "query-cpus-fast"),
+            (Lever::Balloon, "query-balloon"),
+            (Lever::Dimm, "query-memory-size-summary"),
+        ] {
+            let (_, commands) = tokio::join!(read(&layout, vm, lever), received_commands(&monitor));
+            assert_eq!(commands, ["qmp_capabilities", query]);
+        }
+    }
 
     #[test]
     fn a_quota_for_all_vcpus_leaves_room_for_qemu_and_is_none_at_the_top() {

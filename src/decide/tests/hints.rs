@@ -1,7 +1,7 @@
 //! Tests of hints.
 
 use super::*;
-use crate::model::{Actor, Hint};
+use crate::model::{Actor, Hint, PolicyKind};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -83,4 +83,14 @@ fn the_outlook_names_the_size_to_which_a_hint_limits_the_next_shrink() {
     let mut changes = (0..700).flat_map(|_| story.step().changes);
     let shrink = changes.find(|change| change.lever == Lever::Vcpus).unwrap();
     assert_eq!(outlook.shrink.unwrap().to, shrink.to);
+}
+
+#[test]
+fn threshold_announces_no_shrink_while_a_hint_holds_the_size() {
+    for (hint, announces_shrink) in [(2, false), (1, true)] {
+        let mut story = hinted(hint);
+        story.profile().policy = PolicyKind::Threshold;
+        let shrinks_below = story.outlook(Resource::Cpu).shrinks_below;
+        assert_eq!(shrinks_below.is_some(), announces_shrink, "hint of {hint}");
+    }
 }
