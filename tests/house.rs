@@ -28,7 +28,12 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("record", &["model", "paths", "host", "present"]),
     ("history", &["model", "host"]),
     ("notify", &["model", "host", "present", "pve", "config"]),
-    ("backtest", &["model", "present", "pve", "config", "decide"]),
+    (
+        "backtest",
+        &[
+            "model", "paths", "host", "present", "pve", "config", "cluster", "decide", "history",
+        ],
+    ),
     ("metrics", &["model", "paths", "host", "record"]),
     ("access", &["model"]),
     (

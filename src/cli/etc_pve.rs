@@ -9,6 +9,7 @@ use crate::history::Guest;
 use crate::host::{Threads, hanging_read, watch_reads};
 use crate::model::{GuestKind, VmId};
 use crate::paths::Layout;
+use crate::present::unknown_guest;
 use crate::pve::probe::answers_within;
 use crate::pve::{VmConfig, VmList, node_name, pmxcfs};
 
@@ -85,14 +86,7 @@ pub(super) fn no_such_vm(layout: &Layout, vm: VmId) -> Option<String> {
         return None;
     }
     let guests = guests(layout)?;
-    (!guests.has(vm)).then(|| unknown(vm))
-}
-
-/// The message for a VM that the cluster does not have.
-pub(super) fn unknown(vm: VmId) -> String {
-    format!(
-        "there is no VM or container {vm} in this cluster; `qm list` and `pct list` show those of this node"
-    )
+    (!guests.has(vm)).then(|| unknown_guest(vm))
 }
 
 /// The kind of `vm` as the cluster lists it. A guest that cannot be looked up counts as a VM.

@@ -21,7 +21,7 @@ pub use next_change::{CHANGE_IN_PROGRESS, outlook, sufficient_sizes};
 pub use problem::{
     blocked_change, failed_channel, failed_heartbeat, failed_program, kept_small,
     outdated_shared_files, possible_pause, quorum_problem, silent_pve_api, slow_program, unchanged,
-    verdict_problem,
+    unknown_guest, verdict_problem,
 };
 pub use reason::Tone;
 pub use rule::{adaptive_rule, cache_rule};

@@ -48,6 +48,13 @@ pub fn failed_channel(name: &str, why: &str) -> String {
     format!("notification channel {name}: {why}")
 }
 
+/// A guest that the cluster does not have.
+pub fn unknown_guest(vm: VmId) -> String {
+    format!(
+        "there is no VM or container {vm} in this cluster; `qm list` and `pct list` show those of this node"
+    )
+}
+
 /// A VM that the agent does not change, because of `why`.
 pub fn unchanged(why: impl Display) -> String {
     format!("the agent does not change the VM: {why}")

@@ -1,19 +1,18 @@
 //! `vm-autoscale backtest`: simulates the agent on recorded histories.
 
 mod progress;
-mod records;
-mod sources;
 
 use std::path::{Path, PathBuf};
 
 use super::output::OutputFormat;
 use super::table::terminal_width;
-use super::{CommandResult, print_stderr, show};
+use super::{CommandResult, block_on, print_stderr, show};
 use crate::backtest::report::{Report, page, text};
 use crate::backtest::run;
+use crate::backtest::sources::{self, Methods, Sources, printable_name};
 use crate::cluster::{self, SharedSettings};
 use crate::config::{self, LoadError};
-use crate::model::{CpuMethod, MemoryMethod, Settings, VmId, sanitize};
+use crate::model::{CpuMethod, MemoryMethod, Settings, VmId};
 use crate::notify;
 use crate::paths::Layout;
 use crate::pve::Timeframe;
@@ -67,7 +66,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         check_writable(file).map_err(|e| fault(file, e))?;
     }
     let settings = settings(args, layout)?;
-    let mut sources = sources::read(args, layout, &settings)?;
+    let mut sources = read_sources(args, layout, &settings)?;
     if sources.histories.iter().any(run::History::has_budget) {
         let note =
             "The simulation ignores `budget`: a real VM stops growing when its budget is used up.";
@@ -112,9 +111,26 @@ fn check_writable(file: &Path) -> Result<(), std::io::Error> {
     }
 }
 
-/// The name of a file without control characters.
-fn printable_name(file: &Path) -> String {
-    sanitize(&file.display().to_string(), 400)
+/// Reads the histories that the arguments name.
+fn read_sources(args: &Args, layout: &Layout, settings: &Settings) -> Result<Sources, String> {
+    let methods = Methods {
+        cpu: args.cpu_method,
+        memory: args.memory_method,
+    };
+    if args.vm.is_empty() {
+        return sources::from_files(&args.trace, args.profile.as_deref(), methods, settings);
+    }
+    let progress = progress::Progress::new(args.vm.len(), "record");
+    let (node, show) = ((layout, settings), |done| progress.show(done));
+    let read = block_on(sources::from_records(
+        &args.vm,
+        args.timeframe,
+        methods,
+        node,
+        show,
+    ));
+    progress.end();
+    read?
 }
 
 /// The settings of `--config`, or of the node, or the defaults; combined with the settings of the cluster, as in the

@@ -7,14 +7,11 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use super::super::block_on;
-use super::super::etc_pve::unknown;
-use super::Args;
-use super::progress::Progress;
-use super::sources::{Sources, default, with_methods};
+use super::{Methods, Sources, check_unique};
 use crate::backtest::recorded::{self, Point};
 use crate::backtest::run::History;
 use crate::cluster::{Mounted, VmFacts};
+use crate::config::DEFAULT_PROFILE;
 use crate::history::{self, Guest, Reader, Series};
 use crate::host::clock;
 use crate::model::{
@@ -22,7 +19,7 @@ use crate::model::{
     VmId, VmSettings,
 };
 use crate::paths::Layout;
-use crate::present::counted;
+use crate::present::{counted, unknown_guest};
 use crate::pve::{CommandLimits, Datacenter, Pvesh, RrdPoint, Timeframe, VmConfig, VmList, pmxcfs};
 
 /// The number of records that are read in parallel. Each read is a Perl process that uses a second of CPU.
@@ -37,30 +34,35 @@ struct Recorded {
     node: NodeName,
     /// The name in the report.
     name: String,
-    /// The VM's settings, if the VM is managed.
-    own: Option<VmSettings>,
+    /// The VM's settings; those of the default profile if the VM is not managed.
+    own: VmSettings,
+    is_managed: bool,
     /// The settings of its owner.
     owner: OwnerSettings,
 }
 
-/// Reads the histories of the VMs in `--vm`. VMs that do not exist, cannot be managed, or have no readable record are
-/// left out.
+/// Reads the histories of the VMs `ids`. VMs that do not exist, cannot be managed, or have no readable record are left
+/// out. `done` gets the number of finished VMs.
 ///
 /// # Errors
-/// All VMs are left out.
-pub(super) fn read(args: &Args, layout: &Layout, settings: &Settings) -> Result<Sources, String> {
+/// A sentence: a VM is repeated, or all VMs are left out.
+pub(crate) async fn from_records(
+    ids: &[VmId],
+    timeframe: Timeframe,
+    methods: Methods,
+    (layout, settings): (&Layout, &Settings),
+    done: impl Fn(usize),
+) -> Result<Sources, String> {
+    check_unique(ids, |id| format!("VM {id}"))?;
     let list = VmList::read(layout).map_err(|e| e.to_string())?;
     let (mut vms, mut unreadable) = (Vec::new(), Vec::new());
-    for vm in &args.vm {
-        match find(*vm, &list, layout, settings) {
+    for id in ids {
+        match find(*id, &list, methods, layout, settings) {
             Ok(vm) => vms.push(vm),
             Err(why) => unreadable.push(why),
         }
     }
-
-    let progress = Progress::new(vms.len(), "record");
-    let records = block_on(fetch(&vms, layout, args.timeframe, &progress))?;
-    progress.end();
+    let records = fetch(&vms, layout, timeframe, |n| done(n + unreadable.len())).await;
     let mut sources = Sources {
         histories: Vec::new(),
         notes: vec![
@@ -74,8 +76,8 @@ pub(super) fn read(args: &Args, layout: &Layout, settings: &Settings) -> Result<
     for (vm, record) in vms.into_iter().zip(records) {
         let (kind, id) = (vm.kind, vm.id);
         let name = vm.name.clone();
-        let about_cpu = beyond_qemu(&vm).or_else(|| without_limit(&vm, args, settings));
-        let own = samples(layout, &vm, args.timeframe);
+        let about_cpu = beyond_qemu(&vm).or_else(|| without_limit(&vm));
+        let own = samples(layout, &vm, timeframe);
         let record = match (record, &own) {
             (Ok(record), _) => record,
             (Err(_), Some(_)) => Vec::new(),
@@ -85,10 +87,10 @@ pub(super) fn read(args: &Args, layout: &Layout, settings: &Settings) -> Result<
             }
         };
         let points = recorded::joined(
-            own_points(own.as_ref()),
+            own.as_ref().map(own_points).unwrap_or_default(),
             &record.iter().map(point).collect::<Vec<_>>(),
         );
-        match history(vm, &record, own.as_ref(), &points, args, settings) {
+        match history(vm, &record, own.as_ref(), &points) {
             Some(history) => {
                 match &own {
                     Some(own) => sources.notes.push(since(&name, own, kind)),
@@ -108,7 +110,7 @@ pub(super) fn read(args: &Args, layout: &Layout, settings: &Settings) -> Result<
         sources.notes.insert(1, memory_of(kind).to_owned());
     }
     if !empty.is_empty() {
-        unreadable.push(no_records_message(&empty, args.timeframe));
+        unreadable.push(no_records_message(&empty, timeframe));
     }
     if sources.histories.is_empty() {
         return Err(unreadable.join("; "));
@@ -118,7 +120,13 @@ pub(super) fn read(args: &Args, layout: &Layout, settings: &Settings) -> Result<
 }
 
 /// Reads the VM's configuration and settings.
-fn find(vm: VmId, list: &VmList, layout: &Layout, settings: &Settings) -> Result<Recorded, String> {
+fn find(
+    vm: VmId,
+    list: &VmList,
+    methods: Methods,
+    layout: &Layout,
+    settings: &Settings,
+) -> Result<Recorded, String> {
     let (node, kind) = place_of(vm, list)?;
     let text = pmxcfs::read_vm_config(layout, &node, vm).map_err(|e| e.to_string())?;
     let text = text.unwrap_or_default();
@@ -130,13 +138,15 @@ fn find(vm: VmId, list: &VmList, layout: &Layout, settings: &Settings) -> Result
         Selection::No => None,
         Selection::Unusable(why) => return Err(format!("{kind} {vm}: {why}")),
     };
+    let default = || settings.profiles.get(DEFAULT_PROFILE).cloned();
     Ok(Recorded {
         id: vm,
         kind,
         guest: Guest::new(vm, kind, config.uuid.clone(), &config.name),
         node,
         name: format!("{vm} {}", config.name).trim_end().to_owned(),
-        own,
+        is_managed: own.is_some(),
+        own: methods.applied_to(own.or_else(default).unwrap_or_default()),
         owner,
     })
 }
@@ -173,7 +183,7 @@ fn limited(mut own: VmSettings, owner: &OwnerSettings) -> VmSettings {
 fn place_of(vm: VmId, list: &VmList) -> Result<(NodeName, GuestKind), String> {
     let guest = list.get(vm);
     let place = guest.and_then(|guest| Some((guest.node.clone(), guest.kind?)));
-    place.ok_or_else(|| unknown(vm))
+    place.ok_or_else(|| unknown_guest(vm))
 }
 
 /// Reads the record of each VM, in the order of `vms`.
@@ -181,7 +191,7 @@ async fn fetch(
     vms: &[Recorded],
     layout: &Layout,
     timeframe: Timeframe,
-    progress: &Progress,
+    done: impl Fn(usize),
 ) -> Vec<Result<Vec<RrdPoint>, String>> {
     let slots = Arc::new(Semaphore::new(PARALLEL));
     let mut reads = JoinSet::new();
@@ -194,14 +204,12 @@ async fn fetch(
         });
     }
     let mut records = vec![Err("the record was not read".to_owned()); vms.len()];
-    let mut done = 0;
     while let Some(read) = reads.join_next().await {
         // If a read panicked, its VM is omitted.
         if let Ok((index, record)) = read {
             records[index] = record.map_err(|why| why.to_string());
         }
-        done += 1;
-        progress.show(done);
+        done(vms.len() - reads.len());
     }
     records
 }
@@ -228,8 +236,7 @@ fn samples(layout: &Layout, vm: &Recorded, timeframe: Timeframe) -> Option<Serie
         .then_some(series)
 }
 
-fn own_points(own: Option<&Series>) -> Vec<Point> {
-    let Some(own) = own else { return Vec::new() };
+fn own_points(own: &Series) -> Vec<Point> {
     let point = |(index, at): (usize, Moment)| Point {
         time: at.as_millis() / 1000,
         cpu: own.cpu.need[index],
@@ -279,8 +286,6 @@ fn history(
     record: &[RrdPoint],
     own: Option<&Series>,
     points: &[Point],
-    args: &Args,
-    settings: &Settings,
 ) -> Option<History> {
     let (mut max_cores, mut max_memory) = largest(record);
     let mut knows_memory = !has_memory_of_the_host(record);
@@ -292,10 +297,10 @@ fn history(
     }
     let max_memory = knows_memory.then_some(max_memory);
     let trace = recorded::trace(&vm.name, points, max_cores, max_memory)?;
-    let history = match vm.own {
-        Some(own) => History::with_settings(trace, &with_methods(own, args)),
+    let history = match vm.is_managed {
+        true => History::with_settings(trace, &vm.own),
         // The VM is not managed yet: its largest allocation so far is the maximum.
-        None => History::new(trace, &with_methods(default(settings), args)),
+        false => History::new(trace, &vm.own),
     };
     Some(history.with_guest_kind(vm.kind))
 }
@@ -314,7 +319,7 @@ fn has_memory_of_the_host(record: &[RrdPoint]) -> bool {
 
 /// The note about a VM whose maximum is higher than the vCPUs that it can have without a power cycle.
 fn beyond_qemu(vm: &Recorded) -> Option<String> {
-    let max = vm.own.as_ref()?.cpu.max?;
+    let max = vm.own.cpu.max.filter(|_| vm.is_managed)?;
     let most = Cores::whole(vm.owner.max_vcpus);
     (vm.kind == GuestKind::Qemu && max > most).then(|| {
         let (name, id) = (&vm.name, vm.id);
@@ -327,10 +332,9 @@ fn beyond_qemu(vm: &Recorded) -> Option<String> {
 }
 
 /// The note about a container whose CPU the agent does not change, because the owner set no limit.
-fn without_limit(vm: &Recorded, args: &Args, settings: &Settings) -> Option<String> {
-    let own = vm.own.clone().unwrap_or_else(|| default(settings));
+fn without_limit(vm: &Recorded) -> Option<String> {
     let is_unlimited = vm.kind == GuestKind::Lxc && vm.owner.cpulimit.is_none();
-    (is_unlimited && with_methods(own, args).cpu.method == CpuMethod::Auto).then(|| {
+    (is_unlimited && vm.own.cpu.method == CpuMethod::Auto).then(|| {
         format!(
             "{}: the container has no CPU limit, and the agent sets one only with cpu.method: cpulimit; the CPU figures are \
              those of that method.",

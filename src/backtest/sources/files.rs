@@ -1,79 +1,49 @@
-//! Reads the histories: from trace files, or from recorded data.
+//! Histories from trace files.
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use super::{Args, printable_name, records};
+use super::{Methods, Sources, check_unique};
 use crate::backtest::run::{History, map_in_parallel};
 use crate::backtest::trace::Trace;
 use crate::config::DEFAULT_PROFILE;
 use crate::model::{Mib, Settings, VmEntry, VmId, VmSettings, sanitize};
-use crate::paths::Layout;
 
-/// The histories, and notes about them.
-pub(super) struct Sources {
-    /// One for each VM, in the order of the arguments.
-    pub(super) histories: Vec<History>,
-    /// One sentence each.
-    pub(super) notes: Vec<String>,
-}
-
-/// Reads the histories that the arguments name.
+/// Reads the traces in `files`. `profile` replaces the profile of each VM.
 ///
 /// # Errors
-/// A sentence: a file is not a trace, a VM has no record, an argument is repeated, or the profile does not exist.
-pub(super) fn read(args: &Args, layout: &Layout, settings: &Settings) -> Result<Sources, String> {
-    let twice = |what: String| format!("{what} is named twice; name it once");
-    if let Some(id) = named_twice(&args.vm) {
-        return Err(twice(format!("VM {id}")));
-    }
-    if let Some(file) = named_twice(&args.trace) {
-        return Err(twice(printable_name(file)));
-    }
-    if !args.vm.is_empty() {
-        return records::read(args, layout, settings);
-    }
+/// A sentence: a file is not a trace, a file is repeated, or the profile does not exist.
+pub(crate) fn from_files(
+    files: &[PathBuf],
+    profile: Option<&str>,
+    methods: Methods,
+    settings: &Settings,
+) -> Result<Sources, String> {
+    check_unique(files, |file| printable_name(file))?;
     let mut sources = Sources {
         histories: Vec::new(),
         notes: Vec::new(),
     };
-    for trace in map_in_parallel(&args.trace, |file| from_file(file)) {
+    for trace in map_in_parallel(files, |file| read_trace(file)) {
         let trace = trace?;
-        let (own, note) = sized_by(&trace.name, args.profile.as_deref(), settings)?;
-        let history = History::new(trace, &with_methods(own.clone(), args));
+        let (own, note) = sized_by(&trace.name, profile, settings)?;
+        let history = History::new(trace, &methods.applied_to(own.clone()));
         sources.histories.push(history);
         sources.notes.extend(note);
     }
     Ok(sources)
 }
 
-/// The settings with the methods of the command line.
-pub(super) fn with_methods(mut own: VmSettings, args: &Args) -> VmSettings {
-    own.cpu.method = args.cpu_method.unwrap_or(own.cpu.method);
-    if let Some(method) = args.memory_method {
-        own.memory.method = method;
-        own.memory.unplug = true;
-    }
-    own
-}
-
-/// The settings of a VM without a section in the configuration.
-pub(super) fn default(settings: &Settings) -> VmSettings {
-    let own = settings.profiles.get(DEFAULT_PROFILE);
-    own.cloned().unwrap_or_default()
-}
-
-fn named_twice<T: Ord>(names: &[T]) -> Option<&T> {
-    let mut seen = BTreeSet::new();
-    names.iter().find(|name| !seen.insert(*name))
+/// The name of a file without control characters.
+pub(crate) fn printable_name(file: &Path) -> String {
+    sanitize(&file.display().to_string(), 400)
 }
 
 /// The largest trace in bytes: three months with a line for each second.
 const TRACE_MAX: u64 = 256 << 20;
 
-fn from_file(file: &Path) -> Result<Trace, String> {
+fn read_trace(file: &Path) -> Result<Trace, String> {
     let fault = |why: &dyn std::fmt::Display| format!("{}: {why}", printable_name(file));
     let mut bytes = Vec::new();
     let read = File::open(file).and_then(|file| file.take(TRACE_MAX + 1).read_to_end(&mut bytes));
