@@ -207,6 +207,39 @@ fn the_daemon_has_a_thread_for_each_kind_of_work_even_if_all_others_hang() {
     assert!(pools > 0 && pools + 30 <= most, "{pools} of {most}");
 }
 
+#[test]
+fn each_call_in_the_walk_of_a_reading_is_in_the_files_of_its_row() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let page = fs::read_to_string(root.join("ARCHITECTURE.md")).unwrap();
+    let mut checked = 0;
+    for line in page.lines() {
+        let cells: Vec<&str> = line.split('|').map(str::trim).collect();
+        let ["", number, calls, files, ..] = cells[..] else {
+            continue;
+        };
+        if number.parse::<u32>().is_err() {
+            continue;
+        }
+        let code = |file| without_tests(&fs::read_to_string(root.join(file)).unwrap());
+        let code: String = files.split(", ").map(code).collect();
+        let parts: Vec<&str> = calls.split('`').collect();
+        for pair in parts.chunks_exact(2) {
+            let (follows_arrow, call) = (pair[0].contains('→'), pair[1]);
+            let name = call.rsplit("::").next().unwrap();
+            let count = |text: String| code.matches(&text).count();
+            let is_defined = count(format!("fn {name}(")) + count(format!("fn {name}<")) > 0;
+            assert!(is_defined, "row {number}: {call} is not in {files}");
+            let is_called = count(format!("{name}(")) > count(format!("fn {name}("));
+            assert!(
+                is_called || !follows_arrow,
+                "row {number}: {files} do not call {call}"
+            );
+            checked += 1;
+        }
+    }
+    assert!(checked > 0, "ARCHITECTURE.md has no walk");
+}
+
 /// The rooms with their imports, and one place for each import.
 fn rooms() -> BTreeMap<String, BTreeMap<String, String>> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
