@@ -379,9 +379,8 @@ fn a_week_of_changes_is_drawn_with_their_reasons() {
     std::fs::create_dir_all(pictures()).unwrap();
     std::fs::write(pictures().join("figures.txt"), figures).unwrap();
     browser.run("location.hash = '#/vm/101'");
-    eventually("the day is drawn", || {
-        browser.run("return drawn.length >= 4") == true
-    });
+    let span_of_chart = "return document.querySelector('.u-over') && document.querySelector('.spans [aria-pressed=true]').innerText";
+    eventually("the day is drawn", || browser.run(span_of_chart) == "Day");
     let text = browser.hover_over_a_change();
     assert!(text.contains(" → ") && text.contains("cores"), "{text}");
     shoot(&browser, "vm");
