@@ -22,7 +22,7 @@ const DAY: u32 = QUARTER * QUARTERS;
 /// The number of days that must agree.
 const DAYS: usize = 3;
 /// The time without measurements after which the peaks are forgotten. The history is read for the same two weeks.
-const LONGEST_GAP: Duration = Duration::from_secs(14 * DAY as u64);
+const EXPIRES_AFTER: Duration = Duration::from_secs(14 * DAY as u64);
 /// The time in seconds before a peak at which the VM grows. A change takes one to two seconds for each step, and a
 /// cool-down can delay it by a minute.
 const LEAD: u32 = 120;
@@ -157,7 +157,7 @@ impl Forecast {
                     peak: need,
                 });
                 match ended {
-                    Some(ended) if now.since(ended.since) > LONGEST_GAP => {
+                    Some(ended) if now.since(ended.since) > EXPIRES_AFTER => {
                         self.quarters = Arc::default()
                     }
                     Some(ended) => self.store_peak(ended.quarter, ended.peak),
