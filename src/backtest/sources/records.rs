@@ -50,7 +50,8 @@ pub(crate) async fn from_records(
     ids: &[VmId],
     timeframe: Timeframe,
     methods: Methods,
-    (layout, settings): (&Layout, &Settings),
+    layout: &Layout,
+    settings: &Settings,
     done: impl Fn(usize),
 ) -> Result<Sources, String> {
     check_unique(ids, |id| format!("VM {id}"))?;
@@ -74,8 +75,7 @@ pub(crate) async fn from_records(
     // Join the agent's samples with the record of Proxmox VE. Either source alone is enough for a VM.
     let (mut by_proxmox, mut empty) = (BTreeSet::new(), Vec::new());
     for (vm, record) in vms.into_iter().zip(records) {
-        let (kind, id) = (vm.kind, vm.id);
-        let name = vm.name.clone();
+        let (kind, id, name) = (vm.kind, vm.id, vm.name.clone());
         let about_cpu = beyond_qemu(&vm).or_else(|| without_limit(&vm));
         let own = samples(layout, &vm, timeframe);
         let record = match (record, &own) {

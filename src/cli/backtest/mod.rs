@@ -121,13 +121,13 @@ fn read_sources(args: &Args, layout: &Layout, settings: &Settings) -> Result<Sou
         return sources::from_files(&args.trace, args.profile.as_deref(), methods, settings);
     }
     let progress = progress::Progress::new(args.vm.len(), "record");
-    let (node, show) = ((layout, settings), |done| progress.show(done));
     let read = block_on(sources::from_records(
         &args.vm,
         args.timeframe,
         methods,
-        node,
-        show,
+        layout,
+        settings,
+        |done| progress.show(done),
     ));
     progress.end();
     read?
