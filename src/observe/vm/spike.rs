@@ -69,7 +69,7 @@ impl Spikes {
             // A balloon frees memory too, and a peak of another size says nothing about this one.
             (self.new_peak, self.found) = (None, None);
         } else if now.peak > before.peak && at <= then + LONGEST_GAP {
-            // A peak during a longer gap is no spike, because its length is unknown.
+            // Only a peak between two close readings counts: after a long gap, the length of the peak is unknown.
             self.new_peak = Some((before.without_cache(now.peak), at));
         }
         if let Some((peak, since)) = &mut self.new_peak {
