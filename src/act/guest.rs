@@ -169,7 +169,11 @@ async fn read_memory(layout: &Layout, vm: VmId) -> Result<MemoryReading, Outcome
     match stats.and_then(|stats| Some((stats.total?, stats.last_update?))) {
         Some((total, updated)) => Ok(MemoryReading {
             in_qemu,
-            online: Mib(total.0 + inflated.0),
+            // The total of Windows includes the balloon (virtio-win: Balloon/app/memstat.cpp).
+            online: match total + inflated > in_qemu {
+                true => total,
+                false => total + inflated,
+            },
             inflated,
             updated,
         }),

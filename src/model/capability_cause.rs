@@ -30,6 +30,9 @@ pub enum CapabilityCause {
     NoDriver,
     /// The statistics of the balloon driver lack the memory.
     NoMemoryStatistics,
+    /// Windows sends no statistics. They come from a service, not from the driver (virtio-win: Balloon/sys/queue.c:
+    /// BalloonIoWrite).
+    NoBalloonService,
     /// The VM uses huge pages.
     HugePages,
     /// The VM has a device of the node.

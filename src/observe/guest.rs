@@ -2,24 +2,66 @@
 
 use std::time::Duration;
 
-use crate::model::{MemoryNeed, Mib, Moment, Reading, Source};
+use crate::model::{CapabilityCause, MemoryNeed, Mib, Moment, Reading, Source};
+use crate::pve::VmConfig;
 use crate::pve::qmp::{GuestStats, MemorySize};
 
 /// The age at which statistics are too old. Proxmox VE polls guests every 2 s.
 const STALE: Duration = Duration::from_secs(10);
 /// The smallest memory module in Proxmox VE (qemu-server: Memory.pm: foreach_dimm).
 const LEAST_MODULE: Mib = Mib(512);
-/// The amount of swap-in between two statistics that counts as shortage.
-const SWAP_IN_BYTES: u64 = 4 << 20;
+/// The amount of swapping between two statistics that counts as shortage.
+const SWAPPED_BYTES: u64 = 4 << 20;
 /// The number of major faults per second that counts as shortage. Starting a program causes fewer.
 const MAJOR_FAULTS_PER_S: f64 = 200.0;
+/// The amount reclaimed by programs that counts as shortage. Reading many files causes less.
+const RECLAIMED_BYTES: u64 = 32 << 20;
+/// The time by which statistics of Windows can be older than their stamp: one poll, and the time to collect them. The
+/// service collects the next statistics as soon as QEMU has taken the last ones (virtio-win: Balloon/app/device.cpp:
+/// WriteLoop).
+const WINDOWS_DELAY: Duration = Duration::from_secs(3);
 
-/// The number of pages reclaimed by programs that counts as shortage: 32 MiB. Reading many files causes fewer.
-const DIRECT_RECLAIMS: u64 = 8192;
+/// The operating system of a guest, as far as it changes the meaning of the statistics.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum GuestSystem {
+    /// Linux, or a system that reports like it.
+    #[default]
+    Linux,
+    /// Windows (virtio-win: Balloon/app/memstat.cpp). Its total includes the balloon, its free memory includes the file
+    /// cache, and its swap-in and major faults include the reads of files.
+    Windows,
+}
+
+impl GuestSystem {
+    /// The system according to `ostype`.
+    pub(super) fn of(config: &VmConfig) -> Self {
+        match config.is_windows() {
+            true => Self::Windows,
+            false => Self::Linux,
+        }
+    }
+
+    /// The earliest time at which the guest can have collected statistics with the stamp `at`.
+    fn collected(self, at: Moment) -> Moment {
+        match self {
+            Self::Linux => at,
+            Self::Windows => at - WINDOWS_DELAY,
+        }
+    }
+
+    /// The reason for missing statistics. `of_driver` is the reason where the driver itself sends them.
+    fn silence(self, of_driver: impl Into<String>) -> Reading<MemoryNeed> {
+        match self {
+            Self::Linux => Reading::unknown(of_driver),
+            Self::Windows => Reading::unknown(CapabilityCause::NoBalloonService),
+        }
+    }
+}
 
 /// The previous statistics of a guest, for comparison with the next ones.
 #[derive(Debug, Clone, Default)]
 pub(super) struct StatsTracker {
+    system: GuestSystem,
     last: Option<(Moment, GuestStats)>,
     signs: VmShortageSigns,
     /// Whether an allocation stalled between the last two statistics.
@@ -28,15 +70,49 @@ pub(super) struct StatsTracker {
     kills: u64,
     /// The memory that QEMU gives the guest, and the time since when.
     given: Option<(GivenMemory, Moment)>,
-    /// The memory that the guest's kernel reserves and does not count, in MiB: the memory from QEMU without offline
-    /// modules, minus the total of the kernel at the same time. Negative if the balloon driver takes pages that the
-    /// kernel still counts.
-    uncounted: Option<i64>,
+    /// The memory that the guest's kernel reserves and does not count: the memory from QEMU without offline
+    /// modules, minus the total of the kernel at the same time.
+    uncounted: Option<Mib>,
     /// An estimate from statistics of unknown age, used until `uncounted` is known. The least value counts, because a growth since
     /// the statistics adds to it.
     least_uncounted: Option<Mib>,
     /// The memory in modules, and the part of it that the guest has not brought online.
     offline: Option<(Mib, Mib)>,
+    /// Whether the total of the guest was seen to include the balloon, whatever `ostype` says.
+    counts_balloon: bool,
+    sizes: RecentSizes,
+}
+
+/// The recent sizes of a guest whose total includes the balloon. Its statistics do not show which of them it had.
+#[derive(Debug, Clone, Default)]
+struct RecentSizes {
+    /// The size and the need at the last reading.
+    last: Option<(Mib, Mib)>,
+    /// The earlier sizes, each with the first time at which another one was seen.
+    earlier: Vec<(Mib, Moment)>,
+}
+
+impl RecentSizes {
+    /// The need of a guest that has `size` at `now`, and had `available` at some time since `collected`.
+    ///
+    /// Each size since then gives another need. The result is the need between them that is closest to the last one, so a
+    /// move of the balloon alone does not change it.
+    fn need(&mut self, size: Mib, now: Moment, available: Mib, collected: Moment) -> Mib {
+        let (had, needed) = self.last.unwrap_or((size, Mib::ZERO));
+        self.earlier.extend((had != size).then_some((had, now)));
+        self.earlier.retain(|(_, until)| *until >= collected);
+        let sizes = self.earlier.iter().map(|(size, _)| *size);
+        let (least, most) = (
+            sizes.clone().fold(size, Ord::min),
+            sizes.fold(size, Ord::max),
+        );
+        let need = needed.clamp(
+            least.saturating_sub(available),
+            most.saturating_sub(available),
+        );
+        self.last = Some((size, need));
+        need
+    }
 }
 
 /// The memory that QEMU gives the guest: first the total minus the balloon, then the sizes of the boot memory and the
@@ -46,19 +122,34 @@ pub(super) type GivenMemory = (Mib, Option<MemorySize>);
 /// The signs of shortage between two statistics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct VmShortageSigns {
-    /// Whether programs waited for memory, or pages were read back from disk.
+    /// Whether programs waited for memory, or the guest swapped.
     pub(super) pressure: bool,
     /// Whether the kernel killed a program because the whole guest had no memory left.
     pub(super) out_of_memory: bool,
 }
 
 impl StatsTracker {
-    /// The need of the guest: the total of its kernel minus the available memory, plus the memory that the kernel does
-    /// not count. Modules that are not online are no need. `None` after the start of the agent, until it is known
-    /// whether the missing memory is in such modules.
+    /// A tracker for a guest with this `system`.
+    pub(super) fn new(system: GuestSystem) -> Self {
+        Self {
+            system,
+            ..Self::default()
+        }
+    }
+
+    /// The operating system of the guest.
+    pub(super) fn system(&self) -> GuestSystem {
+        self.system
+    }
+
+    /// The need and the available memory of the guest. The need is the total of its kernel minus the available memory,
+    /// plus the memory that the kernel does not count. The balloon and modules that are not online are no need.
     ///
     /// Only values of the same time are compared. The statistics can be seconds old while the balloon has moved since;
     /// the difference would then hide the need.
+    ///
+    /// # Errors
+    /// After the start of the agent, until it is known why the guest's total differs from the memory in QEMU.
     fn need(
         &mut self,
         given: GivenMemory,
@@ -66,7 +157,7 @@ impl StatsTracker {
         now: Moment,
         stats: &GuestStats,
         available: Mib,
-    ) -> Option<Mib> {
+    ) -> Result<(Mib, Mib), &'static str> {
         let (has, modules) = given;
         let since = match self.given {
             Some((known, since)) if known == given => since,
@@ -76,33 +167,57 @@ impl StatsTracker {
             }
         };
         let Some(total) = stats.total else {
-            return Some(has.saturating_sub(available));
+            return Ok((has.saturating_sub(available), available));
         };
-        if let Some(modules) = modules {
-            // The times of statistics are rounded down to seconds, so these are newer than the memory's size.
-            let is_newer = at > since;
-            let uncounted = has.0 as i64 - total.0 as i64;
-            let offline = missing_modules(uncounted, modules);
-            // A total that contains the modules proves that they are online.
-            if is_newer || (offline == Mib::ZERO && self.offline(modules).is_none()) {
-                self.offline = Some((modules.plugged, offline));
-            }
-            let missing = has.saturating_sub(total);
-            self.least_uncounted = Some(
-                self.least_uncounted
-                    .map_or(missing, |least| least.min(missing)),
-            );
-            if is_newer {
-                self.uncounted = Some(uncounted - offline.0 as i64);
-            }
+        // The times of statistics are rounded down to seconds, so these are newer than the memory's size.
+        let is_newer = self.system.collected(at) > since;
+        if is_newer {
+            self.counts_balloon = total > has;
         }
-        let needed = match self.uncounted {
-            Some(uncounted @ 0..) => total + Mib(uncounted as u64),
-            Some(uncounted) => total.saturating_sub(Mib(uncounted.unsigned_abs())).max(has),
-            None if modules.is_some_and(|modules| self.offline(modules).is_none()) => return None,
-            None => total + self.least_uncounted.unwrap_or(has.saturating_sub(total)),
-        };
-        Some(needed.saturating_sub(available))
+        let counts_balloon = self.counts_balloon || self.system == GuestSystem::Windows;
+        let is_first = self.least_uncounted.is_none();
+
+        let mut offline = Some(Mib::ZERO);
+        if let Some(modules) = modules {
+            // Either the statistics are older than a move of the balloon, or the total includes the balloon.
+            if is_first && total > has && !counts_balloon {
+                return Err("the guest has not reported its memory with this balloon yet");
+            }
+            // Of its boot memory, Linux reserves a 64th (`struct page`). Windows counts its own structures as used.
+            let (expected, reserved) = match counts_balloon {
+                true => (modules.total(), Mib::ZERO),
+                false => (has, Mib(modules.base.0 / 64)),
+            };
+            self.compare_total(expected.saturating_sub(total), reserved, modules, is_newer);
+            offline = self.offline(modules);
+        }
+        if offline.is_none() && self.uncounted.is_none() && self.sizes.last.is_none() {
+            return Err("the guest has not reported yet which memory modules it uses");
+        }
+
+        if counts_balloon {
+            let size = has.saturating_sub(offline.unwrap_or_default());
+            let need = self.sizes.need(size, now, available, at - WINDOWS_DELAY);
+            return Ok((need, size.saturating_sub(need)));
+        }
+        let uncounted = self.uncounted.or(self.least_uncounted);
+        let needed = total + uncounted.unwrap_or(has.saturating_sub(total));
+        Ok((needed.saturating_sub(available), available))
+    }
+
+    /// Divides the memory that is `missing` in the guest's total into offline modules and the reserve of its kernel.
+    /// The reserve is at least `reserved`. `is_newer` says whether the total is newer than the memory's size.
+    fn compare_total(&mut self, missing: Mib, reserved: Mib, modules: MemorySize, is_newer: bool) {
+        let offline = missing_modules(missing.saturating_sub(reserved), modules);
+        // A total that contains the modules proves that they are online.
+        if is_newer || (offline == Mib::ZERO && self.offline(modules).is_none()) {
+            self.offline = Some((modules.plugged, offline));
+        }
+        let least = self.least_uncounted.unwrap_or(missing);
+        self.least_uncounted = Some(least.min(missing));
+        if is_newer {
+            self.uncounted = Some(missing.saturating_sub(offline));
+        }
     }
 
     /// The memory of plugged modules that the guest has not brought online; `None` until the guest has reported its
@@ -150,12 +265,18 @@ impl StatsTracker {
             false => 0,
         };
         self.kills = self.kills.saturating_add(kills);
+        let swaps = match self.system {
+            GuestSystem::Linux => {
+                rise(stats.swap_in, before.swap_in) > SWAPPED_BYTES
+                    || (seconds > 0.0 && faults / seconds > MAJOR_FAULTS_PER_S)
+            }
+            GuestSystem::Windows => rise(stats.swap_out, before.swap_out) > SWAPPED_BYTES,
+        };
         self.signs = VmShortageSigns {
             out_of_memory: kills > 0,
             pressure: has_stalled
-                || rise(stats.direct_reclaims, before.direct_reclaims) > DIRECT_RECLAIMS
-                || rise(stats.swap_in, before.swap_in) > SWAP_IN_BYTES
-                || (seconds > 0.0 && faults / seconds > MAJOR_FAULTS_PER_S),
+                || rise(stats.direct_reclaims, before.direct_reclaims) > RECLAIMED_BYTES
+                || swaps,
         };
         self.signs
     }
@@ -163,12 +284,10 @@ impl StatsTracker {
 
 /// The part of the plugged modules that the guest's kernel does not count, in whole modules.
 ///
-/// Of its boot memory, the kernel reserves a 64th (`struct page`), which is subtracted. Further reserved memory, such
-/// as that for a crash kernel, is assumed to be less than a module, so the result is rounded down.
-fn missing_modules(uncounted: i64, memory: MemorySize) -> Mib {
-    let own = memory.base.0 / 64;
-    let missing = (uncounted.max(0) as u64).saturating_sub(own);
-    let modules = missing / LEAST_MODULE.0;
+/// Further reserved memory, such as that for a crash kernel, is assumed to be less than a module, so the result is
+/// rounded down.
+fn missing_modules(missing: Mib, memory: MemorySize) -> Mib {
+    let modules = missing.0 / LEAST_MODULE.0;
     Mib(modules * LEAST_MODULE.0).min(memory.plugged)
 }
 
@@ -181,22 +300,24 @@ pub(super) fn need(
     now: Moment,
     tracker: &mut StatsTracker,
 ) -> Reading<MemoryNeed> {
+    let system = tracker.system;
     let Some(at) = stats.last_update else {
-        return Reading::unknown("the guest's balloon driver does not answer");
+        return system.silence("the guest's balloon driver does not answer");
     };
     let age = now.since(at);
     if age > STALE {
-        return Reading::unknown(format!(
+        return system.silence(format!(
             "the guest's balloon driver has not answered for {} s",
             age.as_secs()
         ));
     }
     let Some(available) = stats.available else {
-        return Reading::unknown("the guest does not report its available memory");
+        return system.silence("the guest does not report its available memory");
     };
     let signs = tracker.signs(at, stats);
-    let Some(need) = tracker.need(given, at, now, stats, available) else {
-        return Reading::unknown("the guest has not reported yet which memory modules it uses");
+    let (need, available) = match tracker.need(given, at, now, stats, available) {
+        Ok(sizes) => sizes,
+        Err(why) => return Reading::unknown(why),
     };
     let need = MemoryNeed {
         need,

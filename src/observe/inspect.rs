@@ -19,7 +19,7 @@ use crate::pve::{
 };
 
 use super::container;
-use super::guest::{self, StatsTracker};
+use super::guest::{self, GuestSystem, StatsTracker};
 
 /// The number of attempts if the QMP monitor serves another client or answers late.
 const TRIES: u32 = 10;
@@ -111,6 +111,7 @@ pub async fn inspect(
     let can = capabilities(&config, running, wish);
     let answers = answers.unwrap_or_else(|| Err(CapabilityCause::NotRunning.into()));
     let automatic = runs && config.is_auto_ballooned() && can.balloon.obstacle().is_none();
+    let system = GuestSystem::of(&config);
     Ok(Inspection {
         vmid: vm,
         kind: config.kind(),
@@ -119,9 +120,9 @@ pub async fn inspect(
         can,
         advice: advise(config.next(), &places, wish, levers(own)),
         pending: config.pending.clone(),
-        hints: balloon_remarks(answers.as_ref().ok(), automatic),
+        hints: balloon_remarks(answers.as_ref().ok(), system, automatic),
         balloon: answers.as_ref().ok().and_then(balloon_size),
-        need: answers.and_then(|answers| need(answers, now)),
+        need: answers.and_then(|answers| need(answers, system, now)),
         config,
     })
 }
@@ -131,10 +132,13 @@ fn balloon_size(answers: &Answers) -> Option<Mib> {
 }
 
 /// The remarks about a VM. `automatic`: Proxmox VE also changes its balloon.
-fn balloon_remarks(answers: Option<&Answers>, automatic: bool) -> Vec<String> {
+fn balloon_remarks(answers: Option<&Answers>, system: GuestSystem, automatic: bool) -> Vec<String> {
     let stats = answers.and_then(|answers| answers.guest_stats.as_ref().ok()?.as_ref());
     let automatic = automatic.then(|| AUTO_BALLOONING.to_owned());
-    let cache = stats.and_then(own_cache);
+    // Windows reports only the part of its file cache that is in use at the moment.
+    let cache = stats
+        .filter(|_| system == GuestSystem::Linux)
+        .and_then(own_cache);
     cache.into_iter().chain(automatic).collect()
 }
 
@@ -246,11 +250,11 @@ async fn monitor_answers(layout: &Layout, vm: VmId) -> Result<Answers, String> {
 
 /// The least size of the balloon for the guest. It includes modules that the guest has not brought online, as the size
 /// of the balloon does.
-fn need(answers: Answers, now: Moment) -> Result<Mib, String> {
+fn need(answers: Answers, system: GuestSystem, now: Moment) -> Result<Mib, String> {
     let both = answers.balloon?.zip(answers.guest_stats?);
     let (balloon, stats) = both.ok_or(CapabilityCause::NoBalloonDevice)?;
     let given = (balloon.actual, None);
-    match guest::need(given, &stats, now, &mut StatsTracker::default()) {
+    match guest::need(given, &stats, now, &mut StatsTracker::new(system)) {
         Reading::Known { value, .. } => Ok(value.need),
         Reading::Unknown(why) => Err(why),
     }

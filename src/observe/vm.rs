@@ -19,7 +19,7 @@ use crate::pve::qmp::{Answers, Questions};
 use crate::pve::{GuestResources, Running, TargetSize, VmConfig, capabilities};
 
 use super::clock::TimePoint;
-use super::guest::{self, StatsTracker};
+use super::guest::{self, GuestSystem, StatsTracker};
 use super::meter::CpuMeter;
 use super::monitors::{GuestState, Question};
 use super::reader::{CpuTime, ProcessNumbers};
@@ -167,7 +167,8 @@ impl VmTracker {
     /// Stores the answers of QEMU.
     pub(super) fn answered(&mut self, point: TimePoint, answers: Result<Answers, String>) {
         let answers = answers.map(|mut answers| {
-            self.cache_misses.record(point.own, &answers);
+            self.cache_misses
+                .record(point.own, &answers, self.tracker.system());
             answers.guest_stats = answers.guest_stats.and_then(|stats| match stats {
                 Some(mut stats) => {
                     stats.last_update = match stats.last_update {
@@ -240,6 +241,7 @@ impl VmTracker {
         if self.pid.replace(process.pid) != Some(process.pid) {
             *self = Self {
                 pid: self.pid,
+                tracker: StatsTracker::new(GuestSystem::of(config)),
                 answers: self.answers.take(),
                 stamp_time: self.stamp_time,
                 ..Self::default()

@@ -40,6 +40,7 @@ impl fmt::Display for CapabilityCause {
             Self::NoBalloonDevice => f.write_str("QEMU has no balloon device"),
             Self::NoDriver => f.write_str("the guest's balloon driver does not answer"),
             Self::NoMemoryStatistics => f.write_str("the guest's balloon driver does not report the guest's memory"),
+            Self::NoBalloonService => f.write_str("Windows reports its memory only while the balloon driver of virtio-win is installed and its service BalloonService runs (`blnsvr.exe -i` installs it)"),
             Self::HugePages => f.write_str("the VM's memory is in huge pages, which a balloon cannot give back"),
             Self::Passthrough => f.write_str("a device is passed through to the VM, which pins the VM's memory"),
             Self::PinnedByArgs => f.write_str("the VM's args keep all of its memory on the node (locked, preallocated or in huge pages)"),

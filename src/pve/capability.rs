@@ -117,23 +117,27 @@ fn balloon(config: &VmConfig, running: &Running<'_>, wish: TargetSize) -> Capabi
         Ok(answers) => answers,
         Err(why) => return Capability::blocked_by(why),
     };
+    let silent = |why: CapabilityCause| match config.is_windows() {
+        true => Capability::blocked_by(CapabilityCause::NoBalloonService),
+        false => Capability::blocked_by(why),
+    };
     let last_update = match &answers.guest_stats {
         Ok(Some(stats))
             if stats.last_update.is_some()
                 && stats.total.is_none()
                 && stats.available.is_none() =>
         {
-            return Capability::blocked_by(CapabilityCause::NoMemoryStatistics);
+            return silent(CapabilityCause::NoMemoryStatistics);
         }
         Ok(Some(stats)) => stats.last_update,
         Ok(None) => return Capability::blocked_by(CapabilityCause::NoBalloonDevice),
         Err(why) => return Capability::blocked_by(why.clone()),
     };
     match last_update.map(|at| running.now.since(at)) {
-        None => return Capability::blocked_by(CapabilityCause::NoDriver),
+        None => return silent(CapabilityCause::NoDriver),
         Some(age) if age > SILENT => {
             let seconds = age.as_secs();
-            return Capability::blocked_by(CapabilityCause::DriverSilent { seconds });
+            return silent(CapabilityCause::DriverSilent { seconds });
         }
         Some(_) => {}
     }

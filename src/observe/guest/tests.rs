@@ -10,6 +10,7 @@ fn stats(seconds: u64) -> GuestStats {
         available: Some(Mib(1000)),
         disk_caches: Some(Mib(900)),
         swap_in: Some(0),
+        swap_out: Some(0),
         major_faults: Some(10),
         oom_kills: Some(0),
         alloc_stalls: Some(0),
@@ -19,7 +20,11 @@ fn stats(seconds: u64) -> GuestStats {
 
 /// The need according to statistics that `change` derived from calm ones two seconds before.
 fn after(change: impl FnOnce(&mut GuestStats)) -> MemoryNeed {
-    let mut tracker = StatsTracker::default();
+    after_on(GuestSystem::Linux, change)
+}
+
+fn after_on(system: GuestSystem, change: impl FnOnce(&mut GuestStats)) -> MemoryNeed {
+    let mut tracker = StatsTracker::new(system);
     let given = (Mib(4096), None);
     need(given, &stats(0), NOW, &mut tracker);
     let mut later = stats(2);
@@ -129,27 +134,97 @@ fn statistics_from_before_a_balloon_moved_are_not_held_against_its_new_size() {
 }
 
 #[test]
-fn a_guest_seen_for_the_first_time_after_its_balloon_moved_needs_no_less_than_its_kernel_counts() {
-    let seen = need_at(&mut StatsTracker::default(), 1, 1024, &reported(0, 2048));
-    assert_eq!(seen, Mib(500));
+fn a_first_total_above_the_balloon_gives_no_need_until_newer_statistics_explain_it() {
+    let memory = MemorySize {
+        base: Mib(2048),
+        plugged: Mib::ZERO,
+    };
+    // The balloon of Linux has just moved, or the guest is a Windows with another `ostype`.
+    for (first, next) in [
+        (reported(0, 2048), reported(2, 1024)),
+        (of_windows(0, 2048, 424), of_windows(2, 2048, 424)),
+    ] {
+        let mut tracker = StatsTracker::default();
+        let now = NOW + Duration::from_secs(1);
+        let seen = need((Mib(1024), Some(memory)), &first, now, &mut tracker);
+        assert_eq!(seen.value(), None);
+        assert_eq!(need_at(&mut tracker, 3, 1024, &next), Mib(600));
+    }
+}
+
+/// The statistics of Windows with the stamp `at`. The balloon lowers only the available memory.
+fn of_windows(at: u64, total: u64, available: u64) -> GuestStats {
+    GuestStats {
+        total: Some(Mib(total)),
+        available: Some(Mib(available)),
+        ..stats(at)
+    }
 }
 
 #[test]
-fn a_driver_that_takes_pages_without_telling_the_kernel_makes_no_need_look_small() {
-    // As on Windows: the total stays the same, and only the available memory decreases.
-    let windows = |at, available| GuestStats {
-        total: Some(Mib(2048)),
-        available: Some(Mib(available)),
-        ..stats(at)
+fn the_balloon_of_windows_is_no_need_at_the_first_reading_or_while_it_moves() {
+    let mut tracker = StatsTracker::new(GuestSystem::Windows);
+    // The second, the balloon, the stamp, the reported available memory, and the need.
+    for (second, has, stamp, available, expected) in [
+        (0, 1024, 0, 424, 600),
+        // A shrink. Statistics with a newer stamp still show the old size.
+        (4, 768, 2, 424, 600),
+        (5, 768, 5, 424, 600),
+        (7, 768, 7, 168, 600),
+        (9, 768, 9, 68, 700),
+        // A growth.
+        (10, 1536, 9, 68, 700),
+        (11, 1536, 11, 68, 700),
+        (13, 1536, 13, 836, 700),
+        (15, 1536, 15, 736, 800),
+        // A rise that the move cannot explain is seen at once.
+        (16, 1436, 16, 136, 1300),
+    ] {
+        let now = NOW + Duration::from_secs(second);
+        let stats = of_windows(stamp, 2048, available);
+        let seen = need((Mib(has), None), &stats, now, &mut tracker);
+        let seen = seen.value().unwrap();
+        let expected = (Mib(expected), Some(Mib(has - expected)));
+        assert_eq!((seen.need, seen.available), expected, "at {second} s");
+    }
+}
+
+#[test]
+fn a_module_that_windows_does_not_use_is_found_beside_a_balloon() {
+    let mut tracker = StatsTracker::new(GuestSystem::Windows);
+    let mut seen = |second, plugged, total, available| {
+        let memory = MemorySize {
+            base: Mib(2048),
+            plugged: Mib(plugged),
+        };
+        let given = (Mib(1024 + plugged), Some(memory));
+        let now = NOW + Duration::from_secs(second);
+        let seen = need(
+            given,
+            &of_windows(second, total, available),
+            now,
+            &mut tracker,
+        );
+        assert_eq!(seen.value().unwrap().need, Mib(600), "at {second} s");
+        tracker.offline(memory)
     };
-    let mut tracker = StatsTracker::default();
-    need_at(&mut tracker, 0, 1024, &windows(0, 424));
-    assert_eq!(need_at(&mut tracker, 3, 1024, &windows(2, 424)), Mib(600));
-    assert!(need_at(&mut tracker, 4, 768, &windows(2, 424)) >= Mib(600));
-    assert!(need_at(&mut tracker, 6, 768, &windows(6, 168)) >= Mib(600));
-    assert_eq!(need_at(&mut tracker, 9, 768, &windows(8, 168)), Mib(600));
-    assert!(need_at(&mut tracker, 10, 1536, &windows(8, 168)) >= Mib(600));
-    assert!(need_at(&mut tracker, 12, 1536, &windows(12, 936)) >= Mib(600));
+    assert_eq!(seen(0, 0, 2048, 424), Some(Mib::ZERO));
+    assert_eq!(seen(1, 512, 2048, 424), None);
+    assert_eq!(seen(3, 512, 2048, 424), None, "collected before the plug");
+    assert_eq!(seen(5, 512, 2048, 424), Some(Mib(512)));
+    assert_eq!(seen(9, 512, 2560, 936), Some(Mib::ZERO));
+}
+
+#[test]
+fn windows_is_short_when_it_writes_pages_out_and_not_when_it_reads_files() {
+    let reads = |s: &mut GuestStats| (s.swap_in, s.major_faults) = (Some(1 << 30), Some(9000));
+    assert!(!after_on(GuestSystem::Windows, reads).pressure);
+    assert!(after_on(GuestSystem::Windows, |s| s.swap_out = Some(5 << 20)).pressure);
+}
+
+#[test]
+fn a_few_mebibytes_of_direct_reclaim_are_no_shortage() {
+    assert!(!after(|s| s.direct_reclaims = Some(8 << 20)).pressure);
 }
 
 #[test]
@@ -159,7 +234,7 @@ fn every_sign_of_shortage_is_seen_and_an_oom_kill_is_the_worst() {
         |s| s.swap_in = Some(5 << 20),
         |s| s.major_faults = Some(1000),
         |s| s.alloc_stalls = Some(1),
-        |s| s.direct_reclaims = Some(20_000),
+        |s| s.direct_reclaims = Some(33 << 20),
     ];
     for change in signs {
         let seen = after(change);

@@ -2,10 +2,14 @@
 //!
 //! The statistics of a guest do not show whether its cache is too small: `read()` causes no page fault. QEMU counts the
 //! reads for every kind of storage.
+//!
+//! Windows reports its cache as free memory. So its cache counts as full, except after a growth, until the guest has read
+//! as much as it got.
 
 use std::time::Duration;
 
 use crate::model::{Mib, Moment};
+use crate::observe::guest::GuestSystem;
 use crate::pve::qmp::{Answers, GuestStats};
 
 /// The age of the last reading at which a query includes the counter again. pvestatd reads the counter every 10 s, too.
@@ -20,7 +24,9 @@ const LITTLE_FREE: Mib = Mib(256);
 #[derive(Debug, Default)]
 pub(super) struct CacheMisses {
     /// The memory of the guest at the last answer.
-    size: Mib,
+    size: Option<Mib>,
+    /// The memory that Windows got and cannot have filled with its reads yet.
+    unfilled: Mib,
     /// The time of the last reading of the counter, and its value in bytes.
     last: Option<(Moment, u64)>,
     /// The amount read per second in the last two intervals.
@@ -31,16 +37,20 @@ pub(super) struct CacheMisses {
 
 impl CacheMisses {
     /// Adds the answers that QEMU gave at `now`.
-    pub(super) fn record(&mut self, now: Moment, answers: &Answers) {
+    pub(super) fn record(&mut self, now: Moment, answers: &Answers, system: GuestSystem) {
         let (Ok(Some(balloon)), Ok(Some(stats))) = (&answers.balloon, &answers.guest_stats) else {
             return;
         };
-        let is_full = is_cache_full(stats);
+        let is_windows = system == GuestSystem::Windows;
+        let is_full = is_windows || is_cache_full(stats);
+        let had = self.size.unwrap_or(balloon.actual);
+        let unfilled = (self.unfilled + balloon.actual).saturating_sub(had);
         let has_failed = self.is_due && !matches!(answers.disk_reads, Some(Ok(_)));
-        if !is_full || has_failed || balloon.actual > self.size {
+        if !is_full || has_failed || balloon.actual > had {
             *self = Self::default();
         }
-        self.size = balloon.actual;
+        self.size = Some(balloon.actual);
+        self.unfilled = if is_windows { unfilled } else { Mib::ZERO };
 
         if let Some(Ok(bytes)) = answers.disk_reads
             && is_full
@@ -48,7 +58,10 @@ impl CacheMisses {
             let rate = self.last.replace((now, bytes)).and_then(|(then, before)| {
                 // The counter falls if a disk is removed.
                 let read = bytes.checked_sub(before)?;
+                let was_full = self.unfilled == Mib::ZERO;
+                self.unfilled = self.unfilled.saturating_sub(Mib::from_bytes(read));
                 read.checked_div(now.since(then).as_secs())
+                    .filter(|_| was_full)
             });
             self.rates = [self.rates[1], rate.map(Mib::from_bytes)];
         }
@@ -83,6 +96,15 @@ mod tests {
         end: u64,
         guest: impl Fn(u64) -> [u64; 3],
     ) -> (Option<Mib>, u32) {
+        measured_on(GuestSystem::Linux, seconds, end, guest)
+    }
+
+    fn measured_on(
+        system: GuestSystem,
+        seconds: usize,
+        end: u64,
+        guest: impl Fn(u64) -> [u64; 3],
+    ) -> (Option<Mib>, u32) {
         let (mut misses, mut readings) = (CacheMisses::default(), 0);
         for second in (0..=end).step_by(seconds) {
             let [actual, free, read] = guest(second).map(Mib);
@@ -101,7 +123,11 @@ mod tests {
                 ..Answers::timed_out()
             };
             readings += u32::from(misses.is_due);
-            misses.record(Moment::default() + Duration::from_secs(second), &answers);
+            misses.record(
+                Moment::default() + Duration::from_secs(second),
+                &answers,
+                system,
+            );
         }
         (misses.per_second(), readings)
     }
@@ -125,6 +151,15 @@ mod tests {
     #[test]
     fn the_disks_of_a_guest_with_free_memory_are_not_queried() {
         assert_eq!(measured(300, |second| [4096, 400, 40 * second]), (None, 0));
+    }
+
+    #[test]
+    fn the_cache_of_windows_is_full_until_a_growth_and_again_when_it_has_read_that_much() {
+        let guest = |second| [if second < 60 { 4096 } else { 6144 }, 2000, 40 * second];
+        let reads = |end| measured_on(GuestSystem::Windows, 5, end, guest).0;
+        assert_eq!(reads(35), Some(Mib(40)));
+        assert_eq!(reads(130), None, "2 GiB take 51 s");
+        assert_eq!(reads(160), Some(Mib(40)));
     }
 
     #[test]

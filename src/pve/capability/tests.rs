@@ -33,6 +33,7 @@ fn answers(base: u64, modules: u64, silence: Option<u64>) -> Answers {
             available: Some(Mib(512)),
             disk_caches: None,
             swap_in: None,
+            swap_out: None,
             major_faults: None,
             oom_kills: None,
             alloc_stalls: None,

@@ -155,13 +155,15 @@ pub struct GuestStats {
     pub disk_caches: Option<Mib>,
     /// The bytes that were swapped in since the guest started.
     pub swap_in: Option<u64>,
+    /// The bytes that were swapped out since the guest started.
+    pub swap_out: Option<u64>,
     /// The number of page faults that required a read from disk.
     pub major_faults: Option<u64>,
     /// The number of programs that the kernel killed because of missing memory.
     pub oom_kills: Option<u64>,
     /// The number of times that a program waited for the kernel to free memory.
     pub alloc_stalls: Option<u64>,
-    /// The number of pages that programs had to reclaim themselves.
+    /// The bytes that programs had to reclaim themselves (kernel: drivers/virtio/virtio_balloon.c).
     pub direct_reclaims: Option<u64>,
 }
 
@@ -285,6 +287,7 @@ struct RawValues {
     stat_available_memory: Statistic,
     stat_disk_caches: Statistic,
     stat_swap_in: Statistic,
+    stat_swap_out: Statistic,
     stat_major_faults: Statistic,
     stat_oom_kills: Statistic,
     stat_alloc_stalls: Statistic,
@@ -321,6 +324,7 @@ impl From<RawStats> for GuestStats {
             available: stats.stat_available_memory.mib(),
             disk_caches: stats.stat_disk_caches.mib(),
             swap_in: stats.stat_swap_in.0,
+            swap_out: stats.stat_swap_out.0,
             major_faults: stats.stat_major_faults.0,
             oom_kills: stats.stat_oom_kills.0,
             alloc_stalls: stats.stat_alloc_stalls.0,

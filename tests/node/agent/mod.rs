@@ -11,6 +11,7 @@ mod time_limits;
 mod turns;
 mod unrecorded;
 mod waits_for_nothing;
+mod windows;
 use crate::support;
 
 use serde_json::Value;

@@ -2,7 +2,8 @@
 //! and its OOM killer. The functions have no side effects; the time is an argument.
 //!
 //! The sizes are those of the recorded guest (Linux 6, 2 GiB): 100 MiB and 1.6 % of the boot memory never appear in
-//! MemTotal, the idle system uses 60 MiB, and MemAvailable is MemFree minus the kernel's reserve of 74 MiB.
+//! MemTotal, the idle system uses 60 MiB, and MemAvailable is MemFree minus the kernel's reserve of 74 MiB. Windows uses
+//! its memory in the same way, but reports it as the balloon service of virtio-win does.
 
 use super::load::Demand;
 use super::machine::{BOOT_S, GuestStatistics, MIB, Machine, Wish};
@@ -18,12 +19,18 @@ const READ_MIB_PER_S: f64 = 300.0;
 const SWAP_MIB_PER_S: f64 = 100.0;
 /// The share of its demand that a service still uses after the OOM killer ended it.
 const AFTER_OOM: f64 = 0.3;
+/// The most that Windows reports as cache, in MiB. The rest is on its standby list.
+const CACHE_BYTES_MIB: f64 = 128.0;
+/// The number of disk reads for one MiB of a file.
+const READS_PER_MIB: f64 = 16.0;
 
 /// The state of a guest's kernel. Sizes in MiB.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Guest {
     /// The behaviour of the guest.
     pub(crate) spec: GuestSpec,
+    /// Whether the guest is Windows.
+    pub(crate) is_windows: bool,
     /// The used anonymous memory.
     pub(crate) anonymous: f64,
     /// The used shared memory.
@@ -42,6 +49,8 @@ pub(crate) struct Guest {
     pub(crate) short_s: f64,
     counters: Counters,
     polled_at: Option<f64>,
+    /// The statistics that the balloon service of Windows has collected for the next poll.
+    collected: Option<GuestStatistics>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -52,6 +61,7 @@ struct Counters {
     minor_faults: f64,
     stalls: f64,
     reclaimed_pages: f64,
+    disk_reads_mib: f64,
 }
 
 /// The guest's reaction to the unplug of a device.
@@ -195,6 +205,10 @@ impl Guest {
         self.cache = (self.cache - evicted).min(demand.files_mib);
         let read = (READ_MIB_PER_S * dt).min((demand.files_mib.min(left) - self.cache).max(0.0));
         self.cache += read;
+        if demand.files_mib > self.cache {
+            let missed = 1.0 - self.cache / demand.files_mib;
+            self.counters.disk_reads_mib += demand.reads_mib_per_s * missed * dt;
+        }
         self.count(evicted, (self.anonymous - before).max(0.0), left, dt);
         self.peak = self.peak.max(self.memory(machine).resident);
     }
@@ -276,17 +290,17 @@ impl Guest {
             total,
             free,
             available: (free + self.cache - reserve).max(0.0).min(total),
-            resident: (used + self.cache).min(total).max(0.0),
+            // Windows writes zeroes to its free pages.
+            resident: match self.is_windows {
+                true => total,
+                false => (used + self.cache).min(total).max(0.0),
+            },
         }
     }
 
     /// Sends statistics if the device requests them and they are due.
     pub(crate) fn report(&mut self, machine: &mut Machine, now: f64, unix_s: u64) {
-        let mut memory = self.memory(machine);
-        if let Some(claims) = self.spec.claims_mib {
-            memory.available = (memory.total - claims).max(0.0);
-            memory.free = memory.free.min(memory.available);
-        }
+        let present = self.statistics(machine);
         let Some(balloon) = machine.balloon.as_mut() else {
             return;
         };
@@ -298,10 +312,29 @@ impl Guest {
             return;
         }
         self.polled_at = Some(now);
-        let bytes = |mib: f64| (mib.max(0.0) * MIB as f64) as u64 / 4096 * 4096;
+        let sent = match (self.is_windows, self.spec.balloon_service) {
+            (false, _) => present,
+            // The service collects statistics when the last ones are taken (Balloon/app/device.cpp: WriteLoop).
+            (true, true) => self.collected.replace(present).unwrap_or(present),
+            // The driver itself sends one buffer without values (Balloon/sys/balloon.c: BalloonInit).
+            (true, false) => {
+                (balloon.statistics).get_or_insert(GuestStatistics::empty(unix_s));
+                return;
+            }
+        };
+        balloon.statistics = Some(GuestStatistics { at: unix_s, ..sent });
+    }
+
+    /// The present statistics, without their time.
+    fn statistics(&self, machine: &Machine) -> GuestStatistics {
+        let mut memory = self.memory(machine);
+        if let Some(claims) = self.spec.claims_mib {
+            memory.available = (memory.total - claims).max(0.0);
+            memory.free = memory.free.min(memory.available);
+        }
         let counters = self.counters;
-        balloon.statistics = Some(GuestStatistics {
-            at: unix_s,
+        let linux = GuestStatistics {
+            at: 0,
             total: bytes(memory.total),
             free: bytes(memory.free),
             available: bytes(memory.available),
@@ -312,14 +345,43 @@ impl Guest {
             minor_faults: counters.minor_faults as u64,
             oom_kills: self.oom_kills,
             alloc_stalls: counters.stalls as u64,
-            direct_reclaims: counters.reclaimed_pages as u64,
-        });
+            direct_reclaims: (counters.reclaimed_pages * PAGE) as u64,
+        };
+        if !self.is_windows {
+            return linux;
+        }
+        // As in Balloon/app/memstat.cpp: `ullTotalPhys` includes the balloon, `ullAvailPhys` the standby list, and the
+        // pages that were read in include those of files.
+        let offline = machine.modules.iter().filter(|module| !module.online);
+        let caches = bytes(self.cache.min(CACHE_BYTES_MIB));
+        let free = linux.available.saturating_sub(caches);
+        GuestStatistics {
+            total: machine.ram() - offline.map(|module| module.size).sum::<u64>() - MIB,
+            free,
+            available: free + caches / 2,
+            caches,
+            swap_in: linux.swap_in + self.bytes_read(),
+            swap_out: linux.swap_out,
+            major_faults: linux.major_faults + (counters.disk_reads_mib * READS_PER_MIB) as u64,
+            minor_faults: linux.minor_faults,
+            ..GuestStatistics::empty(0)
+        }
+    }
+
+    /// The bytes that the programs have read from the disk.
+    pub(crate) fn bytes_read(&self) -> u64 {
+        bytes(self.counters.disk_reads_mib)
     }
 
     /// The number of major faults.
     pub(crate) fn major_faults(&self) -> u64 {
         self.counters.major_faults as u64
     }
+}
+
+/// `mib` in bytes of whole pages.
+fn bytes(mib: f64) -> u64 {
+    (mib.max(0.0) * MIB as f64) as u64 / 4096 * 4096
 }
 
 fn set_online(machine: &mut Machine, id: &str) {
@@ -382,6 +444,23 @@ mod tests {
         }
         assert!(machine.actual() > 1500 * MIB, "{}", machine.actual() / MIB);
         assert_eq!(guest.oom_kills, 0);
+    }
+
+    #[test]
+    fn windows_reports_its_balloon_as_used_its_cache_as_free_and_all_one_poll_late() {
+        let mut machine = machine(&[("memory", "8192"), ("balloon", "4096")]);
+        let mut guest = Guest::settled(GuestSpec::default(), &mut machine, &demand(1000.0));
+        (guest.is_windows, guest.cache) = (true, 2500.0);
+        let mut poll = |guest: &mut Guest, second: u32| {
+            guest.report(&mut machine, second.into(), second.into());
+            machine.balloon.as_ref().unwrap().statistics.unwrap()
+        };
+        let first = poll(&mut guest, 0);
+        assert_eq!(first.total / MIB, 8191);
+        assert!((2500..3096).contains(&(first.free / MIB)), "{first:?}");
+        guest.counters.disk_reads_mib = 10.0;
+        assert_eq!(poll(&mut guest, 2), GuestStatistics { at: 2, ..first });
+        assert_eq!(poll(&mut guest, 4).swap_in, 10 * MIB);
     }
 
     #[test]

@@ -19,6 +19,8 @@ pub(crate) struct Demand {
     pub(crate) emulator_cpu: f64,
     /// The size of the files that are read again and again, in MiB.
     pub(crate) files_mib: f64,
+    /// See [`Load::reads_mib_per_s`].
+    pub(crate) reads_mib_per_s: f64,
 }
 
 impl Demand {
@@ -31,6 +33,7 @@ impl Demand {
             threads: load.threads,
             emulator_cpu: load.emulator_cpu.max(0.0),
             files_mib: load.files_mib.max(0.0),
+            reads_mib_per_s: load.reads_mib_per_s.max(0.0),
         })
     }
 

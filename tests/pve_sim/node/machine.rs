@@ -66,7 +66,10 @@ pub(crate) struct Balloon {
     pub(crate) statistics: Option<GuestStatistics>,
 }
 
-/// The statistics of the guest's balloon driver.
+/// The value of a statistic that the guest does not report.
+pub(crate) const UNKNOWN: u64 = u64::MAX;
+
+/// The statistics of the guest's balloon driver. Each value can be [`UNKNOWN`].
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) struct GuestStatistics {
     /// The time in seconds since 1970.
@@ -91,8 +94,35 @@ pub(crate) struct GuestStatistics {
     pub(crate) oom_kills: u64,
     /// The number of allocations that had to wait.
     pub(crate) alloc_stalls: u64,
-    /// The number of pages that programs had to reclaim themselves.
+    /// The number of bytes that programs had to reclaim themselves.
     pub(crate) direct_reclaims: u64,
+}
+
+impl GuestStatistics {
+    /// Statistics without values, received at `at`.
+    pub(crate) fn empty(at: u64) -> Self {
+        Self {
+            at,
+            total: UNKNOWN,
+            free: UNKNOWN,
+            available: UNKNOWN,
+            caches: UNKNOWN,
+            swap_in: UNKNOWN,
+            swap_out: UNKNOWN,
+            major_faults: UNKNOWN,
+            minor_faults: UNKNOWN,
+            oom_kills: UNKNOWN,
+            alloc_stalls: UNKNOWN,
+            direct_reclaims: UNKNOWN,
+        }
+    }
+}
+
+impl Balloon {
+    /// The last statistics, if they have values.
+    pub(crate) fn reported(&self) -> Option<GuestStatistics> {
+        self.statistics.filter(|stats| stats.total != UNKNOWN)
+    }
 }
 
 /// A request to the guest that is not answered yet.

@@ -3,7 +3,7 @@
 use anyhow::Result;
 
 use super::clock::unix_millis;
-use super::machine::{Config, MIB};
+use super::machine::{Balloon, Config, MIB};
 use super::scenario::OtherSpec;
 use super::start::memory_mib;
 use super::state::Node;
@@ -104,11 +104,7 @@ fn rrd_line(id: u32, config: &Config, vm: Option<&Vm>, (at, now): (f64, u64)) ->
     } else {
         "paused"
     };
-    let stats = vm
-        .machine
-        .balloon
-        .as_ref()
-        .and_then(|balloon| balloon.statistics);
+    let stats = vm.machine.balloon.as_ref().and_then(Balloon::reported);
     let resident = vm.charged();
     let used = stats.map_or(resident, |stats| stats.total - stats.free);
     let (some, full) = vm.cpu_pressure.avg10();

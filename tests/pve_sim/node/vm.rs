@@ -79,7 +79,9 @@ impl Vm {
     ) -> Result<Self> {
         let mut machine = Machine::start(config, pid, host_cpus)?;
         let demand = Demand::new(&habits.load)?;
-        let guest = Guest::settled(habits.guest.clone(), &mut machine, &demand);
+        let mut guest = Guest::settled(habits.guest.clone(), &mut machine, &demand);
+        // The names of all versions of Windows begin with a w, and no other name does.
+        guest.is_windows = config.get("ostype").is_some_and(|os| os.starts_with('w'));
         Ok(Self {
             id,
             pid,

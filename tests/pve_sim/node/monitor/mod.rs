@@ -13,8 +13,9 @@ use super::vm::Vm;
 use devices::{device_add, device_del, object_add, object_del};
 use human::human_command;
 use query::{
-    guest_stats, query_balloon, query_cpus_fast, query_hotpluggable_cpus, query_machines,
-    query_memory_devices, query_memory_size_summary, query_proxmox_support, query_status,
+    guest_stats, query_balloon, query_blockstats, query_cpus_fast, query_hotpluggable_cpus,
+    query_machines, query_memory_devices, query_memory_size_summary, query_proxmox_support,
+    query_status,
 };
 
 /// The error of a failed command.
@@ -72,7 +73,7 @@ pub(crate) fn execute(vm: &mut Vm, command: &str, arguments: &Value, now: f64) -
         "query-memory-devices" => Ok(query_memory_devices(&vm.machine)),
         "query-memory-size-summary" => Ok(query_memory_size_summary(&vm.machine)),
         "query-balloon" => query_balloon(&vm.machine),
-        "query-blockstats" => Ok(json!([])),
+        "query-blockstats" => Ok(query_blockstats(vm.guest.bytes_read())),
         "query-proxmox-support" => Ok(query_proxmox_support()),
         "balloon" => set_balloon(&mut vm.machine, arguments),
         "object-add" => object_add(&mut vm.machine, arguments),

@@ -2,12 +2,9 @@
 
 use serde_json::{Value, json};
 
-use super::super::machine::{GuestStatistics, Machine};
+use super::super::machine::{GuestStatistics, Machine, UNKNOWN};
 use super::super::scenario::Statistics;
 use super::{Reply, balloon};
-
-/// The value of a counter that the guest's kernel does not report.
-const UNKNOWN: u64 = u64::MAX;
 
 pub(crate) fn query_status(machine: &Machine) -> Value {
     let status = if machine.running { "running" } else { "paused" };
@@ -120,7 +117,7 @@ pub(crate) fn query_memory_size_summary(machine: &Machine) -> Value {
 pub(crate) fn query_balloon(machine: &Machine) -> Reply {
     let balloon = balloon(machine)?;
     let mut info = json!({"actual": machine.actual(), "max_mem": machine.ram()});
-    if let (Some(statistics), true) = (&balloon.statistics, balloon.polling_s > 0) {
+    if let (Some(statistics), true) = (balloon.reported(), balloon.polling_s > 0) {
         info["mem_swapped_in"] = json!(statistics.swap_in);
         info["mem_swapped_out"] = json!(statistics.swap_out);
         info["major_page_faults"] = json!(statistics.major_faults);
@@ -130,6 +127,14 @@ pub(crate) fn query_balloon(machine: &Machine) -> Reply {
         info["last_update"] = json!(statistics.at);
     }
     Ok(info)
+}
+
+/// The counters of the disks. As in the recordings, a guest that has read nothing has no disk.
+pub(crate) fn query_blockstats(bytes_read: u64) -> Value {
+    match bytes_read {
+        0 => json!([]),
+        _ => json!([{"device": "drive-scsi0", "stats": {"rd_bytes": bytes_read, "wr_bytes": 0}}]),
+    }
 }
 
 /// Selects one of the guest's numbers.
@@ -152,9 +157,13 @@ pub(crate) fn guest_stats(now: Option<&GuestStatistics>, kind: Statistics) -> Va
     let newer: [(&str, Counter); 6] = [
         ("stat-oom-kills", |now| now.oom_kills),
         ("stat-alloc-stalls", |now| now.alloc_stalls),
-        ("stat-async-scans", |now| now.direct_reclaims * 2),
+        ("stat-async-scans", |now| {
+            now.direct_reclaims.saturating_mul(2)
+        }),
         ("stat-async-reclaims", |now| now.direct_reclaims),
-        ("stat-direct-scans", |now| now.direct_reclaims * 2),
+        ("stat-direct-scans", |now| {
+            now.direct_reclaims.saturating_mul(2)
+        }),
         ("stat-direct-reclaims", |now| now.direct_reclaims),
     ];
     for (name, value) in newer {

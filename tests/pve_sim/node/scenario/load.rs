@@ -20,6 +20,9 @@ pub(crate) struct Load {
     pub(crate) shmem_mib: Curve,
     /// The size of the files that are read again and again, in MiB. The page cache grows to this size if there is room.
     pub(crate) files_mib: f64,
+    /// The rate at which the programs of a VM read these files, in MiB per second. The share that is not in the page cache
+    /// comes from the disk.
+    pub(crate) reads_mib_per_s: f64,
 }
 
 impl Default for Load {
@@ -31,6 +34,7 @@ impl Default for Load {
             memory_mib: Curve::Constant(256.0),
             shmem_mib: Curve::Constant(0.0),
             files_mib: 128.0,
+            reads_mib_per_s: 0.0,
         }
     }
 }

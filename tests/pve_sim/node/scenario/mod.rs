@@ -223,6 +223,9 @@ pub(crate) struct GuestSpec {
     pub(crate) memory_delay_s: f64,
     /// Whether the guest has a balloon driver. Without one, the balloon never moves, and there are no statistics.
     pub(crate) balloon_driver: bool,
+    /// Whether the balloon service runs in a guest with a Windows `ostype`. Without it, the balloon moves, but the
+    /// statistics have no values.
+    pub(crate) balloon_service: bool,
     /// The speed of the balloon in MiB per second.
     pub(crate) balloon_mib_per_s: f64,
     /// Whether the guest sends new statistics. If not, the last ones stay.
@@ -248,6 +251,7 @@ impl Default for GuestSpec {
             releases_memory: true,
             memory_delay_s: 0.5,
             balloon_driver: true,
+            balloon_service: true,
             balloon_mib_per_s: 2048.0,
             fresh_statistics: true,
             statistics: Statistics::NewQemu,

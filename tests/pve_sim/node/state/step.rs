@@ -111,6 +111,6 @@ fn participant(vm: &Vm, config: &Config) -> Option<Participant> {
         min: min * MIB as i64,
         max: vm.machine.ram() as i64,
         shares,
-        free: balloon.statistics.map(|stats| stats.free as i64),
+        free: balloon.reported().map(|stats| stats.free as i64),
     })
 }
