@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::host::Threads;
-use crate::model::{Amount, Change, Lever, Mib, Moment, OutcomeCause, VmId};
+use crate::model::{Amount, Change, Lever, Mib, Moment, OutcomeCause, VmId, VmView};
 use crate::paths::Layout;
 use crate::pve::process::QemuProcess;
 use crate::pve::qmp;
@@ -68,10 +68,15 @@ pub(super) async fn guest_reaction(
     match (change.lever, change.from, change.to) {
         _ if !change.grows() => GuestReaction::UsesAll,
         (Lever::Vcpus, _, Amount::Cpu(to)) => {
-            let (layout, vm) = (layout.clone(), change.vm);
-            let seen =
-                read_process(vm, move || Ok(reaction_to_vcpus(&layout, vm, to.ceil()))).await;
-            seen.unwrap_or_else(GuestReaction::Unreported)
+            let (files, vm) = (layout.clone(), change.vm);
+            let seen = read_process(vm, move || Ok(reaction_to_vcpus(&files, vm, to.ceil()))).await;
+            match seen {
+                // The kernel starts all vCPUs that it finds. The observer notices if it does not.
+                Ok(GuestReaction::UsesPart(_)) if is_booting(layout, vm).await => {
+                    GuestReaction::UsesAll
+                }
+                seen => seen.unwrap_or_else(GuestReaction::Unreported),
+            }
         }
         (Lever::Dimm, Amount::Memory(from), Amount::Memory(to)) => {
             let plugged = to.saturating_sub(from);
@@ -100,6 +105,25 @@ pub(super) async fn check_process(layout: &Layout, vm: VmId) -> Result<(), Outco
         Some(_) => Ok(()),
         None => Err(OutcomeCause::ProcessEnded),
     }
+}
+
+/// Whether `vm` was just started, and the balloon driver of its guest has not reported yet.
+async fn is_booting(layout: &Layout, vm: VmId) -> bool {
+    let files = layout.clone();
+    let uptime = read_process(vm, move || {
+        let process = QemuProcess::find(&files, vm).map_err(OutcomeCause::from_error)?;
+        let process = process.ok_or(OutcomeCause::ProcessEnded)?;
+        process.uptime().map_err(OutcomeCause::from_error)
+    });
+    if !uptime
+        .await
+        .is_ok_and(|uptime| uptime < VmView::LONGEST_BOOT)
+    {
+        return false;
+    }
+    let answers = qmp::query_guest_memory(&layout.qmp_socket(vm)).await;
+    let stats = answers.map(|answers| answers.guest_stats);
+    matches!(stats, Ok(Ok(Some(stats))) if stats.last_update.is_none())
 }
 
 /// The thread of a vCPU that the guest does not bring online never runs.
@@ -159,7 +183,7 @@ pub(super) struct MemoryReading {
 }
 
 async fn read_memory(layout: &Layout, vm: VmId) -> Result<MemoryReading, OutcomeCause> {
-    let answers = qmp::query_monitor(&layout.qmp_socket(vm), qmp::BORROW).await;
+    let answers = qmp::query_guest_memory(&layout.qmp_socket(vm)).await;
     let answers = answers.map_err(OutcomeCause::from_error)?;
     let in_qemu = answers.memory?.total();
     let inflated = answers

@@ -228,6 +228,9 @@ pub struct ContainerView {
 }
 
 impl VmView {
+    /// The time that a guest can need until its kernel runs all vCPUs and its balloon driver reports.
+    pub const LONGEST_BOOT: Duration = Duration::from_secs(300);
+
     /// The properties by which the guest is selected.
     pub fn candidate(&self) -> Candidate<'_> {
         Candidate {
@@ -376,7 +379,7 @@ pub struct MemoryNeed {
     pub includes_cache: bool,
     /// The available memory, if the guest reports it.
     pub available: Option<Mib>,
-    /// Swap-in, major faults or delayed allocations since the previous statistics. The guest must not shrink then.
+    /// Swapping, major faults or delayed allocations since the previous statistics. The guest must not shrink then.
     pub pressure: bool,
     /// Whether the guest's kernel killed a program because of a memory shortage since the previous statistics.
     pub out_of_memory: bool,

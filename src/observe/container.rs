@@ -62,7 +62,29 @@ pub(super) enum ContainerReading {
     /// Between two decisions: the container is short of memory, so the next decision must start at once.
     Short,
     /// The data for a decision.
-    View(Box<VmView>),
+    View(Box<ContainerReport>),
+}
+
+/// The view of a container, and its last signs of shortage. A report can come too late for its tick, so reading a sign
+/// does not use it up: [`super::late::Undelivered`] knows which signs a decision has got.
+#[derive(Debug)]
+pub(super) struct ContainerReport {
+    /// The start of the reading, since the observer began.
+    pub(super) at: Duration,
+    /// The configuration that the view shows.
+    pub(super) config: Arc<VmConfig>,
+    /// The view. Its need has only the signs since the previous sample.
+    pub(super) view: VmView,
+    pub(super) last_signs: LastSigns,
+}
+
+/// The times of the last readings with signs of shortage, since the observer began.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct LastSigns {
+    /// See [`ContainerShortageSigns::short`].
+    pub(super) short: Option<Duration>,
+    /// See [`ContainerShortageSigns::out_of_memory`].
+    pub(super) out_of_memory: Option<Duration>,
 }
 
 /// The state of a container of this node between readings.
@@ -73,8 +95,7 @@ pub(super) struct WatchedContainer {
     memory: Option<(Duration, ContainerMemory)>,
     /// The signs of shortage between the last two readings.
     signs: ContainerShortageSigns,
-    /// The signs of shortage since the last view.
-    unreported: ContainerShortageSigns,
+    last_signs: LastSigns,
     /// The time of the last reading, and the total time in which any process had waited for a CPU until then.
     stalled: Option<(Duration, Duration)>,
     squeezed: Option<Moment>,
@@ -161,8 +182,13 @@ impl WatchedContainer {
         } else if span >= SHORTEST {
             self.memory = Some((at, memory));
             self.signs = ContainerShortageSigns::between(&before, &memory, span);
-            self.unreported.short |= self.signs.short;
-            self.unreported.out_of_memory |= self.signs.out_of_memory;
+            let last = &mut self.last_signs;
+            last.short = self.signs.short.then_some(at).or(last.short);
+            last.out_of_memory = self
+                .signs
+                .out_of_memory
+                .then_some(at)
+                .or(last.out_of_memory);
         }
         if self.signs.short || self.signs.at_limit {
             self.squeezed = Some(point.now);
@@ -170,8 +196,25 @@ impl WatchedContainer {
         self.signs
     }
 
-    /// Reads the container and creates its view.
-    pub(super) fn view(
+    /// Reads the container for a decision.
+    pub(super) fn report(
+        &mut self,
+        layout: &Layout,
+        point: TimePoint,
+        guest: (VmId, &NodeName),
+        config: Arc<VmConfig>,
+        host: &HostSize,
+    ) -> ContainerReport {
+        let view = self.view(layout, point, guest, &config, host);
+        ContainerReport {
+            at: point.at,
+            config,
+            view,
+            last_signs: self.last_signs,
+        }
+    }
+
+    fn view(
         &mut self,
         layout: &Layout,
         point: TimePoint,
@@ -179,20 +222,23 @@ impl WatchedContainer {
         config: &VmConfig,
         host: &HostSize,
     ) -> VmView {
-        let mut view = VmView::from_config(vm, owner, config);
         let group = ContainerCgroup::new(layout, vm);
-        view.power = container_power(layout, vm, &group);
+        let mut view = VmView::from_config(vm, owner, config, container_power(layout, vm, &group));
         view.can = Capabilities::none(CapabilityCause::OnlyForVms);
         if view.power != Power::Running {
             // The state can be unknown during a start. The kept CPU time lets the next reading detect that start.
-            let (cpu_time, started) = match view.power {
-                Power::Stopped => (Duration::MAX, None),
-                _ => (self.cpu_time, self.started),
-            };
-            *self = Self {
-                cpu_time,
-                started,
-                ..Self::default()
+            *self = match view.power {
+                Power::Stopped => Self {
+                    cpu_time: Duration::MAX,
+                    ..Self::default()
+                },
+                _ => Self {
+                    cpu_time: self.cpu_time,
+                    started: self.started,
+                    memory: self.memory,
+                    last_signs: self.last_signs,
+                    ..Self::default()
+                },
             };
             return view;
         }
@@ -252,13 +298,12 @@ impl WatchedContainer {
         view.memory.killed = memory.value().map(|memory| memory.out_of_memory);
         view.memory.need = memory.map(|memory| {
             let signs = self.compare(memory, point);
-            let earlier = std::mem::take(&mut self.unreported);
             MemoryNeed {
                 need: memory.need(),
                 includes_cache: false,
                 available: None,
-                pressure: signs.short || earlier.short,
-                out_of_memory: signs.out_of_memory || earlier.out_of_memory,
+                pressure: signs.short,
+                out_of_memory: signs.out_of_memory,
             }
         });
     }

@@ -22,7 +22,7 @@ use super::container;
 use super::guest::{self, GuestSystem, StatsTracker};
 
 /// The number of attempts if the QMP monitor serves another client or answers late.
-const TRIES: u32 = 10;
+const TRIES: u32 = 5;
 /// The pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -239,7 +239,7 @@ impl Files {
 async fn monitor_answers(layout: &Layout, vm: VmId) -> Result<Answers, String> {
     let mut tries = 1;
     loop {
-        match qmp::query_monitor(&layout.qmp_socket(vm), qmp::BORROW).await {
+        match qmp::query_monitor(&layout.qmp_socket(vm), qmp::borrow_after(tries - 1)).await {
             Ok(answers) if tries >= TRIES || !answers.are_cut_off() => return Ok(answers),
             Err(e) if tries >= TRIES => return Err(e.to_string()),
             _ => tries += 1,

@@ -51,6 +51,10 @@ impl CpuMeter {
             self.restart(at, now);
             return;
         };
+        // A reading that was late is older than the samples since.
+        if at < then {
+            return;
+        }
         // Counters that decrease belong to a new QEMU process, so the interval is unknown.
         if now.usage < before.usage || now.periods < before.periods {
             self.restart(at, now);
@@ -184,6 +188,15 @@ mod tests {
         meter.sample(second(2), counters(5_500_000));
         assert!(meter.read_out().is_some());
         assert_eq!(meter.read_out(), None, "read out already");
+    }
+
+    #[test]
+    fn a_late_sample_is_no_new_process() {
+        let mut meter = CpuMeter::default();
+        for at in [1, 3, 2] {
+            meter.sample(second(at), counters(at * 1_000_000));
+        }
+        assert_eq!(meter.read_out().unwrap().mean, Cores::whole(1));
     }
 
     #[test]

@@ -9,6 +9,7 @@ mod container;
 mod files;
 mod guest;
 mod inspect;
+mod late;
 mod meter;
 mod monitors;
 mod node;

@@ -1,5 +1,6 @@
 //! Schedules the queries to QEMU's monitors. A working monitor answers in 2 ms, and the tick waits for it. A monitor
-//! that does not answer is queried at growing intervals, and no tick waits for it.
+//! that does not answer is queried at growing intervals, and no tick waits for it. After two such queries it counts as
+//! slow: it gets more time and is queried less often, until a query is fast again.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -17,6 +18,8 @@ use crate::pve::qmp::{self, Answers, Questions};
 
 /// The number of monitors that are queried at the same time.
 const AT_A_TIME: usize = 16;
+/// The same for slow monitors, which must not delay the others. On an overloaded node, all are slow.
+const SLOW_AT_A_TIME: usize = 64;
 /// The time that a tick waits for all answers. Later answers are used in the next tick.
 const WITHIN: Duration = Duration::from_millis(250);
 /// The interval while a guest has enough memory: five ticks, which is half of the largest age of a reading.
@@ -26,6 +29,8 @@ const NORMAL_INTERVAL: Duration = Duration::from_millis(4500);
 const LOW_MEMORY_INTERVAL: Duration = Duration::from_millis(1900);
 /// The interval while a guest is paused, or has little memory and its last statistics were not new.
 const SHORT_INTERVAL: Duration = Duration::from_millis(900);
+/// The shortest interval for a slow monitor.
+const SLOW_INTERVAL: Duration = Duration::from_millis(2900);
 /// The longest pause after a monitor did not answer. The first pause is one second, and each further one is twice as
 /// long. A QEMU that was only busy must be queried again soon, because its guest can need memory.
 const LONGEST: Duration = Duration::from_millis(9900);
@@ -62,9 +67,11 @@ pub(super) type QueryResult = (VmId, Result<Answers, String>);
 pub(super) struct Monitors {
     queries: BTreeMap<VmId, QueryState>,
     /// The results that were not taken yet, at most one for each VM.
-    results: mpsc::UnboundedReceiver<QueryResult>,
-    report: mpsc::UnboundedSender<QueryResult>,
+    results: mpsc::UnboundedReceiver<(QueryResult, Duration)>,
+    /// Takes a result, and the time that its query took.
+    report: mpsc::UnboundedSender<(QueryResult, Duration)>,
     slots: Arc<Semaphore>,
+    slow_slots: Arc<Semaphore>,
     runtime: Handle,
 }
 
@@ -75,6 +82,10 @@ struct QueryState {
     is_running: bool,
     /// The number of consecutive queries without an answer.
     silent: u32,
+    /// The time that the last query took, if the monitor is slow.
+    slow: Option<Duration>,
+    /// Whether the VM was changed since the query began.
+    is_outdated: bool,
     /// The time by which the next query of a calm guest comes earlier.
     early: Duration,
 }
@@ -88,6 +99,7 @@ impl Monitors {
             results,
             report,
             slots: Arc::new(Semaphore::new(AT_A_TIME)),
+            slow_slots: Arc::new(Semaphore::new(SLOW_AT_A_TIME)),
             runtime,
         }
     }
@@ -99,22 +111,39 @@ impl Monitors {
         questions: Vec<Question>,
     ) -> Vec<QueryResult> {
         let now = Instant::now();
-        // The tick waits only for monitors that answered the last time. Each of their queries has a sender until it ends.
+        // The tick waits only for monitors that answered fast the last time. Each of their queries has a sender until it ends.
         let (awaited, mut all_ended) = mpsc::channel(1);
         for question in questions {
             let before = self.queries.get(&question.vm).copied();
             if before.is_some_and(|query| !query.is_due(question.guest_state, now)) {
                 continue;
             }
-            let silent = before.map_or(0, |query| query.silent);
-            self.note_start(question.vm, silent, now);
-            self.start_query(layout, question, (silent == 0).then(|| awaited.clone()));
+            let query = QueryState::start(question.vm, before, now);
+            self.queries.insert(question.vm, query);
+            let is_slow = query.slow.is_some();
+            let awaited = (query.silent == 0 && !is_slow).then(|| awaited.clone());
+            self.start_query(layout, question, is_slow, awaited);
         }
         drop(awaited);
         let _ = timeout_at(now + WITHIN, all_ended.recv()).await;
-        let results: Vec<QueryResult> = from_fn(|| self.results.try_recv().ok()).collect();
-        results.iter().for_each(|result| self.store_result(result));
-        results
+        let current = |((vm, answers), took): (QueryResult, Duration)| {
+            let query = self.queries.get_mut(&vm)?;
+            query.end(
+                answers.as_ref().is_ok_and(|it| !it.is_memory_cut_off()),
+                took,
+            );
+            (!query.is_outdated).then_some((vm, answers))
+        };
+        from_fn(|| self.results.try_recv().ok())
+            .filter_map(current)
+            .collect()
+    }
+
+    /// Drops the answers of a running query to `vm`, which was changed: they can have the old sizes.
+    pub(super) fn changed(&mut self, vm: VmId) {
+        if let Some(query) = self.queries.get_mut(&vm) {
+            query.is_outdated = true;
+        }
     }
 
     /// Removes the VMs for which `runs` is false.
@@ -131,54 +160,62 @@ impl Monitors {
             .count()
     }
 
-    /// Stores that a query begins `now`, after `silent` queries without an answer.
-    fn note_start(&mut self, vm: VmId, silent: u32, now: Instant) {
-        // The first interval of each VM has another length, so that later ticks query a fifth of the VMs each.
-        let is_first = !self.queries.contains_key(&vm);
-        let early = if is_first { vm.get() % 5 } else { 0 };
-        let query = QueryState {
-            early: Duration::from_secs(early.into()),
-            at: now,
-            is_running: true,
-            silent,
-        };
-        self.queries.insert(vm, query);
-    }
-
     /// Starts a query, which drops `awaited` after it has sent its result.
     fn start_query(
         &self,
         layout: &Layout,
         question: Question,
+        is_slow: bool,
         awaited: Option<mpsc::Sender<Infallible>>,
     ) {
         let Question { vm, questions, .. } = question;
-        let (socket, slots) = (layout.qmp_socket(vm), Arc::clone(&self.slots));
+        let (slots, limit) = match is_slow {
+            true => (Arc::clone(&self.slow_slots), qmp::LONG_BORROW),
+            false => (Arc::clone(&self.slots), qmp::BORROW),
+        };
+        let socket = layout.qmp_socket(vm);
         let report = self.report.clone();
         self.runtime.spawn(async move {
             // The semaphore is never closed.
             let _slot = slots.acquire().await;
+            let began = Instant::now();
             // Queries that wait for a slot stay small.
-            let answers = Box::pin(qmp::query_monitor_for(questions, &socket, qmp::BORROW)).await;
+            let answers = Box::pin(qmp::query_monitor_for(questions, &socket, limit)).await;
             // The receiver is gone only if the agent stops.
-            let _ = report.send((vm, answers.map_err(|e| e.to_string())));
+            let _ = report.send(((vm, answers.map_err(|e| e.to_string())), began.elapsed()));
             drop(awaited);
         });
-    }
-
-    /// Stores the result of a query.
-    fn store_result(&mut self, (vm, answers): &QueryResult) {
-        if let Some(query) = self.queries.get_mut(vm) {
-            query.is_running = false;
-            query.silent = match answers {
-                Ok(answers) if !answers.is_memory_cut_off() => 0,
-                _ => query.silent.saturating_add(1),
-            };
-        }
     }
 }
 
 impl QueryState {
+    /// The state of a query to `vm` that begins `now`. `before` is that of the last query.
+    fn start(vm: VmId, before: Option<Self>, now: Instant) -> Self {
+        // The first interval of each VM has another length, so that later ticks query a fifth of the VMs each.
+        let early = if before.is_none() { vm.get() % 5 } else { 0 };
+        Self {
+            early: Duration::from_secs(early.into()),
+            at: now,
+            is_running: true,
+            is_outdated: false,
+            silent: before.map_or(0, |query| query.silent),
+            slow: before.and_then(|query| query.slow),
+        }
+    }
+
+    /// Stores that the query has ended after `took`.
+    fn end(&mut self, has_answered: bool, took: Duration) {
+        self.is_running = false;
+        self.silent = if has_answered {
+            0
+        } else {
+            self.silent.saturating_add(1)
+        };
+        let stays_slow = self.slow.is_some() && took > qmp::BORROW;
+        let is_slow = stays_slow || qmp::borrow_after(self.silent) > qmp::BORROW;
+        self.slow = is_slow.then_some(took);
+    }
+
     fn is_due(self, guest_state: GuestState, now: Instant) -> bool {
         let pause = match (self.silent, guest_state) {
             (0, GuestState::Unknown) => Duration::ZERO,
@@ -202,6 +239,11 @@ impl QueryState {
                 Duration::from_millis(seconds * 1000 - 100).min(LONGEST)
             }
         };
+        // Other clients have a slow monitor for at least half of the time.
+        let least = self
+            .slow
+            .map_or(Duration::ZERO, |took| SLOW_INTERVAL.max(took * 2));
+        let pause = pause.max(least);
         !self.is_running && now.saturating_duration_since(self.at) >= pause
     }
 }
@@ -215,6 +257,8 @@ mod tests {
             at: Instant::now(),
             is_running: false,
             early: Duration::ZERO,
+            slow: None,
+            is_outdated: false,
             silent,
         }
     }
@@ -259,6 +303,49 @@ mod tests {
             )
         });
         assert_eq!(silent, [1, 2, 4, 8, 10, 10, 10]);
+    }
+
+    #[test]
+    fn a_monitor_is_slow_from_its_second_miss_until_it_answers_fast() {
+        let mut query = queries(0);
+        // Whether QEMU answered, the milliseconds, whether it is slow then, and the seconds until the next query.
+        for (answered, took, is_slow, pause) in [
+            (false, 200, false, 1),
+            (true, 400, false, 1),
+            (false, 200, false, 1),
+            (false, 200, true, 3),
+            (true, 600, true, 3),
+            (false, 1000, true, 3),
+            (true, 2400, true, 5),
+            (true, 5, false, 1),
+        ] {
+            query.end(answered, Duration::from_millis(took));
+            let is_due =
+                |s: &u64| query.is_due(GuestState::Paused, query.at + Duration::from_secs(*s));
+            let seen = (query.slow.is_some(), (0..100).find(is_due));
+            assert_eq!(seen, (is_slow, Some(pause)), "{answered} after {took} ms");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_result_of_a_query_from_before_a_change_is_dropped() {
+        let (layout, vm) = (
+            Layout::new(std::path::Path::new("/nonexistent")),
+            VmId::try_from(101).unwrap(),
+        );
+        let mut monitors = Monitors::new(Handle::current());
+        for is_changed in [true, false] {
+            let query = QueryState::start(vm, monitors.queries.get(&vm).copied(), Instant::now());
+            monitors.queries.insert(vm, query);
+            let result = (vm, Ok(Answers::timed_out()));
+            monitors.report.send((result, qmp::BORROW)).unwrap();
+            if is_changed {
+                monitors.changed(vm);
+            }
+            let results = monitors.query_due(&layout, Vec::new()).await;
+            assert_eq!(results.is_empty(), is_changed);
+            assert!(!monitors.queries[&vm].is_running);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -2,7 +2,7 @@
 
 mod sources;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -23,6 +23,7 @@ use super::blocking_worker::BlockingWorker;
 use super::clock::{OwnClock, TimePoint};
 use super::container::{ContainerReading, WatchedContainer};
 use super::files::{Files, GuestEntry, Listing, OptionalFiles};
+use super::late::Undelivered;
 use super::monitors::{Monitors, Question};
 use super::node::Node;
 use super::other_guests::OtherGuest;
@@ -54,9 +55,9 @@ pub struct Observer {
     has_short_container: bool,
     /// Notified when a container waits for memory.
     alarm: Arc<Notify>,
-    readers: Workers<VmId, Reader, Numbers>,
-    /// The VMs that must be read completely, because they were changed.
-    changed: BTreeSet<VmId>,
+    /// The readers of the VMs. A result has the start of its reading and its depth.
+    readers: Workers<VmId, Reader, (Duration, Depth, Numbers)>,
+    undelivered: Undelivered,
     /// The guests of this node that `decide` does not see, and their resources.
     other_guests: Workers<VmId, OtherGuest, Unselected>,
     other_resources: BTreeMap<VmId, Unselected>,
@@ -87,7 +88,7 @@ impl Observer {
             has_short_container: false,
             alarm: Arc::default(),
             readers: Workers::default(),
-            changed: BTreeSet::new(),
+            undelivered: Undelivered::default(),
             other_guests: Workers::default(),
             other_resources: BTreeMap::new(),
             monitors: Monitors::new(Handle::current()),
@@ -115,9 +116,7 @@ impl Observer {
         let sample =
             move |vm, watched: &mut WatchedContainer, ()| watched.sample(&layout, vm, point);
         let seen = self.containers.run(containers, sample).await;
-        self.has_short_container = seen
-            .values()
-            .any(|seen| matches!(seen, ContainerReading::Short));
+        self.has_short_container = self.add_container_readings(seen);
     }
 
     /// Notified when a container waits for memory. The next tick should then start at once.
@@ -148,7 +147,8 @@ impl Observer {
 
     /// Drops the readings of a VM that was changed.
     pub fn changed(&mut self, vm: VmId) {
-        self.changed.insert(vm);
+        self.undelivered.changed(vm, self.clock.elapsed());
+        self.monitors.changed(vm);
         if let Some(watched) = self.watched.get_mut(&vm) {
             watched.forget_answers();
         }
@@ -231,14 +231,15 @@ impl Observer {
             host_bits: self.host_bits,
             host_cpus: self.host.logical_cpus(),
         };
-        let mut containers = self.read_containers(&own, point, &host).await;
+        self.read_containers(&own, point, &host).await;
         let mut vms = BTreeMap::new();
         for (vm, listed) in &selected_guests {
             let mut view = match own.get(vm) {
-                Some(config) if config.container.is_some() => match containers.remove(vm) {
-                    Some(ContainerReading::View(view)) => *view,
-                    _ => unknown_power(*vm, listed, "the control group does not answer".into()),
-                },
+                Some(config) if config.container.is_some() => {
+                    let late =
+                        || unknown_power(*vm, listed, "the control group does not answer".into());
+                    self.undelivered.take_view(*vm, config).unwrap_or_else(late)
+                }
                 Some(config) => {
                     let subject = Subject {
                         vm: *vm,
@@ -287,7 +288,7 @@ impl Observer {
         let vms = own.iter().filter(|(_, config)| config.container.is_none());
         let vms: Vec<VmId> = vms.map(|(vm, _)| *vm).collect();
         self.watched.retain(|vm, _| vms.binary_search(vm).is_ok());
-        self.changed.retain(|vm| vms.binary_search(vm).is_ok());
+        self.undelivered.retain(|vm| own.contains_key(vm));
         let numbers = self.read_numbers(vms, Depth::Usual).await;
         self.ask_all(&numbers).await;
         self.take_fallback().await;
@@ -370,8 +371,5 @@ fn configured_maximum(settings: &Settings, vm: &Candidate<'_>, config: &VmConfig
 fn unknown_power(vm: VmId, listed: &GuestEntry, why: String) -> VmView {
     let nothing = VmConfig::default();
     let config = listed.last_config().unwrap_or(&nothing);
-    VmView {
-        power: Power::Unknown(why),
-        ..VmView::from_config(vm, &listed.owner, config)
-    }
+    VmView::from_config(vm, &listed.owner, config, Power::Unknown(why))
 }

@@ -232,10 +232,9 @@ impl VmTracker {
             config,
             most,
         } = subject;
-        let mut view = VmView::from_config(vm, owner, config);
         let Some(process) = process else {
             *self = Self::default();
-            return view;
+            return VmView::from_config(vm, owner, config, Power::Stopped);
         };
         // The measurements of an earlier QEMU process do not apply to a new one.
         if self.pid.replace(process.pid) != Some(process.pid) {
@@ -248,16 +247,17 @@ impl VmTracker {
             };
         }
         self.sample(time);
-        view.power = self.power();
+        let mut view = VmView::from_config(vm, owner, config, self.power());
         view.resumed = process.resumed;
         view.uptime = match &process.uptime {
-            Ok(uptime) => Reading::known(*uptime, point.own, Source::Proc),
+            Ok(uptime) => {
+                let since = point.at.saturating_sub(time.at);
+                Reading::known(*uptime + since, point.own, Source::Proc)
+            }
             Err(why) => Reading::unknown(why),
         };
         self.fill_cpu(point, process, time, &mut view.cpu);
-        if view.uptime.get().is_none_or(|uptime| uptime < BOOT) {
-            view.cpu.idle = 0;
-        }
+        self.allow_for_start(view.uptime.get(), &mut view.cpu);
         self.fill_memory(point, &process.slow, config, &mut view.memory);
         view.memory.touched = memory::touched(config, &process.slow, &view.memory.resident);
         let touched = view.memory.touched.get();
@@ -271,6 +271,21 @@ impl VmTracker {
         point.stamp(&mut view);
         view.levers = lever_states(&view, point.now);
         view
+    }
+
+    /// Removes the readings in `cpu` that show only that QEMU or the guest is still starting.
+    fn allow_for_start(&self, uptime: Option<Duration>, cpu: &mut CpuView) {
+        let uptime = uptime.unwrap_or_default();
+        let stats = self.answers().map(|(_, answers)| &answers.guest_stats);
+        // The kernel starts its vCPUs before its balloon driver.
+        let has_reported = matches!(stats, Ok(Ok(Some(stats))) if stats.last_update.is_some());
+        if uptime < BOOT || (uptime < VmView::LONGEST_BOOT && !has_reported) {
+            cpu.idle = 0;
+        }
+        // QEMU writes its pid file before it creates the threads, one after the other.
+        if uptime < BOOT && cpu.vcpus.get().is_some_and(|vcpus| vcpus < cpu.configured) {
+            cpu.vcpus = Reading::unknown("QEMU has not created all vCPUs yet");
+        }
     }
 
     fn guest_capabilities(
@@ -322,9 +337,14 @@ impl VmTracker {
 }
 
 impl VmView {
-    /// A view with the configuration only. All measurements are unknown.
-    pub(super) fn from_config(vm: VmId, owner: &NodeName, config: &VmConfig) -> Self {
-        let unknown = "the VM does not run";
+    /// A view with the configuration only. All measurements are unknown, for the reason that `power` gives.
+    pub(super) fn from_config(vm: VmId, owner: &NodeName, config: &VmConfig, power: Power) -> Self {
+        let unknown = match &power {
+            Power::Stopped => "the VM does not run",
+            Power::Running => "the VM was not measured",
+            Power::Suspended(_) => "the VM does not execute",
+            Power::Unknown(why) => why.as_str(),
+        };
         Self {
             id: vm,
             name: config.name.clone(),
@@ -332,7 +352,6 @@ impl VmView {
             owner: owner.clone(),
             tags: config.tags.clone(),
             member: Membership::default(),
-            power: Power::Stopped,
             template: config.template,
             lock: config.lock.clone(),
             uptime: Reading::unknown(unknown),
@@ -379,6 +398,7 @@ impl VmView {
             resumed: false,
             set_by_agent: Vec::new(),
             container: config.container.as_ref().map(|_| Default::default()),
+            power,
         }
     }
 }

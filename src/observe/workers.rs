@@ -29,6 +29,15 @@ pub(super) struct Workers<K, W, R> {
     late: Vec<Arc<Round<K, W, R>>>,
 }
 
+/// The results of one call, by item.
+#[derive(Debug)]
+pub(super) struct Results<K, R> {
+    /// The results of this call. Items that hang are missing.
+    pub(super) prompt: BTreeMap<K, R>,
+    /// The results of earlier calls that have arrived since the last one.
+    pub(super) late: BTreeMap<K, R>,
+}
+
 /// The remaining work of a round.
 type Queue<K, W, I> = Mutex<VecDeque<(K, W, I)>>;
 
@@ -56,14 +65,13 @@ where
     W: Default + Send + 'static,
     R: Send + 'static,
 {
-    /// Runs `work` for each of `items` and returns the results. Items that hang are missing. Workers of items that are
-    /// no longer listed are dropped.
+    /// Runs `work` for each of `items` and returns the results. Workers of items that are no longer listed are dropped.
     pub(super) async fn run<I: Send + 'static>(
         &mut self,
         items: Vec<(K, I)>,
         work: impl Fn(K, &mut W, I) -> R + Send + Sync + 'static,
-    ) -> BTreeMap<K, R> {
-        self.take_back_late();
+    ) -> Results<K, R> {
+        let late = self.take_back_late();
         let mut idle = std::mem::take(&mut self.idle);
         let free = items
             .into_iter()
@@ -86,16 +94,16 @@ where
             self.busy.remove(&key);
             self.idle.insert(key, worker);
         }
-        let mut results = BTreeMap::new();
+        let mut prompt = BTreeMap::new();
         for (key, worker, result) in std::mem::take(&mut *lock(&round.done)) {
             self.busy.remove(&key);
             self.idle.insert(key, worker);
-            results.insert(key, result);
+            prompt.insert(key, result);
         }
         if round.unfinished.load(Ordering::Acquire) > 0 || !lock(&round.done).is_empty() {
             self.late.push(round);
         }
-        results
+        Results { prompt, late }
     }
 
     /// The number of hanging items.
@@ -103,17 +111,20 @@ where
         self.busy.len()
     }
 
-    /// Takes back the workers that returned late. Their results are outdated.
-    fn take_back_late(&mut self) {
+    /// Takes back the workers that returned late, and returns their results.
+    fn take_back_late(&mut self) -> BTreeMap<K, R> {
+        let mut results = BTreeMap::new();
         let (idle, busy) = (&mut self.idle, &mut self.busy);
         self.late.retain(|round| {
             let all_came = round.unfinished.load(Ordering::Acquire) == 0;
-            for (key, worker, _) in std::mem::take(&mut *lock(&round.done)) {
+            for (key, worker, result) in std::mem::take(&mut *lock(&round.done)) {
+                results.insert(key, result);
                 busy.remove(&key);
                 idle.insert(key, worker);
             }
             !all_came
         });
+        results
     }
 }
 
@@ -189,7 +200,7 @@ mod tests {
             *count += 1;
             *count
         };
-        workers.run(items, work).await.into_keys().collect()
+        workers.run(items, work).await.prompt.into_keys().collect()
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -204,10 +215,12 @@ mod tests {
         }
         release.send(()).unwrap();
         drop(release);
+        let mut late = BTreeMap::new();
         while workers.hanging_count() > 0 {
-            workers.take_back_late();
+            late.extend(workers.take_back_late());
             tokio::task::yield_now().await;
         }
+        assert_eq!(late, BTreeMap::from([(7, 1)]), "its result is not lost");
         assert_eq!(read(&mut workers, &gate).await.len(), 20);
         assert_eq!(workers.idle[&7], 2, "and it remembers what it read");
         assert_eq!(workers.idle[&8], 4);
@@ -226,7 +239,7 @@ mod tests {
                 }
             };
             let items = (0..110).map(|key| (key, ())).collect();
-            let read = workers.run(items, work).await.into_keys();
+            let read = workers.run(items, work).await.prompt.into_keys();
             assert_eq!(Vec::from_iter(read), Vec::from_iter(100..110));
             assert_eq!(workers.hanging_count(), 100);
         }

@@ -1,6 +1,6 @@
 //! Queries QEMU over QMP. The monitor serves one client at a time, and Proxmox VE needs it, too. So each connection
 //! waits for the greeting, sends the queries and closes within a fraction of a second. A monitor without a greeting is
-//! busy. A slow QEMU gets the queries over several connections.
+//! busy. A slow QEMU gets the queries over several connections, and up to a second for each after it missed that twice.
 //!
 //! This module only reads. Changes are made through `qm`.
 
@@ -13,16 +13,43 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 pub use answers::{
     Answer, Answers, Balloon, CutOff, GuestStats, MemorySize, Questions, Status, Vcpu,
 };
 use connection::Connection;
 pub use single::{query_balloon, query_memory, query_vcpus};
 
-/// The longest time of one connection to the monitor. Measured on small shared machines: a whole visit takes 1.5 to
+/// The usual time limit of one connection to the monitor. Measured on small shared machines: a whole visit takes 1.5 to
 /// 3.5 ms, and 44 ms at the 99th percentile of a busy one. The clients of Proxmox VE wait at least 3 s for the monitor
 /// (QMPClient.pm).
 pub const BORROW: Duration = Duration::from_millis(200);
+/// The time limit of one connection to a monitor that has missed [`BORROW`] twice in a row. Proxmox VE's clients can wait
+/// for two such connections.
+pub const LONG_BORROW: Duration = Duration::from_secs(1);
+
+/// The time limit of a connection to a monitor that has just missed its limit `misses` times.
+pub fn borrow_after(misses: u32) -> Duration {
+    if misses < 2 { BORROW } else { LONG_BORROW }
+}
+
+/// The result of `visit`, which gets the time limit. A visit that ran out of time and is not `whole` is repeated, up to
+/// the first one with [`LONG_BORROW`].
+async fn until_whole<T, F: Future<Output = T>>(
+    visit: impl Fn(Duration) -> F,
+    whole: impl Fn(&T) -> bool,
+) -> T {
+    let mut misses = 0;
+    loop {
+        let (limit, began) = (borrow_after(misses), Instant::now());
+        let result = visit(limit).await;
+        if whole(&result) || began.elapsed() < limit || limit == LONG_BORROW {
+            return result;
+        }
+        misses += 1;
+    }
+}
 
 /// The reason why no query to QEMU was possible.
 #[derive(Debug, thiserror::Error)]
@@ -59,6 +86,18 @@ pub enum QmpError {
 /// As [`query_monitor_for`].
 pub async fn query_monitor(socket: &Path, limit: Duration) -> Result<Answers, QmpError> {
     query_monitor_for(Questions::SIZES, socket, limit).await
+}
+
+/// The answers of the QEMU at `socket` about its memory. A slow QEMU gets up to three visits, see [`borrow_after`].
+///
+/// # Errors
+/// As [`query_monitor_for`].
+pub async fn query_guest_memory(socket: &Path) -> Result<Answers, QmpError> {
+    let visit = |limit| query_monitor_for(Questions::default(), socket, limit);
+    until_whole(visit, |answers| {
+        answers.as_ref().is_ok_and(|it| !it.are_cut_off())
+    })
+    .await
 }
 
 /// Sends `questions` to the QEMU at `socket`. Each connection ends within `limit` (usually [`BORROW`]). A slow QEMU gets

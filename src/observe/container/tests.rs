@@ -1,6 +1,7 @@
 use std::fs;
 
 use super::super::clock::OwnClock;
+use super::super::late::Undelivered;
 use super::*;
 
 fn memory(change: impl FnOnce(&mut ContainerMemory)) -> ContainerMemory {
@@ -86,6 +87,8 @@ struct Container {
     vm: VmId,
     watched: WatchedContainer,
     point: TimePoint,
+    config: Arc<VmConfig>,
+    undelivered: Undelivered,
 }
 
 impl Container {
@@ -95,6 +98,8 @@ impl Container {
             vm: VmId::try_from(200).unwrap(),
             watched: WatchedContainer::default(),
             point: OwnClock::start().now(),
+            config: Arc::new(VmConfig::parse("memory: 1024\n")),
+            undelivered: Undelivered::default(),
         };
         fs::create_dir_all(container.layout().container_group(container.vm)).unwrap();
         container.write("../../cgroup.controllers", "cpu memory\n");
@@ -125,6 +130,17 @@ impl Container {
 
     /// The view of the container one second later.
     fn view(&mut self) -> VmView {
+        self.read();
+        self.take_view().unwrap()
+    }
+
+    /// The view that a decision gets now.
+    fn take_view(&mut self) -> Option<VmView> {
+        self.undelivered.take_view(self.vm, &self.config)
+    }
+
+    /// Reads the container one second later. No decision gets the report yet.
+    fn read(&mut self) {
         self.point.at += Duration::from_secs(1);
         let host = HostSize {
             alarm: Arc::default(),
@@ -132,10 +148,12 @@ impl Container {
             memory: Mib::gib(64),
             swap: Ok(Mib::ZERO),
         };
-        let (layout, config) = (self.layout(), VmConfig::parse("memory: 1024\n"));
+        let (layout, config) = (self.layout(), Arc::clone(&self.config));
         let guest = (self.vm, &"pve1".parse().unwrap());
-        self.watched
-            .view(&layout, self.point, guest, &config, &host)
+        let report = self
+            .watched
+            .report(&layout, self.point, guest, config, &host);
+        self.undelivered.add_report(self.vm, report);
     }
 }
 
@@ -164,6 +182,62 @@ fn a_kill_that_a_sample_has_seen_reaches_the_next_decision_once() {
         let need = container.view().memory.need;
         assert_eq!(need.value().unwrap().out_of_memory, is_reported);
     }
+}
+
+#[test]
+fn the_kill_and_the_burst_of_a_late_reading_reach_the_next_decision_once() {
+    let mut container = Container::stopped();
+    container.run(0);
+    container.view();
+    container.run(1);
+    container.write("cpu.stat", "usage_usec 4005000\n");
+    container.read();
+    let view = container.view();
+    assert!(view.memory.need.value().unwrap().out_of_memory);
+    let usage = view.cpu.usage.value().unwrap();
+    assert_eq!(
+        (usage.samples[0].mean, usage.mean),
+        (Cores::whole(4), Cores::whole(2))
+    );
+    assert!(!container.view().memory.need.value().unwrap().out_of_memory);
+}
+
+#[test]
+fn a_kill_outlasts_a_reading_without_a_need() {
+    for (file, damaged) in [("memory.current", "?"), ("cgroup.events", "")] {
+        let mut container = Container::stopped();
+        container.run(0);
+        container.view();
+        container.run(1);
+        container.read();
+        container.write(file, damaged);
+        assert_eq!(container.view().memory.need.value(), None);
+        container.run(1);
+        assert!(
+            container.view().memory.need.value().unwrap().out_of_memory,
+            "{file}"
+        );
+    }
+}
+
+#[test]
+fn a_late_reading_serves_a_decision_unless_the_container_was_changed_since() {
+    let mut container = Container::stopped();
+    container.run(0);
+    container.read();
+    assert!(container.take_view().is_some());
+    assert!(container.take_view().is_none());
+
+    container.read();
+    let later = container.point.at + Duration::from_millis(1);
+    container.undelivered.changed(container.vm, later);
+    assert!(container.take_view().is_none());
+
+    container.read();
+    container.config = Arc::new(VmConfig::parse("memory: 2048\n"));
+    assert!(container.take_view().is_none());
+    container.read();
+    assert!(container.take_view().is_some());
 }
 
 /// The waiting threads, and whether more can wait, after a second in which four threads were busy under `cpu_max`.

@@ -14,6 +14,7 @@ use crate::observe::files::{Files, GuestEntry, OptionalFiles};
 use crate::observe::monitors::Question;
 use crate::observe::other_guests::{self, OtherGuest};
 use crate::observe::reader::{Depth, Numbers, Reader};
+use crate::observe::workers::Results;
 use crate::pve::VmConfig;
 
 /// The time limit for /etc/pve in a tick. It usually answers in milliseconds.
@@ -27,36 +28,49 @@ const ANSWER_VALID: Duration = Duration::from_secs(3);
 const FALLBACK_EVERY: Duration = Duration::from_secs(30);
 
 impl Observer {
-    /// Reads the containers among `own`. Containers that hang are missing in the result.
+    /// Reads the containers among `own`, and stores their reports for the decision.
     pub(super) async fn read_containers(
         &mut self,
         own: &BTreeMap<VmId, Arc<VmConfig>>,
         point: TimePoint,
         host: &HostView,
-    ) -> BTreeMap<VmId, ContainerReading> {
+    ) {
         let containers = own.iter().filter(|(_, config)| config.container.is_some());
         let containers: Vec<(VmId, Arc<VmConfig>)> = containers
             .map(|(vm, config)| (*vm, Arc::clone(config)))
             .collect();
         self.container_ids = containers.iter().map(|(vm, _)| *vm).collect();
         if containers.is_empty() {
-            return BTreeMap::new();
+            return;
         }
         let (layout, node) = (Arc::clone(&self.layout), self.node.clone());
         let host = HostSize::read(&layout, host, self.host.logical_cpus(), self.alarm());
         let read = move |vm, watched: &mut WatchedContainer, config: Arc<VmConfig>| {
-            ContainerReading::View(Box::new(watched.view(
-                &layout,
-                point,
-                (vm, &node),
-                &config,
-                &host,
-            )))
+            let report = watched.report(&layout, point, (vm, &node), config, &host);
+            ContainerReading::View(Box::new(report))
         };
-        self.containers.run(containers, read).await
+        let readings = self.containers.run(containers, read).await;
+        self.add_container_readings(readings);
     }
 
-    /// Reads the kernel's numbers of `vms`. VMs that hang are missing in the result.
+    /// Stores the reports among `readings`. Returns whether a sample among them shows a shortage.
+    pub(super) fn add_container_readings(
+        &mut self,
+        readings: Results<VmId, ContainerReading>,
+    ) -> bool {
+        let mut is_short = false;
+        for (vm, reading) in readings.late.into_iter().chain(readings.prompt) {
+            match reading {
+                ContainerReading::Calm => {}
+                ContainerReading::Short => is_short = true,
+                ContainerReading::View(report) => self.undelivered.add_report(vm, *report),
+            }
+        }
+        is_short
+    }
+
+    /// Reads the kernel's numbers of `vms`. A VM whose reading is late gets the numbers of its previous reading, if
+    /// that was late too; otherwise it is missing in the result.
     pub(super) async fn read_numbers(
         &mut self,
         vms: Vec<VmId>,
@@ -64,14 +78,30 @@ impl Observer {
     ) -> BTreeMap<VmId, Numbers> {
         let mut items = Vec::with_capacity(vms.len());
         for vm in vms {
-            let all = depth == Depth::Usual && self.changed.remove(&vm);
+            let all = depth == Depth::Usual && self.undelivered.is_changed(vm);
             items.push((vm, if all { Depth::All } else { depth }));
         }
         let (layout, clock) = (Arc::clone(&self.layout), self.clock);
+        let began = clock.elapsed();
         let read = move |vm, reader: &mut Reader, depth| {
-            reader.read_numbers(&layout, vm, clock.elapsed(), depth)
+            (
+                began,
+                depth,
+                reader.read_numbers(&layout, vm, clock.elapsed(), depth),
+            )
         };
-        let numbers = self.readers.run(items, read).await;
+        let Results { prompt, late } = self.readers.run(items, read).await;
+        let mut samples = BTreeMap::new();
+        for (vm, (began, depth, numbers)) in late.into_iter().chain(prompt) {
+            match depth {
+                Depth::CpuTime => samples.extend([(vm, numbers)]),
+                Depth::Usual | Depth::All => self.undelivered.add_numbers(vm, began, numbers),
+            }
+        }
+        let numbers = match depth {
+            Depth::CpuTime => samples,
+            Depth::Usual | Depth::All => self.undelivered.take_numbers(),
+        };
         let failed = |(vm, numbers): (&VmId, &Numbers)| {
             let why = numbers.process.as_ref().err()?;
             Some((Boundary::Processes, format!("VM {vm}: {why}")))
@@ -97,9 +127,10 @@ impl Observer {
             guest.read_resources(&layout, vm, &listed, at)
         };
         let read = self.other_guests.run(others.clone(), read).await;
-        let before = std::mem::take(&mut self.other_resources);
+        let mut latest = std::mem::take(&mut self.other_resources);
+        latest.extend(read.late.into_iter().chain(read.prompt));
         let resources = |(vm, listed): &(VmId, GuestEntry)| {
-            let known = read.get(vm).or_else(|| before.get(vm)).copied();
+            let known = latest.get(vm).copied();
             (
                 *vm,
                 known.unwrap_or_else(|| other_guests::configured_maximum(listed)),
@@ -118,7 +149,10 @@ impl Observer {
     /// Queries the monitors of all running VMs that are due.
     pub(super) async fn ask_all(&mut self, numbers: &BTreeMap<VmId, Numbers>) {
         let process = |vm: &VmId| numbers.get(vm)?.process.as_ref().ok()?.as_ref();
-        self.monitors.retain_vms(|vm| process(&vm).is_some());
+        // A VM whose numbers are late can still run, and its monitor can be slow.
+        let is_late = |vm: &VmId| !numbers.contains_key(vm) && self.watched.contains_key(vm);
+        self.monitors
+            .retain_vms(|vm| process(&vm).is_some() || is_late(&vm));
         let mut questions = Vec::new();
         for vm in numbers.keys() {
             let Some(process) = process(vm) else { continue };

@@ -44,13 +44,13 @@ impl VmTracker {
             Ok(limit) => Reading::known(*limit, point.own_time(process.slow.at), Source::Cgroup),
             Err(why) => Reading::unknown(why),
         };
-        let last = self.threads.as_ref().map_or(point.at, |(then, _)| *then);
-        let since = point.at.saturating_sub(last);
-        let share = self.thread_shares(point.at, threads);
+        let last = self.threads.as_ref().map_or(time.at, |(then, _)| *then);
+        let since = time.at.saturating_sub(last);
+        let share = self.thread_shares(time.at, threads);
         let qemu_threads = self.qemu_threads(time, share.used);
         // If the threads do not report their waiting time, the time in which at least one of them waited is used.
         let stalled = process.stalled;
-        let waiting = (share.waiting).or_else(|| self.stalled_share(point.at, stalled?));
+        let waiting = (share.waiting).or_else(|| self.stalled_share(time.at, stalled?));
         if let Some(limit) = cpu.limit.get() {
             self.meter.under_limit(limit);
         }

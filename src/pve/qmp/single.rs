@@ -1,18 +1,19 @@
 //! Visits with a single query, to read back one size. A slow QEMU can answer one query in time, although not all.
+//! A visit that runs out of time is repeated, see [`super::borrow_after`].
 
 use std::path::Path;
 
 use serde_json::value::RawValue;
 
-use super::BORROW;
 use super::answers::{Answer, Balloon, MemorySize, Vcpu, parse_answer, unless_no_device};
 use super::connection::Connection;
 use super::session::Refusal;
+use super::until_whole;
 
 /// The vCPUs of the QEMU at `socket`.
 ///
 /// # Errors
-/// QEMU gave no valid answer within [`BORROW`].
+/// QEMU gave no valid answer in time.
 pub async fn query_vcpus(socket: &Path) -> Answer<Vec<Vcpu>> {
     parse_answer(query(socket, "query-cpus-fast").await)
 }
@@ -34,8 +35,11 @@ pub async fn query_memory(socket: &Path) -> Answer<MemorySize> {
 }
 
 async fn query(socket: &Path, command: &'static str) -> Result<Box<RawValue>, Refusal> {
-    match Connection::open(socket, BORROW).await {
-        Ok(mut connection) => connection.query(command, None).await,
-        Err(error) => Err(Refusal::Broken(error.to_string())),
-    }
+    let visit = |limit| async move {
+        match Connection::open(socket, limit).await {
+            Ok(mut connection) => connection.query(command, None).await,
+            Err(error) => Err(Refusal::Broken(error.to_string())),
+        }
+    };
+    until_whole(visit, |answer| !matches!(answer, Err(Refusal::Broken(_)))).await
 }

@@ -266,6 +266,26 @@ async fn a_slow_qemu_answers_all_queries_and_no_connection_exceeds_the_limit() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn only_a_visit_that_ran_out_of_time_twice_gets_a_second() {
+    // The time that QEMU needs, whether it then answers, and the limits of the visits.
+    for (needs_ms, answers, expected) in [
+        (5, true, vec![BORROW]),
+        (5, false, vec![BORROW]),
+        (600, true, vec![BORROW, BORROW, LONG_BORROW]),
+        (60_000, false, vec![BORROW, BORROW, LONG_BORROW]),
+    ] {
+        let limits = std::cell::RefCell::new(Vec::new());
+        let visit = |limit| {
+            limits.borrow_mut().push(limit);
+            let work = tokio::time::sleep(Duration::from_millis(needs_ms));
+            async move { tokio::time::timeout(limit, work).await.is_ok() && answers }
+        };
+        assert_eq!(until_whole(visit, |answered| *answered).await, answers);
+        assert_eq!(limits.into_inner(), expected, "{needs_ms} ms");
+    }
+}
+
 #[tokio::test]
 async fn a_qemu_that_goes_away_half_way_leaves_its_first_answers() {
     let mut script = recorded_101();

@@ -7,6 +7,7 @@ mod policy_program;
 mod program;
 mod room;
 mod sizes;
+mod slow_node;
 mod time_limits;
 mod turns;
 mod unrecorded;

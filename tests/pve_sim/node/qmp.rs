@@ -19,6 +19,8 @@ use super::scenario::MonitorState;
 
 /// The interval at which a hanging monitor checks whether it still hangs, and at which events are sent.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The time that a slow monitor needs for each line.
+const SLOW_ANSWER: Duration = Duration::from_millis(100);
 
 /// Listens on `path` for the VM `id` until the handle is aborted. The caller must remove the socket file.
 pub(crate) fn serve(node: &Rc<Shared>, id: u32, path: &Path) -> Result<AbortHandle> {
@@ -112,6 +114,9 @@ async fn until_it_answers(node: &Shared, id: u32) {
     let hangs = || node.with_vm(id, |vm, _| vm.monitor == MonitorState::Hangs);
     while hangs() == Some(true) {
         sleep(POLL_INTERVAL).await;
+    }
+    if node.with_vm(id, |vm, _| vm.monitor) == Some(MonitorState::Slow) {
+        sleep(SLOW_ANSWER).await;
     }
 }
 

@@ -280,6 +280,8 @@ pub(crate) enum Statistics {
 pub(crate) enum MonitorState {
     /// QEMU answers normally.
     Answers,
+    /// QEMU needs a tenth of a second for the greeting and for each answer, as on an overloaded node.
+    Slow,
     /// The socket accepts connections, but QEMU never answers.
     Hangs,
     /// The socket refuses connections, although the process runs.

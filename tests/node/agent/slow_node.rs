@@ -1,0 +1,41 @@
+//! A node on which monitors, readings and boots take long.
+
+use super::support::scenario::MonitorState;
+use super::support::{Node, QUICK, Vm, eventually};
+use super::{log_of, resource_state};
+
+#[test]
+fn a_vm_whose_monitor_always_misses_the_usual_limit_gets_memory() {
+    let vm = Vm::new(101)
+        .balloon(2048)
+        .set("shares", 0)
+        .uses_memory(1500.0);
+    let node = Node::with([vm.monitor(MonitorState::Slow)]);
+    // `qm` waits for the monitor as long as on a real node.
+    node.speed(1.0);
+    node.write_config(QUICK);
+    let daemon = node.daemon();
+    daemon.says("balloon 2 GiB → ");
+    let log = log_of(&node, daemon);
+    let change = log.lines().find(|line| line.contains("balloon 2 GiB → "));
+    assert!(change.unwrap().contains("; applied"), "{log}");
+    assert!(node.vm(101).balloon_mib > 2048);
+}
+
+#[test]
+fn a_vcpu_that_a_booting_guest_has_not_started_is_no_partial_change() {
+    let vm = |id, uptime| {
+        let vm = Vm::new(id).vcpus(3).up_for(uptime);
+        vm.guest(|guest| (guest.onlines_vcpus, guest.balloon_driver) = (false, false))
+    };
+    let node = Node::with([vm(101, 5.0), vm(102, 3600.0)]);
+    node.write_config(&format!("{QUICK}    cpu: {{min: 4}}\n"));
+    let daemon = node.daemon();
+    for (vm, outcome) in [(101, "applied"), (102, "partial")] {
+        eventually("the change has ended", || {
+            !resource_state(&daemon, vm, "cpu")["last"].is_null()
+        });
+        let last = resource_state(&daemon, vm, "cpu")["last"].clone();
+        assert!(last["outcome"].to_string().contains(outcome), "{last}");
+    }
+}
