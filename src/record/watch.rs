@@ -93,7 +93,10 @@ impl ProblemTracker {
 
         // Report each problem once, after it has lasted long enough.
         for (what, (vm, kind)) in found {
-            let delay = report_delay(&what);
+            let delay = match may_be_booting(&what, snapshot) {
+                true => VmView::LONGEST_BOOT,
+                false => report_delay(&what),
+            };
             let returned = self.ended.contains_key(&what);
             let problem = self.problems.entry(what).or_insert_with(|| Ongoing {
                 vm,
@@ -297,6 +300,18 @@ fn report_delay(problem: &Problem) -> Duration {
         Problem::KeptSmall(..) => KEPT_SMALL,
         _ => SUSTAINED,
     }
+}
+
+/// Whether `problem` is only that a guest sends no statistics, although its QEMU answers. Each boot looks like this, also a
+/// reboot in the same QEMU process.
+fn may_be_booting(problem: &Problem, snapshot: &Snapshot) -> bool {
+    let Problem::Unmeasured(vm, Resource::Memory) = problem else {
+        return false;
+    };
+    snapshot.vms.get(vm).is_some_and(|vm| {
+        let need = vm.memory.need.value();
+        vm.memory.balloon.actual.value().is_some() && need.is_none_or(|need| need.includes_cache)
+    })
 }
 
 /// The failure of the VM's policy program, if it does not answer. The reason of a decision can be another one.

@@ -336,3 +336,23 @@ fn a_clock_that_is_set_forward_does_not_hasten_a_report() {
     assert!(life.live(5, |_| ()).is_empty());
     assert!(!life.live(10, |_| ()).is_empty());
 }
+
+#[test]
+fn a_guest_without_statistics_is_reported_only_after_the_time_of_a_boot() {
+    let mut life = Life::new();
+    life.reason = Some(Reason::Unmeasured {
+        why: Missing::PageCache,
+    });
+    let silent = |life: &mut Life| {
+        let vm = life.snapshot.vms.values_mut().next().unwrap();
+        vm.memory.need = Reading::unknown("the guest's balloon driver does not answer");
+    };
+    let mut about_memory = |seconds| {
+        let lines = life.live(seconds, silent).into_iter();
+        lines
+            .filter(|line| line.contains("not change memory"))
+            .count()
+    };
+    assert_eq!(about_memory(290), 0);
+    assert_eq!(about_memory(20), 1);
+}
