@@ -1,14 +1,12 @@
 //! Histories from trace files.
 
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use super::{Methods, Sources, check_unique};
 use crate::backtest::run::{History, map_in_parallel};
-use crate::backtest::trace::Trace;
+use crate::backtest::trace::{self, Options, Trace};
 use crate::config::DEFAULT_PROFILE;
-use crate::model::{Mib, Settings, VmEntry, VmId, VmSettings, sanitize};
+use crate::model::{Settings, VmEntry, VmId, VmSettings, sanitize};
 
 /// Reads the traces in `files`. `profile` replaces the profile of each VM.
 ///
@@ -16,6 +14,7 @@ use crate::model::{Mib, Settings, VmEntry, VmId, VmSettings, sanitize};
 /// A sentence: a file is not a trace, a file is repeated, or the profile does not exist.
 pub(crate) fn from_files(
     files: &[PathBuf],
+    options: &Options,
     profile: Option<&str>,
     methods: Methods,
     settings: &Settings,
@@ -25,8 +24,12 @@ pub(crate) fn from_files(
         histories: Vec::new(),
         notes: Vec::new(),
     };
-    for trace in map_in_parallel(files, |file| read_trace(file)) {
-        let trace = trace?;
+    for trace in map_in_parallel(files, |file| read_trace(file, options)) {
+        let (trace, assumptions) = trace?;
+        let name = sanitize(&trace.name, 80);
+        sources
+            .notes
+            .extend(assumptions.iter().map(|note| format!("{name}: {note}")));
         let (own, note) = sized_by(&trace.name, profile, settings)?;
         let history = History::new(trace, &methods.applied_to(own.clone()));
         sources.histories.push(history);
@@ -40,21 +43,11 @@ pub(crate) fn printable_name(file: &Path) -> String {
     sanitize(&file.display().to_string(), 400)
 }
 
-/// The largest trace in bytes: three months with a line for each second.
-const TRACE_MAX: u64 = 256 << 20;
-
-fn read_trace(file: &Path) -> Result<Trace, String> {
-    let fault = |why: &dyn std::fmt::Display| format!("{}: {why}", printable_name(file));
-    let mut bytes = Vec::new();
-    let read = File::open(file).and_then(|file| file.take(TRACE_MAX + 1).read_to_end(&mut bytes));
-    if read.map_err(|e| fault(&e))? as u64 > TRACE_MAX {
-        let most = Mib::from_bytes(TRACE_MAX);
-        return Err(fault(&format!("larger than {most}; split the trace")));
-    }
-    let text =
-        String::from_utf8(bytes).map_err(|_| fault(&"not UTF-8 text; is the file a trace?"))?;
+/// The trace in `file`, and the notes about it.
+fn read_trace(file: &Path, options: &Options) -> Result<(Trace, Vec<String>), String> {
     let name = file.file_stem().unwrap_or_default().to_string_lossy();
-    Trace::parse(&name, &text).map_err(|e| fault(&e))
+    let read = trace::contents(file).and_then(|bytes| Trace::read(&name, &bytes, options));
+    read.map_err(|why| format!("{}: {why}", printable_name(file)))
 }
 
 /// The settings for the trace `name` with the profile `asked` or else the VM's own profile; and a note if they are the

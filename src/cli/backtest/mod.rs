@@ -1,6 +1,7 @@
 //! `vm-autoscale backtest`: simulates the agent on recorded histories.
 
 mod progress;
+mod trace_options;
 
 use std::path::{Path, PathBuf};
 
@@ -24,10 +25,15 @@ use crate::pve::Timeframe;
 /// each decision, both limited by the allocation, and no data of the future. A change takes effect after the time that
 /// its lever needs. The mode is auto, and the node has room for every change.
 ///
-/// A trace is a CSV file. Its first line has the step and the ceilings of the VM, which replace the maximum of the
-/// configuration: "# step_s=60 max_cores=16 max_memory_mib=32768". The second line is "time_s,cpu_cores,memory_mib", or
-/// "time_s,cpu_cores" for a trace without memory. Then each change of the need has a line. If the name of the file
-/// begins with the number of a VM, such as 101-web.csv, the settings of that VM apply.
+/// A trace is a CSV file, or an export of Grafana, Prometheus, Zabbix, sar or the rrddata of Proxmox VE. If its columns,
+/// its units or the size of the guest are not clear, the error names the option to give; each assumption has a note in
+/// the report. A trace has at most 256 MiB and 1100 days. If the name of the file begins with the number of a VM, such as
+/// 101-web.csv, the settings of that VM apply.
+///
+/// The agent's own form needs no option. Its first line has the step and the ceilings of the VM, which replace the maximum
+/// of the configuration: "# step_s=60 max_cores=16 max_memory_mib=32768". The second line is
+/// "time_s,cpu_cores,memory_mib", or "time_s,cpu_cores" for a trace without memory. Then each change of the need has a
+/// line.
 ///
 /// JSON: vms[] has trace, cpu [[seconds, cores], …], memory [[seconds, MiB], …] (empty if the history has no memory)
 /// and summary; total is the sum of the summaries.
@@ -58,6 +64,8 @@ pub(super) struct Args {
     /// Also write an HTML page with plots to FILE
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
+    #[command(flatten)]
+    reading: trace_options::TraceOptions,
 }
 
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
@@ -118,7 +126,8 @@ fn read_sources(args: &Args, layout: &Layout, settings: &Settings) -> Result<Sou
         memory: args.memory_method,
     };
     if args.vm.is_empty() {
-        return sources::from_files(&args.trace, args.profile.as_deref(), methods, settings);
+        let (options, profile) = ((&args.reading).into(), args.profile.as_deref());
+        return sources::from_files(&args.trace, &options, profile, methods, settings);
     }
     let progress = progress::Progress::new(args.vm.len(), "record");
     let read = block_on(sources::from_records(

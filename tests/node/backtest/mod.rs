@@ -8,6 +8,7 @@
 
 use crate::support;
 
+mod exports;
 mod records;
 mod settings;
 
