@@ -10,14 +10,15 @@ use std::hint::black_box;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use vm_autoscale::backtest::trace::Trace;
+use vm_autoscale::backtest::trace::{self, Trace};
 use vm_autoscale::cluster::{
     AgentReport, FilesError, HaStatus, Member, Round, SharedFiles, VmFacts, pause,
     read_user_settings,
 };
 use vm_autoscale::decide::{Learned, VmLearned};
 use vm_autoscale::model::{
-    Event, EventKind, LearnedState, Moment, NodeName, OwnerSettings, Resource, VmId, VmPresence,
+    Cores, Event, EventKind, LearnedState, Mib, Moment, NodeName, OwnerSettings, Resource, VmId,
+    VmPresence,
 };
 use vm_autoscale::paths::Layout;
 use vm_autoscale::pve::{VmConfig, dialog};
@@ -187,9 +188,37 @@ fn read_learned(data: &[u8]) {
     }
 }
 
-/// A recorded load for `backtest`.
+/// A recorded load for `backtest`: without options, with those that an export needs, and with numbered columns. An accepted
+/// trace is in time order and within the limits.
 fn read_trace(data: &[u8]) {
-    let _ = black_box(Trace::parse("trace", &String::from_utf8_lossy(data)));
+    let export = trace::Options {
+        max_cores: Some(Cores::whole(4)),
+        max_memory: Some(Mib::gib(8)),
+        cpu_unit: trace::Unit::named(Resource::Cpu, "percent"),
+        memory_unit: trace::Unit::named(Resource::Memory, "KiB"),
+        time_zone: jiff::tz::TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").ok(),
+        ..Default::default()
+    };
+    let numbered = trace::Options {
+        time_column: Some("1".to_owned()),
+        cpu_column: Some("2".to_owned()),
+        time_unit: Some(trace::TimeUnit::Spreadsheet),
+        ..export.clone()
+    };
+    for options in [trace::Options::default(), export, numbered] {
+        let Ok((trace, _)) = Trace::read("trace", data, &options) else {
+            continue;
+        };
+        for demand in trace.memory.iter().chain([&trace.cpu]) {
+            let mut end = 0;
+            for piece in demand.pieces() {
+                assert!(end <= piece.start && piece.start < piece.end, "{piece:?}");
+                assert!((0.0..5e6).contains(&piece.value), "{piece:?}");
+                end = piece.end;
+            }
+            assert!((1..=1100 * 86_400_000).contains(&end), "{end}");
+        }
+    }
 }
 
 /// Two inputs in one: the first byte says where the second begins.
