@@ -242,14 +242,24 @@ impl fmt::Display for VmConfig {
 fn write_keys(out: &mut fmt::Formatter<'_>, keys: &Keys, pending: bool) -> fmt::Result {
     match keys.get("description").map(String::as_str) {
         Some("") if pending => writeln!(out, "#")?,
-        Some(description) => description
-            .lines()
-            .try_for_each(|line| writeln!(out, "#{}", encode_text(line)))?,
+        Some(description) => out.write_str(&comment_lines(description))?,
         None => {}
     }
     keys.iter()
         .filter(|(key, _)| *key != "description")
         .try_for_each(|(key, value)| writeln!(out, "{key}: {value}"))
+}
+
+/// The lines of a file that hold these notes. Perl's `split` drops empty lines at the end, and Perl takes `0` for no
+/// notes.
+pub(crate) fn comment_lines(notes: &str) -> String {
+    if notes == "0" {
+        return String::new();
+    }
+    let lines = notes.trim_end_matches('\n').split_terminator('\n');
+    lines
+        .map(|line| format!("#{}\n", encode_text(line)))
+        .collect()
 }
 
 fn section_name(line: &str) -> Option<&str> {
@@ -303,7 +313,7 @@ fn read_line(keys: &mut Keys, line: &str, pending: bool, informative: bool) -> R
 }
 
 /// Whether `key` has the form `[a-z][a-z_-]*[0-9]*`.
-fn is_key(key: &str) -> bool {
+pub(crate) fn is_key(key: &str) -> bool {
     let stem = key.trim_end_matches(|c: char| c.is_ascii_digit());
     let inner = |c: char| c.is_ascii_lowercase() || matches!(c, '_' | '-');
     stem.starts_with(|c: char| c.is_ascii_lowercase()) && stem.chars().all(inner)

@@ -4,6 +4,7 @@
 
 use serde_json::{Map, Value, json};
 
+use super::cluster_log;
 use super::failure::{DIE, Done, EARLY, Failure};
 use super::node_info::{self, RELEASE, REPOSITORY_ID, VERSION};
 use super::options::{self, Parsed, Spec, Takes, spec};
@@ -22,6 +23,8 @@ use crate::vmconf::{PendingDeletes, VmConfig};
 pub(crate) enum Method {
     /// `/version`
     Version,
+    /// `/cluster/log`
+    ClusterLog,
     /// `/cluster/resources`
     ClusterResources,
     /// `/cluster/status`
@@ -79,6 +82,7 @@ impl Method {
         let in_node = |node: &str, method| Some(Self::Node(node.to_owned(), method));
         match (command, parts.as_slice()) {
             ("get", ["version"]) => Some(Self::Version),
+            ("get", ["cluster", "log"]) => Some(Self::ClusterLog),
             ("get", ["cluster", "resources"]) => Some(Self::ClusterResources),
             ("get", ["cluster", "status"]) => Some(Self::ClusterStatus),
             ("get", ["nodes"]) => Some(Self::Nodes),
@@ -98,6 +102,7 @@ impl Method {
     /// The options of the method.
     pub(crate) fn specs(&self) -> Vec<Spec> {
         match self {
+            Self::ClusterLog => vec![spec("max", Takes::Value)],
             Self::ClusterResources => vec![spec("type", Takes::Value)],
             Self::Node(_, NodeMethod::Vms) => vec![spec("full", Takes::Flag)],
             Self::Node(_, NodeMethod::Vm(_, method)) => method.specs(),
@@ -110,6 +115,10 @@ impl Method {
         match self {
             Self::Version => {
                 Ok(json!({ "release": RELEASE, "repoid": REPOSITORY_ID, "version": VERSION }))
+            }
+            Self::ClusterLog => {
+                let most = parsed.take("max").and_then(|most| most.parse().ok());
+                cluster_log::entries(session, most)
             }
             Self::ClusterResources => {
                 let only = parsed.take("type");

@@ -6,6 +6,8 @@
 
 mod api;
 mod cgroup;
+mod cluster_log;
+mod copies;
 mod cpus;
 mod failure;
 mod hotplug;

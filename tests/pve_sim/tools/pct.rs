@@ -1,4 +1,4 @@
-//! `pct`: `set`, `config` and `exec` of containers.
+//! `pct`: `set`, `config`, `pending` and `exec` of containers.
 //!
 //! Source: `pve-container: src/PVE/API2/LXC/Config.pm: update_vm`; `src/PVE/LXC/Config.pm: update_pct_config,
 //! vmconfig_hotplug_pending`; `pve-common: src/PVE/CGroup.pm`.
@@ -6,34 +6,43 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::fs;
-use std::path::Path;
 
 use super::failure::{DIE, Done, EARLY, Failure};
 use super::lxcfs;
 use super::options::{self, Spec, Takes, spec};
+use super::qm::{pending_lines, shown};
 use super::session::Session;
 use super::store;
+use super::update::unique_tags;
 use crate::faults::Point;
 use crate::node::container::soft_limit;
 use crate::vmconf::schema::split_list;
-use crate::vmconf::{decode_text, encode_text};
+use crate::vmconf::{Keys, VmConfig, comment_lines, decode_text, is_key};
 
 /// The options with numbers, and the smallest and the largest value of each (Config.pm: $confdesc).
-const NUMBERS: [(&str, f64, f64); 5] = [
+const NUMBERS: [(&str, f64, f64); 6] = [
     ("cores", 1.0, 8192.0),
     ("cpulimit", 0.0, 8192.0),
     ("cpuunits", 0.0, 500_000.0),
     ("memory", 16.0, f64::INFINITY),
     ("swap", 0.0, f64::INFINITY),
+    ("tty", 0.0, 6.0),
 ];
 /// The options that change only in the configuration while the container runs ($LXC_FASTPLUG_OPTIONS).
 const FAST: [&str; 6] = ["cores", "description", "hostname", "lock", "onboot", "tags"];
+/// The options that a running container gets at its next start.
+const AT_START: [&str; 2] = ["features", "tty"];
+/// The length limit of the notes, in characters.
+const NOTES_MAX: usize = 8192;
+/// The exit code after the kernel refused a value. `errno` is then EINVAL.
+const INVALID: u8 = 22;
 
 /// Runs one command line.
 pub(crate) fn run(session: &Session, args: &[String]) -> Done<u8> {
     let done = match args.split_first() {
         Some((word, rest)) if word == "set" => set(session, rest),
         Some((word, rest)) if word == "config" => config(session, rest),
+        Some((word, rest)) if word == "pending" => pending(session, rest),
         Some((word, rest)) if word == "exec" => lxcfs::exec(session, rest),
         _ => {
             session.warn("ERROR: unknown command\nUSAGE: pct <COMMAND> [ARGS] [OPTIONS]\n");
@@ -49,70 +58,60 @@ pub(crate) fn run(session: &Session, args: &[String]) -> Done<u8> {
     })
 }
 
-/// A configuration file: the active options, the raw lines, the pending options, and the unchanged text of the
-/// snapshots.
+/// A configuration file: the active and pending options, the raw lines, and the unchanged text of the snapshots.
 #[derive(Debug, Default)]
 struct CtConf {
-    active: BTreeMap<String, String>,
+    options: VmConfig,
     raw: Vec<String>,
-    pending: BTreeMap<String, String>,
     snapshots: String,
 }
 
 impl CtConf {
-    fn parse(text: &str) -> Self {
+    /// Parses a file. `skip` gets each line that Proxmox VE does not understand, and loses at the next write.
+    fn parse(text: &str, mut skip: impl FnMut(&str)) -> Self {
         let mut conf = Self::default();
         let mut section = "";
-        for line in text.lines() {
+        for line in text.split_terminator('\n') {
             if line.starts_with('[') {
                 section = line;
             }
-            match (section, line.split_once(": ")) {
-                ("", _) if line.starts_with("lxc.") => conf.raw.push(line.to_owned()),
-                ("", _) if line.starts_with('#') => {
-                    let description = conf.active.entry("description".to_owned()).or_default();
-                    *description += &decode_text(&line[1..]);
-                    *description += "\n";
-                }
-                ("", Some((key, value))) => {
-                    conf.active.insert(key.to_owned(), value.to_owned());
-                }
-                ("[pve:pending]", Some((key, value))) => {
-                    conf.pending.insert(key.to_owned(), value.to_owned());
-                }
-                ("" | "[pve:pending]", None) => {}
+            let keys = match section {
+                "" => &mut conf.options.active,
+                "[pve:pending]" => &mut conf.options.pending,
                 _ => {
-                    conf.snapshots += line;
-                    conf.snapshots += "\n";
+                    conf.snapshots += &format!("{line}\n");
+                    continue;
                 }
+            };
+            if let Some(comment) = line.strip_prefix('#') {
+                // Unlike `qm`, `pct` keeps the white space at the end of the notes.
+                let notes = keys.entry("description".to_owned()).or_default();
+                *notes += &format!("{}\n", decode_text(comment));
+            } else if line.starts_with("lxc.") {
+                conf.raw.push(line.to_owned());
+            } else if let Some((key, value)) = key_value(line) {
+                keys.insert(key.to_owned(), value.to_owned());
+            } else if line != section && !line.trim().is_empty() {
+                skip(line);
             }
         }
         conf
     }
 
     fn text(&self) -> String {
-        let mut text = String::new();
-        for line in self
-            .active
-            .get("description")
-            .iter()
-            .flat_map(|text| text.lines())
-        {
-            text += &format!("#{}\n", encode_text(line));
-        }
-        let lines = |text: &mut String, keys: &BTreeMap<String, String>| {
+        let lines = |keys: &Keys| {
+            let notes = keys.get("description");
+            let mut text = comment_lines(notes.map_or("", String::as_str));
             for (key, value) in keys.iter().filter(|(key, _)| *key != "description") {
                 // Writing to a string cannot fail.
                 let _ = writeln!(text, "{key}: {value}");
             }
+            text
         };
-        lines(&mut text, &self.active);
-        self.raw
-            .iter()
-            .for_each(|line| text += &format!("{line}\n"));
-        if !self.pending.is_empty() {
+        let mut text = lines(&self.options.active) + &self.raw_lines();
+        if !self.options.pending.is_empty() {
             text += "\n[pve:pending]\n";
-            lines(&mut text, &self.pending);
+            text += &lines(&self.options.pending);
         }
         if !self.snapshots.is_empty() {
             text += "\n";
@@ -120,6 +119,16 @@ impl CtConf {
         }
         text
     }
+
+    fn raw_lines(&self) -> String {
+        self.raw.iter().map(|line| format!("{line}\n")).collect()
+    }
+}
+
+/// Splits the line of an option. Unlike the keys of a VM, those of a container contain no `-`.
+fn key_value(line: &str) -> Option<(&str, &str)> {
+    let (key, value) = line.split_once(':')?;
+    (is_key(key) && !key.contains('-') && !value.is_empty()).then(|| (key, value.trim()))
 }
 
 fn path(session: &Session, vmid: u32) -> String {
@@ -134,20 +143,29 @@ fn load(session: &Session, vmid: u32) -> Done<(CtConf, String)> {
         message: format!("Configuration file '{path}' does not exist"),
         code: EARLY,
     })?;
-    Ok((CtConf::parse(&text), store::digest(&text)))
+    let skip = |line: &str| session.warn(&format!("vm {vmid} - unable to parse config: {line}\n"));
+    Ok((CtConf::parse(&text, skip), store::digest(&text)))
 }
 
-fn config(session: &Session, args: &[String]) -> Done<u8> {
+/// The configuration of the container that `args` names.
+fn named(session: &Session, args: &[String]) -> Done<CtConf> {
     let mut parsed = options::parse(&[], args, |complaint| session.warn(complaint))?;
     let [text] = options::positional(&mut parsed)?;
     let vmid = options::vmid(&text).map_err(|why| Failure::parameter("vmid", why))?;
-    let active = load(session, vmid)?.0.active;
-    session.print(
-        &active
-            .iter()
-            .map(|(k, v)| format!("{k}: {v}\n"))
-            .collect::<String>(),
-    );
+    Ok(load(session, vmid)?.0)
+}
+
+fn config(session: &Session, args: &[String]) -> Done<u8> {
+    let conf = named(session, args)?;
+    for (key, value) in conf.options.with_pending() {
+        session.print(&format!("{key}: {}\n", shown(&key, &value)));
+    }
+    session.print(&conf.raw_lines());
+    Ok(0)
+}
+
+fn pending(session: &Session, args: &[String]) -> Done<u8> {
+    session.print(&pending_lines(&named(session, args)?.options));
     Ok(0)
 }
 
@@ -156,6 +174,7 @@ fn specs() -> Vec<Spec> {
     let values = numbers.chain([
         "description",
         "digest",
+        "features",
         "hostname",
         "lock",
         "onboot",
@@ -188,6 +207,11 @@ fn check(options: &BTreeMap<String, String>) -> Done<()> {
         };
         errors.push((name.to_owned(), why));
     }
+    let notes = options.get("description");
+    if notes.is_some_and(|notes| notes.chars().count() > NOTES_MAX) {
+        let why = format!("value may only be {NOTES_MAX} characters long");
+        errors.push(("description".to_owned(), why));
+    }
     match errors.is_empty() {
         true => Ok(()),
         false => Err(Failure::parameters(errors, EARLY)),
@@ -199,116 +223,161 @@ fn set(session: &Session, args: &[String]) -> Done<u8> {
     let [text] = options::positional(&mut parsed)?;
     let vmid = options::vmid(&text).map_err(|why| Failure::parameter("vmid", why))?;
     check(&parsed.options)?;
+    let digest = parsed.take("digest");
     if parsed.options.is_empty() {
         return Err(Failure::died("no options specified"));
     }
-    let digest = parsed.take("digest");
     let delete = parsed.take("delete").unwrap_or_default();
     let revert = parsed.take("revert").unwrap_or_default();
     let _lock = store::lock_file(session, &format!("run/lock/lxc/pve-config-{vmid}.lock"))?;
     session.reach(Point::Locked)?;
     let (mut conf, is) = load(session, vmid)?;
-    if let Some(lock) = conf.active.get("lock") {
+    let keys = &mut conf.options;
+    if let Some(lock) = keys.get("lock") {
         return Err(Failure::died(format!("CT is locked ({lock})")));
     }
     if digest.is_some_and(|digest| digest != is) {
         let why = "detected modified configuration - file changed by other user? Try again.";
         return Err(Failure::died(why));
     }
-    for option in split_list(&revert) {
-        conf.pending.remove(option);
+    if let Some(option) = split_list(&delete).find(|option| parsed.options.contains_key(*option)) {
+        let why = format!("you can't use '-{option}' and -delete {option}' at the same time");
+        return Err(Failure::parameter("delete", why));
     }
-    let group = session.path(format!("sys/fs/cgroup/lxc/{vmid}"));
-    let running = group.is_dir();
+    for option in split_list(&revert) {
+        keys.pending.remove(option);
+        keys.forget_pending_delete(option);
+    }
+    let group = Group { session, vmid };
+    let running = group.exists();
     let mut errors = Vec::new();
     for option in split_list(&delete) {
-        if !conf.active.contains_key(option) {
+        if !keys.active.contains_key(option) {
             session.warn(&format!(
                 "cannot delete '{option}' - not set in current configuration!\n"
             ));
             continue;
         }
-        if matches!(option, "memory" | "rootfs" | "ostype") {
-            return Err(Failure::died(format!(
-                "unable to delete required option '{option}'"
-            )));
-        }
         let output = match option {
-            "cpulimit" if running => write(&group, "cpu.max", "max 100000"),
-            "swap" if running => write(&group, "memory.swap.max", "0"),
+            "memory" | "rootfs" | "ostype" => {
+                let why = format!("unable to delete required option '{option}'");
+                return Err(Failure::died(why));
+            }
+            _ if running && AT_START.contains(&option) => {
+                let mut deletes = keys.pending_deletes();
+                deletes.insert(option.to_owned(), false);
+                keys.set_pending_deletes(&deletes);
+                continue;
+            }
+            "cpulimit" if running => group.write("cpu.max", "max 100000"),
+            "swap" if running => group.write("memory.swap.max", "0"),
             _ => Ok(()),
         };
         match output {
             Ok(()) => {
-                conf.active.remove(option);
+                keys.active.remove(option);
             }
-            Err(why) => errors.push(hotplug_error(option, &why)),
+            Err(refusal) => errors.push((option.to_owned(), refusal)),
         }
     }
-    // Proxmox VE ignores values that equal the configuration (AbstractConfig.pm: cleanup_pending).
-    let changed = parsed.options.into_iter();
-    let changed = changed.filter(|(key, value)| conf.active.get(key) != Some(value));
-    for (option, value) in changed.collect::<Vec<_>>() {
+    for (option, value) in parsed.options {
+        let value = match option.as_str() {
+            "tags" => unique_tags(session, &value),
+            _ => value,
+        };
+        keys.pending.remove(&option);
+        keys.forget_pending_delete(&option);
+        // Proxmox VE ignores values that equal the configuration (AbstractConfig.pm: cleanup_pending).
+        if keys.active.get(&option) == Some(&value) {
+            continue;
+        }
+        if running && AT_START.contains(&option.as_str()) {
+            keys.pending.insert(option, value);
+            continue;
+        }
         let output = match running && !FAST.contains(&option.as_str()) {
-            true => hotplug(&group, &option, &value),
+            true => group.hotplug(&option, &value),
             false => Ok(()),
         };
         match output {
             Ok(()) => {
-                conf.active.insert(option, value);
+                keys.active.insert(option, value);
             }
-            Err(why) => errors.push(hotplug_error(&option, &why)),
+            Err(refusal) => errors.push((option, refusal)),
         }
     }
-    if !errors.is_empty() {
-        return Err(Failure::parameters(errors, DIE));
+    if let Some(code) = errors.last().map(|(_, refusal)| refusal.code) {
+        let errors = errors.into_iter().map(|(option, refusal)| {
+            let message = format!("unable to hotplug {option}: {}\n", refusal.why);
+            (option, message)
+        });
+        return Err(Failure::parameters(errors.collect(), code));
     }
     store::replace(session, &path(session, vmid), &conf.text())?;
     Ok(0)
 }
 
-fn hotplug_error(option: &str, why: &str) -> (String, String) {
-    (
-        option.to_owned(),
-        format!("unable to hotplug {option}: {why}\n"),
-    )
+/// The reason why a value did not reach the control group, and the exit code that follows.
+struct Refusal {
+    why: String,
+    code: u8,
 }
 
-/// Applies a new value to the control group of a running container.
-fn hotplug(group: &Path, option: &str, value: &str) -> Result<(), String> {
-    let number: f64 = value.parse().unwrap_or(0.0);
-    let mib = |mib: f64| ((mib * 1024.0 * 1024.0) as u64).to_string();
-    match option {
-        "cpulimit" => {
-            let quota = (100_000.0 * number) as u64;
-            // The kernel does not accept a quota of less than a millisecond (measured).
-            if quota < 1000 {
-                let path = group.join("cpu.max");
-                return Err(format!(
-                    "closing file '{}' failed - Invalid argument",
-                    path.display()
-                ));
-            }
-            write(group, "cpu.max", &format!("{quota} 100000"))
-        }
-        "cpuunits" => write(group, "cpu.weight", value),
-        "memory" => {
-            // Before pve-container 6, Proxmox VE sets no soft limit.
-            let soft = fs::read_to_string(group.join("memory.high")).unwrap_or_default();
-            if soft.trim() != "max" {
-                write(group, "memory.high", &soft_limit(number as u64).to_string())?;
-            }
-            write(group, "memory.max", &mib(number))
-        }
-        "swap" => write(group, "memory.swap.max", &mib(number)),
-        _ => Ok(()),
+/// The control group of a container.
+struct Group<'a> {
+    session: &'a Session,
+    vmid: u32,
+}
+
+impl Group<'_> {
+    /// The path of a file, relative to the root directory of the node.
+    fn file(&self, name: &str) -> String {
+        format!("sys/fs/cgroup/lxc/{}/{name}", self.vmid)
     }
-}
 
-fn write(group: &Path, file: &str, value: &str) -> Result<(), String> {
-    let path = group.join(file);
-    fs::write(&path, format!("{value}\n")).map_err(|error| {
-        let why = store::system_text(&error);
-        format!("unable to open file '{}' - {why}", path.display())
-    })
+    fn exists(&self) -> bool {
+        self.session.path(self.file("")).is_dir()
+    }
+
+    /// Applies a new value to a running container.
+    fn hotplug(&self, option: &str, value: &str) -> Result<(), Refusal> {
+        let number: f64 = value.parse().unwrap_or(0.0);
+        let mib = |mib: f64| ((mib * 1024.0 * 1024.0) as u64).to_string();
+        match option {
+            "cpulimit" => {
+                let quota = (100_000.0 * number) as u64;
+                // The kernel does not accept a quota of less than a millisecond (measured).
+                if quota < 1000 {
+                    let file = self.file("cpu.max");
+                    return Err(Refusal {
+                        why: format!("closing file '/{file}' failed - Invalid argument"),
+                        code: INVALID,
+                    });
+                }
+                self.write("cpu.max", &format!("{quota} 100000"))
+            }
+            "cpuunits" => self.write("cpu.weight", value),
+            "memory" => {
+                // A scenario can ask for a Proxmox VE that sets no soft limit.
+                let soft = self.session.read(self.file("memory.high"));
+                if soft.unwrap_or_default().trim() != "max" {
+                    self.write("memory.high", &soft_limit(number as u64).to_string())?;
+                }
+                self.write("memory.max", &mib(number))
+            }
+            "swap" => self.write("memory.swap.max", &mib(number)),
+            _ => Ok(()),
+        }
+    }
+
+    fn write(&self, name: &str, value: &str) -> Result<(), Refusal> {
+        let file = self.file(name);
+        fs::write(self.session.path(&file), format!("{value}\n")).map_err(|error| {
+            let why = store::system_text(&error);
+            Refusal {
+                why: format!("unable to open file '/{file}' - {why}"),
+                code: DIE,
+            }
+        })
+    }
 }

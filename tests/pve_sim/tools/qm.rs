@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use super::copies;
 use super::failure::{DIE, Done, EARLY, Failure};
 use super::options::{self, Parsed, Spec, Takes, spec};
 use super::output;
@@ -12,21 +13,25 @@ use super::session::Session;
 use super::status;
 use super::store;
 use super::update::Update;
-use crate::vmconf::encode_text;
+use crate::vmconf::{VmConfig, encode_text};
 
 /// The commands with their arguments in the usage text. The order and the texts are those of `qm help`, which lists
 /// many more.
 const COMMANDS: &[(&str, &str)] = &[
+    ("clone", "<vmid> <newid> [OPTIONS]"),
     ("config", "<vmid> [OPTIONS]"),
     ("list", "[OPTIONS]"),
     ("pending", "<vmid>"),
     ("reboot", "<vmid> [OPTIONS]"),
     ("resume", "<vmid> [OPTIONS]"),
+    ("rollback", "<vmid> <snapname> [OPTIONS]"),
     ("set", "<vmid> [OPTIONS]"),
     ("shutdown", "<vmid> [OPTIONS]"),
+    ("snapshot", "<vmid> <snapname> [OPTIONS]"),
     ("start", "<vmid> [OPTIONS]"),
     ("stop", "<vmid> [OPTIONS]"),
     ("suspend", "<vmid> [OPTIONS]"),
+    ("template", "<vmid> [OPTIONS]"),
     ("status", "<vmid> [OPTIONS]"),
     ("unlock", "<vmid>"),
     ("help", "[OPTIONS]"),
@@ -41,11 +46,15 @@ pub(crate) fn run(session: &Session, args: &[String]) -> Done<u8> {
         return Ok(usage(session, &format!("unknown command 'qm {word}'")));
     };
     let done = match name {
+        "clone" => copies::clone(session, rest),
         "config" => config(session, rest),
         "list" => list(session, rest),
         "pending" => pending(session, rest),
+        "rollback" => copies::rollback(session, rest),
         "set" => set(session, rest),
+        "snapshot" => copies::snapshot(session, rest),
         "status" => show_status(session, rest),
+        "template" => copies::template(session, rest),
         "unlock" => unlock(session, rest),
         "help" => {
             session.print(&usage_text());
@@ -151,7 +160,8 @@ fn config(session: &Session, args: &[String]) -> Done<u8> {
     Ok(0)
 }
 
-fn shown(key: &str, value: &str) -> String {
+/// A value as `config` and `pending` print it.
+pub(super) fn shown(key: &str, value: &str) -> String {
     match key {
         "description" => encode_text(value),
         "cipassword" => "**********".to_owned(),
@@ -162,6 +172,12 @@ fn shown(key: &str, value: &str) -> String {
 fn pending(session: &Session, args: &[String]) -> Done<u8> {
     let (vmid, _) = parse_vm(session, &[], args)?;
     let (config, _) = store::load(session, vmid)?;
+    session.print(&pending_lines(&config));
+    Ok(0)
+}
+
+/// The output of `pending` (`GuestHelpers.pm: format_pending`).
+pub(super) fn pending_lines(config: &VmConfig) -> String {
     let deletes = config.pending_deletes();
     let mut lines = BTreeMap::new();
     for (key, value) in &config.active {
@@ -178,8 +194,7 @@ fn pending(session: &Session, args: &[String]) -> Done<u8> {
             .entry(key)
             .or_insert_with(|| format!("new {key}: {}\n", shown(key, value)));
     }
-    session.print(&lines.into_values().collect::<String>());
-    Ok(0)
+    lines.into_values().collect()
 }
 
 fn list(session: &Session, args: &[String]) -> Done<u8> {

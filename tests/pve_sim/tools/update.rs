@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::cluster_log;
 use super::failure::{Done, Failure};
 use super::hotplug;
 use super::options::Parsed;
@@ -166,7 +167,8 @@ impl Update {
     pub(crate) fn apply(mut self, session: &Session, _lock: &VmLock) -> Done<()> {
         session.reach(Point::Locked)?;
         self.load_and_check(session, true)?;
-        session.print(&self.log_line);
+        session.print(&format!("{}\n", self.log_line));
+        cluster_log::add(session, &self.log_line);
         let modified = self.write_pending(session)?;
         let (mut config, _) = store::load(session, self.vmid)?;
         if config.cleanup_pending() {
@@ -240,14 +242,11 @@ fn log_line(vmid: u32, options: &BTreeMap<String, String>) -> String {
         };
         format!("-{name} {value}")
     });
-    format!(
-        "update VM {vmid}: {}\n",
-        words.collect::<Vec<_>>().join(" ")
-    )
+    format!("update VM {vmid}: {}", words.collect::<Vec<_>>().join(" "))
 }
 
 /// The tags without duplicates, sorted and in lower case, unless `tag-style` of the datacenter says otherwise.
-fn unique_tags(session: &Session, tags: &str) -> String {
+pub(crate) fn unique_tags(session: &Session, tags: &str) -> String {
     let datacenter = session.read("etc/pve/datacenter.cfg").unwrap_or_default();
     let style = datacenter
         .lines()

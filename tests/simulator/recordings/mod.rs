@@ -11,6 +11,8 @@
 )]
 
 mod compare;
+mod containers;
+mod notes;
 mod recording;
 mod samples;
 mod stage;
@@ -79,6 +81,10 @@ const LEFT_OUT: &[(&str, &str)] = &[
         "samples-running-after-burn/",
         "the same answers as samples-base with other numbers",
     ),
+    (
+        "with-the-agent/status.cfg",
+        "metric servers: src/metrics/servers.rs reads them",
+    ),
 ];
 
 /// Cases that run at the same time; each has a node process of its own.
@@ -89,7 +95,7 @@ fn every_recorded_command_does_the_same_on_the_simulated_node() {
     let recordings: Vec<Recording> = recording::files()
         .iter()
         .filter_map(|path| Recording::read(path))
-        .filter(|recording| !stories::covers(&recording.name))
+        .filter(|recording| !is_story(&recording.name))
         .collect();
     let next = AtomicUsize::new(0);
     let differing = Mutex::new(BTreeMap::new());
@@ -138,10 +144,7 @@ fn report(commands: usize, differing: usize) {
          recorded answers compared              {:>3}\n\
          replayed as stories                    {:>3}\n",
         samples::count(),
-        files
-            .iter()
-            .filter(|path| stories::covers(&name_of(path)))
-            .count(),
+        files.iter().filter(|path| is_story(&name_of(path))).count(),
     );
     for (start, reason) in LEFT_OUT {
         let count = left_out(start);
@@ -150,6 +153,11 @@ fn report(commands: usize, differing: usize) {
         }
     }
     std::io::stderr().lock().write_all(text.as_bytes()).unwrap();
+}
+
+/// Whether a test with several steps holds itself against this recording.
+fn is_story(name: &str) -> bool {
+    stories::covers(name) || containers::covers(name) || notes::covers(name)
 }
 
 fn name_of(path: &Path) -> String {
@@ -166,7 +174,7 @@ fn no_recording_is_forgotten() {
         .into_iter()
         .filter(|path| Recording::read(path).is_none())
         .map(|path| name_of(&path))
-        .filter(|name| !samples::covers(name) && !stories::covers(name))
+        .filter(|name| !samples::covers(name) && !is_story(name))
         .filter(|name| !LEFT_OUT.iter().any(|(start, _)| name.starts_with(start)))
         .collect();
     assert_eq!(forgotten, Vec::<String>::new());

@@ -10,6 +10,18 @@ pub(crate) fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/recordings")
 }
 
+/// The text of a recording that was made while the agent ran.
+pub(crate) fn with_the_agent(name: &str) -> String {
+    fs::read_to_string(directory().join(format!("with-the-agent/{name}.txt"))).unwrap()
+}
+
+/// The part of `text` after the first `start` and before the next `end`.
+#[track_caller]
+pub(crate) fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
+    let (_, rest) = text.split_once(start).unwrap();
+    rest.split_once(end).unwrap().0
+}
+
 /// A recorded command.
 #[derive(Clone, Debug)]
 pub(crate) struct Recording {
