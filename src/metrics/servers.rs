@@ -92,6 +92,10 @@ impl Server {
 
     /// Sends `lines`, with the access token of the server if it has one.
     pub(super) async fn send(&self, lines: &str, token: Option<&str>) -> Result<(), String> {
+        // InfluxDB 2 refuses a request without lines (http/points/points_parser.go).
+        if lines.is_empty() {
+            return Ok(());
+        }
         let protocol = self.get("influxdbproto").unwrap_or("udp");
         if protocol == "udp" {
             let failed = |e: std::io::Error| e.to_string();
@@ -236,8 +240,32 @@ mod tests {
         let expected = "http://[2001:db8::1]:8086/api/v2/write?org=proxmox&bucket=proxmox";
         assert_eq!(url.as_str(), expected);
         // No process listens on port 1, and no other test can get this port.
-        let why = server("127.0.0.1", 1).send("", None).await.unwrap_err();
+        let sent = server("127.0.0.1", 1).send("a b=1\n", None).await;
+        let why = sent.unwrap_err();
         assert!(why.contains("refused"), "{why}");
+    }
+
+    #[tokio::test]
+    async fn without_lines_there_is_no_request() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let text =
+            format!("influxdb: db\n\tserver 127.0.0.1\n\tport {port}\n\tinfluxdbproto http\n");
+        assert_eq!(parse(&text).remove(0).send("", None).await, Ok(()));
+        let no_client = listener.accept().unwrap_err();
+        assert_eq!(no_client.kind(), std::io::ErrorKind::WouldBlock);
+    }
+
+    #[test]
+    fn a_file_that_proxmox_ve_wrote_is_read() {
+        let text = include_str!("../../tests/data/recordings/with-the-agent/status.cfg");
+        let [udp, http] = <[Server; 2]>::try_from(parse(text)).unwrap();
+        assert_eq!(udp.address(), "127.0.0.1:8089");
+        assert_eq!(
+            http.url("http").unwrap().as_str(),
+            "http://127.0.0.1:8086/in/api/v2/write?org=my+org&bucket=b1"
+        );
     }
 
     #[test]
