@@ -223,8 +223,8 @@ impl ContainerCgroup {
         self.write("memory.high", &soft_limit(limit).to_string())
     }
 
-    /// Whether the container has a soft limit. Proxmox VE sets one since pve-container 6; earlier versions never change
-    /// it.
+    /// Whether the container has a soft limit. Proxmox VE 8 and 9 set one at each start and with each change of
+    /// `memory` (pve-container: LXC.pm: update_lxc_config).
     ///
     /// # Errors
     /// When the file cannot be read.

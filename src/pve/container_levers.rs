@@ -191,11 +191,12 @@ mod tests {
                 .unwrap()
         };
         let vm = "200".parse().unwrap();
-        let why = keeps_memory(vm, &options("memory: 1024\n"), Mib::ZERO)
+        let why = keeps_memory(vm, &options("swap: 512\n"), Mib::ZERO)
             .unwrap()
             .to_string();
         assert!(why.contains("pct set 200 --swap 0"), "{why}");
         assert_eq!(keeps_memory(vm, &options("swap: 0\n"), Mib::ZERO), None);
+        assert_eq!(keeps_memory(vm, &options(""), Mib::ZERO), None);
         assert_eq!(keeps_memory(vm, &options("swap: 512\n"), Mib(512)), None);
     }
 }

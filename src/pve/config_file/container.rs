@@ -17,8 +17,8 @@ const RAW_MAX: usize = 20;
 /// The options that only a container has.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerOptions {
-    /// `swap`: the memory that the container may swap out in addition to `memory`; 512 MiB if not set (Config.pm:
-    /// $confdesc).
+    /// `swap`: the memory that the container may swap out in addition to `memory`; none if not set (LXC.pm:
+    /// update_lxc_config). `pct create` writes a line with 512 MiB.
     pub swap: Mib,
     /// The keys of raw lines about control groups, such as `lxc.cgroup2.memory.max`. They override the options of
     /// Proxmox VE.
@@ -59,7 +59,7 @@ impl VmConfig {
             ..Self::default()
         };
         let mut options = ContainerOptions {
-            swap: Mib(512),
+            swap: Mib::ZERO,
             raw: Vec::new(),
         };
         let mut pending = BTreeSet::new();
@@ -209,7 +209,7 @@ mod tests {
         let config = VmConfig::parse_container("hostname: bare\n");
         assert_eq!((config.cores, config.memory), (0, Mib(512)));
         assert_eq!(config.cpulimit, None);
-        assert_eq!(config.container.unwrap().swap, Mib(512));
+        assert_eq!(config.container.unwrap().swap, Mib::ZERO);
     }
 
     #[test]

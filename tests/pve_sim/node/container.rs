@@ -152,7 +152,7 @@ impl Container {
             ("memory.high", soft),
             (
                 "memory.swap.max",
-                format!("{}\n", number("swap").unwrap_or(512.0) as u64 * MIB),
+                format!("{}\n", number("swap").unwrap_or(0.0) as u64 * MIB),
             ),
             ("cpu.max", format!("{quota} 100000\n")),
             ("cpuset.cpus.effective", cpu_list(config, cpus)),
