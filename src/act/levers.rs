@@ -43,8 +43,8 @@ pub fn unplug_time(change: &Change) -> Duration {
 pub(super) fn options(change: &Change, config: &VmConfig) -> Vec<(&'static str, String)> {
     match (change.lever, change.to) {
         (Lever::Vcpus, Amount::Cpu(to)) => vec![("vcpus", to.ceil().to_string())],
-        // The maximum is the same as no limit.
-        (Lever::Cpulimit, Amount::Cpu(to)) if is_all(to, config) => {
+        // The maximum is the same as no limit, and Proxmox VE has no other way to give more than its largest limit.
+        (Lever::Cpulimit, Amount::Cpu(to)) if is_all(to, config) || to > Lever::CPULIMIT_MAX => {
             vec![("delete", "cpulimit".to_owned())]
         }
         (Lever::Cpulimit, Amount::Cpu(to)) => {
@@ -102,11 +102,12 @@ fn is_all(to: Cores, config: &VmConfig) -> bool {
 /// The smallest quota of at least `to` that Proxmox VE stores exactly.
 ///
 /// Proxmox VE computes `int(cpulimit * 100)` percent (QemuServer/CGroup.pm: change_cpu_quota). So 2.3 becomes 229 %,
-/// because 2.3 × 100 is slightly less than 230 in binary. The maximum is 128 (QemuServer.pm: confdesc).
+/// because 2.3 × 100 is slightly less than 230 in binary.
 fn exact_quota(to: Cores) -> String {
-    let percent = to.as_milli().div_ceil(10).min(12_800);
+    let most = Lever::CPULIMIT_MAX.as_milli() / 10;
+    let percent = to.as_milli().div_ceil(10).min(most);
     let kept = |percent: &u32| (f64::from(*percent) / 100.0 * 100.0) as u32 == *percent;
-    let percent = (percent..=12_800).find(kept).unwrap_or(percent);
+    let percent = (percent..=most).find(kept).unwrap_or(percent);
     format!("{}", f64::from(percent) / 100.0)
 }
 
@@ -260,7 +261,12 @@ mod tests {
     #[test]
     fn a_quota_for_all_vcpus_leaves_room_for_qemu_and_is_none_at_the_top() {
         let hotplug = "cores: 4\nvcpus: 2\nhotplug: cpu\n";
+        let large = |vcpus: u32| format!("cores: 240\nvcpus: {vcpus}\nhotplug: cpu\n");
+        let (at_most, above) = (large(128), large(200));
         for (config, to, option, value) in [
+            (at_most.as_str(), 128_000, "cpulimit", "128"),
+            (above.as_str(), 128_000, "cpulimit", "128"),
+            (above.as_str(), 200_000, "delete", "cpulimit"),
             (hotplug, 1_900, "cpulimit", "1.9"),
             (hotplug, 2_000, "cpulimit", "2.2"),
             (hotplug, 3_000, "cpulimit", "3"),

@@ -16,15 +16,13 @@ use super::resolve::Resolved;
 use super::section::{Spanned, SpannedList};
 use super::units::Scalar;
 use crate::model::{
-    Cores, CpuMethod, MemoryMethod, Mib, Percent, PolicyKind, ResourceSettings, VmPattern,
+    Cores, CpuMethod, Lever, MemoryMethod, Mib, Percent, PolicyKind, ResourceSettings, VmPattern,
 };
 
 /// If the range between `low` and `high` is smaller, the size changes too often.
 const DEAD_BAND: Percent = Percent::whole(10);
 /// The memory of a VM with memory hotplug that cannot be unplugged (`Mem.pm`: static memory).
 const STATIC_MEMORY: Mib = Mib::gib(1);
-/// The maximum of `cpulimit` in Proxmox VE (`QemuServer.pm`, 0 to 128).
-const CPULIMIT_MAX: Cores = Cores::whole(128);
 
 /// Two values that contradict each other.
 #[derive(PartialEq)]
@@ -203,7 +201,8 @@ fn warning_rules(resolved: &Resolved) -> [WarningRule; 7] {
             "write whole numbers, or use the method cpulimit",
         ),
         (
-            cpu.method == CpuMethod::Cpulimit && cpu.max.is_some_and(|max| max > CPULIMIT_MAX),
+            cpu.method == CpuMethod::Cpulimit
+                && cpu.max.is_some_and(|max| max > Lever::CPULIMIT_MAX),
             &["cpu.max", "cpu.method"],
             "the maximum of cpulimit in Proxmox VE is 128",
             "write 128 or less, or use the method vcpus",

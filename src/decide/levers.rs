@@ -92,7 +92,7 @@ impl UsableLever {
     pub(super) fn granted(&self, extra: Size) -> Size {
         match &self.stops {
             Stops::Every(_) => self.allocation + extra,
-            Stops::At { .. } => self
+            Stops::WithGap { .. } | Stops::At { .. } => self
                 .stops
                 .stop_at_most(self.allocation + extra)
                 .max(self.allocation),

@@ -33,6 +33,10 @@ pub enum Lever {
 }
 
 impl Lever {
+    /// The largest `cpulimit` of a VM (QemuServer.pm: $confdesc). That of a container is 8192, which no node reaches
+    /// (pve-container: Config.pm: $confdesc).
+    pub const CPULIMIT_MAX: Cores = Cores::whole(128);
+
     /// The resource that this lever changes.
     pub fn resource(self) -> Resource {
         match self {

@@ -38,6 +38,15 @@ pub struct LeverState {
 pub enum Stops {
     /// Every multiple of this size.
     Every(Size),
+    /// Every multiple of `grain`, except those between `from` and `to`.
+    WithGap {
+        /// The step outside of the gap.
+        grain: Size,
+        /// The last stop below the gap.
+        from: Size,
+        /// The first stop above the gap.
+        to: Size,
+    },
     /// Only the sizes that memory modules can reach, without the memory that the guest cannot use.
     At {
         /// The memory with each number of modules, in ascending order.
@@ -57,6 +66,10 @@ impl Stops {
     pub fn stop_at_least(&self, size: Size) -> Size {
         match self {
             Self::Every(grain) => *grain * (size / *grain - ROUNDING).ceil(),
+            Self::WithGap { grain, from, to } => match Self::Every(*grain).stop_at_least(size) {
+                stop if is_between(stop, *from, *to) => *to,
+                stop => stop,
+            },
             Self::At { totals, unusable } => {
                 let (totals, stop) = usable(totals, *unusable);
                 let smaller = totals.partition_point(|total| stop(total) < size - Size(ROUNDING));
@@ -69,6 +82,10 @@ impl Stops {
     pub fn stop_at_most(&self, size: Size) -> Size {
         match self {
             Self::Every(grain) => *grain * (size / *grain + ROUNDING).floor(),
+            Self::WithGap { grain, from, to } => match Self::Every(*grain).stop_at_most(size) {
+                stop if is_between(stop, *from, *to) => *from,
+                stop => stop,
+            },
             Self::At { totals, unusable } => {
                 let (totals, stop) = usable(totals, *unusable);
                 let fitting = totals.partition_point(|total| stop(total) <= size + Size(ROUNDING));
@@ -81,6 +98,10 @@ impl Stops {
     pub fn step_up(&self, size: Size) -> Size {
         match self {
             Self::Every(grain) => *grain,
+            Self::WithGap { grain, from, to } if is_between(size + *grain, *from, *to) => {
+                *to - size
+            }
+            Self::WithGap { grain, .. } => *grain,
             Self::At { .. } => positive(self.stop_at_least(size + BEYOND) - size),
         }
     }
@@ -89,6 +110,10 @@ impl Stops {
     pub fn step_down(&self, size: Size) -> Size {
         match self {
             Self::Every(grain) => *grain,
+            Self::WithGap { grain, from, to } if is_between(size - *grain, *from, *to) => {
+                size - *from
+            }
+            Self::WithGap { grain, .. } => *grain,
             Self::At { .. } => positive(size - self.stop_at_most(size - BEYOND)),
         }
     }
@@ -96,7 +121,7 @@ impl Stops {
     /// The smallest step at any size. Policies compare sizes by this step.
     pub fn finest_step(&self) -> Size {
         match self {
-            Self::Every(grain) => *grain,
+            Self::Every(grain) | Self::WithGap { grain, .. } => *grain,
             Self::At { totals, unusable } => {
                 let (totals, stop) = usable(totals, *unusable);
                 let steps = totals
@@ -124,6 +149,10 @@ fn usable(totals: &[Mib], unusable: Mib) -> (&[Mib], impl Fn(&Mib) -> Size + Cop
         .count();
     let stop = move |total: &Mib| Size::from(total.saturating_sub(unusable));
     (&totals[too_small..], stop)
+}
+
+fn is_between(size: Size, from: Size, to: Size) -> bool {
+    from + Size(ROUNDING) < size && size < to - Size(ROUNDING)
 }
 
 fn positive(step: Size) -> Size {

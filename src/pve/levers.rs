@@ -80,13 +80,22 @@ fn cpulimit(vm: &VmView) -> LeverState {
     let both = vcpus_and_quota(vm);
     // Without a CPU limit, the number of vCPUs is the limit. Removing the limit is also a change.
     let quota = both.map(|(vcpus, limit)| limit.unwrap_or(Cores::whole(vcpus)));
+    // Above the largest limit that Proxmox VE accepts, the next stop is no limit.
+    let stops = match plugged > Lever::CPULIMIT_MAX {
+        true => Stops::WithGap {
+            grain: CPULIMIT_GRAIN.into(),
+            from: Lever::CPULIMIT_MAX.into(),
+            to: plugged.into(),
+        },
+        false => Stops::Every(CPULIMIT_GRAIN.into()),
+    };
     LeverState {
         lever: Lever::Cpulimit,
         capability: vm.can.cpulimit.clone(),
         position: quota.clone().map(Amount::Cpu),
         allocation: quota.map(|quota| Amount::Cpu(quota.min(plugged))),
         ceiling: Amount::Cpu(plugged),
-        stops: Stops::Every(CPULIMIT_GRAIN.into()),
+        stops,
         grow_at_most: None,
         shrink_at_most: None,
         no_grow: None,

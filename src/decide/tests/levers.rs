@@ -36,6 +36,48 @@ fn a_vcpu_that_the_guest_ignores_is_reported_and_no_more_are_added() {
     assert!(story.tick().changes.is_empty());
 }
 
+/// The CPU limits that a VM with 240 vCPUs and the owner's limit of 100 gets, as its demand changes.
+fn limits_of_a_large_vm(max: Option<u32>, demands: &[f64]) -> Vec<f64> {
+    let mut large = vm(101);
+    large.can = can(240, 16 * 1024);
+    large.can.vcpus = Capability::blocked_by("the VM was started without CPU hotplug");
+    (large.cpu.ceiling, large.cpu.configured) = (240, 240);
+    large.cpu.vcpus = Reading::known(240, NOW, Source::Qemu);
+    large.cpu.limit = Reading::known(Some(Cores::whole(100)), NOW, Source::Cgroup);
+    large.owner_settings.max_vcpus = 240;
+    large.owner_settings.vcpus = None;
+    large.owner_settings.cpulimit = Some(Cores::whole(100));
+    let mut story = Story::with_vms([large]);
+    story.snapshot.host.cpus = Cores::whole(512);
+    story.profile().cpu.max = max.map(Cores::whole);
+    let mut limits = Vec::new();
+    for demand in demands {
+        for _ in 0..2000 {
+            let at = story.snapshot.at;
+            let cpu = &mut story.vm(101).cpu;
+            let limit = cpu.limit.get().flatten().unwrap().as_f64();
+            let usage = cpu_usage(demand.min(limit)).value().cloned().unwrap();
+            cpu.usage = Reading::known(usage, at, Source::Cgroup);
+            let changes = story.step().changes.into_iter();
+            let of_limit = changes.filter(|change| change.lever == Lever::Cpulimit);
+            limits.extend(of_limit.map(|change| change.to.value()));
+        }
+    }
+    limits
+}
+
+#[test]
+fn a_cpu_limit_goes_from_128_to_all_vcpus_and_back() {
+    let limits = limits_of_a_large_vm(None, &[190.0, 150.0, 20.0]);
+    assert!(limits.contains(&240.0), "{limits:?}");
+    assert_eq!(limits.last(), Some(&100.0));
+    let is_possible = |limit: &f64| *limit <= 128.0 || *limit == 240.0;
+    assert!(limits.iter().all(is_possible), "{limits:?}");
+    // Without a limit, the VM would have more than this maximum.
+    let limits = limits_of_a_large_vm(Some(200), &[190.0]);
+    assert_eq!(limits.last(), Some(&128.0), "{limits:?}");
+}
+
 #[test]
 fn qemus_own_threads_count_only_for_a_cpu_limit() {
     // The method, the usage of the two vCPUs beside two cores of QEMU, the need, and whether the VM is full.
