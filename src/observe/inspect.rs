@@ -11,11 +11,12 @@ use crate::model::{
     NodeName, Reading, VmId, VmName, VmSettings,
 };
 use crate::paths::Layout;
+use crate::pve::ladder::ModuleLimits;
 use crate::pve::process::QemuProcess;
 use crate::pve::qmp::{self, Answers, GuestStats};
 use crate::pve::{
     Advice, Levers, Running, StartNode, StartNodes, TargetSize, VmConfig, advise, capabilities,
-    ladder, nodes, pmxcfs,
+    nodes, pmxcfs,
 };
 
 use super::container;
@@ -84,7 +85,6 @@ pub async fn inspect(
         config,
         runs,
         vcpus,
-        host_bits,
         places,
     } = read_files(layout, node, vm, as_vm).await?;
     let answers = match runs {
@@ -99,7 +99,7 @@ pub async fn inspect(
             Some(vcpus.len() as u32)
         }),
         now,
-        host_bits,
+        module_limits: places.here.limits,
     });
     let limits = Limits::widest(own, &config.owner_settings());
     let wish = TargetSize {
@@ -171,19 +171,18 @@ fn levers(own: &VmSettings) -> Levers {
 fn start_nodes(
     layout: &Layout,
     cpus: Option<u32>,
-    address_bits: Option<u32>,
+    limits: ModuleLimits,
     fails_over: bool,
 ) -> Result<StartNodes, String> {
     let others = match fails_over {
         true => nodes::cpus_of_others(layout).map_err(|e| e.to_string())?,
         false => BTreeMap::new(),
     };
-    // Other nodes report their CPUs but not their address bits, so the bits of this node are assumed.
-    let other = |(name, cpus): (NodeName, Option<u32>)| {
-        (name.to_string(), StartNode { cpus, address_bits })
-    };
+    // Other nodes report their CPUs but not their limits of modules, so those of this node are assumed.
+    let other =
+        |(name, cpus): (NodeName, Option<u32>)| (name.to_string(), StartNode { cpus, limits });
     Ok(StartNodes {
-        here: StartNode { cpus, address_bits },
+        here: StartNode { cpus, limits },
         others: others.into_iter().map(other).collect(),
     })
 }
@@ -194,7 +193,6 @@ struct Files {
     runs: bool,
     /// The number of vCPU threads of QEMU, if it reports them.
     vcpus: Option<u32>,
-    host_bits: Option<u32>,
     places: StartNodes,
 }
 
@@ -223,14 +221,13 @@ impl Files {
         }
         let process = QemuProcess::find(layout, vm).map_err(|e| e.to_string())?;
         let threads = process.as_ref().map(QemuProcess::vcpu_threads);
-        let host_bits = ladder::host_address_bits(layout).ok();
+        let limits = ModuleLimits::read(layout);
         let cpus = CpuTimes::read(&layout.proc()).ok();
         let cpus = cpus.map(|times| times.cpus().floor());
         Ok(Self {
             runs: process.is_some(),
             vcpus: (threads.and_then(Result::ok)).map(|threads| threads.len() as u32),
-            places: start_nodes(layout, cpus, host_bits, fails_over)?,
-            host_bits,
+            places: start_nodes(layout, cpus, limits, fails_over)?,
             config,
         })
     }

@@ -16,7 +16,8 @@ use crate::model::{
     Unselected, VmId, VmRef, VmView,
 };
 use crate::paths::Layout;
-use crate::pve::{CommandLimits, Datacenter, GuestResources, Pvesh, VmConfig, ladder};
+use crate::pve::ladder::ModuleLimits;
+use crate::pve::{CommandLimits, Datacenter, GuestResources, Pvesh, VmConfig};
 
 use super::assemble::{DaemonInputs, Readings};
 use super::blocking_worker::BlockingWorker;
@@ -37,8 +38,7 @@ pub struct Observer {
     layout: Arc<Layout>,
     node: NodeName,
     clock: OwnClock,
-    /// The address bits of the node's CPUs, which limit the memory modules.
-    host_bits: Option<u32>,
+    module_limits: ModuleLimits,
     files: BlockingWorker<Files, Listing>,
     /// The last answer of /etc/pve: its time, whether it accepts writes, and the other nodes.
     answer: Option<(Instant, Reading<bool>, Reading<Vec<OtherNode>>)>,
@@ -77,7 +77,7 @@ impl Observer {
     pub fn new(layout: Layout, node: NodeName) -> Self {
         Self {
             clock: OwnClock::start(),
-            host_bits: ladder::host_address_bits(&layout).ok(),
+            module_limits: ModuleLimits::read(&layout),
             files: BlockingWorker::new(Files::new(layout.clone())),
             answer: None,
             listed: Arc::default(),
@@ -228,7 +228,7 @@ impl Observer {
         let sys = self.layout.sys();
         let node = NodeFacts {
             sys: &sys,
-            host_bits: self.host_bits,
+            module_limits: self.module_limits,
             host_cpus: self.host.logical_cpus(),
         };
         self.read_containers(&own, point, &host).await;

@@ -13,6 +13,7 @@ use crate::model::{
     Balloon, Capabilities, Cores, CpuView, Membership, MemoryNeed, MemoryView, Mib, Moment,
     NodeName, Power, Reading, Source, VmId, VmView,
 };
+use crate::pve::ladder::ModuleLimits;
 use crate::pve::levers::lever_states;
 use crate::pve::process::VcpuThread;
 use crate::pve::qmp::{Answers, Questions};
@@ -55,8 +56,8 @@ pub(super) struct VmTracker {
 pub(super) struct NodeFacts<'a> {
     /// The directory in which the kernel describes NUMA nodes and huge pages.
     pub(super) sys: &'a Path,
-    /// The address bits of the node's CPUs, if known.
-    pub(super) host_bits: Option<u32>,
+    /// The node's limits of memory modules.
+    pub(super) module_limits: ModuleLimits,
     /// Logical CPUs of the node.
     pub(super) host_cpus: u32,
 }
@@ -304,7 +305,7 @@ impl VmTracker {
                 .map_err(String::as_str),
             vcpus,
             now: point.own,
-            host_bits: node.host_bits,
+            module_limits: node.module_limits,
         };
         let wish = TargetSize {
             cpu: most.0,

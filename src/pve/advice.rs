@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::capability::TargetSize;
 use super::config_file::{Hotplug, VmConfig};
-use super::ladder::Ladder;
+use super::ladder::{Ladder, ModuleLimits};
 use super::start_rules::{Obstacle, StartNode, obstacles};
 use crate::model::{CapabilityCause, Setting, Start};
 
@@ -22,11 +22,11 @@ pub struct StartNodes {
 }
 
 impl StartNodes {
-    /// This node only, with the number of CPUs from `wish` and the address bits `bits`.
-    pub(super) fn this_node(wish: TargetSize, bits: Option<u32>) -> Self {
+    /// This node only, with the number of CPUs from `wish`.
+    pub(super) fn this_node(wish: TargetSize, limits: ModuleLimits) -> Self {
         let here = StartNode {
             cpus: Some(wish.host_cpus),
-            address_bits: bits,
+            limits,
         };
         Self {
             here,
@@ -193,7 +193,7 @@ pub fn advise(config: &VmConfig, places: &StartNodes, wish: TargetSize, levers: 
         let step = module_step(&config, places, wish);
         attempt(&mut advice, &mut config, places, ("memory hotplug", step));
         if advice.lines.iter().any(|line| line.why.contains("modules")) {
-            let ladder = Ladder::for_config(&config, places.here.address_bits);
+            let ladder = Ladder::for_config(&config, places.here.limits.address_bits);
             advice.not_known.push(format!(
                 "whether the guest brings memory modules online; if /sys/devices/system/memory/auto_online_blocks in the \
                  guest says \"offline\" and no udev rule does it, the guest has only {} after the power cycle (remedy: \
@@ -201,12 +201,41 @@ pub fn advise(config: &VmConfig, places: &StartNodes, wish: TargetSize, levers: 
                 ladder.fixed()
             ));
         }
+        if config.hotplug.contains(&Hotplug::Memory) {
+            name_vhost_limit(&mut advice, &config, places, wish);
+        }
     }
     if levers.balloon && !config.has_balloon() {
         let step = balloon_step(&config);
         attempt(&mut advice, &mut config, places, ("a balloon", step));
     }
     advice
+}
+
+/// Says where vhost ends the growth by modules before `wish`, on this node or possibly on another one.
+fn name_vhost_limit(advice: &mut Advice, config: &VmConfig, places: &StartNodes, wish: TargetSize) {
+    let below_wish = |limits: ModuleLimits| {
+        let most = limits.most_by_vhost(config);
+        most.filter(|most| *most < wish.memory)
+    };
+    let limits = places.here.limits;
+    let here = below_wish(limits);
+    if let Some(most) = here {
+        let why = limits.explain_vhost(most);
+        advice
+            .not_advised
+            .push(format!("memory above {most}: {why}"));
+    }
+    // Other nodes do not report their number of regions.
+    if let Some(usual) = below_wish(limits.with_default_regions())
+        && here.is_none_or(|most| most > usual)
+        && !places.others.is_empty()
+    {
+        advice.not_known.push(format!(
+            "whether max_mem_regions of vhost is also raised on the nodes where high availability may start the VM; \
+             without that, the VM may not start there with more than {usual}"
+        ));
+    }
 }
 
 /// The options of a step, or the reason why there is no step. The list is empty if no option is missing.
@@ -255,7 +284,7 @@ fn repair(advice: &mut Advice, config: &mut VmConfig, places: &StartNodes) {
             "without NUMA the VM does not start with memory hotplug",
         ));
     }
-    let ladder = Ladder::for_config(config, places.here.address_bits);
+    let ladder = Ladder::for_config(config, places.here.limits.address_bits);
     match ladder.at_least(config.memory) {
         Some(size) if plugs && size != config.memory => {
             step.push(line(
@@ -330,6 +359,15 @@ fn module_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> Step
         let why = "only a Linux guest (ostype: l26) is known to use memory modules";
         return Err(why.to_owned());
     }
+    // A module must be left for a growth.
+    let limits = places.here.limits;
+    let ladder = Ladder::for_config(config, limits.address_bits);
+    let size = ladder.at_least(config.memory);
+    if let Some(most) = limits.most_by_vhost(config)
+        && size.is_some_and(|size| size >= most)
+    {
+        return Err(limits.explain_vhost(most));
+    }
     let why = match config.pinned_because() {
         Some(_) if !config.has_balloon() => {
             let why = "without a balloon device the guest does not report how much memory it needs";
@@ -350,8 +388,7 @@ fn module_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> Step
             "Proxmox VE plugs modules into a NUMA topology only",
         ));
     }
-    let ladder = Ladder::for_config(config, places.here.address_bits);
-    match ladder.at_least(config.memory) {
+    match size {
         Some(size) if size != config.memory => {
             let why = "with memory hotplug, Proxmox VE starts only VMs of certain sizes; this is the next larger size";
             step.push(line("memory", size.0, why));

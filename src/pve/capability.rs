@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::advice::{Levers, StartNodes, advise};
 use super::config_file::{Hotplug, VmConfig};
-use super::ladder::Ladder;
+use super::ladder::{Ladder, ModuleLimits};
 use super::qmp::Answers;
 use crate::model::{
     Amount, Capabilities, Capability, CapabilityCause, Cores, Mib, Moment, Setting,
@@ -31,8 +31,8 @@ pub struct Running<'a> {
     pub vcpus: Option<u32>,
     /// The current time.
     pub now: Moment,
-    /// The address bits of the node's CPUs, if known.
-    pub host_bits: Option<u32>,
+    /// The node's limits of memory modules.
+    pub module_limits: ModuleLimits,
 }
 
 /// The largest size that the VM should be able to reach. The advised options depend on it.
@@ -55,7 +55,7 @@ pub fn capabilities(
     let Some(running) = running else {
         return Capabilities::none(CapabilityCause::NotRunning);
     };
-    let ladder = Ladder::for_config(config, running.host_bits);
+    let ladder = Ladder::on_node(config, running.module_limits).including(config.memory);
     let (dimm, sizes) = dimm(config, &running, &ladder, wish);
     Capabilities {
         vcpus: vcpus(config, &running, wish),
@@ -212,7 +212,7 @@ fn settings(
     wish: TargetSize,
     lever: Levers,
 ) -> Vec<Setting> {
-    let places = StartNodes::this_node(wish, running.host_bits);
+    let places = StartNodes::this_node(wish, running.module_limits);
     advise(config, &places, wish, lever).settings()
 }
 

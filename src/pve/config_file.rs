@@ -129,6 +129,10 @@ pub struct VmConfig {
     pub virtiofs: bool,
     /// Whether a device of the node is passed through to the VM. QEMU then pins all of the VM's memory.
     pub passthrough: bool,
+    /// The number of `hostpciN` options.
+    pub pci_devices: u32,
+    /// Whether a device of the VM uses the kernel's vhost, which limits the number of memory modules.
+    pub vhost: bool,
     /// Whether `args` lock or preallocate the VM's memory, or place it in huge pages.
     pub keeps_memory: bool,
     /// The address bits of the VM's CPU.
@@ -194,6 +198,8 @@ impl Default for VmConfig {
             confidential: false,
             virtiofs: false,
             passthrough: false,
+            pci_devices: 0,
+            vhost: false,
             keeps_memory: false,
             address_bits: AddressBits::Common,
             agent: false,
@@ -319,7 +325,7 @@ impl VmConfig {
             "args" => self.args = Some(sanitize(text, ARGS_MAX)),
             "affinity" => self.affinity = Some(value::cpu_count(text)?),
             "amd-sev" | "intel-tdx" => self.confidential = true,
-            "machine" => self.machine = Some(value::machine(text)?),
+            "machine" => self.machine = value::machine(text),
             "agent" => self.agent = value::agent(text)?,
             "tags" => self.take_tags(text)?,
             "lock" => self.lock = Some(value::word(text)?),
@@ -332,7 +338,11 @@ impl VmConfig {
                 self.bound_to.extend(value::bound_nodes(text));
             }
             _ if numbered(key, "virtiofs") => self.virtiofs = true,
-            _ if numbered(key, "hostpci") => self.passthrough = true,
+            _ if numbered(key, "hostpci") => {
+                self.passthrough = true;
+                self.pci_devices = self.pci_devices.saturating_add(1);
+            }
+            _ if numbered(key, "net") => self.vhost |= value::uses_vhost(text),
             _ => {}
         }
         Ok(())

@@ -7,7 +7,7 @@
 use serde::Serialize;
 
 use super::config_file::{Hotplug, Hugepages, VmConfig};
-use super::ladder::Ladder;
+use super::ladder::{Ladder, ModuleLimits};
 use crate::model::{CapabilityCause, Mib};
 
 /// The first machine version into which vCPUs can be plugged (QemuServer.pm:3385).
@@ -26,8 +26,8 @@ const MODELS_OF_32_BITS: [&str; 9] = [
 pub struct StartNode {
     /// The number of logical CPUs, if known.
     pub cpus: Option<u32>,
-    /// The address bits of the CPUs, if known.
-    pub address_bits: Option<u32>,
+    /// The limits of memory modules.
+    pub limits: ModuleLimits,
 }
 
 /// The reason why a start fails or may fail.
@@ -58,13 +58,14 @@ impl Obstacle {
 type Rule = fn(&VmConfig, StartNode) -> Option<Obstacle>;
 
 /// The rules with their sources.
-const RULES: [(&str, Rule); 10] = [
+const RULES: [(&str, Rule); 11] = [
     ("QemuServer.pm:3383; QEMU: smp_parse", cpu_count),
     ("CPUConfig.pm:675; QemuServer.pm:3385", cpu_hotplug),
     ("QemuServer.pm:3852 and after: args come last", cpu_args),
     ("Memory.pm: config, get_max_mem", memory_hotplug),
     ("Memory.pm: config; QEMU: hw/core/numa.c", numa),
     ("Memory.pm: config, foreach_dimm", ladder),
+    ("QemuServer.pm:1458; QEMU: hw/mem/memory-device.c", vhost),
     (
         "QemuServer.pm: config_to_command: args come last",
         memory_args,
@@ -82,9 +83,13 @@ pub fn obstacles(config: &VmConfig, node: StartNode) -> Vec<Obstacle> {
 
 /// The reason why no node starts `config`, if there is one.
 pub fn refusal(config: &VmConfig) -> Option<String> {
+    // For unknown address bits few are assumed, which would refuse sizes that other nodes start.
     let any_node = StartNode {
         cpus: None,
-        address_bits: None,
+        limits: ModuleLimits {
+            address_bits: Some(u64::BITS),
+            vhost_regions: None,
+        },
     };
     obstacles(config, any_node)
         .into_iter()
@@ -205,7 +210,7 @@ fn memory_hotplug(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
     if config.custom_cpu {
         return unknown("the address bits of a custom CPU model are not known");
     }
-    match node.address_bits {
+    match node.limits.address_bits {
         None => {
             unknown("the address bits of the node's CPUs are not known, and they limit the memory")
         }
@@ -225,7 +230,7 @@ fn numa(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
         return unknown("a custom NUMA topology must fit the VM's cores and memory exactly");
     }
     let boot = match plugs(config, Hotplug::Memory) {
-        true => Ladder::for_config(config, node.address_bits).fixed(),
+        true => Ladder::for_config(config, node.limits.address_bits).fixed(),
         false => config.memory,
     };
     (!boot.0.is_multiple_of(u64::from(config.sockets.max(1))))
@@ -242,7 +247,7 @@ fn ladder(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
     if !plugs(config, Hotplug::Memory) {
         return None;
     }
-    let ladder = Ladder::for_config(config, node.address_bits);
+    let ladder = Ladder::for_config(config, node.limits.address_bits);
     match ladder.at_least(config.memory) {
         Some(size) if size == config.memory => None,
         Some(size) => refused(format!(
@@ -253,6 +258,21 @@ fn ladder(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
             "{} is more than the address bits of the CPU allow",
             config.memory
         )),
+    }
+}
+
+/// The start certainly fails if the modules alone take all regions. Below that, it depends on the VM's other memory.
+fn vhost(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
+    if !plugs(config, Hotplug::Memory) {
+        return None;
+    }
+    let most = node.limits.most_by_vhost(config);
+    let most = most.filter(|most| *most < config.memory)?;
+    let modules = Ladder::for_config(config, node.limits.address_bits).modules(config.memory);
+    let why = node.limits.explain_vhost(most);
+    match node.limits.vhost_regions {
+        Some(regions) if modules >= regions as usize => refused(why),
+        _ => unknown(why),
     }
 }
 
@@ -301,7 +321,10 @@ mod tests {
 
     const NODE: StartNode = StartNode {
         cpus: Some(6),
-        address_bits: Some(46),
+        limits: ModuleLimits {
+            address_bits: Some(46),
+            vhost_regions: Some(64),
+        },
     };
 
     fn against(config: &str) -> Vec<String> {
@@ -374,10 +397,52 @@ mod tests {
     }
 
     #[test]
+    fn more_modules_than_vhost_has_regions_do_not_start() {
+        let found = |gib: u64, vhost_regions| {
+            let text = format!(
+                "hotplug: memory\nnuma: 1\nnet0: virtio,bridge=vmbr0\nmemory: {}\n",
+                Mib::gib(gib).0
+            );
+            let limits = ModuleLimits {
+                vhost_regions,
+                ..NODE.limits
+            };
+            obstacles(&VmConfig::parse(&text), StartNode { limits, ..NODE })
+        };
+        assert_eq!(found(41, Some(64)), []);
+        assert!(matches!(
+            found(42, Some(64))[..],
+            [Obstacle::Unknown { .. }]
+        ));
+        assert!(matches!(
+            found(49, Some(64))[..],
+            [Obstacle::Refused { .. }]
+        ));
+        assert!(matches!(found(65, None)[..], [Obstacle::Unknown { .. }]));
+        assert_eq!(found(65, Some(509)), []);
+    }
+
+    #[test]
+    fn only_a_size_that_no_node_starts_is_refused_for_all_nodes() {
+        let config =
+            |mib: u64| VmConfig::parse(&format!("hotplug: memory\nnuma: 1\nmemory: {mib}\n"));
+        assert_eq!(refusal(&config(66_560)), None);
+        assert!(refusal(&config(65_536)).unwrap().contains("next size"));
+        assert!(
+            refusal(&config(1_033_216))
+                .unwrap()
+                .contains("address bits")
+        );
+    }
+
+    #[test]
     fn unknown_properties_of_the_node_are_obstacles_to_a_start() {
         let blind = StartNode {
             cpus: None,
-            address_bits: None,
+            limits: ModuleLimits {
+                address_bits: None,
+                vhost_regions: None,
+            },
         };
         let config = VmConfig::parse("hotplug: memory\nnuma: 1\nmemory: 2048\n");
         let unknown = |o: &Obstacle| matches!(o, Obstacle::Unknown { .. });

@@ -50,6 +50,22 @@ fn a_cpu_limit_is_cut_to_whole_percents_and_zero_lifts_it() {
 }
 
 #[test]
+fn qemu_takes_no_more_modules_than_vhost_has_regions() {
+    let vm = Vm::new(101).memory(41_984).uses_memory(500.0);
+    let node = Node::with([vm.set("net0", "virtio=BC:24:11:00:00:01,bridge=vmbr0")]);
+    let refused = set(&node, "--memory 50176");
+    assert!(refused.stderr.contains("vhost backend"), "{refused:?}");
+    assert_eq!(node.vm(101).memory_mib, 44_032);
+    // The stop applies the pending size.
+    node.qm(["stop", "101"]).succeeded();
+    let start = node.qm(["start", "101"]);
+    assert!(start.stderr.contains("start failed"), "{start:?}");
+    node.write("sys/module/vhost/parameters/max_mem_regions", "509\n");
+    node.qm(["start", "101"]).succeeded();
+    assert_eq!(node.vm(101).memory_mib, 50_176);
+}
+
+#[test]
 fn a_cpu_weight_beyond_the_kernels_is_clamped() {
     let node = Node::with([Vm::new(101)]);
     let run = set(&node, "--cpuunits 200000").succeeded();

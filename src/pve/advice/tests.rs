@@ -22,7 +22,10 @@ fn wish(cpus: u32) -> TargetSize {
 fn places(cpus: u32, others: &[(&str, Option<u32>)]) -> StartNodes {
     let node = |cpus| StartNode {
         cpus,
-        address_bits: Some(46),
+        limits: ModuleLimits {
+            address_bits: Some(46),
+            vhost_regions: Some(64),
+        },
     };
     let others = others
         .iter()
@@ -136,6 +139,37 @@ fn the_smallest_node_that_high_availability_may_use_bounds_the_cores() {
 }
 
 #[test]
+fn modules_are_advised_only_as_far_as_vhost_allows_and_the_remedy_is_named() {
+    let remedy = "options vhost max_mem_regions=509";
+    let of = |mib: u64, places: &StartNodes| {
+        let card = "net0: virtio=BC:24:11:00:00:01,bridge=vmbr0";
+        let config = VmConfig::parse(&format!("ostype: l26\nmemory: {mib}\n{card}\n"));
+        advise(&config, places, wish(6), Levers::MODULES)
+    };
+    let mut places = places(6, &[("pve2", Some(6))]);
+    for (mib, is_advised, start) in [
+        (8192, true, "memory above 41 GiB: "),
+        (41_984, false, "memory hotplug: "),
+        (61_440, false, "memory hotplug: "),
+    ] {
+        let advice = of(mib, &places);
+        assert_eq!(words(&advice).contains("numa=1"), is_advised, "{advice:?}");
+        let [why] = &advice.not_advised[..] else {
+            panic!("{advice:?}")
+        };
+        assert!(why.starts_with(start) && why.contains(remedy), "{why}");
+        assert!(!advice.not_known.concat().contains("max_mem_regions"));
+    }
+
+    places.here.limits.vhost_regions = Some(509);
+    places.others[0].1 = places.here;
+    let raised = of(61_440, &places);
+    assert!(words(&raised).ends_with("memory=62464"), "{raised:?}");
+    assert_eq!(raised.not_advised, Vec::<String>::new());
+    assert!(raised.not_known.concat().contains("max_mem_regions"));
+}
+
+#[test]
 fn advice_that_was_followed_is_not_given_again() {
     let here = places(6, &[]);
     let config = VmConfig::parse("ostype: l26\ncores: 2\nmemory: 2100\nballoon: 0\n");
@@ -164,6 +198,7 @@ pub(super) fn any_config() -> impl Strategy<Value = String> {
             "numa: 0",
             "numa0: cpus=0,memory=2048",
             "virtiofs0: x",
+            "net0: virtio,bridge=vmbr0",
             "hugepages: 2",
             "hugepages: 1024",
             "hostpci0: 01:00.0",

@@ -51,7 +51,10 @@ fn capabilities_of(config: &str, vcpus: u32, answers: &Answers) -> Capabilities 
         answers: Ok(answers),
         vcpus: Some(vcpus),
         now: NOW,
-        host_bits: Some(46),
+        module_limits: ModuleLimits {
+            address_bits: Some(46),
+            vhost_regions: Some(64),
+        },
     };
     capabilities(&VmConfig::parse(config), Some(running), WISH)
 }
@@ -77,6 +80,14 @@ fn a_prepared_linux_moves_by_every_lever() {
     assert_eq!(can.dimm.to_string(), "can change now, 1 GiB to 497 GiB");
     assert_eq!(can.sizes[..3], [Mib(1024), Mib(1536), Mib(2048)]);
     assert_eq!(can.disagreements, Vec::<String>::new());
+}
+
+#[test]
+fn the_modules_of_a_vm_with_a_virtio_card_end_where_vhost_does() {
+    let config = format!("{READY}net0: virtio=BC:24:11:00:00:01,bridge=vmbr0\n");
+    let can = capabilities_of(&config, 2, &answers(1024, 3072, Some(1)));
+    assert_eq!(can.dimm.to_string(), "can change now, 1 GiB to 41 GiB");
+    assert_eq!(can.sizes.last(), Some(&Mib::gib(41)));
 }
 
 #[test]

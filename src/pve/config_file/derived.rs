@@ -134,7 +134,7 @@ impl VmConfig {
         self.balloon != Some(Mib::ZERO)
     }
 
-    /// Notes whether raw QEMU arguments pass a device through, or keep the VM's memory allocated.
+    /// Notes whether raw QEMU arguments pass a device through, add a vhost device, or keep the VM's memory allocated.
     pub(super) fn take_args(&mut self) {
         let args = self.args.as_deref().unwrap_or_default();
         let args = args.split_whitespace();
@@ -145,6 +145,8 @@ impl VmConfig {
             let option = word.strip_prefix('-');
             option.is_some_and(|name| launch::keeps_memory(name.trim_start_matches('-'), value))
         });
+        let is_vhost = |part: &str| part == "vhost=on" || part.starts_with("vhost-");
+        self.vhost |= args.iter().flat_map(|word| word.split(',')).any(is_vhost);
         self.passthrough |= passed_through;
         self.keeps_memory = keeps_memory;
     }

@@ -149,6 +149,37 @@ fn booleans_and_property_strings_take_all_their_forms() {
 }
 
 #[test]
+fn a_property_string_without_its_optional_type_has_the_default() {
+    for text in [
+        "machine: viommu=virtio",
+        "machine: ,enable-s3=1",
+        "cpu: flags=+aes",
+        "cpu: ,hidden=1",
+    ] {
+        assert_eq!(VmConfig::parse(text), VmConfig::default(), "{text}");
+    }
+    let late = VmConfig::parse("machine: viommu=virtio,pc-q35-8.1\ncpu: hidden=1,,host");
+    assert_eq!(late.machine_version(), Some((8, 1)));
+    assert_eq!(late.address_bits, AddressBits::Host);
+}
+
+#[test]
+fn a_virtio_card_on_a_bridge_uses_vhost() {
+    for (text, vhost) in [
+        ("net0: virtio=BC:24:11:00:00:01,bridge=vmbr0", true),
+        ("net0: virtio,bridge=vmbr0\nnet1: e1000,bridge=vmbr0", true),
+        ("net7: bridge=vmbr0,model=virtio,link_down=1", true),
+        ("args: -device vhost-vsock-pci,guest-cid=5", true),
+        ("args: -netdev tap,id=a,vhost=on", true),
+        ("net0: e1000=BC:24:11:00:00:01,bridge=virtio", false),
+        ("net0: virtio=BC:24:11:00:00:01", false),
+        ("virtio0: local:vm-101-disk-0", false),
+    ] {
+        assert_eq!(VmConfig::parse(text).vhost, vhost, "{text}");
+    }
+}
+
+#[test]
 fn the_options_that_rule_out_memory_hotplug_are_parsed() {
     let text = "numa0: cpus=0-1,memory=1024\nhugepages: 1024\nvirtiofs0: share\ncpulimit: 1.5";
     let config = VmConfig::parse(text);

@@ -118,11 +118,16 @@ pub(super) fn word(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Parses the machine type in `machine`: the first part without a name, or `type=` at any position.
-pub(super) fn machine(text: &str) -> Result<String, &'static str> {
-    default_property(text, "type")
-        .map(|machine| sanitize(machine, 60))
-        .ok_or("expected a machine type")
+/// The machine type in `machine`, if given. The other properties are valid without it (Machine.pm: $machine_fmt).
+pub(super) fn machine(text: &str) -> Option<String> {
+    default_property(text, "type").map(|machine| sanitize(machine, 60))
+}
+
+/// Whether the network card in a `netN` option uses vhost: its model is virtio, and it is on a bridge (QemuServer.pm:
+/// print_netdev_full). The model can also be the name of the address, as in `virtio=BC:24:11:00:00:01`.
+pub(super) fn uses_vhost(text: &str) -> bool {
+    let has = |name: &str| text.split(',').any(|part| part.trim().starts_with(name));
+    (has("virtio=") || default_property(text, "model") == Some("virtio")) && has("bridge=")
 }
 
 /// Parses the address bits in `cpu`: `phys-bits` if given, else by whether the CPU model is the node's own (Memory.pm:
@@ -196,16 +201,18 @@ pub(super) fn created(text: &str) -> Option<u64> {
     parts.find_map(|part| part.strip_prefix("ctime=")?.parse().ok())
 }
 
-/// Whether `agent` is enabled: `1`, `enabled=1`, with or without further properties.
+/// Whether `agent` is enabled: `1`, `enabled=1`, with or without further properties. Unlike the type of `machine` and
+/// `cpu`, this value is required (Agent.pm: $agent_fmt).
 pub(super) fn agent(text: &str) -> Result<bool, &'static str> {
     boolean(default_property(text, "enabled").ok_or("expected 1 or 0")?)
 }
 
-/// The value of the property `key` in `a,b=c`. The first part without a `=` belongs to `key`.
+/// The value of the property `key` in `a,b=c`. The first part without a `=` belongs to `key`, and empty parts
+/// do not count (JSONSchema.pm: parse_property_string).
 fn default_property<'a>(text: &'a str, key: &str) -> Option<&'a str> {
     text.split(',').find_map(|part| match part.split_once('=') {
         Some((name, value)) => (name.trim() == key).then_some(value.trim()),
-        None => Some(part.trim()),
+        None => Some(part.trim()).filter(|value| !value.is_empty()),
     })
 }
 

@@ -166,6 +166,8 @@ pub(crate) struct Machine {
     pub(crate) boot_memory: u64,
     /// The memory modules, sorted by address.
     pub(crate) modules: Vec<Module>,
+    /// The number of modules for which vhost has regions; `None` if no device uses vhost.
+    pub(crate) most_modules: Option<usize>,
     /// The memory backends: the size in bytes by id.
     pub(crate) backends: BTreeMap<String, u64>,
     /// The balloon device, if there is one.

@@ -12,10 +12,18 @@ use super::machine::{Balloon, Config, MIB, Machine};
 mod advised;
 mod refusals;
 
-use refusals::{check_cpu_devices, check_numa, check_reach, plugs_one_by_one};
+use refusals::{check_cpu_devices, check_numa, check_reach, plugs_one_by_one, uses_vhost};
 
 /// The boot memory of a VM with memory hotplug (`Mem.pm: $STATICMEM`).
 const STATIC_MIB: u64 = 1024;
+/// The file with the number of memory regions of a vhost device. A test can change it before a VM starts.
+pub(crate) const VHOST_REGIONS_FILE: &str = "sys/module/vhost/parameters/max_mem_regions";
+/// The default of that number (Linux: `drivers/vhost/vhost.c`).
+pub(crate) const VHOST_REGIONS: usize = 64;
+/// The regions that the pieces of the first mebibyte take. This is an estimate.
+const LOW_REGIONS: usize = 5;
+/// The error of QEMU for a module without a region (`hw/mem/memory-device.c: memory_device_check_addable`).
+pub(crate) const NO_REGION: &str = "a used vhost backend has not enough free memory slots left";
 
 /// The sizes of memory modules in the order of Proxmox VE: 8 groups of 32 modules, which double from 512 MiB.
 fn module_ladder() -> impl Iterator<Item = u64> {
@@ -74,6 +82,7 @@ impl Machine {
             vcpus: Vec::new(),
             boot_memory: memory_mib(config) * MIB,
             modules: Vec::new(),
+            most_modules: None,
             backends: BTreeMap::new(),
             balloon: None,
             running: true,
@@ -90,6 +99,16 @@ impl Machine {
         }
         machine.add_balloon(config);
         Ok(machine)
+    }
+
+    /// Connects the VM's network cards to a vhost with this number of memory regions. Each module needs one.
+    pub(crate) fn connect_vhost(&mut self, config: &Config, regions: usize) -> Result<()> {
+        if uses_vhost(config) {
+            let most = regions.saturating_sub(LOW_REGIONS + self.sockets as usize);
+            ensure!(self.modules.len() <= most, "{NO_REGION}");
+            self.most_modules = Some(most);
+        }
+        Ok(())
     }
 
     /// Distributes the memory of a VM with memory hotplug among boot memory and modules.

@@ -20,6 +20,7 @@ use super::machine::Config;
 use super::pmxcfs::{self, Registry};
 use super::real::RealVm;
 use super::scenario::{MonitorState, Scenario};
+use super::start::{VHOST_REGIONS, VHOST_REGIONS_FILE};
 use super::vm::{Habits, Vm};
 use crate::faults::read_plain;
 use crate::vmconf::VmConfig;
@@ -90,6 +91,11 @@ impl Node {
         node.layout
             .replace("proc/cpuinfo", &cpuinfo(&node.scenario.node))?;
         node.layout.replace("proc/version", VERSION)?;
+        let regions = node.layout.path(VHOST_REGIONS_FILE);
+        if let Some(folder) = regions.parent().filter(|_| !regions.exists()) {
+            fs::create_dir_all(folder)?;
+            fs::write(&regions, format!("{VHOST_REGIONS}\n"))?;
+        }
         for (id, spec) in node.scenario.vms.clone() {
             let habits = Habits {
                 load: spec.load,
@@ -178,7 +184,10 @@ impl Node {
         self.next_pid += PIDS_PER_VM;
         let now = self.now();
         let cpus = self.scenario.node.cpus;
-        let vm = Vm::start(id, &config, &habits, (pid, cpus), (now, age))?;
+        let mut vm = Vm::start(id, &config, &habits, (pid, cpus), (now, age))?;
+        let regions = read_plain(self.layout.path(VHOST_REGIONS_FILE)).unwrap_or_default();
+        let regions = regions.trim().parse().unwrap_or(VHOST_REGIONS);
+        vm.machine.connect_vhost(&config, regions)?;
         files::appear(&self.layout, &vm, &config, options)?;
         files::refresh(&self.layout, &vm, -UP_ALREADY)?;
         self.vms.insert(id, vm);

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::super::machine::{Machine, Request, Wish};
+use super::super::start::NO_REGION;
 use super::super::vm::Vm;
 use super::{Failure, Reply, integer, text};
 
@@ -65,6 +66,10 @@ fn plug_module(vm: &mut Vm, arguments: &Value, id: &str) -> Result<(), Failure> 
         return Err(Failure::generic(
             "memory devices (e.g. for memory hotplug) are not enabled, please specify the maxmem option",
         ));
+    }
+    let plugged = vm.machine.modules.len();
+    if vm.machine.most_modules.is_some_and(|most| plugged >= most) {
+        return Err(Failure::generic(NO_REGION));
     }
     let memdev = text(arguments, "memdev")?;
     let node = integer(arguments, "node").unwrap_or(0);

@@ -11,6 +11,7 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use vm_autoscale::model::{Cores, Mib};
+use vm_autoscale::pve::ladder::ModuleLimits;
 use vm_autoscale::pve::{Levers, StartNode, StartNodes, TargetSize, VmConfig, advise};
 
 use super::*;
@@ -52,6 +53,7 @@ fn any_config() -> impl Strategy<Value = String> {
         (1u32..10).prop_map(|n| format!("vcpus: {n}")),
         (2u64..90).prop_map(|n| format!("memory: {}", n * 256)),
         (16u64..20_000).prop_map(|n| format!("memory: {n}")),
+        (30u64..64).prop_map(|n| format!("memory: {}\nnet0: virtio,bridge=vmbr0", n * 1024)),
         (0u64..3000).prop_map(|n| format!("balloon: {n}")),
         prop::sample::select(vec![
             "hotplug: cpu",
@@ -69,6 +71,8 @@ fn any_config() -> impl Strategy<Value = String> {
             "arch: aarch64",
             "machine: virt",
             "machine: q35",
+            "machine: viommu=virtio",
+            "machine: viommu=virtio,type=virt",
             "machine: pc-i440fx-2.6",
             "args: -cpu host,kvm=off",
             "args: -smp 4,maxcpus=8",
@@ -104,7 +108,10 @@ fn options(text: &str) -> Config {
 fn followed(text: &str) -> Option<(Config, usize)> {
     let node = StartNode {
         cpus: Some(CPUS),
-        address_bits: Some(48),
+        limits: ModuleLimits {
+            address_bits: Some(48),
+            vhost_regions: Some(VHOST_REGIONS as u32),
+        },
     };
     let places = StartNodes {
         here: node,
@@ -112,7 +119,7 @@ fn followed(text: &str) -> Option<(Config, usize)> {
     };
     let wish = TargetSize {
         cpu: Cores::whole(16),
-        memory: Mib::gib(48),
+        memory: Mib::gib(96),
         host_cpus: CPUS,
     };
     let all = Levers {
@@ -136,6 +143,10 @@ fn followed(text: &str) -> Option<(Config, usize)> {
     (!advice.lines.is_empty()).then_some((config, advice.lines.len()))
 }
 
+fn start(config: &Config) -> Result<()> {
+    Machine::start(config, 20_000, CPUS)?.connect_vhost(config, VHOST_REGIONS)
+}
+
 #[test]
 fn the_advised_configurations_of_recorded_vms_start() {
     let all = recorded();
@@ -147,7 +158,7 @@ fn the_advised_configurations_of_recorded_vms_start() {
     );
     assert!(advised.len() >= 20);
     for (config, _) in advised {
-        let started = Machine::start(&config, 20_000, CPUS);
+        let started = start(&config);
         assert!(started.is_ok(), "{:?}: {config:#?}", started.err());
     }
 }
@@ -156,7 +167,7 @@ fn the_advised_configurations_of_recorded_vms_start() {
 fn every_advised_configuration_starts() {
     let advised = any_config().prop_filter_map("no advice", |text| followed(&text));
     proptest!(ProptestConfig::with_cases(3000), |((config, _) in advised)| {
-        let started = Machine::start(&config, 20_000, CPUS);
+        let started = start(&config);
         prop_assert!(started.is_ok(), "{:?}: {config:#?}", started.err());
     });
 }

@@ -26,10 +26,25 @@ fn property<'a>(text: &'a str, key: &str, default: &str) -> Option<&'a str> {
     })
 }
 
+/// The type in `machine`, which is optional (`Machine.pm: $machine_fmt`).
+fn machine_type(config: &Config) -> &str {
+    let machine = config.get("machine").map_or("", String::as_str);
+    property(machine, "type", "type").unwrap_or("pc")
+}
+
+/// Whether a network card gets `vhost=on` (`QemuServer.pm: print_netdev_full`).
+pub(super) fn uses_vhost(config: &Config) -> bool {
+    let mut cards = config.iter().filter(|(key, _)| key.starts_with("net"));
+    cards.any(|(_, card)| {
+        let is_virtio = property(card, "virtio", "").is_some()
+            || property(card, "model", "model") == Some("virtio");
+        is_virtio && property(card, "bridge", "").is_some()
+    })
+}
+
 /// Whether all vCPUs except the first are separate devices.
 pub(super) fn plugs_one_by_one(config: &Config) -> bool {
-    let machine = config.get("machine").map_or("", String::as_str);
-    let version = machine.rsplit('-').next().unwrap_or_default();
+    let version = machine_type(config).rsplit('-').next().unwrap_or_default();
     let mut parts = version.split(['.', '+']).map(str::parse::<u32>);
     let old = matches!((parts.next(), parts.next()), (Some(Ok(major)), Some(Ok(minor))) if (major, minor) < (2, 7));
     hotplugs(config, "cpu") && !old
@@ -41,7 +56,7 @@ pub(super) fn check_cpu_devices(config: &Config, vcpus: u32) -> Result<()> {
     if !plugs_one_by_one(config) || vcpus < 2 {
         return Ok(());
     }
-    let virt = config.get("machine").is_some_and(|m| m.starts_with("virt"));
+    let virt = machine_type(config).starts_with("virt");
     let arch = config.get("arch").map_or("x86_64", String::as_str);
     ensure!(
         arch == "x86_64" && !virt,
