@@ -8,12 +8,39 @@ use std::collections::BTreeMap;
 use granit_parser::{ErrorKind, Event, Parser, ScalarStyle, ScanError, Span};
 
 use super::fault::{ConfigLayer, Place};
-use super::report::Report;
+use super::load::SIZE_MAX;
+use super::report::{Report, is_special_space};
 
 /// The maximum depth. The schema needs six levels.
 const MAX_DEPTH: usize = 32;
-/// The maximum number of nodes that all aliases together can add. Without it, a small file could need unlimited memory.
-const MAX_COPIES: usize = 10_000;
+/// The maximum length of a key, in characters. The path of each value and fault below a key repeats the key.
+const MAX_KEY: usize = 128;
+/// The most that all aliases together can add. Without it, a small file could need unlimited memory.
+const MAX_COPIES: Size = Size {
+    nodes: 10_000,
+    bytes: SIZE_MAX as usize,
+};
+
+/// The size of a part of the tree.
+#[derive(Clone, Copy, Default)]
+struct Size {
+    nodes: usize,
+    /// The length of all keys and scalars.
+    bytes: usize,
+}
+
+impl Size {
+    fn plus(self, other: Self) -> Self {
+        Self {
+            nodes: self.nodes + other.nodes,
+            bytes: self.bytes + other.bytes,
+        }
+    }
+
+    fn is_within(self, most: Self) -> bool {
+        self.nodes <= most.nodes && self.bytes <= most.bytes
+    }
+}
 
 /// A value and its place.
 #[derive(Debug, Clone, PartialEq)]
@@ -51,11 +78,22 @@ pub struct Entry {
 }
 
 impl Node {
-    fn count(&self) -> usize {
-        1 + match &self.value {
-            Value::Null | Value::Scalar(_) => 0,
-            Value::List(items) => items.iter().map(Self::count).sum(),
-            Value::Map(entries) => entries.iter().map(|entry| entry.value.count()).sum(),
+    /// As [`tree`], for the file of another tool: a mapping keeps all entries that have the same key.
+    pub fn with_duplicates(text: &str, report: &Report) -> Option<Self> {
+        read(text, ConfigLayer::Node, Duplicates::Keep, report)
+    }
+
+    fn size(&self) -> Size {
+        let one = |bytes| Size { nodes: 1, bytes };
+        match &self.value {
+            Value::Null => one(0),
+            Value::Scalar(text) => one(text.len()),
+            Value::List(items) => items.iter().map(Self::size).fold(one(0), Size::plus),
+            Value::Map(entries) => {
+                let keys = entries.iter().map(|entry| entry.key.len()).sum();
+                let values = entries.iter().map(|entry| entry.value.size());
+                values.fold(one(keys), Size::plus)
+            }
         }
     }
 
@@ -72,21 +110,38 @@ impl Node {
 /// The tree of `text`. An empty text is [`Value::Null`]. `None` after a fault that ends the parsing; `report` has the
 /// fault.
 pub fn tree(text: &str, layer: ConfigLayer, report: &Report) -> Option<Node> {
-    let root = document(text, layer, report);
+    read(text, layer, Duplicates::Refuse, report)
+}
+
+/// What happens to a key that its mapping already has.
+#[derive(Clone, Copy, PartialEq)]
+enum Duplicates {
+    Refuse,
+    Keep,
+}
+
+fn read(text: &str, layer: ConfigLayer, duplicates: Duplicates, report: &Report) -> Option<Node> {
+    let root = document(text, layer, duplicates, report);
     if root.is_none() {
         report.stop_at_last_fault();
     }
     root
 }
 
-fn document(text: &str, layer: ConfigLayer, report: &Report) -> Option<Node> {
+fn document(
+    text: &str,
+    layer: ConfigLayer,
+    duplicates: Duplicates,
+    report: &Report,
+) -> Option<Node> {
     let mut reader = Reader {
         events: Parser::new_from_str(text),
         report,
         layer,
         anchors: BTreeMap::new(),
-        kept: 0,
-        copies: 0,
+        duplicates,
+        kept: Size::default(),
+        copies: Size::default(),
     };
     let mut root = None;
     loop {
@@ -126,9 +181,11 @@ struct Reader<'r, I> {
     layer: ConfigLayer,
     /// The node of each anchor; `None` if the node is too large for an alias.
     anchors: BTreeMap<usize, Option<Node>>,
-    /// The number of nodes that are kept for anchors.
-    kept: usize,
-    copies: usize,
+    duplicates: Duplicates,
+    /// The size of the nodes that are kept for anchors.
+    kept: Size,
+    /// The size of the nodes that aliases have added.
+    copies: Size,
 }
 
 /// Each function returns `None` if a fault ended the parsing. The report has the fault.
@@ -173,6 +230,11 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<'_, I>
             Event::Alias(anchor) => return self.alias(anchor, place, depth),
             Event::Scalar(text, style, anchor, _) => {
                 let plain = style == ScalarStyle::Plain;
+                if plain && text.trim_matches(is_special_space) != &*text {
+                    // The report adds a hint that names the space.
+                    let message = "the value begins or ends with an invisible character";
+                    self.report.warn(place, "", message, None);
+                }
                 let value = match &*text {
                     "" | "~" | "null" | "Null" | "NULL" if plain => Value::Null,
                     _ => Value::Scalar(text.into_owned()),
@@ -202,10 +264,12 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<'_, I>
 
         // Keep a copy for later aliases, within the limit. The anchor 0 means that the node has none.
         if anchor != 0 {
-            let count = node.count();
-            let fits = self.kept + count <= MAX_COPIES;
+            let kept = self.kept.plus(node.size());
+            let fits = kept.is_within(MAX_COPIES);
             self.anchors.insert(anchor, fits.then(|| node.clone()));
-            self.kept += if fits { count } else { 0 };
+            if fits {
+                self.kept = kept;
+            }
         }
         Some(node)
     }
@@ -251,15 +315,21 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<'_, I>
             let value = self.node(step, depth)?;
             match key {
                 Some(_) if merge => self.merge(value, place, &mut merged),
+                Some(key) if key.chars().nth(MAX_KEY).is_some() => {
+                    // No reader sees the discarded value, so none hides its secrets.
+                    self.report.hide(self.layer, place.line..=value.end);
+                    let message = format!("a key has at most {MAX_KEY} characters");
+                    self.report.fault(place, "", message, None);
+                }
                 Some(key) => match lines.get(&key) {
-                    Some(line) => {
+                    Some(line) if self.duplicates == Duplicates::Refuse => {
                         // No reader sees the discarded section, so none hides its secrets.
                         if key == "notify" {
                             self.report.hide(self.layer, place.line..=value.end);
                         }
                         self.report.duplicate(place, &key, *line);
                     }
-                    None => {
+                    _ => {
                         lines.insert(key.clone(), place.line);
                         entries.push(Entry { key, place, value });
                     }
@@ -278,19 +348,24 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<'_, I>
     }
 
     fn alias(&mut self, anchor: usize, at: Place, depth: usize) -> Option<Node> {
-        let message = match self.anchors.get(&anchor).cloned() {
-            None => "an alias inside of its own anchor",
-            Some(node) => {
-                self.copies += node.as_ref().map_or(0, Node::count);
-                let fits =
-                    |node: &Node| self.copies <= MAX_COPIES && depth + node.depth() <= MAX_DEPTH;
-                if let Some(node) = node.filter(fits) {
-                    return Some(node);
-                }
-                "aliases make the file too large"
-            }
+        let Some(kept) = self.anchors.get(&anchor) else {
+            let message = "an alias inside of its own anchor";
+            self.report.fault(at, "", message, None);
+            return None;
         };
-        self.report.fault(at, "", message, None);
+        if let Some(node) = kept {
+            self.copies = self.copies.plus(node.size());
+            if self.copies.is_within(MAX_COPIES) && depth + node.depth() <= MAX_DEPTH {
+                return Some(node.clone());
+            }
+        }
+        let hint = format!(
+            "together they can repeat {} values and {} MiB of text",
+            MAX_COPIES.nodes,
+            MAX_COPIES.bytes >> 20
+        );
+        let message = "aliases make the file too large";
+        self.report.fault(at, "", message, Some(&hint));
         None
     }
 
@@ -346,6 +421,9 @@ fn explain(error: &ScanError) -> (String, Option<&'static str>) {
         | ErrorKind::ExpectedFlowSequenceSeparator
         | ErrorKind::UnclosedFlowCollection { .. } => {
             Some("separate with commas and close the bracket")
+        }
+        ErrorKind::UnexpectedCharacter { character: '`' } => {
+            Some("remove the lines ``` of a copied code block, or put the value into quotes")
         }
         ErrorKind::UnexpectedCharacter { .. } => Some("put the value into quotes"),
         _ => None,

@@ -142,7 +142,7 @@ impl Report {
             String::new()
         };
         let message = format!("duplicate key{key}, already on line {first}");
-        self.add_fault(Fault::new(place, "", message, None).with_kind(FaultKind::DuplicateKey));
+        self.fault(place, "", message, None);
     }
 
     /// Adds a known key with its expected value.
@@ -190,9 +190,20 @@ impl Report {
 
         for text in texts {
             let all: Vec<&str> = lines(text.text).collect();
+            let spaces = special_spaces(&all);
             let findings = faults.iter_mut().chain(&mut warnings);
             for finding in findings.filter(|finding| finding.place.layer == text.layer) {
+                let is_syntax = broken == Some(finding.place);
                 finding.place = clamp_to_last_line(&all, finding.place);
+                // The parser can notice a syntax error several lines after its cause.
+                let line = finding.place.line;
+                let first = if is_syntax { 0 } else { line };
+                if let Some((_, hint)) = spaces.range(first..=line).next_back() {
+                    finding.hint = Some(hint.clone());
+                    if finding.kind == FaultKind::UnknownKey {
+                        finding.kind = FaultKind::MistypedKey;
+                    }
+                }
             }
         }
         faults.sort_by_key(|fault| fault.place);
@@ -291,6 +302,31 @@ pub(super) fn path_of(pattern: &str, key: &str) -> String {
         "" => key.to_owned(),
         pattern => format!("{pattern}.{key}"),
     }
+}
+
+/// Whether `c` looks like a space, or like nothing, but is text for YAML. Text from a web page often has such characters.
+pub(super) fn is_special_space(c: char) -> bool {
+    (c.is_whitespace() && !c.is_ascii()) || matches!(c, '\u{200b}' | '\u{2060}')
+}
+
+/// A hint for each line that has a special space outside of its comment, by the number of the line.
+fn special_spaces(lines: &[&str]) -> BTreeMap<usize, String> {
+    let hint = |(number, line): (usize, &&str)| {
+        let is_comment = line.trim_start_matches([' ', '\t']).starts_with('#');
+        let content = line.split(" #").next().filter(|_| !is_comment)?;
+        let mut characters = (1_usize..).zip(content.chars());
+        let (column, space) = characters.find(|(_, c)| is_special_space(*c))?;
+        let name = match space {
+            '\u{a0}' | '\u{2007}' | '\u{202f}' => "a no-break space",
+            _ => "a special space",
+        };
+        let code = u32::from(space);
+        let hint = format!(
+            "line {number} has {name} (U+{code:04X}) in column {column}: replace it with a normal space"
+        );
+        Some((number, hint))
+    };
+    (1..).zip(lines).filter_map(hint).collect()
 }
 
 /// Returns `place`, or the end of the last line if `place` is after that line.

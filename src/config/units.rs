@@ -70,9 +70,31 @@ choices!(
     TrustTags
 );
 
-impl Choice for bool {
-    fn words() -> Vec<(&'static str, Self)> {
-        vec![("false", false), ("true", true)]
+impl Scalar for bool {
+    fn expected() -> String {
+        "false or true".to_owned()
+    }
+
+    fn form() -> ValueForm {
+        ValueForm::Words(vec!["false", "true"])
+    }
+
+    /// In any letter case. The further words of YAML 1.1 get a hint.
+    fn read(text: &str) -> Result<Self, Option<String>> {
+        match text.to_ascii_lowercase().as_str() {
+            "true" => Ok(true),
+            "false" => Ok(false),
+            "yes" | "on" | "1" => Err(Some("write true".to_owned())),
+            "no" | "off" | "0" => Err(Some("write false".to_owned())),
+            other => {
+                let meant = nearest(other, ["false", "true"]);
+                Err(meant.map(|word| format!("did you mean {word}?")))
+            }
+        }
+    }
+
+    fn show(&self) -> String {
+        self.to_string()
     }
 }
 

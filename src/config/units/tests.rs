@@ -89,6 +89,21 @@ fn a_rate_is_a_percentage_or_unlimited() {
 }
 
 #[test]
+fn a_boolean_has_any_letter_case() {
+    for (text, value) in [
+        ("True", true),
+        ("TRUE", true),
+        ("FALSE", false),
+        ("false", false),
+    ] {
+        assert_eq!(bool::read(text), Ok(value), "{text}");
+    }
+    assert_eq!(hint::<bool>("Yes"), "write true");
+    assert_eq!(hint::<bool>("off"), "write false");
+    assert_eq!(hint::<bool>("flase"), "did you mean false?");
+}
+
+#[test]
 fn a_tag_has_the_form_that_proxmox_accepts() {
     assert_eq!(Tag::read("AutoScale"), Ok(Tag("autoscale".to_owned())));
     for bad in ["", "-x", "a b", "a;b", "größe"] {

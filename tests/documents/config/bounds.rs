@@ -16,6 +16,19 @@ fn nested_anchors() -> String {
     format!("select: {{tags: {nested}}}\n")
 }
 
+/// One long text, and 20,000 aliases of it: 10 GB if each were a copy.
+fn aliases_of_a_long_text() -> String {
+    let (text, aliases) = ("y".repeat(500_000), ["*a"; 20_000].join(","));
+    format!("x: &a \"{text}\"\nselect: {{tags: [{aliases}]}}\n")
+}
+
+/// One long name above 20,000 faults, each of which has the name in its path.
+fn faults_below_a_long_key() -> String {
+    let keys: Vec<String> = (0..20_000).map(|n| format!("k{n}: 1")).collect();
+    let (name, keys) = ("y".repeat(500_000), keys.join(","));
+    format!("profiles:\n  ? {name}\n  : {{{keys}}}\n")
+}
+
 fn sections(head: &str, line: impl Fn(usize) -> String) -> String {
     let lines: String = (0..10_000).map(line).collect();
     format!("{head}{lines}")
@@ -44,6 +57,8 @@ fn the_largest_files_are_checked_within_50_mib() {
     let profile = |n| format!("  p{n}: {{cpu: {{min: 1}}}}\n");
     for text in [
         nested_anchors(),
+        aliases_of_a_long_text(),
+        faults_below_a_long_key(),
         combinations(),
         sections("vms:\n", vm),
         sections("profiles:\n", profile),
@@ -90,6 +105,22 @@ fn a_value_that_is_too_large_for_an_alias_can_still_have_an_anchor() {
         .unwrap_err()
         .to_string();
     assert!(why.contains("aliases make the file too large"), "{why}");
+}
+
+#[test]
+fn the_refusal_of_a_file_that_would_expand_too_far_names_the_limit() {
+    for (text, limit) in [
+        (aliases_of_a_long_text(), "10000 values and 1 MiB of text"),
+        (
+            faults_below_a_long_key(),
+            "a key has at most 128 characters",
+        ),
+    ] {
+        let read =
+            config::read::<notify::Settings>(text.as_bytes(), std::path::Path::new("c.yaml"));
+        let why = read.unwrap_err().to_string();
+        assert!(why.contains(limit), "{why}");
+    }
 }
 
 #[test]

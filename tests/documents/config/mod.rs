@@ -10,6 +10,7 @@ mod examples;
 mod layers;
 mod properties;
 mod schedule;
+mod typed;
 
 use std::fs;
 use std::path::{Path, PathBuf};
