@@ -60,9 +60,7 @@ pub struct Fault {
 /// The kinds of faults that the import of another tool's file distinguishes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FaultKind {
-    /// A section has the same key twice.
-    DuplicateKey,
-    /// The key is unknown, and the hint names a similar key of its section.
+    /// The key is unknown, and the hint names the typing error.
     MistypedKey,
     /// The key is unknown, and a hint can name the keys of other sections.
     UnknownKey,

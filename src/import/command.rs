@@ -116,12 +116,12 @@ fn print_report(args: &Args, import: &Import, format: OutputFormat) -> io::Resul
     };
     let mut err = anstream::stderr().lock();
     format.print(&mut err, &report, |err| {
-        err.write_all(for_terminal(&text(&report, import.tool.service())).as_bytes())
+        err.write_all(for_terminal(&text(&report, import)).as_bytes())
     })
 }
 
-/// The report as text. `service` is the name of the old tool's systemd service.
-fn text(report: &Report<'_>, service: &str) -> String {
+/// The report as text.
+fn text(report: &Report<'_>, import: &Import) -> String {
     let mut text: String = report.lines.iter().map(|line| line.text() + "\n").collect();
     text.push('\n');
     for path in &report.secrets {
@@ -137,6 +137,10 @@ fn text(report: &Report<'_>, service: &str) -> String {
         let output = output.display();
         text += &format!("Wrote {output}. Next: `vm-autoscale check-config {output}`\n");
     }
+    if import.in_doubt {
+        text += "The new file has `mode: recommend` and changes no guest: check the lines \"left out\", then set `mode: auto`.\n";
+    }
+    let service = import.tool.service();
     let (old, counts) = (report.old.display(), counts(report.lines));
     text + &format!(
         "Two agents must not scale the same guest. Stop the old agent: `systemctl disable --now {service}`\n\

@@ -26,24 +26,19 @@ pub(super) struct Converter {
 pub(super) fn convert(
     mut root: Section<'_>,
     options: &Options,
-) -> Result<(Draft, Vec<Line>), ImportError> {
-    let mut converter = Converter::default();
-    limits(&mut root, &mut converter);
-    mode(&mut root, &mut converter);
-    thresholds(&mut root, &mut converter);
-    cooldown(&mut root, &mut converter);
-    host_limits(root.section("host_limits"), &mut converter);
-    channels::convert(&mut root, options, &mut converter);
-    let hosts = machines::hosts(root.section("proxmox_hosts").secret(), &mut converter);
-    machines::convert(
-        root.section("virtual_machines"),
-        hosts,
-        options,
-        &mut converter,
-    )?;
-    without_equivalent(&mut root, &mut converter);
+    converter: &mut Converter,
+) -> Result<(), ImportError> {
+    limits(&mut root, converter);
+    mode(&mut root, converter);
+    thresholds(&mut root, converter);
+    cooldown(&mut root, converter);
+    host_limits(root.section("host_limits"), converter);
+    channels::convert(&mut root, options, converter);
+    let hosts = machines::hosts(root.section("proxmox_hosts").secret(), converter);
+    machines::convert(root.section("virtual_machines"), hosts, options, converter)?;
+    without_equivalent(&mut root, converter);
     root.finish();
-    Ok((converter.draft, converter.lines))
+    Ok(())
 }
 
 impl Converter {
@@ -77,6 +72,12 @@ impl Converter {
             value: None,
             why: Some(why.into()),
         });
+    }
+
+    /// Reports a part of the old file whose meaning is not clear. The new file then only recommends changes.
+    pub(super) fn not_understood(&mut self, line: usize, old: &str, why: impl Into<String>) {
+        self.line(line, LineResult::LeftOut, old, why);
+        self.draft.doubt();
     }
 
     /// Converts the limits of CPU and memory in `section` for the new section `owner`. Limits in `converted` were set

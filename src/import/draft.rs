@@ -12,6 +12,10 @@ use vm_autoscale::notify;
 /// The maximum length of the old file's name in a comment.
 const NAME_LENGTH: usize = 200;
 
+/// The key that decides whether the agent changes guests, and its value if the agent does not.
+const MODE: &str = "profiles.default.mode";
+const RECOMMEND: &str = "recommend";
+
 /// The order of the sections.
 const SECTIONS: [&str; 5] = ["select", "profiles", "vms", "host", "notify"];
 
@@ -120,6 +124,8 @@ pub(super) struct Draft {
     values: Vec<Value>,
     /// The comments after the names of sections.
     section_comments: BTreeMap<String, String>,
+    /// Whether a part of the old file was not understood.
+    in_doubt: bool,
 }
 
 impl Draft {
@@ -127,10 +133,43 @@ impl Draft {
         self.values.push(value);
     }
 
-    /// Adds `value` in place of an earlier one with its key.
-    pub(super) fn replace(&mut self, value: Value) {
-        self.values.retain(|earlier| earlier.key != value.key);
-        self.add(value);
+    /// Notes that a part of the old file was not understood. That part may have kept the old tool from a change, so
+    /// the new file gets `mode: recommend`.
+    pub(super) fn doubt(&mut self) {
+        self.in_doubt = true;
+    }
+
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.in_doubt
+    }
+
+    /// Sets `mode: recommend`, unless the old file did.
+    fn recommend(&mut self) {
+        if self.values.iter().any(Value::is_recommend) {
+            return;
+        }
+        self.values.retain(|value| value.key != MODE);
+        let why = "what was left out may have prevented changes in the old tool: check the new file, then set auto";
+        let from = (None, "a setting was left out".to_owned());
+        self.add(Value::new(MODE, RECOMMEND, from).new_meaning(why));
+    }
+
+    /// Replaces the section `key` with a copy at each of the sections `owners`.
+    pub(super) fn distribute(&mut self, key: &str, owners: &[String]) {
+        let below = format!("{key}.");
+        let values = self.take(|value| value.key.starts_with(&below));
+        for owner in owners {
+            self.values.extend(values.iter().map(|value| Value {
+                key: value.key.replacen(key, owner, 1),
+                ..value.clone()
+            }));
+        }
+    }
+
+    /// Removes the values that `is_meant` selects, but never `mode: recommend`.
+    fn take(&mut self, is_meant: impl Fn(&Value) -> bool) -> Vec<Value> {
+        let goes = |value: &mut Value| is_meant(value) && !value.is_recommend();
+        self.values.extract_if(.., goes).collect()
     }
 
     /// Whether the file has a value at `key` or below it.
@@ -150,6 +189,9 @@ impl Draft {
     /// The text of the file. Values with a fault are removed and reported in `lines`.
     pub(super) fn finish(&mut self, old: &Path, lines: &mut Vec<Line>) -> String {
         loop {
+            if self.in_doubt {
+                self.recommend();
+            }
             let text = self.render(old);
             let faults = match config::read::<notify::Settings>(text.as_bytes(), old) {
                 Ok(_) => return text,
@@ -162,7 +204,11 @@ impl Draft {
             }
             // If no value was removed, the remaining faults cannot be assigned: remove all values.
             if self.values.len() == before {
-                let rest = std::mem::take(&mut self.values);
+                let rest = self.take(|_| true);
+                if rest.is_empty() {
+                    return text;
+                }
+                self.doubt();
                 let why = "does not fit the rest of the new file";
                 lines.extend(rest.iter().map(|value| value.left_out(why)));
             }
@@ -181,10 +227,10 @@ impl Draft {
             Some(hint) => format!("{}; {hint}", fault.message),
             None => fault.message.clone(),
         };
-        let (gone, stay) = std::mem::take(&mut self.values)
-            .into_iter()
-            .partition(|value: &Value| value.key == whole || value.key.starts_with(&below));
-        self.values = stay;
+        let gone = self.take(|value| value.key == whole || value.key.starts_with(&below));
+        if !whole.starts_with("notify.") {
+            self.doubt();
+        }
         let why = match whole == fault.path {
             true => message,
             false => format!("invalid channel: {}: {message}", fault.path),
@@ -264,6 +310,10 @@ impl Draft {
 }
 
 impl Value {
+    fn is_recommend(&self) -> bool {
+        self.key == MODE && self.text == RECOMMEND
+    }
+
     fn write(&self, text: &mut String, indent: &str) {
         let name = self.key.rsplit('.').next().unwrap_or(&self.key);
         *text += &format!("{indent}  {name}: {}", self.text);

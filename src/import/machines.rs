@@ -27,13 +27,20 @@ pub(super) struct Host {
 
 impl Host {
     fn is(&self, node: &str) -> bool {
-        let first_label = |text: &str| text.split('.').next().unwrap_or(text).to_ascii_lowercase();
         let address = self.address.as_deref();
-        let here = |address: &str| matches!(address, "localhost" | "127.0.0.1" | "::1");
-        let node = first_label(node);
-        first_label(&self.name) == node
-            || address.is_some_and(|address| here(address) || first_label(address) == node)
+        first_label(&self.name) == first_label(node)
+            || address.is_some_and(|address| is_address_of(node, address))
     }
+}
+
+fn first_label(name: &str) -> String {
+    name.split('.').next().unwrap_or(name).to_ascii_lowercase()
+}
+
+/// Whether `address` names the node `node`, on which the command runs.
+pub(super) fn is_address_of(node: &str, address: &str) -> bool {
+    matches!(address, "localhost" | "127.0.0.1" | "::1")
+        || first_label(address) == first_label(node)
 }
 
 /// Reads the names of the hosts and reports their other keys.
@@ -109,7 +116,7 @@ pub(super) fn convert(
                     "VM {} is listed twice; the first entry is used",
                     machine.id.value
                 );
-                converter.line(place, LineResult::LeftOut, &machine.path, why);
+                converter.not_understood(place, &machine.path, why);
             }
             None => {
                 if convert_one(&mut machine, converter) {

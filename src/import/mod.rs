@@ -4,28 +4,30 @@
 //! This module belongs to the executable and uses only the public interface of the library. `command` reads and writes
 //! the files. The rest is pure: text in, text and report out.
 //!
-//! `old` parses values of the old tools; `convert`, `machines` and `channels` convert the keys of the predecessor,
-//! `containers` those of the other tool; `draft` is the new file; `report` has the report lines. The result is checked
-//! with the reader of the configuration. A value with a fault is left out and reported, so the result is always valid.
+//! `ini` reads the first format of the other tool; `tidy` brings the tree into one form; `old` parses values; `convert`,
+//! `machines` and `channels` convert the keys of the predecessor, `containers` those of the other tool; `draft` is the
+//! new file; `report` has the report lines. The result is checked with the reader of the configuration. A value with a
+//! fault is left out and reported, so the result is always valid. Such a value may have limited the old tool, so the
+//! result then has `mode: recommend`.
 
 mod channels;
 pub(crate) mod command;
 mod containers;
 mod convert;
 mod draft;
+mod ini;
 mod machines;
 mod old;
 mod report;
+mod tidy;
 
 use std::path::{Path, PathBuf};
 
-use vm_autoscale::config::{
-    ConfigLayer, Fault, FaultKind, Invalid, OldTool, Section, Source, known_keys, tree,
-};
+use vm_autoscale::config::{ConfigLayer, Invalid, OldTool, Section, Source, known_keys, tree};
 use vm_autoscale::model::VmId;
 use vm_autoscale::notify::{self, Secret};
 
-use draft::Value;
+use convert::Converter;
 pub(crate) use report::{Line, LineResult, counts};
 
 /// Information that the old file does not have.
@@ -53,6 +55,8 @@ pub(crate) struct Import {
     pub(crate) secrets: Vec<SecretFile>,
     /// The report, in the order of the old file.
     pub(crate) lines: Vec<Line>,
+    /// Whether the new file only recommends changes, because a part of the old file was not understood.
+    pub(crate) in_doubt: bool,
 }
 
 /// A file for a secret.
@@ -70,12 +74,6 @@ pub(crate) enum ImportError {
     /// The file is not valid YAML.
     #[error(transparent)]
     Unreadable(Invalid),
-    /// The file is an INI file of the first versions of proxmox-lxc-autoscale.
-    #[error(
-        "{} is an INI file of the first versions of proxmox-lxc-autoscale; only the YAML file of later versions can be \
-         converted: write its settings in that form, below DEFAULT:, and convert the result", .0.display()
-    )]
-    FirstFormat(PathBuf),
     /// The file is not a configuration of an old tool.
     #[error(
         "{} is not a file of proxmox-vm-autoscale or proxmox-lxc-autoscale: it has none of the sections {}, DEFAULT", .0.display(), OldTool::Vms.sections().join(", ")
@@ -117,9 +115,6 @@ pub(crate) fn import(bytes: &[u8], file: &Path, options: &Options) -> Result<Imp
     };
     let text =
         str::from_utf8(bytes).map_err(|error| unreadable(vec![tree::not_utf8(bytes, error)]))?;
-    if containers::is_first_format(text) {
-        return Err(ImportError::FirstFormat(file.to_owned()));
-    }
 
     let report = tree::Report::new(known_keys::<notify::Settings>);
     let texts = [tree::Text {
@@ -127,29 +122,33 @@ pub(crate) fn import(bytes: &[u8], file: &Path, options: &Options) -> Result<Imp
         file,
         text,
     }];
-    let Some(tree) = tree::read(text, ConfigLayer::Node, &report) else {
+    let mut converter = Converter::default();
+    let is_ini = ini::is_ini(text);
+    let tree = match is_ini {
+        true => Some(ini::read(text, &mut converter)),
+        false => tree::Node::with_duplicates(text, &report),
+    };
+    let Some(tree) = tree else {
         return Err(unreadable(report.finish(&texts).faults));
     };
 
     // From here on, a faulty key becomes a line of the report and does not stop the import.
     let tool =
         OldTool::from_tree(&tree).ok_or_else(|| ImportError::OtherFormat(file.to_owned()))?;
-    let tree = old::normal(tree);
+    let tree = tidy::tidy(tree, tool, &mut converter);
     let root = Section::root(&tree, &report);
-    let (mut draft, mut lines) = match tool {
-        OldTool::Vms => convert::convert(root, options)?,
-        OldTool::Containers => containers::convert(&root, options),
-    };
-    let faults = report.finish(&texts).faults;
-    if let Some(fault) = faults
-        .iter()
-        .find(|fault| may_have_prevented_changes(fault))
-    {
-        let why = "the faulty key may have prevented changes in the old tool: check the new file, then set auto";
-        let from = (Some(fault.place.line), "a faulty key".to_owned());
-        draft.replace(Value::new("profiles.default.mode", "recommend", from).new_meaning(why));
+    match tool {
+        OldTool::Vms => convert::convert(root, options, &mut converter)?,
+        OldTool::Containers => containers::convert(&root, is_ini, options, &mut converter),
     }
-    lines.extend(faults.into_iter().map(Line::fault));
+    let Converter {
+        mut draft,
+        mut lines,
+    } = converter;
+    for fault in report.finish(&texts).faults {
+        draft.doubt();
+        lines.push(Line::fault(fault));
+    }
 
     let text = draft.finish(file, &mut lines);
     if text.len() as u64 > tree::SIZE_MAX {
@@ -163,12 +162,6 @@ pub(crate) fn import(bytes: &[u8], file: &Path, options: &Options) -> Result<Imp
         text,
         secrets: draft.secrets(),
         lines,
+        in_doubt: draft.is_in_doubt(),
     })
-}
-
-/// Whether the old tool may have read the faulty key as an order to leave guests unchanged. It used the last of two
-/// equal keys, which can be a whole section.
-fn may_have_prevented_changes(fault: &Fault) -> bool {
-    let is_at = |key: &&str| fault.path.contains(key);
-    fault.kind == FaultKind::DuplicateKey || ["dry_run", "ignore_lxc", "_scaling"].iter().any(is_at)
 }

@@ -1,78 +1,12 @@
-//! Normalizes the file of an old tool and parses its booleans, numbers and texts. The old tools read YAML 1.1.
+//! Parses the booleans, numbers and texts of the old tools, which read YAML 1.1.
 
-use super::containers;
 use vm_autoscale::config::Scalar;
 use vm_autoscale::config::ValueForm;
-use vm_autoscale::config::tree::{Entry, Node, Value};
 use vm_autoscale::model::sanitize;
 
 /// The maximum lengths of numbers and texts.
 const NUMBER_LENGTH: usize = 20;
 const TEXT_LENGTH: usize = 1000;
-
-/// Normalizes the file: removes keys without a value, turns the lists of hosts and VMs into sections with the numbers
-/// of the items as keys, and turns recipients into a list.
-pub(super) fn normal(mut root: Node) -> Node {
-    without_nulls(&mut root);
-    let Value::Map(entries) = &mut root.value else {
-        return root;
-    };
-    for entry in entries {
-        match entry.key.as_str() {
-            "proxmox_hosts" | "virtual_machines" => numbered(&mut entry.value),
-            "alerts" => recipients_in(&mut entry.value, "email_recipient"),
-            containers::DEFAULT => recipients_in(&mut entry.value, "smtp_to"),
-            _ => {}
-        }
-    }
-    root
-}
-
-/// Removes keys without a value. The parser limits the depth of the tree, and so of this recursion.
-fn without_nulls(node: &mut Node) {
-    match &mut node.value {
-        Value::Map(entries) => {
-            entries.retain(|entry| entry.value.value != Value::Null);
-            let values = entries.iter_mut().map(|entry| &mut entry.value);
-            values.for_each(without_nulls);
-        }
-        Value::List(items) => items.iter_mut().for_each(without_nulls),
-        Value::Null | Value::Scalar(_) => {}
-    }
-}
-
-fn numbered(node: &mut Node) {
-    if let Value::List(items) = &mut node.value {
-        let items = std::mem::take(items).into_iter().enumerate();
-        node.value = Value::Map(
-            items
-                .map(|(number, value)| Entry {
-                    key: number.to_string(),
-                    place: value.place,
-                    value,
-                })
-                .collect(),
-        );
-    }
-}
-
-/// Turns the recipients at `key` of a section into a list.
-fn recipients_in(section: &mut Node, key: &str) {
-    if let Value::Map(entries) = &mut section.value {
-        let recipient = entries.iter_mut().filter(|entry| entry.key == key);
-        recipient.for_each(|entry| recipients(&mut entry.value));
-    }
-}
-
-fn recipients(node: &mut Node) {
-    if let Value::Scalar(text) = &node.value {
-        let item = |text: &str| Node {
-            value: Value::Scalar(text.trim().to_owned()),
-            ..node.clone()
-        };
-        node.value = Value::List(text.split(',').map(item).collect());
-    }
-}
 
 /// A boolean as Python reads it from YAML 1.1, or the number 1 or 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -74,10 +74,6 @@ impl Line {
             }
             // The hint can name keys of the new file.
             FaultKind::UnknownKey => fault.hint = None,
-            FaultKind::DuplicateKey => {
-                let used = "the first one is used here, while the old tool used the last one";
-                fault.hint = Some(used.to_owned());
-            }
             FaultKind::MistypedKey | FaultKind::Other => {}
         }
         let why = match fault.hint {

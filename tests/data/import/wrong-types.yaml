@@ -1,4 +1,5 @@
 # Nothing is as it should be; what is right among it is kept.
+scaling_limits: {max_cores: 4}
 scaling_thresholds:
   cpu: {high: "80%", low: 20}
   ram: [85, 25]
@@ -37,4 +38,3 @@ gotify: {enabled: true, server_url: not an address, app_token: hunter2-token}
 alerts: {email_enabled: true, email_recipient: admin@example.com, smtp_password: hunter2-mail}
 logging: INFO
 max_core: 4
-scaling_limits: {max_cores: 4}

@@ -8,6 +8,7 @@
 
 mod command;
 mod properties;
+mod versions;
 
 use std::fs;
 use std::path::{Path, PathBuf};
