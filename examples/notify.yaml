@@ -93,11 +93,12 @@ notify:
     # Push services: ntfy, slack (also Mattermost and Rocket.Chat), discord, teams, telegram, pushover.
     push:
       type: webhook
-      # webhook: sets method, headers and body for this service.
+      # webhook: sets the body for this service. slack, discord and teams need the url that the service shows; ntfy,
+      # telegram and pushover need a url only for a server of your own.
       preset: ntfy
-      url: https://ntfy.sh/
-      # webhook: values for the template. Required fields: topic for ntfy, chat_id for telegram (message_thread_id for a
-      # topic of a forum), token and user for pushover.
+      url: https://ntfy.example.com/
+      # webhook: values for the template, and for {{ fields.NAME }} in the url. Required fields: topic for ntfy, token
+      # and chat_id for telegram (message_thread_id for a topic of a forum), token and user for pushover.
       fields: {topic: {file: /etc/vm-autoscale/ntfy.topic}}
       headers: {Authorization: Bearer tk_example}
 

@@ -10,10 +10,10 @@ use crate::config::Choice;
 pub struct Preset {
     /// The name in the configuration.
     pub name: &'static str,
-    /// The keys that the admin must write under `fields`.
+    /// The keys under `fields` that the body needs.
     pub fields: &'static [&'static str],
-    /// The meaning of `url`, for the documentation.
-    pub url: &'static str,
+    /// The default of `url`; `None` if the service gives each user an address.
+    pub url: Option<&'static str>,
     body: &'static str,
     max_text: Option<usize>,
 }
@@ -26,7 +26,7 @@ const PRESETS: [Preset; 6] = [NTFY, SLACK, DISCORD, TEAMS, TELEGRAM, PUSHOVER];
 const NTFY: Preset = Preset {
     name: "ntfy",
     fields: &["topic"],
-    url: "the server's address, such as https://ntfy.sh/",
+    url: Some("https://ntfy.sh/"),
     body: r#"{"topic": {{ fields.topic }}, "title": {{ subject }}, "message": {{ text }},
  "priority": {{ {"info": 2, "notice": 3, "warning": 4, "error": 5}[severity] }}, "tags": ["vm-autoscale", {{ severity }}]}"#,
     max_text: Some(1_300),
@@ -38,7 +38,7 @@ const NTFY: Preset = Preset {
 const SLACK: Preset = Preset {
     name: "slack",
     fields: &[],
-    url: "the address of the incoming webhook",
+    url: None,
     body: r#"{"text": {{ (subject ~ "\n\n" ~ text)|replace("&", "&amp;")|replace("<", "&lt;")|replace(">", "&gt;") }}}"#,
     max_text: Some(4_000),
 };
@@ -48,7 +48,7 @@ const SLACK: Preset = Preset {
 const DISCORD: Preset = Preset {
     name: "discord",
     fields: &[],
-    url: "the address of the webhook",
+    url: None,
     body: r#"{"content": {{ (subject ~ "\n\n" ~ text)|replace("](", "] (") }}, "allowed_mentions": {"parse": []}}"#,
     max_text: Some(1_800),
 };
@@ -58,7 +58,7 @@ const DISCORD: Preset = Preset {
 const TEAMS: Preset = Preset {
     name: "teams",
     fields: &[],
-    url: "the address of the workflow",
+    url: None,
     body: r#"{"type": "message", "attachments": [{"contentType": "application/vnd.microsoft.card.adaptive",
  "content": {"$schema": "http://adaptivecards.io/schemas/adaptive-card.json", "type": "AdaptiveCard", "version": "1.4",
  "body": [{"type": "RichTextBlock", "inlines": [{"type": "TextRun", "weight": "bolder", "text": {{ subject }}}]},
@@ -71,7 +71,7 @@ const TEAMS: Preset = Preset {
 const TELEGRAM: Preset = Preset {
     name: "telegram",
     fields: &["chat_id"],
-    url: "https://api.telegram.org/botTOKEN/sendMessage",
+    url: Some("https://api.telegram.org/bot{{ fields.token }}/sendMessage"),
     body: r#"{"chat_id": {{ fields.chat_id }}, "text": {{ subject ~ "\n\n" ~ text }}{% if fields.message_thread_id is defined %}, "message_thread_id": {{ fields.message_thread_id|int }}{% endif %}, "link_preview_options": {"is_disabled": true}}"#,
     max_text: Some(3_900),
 };
@@ -81,7 +81,7 @@ const TELEGRAM: Preset = Preset {
 const PUSHOVER: Preset = Preset {
     name: "pushover",
     fields: &["token", "user"],
-    url: "https://api.pushover.net/1/messages.json",
+    url: Some("https://api.pushover.net/1/messages.json"),
     body: r#"{"token": {{ fields.token }}, "user": {{ fields.user }}, "title": {{ subject }}, "message": {{ text }},
  "priority": {{ {"info": -1, "notice": 0, "warning": 0, "error": 1}[severity] }}}"#,
     max_text: Some(1_024),

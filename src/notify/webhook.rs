@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 
 use hmac::{Hmac, KeyInit, Mac};
 use minijinja::Value;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Client, Url};
 use serde::Serialize;
@@ -15,18 +16,31 @@ use super::http::{self, Http};
 use super::message::{Message, examples};
 use super::parse::{secret, secrets};
 use super::preset::Preset;
-use super::secret::{SecretSource, Secrets};
+use super::secret::{Secret, SecretSource, Secrets};
 use super::settings::Templates;
 use super::template::{TemplateError, TemplateFormat, render};
 use crate::config::Section;
+use crate::model::sanitize;
 
 /// From the size of a text message to the size of a long mail.
 const MAX_TEXT: RangeInclusive<u32> = 100..=100_000;
+/// The maximum number of fields in an address.
+const URL_FIELDS: usize = 8;
+/// The maximum length of a field's name in a message.
+const NAME: usize = 40;
+
+/// The characters of a field that are encoded in an address. The tokens of Telegram have a colon.
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~')
+    .remove(b':');
 
 /// A webhook.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Webhook {
-    /// The address, which contains a secret for many services.
+    /// The address, which contains a secret for many services. `{{ fields.NAME }}` in it stands for that field.
     pub url: SecretSource,
     /// The method of the request.
     pub method: Method,
@@ -73,7 +87,9 @@ impl Webhook {
     /// Reads the keys of this channel type; `None` if a required key is missing or faulty.
     pub(super) fn read(section: &mut Section<'_>) -> Option<Self> {
         let preset: Option<Preset> = section.get("preset");
-        let url = secret(section, "url");
+        let usual = preset.and_then(|preset| preset.url);
+        let usual = usual.map(|url| SecretSource::Inline(Secret::new(url)));
+        let url = secret(section, "url").or(usual);
         if url.is_none() {
             section.fault("url", "expected the address of the service");
         }
@@ -99,9 +115,8 @@ impl Webhook {
             http,
         };
         if let Some(preset) = preset {
-            let lacks = |field: &&&str| !hook.fields.contains_key(**field);
-            if let Some(field) = preset.fields.iter().find(lacks) {
-                let lacks = format!("the preset {} needs {field}", preset.name);
+            if let Some(field) = hook.missing_field(&preset) {
+                let lacks = format!("the preset {} needs {}", preset.name, sanitize(field, NAME));
                 section.fault("fields", lacks);
                 return None;
             }
@@ -111,23 +126,36 @@ impl Webhook {
         Some(hook)
     }
 
+    /// A field that the address or the body of `preset` needs, and that the webhook does not have.
+    fn missing_field(&self, preset: &Preset) -> Option<&str> {
+        let is_missing = |field: &&str| !self.fields.contains_key(*field);
+        let in_url = self
+            .inline_url()
+            .and_then(|url| fields_in(url).find(is_missing));
+        in_url.or(preset.fields.iter().copied().find(is_missing))
+    }
+
+    /// The address, if it is not in a file or a credential.
+    fn inline_url(&self) -> Option<&str> {
+        match &self.url {
+            SecretSource::Inline(url) => Some(url.expose()),
+            SecretSource::File(_) | SecretSource::Credential(_) => None,
+        }
+    }
+
     /// Reports an invalid address or template.
     fn check(&self, section: &Section<'_>) {
-        if let SecretSource::Inline(url) = &self.url {
-            match url.expose().parse() {
-                Ok(url) => http::check(section, "url", &url),
-                Err(_) => section.fault(
-                    "url",
-                    "expected an address such as https://example.com/hook",
-                ),
-            }
-        }
         // Templates can use a value as text or as a number.
         let fields = self
             .fields
             .keys()
             .map(|name| (name.clone(), "1".to_owned()));
         let fields = fields.collect();
+        match self.inline_url().map(|url| address(url, &fields)) {
+            Some(Ok(url)) => http::check(section, "url", &url),
+            Some(Err(expected)) => section.fault("url", expected),
+            None => {}
+        }
         let mut tried = examples(&Templates::default()).into_iter().flatten();
         if let Err(error) = tried.try_for_each(|example| body(self, &example, &fields).map(drop)) {
             section.fault("body", format!("the template {error}"));
@@ -137,17 +165,20 @@ impl Webhook {
     /// Makes one attempt.
     pub(super) async fn send(&self, message: &Message, node: &NodeContext) -> Result<(), Answer> {
         let mut secrets = Secrets::new(node);
-        let url = secrets.read(&self.url).await?.parse();
-        let url = url.map_err(|_| Answer::refused("the url is not a valid address"))?;
+        let url = secrets.read(&self.url).await?;
+        let mut fields = BTreeMap::new();
+        for (name, source) in &self.fields {
+            if self.method != Method::Get || fields_in(&url).any(|used| used == name) {
+                fields.insert(name.clone(), secrets.read(source).await?);
+            }
+        }
+        let invalid = |why| Answer::refused(format!("the url is not a valid address: {why}"));
+        let url = address(&url, &fields).map_err(invalid)?;
         let mut headers = http::headers(&self.headers, &mut secrets).await?;
 
         // A GET request has no body, and therefore no signature.
         let mut text = String::new();
         if self.method != Method::Get {
-            let mut fields = BTreeMap::new();
-            for (name, source) in &self.fields {
-                fields.insert(name.clone(), secrets.read(source).await?);
-            }
             let unusable = |error| Answer::refused(format!("cannot be used: its body {error}"));
             let body = body(self, message, &fields).map_err(unusable)?;
             if let Some(signature) = &self.signature {
@@ -187,6 +218,28 @@ impl Signature {
             header: header.unwrap_or_else(|| "X-Signature-256".to_owned()),
         })
     }
+}
+
+/// The names of the fields that the address `url` uses.
+fn fields_in(url: &str) -> impl Iterator<Item = &str> {
+    let rests = url.split("{{ fields.").skip(1);
+    rests.filter_map(|rest| Some(rest.split_once(" }}")?.0))
+}
+
+/// The address `url` with the values of its fields. The error shows neither the address nor a value.
+fn address(url: &str, fields: &BTreeMap<String, String>) -> Result<Url, &'static str> {
+    let mut filled = url.to_owned();
+    for (count, name) in fields_in(url).enumerate() {
+        if count == URL_FIELDS {
+            return Err("expected an address with at most 8 fields");
+        }
+        let value = fields.get(name);
+        let value = value.ok_or("expected an address that uses only the keys under fields")?;
+        let value = utf8_percent_encode(value, ENCODED).to_string();
+        filled = filled.replacen(&format!("{{{{ fields.{name} }}}}"), &value, 1);
+    }
+    let expected = "expected an address such as https://example.com/hook";
+    filled.parse().map_err(|_| expected)
 }
 
 /// The body for `message`. `fields` are the admin's values for the template.
@@ -242,6 +295,25 @@ mod tests {
             sign("Jefe", b"what do ya want for nothing?").unwrap(),
             "sha256=5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843"
         );
+    }
+
+    #[test]
+    fn the_token_of_a_bot_becomes_part_of_the_address_and_cannot_leave_its_place() {
+        let telegram = Preset::named("telegram").unwrap().url.unwrap();
+        let with = |token: &str| {
+            let fields = [("token".to_owned(), token.to_owned())].into();
+            address(telegram, &fields).unwrap().to_string()
+        };
+        assert_eq!(
+            with("123:Ab-c_d"),
+            "https://api.telegram.org/bot123:Ab-c_d/sendMessage"
+        );
+        assert_eq!(
+            with("1/../x?y#"),
+            "https://api.telegram.org/bot1%2F..%2Fx%3Fy%23/sendMessage"
+        );
+        let why = address(telegram, &BTreeMap::new()).unwrap_err();
+        assert!(why.contains("keys under fields"), "{why}");
     }
 
     #[test]

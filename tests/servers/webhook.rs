@@ -223,3 +223,22 @@ async fn ntfy_gets_its_topic_and_priority() {
         "[pve1] VM 101 (web): vCPUs 1 → 4: needs 3.6 cores; refused: no (now 1 core)"
     );
 }
+
+#[tokio::test]
+#[ignore = "needs python3"]
+async fn telegram_gets_the_token_in_the_path_and_the_chat_in_the_body() {
+    let server = Server::http();
+    let preset = Preset::named("telegram").unwrap();
+    let path = preset.url.unwrap().strip_prefix("https://api.telegram.org");
+    let mut telegram = hook(&format!("{}{}", server.url("ok"), path.unwrap()));
+    for (name, value) in [("token", "123:abc"), ("chat_id", "-100")] {
+        let value = SecretSource::Inline(Secret::new(value));
+        telegram.fields.insert(name.to_owned(), value);
+    }
+    preset.fill(&mut telegram);
+    assert_eq!(answer(Kind::Webhook(telegram)).await, Answer::Delivered);
+    let request = server.single();
+    assert_eq!(request["path"], "/ok/bot123:abc/sendMessage");
+    let body: serde_json::Value = serde_json::from_str(request["body"].as_str().unwrap()).unwrap();
+    assert_eq!(body["chat_id"], "-100");
+}

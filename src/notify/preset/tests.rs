@@ -109,3 +109,36 @@ fn no_text_is_longer_than_its_service_takes() {
         assert_eq!(letters, hook.max_text.unwrap() - 1, "{}", preset.name);
     }
 }
+
+/// The faults of a webhook with these keys.
+fn faults(keys: &str) -> String {
+    let text = format!("notify: {{channels: {{a: {{type: webhook, {keys}}}}}}}");
+    let read = crate::config::read::<crate::notify::Settings>(text.as_bytes(), "c".as_ref());
+    read.err().map(|why| why.to_string()).unwrap_or_default()
+}
+
+#[test]
+#[cfg_attr(not(feature = "tls"), ignore = "needs --features tls")]
+fn a_preset_needs_only_what_its_service_gives_the_user() {
+    for keys in [
+        "preset: telegram, fields: {token: '123:abc', chat_id: -100123}",
+        "preset: telegram, fields: {token: {file: /t}, chat_id: '@ops'}",
+        "preset: pushover, fields: {token: abc, user: def}",
+        "preset: ntfy, fields: {topic: abc}",
+        "preset: slack, url: 'https://example.com/hook'",
+        "preset: discord, url: 'https://example.com/hook'",
+        "preset: teams, url: 'https://example.com/hook'",
+    ] {
+        assert_eq!(faults(keys), "", "{keys}");
+    }
+}
+
+#[test]
+fn telegram_needs_a_token_unless_the_address_has_it() {
+    let why = faults("preset: telegram, fields: {chat_id: 1}");
+    assert!(why.ends_with("the preset telegram needs token"), "{why}");
+    for url in ["'http://example.com/bot1:a/sendMessage'", "{file: /u}"] {
+        let keys = format!("preset: telegram, url: {url}, fields: {{chat_id: 1}}");
+        assert_eq!(faults(&keys), "", "{keys}");
+    }
+}
