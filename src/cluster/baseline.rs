@@ -4,6 +4,8 @@
 //! The agent stores an intent before it starts `qm set`. A value within an intent was set by the agent; any other value
 //! that differs from the baseline was set by a person.
 
+mod recent;
+
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -12,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::{Change, GuestKind, Lever, Moment, OwnerSettings, SizeOption, SizeValue};
 
 use super::edits::Edit;
+use recent::RecentValues;
 
 /// The settings that `release` restores, and the values that the agent has set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +28,12 @@ pub struct Baseline {
     /// The lowest and the highest value that the agent has ever set. A snapshot or a backup can restore such a value.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     reach: BTreeMap<SizeOption, (SizeValue, SizeValue)>,
+    /// The values of the agent that were replaced lately. Another tool can have noted one, and put it back.
+    #[serde(default, skip_serializing_if = "RecentValues::is_empty")]
+    recent: RecentValues,
+    /// Whether the owner wrote "no CPU limit" as `cpulimit: 0`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    zero_cpulimit: bool,
 }
 
 /// A change of one option. After the change, `from` and `to` both contain the result.
@@ -90,6 +99,8 @@ impl Baseline {
             own,
             intents: Some(BTreeMap::new()),
             reach: BTreeMap::new(),
+            recent: RecentValues::default(),
+            zero_cpulimit: false,
         }
     }
 
@@ -102,9 +113,48 @@ impl Baseline {
 
     /// The values that the agent set, if they differ from the owner's values.
     pub(super) fn agent_values(&self) -> impl Iterator<Item = (SizeOption, SizeValue)> {
-        let intents = self.intents.iter().flatten();
-        let set = intents.map(|(option, intent)| (*option, intent.to));
-        set.filter(|(option, to)| self.own.get(*option) != *to)
+        self.targets()
+            .filter(|(option, to)| self.own.get(*option) != *to)
+    }
+
+    /// As [`Self::agent_values`], and the owner's values that an unfinished change is about to restore.
+    pub(super) fn targets(&self) -> impl Iterator<Item = (SizeOption, SizeValue)> {
+        let differs = |(option, intent): &(&SizeOption, &Intent)| {
+            [intent.from, intent.to] != [self.own.get(**option); 2]
+        };
+        let intents = self.intents.iter().flatten().filter(differs);
+        intents.map(|(option, intent)| (*option, intent.to))
+    }
+
+    /// Stores that the configuration has the line `cpulimit: 0`, which the agent never writes during a change.
+    pub(super) fn note_zero_cpulimit(&mut self) {
+        self.zero_cpulimit = true;
+    }
+
+    /// Whether the owner's configuration has the line `cpulimit: 0`, and the agent has replaced it.
+    pub(super) fn had_zero_cpulimit(&self) -> bool {
+        self.zero_cpulimit && self.own.cpulimit.is_none() && self.was_set(SizeOption::Cpulimit)
+    }
+
+    /// Forgets the values that the agent has not had in the configuration for a long time.
+    pub(super) fn forget_old_values(&mut self, now: Moment) {
+        self.recent.forget_old(now);
+    }
+
+    /// Remembers the value of the agent that `option` has, because a command or a person replaces it.
+    fn remember_value(&mut self, option: SizeOption, by: recent::ReplacedBy, at: Moment) {
+        let intent = self.intents.as_ref().and_then(|all| all.get(&option));
+        let own = self.own.get(option);
+        if let Some(intent) = intent.filter(|intent| intent.to != own) {
+            self.recent.add(option, intent.to, own, by, at);
+        }
+    }
+
+    /// The owner's value from the time at which the agent had set `option` to `value`, if that was lately and `value`
+    /// would lower the baseline.
+    fn own_at_agents_value(&self, option: SizeOption, value: SizeValue) -> Option<SizeValue> {
+        let lowers = SizeOption::rank(value) < SizeOption::rank(self.own.get(option));
+        self.recent.owners_value(option, value).filter(|_| lowers)
     }
 
     /// The value of `option` before an unfinished change, if it is not the owner's. The guest keeps it if it refuses
@@ -169,6 +219,7 @@ impl Baseline {
                 None => continue,
             };
             self.extend_reach(option, to);
+            self.remember_value(option, recent::ReplacedBy::Agent, at);
             let intents = self.intents.get_or_insert_default();
             intents.insert(option, Intent::for_command(is, option, to, at));
         }
@@ -280,6 +331,7 @@ impl Baseline {
                 from,
                 to,
                 is_same_size: from == effective_size(option, to, is),
+                was_agents: self.own_at_agents_value(option, to).is_some(),
             })
         };
         SizeOption::ALL.into_iter().filter_map(edit).collect()
@@ -291,9 +343,19 @@ impl Baseline {
     }
 
     /// Accepts the configuration `is`: the values in `edits` belong to the owner, all others to the agent.
+    ///
+    /// A recent value of the agent that comes back is an exception. A tool that raises a size for a while and then puts
+    /// the previous value back has undone its own edit, so the owner's value of that time applies again.
     pub(super) fn accept_configuration(&mut self, is: &OwnerSettings, edits: &[Edit], at: Moment) {
-        for edit in edits {
-            self.own.set(edit.option, edit.to);
+        self.forget_old_values(at);
+        for Edit { option, to, .. } in self.edits(is, false) {
+            let is_owners = edits.iter().any(|edit| edit.option == option);
+            let own = self.own_at_agents_value(option, to);
+            self.remember_value(option, recent::ReplacedBy::Others, at);
+            if let Some(own) = own.or(is_owners.then_some(to)) {
+                self.own.set(option, own);
+            }
+            self.zero_cpulimit &= !(is_owners && option == SizeOption::Cpulimit);
         }
         // The agent never changes `cores` of a VM.
         self.own.max_vcpus = is.max_vcpus;
@@ -356,6 +418,7 @@ impl Baseline {
         let named = |option: &SizeOption| options.contains(&option.name());
         for option in SizeOption::ALL.into_iter().filter(named) {
             self.own.set(option, is.get(option));
+            self.recent.forget(option);
             if let Some(intents) = &mut self.intents {
                 intents.remove(&option);
             }

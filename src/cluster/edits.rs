@@ -29,6 +29,8 @@ pub struct Edit {
     pub to: SizeValue,
     /// Whether the size of the guest stays the same, because the new value only makes the previous size explicit.
     pub is_same_size: bool,
+    /// Whether the agent itself had set the new value lately, so that it does not lower the baseline.
+    pub was_agents: bool,
 }
 
 impl Edit {
@@ -39,6 +41,7 @@ impl Edit {
             from,
             to,
             is_same_size,
+            was_agents,
         } = self;
         (!is_same_size).then_some(ByHand {
             vm,
@@ -46,6 +49,7 @@ impl Edit {
             from,
             to,
             settled,
+            was_agents,
         })
     }
 }
@@ -139,6 +143,7 @@ impl OwnedVm {
         }
 
         // An edit by hand is reported at once, but enters the baseline only when the settings are stable.
+        baseline.forget_old_values(clock.now);
         let edits = baseline.edits(&is, was_restored);
         let settled = edits.is_empty() || is_stable(changing, is, clock.at);
         if settled {

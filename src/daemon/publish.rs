@@ -181,6 +181,7 @@ impl Agent {
                 from: change.from,
                 to: change.to,
                 hold: *hold,
+                was_agents: change.was_agents,
             };
             self.record_event(Some(change.vm), kind);
             // Neither a crash nor a migration may end the hold.

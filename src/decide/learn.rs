@@ -1,8 +1,10 @@
 //! The first stage of a decision: adds the measurements of a tick to the learned state, and runs the policy.
 
+use std::time::Duration;
+
 use crate::model::{
     HeldByHand, Missing, Moment, PolicyKind, ProgramQuestion, Reason, Resource, Selection,
-    Settings, Snapshot, VmView,
+    Settings, SizeOption, Snapshot, VmView,
 };
 
 use super::engine::Evaluation;
@@ -47,8 +49,13 @@ pub(super) fn hold_levers_moved_by_hand(
             continue;
         };
         if let Selection::Managed(own) = settings.selection(&vm.candidate()) {
-            let hold = own.scheduled_at(now, &settings.zone).settings.hand_hold;
-            learned.hold(vm, change, hold, now);
+            let mut hold = own.scheduled_at(now, &settings.zone).settings.hand_hold;
+            // A hold would keep the guest below its owner's size, although nobody chose the smaller value.
+            if change.was_agents && SizeOption::rank(change.to) < SizeOption::rank(change.from) {
+                hold = Duration::ZERO;
+            } else {
+                learned.hold(vm, change, hold, now);
+            }
             let change = *change;
             settled.extend(change.settled.then_some(HeldByHand { change, hold }));
         }

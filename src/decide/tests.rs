@@ -85,6 +85,7 @@ impl Story {
             from,
             to,
             settled: true,
+            was_agents: false,
         });
     }
 

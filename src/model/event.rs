@@ -112,6 +112,9 @@ pub enum EventKind {
         /// The time for which the agent keeps the new value.
         #[serde(with = "crate::model::seconds")]
         hold: Duration,
+        /// Whether the agent itself had set the new value lately, so that it is not the owner's setting.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        was_agents: bool,
     },
     /// The agent restored the settings that it had changed.
     Released {

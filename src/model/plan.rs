@@ -76,6 +76,8 @@ pub struct ByHand {
     /// Whether the value has not changed for a while. Until then the agent keeps the value but does not report it,
     /// because the person may still be editing.
     pub settled: bool,
+    /// Whether the agent itself had set the new value lately, so that it does not become the owner's setting.
+    pub was_agents: bool,
 }
 
 /// A change by hand that the agent keeps for a while.

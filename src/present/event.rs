@@ -67,6 +67,7 @@ impl fmt::Display for EventKind {
                 from,
                 to,
                 hold,
+                was_agents,
             } => {
                 let limit = to
                     .filter(|to| *to > 0)
@@ -79,6 +80,12 @@ impl fmt::Display for EventKind {
                         f,
                         "the agent does not reverse this change for {hold}, unless the VM is throttled or short of memory; "
                     )?;
+                }
+                if *was_agents {
+                    return write!(
+                        f,
+                        "the agent had set {to} earlier, so the owner's setting of that time applies"
+                    );
                 }
                 write!(f, "`vm-autoscale release` restores {to} from now on{limit}")
             }

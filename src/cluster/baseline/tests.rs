@@ -234,3 +234,95 @@ fn shares_that_a_person_sets_during_a_change_are_not_the_agents() {
     let edits = |shares| baseline.edits(&with(shares), false).len();
     assert_eq!(["", "shares: 0\n", "shares: 500\n"].map(edits), [0, 0, 1]);
 }
+
+/// A container whose memory the agent and other programs set in turn.
+struct Turns {
+    baseline: Baseline,
+    is: OwnerSettings,
+    now: Moment,
+}
+
+impl Turns {
+    fn new(own: u64) -> Self {
+        let is = VmConfig::parse(&format!("rootfs: x\nmemory: {own}\n")).owner_settings();
+        let (baseline, now) = (Baseline::new(is), NOW);
+        Self { baseline, is, now }
+    }
+
+    fn agent(&mut self, memory: u64) {
+        let options = [("memory", memory.to_string())];
+        self.baseline.record_intent(&self.is, &options, self.now);
+        self.is.memory = Mib(memory);
+        self.baseline.accept_configuration(&self.is, &[], self.now);
+    }
+
+    /// Returns the owner's memory afterwards, and whether the edit counts as a value of the agent.
+    fn other(&mut self, memory: u64) -> (u64, bool) {
+        // The shared data are stored between two edits.
+        let stored = serde_json::to_string(&self.baseline).unwrap();
+        self.baseline = serde_json::from_str(&stored).unwrap();
+        self.is.memory = Mib(memory);
+        self.baseline.forget_old_values(self.now);
+        let edits = self.baseline.edits(&self.is, false);
+        self.baseline
+            .accept_configuration(&self.is, &edits, self.now);
+        assert!(self.baseline.is_settled(&self.is));
+        (self.baseline.own.memory.0, edits[0].was_agents)
+    }
+}
+
+#[test]
+fn a_tool_that_puts_the_agents_value_back_leaves_the_owners_size() {
+    // The tool raises the memory to the owner's size, to less, and to more; also after a growth by the agent.
+    for (agents, raised) in [(1024, 4096), (1024, 2048), (1024, 8192), (5000, 8192)] {
+        let mut turns = Turns::new(4096);
+        turns.agent(agents);
+        assert_eq!(turns.other(raised), (raised, false));
+        assert_eq!(turns.other(agents), (4096, true), "{agents}, {raised}");
+    }
+}
+
+#[test]
+fn the_noted_value_is_recognised_after_further_changes_by_the_agent() {
+    // The agent changes the size between the note of the tool and its edit.
+    let mut turns = Turns::new(4096);
+    turns.agent(3584);
+    turns.agent(3200);
+    turns.other(4096);
+    assert_eq!(turns.other(3584), (4096, true));
+    // The agent changes the size many times during the work of the tool.
+    turns.other(8192);
+    (0..100).for_each(|step| turns.agent(5000 + step));
+    assert!(serde_json::to_string(&turns.baseline).unwrap().len() < 800);
+    assert_eq!(turns.other(3584), (4096, true));
+}
+
+#[test]
+fn other_values_and_old_values_of_the_agent_become_the_owners() {
+    let hours = |hours: u64| std::time::Duration::from_secs(hours * 3600);
+    for (wait, value, expected) in [(23, 3584, 4096), (25, 3584, 3584), (0, 3500, 3500)] {
+        let mut turns = Turns::new(4096);
+        turns.agent(3584);
+        // The time counts from the end of the value, not from its beginning.
+        turns.now = turns.now + hours(100);
+        turns.other(4096);
+        turns.now = turns.now + hours(wait);
+        assert_eq!(turns.other(value).0, expected, "after {wait} h");
+    }
+    // A recent value can raise the baseline.
+    let mut turns = Turns::new(1024);
+    turns.agent(2048);
+    turns.agent(3072);
+    assert_eq!(turns.other(2048), (2048, false));
+}
+
+#[test]
+fn the_agent_that_returns_to_its_own_value_keeps_a_raised_baseline() {
+    let mut turns = Turns::new(4096);
+    turns.agent(3584);
+    turns.other(8192);
+    turns.agent(3584);
+    assert_eq!(turns.baseline.own.memory, Mib(8192));
+    turns.other(9000);
+    assert_eq!(turns.other(3584), (8192, true));
+}

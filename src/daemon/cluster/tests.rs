@@ -52,6 +52,7 @@ fn while_a_round_runs_the_last_one_counts_for_the_guests_that_it_covered() {
         from: SizeValue::default(),
         to: SizeValue::default(),
         settled,
+        was_agents: false,
     };
     let last = LastRound {
         at: Instant::now(),

@@ -23,6 +23,7 @@ fn holds_last_a_day_from(start: Moment, advance: Duration) {
         from: Some(4),
         to: Some(2),
         settled: true,
+        was_agents: false,
     };
     learned.hold(&vm, &edit, DAY, NOW);
     learned.keep_memory(vm.id, NOW + DAY);

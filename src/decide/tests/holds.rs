@@ -26,6 +26,18 @@ fn a_busy_vm_grows_further_after_an_increase_by_hand_but_not_after_a_cut() {
 }
 
 #[test]
+fn a_cut_to_an_earlier_value_of_the_agent_holds_no_growth_and_an_increase_is_held() {
+    for (from, hold) in [(4, 0), (1, 3600)] {
+        let mut story = set_to_two_vcpus(from);
+        story.snapshot.cluster.by_hand[0].was_agents = true;
+        story.vm(101).cpu.usage = cpu_usage(2.0);
+        let plan = story.tick();
+        assert_eq!(plan.changes[0].lever, Lever::Vcpus);
+        assert_eq!(plan.by_hand[0].hold, Duration::from_secs(hold));
+    }
+}
+
+#[test]
 fn a_cut_of_the_vcpus_does_not_hold_the_memory() {
     let mut story = set_to_two_vcpus(4);
     story.vm(101).memory.need = memory_need(3700);
