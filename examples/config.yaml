@@ -12,6 +12,11 @@
 # memory. A shortage of memory and the end of a change cause an earlier decision.
 check_interval: 1s
 
+# Whether the agent keeps a hidden line with the original sizes in the notes of each guest that it has changed. Without
+# the line, a clone, a template, or a backup that is restored with another VMID can keep the agent's sizes as its own.
+# With false, the agent removes its line at the next change or release of the guest.
+record_in_notes: true
+
 # The managed VMs. The agent never changes other VMs.
 select:
   # A VM with one of these tags is managed with the profile "default". With the tag autoscale-NAME, it has the profile

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::model::{NodeName, VmId};
+use crate::model::{GuestKind, NodeName, VmId};
 
 /// The port of `vm-autoscale-web.service`.
 pub const WEB_PORT: u16 = 9808;
@@ -120,10 +120,12 @@ impl Layout {
         self.below_root("run/qemu-server").join(format!("{vm}.pid"))
     }
 
-    /// The file that Proxmox VE locks while it changes the VM (QemuConfig.pm: config_file_lock).
-    pub fn config_lock(&self, vm: VmId) -> PathBuf {
-        self.below_root("var/lock/qemu-server")
-            .join(format!("lock-{vm}.conf"))
+    /// The file that Proxmox VE locks while it changes the guest (QemuConfig.pm and LXC/Config.pm: config_file_lock).
+    pub fn config_lock(&self, kind: GuestKind, vm: VmId) -> PathBuf {
+        self.below_root(&match kind {
+            GuestKind::Qemu => format!("var/lock/qemu-server/lock-{vm}.conf"),
+            GuestKind::Lxc => format!("run/lock/lxc/pve-config-{vm}.lock"),
+        })
     }
 
     /// The socket of the VM's QEMU monitor.

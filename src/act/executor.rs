@@ -79,9 +79,9 @@ impl Executor {
     /// An executor for the VMs of `node`.
     pub fn new(layout: Layout, node: NodeName, qm: Qm) -> Self {
         let files = Mounted::new(layout.clone());
-        let setter = Setter::new(files.clone(), node.clone(), qm);
+        let setter = Setter::new(layout.clone(), node.clone(), GuestKind::Qemu, qm);
         let pct = Qm::for_containers(&layout, CommandLimits::default());
-        let pct = Setter::new(files.clone(), node.clone(), pct);
+        let pct = Setter::new(layout.clone(), node.clone(), GuestKind::Lxc, pct);
         Self {
             qemu: Qemu::new(layout.clone(), setter.clone()),
             lxc: Lxc::new(layout.clone(), pct.clone()),
@@ -99,6 +99,12 @@ impl Executor {
     /// when it gets other settings.
     pub fn drop_decisions(&mut self) {
         std::mem::take(&mut self.is_outdated).store(true, Ordering::Relaxed);
+    }
+
+    /// Sets whether this executor and its clones keep the line in the notes of a guest. A new executor does.
+    pub fn record_in_notes(&self, is_wanted: bool) {
+        self.setter.record_in_notes(is_wanted);
+        self.pct.record_in_notes(is_wanted);
     }
 
     fn setter(&self, kind: GuestKind) -> &Setter {

@@ -6,6 +6,7 @@ mod actuator;
 mod blocking;
 mod executor;
 mod guest;
+mod guest_lock;
 mod judge;
 mod levers;
 mod lxc;

@@ -1,17 +1,24 @@
 //! Runs `qm set` after storing the intent, so that the author of each value is known even if a process is killed.
+//!
+//! The line in the guest's notes is written to the configuration file before and after the command. It is never an
+//! argument, because `qm` copies its arguments to the journal and to the cluster log (API2/Qemu.pm: update_vm_api).
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
-use crate::cluster::{self, IntentResult, Mounted, VmFacts};
+use crate::cluster::{self, IntentResult, Mounted, Occasion, Rewrite, VmFacts};
 use crate::host::clock;
 use crate::model::{
     ByHand, GuestKind, NodeName, OutcomeCause, OwnerSettings, PendingOption, VmId, lock,
 };
+use crate::paths::Layout;
 use crate::pve::qm::QmOutput;
 use crate::pve::{Cause, CommandError, Qm, VmConfig};
 
 use super::blocking::blocking;
+use super::guest_lock::{LOCK_TIMEOUT, lock_guest};
 
 /// The reason why options were not set completely.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -53,15 +60,8 @@ impl SetError {
     }
 }
 
-/// Adds the VM's notes to the command.
-fn add_notes(options: &mut Vec<(&str, String)>, notes: String) {
-    let deleted = options.iter_mut().find(|(option, _)| *option == "delete");
-    match (notes.is_empty(), deleted) {
-        (false, _) => options.push(("description", notes)),
-        (true, Some((_, names))) => *names += ",description",
-        (true, None) => options.push(("delete", "description".to_owned())),
-    }
-}
+/// The wait for the guest's lock before and after a command. The line in the notes is not worth a longer delay of a change.
+const LINE_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The text of a configuration that Proxmox VE has checked or written, and its fault if it has one.
 type ConfigCheck = (String, Option<String>);
@@ -69,23 +69,35 @@ type ConfigCheck = (String, Option<String>);
 /// Sets options of guests on this node.
 #[derive(Debug, Clone)]
 pub(super) struct Setter {
+    layout: Layout,
     files: Mounted,
     node: NodeName,
+    kind: GuestKind,
     qm: Qm,
+    /// The setting `record_in_notes`.
+    records_in_notes: Arc<AtomicBool>,
     /// The edits by people that were found when intents were stored.
     edits: Arc<Mutex<Vec<ByHand>>>,
     checked: Arc<Mutex<HashMap<VmId, ConfigCheck>>>,
 }
 
 impl Setter {
-    pub(super) fn new(files: Mounted, node: NodeName, qm: Qm) -> Self {
+    pub(super) fn new(layout: Layout, node: NodeName, kind: GuestKind, qm: Qm) -> Self {
         Self {
-            files,
+            files: Mounted::new(layout.clone()),
+            layout,
             node,
+            kind,
             qm,
+            records_in_notes: Arc::new(true.into()),
             edits: Arc::default(),
             checked: Arc::default(),
         }
+    }
+
+    /// Sets whether this setter and its clones keep the line in the notes of a guest.
+    pub(super) fn record_in_notes(&self, is_wanted: bool) {
+        self.records_in_notes.store(is_wanted, Ordering::Relaxed);
     }
 
     /// Checks that Proxmox VE understands each line of the configuration of `vm`, because Proxmox VE deletes the other
@@ -131,11 +143,9 @@ impl Setter {
     /// # Errors
     /// [`SetError`]: some options may be set nevertheless.
     pub(super) async fn set(&self, vm: VmId, options: &[(&str, String)]) -> Result<(), SetError> {
-        let with_notes = self.record_intent(vm, options).await?;
-        self.run(vm, options, self.qm.set_once(vm, &with_notes))
-            .await?;
-        self.note_written(vm).await;
-        Ok(())
+        let with_digest = self.record_intent(vm, options).await?;
+        let set = self.run(vm, options, self.qm.set_once(vm, &with_digest));
+        self.finish(vm, set.await).await
     }
 
     /// Restores `options` of `vm` in one call, with retries after temporary errors.
@@ -147,10 +157,88 @@ impl Setter {
         vm: VmId,
         options: &[(&str, String)],
     ) -> Result<(), SetError> {
-        let with_notes = self.record_intent(vm, options).await?;
-        self.run(vm, options, self.qm.set(vm, &with_notes)).await?;
-        self.note_written(vm).await;
-        Ok(())
+        let with_digest = self.record_intent(vm, options).await?;
+        let set = self.run(vm, options, self.qm.set(vm, &with_digest));
+        self.finish(vm, set.await).await
+    }
+
+    /// Ends a command on `vm` with the result `set`.
+    async fn finish(&self, vm: VmId, set: Result<(), CommandError>) -> Result<(), SetError> {
+        if set.is_ok() {
+            self.note_written(vm).await;
+        }
+        self.update_line(vm, Occasion::AfterCommand).await;
+        Ok(set?)
+    }
+
+    /// Updates the line in the notes of `vm`, and returns the new digest if the file was written. An error stops no
+    /// change: the shared data have the baseline, and the next command writes the line.
+    async fn update_line(&self, vm: VmId, occasion: Occasion) -> Option<String> {
+        let written = self.rewrite(vm, occasion, LINE_LOCK_TIMEOUT).await;
+        written.unwrap_or_else(|why| {
+            let kind = self.kind;
+            tracing::info!(
+                VMID = vm.get(),
+                "{kind} {vm}: the line in the notes stays as it is until the next change: {why}"
+            );
+            None
+        })
+    }
+
+    /// Removes what the agent has left in the configuration file of `vm`, whose sizes a release has restored.
+    ///
+    /// # Errors
+    /// The file must change, but cannot be locked or written.
+    pub(super) async fn clean_up_file(&self, vm: VmId) -> Result<(), OutcomeCause> {
+        let written = self.rewrite(vm, Occasion::Release, LOCK_TIMEOUT).await;
+        written.map(drop)
+    }
+
+    /// Writes the configuration file of `vm` under the guest's lock, if `occasion` changes it. Returns the new digest.
+    async fn rewrite(
+        &self,
+        vm: VmId,
+        occasion: Occasion,
+        lock_timeout: Duration,
+    ) -> Result<Option<String>, OutcomeCause> {
+        let (files, node, kind) = (self.files.clone(), self.node.clone(), self.kind);
+        let is_wanted = self.records_in_notes.load(Ordering::Relaxed);
+        let plan = move || {
+            Rewrite::plan(
+                &files,
+                (&node, kind, vm),
+                &occasion,
+                is_wanted,
+                clock::now(),
+            )
+            .map_err(OutcomeCause::from_error)
+        };
+        if blocking(plan.clone()).await?.is_none() {
+            return Ok(None);
+        }
+        let lock = lock_guest(&self.layout, kind, vm, lock_timeout).await?;
+        let files = self.files.clone();
+        let write = blocking(move || {
+            // The lock also covers a write that outlasts the time limit.
+            let _lock = lock;
+            // Another command can have changed the file before the agent got the lock.
+            let rewrite = plan()?;
+            if let Some(rewrite) = &rewrite {
+                rewrite.write(&files).map_err(OutcomeCause::from_error)?;
+            }
+            Ok(rewrite)
+        });
+        let Some(Rewrite { before, after, .. }) = write.await? else {
+            return Ok(None);
+        };
+        let digest = cluster::config_digest(&after);
+        // The new lines need no check by `qm config`.
+        if let Some((checked, _)) = self.checked().get_mut(&vm)
+            && *checked == before
+        {
+            *checked = after;
+        }
+        Ok(digest)
     }
 
     /// Runs `command`, which sets `options` of `vm`. A command that fails after it has written them counts as successful.
@@ -200,8 +288,8 @@ impl Setter {
         }
     }
 
-    /// Stores that `qm set` is about to run with `options`. Returns the options with the digest of the configuration, and
-    /// with the VM's notes if the notes must change.
+    /// Stores that `qm set` is about to run with `options`, in the shared data and then in the notes. Returns the options
+    /// with the digest of the configuration.
     async fn record_intent<'a>(
         &self,
         vm: VmId,
@@ -219,19 +307,16 @@ impl Setter {
             cluster::record_intent(&files, &node, vm, &options, clock::now())
                 .map_err(OutcomeCause::from_error)
         });
-        let IntentResult {
-            edits,
-            notes,
-            digest,
-        } = intended.await.map_err(SetError::NotStarted)?;
+        let IntentResult { edits, digest } = intended.await.map_err(SetError::NotStarted)?;
         let edits = edits.into_iter();
         self.edits_found()
             .extend(edits.filter_map(|edit| edit.by_hand(vm, true)));
         let mut options = options.to_vec();
-        if let Some(notes) = notes {
-            add_notes(&mut options, notes);
+        if let Some(digest) = digest {
+            let occasion = Occasion::BeforeCommand(digest.clone());
+            let new = self.update_line(vm, occasion).await;
+            options.push(("digest", new.unwrap_or(digest)));
         }
-        options.extend(digest.map(|digest| ("digest", digest)));
         Ok(options)
     }
 
@@ -275,6 +360,7 @@ impl Setter {
         set.map_err(OutcomeCause::from_error)?;
         stored.map_err(|why| OutcomeCause::NotInBaseline(Box::new(why)))?;
         self.note_written(vm).await;
+        self.update_line(vm, Occasion::AfterCommand).await;
         Ok(())
     }
 
@@ -285,7 +371,9 @@ impl Setter {
         vm: VmId,
         option: &'static str,
     ) -> OutcomeCause {
-        match self.qm.revert(vm, option).await {
+        let reverted = self.qm.revert(vm, option).await;
+        self.update_line(vm, Occasion::AfterCommand).await;
+        match reverted {
             Ok(_) => OutcomeCause::Reverted,
             Err(e) => OutcomeCause::RevertFailed(PendingOption { kind, vm, option }, e.to_string()),
         }

@@ -139,11 +139,20 @@ pub struct Released {
     pub kind: GuestKind,
     /// The commands that restore the owner's settings, in order.
     pub commands: Vec<String>,
+    /// The tags that were removed, because each of them opts the guest in.
+    #[serde(default)]
+    pub removed_tags: Vec<String>,
     /// The settings that are not restored, or that wait for a power cycle, one sentence each.
     pub attention: Vec<String>,
 }
 
 impl Released {
+    /// The line that names the removed tags, if there are any.
+    pub fn tags_line(&self) -> Option<String> {
+        let tags = self.removed_tags.join(", ");
+        (!tags.is_empty()).then(|| format!("removed tags: {tags}"))
+    }
+
     /// Adds the sentences of `warnings` to [`Self::attention`].
     pub fn warn(&mut self, warnings: impl IntoIterator<Item = ReleaseWarning>) {
         self.attention

@@ -232,6 +232,9 @@ fn text(released: &Released) -> String {
     for command in &released.commands {
         text += &format!("  {command}\n");
     }
+    if let Some(line) = released.tags_line() {
+        text += &format!("  {line}\n");
+    }
     for warning in &released.attention {
         text += &format!("  WARN {warning}\n");
     }

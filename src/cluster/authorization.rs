@@ -10,7 +10,8 @@ use super::edits::Edit;
 use super::facts::{FactsError, VmFacts};
 use super::files::{FilesError, SharedFiles, config_path, container_path};
 use super::ha::HaStatus;
-use super::{notes, pause};
+use super::notes::UnknownLine;
+use super::pause;
 
 /// The permission for one change.
 #[derive(Debug, Clone, PartialEq)]
@@ -26,8 +27,6 @@ pub struct Authorization {
 pub struct IntentResult {
     /// The options that a person changed since the last comparison. They are part of the baseline now.
     pub edits: Vec<Edit>,
-    /// The new notes of the VM if they must change.
-    pub notes: Option<String>,
     /// The digest with which the command fails after another edit; see [`config_digest`].
     pub digest: Option<String>,
 }
@@ -41,6 +40,9 @@ pub enum Denied {
     /// The shared data of the VM are not usable.
     #[error(transparent)]
     Facts(#[from] FactsError),
+    /// The guest is a copy, and the only record of its owner's settings cannot be read.
+    #[error(transparent)]
+    Line(#[from] UnknownLine),
     /// The state of the VM or of the cluster forbids the change: a lock, a pause, a migration.
     #[error("{0}")]
     State(OutcomeCause),
@@ -114,17 +116,16 @@ pub fn record_intent(
         facts = facts.with_owner(node.clone(), now);
     }
     let is = config.owner_settings();
+    facts.baseline.forget_old_values(now);
     let edits = facts.accept(&text, now);
     let next = config.next().owner_settings();
     facts.baseline.adopt_pending(&is, &next, options);
     facts.baseline.record_intent(&is, options, now);
+    if VmConfig::has_options(&text, &[(SizeOption::Cpulimit.name(), "0".to_owned())]) {
+        facts.baseline.note_zero_cpulimit();
+    }
     facts.write(files, vm)?;
-    let notes = notes::notes_to_set(&text, &facts.baseline).filter(|_| is_verbatim(&text));
-    Ok(IntentResult {
-        edits,
-        notes,
-        digest,
-    })
+    Ok(IntentResult { edits, digest })
 }
 
 /// Writes `size` as the active value of `option` into the configuration of `vm`, which must still be `expected`. The caller
@@ -166,7 +167,7 @@ pub fn write_size(
 }
 
 /// Whether `text` has the same bytes as the file from which it was read.
-fn is_verbatim(text: &str) -> bool {
+pub(super) fn is_verbatim(text: &str) -> bool {
     !text.contains(char::REPLACEMENT_CHARACTER)
 }
 

@@ -16,6 +16,7 @@ use super::baseline::Baseline;
 use super::facts::{FactsError, VmFacts};
 use super::files::{FilesError, SharedFiles, VMS, config_path};
 use super::member::OwnedVm;
+use super::notes::unknown_line;
 use super::round::View;
 
 /// A VM that an agent has changed.
@@ -171,6 +172,10 @@ impl OwnedVm {
         }
 
         let (config, text) = unlocked_config_with_text(files, node, vm)?;
+        // The first change would store the present sizes as the owner's.
+        if let Some(unknown) = unknown_line(&text) {
+            return Err(unknown.into());
+        }
         if let Some(facts) = VmFacts::find(files, node, vm, &text)? {
             self.edits.begin_with(facts.baseline);
             return Ok(());

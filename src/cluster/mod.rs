@@ -39,7 +39,9 @@ pub use ha::{HaStatus, may_fail_over};
 pub use lock::Lock;
 pub use member::Member;
 pub use mounted::Mounted;
-pub use notes::restore_command_from_notes;
+pub use notes::{
+    Occasion, Rewrite, UnknownLine, is_only_record, restore_command_from_notes, unknown_line,
+};
 pub use overview::{NodeOverview, Overview, VmOverview};
 pub use read_only::{DryRunChanges, ReadOnly};
 pub use release_requests::{ReleaseRequest, end_release, request_release};

@@ -4,71 +4,98 @@
 //! are copied, and `uuid` and `vmgenid` are new (API2/Qemu.pm: clone_vm; QemuServer.pm: restore_update_config_line).
 //! The line is an HTML comment, which the web interface does not show.
 
+mod placement;
+mod rewrite;
+
+use std::ops::Range;
+
 use crate::model::{OwnerSettings, SizeOption, SizeValue, VmId};
 use crate::pve::{VmConfig, read_notes};
 
 use super::baseline::{Baseline, is_between};
 use super::restore::{Step, command};
+pub use rewrite::{Occasion, Rewrite, is_only_record};
 
-const BEGIN: &str = "<!-- vm-autoscale, own settings:";
+/// The beginning of the line in each version.
+const BEGIN: &str = "<!-- vm-autoscale,";
+const OWN: &str = " own settings";
 const SET: &str = "; set:";
 const END: &str = "-->";
 
-/// The longest notes that Proxmox VE accepts, in characters (QemuServer.pm: $confdesc).
-const LONGEST: usize = 8192;
+/// The key of the format version. It stands among the owner's values, where the releases without a version skip it as an
+/// unknown option. So these read and replace the line, and a cluster can be upgraded node by node.
+const VERSION_KEY: &str = "version=";
+/// The format version. A line without a version has the same format.
+const VERSION: &str = "1";
 
-/// The notes to set in the configuration `text`; `None` if they are up to date, or if `qm set` cannot take them unchanged.
-pub(super) fn notes_to_set(text: &str, baseline: &Baseline) -> Option<String> {
-    let now = read_notes(text)?;
-    let new = notes(&now, baseline);
-    // An argument cannot contain NUL. Proxmox VE limits the length of the argument, but not that of the notes in the file.
-    let is_accepted = !new.contains('\0') && new.chars().count() <= LONGEST;
-    (is_accepted && new != now).then_some(new)
+/// The notes have a line in a format that this program does not know. The version is `None` if it is not a number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the agent's line in the notes has {}, which this node cannot read, so the line stays as it is; upgrade this node, or \
+     delete the line if the guest's sizes are in order",
+    .0.map_or("an unknown format version".to_owned(), |version| format!("the format version {version}"))
+)]
+pub struct UnknownLine(Option<u32>);
+
+/// A line of the agent within a text.
+struct Found<'a> {
+    place: Range<usize>,
+    /// The text between [`BEGIN`] and [`END`].
+    content: &'a str,
 }
 
-/// The new notes of the VM: with the line while values of the agent are set, otherwise as the owner wrote them.
-pub(super) fn notes(now: &str, baseline: &Baseline) -> String {
-    let written = match parts(now) {
-        Some((before, _, after)) => format!("{}{}", before.trim_end(), after),
-        None => now.to_owned(),
-    };
-    let (mut own, mut set) = (String::new(), String::new());
-    for (option, value) in baseline.agent_values() {
+impl Found<'_> {
+    fn version(&self) -> Option<&str> {
+        let mut words = self.content.split_whitespace();
+        words.find_map(|word| word.strip_prefix(VERSION_KEY))
+    }
+
+    fn unknown(&self) -> Option<UnknownLine> {
+        let version = self.version().filter(|version| *version != VERSION)?;
+        Some(UnknownLine(version.parse().ok()))
+    }
+}
+
+/// The lines of the agent in `notes`, which can also be encoded as in the configuration file. A line without its end counts
+/// as the owner's text.
+fn find(notes: &str) -> impl Iterator<Item = Found<'_>> {
+    notes.match_indices(BEGIN).filter_map(|(start, _)| {
+        let rest = &notes[start + BEGIN.len()..];
+        // A search that ends at the next `<` keeps the time linear for any notes.
+        let (content, _) = rest.split(['\n', '<']).next()?.split_once(END)?;
+        let found = Found {
+            place: start..start + BEGIN.len() + content.len() + END.len(),
+            content,
+        };
+        (content.starts_with(OWN) || found.version().is_some()).then_some(found)
+    })
+}
+
+/// The line of a later or unknown version in the notes of the configuration `text`, if there is one.
+pub fn unknown_line(text: &str) -> Option<UnknownLine> {
+    let active = text.lines().take_while(|line| !line.starts_with('['));
+    active.flat_map(find).find_map(|line| line.unknown())
+}
+
+/// The line that records the owner's settings for the values `set` of the agent; `None` if there are no such values.
+pub(super) fn line(
+    baseline: &Baseline,
+    set: impl Iterator<Item = (SizeOption, SizeValue)>,
+) -> Option<String> {
+    let (mut owners, mut agents) = (String::new(), String::new());
+    for (option, value) in set {
         let (name, text) = (option.name(), |value| {
             option.text(value).unwrap_or_default()
         });
-        own += &format!(" {name}={}", text(baseline.own.get(option)));
-        set += &format!(" {name}={}", text(value));
-        // The guest can refuse the change, and the notes are written before that is known.
+        owners += &format!(" {name}={}", text(baseline.own.get(option)));
+        agents += &format!(" {name}={}", text(value));
+        // The guest can refuse the change, and the line is written before that is known.
         if let Some(before) = baseline.value_before(option) {
-            set += &format!("..{}", text(before));
+            agents += &format!("..{}", text(before));
         }
     }
-    if set.is_empty() {
-        return written;
-    }
-    let gap = if written.is_empty() { "" } else { "\n\n" };
-    let notes = format!("{written}{gap}{BEGIN}{own}{SET}{set} {END}");
-    // If the notes are too long for the line, copies of the VM keep the agent's sizes.
-    if notes.chars().count() <= LONGEST {
-        notes
-    } else {
-        written
-    }
-}
-
-/// The text before the line, its settings, and the text after it. A line without its end counts as the owner's text.
-fn parts(notes: &str) -> Option<(&str, &str, &str)> {
-    notes.match_indices(BEGIN).find_map(|(start, _)| {
-        let rest = &notes[start + BEGIN.len()..];
-        // A search that ends at the next `<` keeps the time linear for any notes.
-        let (settings, _) = rest.split(['\n', '<']).next()?.split_once(END)?;
-        Some((
-            &notes[..start],
-            settings,
-            &rest[settings.len() + END.len()..],
-        ))
-    })
+    (!agents.is_empty())
+        .then(|| format!("{BEGIN}{OWN}: {VERSION_KEY}{VERSION}{owners}{SET}{agents} {END}"))
 }
 
 /// Reads values such as `vcpus=2`. An unfinished change has the new value and the one before: `vcpus=3..8`.
@@ -88,8 +115,10 @@ fn values(words: &str) -> impl Iterator<Item = (SizeOption, [SizeValue; 2])> {
 
 /// The owner's values and the agent's values in the line, as text.
 fn owner_and_agent_values(notes: &str) -> (&str, &str) {
-    let line = parts(notes).and_then(|(_, line, _)| line.split_once(SET));
-    line.unwrap_or_default()
+    let line = find(notes).find(|line| line.unknown().is_none());
+    let values = line.and_then(|line| line.content.strip_prefix(OWN)?.strip_prefix(':'));
+    let values = values.and_then(|values| values.split_once(SET));
+    values.unwrap_or_default()
 }
 
 /// Whether the agent set `option` to `value`, according to `notes`.
@@ -175,25 +204,43 @@ mod tests {
         Baseline::from_owner_settings(config(own).owner_settings(), &config(is).owner_settings())
     }
 
+    /// The notes of an owner who wrote `written`, with the line for `baseline`.
+    fn notes(written: &str, baseline: &Baseline) -> String {
+        let line = line(baseline, baseline.agent_values()).unwrap();
+        format!("{written}\n\n{line}")
+    }
+
     #[test]
-    fn the_notes_come_back_as_their_owner_wrote_them() {
-        let scaled = baseline(OWN, SCALED);
-        let damaged = format!("{BEGIN} vcpus=2\nThe owner wrote this. a --> b");
-        for written in [
-            "",
-            "Web server",
-            "# Web\n\n- owner: Ana",
-            "a <!-- b --> c",
-            &damaged,
-        ] {
-            let ours = notes(written, &scaled);
-            let line = "own settings: vcpus=2 balloon=1024 shares=; set: vcpus=6 balloon=5000 shares=0 -->";
-            assert!(ours.ends_with(line), "{ours}");
-            assert_eq!(notes(&ours, &scaled), ours, "once");
-            assert_eq!(notes(&ours, &baseline(OWN, OWN)), written);
+    fn the_line_has_a_version_and_a_line_without_one_is_read() {
+        let values = "vcpus=2 balloon=1024 shares=; set: vcpus=6 balloon=5000 shares=0 -->";
+        let new = format!("<!-- vm-autoscale, own settings: version=1 {values}");
+        let old = format!("<!-- vm-autoscale, own settings: {values}");
+        assert_eq!(notes("", &baseline(OWN, SCALED)).trim(), new);
+        for line in [old, new] {
+            let known = baseline_of_copy(&config(SCALED), &line);
+            assert_eq!(known.own, config(OWN).owner_settings(), "{line}");
+            assert_eq!(unknown_line(&format!("#{line}\n")), None);
         }
-        let long = "x".repeat(LONGEST);
-        assert_eq!(notes(&long, &scaled), long);
+        let unchanged = baseline(OWN, OWN);
+        assert_eq!(line(&unchanged, unchanged.agent_values()), None);
+    }
+
+    #[test]
+    fn a_line_of_another_version_is_named_and_not_read() {
+        let values = "vcpus=2; set: vcpus=6 -->";
+        for (begin, named) in [
+            ("own settings: version=2", "the format version 2,"),
+            ("version=17 sizes:", "the format version 17,"),
+            ("own settings: version=secret", "an unknown format version,"),
+        ] {
+            let line = format!("<!-- vm-autoscale, {begin} {values}");
+            let text = format!("#{}\ncores: 8\n", line.replace(':', "%3A"));
+            let unknown = unknown_line(&text).unwrap().to_string();
+            assert!(unknown.contains(named), "{unknown}");
+            let known = baseline_of_copy(&config(SCALED), &line);
+            assert_eq!(known.own, config(SCALED).owner_settings());
+            assert_eq!(unknown_line(&format!("cores: 8\n[before]\n{text}")), None);
+        }
     }
 
     #[test]
@@ -258,7 +305,7 @@ mod tests {
         let config = |text: &str| VmConfig::parse(&format!("rootfs: x\n{text}"));
         let [own, is] = ["memory: 4096\ncores: 4\n", "memory: 3328\ncores: 2\n"].map(config);
         let reduced = Baseline::from_owner_settings(own.owner_settings(), &is.owner_settings());
-        let line = notes("", &reduced).replace(':', "%3A");
+        let line = notes("", &reduced).trim().replace(':', "%3A");
         let copy = |sizes: &str| format!("#{line}\nrootfs: x\n{sizes}");
         let text = copy("memory: 3328\ncores: 2\n");
         let known = baseline_of_copy(&VmConfig::parse(&text), &read_notes(&text).unwrap());

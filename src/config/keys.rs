@@ -237,6 +237,7 @@ pub(super) static NODE: LazyLock<Vec<Key<Settings>>> = LazyLock::new(|| {
     type Node = Key<Settings>;
     vec![
         Node::with_range("check_interval", INTERVAL, field!(check_interval)),
+        Node::any("record_in_notes", field!(record_in_notes)),
         Node::with_range("host.max_cpu", SHARE, field!(host.max_cpu)),
         Node::any("host.cpu_overcommit", field!(host.cpu_overcommit)),
         Node::with_range("host.max_memory", SHARE, field!(host.max_memory)),

@@ -121,11 +121,13 @@ impl Agent {
         if writes {
             qm.clean_up();
         }
+        let executor = Executor::new(layout.clone(), node.clone(), qm);
+        executor.record_in_notes(config.settings.record_in_notes);
         let users = Users::new(&layout, &node);
         let spent = RemoteBudgetUse::new(&layout, &node);
         Ok(Self {
             observer: Observer::new(layout.clone(), node.clone()),
-            executor: Executor::new(layout.clone(), node.clone(), qm),
+            executor,
             changes: Changes::default(),
             last,
             watch: ProblemTracker::default(),

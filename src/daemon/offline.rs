@@ -116,6 +116,7 @@ pub async fn release(_lock: &NodeLock, layout: &Layout, vm: VmId) -> Result<Rele
         node.clone(),
         Qm::new(layout, CommandLimits::default()),
     );
+    executor.record_in_notes(settings.record_in_notes);
     // If the VM is not on this node, `nothing_to_release` reports this below.
     let here = executor.config(vm).await.ok();
     let config = here.clone().unwrap_or_default();

@@ -67,10 +67,13 @@ pub(super) async fn nothing_to_release(
     if facts.is_some() || config.tags.iter().any(opted_in) {
         return Ok(None);
     }
+    let kind = config.kind();
+    if let Some(unknown) = executor.unknown_line(vm).await? {
+        return Ok(Some(format!("{kind} {vm} is not managed; {unknown}")));
+    }
     let larger = executor.restore_command_from_notes(vm).await?;
     let larger = larger.map(ReleaseWarning::LargerInNotes);
     let larger = larger.map_or(String::new(), |warning| format!("; {warning}"));
-    let kind = config.kind();
     let why = format!("{kind} {vm} is not managed, and no agent has changed it{larger}");
     Ok(Some(why))
 }
@@ -111,12 +114,15 @@ pub(super) async fn attempt(
     executor.revert_interrupted(vm).await?;
     executor.record_real_cpu(vm).await?;
     let larger = executor.restore_command_from_notes(vm).await?;
+    let unknown = executor.unknown_line(vm).await?;
     let mut finished = match config.kind() {
         GuestKind::Qemu => release_vm(executor, layout, node, settings, vm).await?,
         GuestKind::Lxc => container(executor, layout, settings, vm).await?,
     };
     let larger = larger.map(ReleaseWarning::LargerInNotes);
     finished.released.warn(larger);
+    let unknown = unknown.map(|line| ReleaseWarning::UnknownLine(line.to_string()));
+    finished.released.warn(unknown);
     Ok(finished)
 }
 
@@ -134,6 +140,7 @@ async fn release_vm(
         vmid: vm,
         kind: KIND,
         commands: Vec::new(),
+        removed_tags: Vec::new(),
         attention: Vec::new(),
     };
 
@@ -265,8 +272,12 @@ async fn finish(
         if let Some(refused) = executor.run_restore_steps(kind, vmid, &[step]).await?.pop() {
             return Err(format!("{refused}; remove the tag yourself"));
         }
+        let kept = without_opt_in(&config, settings);
+        let tags = config.tags_as_written.iter();
+        let removed = tags.filter(|tag| !kept.contains(&tag.as_str()));
+        released.removed_tags = removed.cloned().collect();
     }
-    executor.delete_vm_data(vmid).await?;
+    executor.delete_vm_data(kind, vmid).await?;
     let settings = was_changed.then(|| config.owner_settings().to_string());
     Ok(ReleaseResult { released, settings })
 }
@@ -308,6 +319,7 @@ async fn container(
         vmid: vm,
         kind: KIND,
         commands: back.iter().map(|step| step.command(KIND, vm)).collect(),
+        removed_tags: Vec::new(),
         attention: attention.iter().map(ToString::to_string).collect(),
     };
     finish(executor, settings, released, facts.is_some()).await

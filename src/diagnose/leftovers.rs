@@ -6,7 +6,9 @@ use std::time::Duration;
 use super::guest::VmFindings;
 use super::unknown_profile;
 use crate::cluster::restore::{command, steps, steps_of_stopped};
-use crate::cluster::{CloneOrigin, Mounted, Sources, VmFacts, restore_command_from_notes};
+use crate::cluster::{
+    CloneOrigin, Mounted, Sources, VmFacts, restore_command_from_notes, unknown_line,
+};
 use crate::host::{Threads, clock};
 use crate::model::{GuestKind, NodeName, OwnerSettings, Settings, VmId};
 use crate::paths::Layout;
@@ -46,7 +48,9 @@ pub(super) async fn add(
             is_managed,
             runs,
         };
-        let found = guest.compare_with_owner(&files, node, &sources, &mut notes);
+        let mut found = guest.compare_with_owner(&files, node, &sources, &mut notes);
+        let unknown = unknown_line(&text).map(|line| line.to_string());
+        found.attention.extend(unknown);
 
         // With shared data, the notes only repeat them.
         if let Ok(None) = VmFacts::read(&files, vm) {

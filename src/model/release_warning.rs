@@ -74,6 +74,8 @@ pub enum ReleaseWarning {
     Pending(VmId, String),
     /// The notes of the guest record larger sizes of the owner, which this command restores.
     LargerInNotes(String),
+    /// The notes of the guest have a line of a later version, with the error of its reader.
+    UnknownLine(String),
     /// This entry of `select.vms` still selects the guest.
     StillSelected(String),
     /// This configuration file is faulty, so its opt-in tags are unknown.

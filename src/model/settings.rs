@@ -19,6 +19,10 @@ use crate::model::{Allow, Argv, Budget, Cores, Hook, LedgerSettings, Mib, Percen
 pub struct Settings {
     /// The time between two decisions.
     pub check_interval: Duration,
+    /// Whether the agent keeps a line with the owner's settings in the notes of a guest. The default is not serialised, so
+    /// that the digest of the settings equals that of a node whose release lacks the key.
+    #[serde(skip_serializing_if = "Clone::clone")]
+    pub record_in_notes: bool,
     /// The time zone of schedules: the time zone of the node when the configuration was read.
     pub zone: Zone,
     /// The rules that select the managed VMs.

@@ -77,11 +77,9 @@ impl fmt::Display for CommandLine<'_> {
             match Path::new(word).file_name().and_then(|name| name.to_str()) {
                 Some(name) if position == 0 => f.write_str(name)?,
                 _ if position == 0 => f.write_str(word)?,
-                // The notes of a VM do not belong in logs, since only some users may read them. A digest has no meaning
-                // for the reader.
+                // A digest has no meaning for the reader.
                 _ if word == "--digest" => {}
                 _ if self.0[position - 1] == "--digest" => {}
-                _ if self.0[position - 1] == "--description" => f.write_str(" …")?,
                 _ => write!(f, " {word}")?,
             }
         }

@@ -4,8 +4,9 @@ use percent_encoding::percent_decode_str;
 
 /// The notes in the text of a configuration file; empty if there are none. `None` if they are not valid text.
 ///
-/// Proxmox VE writes each line percent-encoded after a `#`, and drops trailing white space (QemuServer.pm:
-/// parse_vm_config; pve-common: Tools.pm: encode_text). Lines after the first `[` belong to a snapshot.
+/// Proxmox VE writes each line percent-encoded after a `#` (pve-common: Tools.pm: encode_text). Lines after the first `[`
+/// belong to a snapshot. White space at the end is dropped, as `qm` does (QemuServer.pm: parse_vm_config) and `pct` does
+/// not, so the result must not be written back.
 pub fn read_notes(text: &str) -> Option<String> {
     let active = text.lines().take_while(|line| !line.starts_with('['));
     // Proxmox VE also reads the option `description` as notes (QemuServer.pm: parse_vm_config).

@@ -179,9 +179,9 @@ impl Qm {
                 Err(error) => match tries.again_after(&error.cause) {
                     Some(pause) => {
                         // `qm` writes all options as pending before it calls QEMU (API2/Qemu.pm: update_vm_api). So the
-                        // digest is outdated, and the notes that it protects are already written.
+                        // digest is outdated.
                         if error.cause == Cause::QmpTimeout {
-                            remove_notes(&mut options);
+                            options.retain(|(option, _)| *option != "digest");
                         }
                         tracing::debug!(%error, "trying again in {pause:?}");
                         tokio::time::sleep(pause).await;
@@ -191,19 +191,6 @@ impl Qm {
             }
         }
     }
-}
-
-/// Removes the digest and each change of the notes from `options`.
-fn remove_notes(options: &mut Vec<(&str, String)>) {
-    options.retain_mut(|(option, value)| match *option {
-        "digest" | "description" => false,
-        "delete" => {
-            let others = value.split(',').filter(|name| *name != "description");
-            *value = others.collect::<Vec<_>>().join(",");
-            !value.is_empty()
-        }
-        _ => true,
-    });
 }
 
 /// The guests with a running command. Each command holds a lock on a file of the guest through its standard input, and

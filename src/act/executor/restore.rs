@@ -13,7 +13,8 @@ use crate::act::levers;
 use crate::act::lxc::Group;
 use crate::cluster::restore::Step;
 use crate::cluster::{
-    VmFacts, end_release, read_config_text, remove_user_settings, restore_command_from_notes,
+    UnknownLine, VmFacts, end_release, is_only_record, read_config_text, remove_user_settings,
+    restore_command_from_notes, unknown_line,
 };
 use crate::host::clock;
 use crate::model::{
@@ -314,17 +315,37 @@ impl Executor {
         self.pct.forget_checks(&exists);
     }
 
-    /// Removes the shared data of `vm`, the hints and limits that users set, and a request to release it: they must not
-    /// apply if the VM opts in again.
+    /// The line of a later or unknown version in the notes of `vm`, if there is one.
+    ///
+    /// # Errors
+    /// The configuration cannot be read.
+    pub async fn unknown_line(&self, vm: VmId) -> Result<Option<UnknownLine>, OutcomeCause> {
+        let (files, node) = (self.files.clone(), self.node.clone());
+        blocking(move || {
+            let text = read_config_text(&files, &node, vm).map_err(OutcomeCause::from_error)?;
+            Ok(unknown_line(&text))
+        })
+        .await
+    }
+
+    /// Removes the line in the notes of `vm`, the hints and limits that users set, a request to release it, and its shared
+    /// data: they must not apply if the VM opts in again.
+    ///
+    /// If the guest keeps a size of the agent, a later release needs the owner's value. The line then stays, or else the
+    /// shared data.
     ///
     /// # Errors
     /// The data could not be removed.
-    pub async fn delete_vm_data(&self, vm: VmId) -> Result<(), OutcomeCause> {
-        let files = self.files.clone();
+    pub async fn delete_vm_data(&self, kind: GuestKind, vm: VmId) -> Result<(), OutcomeCause> {
+        self.setter(kind).clean_up_file(vm).await?;
+        let (files, node) = (self.files.clone(), self.node.clone());
         blocking(move || {
             let _lock = files.lock_shared_data();
             end_release(&files, vm).map_err(OutcomeCause::from_error)?;
             remove_user_settings(&files, vm).map_err(OutcomeCause::from_error)?;
+            if is_only_record(&files, &node, vm, clock::now()).map_err(OutcomeCause::from_error)? {
+                return Ok(());
+            }
             VmFacts::remove(&files, vm).map_err(OutcomeCause::from_error)
         })
         .await

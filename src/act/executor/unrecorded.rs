@@ -3,9 +3,8 @@
 //! `qm` plugs or unplugs one vCPU or module, and then writes the new size to the configuration (QemuServer.pm:
 //! qemu_cpu_hotplug; Memory.pm: qemu_memory_hotplug). A lost quorum or a kill can prevent that write. Further plugs and live
 //! migrations then fail, and no command of Proxmox VE corrects the size. So this is the one place where the agent itself
-//! writes to the configuration of a VM. The balloon and the CPU quota have the same gap, which another `qm set` closes.
+//! writes a size to the configuration of a VM. The balloon and the CPU quota have the same gap, which another `qm set` closes.
 
-use std::fs::{File, TryLockError};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -15,12 +14,11 @@ use super::leftovers::is_same_quota;
 use crate::act::actuator::Actuator;
 use crate::act::blocking::blocking;
 use crate::act::guest::POLL_INTERVAL;
+use crate::act::guest_lock::{LOCK_TIMEOUT, lock_guest};
 use crate::cluster::{self, restore::Step};
 use crate::model::{GuestKind, OutcomeCause, SizeOption, SizeValue, VmId};
 use crate::pve::VmConfig;
 
-/// The time for which `qm` waits for the lock of a VM (AbstractConfig.pm: lock_config).
-const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time for which `qm` waits for a busy monitor (QMPClient.pm).
 const MONITOR_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -139,7 +137,7 @@ impl Executor {
         if self.unrecorded_size(vm, option, config).await.is_none() {
             return Ok(None);
         }
-        let lock = self.lock_config(vm).await?;
+        let lock = lock_guest(&self.layout, GuestKind::Qemu, vm, LOCK_TIMEOUT).await?;
         // Another command can have changed QEMU before the agent got the lock.
         let Some(size) = self.unrecorded_size(vm, option, config).await else {
             return Err(OutcomeCause::SizeUnconfirmed);
@@ -180,28 +178,6 @@ impl Executor {
                 Some(real) => return Some(real.value().round() as u64),
                 None if Instant::now() >= deadline => return None,
                 None => sleep(POLL_INTERVAL).await,
-            }
-        }
-    }
-
-    /// Takes the lock that Proxmox VE holds while it changes, starts or migrates `vm`. Closing the file releases the lock.
-    async fn lock_config(&self, vm: VmId) -> Result<File, OutcomeCause> {
-        let deadline = Instant::now() + LOCK_TIMEOUT;
-        let path = self.layout.config_lock(vm);
-        let failed = |why| OutcomeCause::NotLocked(path.clone(), Box::new(why));
-        let opened = path.clone();
-        let file = blocking(move || File::open(opened).map_err(OutcomeCause::from_error));
-        let file = file.await.map_err(failed)?;
-        loop {
-            match file.try_lock() {
-                Ok(()) => return Ok(file),
-                Err(TryLockError::Error(error)) => {
-                    return Err(failed(OutcomeCause::from_error(error)));
-                }
-                Err(TryLockError::WouldBlock) if Instant::now() >= deadline => {
-                    return Err(failed(OutcomeCause::LockInUse));
-                }
-                Err(TryLockError::WouldBlock) => sleep(POLL_INTERVAL).await,
             }
         }
     }

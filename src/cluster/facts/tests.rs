@@ -29,8 +29,9 @@ fn a_container_that_was_rolled_back_or_restored_keeps_its_owners_sizes() {
     let snapshot = |memory: &str| format!("\n[before]\n{}", text(memory));
     assert_eq!(found(&(text("3696") + &snapshot("3696"))), (0, 4096));
     // A backup contains the notes of the time at which it was made.
-    let notes = notes::notes("", &facts(&["3696", "3328"]).baseline);
-    let backup = format!("#{}\n{}", notes.trim().replace(':', "%3A"), text("3328"));
+    let then = facts(&["3696", "3328"]).baseline;
+    let notes = notes::line(&then, then.agent_values()).unwrap();
+    let backup = format!("#{}\n{}", notes.replace(':', "%3A"), text("3328"));
     assert_eq!(found(&backup), (0, 4096));
     // A person sets a new size, or the owner's size again.
     assert_eq!(found(&text("3500")), (1, 3500));

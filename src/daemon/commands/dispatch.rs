@@ -146,6 +146,8 @@ impl Agent {
             self.executor.drop_decisions();
             self.commands.need_decision = true;
         }
+        let in_notes = self.config.settings.record_in_notes;
+        self.executor.record_in_notes(in_notes);
         self.programs.stop_unused(&self.config.settings);
         self.sinks.reload(&self.config.notify);
         let origin = self.config.origin();

@@ -148,7 +148,11 @@ pub(in crate::daemon) fn outcome(result: &Result<Answer, ApiProblem>) -> (Comman
             Some(command) => command.clone(),
             None => detail::NOTHING_TO_SET.to_owned(),
         }),
-        Ok(Answer::Released(released)) => done(released.commands.join("; ")),
+        Ok(Answer::Released(released)) => {
+            let mut lines = released.commands.clone();
+            lines.extend(released.tags_line());
+            done(lines.join("; "))
+        }
         Ok(Answer::ReleaseRequested(order)) => done(detail::release_requested(&order.node)),
         Ok(Answer::Hinted(hinted)) => done(detail::hints(&hinted.hints)),
         Ok(Answer::Limited(limited)) => done(limited.limits.to_string()),

@@ -16,6 +16,7 @@ impl Default for Settings {
         let profile = VmSettings::default();
         Self {
             check_interval: Duration::from_secs(1),
+            record_in_notes: true,
             zone: Zone::default(),
             select: Select {
                 tags: vec!["autoscale".to_owned()],

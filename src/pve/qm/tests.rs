@@ -111,15 +111,12 @@ async fn a_change_is_tried_again_once_if_qemu_was_busy() {
     let (dir, qm) =
         node_with_complaint("VM 101 qmp command 'device_add' failed - got timeout", 255);
     let vm = "101".parse().unwrap();
-    let options = [
-        ("delete", "vcpus,description".to_owned()),
-        ("digest", "5a".to_owned()),
-    ];
+    let options = [("delete", "vcpus".to_owned()), ("digest", "5a".to_owned())];
     assert!(qm.set_once(vm, &options).await.is_err());
     let log = std::fs::read_to_string(dir.path().join("usr/sbin/qm.log")).unwrap();
     assert_eq!(
         log,
-        "set 101 --delete vcpus,description --digest 5a\nset 101 --delete vcpus\n"
+        "set 101 --delete vcpus --digest 5a\nset 101 --delete vcpus\n"
     );
 }
 

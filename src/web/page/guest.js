@@ -55,7 +55,7 @@ export function Guest({vmid, query, live, session}) {
             kind="danger"
             path=${`${place(vm)}/release`}
             confirm=${`${sentence(named(vm))} (${vm.name}) gets its own settings back, and the agent stops managing it.`}
-            answerText=${({commands}) => `Released${commands.length ? `: ${commands.join('; ')}` : ''}`}
+            answerText=${({commands, removed_tags: tags}) => `Released${commands.length ? `: ${commands.join('; ')}` : ''}${tags?.length ? `; removed tags: ${tags.join(', ')}` : ''}`}
             after=${live.refresh}
           />
         </section>`}

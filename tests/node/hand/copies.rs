@@ -79,7 +79,9 @@ fn copies_of_a_vm_keep_a_record_of_the_owners_settings() {
         let line = line.and_then(|line| Some(line.split_once(" set%3A")?.0.to_owned()));
         line.unwrap_or_else(|| panic!("{config}"))
     };
-    assert_eq!(line(&node.conf(101)), line(recorded!("source")));
+    // The recorded copies have the line without a version.
+    let versioned = line(recorded!("source")).replace("%3A ", "%3A version=1 ");
+    assert_eq!(line(&node.conf(101)), versioned);
 
     let copies = [
         recorded!("clone"),

@@ -3,6 +3,8 @@
 
 mod copies;
 mod meanwhile;
+mod notes;
+mod tools;
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;

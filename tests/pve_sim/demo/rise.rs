@@ -100,11 +100,11 @@ fn commands(stage: &Stage, onset: u64) -> Vec<(f64, String)> {
     since
         .map(|command| {
             let at = (command.at_ms - onset) as f64 / 1000.0;
-            // The arguments also contain the notes and the digest, which are omitted here.
+            // The arguments also contain the digest, which is omitted here.
             let words = command.argv.iter();
             let sizes: Vec<&str> = words
                 .map(String::as_str)
-                .take_while(|word| *word != "--description")
+                .take_while(|word| *word != "--digest")
                 .collect();
             (at, format!("the agent starts `{}`", sizes.join(" ")))
         })
