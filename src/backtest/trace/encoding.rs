@@ -27,7 +27,11 @@ pub fn contents(path: &Path) -> Result<Vec<u8>, TraceError> {
     file.read_to_end(&mut bytes).map_err(fault)?;
     check_text(&bytes)?;
 
-    // A pipe has no size. The byte after the limit is not stored, because it would double the buffer.
+    // A pipe has no size, and a buffer that grows by itself can reach twice the limit. Unused pages need no memory. If the
+    // reservation fails, a small trace still fits.
+    if size == 0 {
+        let _ = bytes.try_reserve_exact(most as usize - bytes.len());
+    }
     file.set_limit(most - bytes.len() as u64);
     file.read_to_end(&mut bytes).map_err(fault)?;
     match file.into_inner().read(&mut [0]).map_err(fault)? {
