@@ -190,13 +190,11 @@ pub(super) fn fit(name: &str, role: Role, options: &Options) -> Option<Fit> {
     };
     let words = words(name);
     // `system.cpu.util` is the key of Zabbix for all CPU usage.
-    let about = words
+    let mut about = words
         .iter()
         .skip(usize::from(stem(name).starts_with("system.")));
     let is_likely = words.iter().any(|word| nouns.contains(&word.as_str()))
-        && !about
-            .into_iter()
-            .any(|word| NOT_USAGE.contains(&word.as_str()))
+        && !about.any(|word| NOT_USAGE.contains(&word.as_str()))
         && !name.contains("mode=");
     match asked {
         None if words == own => Some(Fit::Exact),
