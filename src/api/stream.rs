@@ -16,7 +16,7 @@ use super::answer::{ApiProblem, ProblemCode};
 use super::caller::Caller;
 use super::respond::{ServerContext, unavailable};
 use crate::host::clock;
-use crate::model::{Moment, VmId};
+use crate::model::{Event, Moment, VmId};
 use crate::record::history::{self, EventCursor};
 
 /// The interval of the comments that keep an idle connection alive.
@@ -141,10 +141,31 @@ async fn send_visible(
         };
         // An incomplete line is not an event.
         if let Some(kind) = event["event"].as_str().filter(|_| is_visible) {
+            let line = match (&event["vm"], &visible) {
+                (Value::Null, Some(_)) => without_hidden_vms(shared, caller, line).await?,
+                _ => line,
+            };
             send(out, format!("id: {place}\nevent: {kind}\ndata: {line}\n\n")).await?;
         }
     }
     Some(())
+}
+
+/// The event of the node in `line`, without texts about guests that `caller` may not see. `None` if this is unknown.
+async fn without_hidden_vms(
+    shared: &ServerContext,
+    caller: &Caller,
+    line: String,
+) -> Option<String> {
+    let Ok(event) = serde_json::from_str::<Event>(&line) else {
+        return Some(line);
+    };
+    let mut limited = [event.clone()];
+    shared.limit_events(caller, &mut limited).await.ok()?;
+    match limited {
+        [limited] if limited == event => Some(line),
+        [limited] => serde_json::to_string(&limited).ok(),
+    }
 }
 
 /// Whether `event` from the history is about the guest that has its number now. `None` if this is unknown.

@@ -65,8 +65,9 @@ impl ServerContext {
 
     /// The whole state, without the VMs that the caller has no permission to see.
     pub(super) async fn node_state(&self, caller: &Caller) -> Result<ApiResponse, ApiProblem> {
-        let visible = caller.visible(&self.sources.access).await?;
         let state = self.state()?;
+        let named = visible::vms_in_state_texts(&state);
+        let visible = self.visible_guests(caller, named).await?;
         self.last_state.answer(&state, visible, |visible| {
             let mut state = Arc::clone(&state);
             if let Some(visible) = visible {
@@ -150,9 +151,10 @@ impl ServerContext {
         caller: &Caller,
         query: Option<&str>,
     ) -> Result<ApiResponse, ApiProblem> {
-        let events = self
+        let mut events = self
             .all_events(caller, fields::events(query, None)?)
             .await?;
+        self.limit_events(caller, &mut events).await?;
         data(&history::with_texts(&events))
     }
 
@@ -178,6 +180,11 @@ impl ServerContext {
                 .is_err()
         {
             *text = Value::Null;
+        }
+        if let Report::DoctorOf(vm) = report
+            && !self.audits_node(caller).await?
+        {
+            visible::limit_to_guest(&mut made, &*self.state()?, vm);
         }
         self.limit(caller, &mut made).await?;
         data(&made)

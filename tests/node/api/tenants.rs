@@ -56,6 +56,53 @@ fn the_next_owner_of_a_number_sees_nothing_of_the_earlier_vm() {
 }
 
 #[test]
+fn the_doctor_of_a_guest_shows_its_user_nothing_of_the_node() {
+    let node = Node::with([Vm::new(101), Vm::new(102).tags("autoscale-typo")]);
+    node.write_config("profiles: {wholesale: {priority: 900}}\n");
+    let _daemon = running(&node);
+    node.agent(["pause", "--reason", "moving a rival"])
+        .succeeded();
+    let report = |caller, vm: u32| {
+        let answer = get(&node, caller, &format!("guests/qemu/{vm}/doctor"));
+        assert_eq!(answer.status, 200, "{answer:?}");
+        answer.body.to_string()
+    };
+    let [tenant, auditor] = [ALICE, CAROL].map(|caller| report(caller, 102));
+    for secret in ["moving a rival", "wholesale"] {
+        assert!(auditor.contains(secret), "{auditor}");
+        assert!(!tenant.contains(secret), "{tenant}");
+    }
+    assert!(tenant.contains("has paused the agent"), "{tenant}");
+    assert!(tenant.contains("names no profile"), "{tenant}");
+
+    node.write_config("hunter: 2\n");
+    assert!(report(CAROL, 101).contains("hunter"));
+    assert!(!report(ALICE, 101).contains("hunter"));
+}
+
+#[test]
+fn the_settings_and_events_of_the_node_do_not_name_a_hidden_vm() {
+    let node = Node::with([Vm::new(101), Vm::new(104)]);
+    node.write_config("select: {exclude: [104]}\n");
+    let _daemon = running(&node);
+    node.write("var/lib/pve-sim/pvedaemon", "hides 104");
+    let check = |route: &str, text: &str| {
+        eventually(route, || {
+            ask(&node, "GET", route, "").body.to_string().contains(text)
+        });
+        let answer = get(&node, CAROL, route);
+        assert_eq!(answer.status, 200, "{answer:?}");
+        assert!(!answer.body.to_string().contains(text), "{answer:?}");
+    };
+    check("config", "[104]");
+    node.write_config("vms: {104: {profile: gone}}\n");
+    assert_eq!(ask(&node, "POST", "node/reload", "").status, 500);
+    for route in ["config", "node", "events"] {
+        check(route, "vms.104");
+    }
+}
+
+#[test]
 fn a_storm_of_long_hints_is_refused_and_takes_little_of_the_history() {
     let node = Node::with([Vm::new(101)]);
     node.write_config("");
