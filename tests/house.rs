@@ -38,7 +38,9 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("access", &["model"]),
     (
         "api",
-        &["model", "host", "record", "history", "metrics", "access"],
+        &[
+            "model", "host", "config", "record", "history", "metrics", "access",
+        ],
     ),
     ("web", &[]),
     (

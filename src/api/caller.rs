@@ -32,6 +32,26 @@ pub struct Session {
     pub may: Vec<String>,
 }
 
+/// The rights of a caller for the checks that depend on the guest's present tags, hints and limits. The daemon makes these
+/// checks, after the API has checked the privileges on the guest.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum CallerRights {
+    /// Root, or a user with `Sys.Modify` on `/`.
+    Admin,
+    /// Any other sender.
+    User {
+        /// The guests on which the user has `VM.Audit`; empty for a command that changes no tag.
+        sees: BTreeSet<VmId>,
+    },
+}
+
+impl CallerRights {
+    /// No right beyond those on the guest.
+    pub(super) const LEAST: Self = Self::User {
+        sees: BTreeSet::new(),
+    };
+}
+
 impl Caller {
     /// The caller of a request with `headers`. `is_root`: a process of root sent the request. A request that a proxy
     /// forwarded is never root's, even if root runs the proxy.
@@ -118,6 +138,35 @@ impl Caller {
         }
     }
 
+    /// The rights that the daemon needs to know for `command`. Proxmox VE is asked only if the command depends on them.
+    pub(super) async fn rights_for(
+        &self,
+        access: &Access,
+        command: &Command,
+    ) -> Result<CallerRights, ApiProblem> {
+        let (credential, from) = match self {
+            Self::Root => return Ok(CallerRights::Admin),
+            Self::Nobody => return Err(AccessError::Login.into()),
+            Self::User(credential, from) => (credential, from),
+        };
+        let concerns_tags = match command {
+            Command::Manage { .. } | Command::Release { .. } | Command::CancelRelease { .. } => {
+                true
+            }
+            Command::Withdraw { .. } | Command::Limit { .. } | Command::Unlimit { .. } => false,
+            _ => return Ok(CallerRights::LEAST),
+        };
+        let right = Right::on_cluster(&["Sys.Modify"]);
+        match access.require_right(credential, from, &right, true).await {
+            Ok(()) => Ok(CallerRights::Admin),
+            Err(AccessError::Missing { .. }) if concerns_tags => Ok(CallerRights::User {
+                sees: access.visible(credential, from).await?,
+            }),
+            Err(AccessError::Missing { .. }) => Ok(CallerRights::LEAST),
+            Err(unknown) => Err(unknown.into()),
+        }
+    }
+
     /// The permissions of the caller on `node` and on `vm`.
     pub(super) async fn session(
         &self,
@@ -186,7 +235,7 @@ impl Caller {
 const CPU: &str = "VM.Config.CPU";
 const MEMORY: &str = "VM.Config.Memory";
 
-/// The permission for a command: the privileges that Proxmox VE requires for the same options.
+/// The permission for a command: the privileges that Proxmox VE requires for the same options. SECURITY.md has the sources.
 fn right_to(command: &Command, node: &NodeName) -> Right {
     match command {
         Command::Pause { scope, .. } | Command::Resume { scope } => match scope {
@@ -218,7 +267,7 @@ fn right_to(command: &Command, node: &NodeName) -> Right {
             };
             Right::on_vm(*vmid, to_size(only))
         }
-        // The same privilege as for `qm set --tags`.
+        // The daemon checks the rules for each tag, with the result of `rights_for`.
         Command::Manage { vmid, .. } => Right::on_vm(*vmid, &["VM.Config.Options"]),
         Command::Prepare { vmid, .. } => Right::on_vm(*vmid, &[CPU, MEMORY, "VM.Config.HWType"]),
         Command::Release { vmid } | Command::CancelRelease { vmid } => {

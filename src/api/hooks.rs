@@ -20,6 +20,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::answer::{ApiProblem, ProblemCode};
+use super::caller::CallerRights;
 use super::repeats::request_key;
 use super::respond::{ApiResponse, ServerContext, TURN_WITHIN, unavailable};
 use crate::host::clock;
@@ -90,7 +91,8 @@ impl ServerContext {
             reason: String::new(),
             name: String::new(),
         };
-        self.submit_command(command, by, Some(key)).await
+        self.submit_command(command, by, CallerRights::LEAST, Some(key))
+            .await
     }
 }
 

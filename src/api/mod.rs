@@ -27,7 +27,7 @@ pub use answer::{
     Answer, ApiProblem, Hinted, LimitsSet, Managed, Paused, Prepared, ProblemCode,
     ReleaseRequested, Released, Reloaded, Resumed, Waiting,
 };
-pub use caller::Session;
+pub use caller::{CallerRights, Session};
 pub use client::{Client, ClientError, Reply};
 pub use fields::MOST_EVENTS;
 pub use openapi::description;

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 use self::reads::LastBody;
 use super::answer::{Answer, ApiProblem, ProblemCode, Waiting};
-use super::caller::Caller;
+use super::caller::{Caller, CallerRights};
 use super::client::DEADLINE;
 use super::command::CommandKind;
 use super::fields::{self, Range};
@@ -242,7 +242,29 @@ impl ServerContext {
         let key = headers.get("idempotency-key");
         let key = key.filter(|_| matches!(command, Command::Hint { .. }));
         let key = key.map(|key| request_key(&actor, key.as_bytes(), sent));
-        self.submit_command(command, actor, key).await
+        let rights = caller.rights_for(access, &command).await?;
+        match self.submit_command(command, actor, rights, key).await {
+            Err(problem) if problem.errors.contains_key("profile") => {
+                Err(self.with_profiles(caller, problem).await?)
+            }
+            answer => answer,
+        }
+    }
+
+    /// Adds the names of the profiles to `problem` if `caller` may read the configuration. The daemon's own message lacks
+    /// them, because each user of the guest can read it in the history.
+    async fn with_profiles(
+        &self,
+        caller: &Caller,
+        mut problem: ApiProblem,
+    ) -> Result<ApiProblem, ApiProblem> {
+        if self.audits_node(caller).await?
+            && let Ok(state) = self.state()
+        {
+            let known = state.agent.profiles.join(", ");
+            problem.message += &format!("; the configuration has: {known}");
+        }
+        Ok(problem)
     }
 
     pub(super) fn state(&self) -> Result<Arc<State>, ApiProblem> {
@@ -307,6 +329,7 @@ impl ServerContext {
         &self,
         command: Command,
         by: Actor,
+        rights: CallerRights,
         key: Option<RequestKey>,
     ) -> Result<ApiResponse, ApiProblem> {
         // The limit on commands and the bounded queue protect the daemon's loop from a flood.
@@ -317,6 +340,7 @@ impl ServerContext {
             id,
             command,
             by,
+            rights,
             key,
             reply,
         };

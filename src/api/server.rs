@@ -27,6 +27,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::answer::{Answer, ApiProblem};
+use super::caller::CallerRights;
 use super::peers::Peers;
 use super::respond::ServerContext;
 use super::router::{EVENT_STREAM, SocketPeer, router};
@@ -60,6 +61,8 @@ pub struct Request {
     pub command: Command,
     /// The sender of the command.
     pub by: Actor,
+    /// The rights of the sender that the daemon checks itself.
+    pub rights: CallerRights,
     /// The key of a request for a hint, if it has one. A copy of the request has no effect.
     pub key: Option<RequestKey>,
     /// The channel for the response. The caller may have disconnected.

@@ -273,6 +273,7 @@ impl Agent {
             self.exporter.export(state, settings).await;
         }
         self.commands.record_decision(plan.recommended);
+        self.send_held_answers();
         self.ticks.record_tick(due, began, self.check_interval());
     }
 

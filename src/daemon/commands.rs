@@ -1,6 +1,7 @@
 //! The queue of commands: new ones from the API, and unfinished ones.
 
 mod dispatch;
+mod held;
 mod records;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,6 +11,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use self::held::HeldAnswer;
 use super::configuration::Reread;
 use super::release::ReleaseResult;
 use super::releases::Releases;
@@ -30,6 +32,8 @@ const REPAIR_AGAIN: Duration = Duration::from_secs(60);
 pub(super) enum TaskResult {
     /// A command ended.
     Command(Request, Result<Answer, ApiProblem>),
+    /// It was checked whether the sender may change the tags that a release removes.
+    TagsChecked(Request, Result<(), ApiProblem>),
     /// An attempt of a release ended. An error is the condition that the release waits for.
     Attempt(VmId, Result<ReleaseResult, String>),
     /// There is nothing to release; with the reason.
@@ -80,6 +84,8 @@ pub(super) struct Commands {
     repair_results: HourlyWarnings,
     /// Commands that wait for the end of a change of the same VM, or for a decision.
     waiting: Vec<Request>,
+    /// The answers that wait for a decision.
+    held: Vec<HeldAnswer>,
     /// The number of running tasks.
     running: usize,
     /// The start of the latest task.
@@ -109,6 +115,7 @@ impl Commands {
             repairs: BTreeMap::new(),
             repair_results: HourlyWarnings::default(),
             waiting: Vec::new(),
+            held: Vec::new(),
             running: 0,
             begun: Instant::now(),
             releases,
@@ -146,6 +153,11 @@ impl Commands {
             Some(ended) = self.ended.1.recv() => Event::Ended(ended),
             request = request => Event::Requested(request),
         }
+    }
+
+    /// Whether an answer waits for a decision.
+    pub(super) fn hold_answers(&self) -> bool {
+        !self.held.is_empty()
     }
 
     /// Whether a command is working on `vm`. The tick then starts no change of the VM.

@@ -1,21 +1,24 @@
 //! Opts a VM in: adds the tag that the configuration selects, and keeps the VM's other tags.
 
 use super::release::without_opt_in;
+use super::tag_rights;
 use crate::act::Executor;
-use crate::api::{ApiProblem, Managed, ProblemCode};
+use crate::api::{ApiProblem, CallerRights, Managed, ProblemCode};
 use crate::cluster::restore::Step;
 use crate::model::{Candidate, Selection, Settings, VmId};
+use crate::paths::Layout;
 use crate::pve::Datacenter;
 
 /// Opts `vm` in, with `profile` if it is set. Changes nothing if the VM is already managed with this profile.
 ///
 /// # Errors
-/// With this tag, the configuration would not manage the VM or would select another profile, or `qm` failed. Nothing
-/// was changed.
+/// The caller may not change these tags, the configuration would not manage the VM with them or would select another
+/// profile, or `qm` failed. Nothing was changed.
 pub(super) async fn manage(
     executor: &Executor,
+    layout: &Layout,
     settings: &Settings,
-    datacenter: &Datacenter,
+    rights: &CallerRights,
     vm: VmId,
     profile: Option<&str>,
 ) -> Result<Managed, ApiProblem> {
@@ -26,6 +29,7 @@ pub(super) async fn manage(
         return Err(refused(fault));
     }
 
+    let datacenter = &tag_rights::read_datacenter(layout).await?;
     let now = datacenter.candidate(vm, &config);
     if let Selection::Managed(own) = settings.selection(&now)
         && profile.is_none_or(|profile| profile == own.profile)
@@ -38,10 +42,13 @@ pub(super) async fn manage(
         });
     }
 
-    // Before writing the new tags, check that they would select the VM with the requested profile.
-    let tag = tag(settings, profile).map_err(refused)?;
+    // `qm` writes the tags only if the configuration is still the one that is checked here.
+    let tag = tag(settings, profile)?;
     let mut tags = without_opt_in(&config, settings);
     tags.push(&tag);
+    tag_rights::check_change(layout, datacenter, rights, &config, &tags).await?;
+
+    // Before writing the new tags, check that they would select the VM with the requested profile.
     let lower: Vec<String> = tags.iter().map(|tag| tag.to_ascii_lowercase()).collect();
     let mut then = Candidate {
         tags: &lower,
@@ -50,7 +57,14 @@ pub(super) async fn manage(
     if datacenter.is_registered(&tag) {
         then.member.registered_tags.push(tag.clone());
     }
-    let profile = profile_with(settings, datacenter, &then, &tag, profile).map_err(refused)?;
+    let profile = profile_with(settings, datacenter, &then, &tag, profile);
+    let profile = profile.map_err(|why| match rights {
+        CallerRights::Admin => refused(why),
+        // The reason quotes the configuration and the registered tags.
+        CallerRights::User { .. } => refused(format!(
+            "the agent's configuration does not let the tag {tag} opt VM {vm} in; ask an administrator"
+        )),
+    })?;
 
     let step = Step::Set(vec![("tags".to_owned(), tags.join(";"))]);
     let command = step.command(config.kind(), vm);
@@ -67,21 +81,20 @@ pub(super) async fn manage(
 }
 
 /// The tag that selects `profile`.
-fn tag(settings: &Settings, profile: Option<&str>) -> Result<String, String> {
+fn tag(settings: &Settings, profile: Option<&str>) -> Result<String, ApiProblem> {
     let Some(tag) = settings.select.tags.first() else {
-        return Err(
-            "select.tags in the configuration is empty: add the VM to select.vms".to_owned(),
-        );
+        let why = "select.tags in the configuration is empty: add the VM to select.vms";
+        return Err(ApiProblem::new(ProblemCode::Conflict, why));
     };
     match profile {
         None | Some("default") => Ok(tag.clone()),
         Some(profile) if settings.profiles.contains_key(profile) => Ok(format!("{tag}-{profile}")),
         Some(profile) => {
-            let known: Vec<&str> = settings.profiles.keys().map(String::as_str).collect();
-            Err(format!(
-                "there is no profile {profile:?}; the configuration has: {}",
-                known.join(", ")
-            ))
+            let message = format!("there is no profile {profile:?}");
+            Err(ApiProblem {
+                errors: [("profile".to_owned(), message.clone())].into(),
+                ..ApiProblem::new(ProblemCode::Conflict, message)
+            })
         }
     }
 }
@@ -125,7 +138,7 @@ mod tests {
 
     /// The profile that VM 101 would have after `manage` with `profile`, if it had no tags before.
     fn outcome(settings: &Settings, profile: Option<&str>) -> Result<String, String> {
-        let tag = tag(settings, profile)?;
+        let tag = tag(settings, profile).map_err(|problem| problem.message)?;
         let config = VmConfig::parse(&format!("tags: {tag}\n"));
         let datacenter = Datacenter::default();
         let then = datacenter.candidate(VmId::try_from(101).unwrap(), &config);
@@ -143,10 +156,7 @@ mod tests {
         assert_eq!(outcome(&settings, None).unwrap(), "default");
         assert_eq!(outcome(&settings, Some("fast")).unwrap(), "fast");
         let unknown = outcome(&settings, Some("fats")).unwrap_err();
-        assert!(
-            unknown.contains("the configuration has: default, fast"),
-            "{unknown}"
-        );
+        assert_eq!(unknown, "there is no profile \"fats\"");
         let mut excluded = settings.clone();
         excluded.select.exclude = vec![VmId::try_from(101).unwrap().into()];
         assert!(

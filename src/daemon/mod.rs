@@ -32,6 +32,7 @@ mod sinks;
 mod spent;
 mod startup;
 mod store;
+mod tag_rights;
 mod user_commands;
 mod users;
 
@@ -169,6 +170,7 @@ async fn serve(agent: &mut Agent, signals: &mut Signals) -> &'static str {
                 agent.follow_cluster().await;
                 answer_at = Some(at + SHORTEST_SAMPLE);
                 let is_awaited = agent.has_slot_again()
+                    || agent.commands.hold_answers()
                     || agent.commands.need_decision
                     || agent.changes.has_unread_memory;
                 if at >= next_tick || is_awaited || agent.sample().await {

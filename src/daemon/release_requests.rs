@@ -12,7 +12,9 @@ use super::commands::{DETAIL_MAX, TaskResult};
 use super::pausing::WITHIN;
 use super::release::{self, ReleaseResult};
 use super::releases::{self, Release, Reply, StoredRelease};
-use crate::api::{Answer, ApiProblem, ProblemCode, ReleaseRequested, Request, Waiting};
+use crate::api::{
+    Answer, ApiProblem, CallerRights, ProblemCode, ReleaseRequested, Request, Waiting,
+};
 use crate::cluster::{self, Mounted, ReleaseRequest};
 use crate::host::{self, Threads, clock};
 use crate::model::{
@@ -70,6 +72,8 @@ impl Agent {
                     id: u64::try_from(request.since.as_millis()).unwrap_or(0),
                     command: Command::Release { vmid: *vm },
                     by: request.by.clone(),
+                    // The agent that stored the request has checked the rights of its sender.
+                    rights: CallerRights::Admin,
                     key: None,
                     reply,
                 };

@@ -269,6 +269,7 @@ mod tests {
             id: 8,
             command: crate::model::Command::Release { vmid },
             by: Actor::Root,
+            rights: crate::api::CallerRights::Admin,
             key: None,
             reply: oneshot::channel().0,
         });

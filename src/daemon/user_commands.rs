@@ -2,18 +2,20 @@
 
 mod checks;
 
+use std::mem::discriminant;
+
 use super::agent::Agent;
 use super::commands::TaskResult;
 use super::pausing::{WITHIN, blocking};
-use crate::api::{Answer, ApiProblem, Hinted, LimitsSet, ProblemCode, Request};
+use crate::api::{Answer, ApiProblem, CallerRights, Hinted, LimitsSet, ProblemCode, Request};
 use crate::host::{Threads, clock};
 use crate::model::{
     Actor, Amount, Command, Hint, Moment, REASON_MAX, RequestKey, RequestedLimits, Resource,
-    UserLimit, UserSettings, VmId, sanitize,
+    UserLimit, UserLimits, UserSettings, VmId, sanitize,
 };
 use checks::{check_here, check_hint, check_limits, on_other_node};
 
-/// The largest number of hints for one VM.
+/// The largest number of hints for one VM from each kind of sender: root, hooks and users.
 const HINTS: usize = 8;
 /// The largest number of remembered requests for one VM. They are in a small file in /etc/pve.
 const REQUESTS: usize = 200;
@@ -30,7 +32,7 @@ impl Agent {
         self.note_command_start(&request);
         let users = self.users.clone();
         let (command, by) = (request.command.clone(), request.by.clone());
-        let key = request.key.clone();
+        let (key, rights) = (request.key.clone(), request.rights.clone());
         self.commands.spawn(async move {
             let change = move || {
                 let mut is_copy = false;
@@ -38,7 +40,7 @@ impl Agent {
                     // A client can repeat a request with the same Idempotency-Key. The agent applies the request once.
                     is_copy = is_known(settings, key.as_ref())?;
                     if !is_copy {
-                        apply_user_command(settings, command, &by, now)?;
+                        apply_user_command(settings, command, &by, &rights, now)?;
                         remember(settings, key, now);
                     }
                     Ok(())
@@ -160,14 +162,29 @@ fn remember(settings: &mut UserSettings, key: Option<RequestKey>, now: Moment) {
     requests.drain(..requests.len().saturating_sub(REQUESTS));
 }
 
-/// Applies `command` of the user `by` to `settings`.
+/// Applies `command` of the user `by` to `settings`. Only an administrator can replace or remove what root has set.
 fn apply_user_command(
     settings: &mut UserSettings,
     command: Command,
     by: &Actor,
+    rights: &CallerRights,
     now: Moment,
 ) -> Result<(), ApiProblem> {
     let UserSettings { hints, limits, .. } = settings;
+    let is_protected = |owner: &Actor| *owner == Actor::Root && *rights != CallerRights::Admin;
+    let check_owner = |owner: Option<&Actor>, what: &str| match owner {
+        Some(owner) if is_protected(owner) => {
+            let why = format!("needs Sys.Modify on /, because {owner} has set {what}");
+            Err(ApiProblem::new(ProblemCode::Forbidden, why))
+        }
+        _ => Ok(()),
+    };
+    let check_limit_owners = |limits: &UserLimits, cpu: bool, memory: bool| {
+        let of_cpu = limits.cpu.as_ref().filter(|_| cpu);
+        check_owner(of_cpu.map(|limit| &limit.by), "the limits of the CPU")?;
+        let of_memory = limits.memory.as_ref().filter(|_| memory);
+        check_owner(of_memory.map(|limit| &limit.by), "the limits of the memory")
+    };
     match command {
         Command::Hint {
             vmid,
@@ -189,31 +206,39 @@ fn apply_user_command(
             // Replaced hints are removed first, so that they do not count against the maximum.
             hints.retain(|old| !new.iter().any(|new| new.replaces(old)));
             hints.extend(new);
-            if hints.len() > HINTS {
-                let why = format!("VM {vmid} has {HINTS} hints already");
+            let is_alike = |hint: &&Hint| discriminant(&hint.by) == discriminant(by);
+            if hints.iter().filter(is_alike).count() > HINTS {
+                let why = format!("VM {vmid} has {HINTS} hints already; withdraw one first");
                 return Err(ApiProblem::new(ProblemCode::Conflict, why));
             }
         }
         Command::Withdraw {
             resource, name, by, ..
-        } => hints.retain(|hint| {
-            let is_meant = resource.is_none_or(|resource| hint.at_least.resource() == resource)
-                && name.as_ref().is_none_or(|name| hint.name == *name)
-                && by.as_ref().is_none_or(|by| hint.by == *by);
-            !is_meant
-        }),
+        } => {
+            check_owner(by.as_ref(), "these hints")?;
+            hints.retain(|hint| {
+                let is_meant = resource.is_none_or(|resource| hint.at_least.resource() == resource)
+                    && name.as_ref().is_none_or(|name| hint.name == *name)
+                    && by.as_ref().is_none_or(|by| hint.by == *by);
+                !is_meant || is_protected(&hint.by)
+            });
+        }
         Command::Limit {
             cpu, memory, until, ..
         } => {
             // A resource that the command does not name keeps its limit.
+            check_limit_owners(limits, cpu.is_some(), memory.is_some())?;
             limits.cpu = cpu.map(|cpu| limit(cpu, until, by)).or(limits.cpu.take());
             let memory = memory.map(|memory| limit(memory, until, by));
             limits.memory = memory.or(limits.memory.take());
         }
         Command::Unlimit { resource, .. } => {
             // A command without a resource removes both limits.
-            limits.cpu.take_if(|_| resource != Some(Resource::Memory));
-            limits.memory.take_if(|_| resource != Some(Resource::Cpu));
+            let cpu = resource != Some(Resource::Memory);
+            let memory = resource != Some(Resource::Cpu);
+            check_limit_owners(limits, cpu, memory)?;
+            limits.cpu.take_if(|_| cpu);
+            limits.memory.take_if(|_| memory);
         }
         _ => {}
     }

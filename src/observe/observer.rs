@@ -154,11 +154,6 @@ impl Observer {
         }
     }
 
-    /// The pools and registered tags.
-    pub fn datacenter(&self) -> &Datacenter {
-        &self.datacenter
-    }
-
     /// The properties by which `vm` is selected, if its configuration was readable.
     pub fn candidate(&self, vm: VmId) -> Option<Candidate<'_>> {
         let config = self.listed.get(&vm)?.last_config()?;

@@ -16,8 +16,17 @@ pub struct Datacenter {
     /// The registered tags with their original spelling. With `tag-style: case-sensitive=1`, Proxmox VE protects only
     /// this spelling.
     registered_tags: BTreeSet<String>,
-    /// The tags that users without `Sys.Modify` on `/` can set; `None` means any tag that is not registered.
-    user_tags: Option<BTreeSet<String>>,
+    user_tags: UserTags,
+}
+
+/// The tags that users without `Sys.Modify` on `/` can add and remove, unless they are registered.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+enum UserTags {
+    #[default]
+    Any,
+    Listed(BTreeSet<String>),
+    /// These, and the tags of the guests that the user may see.
+    ListedOrExisting(BTreeSet<String>),
 }
 
 impl Datacenter {
@@ -60,10 +69,38 @@ impl Datacenter {
         self.registered_tags.contains(tag)
     }
 
-    /// Whether users without `Sys.Modify` on `/` can set `tag` on VMs that they may edit.
+    /// Whether some user without `Sys.Modify` on `/` may be able to set `tag`, in any spelling.
     pub fn users_can_set(&self, tag: &str) -> bool {
-        let listed = |tags: &BTreeSet<String>| tags.iter().any(|own| own.eq_ignore_ascii_case(tag));
-        !self.is_registered(tag) && self.user_tags.as_ref().is_none_or(listed)
+        let is_allowed = match &self.user_tags {
+            UserTags::Any | UserTags::ListedOrExisting(_) => true,
+            UserTags::Listed(tags) => tags.iter().any(|own| own.eq_ignore_ascii_case(tag)),
+        };
+        is_allowed && !self.is_registered(tag)
+    }
+
+    /// Whether the tags that a user can set depend on the tags of the guests that the user may see.
+    pub fn allows_existing_tags(&self) -> bool {
+        matches!(self.user_tags, UserTags::ListedOrExisting(_))
+    }
+
+    /// A tag for which Proxmox VE refuses the change from `old` to `new` to a user without `Sys.Modify` on `/`. `existing`
+    /// has the tags of the guests that the user may see. Only added and removed tags count, in their exact spelling
+    /// (pve-guest-common: GuestHelpers.pm: assert_tag_permissions, get_allowed_tags).
+    pub fn denied_tag<'t>(
+        &self,
+        old: &[&'t str],
+        new: &[&'t str],
+        existing: &BTreeSet<String>,
+    ) -> Option<&'t str> {
+        let count = |tags: &[&str], tag: &str| tags.iter().filter(|own| **own == tag).count();
+        let is_allowed = |tag: &str| match &self.user_tags {
+            UserTags::Any => true,
+            UserTags::Listed(tags) => tags.contains(tag),
+            UserTags::ListedOrExisting(tags) => tags.contains(tag) || existing.contains(tag),
+        };
+        let all = new.iter().chain(old).copied();
+        all.filter(|tag| count(old, tag) != count(new, tag))
+            .find(|tag| self.is_registered(tag) || !is_allowed(tag))
     }
 
     /// The command that registers `more` in addition to the registered tags.
@@ -101,19 +138,21 @@ fn registered_tags(datacenter_config: &str) -> BTreeSet<String> {
     tags(option(datacenter_config, "registered-tags:"))
 }
 
-/// The tags of `user-tag-access` (pve-cluster: DataCenterConfig.pm: $user_tag_privs_format). With `existing`, users can
-/// also set the tags that any guest already has. These are unknown here, so any tag counts as allowed.
-fn user_tags(datacenter_config: &str) -> Option<BTreeSet<String>> {
+/// The tags of `user-tag-access` (pve-cluster: DataCenterConfig.pm: $user_tag_privs_format).
+fn user_tags(datacenter_config: &str) -> UserTags {
     let access = option(datacenter_config, "user-tag-access:");
     let property = |name: &str| {
         let mut parts = access.split(',').filter_map(|part| part.split_once('='));
         let found = parts.find(|(key, _)| key.trim() == name);
         found.map_or("", |(_, value)| value.trim())
     };
+    let listed = tags(property("user-allow-list"));
     match property("user-allow") {
-        "none" => Some(BTreeSet::new()),
-        "list" => Some(tags(property("user-allow-list"))),
-        _ => None,
+        "" | "free" => UserTags::Any,
+        "list" => UserTags::Listed(listed),
+        "existing" => UserTags::ListedOrExisting(listed),
+        // `none`, or a rule of a later version of Proxmox VE.
+        _ => UserTags::Listed(BTreeSet::new()),
     }
 }
 
@@ -185,5 +224,46 @@ mod tests {
         assert_eq!(can_set("user-allow=list,user-allow-list=web;prod"), "web");
         assert_eq!(can_set("user-allow=existing"), "autoscale web");
         assert_eq!(can_set(""), "autoscale web");
+    }
+
+    #[test]
+    fn a_user_is_denied_each_added_or_removed_tag_that_the_rules_do_not_allow() {
+        let existing = BTreeSet::from(["seen".to_owned(), "prod".to_owned()]);
+        let list = "user-allow=list,user-allow-list=web;prod";
+        let or_existing = "user-allow=existing,user-allow-list=web";
+        for (access, old, new, denied) in [
+            ("", "", "web", None),
+            ("", "", "prod", Some("prod")),
+            ("user-allow=free", "prod", "", Some("prod")),
+            ("", "prod", "prod;web", None),
+            ("", "prod;prod", "prod", Some("prod")),
+            (
+                "user-allow=none,user-allow-list=web",
+                "",
+                "web",
+                Some("web"),
+            ),
+            ("user-allow=none", "web", "", Some("web")),
+            ("user-allow=none", "web", "web", None),
+            (list, "db", "db;web", None),
+            (list, "db", "web", Some("db")),
+            (list, "", "Web", Some("Web")),
+            (list, "", "seen", Some("seen")),
+            (list, "", "prod", Some("prod")),
+            (or_existing, "", "seen;web", None),
+            (or_existing, "", "db", Some("db")),
+            (or_existing, "", "prod", Some("prod")),
+            ("user-allow=some", "", "web", Some("web")),
+        ] {
+            let options = format!("registered-tags: prod\nuser-tag-access: {access}\n");
+            let datacenter = Datacenter {
+                registered_tags: registered_tags(&options),
+                user_tags: user_tags(&options),
+                ..Datacenter::default()
+            };
+            let [old, new] = [old, new].map(|tags| Vec::from_iter(tags.split_terminator(';')));
+            let found = datacenter.denied_tag(&old, &new, &existing);
+            assert_eq!(found, denied, "{access}: {old:?} to {new:?}");
+        }
     }
 }

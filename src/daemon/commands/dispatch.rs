@@ -5,13 +5,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Applying, DECISION_VALID, Event, TaskResult};
-use crate::api::{Answer, ApiProblem, ProblemCode, Reloaded, Request};
+use crate::api::{Answer, ApiProblem, CallerRights, ProblemCode, Reloaded, Request};
 use crate::daemon::agent::Agent;
 use crate::daemon::configuration::Reread;
 use crate::daemon::configure::configure;
 use crate::daemon::manage::manage;
 use crate::daemon::prepare::prepare;
-use crate::daemon::{apply, pausing, release_requests};
+use crate::daemon::{apply, pausing, release_requests, tag_rights};
 use crate::host::Threads;
 use crate::model::{Change, ChangeResult, Command, EventKind, VmId};
 use crate::present::detail;
@@ -32,6 +32,9 @@ impl Agent {
                 self.commands.running = self.commands.running.saturating_sub(1);
                 match ended {
                     TaskResult::Command(request, result) => self.command_ended(request, result),
+                    TaskResult::TagsChecked(request, checked) => {
+                        self.release_or_cancel(request, checked);
+                    }
                     TaskResult::Attempt(vm, result) => self.attempt_ended(vm, result),
                     TaskResult::NothingToRelease(vm, why) => self.release_given_up(vm, why),
                     TaskResult::Repair(vm, result) => {
@@ -107,8 +110,9 @@ impl Agent {
             Command::Apply { vmid, .. } => self.apply(vmid, request),
             Command::Manage { vmid, profile } => self.manage(vmid, profile, request),
             Command::Prepare { vmid, dry_run } => self.prepare(vmid, dry_run, request),
-            Command::Release { vmid } => self.release(vmid, request),
-            Command::CancelRelease { vmid } => self.cancel_release(vmid, request),
+            Command::Release { vmid } | Command::CancelRelease { vmid } => {
+                self.check_opt_out(vmid, request);
+            }
             Command::OrderRelease { vmid } => self.commands.spawn(async move {
                 let result =
                     release_requests::store_release_request(layout, vmid, request.by.clone()).await;
@@ -118,6 +122,35 @@ impl Agent {
             | Command::Withdraw { vmid, .. }
             | Command::Limit { vmid, .. }
             | Command::Unlimit { vmid, .. } => self.change_users(vmid, request),
+        }
+    }
+
+    /// Checks that the sender of a release may remove the tags of `vm`. A cancellation needs the same right, because it
+    /// keeps the tags that an administrator wants to remove.
+    fn check_opt_out(&mut self, vm: VmId, request: Request) {
+        if request.rights == CallerRights::Admin {
+            return self.release_or_cancel(request, Ok(()));
+        }
+        let (layout, settings) = (self.layout.clone(), self.config.settings.clone());
+        self.commands.spawn(async move {
+            let checked = tag_rights::check_opt_out(&layout, &settings, &request.rights, vm).await;
+            TaskResult::TagsChecked(request, checked)
+        });
+    }
+
+    /// Starts or cancels a release if the check of the sender's rights has passed.
+    fn release_or_cancel(&mut self, request: Request, checked: Result<(), ApiProblem>) {
+        if let Err(problem) = checked {
+            return self.release_denied(request, problem);
+        }
+        if self.commands.stops {
+            let problem = ApiProblem::new(ProblemCode::Unavailable, detail::NOT_STARTED);
+            return self.release_denied(request, problem);
+        }
+        match request.command {
+            Command::Release { vmid } => self.release(vmid, request),
+            Command::CancelRelease { vmid } => self.cancel_release(vmid, request),
+            _ => {}
         }
     }
 
@@ -211,6 +244,7 @@ impl Agent {
             let problem = ApiProblem::new(ProblemCode::Unavailable, detail::NOT_STARTED);
             self.command_ended(request, Err(problem));
         }
+        self.send_held_answers();
         self.postpone_releases();
     }
 
@@ -258,9 +292,10 @@ impl Agent {
         self.commands.preparing.insert(vm);
         self.note_command_start(&request);
         let (executor, settings) = (self.executor.clone(), self.config.settings.clone());
-        let datacenter = self.observer.datacenter().clone();
+        let layout = self.layout.clone();
         self.commands.spawn(async move {
-            let managed = manage(&executor, &settings, &datacenter, vm, profile.as_deref()).await;
+            let (rights, profile) = (&request.rights, profile.as_deref());
+            let managed = manage(&executor, &layout, &settings, rights, vm, profile).await;
             TaskResult::Command(request, managed.map(Answer::Managed))
         });
     }

@@ -56,8 +56,22 @@ impl Agent {
         if !matches!(command, Command::Prepare { dry_run: true, .. }) {
             self.record_command(id, by, command, &result);
         }
-        // The caller may have disconnected.
-        let _ = reply.send(result);
+        self.answer(reply, result);
+    }
+
+    /// Records and answers a release, or its cancellation, that did not begin. Unlike the end of a release, this keeps a
+    /// request that root made on another node.
+    pub(super) fn release_denied(&mut self, request: Request, problem: ApiProblem) {
+        let result = Err(problem);
+        let (outcome, detail) = outcome(&result);
+        self.record(CommandRecord {
+            id: request.id,
+            by: request.by,
+            order: request.command,
+            outcome,
+            detail,
+        });
+        self.answer(request.reply, result);
     }
 
     pub(in crate::daemon) fn record_command(

@@ -11,6 +11,9 @@ use crate::paths::Layout;
 use crate::pve::VmList;
 use crate::record::{State, VmState};
 
+/// A number of cores that no node has. `Cores` cannot hold much larger numbers, so a message would quote a wrong one.
+const TOO_MANY_CORES: Cores = Cores::whole(100_000);
+
 /// The problem that `vm` is on another node than `node`, if it is. Blocks.
 pub(super) fn on_other_node(layout: &Layout, node: &NodeName, vm: VmId) -> Option<ApiProblem> {
     let list = VmList::read(layout).ok()?;
@@ -58,7 +61,15 @@ pub(super) fn check_hint(
         let why = "a hint needs a size above 0";
         return refused(ProblemCode::BadRequest, why.to_owned());
     }
-    if lasts > LONGEST_HINT || lasts.is_zero() {
+    if matches!(at_least, Amount::Cpu(cores) if cores >= TOO_MANY_CORES) {
+        let why = "the cpu of a hint is a number of cores, and no node has that many";
+        return refused(ProblemCode::BadRequest, why.to_owned());
+    }
+    if lasts.is_zero() {
+        let why = "a hint lasts at least 1 s; to end a hint, withdraw it";
+        return refused(ProblemCode::BadRequest, why.to_owned());
+    }
+    if lasts > LONGEST_HINT {
         let why = format!("a hint lasts up to {} h", LONGEST_HINT.as_secs() / 3600);
         return refused(ProblemCode::BadRequest, why);
     }

@@ -12,7 +12,7 @@ use super::{RECOMMEND, decided, last_command};
 use crate::support::{Daemon, Node, Vm, eventually};
 
 pub(super) const ALICE: &str = "Cookie: PVEAuthCookie=PVE:alice@pve:6B0E1F5E::c2ln";
-const BOB: &str = "Cookie: PVEAuthCookie=PVE:bob@pve:6B0E1F5F::c2ln";
+pub(super) const BOB: &str = "Cookie: PVEAuthCookie=PVE:bob@pve:6B0E1F5F::c2ln";
 pub(super) const CAROL: &str = "Cookie: PVEAuthCookie=PVE:carol@pve:6B0E1F61::c2ln";
 const DISABLED: &str = "Cookie: PVEAuthCookie=PVE:dave@pve:6B0E1F61::c2ln";
 const HALF: &str = "Cookie: PVEAuthCookie=PVE:!tfa!{\"totp\"%3Atrue}:6B0E22BF::c2ln";
@@ -44,6 +44,18 @@ pub(super) fn get(node: &Node, caller: &str, path: &str) -> Answer {
         "",
         &["X-Forwarded-For: 203.0.113.9", caller],
     )
+}
+
+/// A request that the page of the user with this header sends.
+pub(super) fn send(node: &Node, caller: &str, method: &str, path: &str, body: &str) -> Answer {
+    let headers = [
+        "Host: pve1:9808",
+        "Origin: https://pve1:9808",
+        "Content-Type: application/json",
+        "X-Forwarded-For: 203.0.113.9",
+        caller,
+    ];
+    ask_as(node, method, path, body, &headers)
 }
 
 #[test]
@@ -91,18 +103,7 @@ fn each_user_has_the_access_that_proxmox_ve_grants() {
         .collect();
     assert_eq!(ids, [101, 102, 104]);
 
-    let post = |caller: &str, path: &str, body: &str| {
-        let own = [
-            "Host: pve1:9808",
-            "Origin: https://pve1:9808",
-            "Content-Type: application/json",
-        ];
-        let headers: Vec<&str> = own
-            .into_iter()
-            .chain(["X-Forwarded-For: 203.0.113.9", caller])
-            .collect();
-        ask_as(&node, "POST", path, body, &headers)
-    };
+    let post = |caller: &str, path: &str, body: &str| send(&node, caller, "POST", path, body);
     let refused = post(ALICE, "guests/qemu/102/apply", "");
     assert_eq!(refused.status, 403, "{refused:?}");
     assert_eq!(

@@ -5,6 +5,7 @@ use std::process::Command as Process;
 use serde_json::{Value, json};
 use vm_autoscale::host::clock;
 
+use super::access::{ALICE, send};
 use super::http::{Answer, ask, ask_as};
 use super::{QUICK, decided, last_command};
 use crate::support::{Daemon, Node, Run, Vm, eventually};
@@ -130,6 +131,8 @@ fn a_hint_that_the_agent_cannot_follow_is_refused_with_the_reason() {
     };
     refused(101, json!({"cpu": 9, "for": 60}), 400, "at most 8 cores");
     refused(101, json!({"cpu": 2, "for": 90_000}), 400, "up to 24 h");
+    refused(101, json!({"cpu": 2, "for": 0}), 400, "at least 1 s");
+    refused(101, json!({"cpu": 1e308, "for": 60}), 400, "no node has");
     refused(101, json!({"for": 60}), 400, "a hint needs the cores");
     refused(101, json!({"cpu": 0, "for": 60}), 400, "above 0");
     refused(102, json!({"cpu": 1, "for": 60}), 409, "does not run");
@@ -187,6 +190,80 @@ fn an_alert_is_a_hint_until_it_is_resolved_and_needs_the_rights_of_one() {
 
     assert_eq!(alert(&node, "resolved", &[101]).status, 200);
     daemon.eventually("the need decides", |state| reason(state) != "hinted");
+}
+
+#[test]
+fn the_messages_of_grafana_give_and_end_hints() {
+    let (node, _daemon) = calm();
+    let token = "Authorization: PVEAPIToken alice@pve!ci=11111111-2222-3333-4444-555555555555";
+    let send_as = |token: &str, alerts: Value| {
+        let body = json!({"version": "1", "orgId": 1, "alerts": alerts}).to_string();
+        let headers = ["X-Forwarded-For: 203.0.113.9", token];
+        ask_as(&node, "POST", "hints/alertmanager", &body, &headers).status
+    };
+    let alert = |status: &str, rule: &str, annotations: Value| {
+        json!({"status": status, "labels": {"alertname": rule, "vmid": "101"}, "annotations": annotations,
+            "values": null, "fingerprint": rule})
+    };
+    let hints = || ask(&node, "GET", HINTS, "").body["data"]["hints"].clone();
+    let size = || json!({"vm_autoscale_memory": "1GiB", "vm_autoscale_for": "2h"});
+
+    let test =
+        json!([{"status": "firing", "labels": {"alertname": "TestAlert"}, "fingerprint": "57c6"}]);
+    assert_eq!(send_as(token, test.clone()), 200);
+    assert_eq!(send_as(&format!("{token}x"), test), 401);
+    let no_data = alert("firing", "DatasourceNoData", size());
+    assert_eq!(send_as(token, json!([no_data])), 200);
+    assert_eq!(hints(), json!([]));
+
+    let with_odd_one = json!([{"status": "pending"}, alert("firing", "Backlog", size())]);
+    assert_eq!(send_as(token, with_odd_one), 200);
+    assert_eq!(hints()[0]["at_least"], json!({"memory": 1024}));
+    let resolved = alert("resolved", "Backlog", Value::Null);
+    assert_eq!(send_as(token, json!([resolved])), 200);
+    assert_eq!(hints(), json!([]));
+}
+
+#[test]
+fn a_user_cannot_crowd_out_or_withdraw_the_hints_of_root() {
+    let (node, _daemon) = calm();
+    let hint = |name: u32| json!({"cpu": 1, "for": 600, "name": name.to_string()}).to_string();
+    let statuses = (0..9).map(|name| send(&node, ALICE, "POST", HINTS, &hint(name)).status);
+    let statuses: Vec<u16> = statuses.collect();
+    assert_eq!((&statuses[..8], statuses[8]), (&[200; 8][..], 409));
+    assert_eq!(ask(&node, "POST", HINTS, &hint(0)).status, 200);
+
+    let refused = send(&node, ALICE, "DELETE", HINTS, r#"{"by": "root@pam"}"#);
+    assert_eq!(refused.status, 403, "{refused:?}");
+    let left = send(&node, ALICE, "DELETE", HINTS, "").body["data"]["hints"].clone();
+    assert_eq!(left.as_array().unwrap().len(), 1, "{left}");
+    assert_eq!(left[0]["by"], "root@pam");
+}
+
+#[test]
+fn the_command_after_manage_or_a_reload_finds_its_effect() {
+    let untagged = |id| Vm::new(id).cores(8).vcpus(1).without("tags");
+    let node = Node::with([Vm::new(101), untagged(102), untagged(103)]);
+    let config =
+        "check_interval: 30s\nprofiles:\n  default: {allow: {cpu: {max: 2..8}}, cpu: {max: 4}}\n";
+    node.write_config(config);
+    let daemon = node.daemon();
+    decided(&daemon);
+    let status = |method, path: &str, body| ask(&node, method, path, body).status;
+    let hint = |vm: u32, cores: u32| {
+        let body = json!({"cpu": cores, "for": 60}).to_string();
+        ask(&node, "POST", &format!("guests/qemu/{vm}/hints"), &body).status
+    };
+    assert_eq!(status("POST", "guests/qemu/102/manage", ""), 200);
+    assert_eq!(status("GET", "guests/qemu/102", ""), 200);
+    assert_eq!((hint(102, 2), hint(102, 6)), (200, 400));
+    let higher = r#"{"cpu": {"max": 6}}"#;
+    assert_eq!(status("PUT", "guests/qemu/102/limits", higher), 200);
+    assert_eq!(hint(102, 6), 200);
+
+    node.write_config(&format!("{config}select: {{vms: [103]}}\n"));
+    assert_eq!(status("POST", "node/reload", ""), 200);
+    assert_eq!(hint(103, 2), 200);
 }
 
 #[test]

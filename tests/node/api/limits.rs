@@ -96,6 +96,19 @@ fn a_limit_of_root_is_valid_until_its_end() {
 }
 
 #[test]
+fn a_user_cannot_replace_or_remove_the_limits_of_root() {
+    let (node, _daemon) = calm();
+    node.agent(["limits", "101", "--cpu", "..3"]).succeeded();
+    let higher = json!({"cpu": {"max": 6}});
+    assert_eq!(as_alice(&node, "PUT", LIMITS, &higher).status, 403);
+    assert_eq!(as_alice(&node, "DELETE", LIMITS, &json!({})).status, 403);
+    let other = as_alice(&node, "DELETE", LIMITS, &json!({"resource": "memory"}));
+    assert_eq!(other.body["data"]["limits"]["cpu"]["max"], 3.0, "{other:?}");
+    node.agent(["limits", "101", "--remove"]).succeeded();
+    assert_eq!(as_alice(&node, "PUT", LIMITS, &higher).status, 200);
+}
+
+#[test]
 fn limits_that_are_not_allowed_are_refused_with_the_reason() {
     let (node, daemon) = calm();
     let elsewhere = "memory: 1024\ntags: autoscale\n";

@@ -20,6 +20,7 @@ mod orders;
 mod reads;
 mod records;
 mod releases;
+mod tags;
 mod tenants;
 
 use crate::support::{Daemon, Node, QUICK, eventually};

@@ -1,0 +1,104 @@
+//! Checks that a user may make the change of tags that a command makes. `qm` and `pct` run as root, so Proxmox VE does not
+//! apply its rules for tags to them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::release::without_opt_in;
+use crate::api::{ApiProblem, CallerRights, ProblemCode};
+use crate::host::Threads;
+use crate::model::{Settings, VmId};
+use crate::paths::Layout;
+use crate::pve::{Datacenter, VmConfig, VmList, pmxcfs};
+
+/// The threads that read /etc/pve.
+static THREADS: Threads = Threads::new(2, Duration::from_secs(10));
+
+/// The present rules for tags. The copy of the ticks is some seconds old, and empty if the file was never readable.
+///
+/// # Errors
+/// /etc/pve cannot be read.
+pub(super) async fn read_datacenter(layout: &Layout) -> Result<Datacenter, ApiProblem> {
+    let layout = layout.clone();
+    read(move || Datacenter::read(&layout).map_err(|e| e.to_string())).await
+}
+
+/// Checks that the caller may remove the tags by which `vm` opted in.
+///
+/// # Errors
+/// As for [`check_change`].
+pub(super) async fn check_opt_out(
+    layout: &Layout,
+    settings: &Settings,
+    rights: &CallerRights,
+    vm: VmId,
+) -> Result<(), ApiProblem> {
+    let datacenter = read_datacenter(layout).await?;
+    // A release follows its guest to another node, so the tags count wherever the guest is.
+    for config in read_configs(layout, BTreeSet::from([vm])).await? {
+        let kept = without_opt_in(&config, settings);
+        check_change(layout, &datacenter, rights, &config, &kept).await?;
+    }
+    Ok(())
+}
+
+/// Checks that the caller may replace the tags of `config` by `new`.
+///
+/// # Errors
+/// The caller may not add or remove one of the tags, or /etc/pve cannot be read.
+pub(super) async fn check_change(
+    layout: &Layout,
+    datacenter: &Datacenter,
+    rights: &CallerRights,
+    config: &VmConfig,
+    new: &[&str],
+) -> Result<(), ApiProblem> {
+    let CallerRights::User { sees } = rights else {
+        return Ok(());
+    };
+    let mut existing = BTreeSet::new();
+    if datacenter.allows_existing_tags() {
+        let seen = read_configs(layout, sees.clone()).await?;
+        existing.extend(seen.into_iter().flat_map(|config| config.tags_as_written));
+    }
+    let old: Vec<&str> = config.tags_as_written.iter().map(String::as_str).collect();
+    match datacenter.denied_tag(&old, new, &existing) {
+        None => Ok(()),
+        Some(tag) => Err(ApiProblem::new(
+            ProblemCode::Forbidden,
+            format!(
+                "needs Sys.Modify on /, because the datacenter does not let users add or remove the tag {tag}"
+            ),
+        )),
+    }
+}
+
+/// The configurations of those of `vms` that exist, on any node.
+async fn read_configs(layout: &Layout, vms: BTreeSet<VmId>) -> Result<Vec<VmConfig>, ApiProblem> {
+    let layout = layout.clone();
+    read(move || {
+        let list = VmList::read(&layout).map_err(|e| e.to_string())?;
+        let mut configs = Vec::new();
+        for vm in vms.into_iter().filter(|vm| list.has(*vm)) {
+            let text = match list.get(vm) {
+                Some(guest) => pmxcfs::read_vm_config(&layout, &guest.node, vm),
+                None => Ok(None),
+            };
+            let text = text.map_err(|e| e.to_string())?;
+            let text = text.ok_or_else(|| format!("the configuration of {vm} was not found"))?;
+            configs.push(VmConfig::parse(&text));
+        }
+        Ok(configs)
+    })
+    .await
+}
+
+async fn read<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, ApiProblem> {
+    let read = THREADS.run(work).await.map_err(|e| e.to_string());
+    read.flatten().map_err(|why| {
+        let why = format!("the tags cannot be checked, and nothing was changed: {why}");
+        ApiProblem::new(ProblemCode::Unavailable, why)
+    })
+}
