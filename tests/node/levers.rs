@@ -41,6 +41,58 @@ fn rise(from: f64, to: f64, over_s: f64) -> Curve {
 }
 
 #[test]
+fn modules_end_where_vhost_does_and_prepare_names_the_remedy() {
+    let vm = |id, mib| {
+        let vm = Vm::new(id).memory(mib).balloon(mib);
+        vm.set("net0", "virtio=BC:24:11:00:00:01,bridge=vmbr0")
+    };
+    let node = Node::shaped(
+        |scenario| scenario.node.memory_mib = 256 * 1024,
+        [
+            vm(101, 39_936).uses_memory(38_500.0),
+            vm(102, 65_536).without_hotplug().stopped(),
+        ],
+    );
+    node.write_config(&format!("{QUICK}    memory: {{max: 96GiB}}\n"));
+    let _daemon = node.daemon();
+    eventually("VM 101 has 41 GiB", || node.vm(101).memory_mib == 41_984);
+    eventually("that is its limit", || {
+        let explained = node.agent(["explain", "101"]).stdout;
+        explained.contains(" to 41 GiB\n")
+    });
+    let prepare = |vm: &str| node.agent(["prepare", vm]).stdout;
+    for vm in ["101", "102"] {
+        let text = prepare(vm);
+        assert!(text.contains("options vhost max_mem_regions=509"), "{text}");
+        assert!(!text.contains("--memory"), "{text}");
+    }
+    node.write("sys/module/vhost/parameters/max_mem_regions", "509\n");
+    assert!(prepare("102").contains("--memory 66560"));
+    node.agent(["prepare", "102", "--yes"]).succeeded();
+    node.qm(["start", "102"]).succeeded();
+}
+
+#[test]
+fn a_vm_that_needs_more_than_the_largest_cpu_limit_loses_its_limit() {
+    let vm = Vm::new(101).cores(240).without("vcpus").without_hotplug();
+    let node = Node::shaped(
+        |scenario| scenario.node.cpus = 384,
+        [vm.set("cpulimit", 100).cpu(190.0)],
+    );
+    node.write_config(QUICK);
+    let daemon = node.daemon();
+    eventually("the limit is removed", || {
+        !node.conf(101).contains("\ncpulimit: ")
+    });
+    support::history_says(&node, 101, "cpulimit");
+    daemon.stop();
+    let history = node.agent(["history", "101"]).stdout;
+    assert!(!history.contains("partial"), "{history}");
+    node.agent(["release", "101", "--offline"]).succeeded();
+    assert!(node.conf(101).contains("\ncpulimit: 100\n"));
+}
+
+#[test]
 fn memory_beyond_the_balloon_comes_in_modules() {
     let vm = |id| Vm::new(id).memory(2048).balloon(2048);
     let node = Node::with([vm(101).uses_memory(900.0), vm(102).uses_memory(1650.0)]);

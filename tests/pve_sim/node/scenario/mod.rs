@@ -162,7 +162,7 @@ pub(crate) struct ContainerSpec {
     pub(crate) running: bool,
     /// The load of the processes.
     pub(crate) load: Load,
-    /// Whether Proxmox VE sets `memory.high`, as since pve-container 6.
+    /// Whether Proxmox VE sets `memory.high`, as versions 8 and 9 do.
     pub(crate) soft_limit: bool,
 }
 
