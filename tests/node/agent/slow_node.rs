@@ -1,8 +1,11 @@
 //! A node on which monitors, readings and boots take long.
 
+use nix::sys::signal::Signal;
+
+use super::support::container::Ct;
 use super::support::scenario::MonitorState;
-use super::support::{Node, QUICK, Vm, eventually};
-use super::{log_of, resource_state};
+use super::support::{Node, QUICK, Vm, eventually, library};
+use super::{code, log_of, resource_state};
 
 #[test]
 fn a_vm_whose_monitor_always_misses_the_usual_limit_gets_memory() {
@@ -38,4 +41,24 @@ fn a_vcpu_that_a_booting_guest_has_not_started_is_no_partial_change() {
         let last = resource_state(&daemon, vm, "cpu")["last"].clone();
         assert!(last["outcome"].to_string().contains(outcome), "{last}");
     }
+}
+
+#[test]
+fn a_container_whose_readings_are_all_late_grows_after_a_kill() {
+    let node = Node::with_containers([Ct::new(200).set("memory", 1024).uses(0.1, 200.0)]);
+    node.write_config(&format!("{QUICK}    memory: {{max: 4GiB}}\n"));
+    let daemon = node.daemon_where([
+        ("LD_PRELOAD", library("slow_files", node.root())),
+        ("SLOW_FILE", "200/cgroup.events".into()),
+    ]);
+    eventually("the container is measured", || {
+        code(&daemon, 200, "memory") == "fits"
+    });
+    // The agent sees only the counter of the kill, not the need that caused it.
+    daemon.signal(Signal::SIGSTOP);
+    node.load_ct(200, |load| load.memory_mib = 3000.0.into());
+    eventually("a program is killed", || node.ct(200).oom_kills > 0);
+    node.load_ct(200, |load| load.memory_mib = 200.0.into());
+    daemon.signal(Signal::SIGCONT);
+    eventually("the container grows", || node.ct(200).memory_mib >= 1536.0);
 }
