@@ -411,6 +411,9 @@ mod tests {
             name: "c1ca".to_owned(),
         };
         assert_eq!(firing.command(), Ok(hint));
+        let own = json!({"summary": "x", "vm_autoscale_cpu": "6", "vm_autoscale_reason": "42"});
+        let hint = alert("firing", json!({"vmid": "101"}), own).command();
+        assert!(matches!(hint, Ok(Command::Hint { reason, .. }) if reason == "42"));
     }
 
     #[test]
