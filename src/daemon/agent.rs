@@ -266,7 +266,7 @@ impl Agent {
             self.begin_all(&mut plan);
         }
         self.publish(&snapshot, &plan);
-        self.changes.has_unread_memory = false;
+        self.changes.need_tick = false;
         if self.server.is_some() {
             let state = self.shown.feed().borrow().clone();
             let settings = &self.config.settings.metrics;

@@ -31,9 +31,9 @@ pub(super) struct Changes {
     begun: BTreeMap<VmId, (Instant, Duration)>,
     /// Whether an urgent change of the last plan was postponed. `None` if no change was postponed.
     postponed: Option<bool>,
-    /// Whether a guest was changed since the last tick. The agent then does not know whether the guest is short of
-    /// memory, so the next tick must not wait for the check interval.
-    pub(super) has_unread_memory: bool,
+    /// Whether the next tick must not wait for the check interval. After a change, the agent does not know whether the
+    /// guest is short of memory; after a failed growth, the guest waits for the next attempt.
+    pub(super) need_tick: bool,
 }
 
 impl Default for Changes {
@@ -43,7 +43,7 @@ impl Default for Changes {
             running_changes: BTreeMap::new(),
             begun: BTreeMap::new(),
             postponed: None,
-            has_unread_memory: false,
+            need_tick: false,
         }
     }
 }
@@ -167,7 +167,8 @@ impl Agent {
     fn finish_change(&mut self, done: ChangeResult) {
         let (vm, lever) = (done.change.vm, done.change.lever);
         self.changes.end(&done);
-        self.changes.has_unread_memory |= done.outcome.moved();
+        let was_tried = !matches!(done.outcome, Outcome::Skipped(_));
+        self.changes.need_tick |= done.outcome.moved() || (was_tried && done.change.grows());
         self.observer.changed(vm);
         let backoff_until = self.learned.record_outcome(&done);
         self.store.note_change(vm);

@@ -172,7 +172,7 @@ async fn serve(agent: &mut Agent, signals: &mut Signals) -> &'static str {
                 let is_awaited = agent.has_slot_again()
                     || agent.commands.hold_answers()
                     || agent.commands.need_decision
-                    || agent.changes.has_unread_memory;
+                    || agent.changes.need_tick;
                 if at >= next_tick || is_awaited || agent.sample().await {
                     agent.tick(next_tick).await;
                     agent.begin_waiting();

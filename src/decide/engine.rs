@@ -34,11 +34,11 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
     }
     Plan {
         at: now,
-        changes: proposal::changes(&proposals),
+        changes: proposal::changes(&proposals, learned, now),
         recommended: (proposals.iter_mut())
             .filter_map(|p| Some(*p.recommended.take()?))
             .collect(),
-        urgent: proposal::urgent(&proposals),
+        urgent: proposal::urgent(&proposals, learned, now),
         by_hand,
         memory_promised: room.memory_promised(),
         questions: (proposals.iter_mut())

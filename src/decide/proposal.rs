@@ -7,6 +7,7 @@ use crate::model::{
     Reason, Resource, Size, Verdict, VmId, VmView,
 };
 
+use super::learned::{Failures, Learned};
 use super::levers::UsableLever;
 use super::node_room::{NodeRoom, Request};
 use super::reclaim::Reclaimable;
@@ -59,6 +60,12 @@ impl Proposal {
     /// A proposal for a resource that has no lever now.
     pub(super) fn without_change(vm: &VmView, resource: Resource, reason: Reason) -> Self {
         Self::new(vm, resource, None, reason)
+    }
+
+    /// The failures of earlier changes with the lever and the direction of this one.
+    fn failures<'a>(&self, learned: &'a Learned) -> Option<&'a Failures> {
+        let (lever, to) = self.target.as_ref()?;
+        learned.failures(self.verdict.vm, lever.lever, lever.grows_to(*to))
     }
 
     /// A proposal for the resource of `lever`, without a change so far.
@@ -220,11 +227,13 @@ pub(super) fn share_out(proposals: &mut [Proposal], room: &mut NodeRoom) {
 
 /// The changes of the plan in the order in which they start: by urgency, then by priority, then the VM whose last
 /// change is the oldest. A change that is skipped again and again comes last, because it would block all behind it.
-pub(super) fn changes(proposals: &[Proposal]) -> Vec<Change> {
+pub(super) fn changes(proposals: &[Proposal], learned: &Learned, now: Moment) -> Vec<Change> {
     let mut moving: Vec<&Proposal> = proposals.iter().filter(|p| p.target.is_some()).collect();
     moving.sort_by_key(|p| {
+        let failed = p.failures(learned).and_then(|failures| failures.last(now));
         (
-            p.repeated_skip,
+            // A change that was skipped or has failed comes last; the one that was tried longest ago leads these.
+            p.repeated_skip.max(failed),
             p.urgency(),
             std::cmp::Reverse(p.priority),
             p.last_change,
@@ -237,11 +246,17 @@ pub(super) fn changes(proposals: &[Proposal]) -> Vec<Change> {
     moving.into_iter().filter_map(change).collect()
 }
 
-/// The growths of VMs that are short of the resource or below their minimum.
-pub(super) fn urgent(proposals: &[Proposal]) -> BTreeSet<(VmId, Resource)> {
+/// The growths of VMs that are short of the resource or below their minimum. A growth that keeps failing is not among
+/// them, so that it does not occupy the slot for urgent changes.
+pub(super) fn urgent(
+    proposals: &[Proposal],
+    learned: &Learned,
+    now: Moment,
+) -> BTreeSet<(VmId, Resource)> {
+    let keeps_failing = |p: &Proposal| p.failures(learned).is_some_and(|f| f.are_repeated(now));
     let urgent = proposals
         .iter()
-        .filter(|p| p.urgency() <= Urgency::LacksCpu);
+        .filter(|p| p.urgency() <= Urgency::LacksCpu && !keeps_failing(p));
     urgent.map(|p| (p.verdict.vm, p.verdict.resource)).collect()
 }
 

@@ -12,15 +12,15 @@ const FAILURES_BEFORE_BACKOFF: u32 = 3;
 const FIRST_BACKOFF: Duration = Duration::from_secs(5 * 60);
 /// A guest can be repaired at any time, so the agent tries a lever again within the hour.
 const LONGEST_BACKOFF: Duration = Duration::from_secs(60 * 60);
-/// The back-off after a single failure: a guest that could not free a CPU or a memory module will hardly succeed in the
-/// next second.
+/// The back-off after a failed shrink or a second failed growth: a guest that could not free a CPU or a memory module
+/// will hardly succeed in the next second.
 const BACKOFF_AFTER_FAILURE: Duration = Duration::from_secs(30);
 /// The age at which failures no longer lengthen the back-off of the next one. Regrets last equally long.
 const FAILURES_EXPIRE_AFTER: Duration = Duration::from_secs(24 * 3600);
 
 /// The consecutive failures of a lever in one direction, and the end of its back-off.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Failures {
+pub(in crate::decide) struct Failures {
     in_a_row: u32,
     #[serde(rename = "rest_until")]
     backoff_until: Option<Moment>,
@@ -35,6 +35,17 @@ impl Failures {
         let until = self.backoff_until?;
         // If the clock was set back, the back-off still ends after the longest one.
         (until > now).then(|| until.min(now + LONGEST_BACKOFF))
+    }
+
+    /// The time of the last failure, unless it has expired at `now`.
+    pub(in crate::decide) fn last(&self, now: Moment) -> Option<Moment> {
+        self.last
+            .filter(|at| now.since(*at) <= FAILURES_EXPIRE_AFTER)
+    }
+
+    /// Whether the lever has failed more than once in a row, and these failures have not expired at `now`.
+    pub(in crate::decide) fn are_repeated(&self, now: Moment) -> bool {
+        self.in_a_row > 1 && self.last(now).is_some()
     }
 
     /// Whether the last failure was before `at`.
@@ -53,9 +64,8 @@ impl Failures {
         }
         self.in_a_row = self.in_a_row.saturating_add(1);
         self.last = Some(done.at);
-        // A growth that could not be read back once has probably worked, and the guest can need the next one soon.
-        if self.in_a_row == 1 && done.change.grows() && matches!(done.outcome, Outcome::Unknown(_))
-        {
+        // One failure can be an accident, such as a signal that ended `qm`, and the guest waits for its growth.
+        if self.in_a_row == 1 && done.change.grows() {
             return None;
         }
 

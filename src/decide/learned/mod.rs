@@ -16,7 +16,7 @@ mod proposals;
 mod resource;
 mod transfer;
 
-use backoff::Failures;
+pub(in crate::decide) use backoff::Failures;
 pub(in crate::decide) use hand_hold::HandHold;
 pub(in crate::decide) use resource::{ReachedCap, ResourceLearned};
 pub use transfer::LEARNED_MAX;
@@ -116,9 +116,14 @@ impl Learned {
         grows: bool,
         now: Moment,
     ) -> Option<Moment> {
+        self.failures(vm, lever, grows)?.backoff_end(now)
+    }
+
+    /// The failed growths (`grows`) or shrinks of `lever`.
+    pub(super) fn failures(&self, vm: VmId, lever: Lever, grows: bool) -> Option<&Failures> {
         let vm = self.vms.get(&vm)?;
         let failures = if grows { &vm.levers } else { &vm.shrinks };
-        failures.get(&lever)?.backoff_end(now)
+        failures.get(&lever)
     }
 
     /// Forgets the failures of `vm` from before its start or migration at `started`, which can have removed their cause.

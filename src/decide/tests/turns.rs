@@ -36,12 +36,17 @@ fn order(story: &mut Story) -> Vec<(u32, Lever)> {
 
 /// Skips the first change of the next plan, and lets a second pass.
 fn skip_first(story: &mut Story) {
+    end_first(story, Outcome::Skipped(OutcomeCause::Edited));
+}
+
+/// Lets the first change of the next plan end with `outcome` and without an effect, and lets a second pass.
+fn end_first(story: &mut Story, outcome: Outcome) {
     let change = story.tick().changes.remove(0);
     let at = story.snapshot.at;
     story.learned.record_outcome(&ChangeResult {
         now: Reading::known(change.from, at, Source::Qemu),
         change,
-        outcome: Outcome::Skipped(OutcomeCause::Edited),
+        outcome,
         at,
         took: Duration::ZERO,
     });
@@ -88,5 +93,26 @@ fn changes_that_are_all_skipped_take_turns() {
     for expected in MEMORY_FIRST {
         assert_eq!(order(&mut story)[0], expected);
         skip_first(&mut story);
+    }
+}
+
+#[test]
+fn a_growth_that_failed_once_is_tried_again_at_once_and_comes_last() {
+    let cause = || OutcomeCause::from("qm was ended by a signal".to_owned());
+    for outcome in [Outcome::Refused, Outcome::Pending, Outcome::Unknown] {
+        let mut story = three_growths();
+        end_first(&mut story, outcome(cause()));
+        assert_eq!(order(&mut story), MEMORY_LAST);
+    }
+}
+
+#[test]
+fn a_growth_that_keeps_failing_leaves_the_urgent_slot_to_other_guests() {
+    let mut story = Story::with_vms([holding(101, Mib::gib(4), 3700)]);
+    for urgent in [1, 0] {
+        end_first(&mut story, Outcome::Refused("no".to_owned().into()));
+        story.snapshot = later(story.snapshot.clone(), Duration::from_secs(30));
+        let plan = story.tick();
+        assert_eq!((plan.changes.len(), plan.urgent.len()), (1, urgent));
     }
 }

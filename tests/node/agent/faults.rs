@@ -189,3 +189,15 @@ fn the_marker_of_a_deleted_vm_is_removed() {
     std::fs::remove_file(node.path("etc/pve/nodes/pve1/qemu-server/101.conf")).unwrap();
     eventually("the marker is gone", || !marker.exists());
 }
+
+#[test]
+fn a_growth_whose_qm_was_killed_is_tried_again_without_a_back_off() {
+    let node = Node::with([Vm::new(101).cores(4).vcpus(1).cpu(4.0)]);
+    // No regular tick follows the first ones.
+    node.write_config(&QUICK.replace("check_interval: 1s", "check_interval: 1h"));
+    node.faults("- {command: qm, args: set --vcpus, at: pending_written, times: 1, do: kill}\n");
+    let daemon = node.daemon();
+    eventually("VM 101 grows", || node.vm(101).vcpus > 1);
+    assert!(!node.fired().is_empty());
+    assert!(log_of(&node, daemon).contains("pending"));
+}
