@@ -47,7 +47,7 @@ pub enum Problem {
     Other(String),
 }
 
-/// The reason why a problem ended without being solved. The JSON form is the sentence, which is read back as [`Self::Text`].
+/// The reason why a problem ended, if it was not solved as its name says. The JSON form is the sentence, which is read back as [`Self::Text`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
 pub enum ProblemEnd {
@@ -59,6 +59,8 @@ pub enum ProblemEnd {
     Moved,
     /// Another obstacle hides the problem.
     OtherObstacle,
+    /// /etc/pve answers again. The agent has seen no loss of quorum.
+    EtcPveAnswers,
     /// A sentence that was read from JSON.
     Text(String),
 }

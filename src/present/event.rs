@@ -147,6 +147,7 @@ impl fmt::Display for ProblemEnd {
             Self::OtherObstacle => {
                 "the VM keeps its size for another reason now, which `vm-autoscale explain` shows"
             }
+            Self::EtcPveAnswers => "/etc/pve can be read again",
             Self::Text(text) => text,
         })
     }

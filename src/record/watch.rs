@@ -39,6 +39,8 @@ struct Ongoing {
     since: Moment,
     /// The time at which the problem was last found.
     last_found: Moment,
+    /// The first evaluation after that time.
+    gone: Option<Moment>,
     reported: bool,
     /// Whether the problem returned less than [`RECURRENCE_WINDOW`] after its end.
     returned: bool,
@@ -57,6 +59,8 @@ pub struct ProblemTracker {
     noted: BTreeMap<Problem, String>,
     /// The number of programs that the kernel of each guest had killed at its last event, and the time of that event.
     killed: BTreeMap<VmId, (u64, Option<Moment>)>,
+    /// Whether the cluster was seen without quorum since [`Problem::Quorum`] began. Otherwise /etc/pve was unreadable.
+    has_lost_quorum: bool,
     /// The time of the last evaluation.
     evaluated: Moment,
 }
@@ -102,11 +106,12 @@ impl ProblemTracker {
                 vm,
                 since: now,
                 last_found: now,
+                gone: None,
                 reported: false,
                 returned,
                 kind: kind.clone(),
             });
-            (problem.kind, problem.last_found) = (kind, now);
+            (problem.kind, problem.last_found, problem.gone) = (kind, now, None);
             if !problem.reported && now.since(problem.since) >= delay {
                 problem.reported = true;
                 events.push(event(problem.vm.clone(), problem.kind.clone()));
@@ -127,10 +132,11 @@ impl ProblemTracker {
     }
 
     fn times(&mut self) -> impl Iterator<Item = &mut Moment> {
-        let ongoing = self
-            .problems
-            .values_mut()
-            .flat_map(|p| [&mut p.since, &mut p.last_found]);
+        let ongoing = self.problems.values_mut().flat_map(|p| {
+            [&mut p.since, &mut p.last_found]
+                .into_iter()
+                .chain(&mut p.gone)
+        });
         let skipped = self.skipped.values_mut().map(|(_, at)| at);
         ongoing.chain(skipped).chain(self.ended.values_mut())
     }
@@ -186,19 +192,28 @@ impl ProblemTracker {
         let (now, mut events) = (snapshot.at, Vec::new());
         self.ended
             .retain(|_, at| now.since(*at) < RECURRENCE_WINDOW);
-        let ended = &mut self.ended;
+        self.has_lost_quorum &= self.problems.contains_key(&Problem::Quorum);
+        self.has_lost_quorum |= snapshot.cluster.quorate.get() == Some(false);
+        let (ended, has_lost_quorum) = (&mut self.ended, self.has_lost_quorum);
         self.problems.retain(|what, problem| {
+            if found.contains_key(what) {
+                return true;
+            }
+            let gone = *problem.gone.get_or_insert(now);
             let absent = now.since(problem.last_found);
             let damped = problem.reported && problem.returned && absent < RECURRENCE_WINDOW;
             // A single contrary reading, such as a second of less load, does not end a shortage.
             let interrupted = absent < report_delay(what) / 6;
-            if found.contains_key(what) || damped || interrupted {
+            if damped || interrupted {
                 return true;
             }
             let why = match absence(what, problem.vm.as_ref(), snapshot, plan) {
                 Absence::Hidden if problem.reported => return true,
                 // This problem concerns the node. After the VM has left, the node has room again.
                 Absence::NotJudged(_) if matches!(what, Problem::HostFull(_)) => None,
+                Absence::Solved if *what == Problem::Quorum && !has_lost_quorum => {
+                    Some(ProblemEnd::EtcPveAnswers)
+                }
                 Absence::Hidden | Absence::Solved => None,
                 Absence::Replaced => Some(ProblemEnd::OtherObstacle),
                 Absence::NotJudged(why) => Some(why),
@@ -207,7 +222,7 @@ impl ProblemTracker {
                 ended.insert(what.clone(), now);
                 let kind = EventKind::Recovered {
                     what: what.clone(),
-                    after: problem.last_found.since(problem.since),
+                    after: gone.since(problem.since),
                     why,
                 };
                 events.push((problem.vm.clone(), kind));

@@ -170,7 +170,26 @@ fn a_problem_that_comes_and_goes_is_reported_three_times_and_not_each_time() {
     assert!(life.watch.lasting_problems()[0].comes_and_goes);
     let lines = life.live(3700, |_| {});
     assert_eq!(lines.len(), 1, "{lines:?}");
-    assert!(lines[0].contains("the cluster has quorum again"));
+    assert!(lines[0].contains("/etc/pve can be read again"));
+}
+
+#[test]
+fn the_end_of_a_problem_of_etc_pve_names_its_cause_and_its_duration() {
+    let known = |is, life: &Life| Reading::known(is, life.snapshot.at, Source::Proc);
+    for (is_lost, end) in [
+        (false, "recovered after 1.0 s: /etc/pve can be read again"),
+        (true, "recovered after 1.0 s: the cluster has quorum again"),
+    ] {
+        let mut life = Life::new();
+        life.live(1, |life| {
+            life.snapshot.cluster.quorate = match is_lost {
+                true => known(false, life),
+                false => Reading::unknown("no answer"),
+            };
+        });
+        let lines = life.live(1, |life| life.snapshot.cluster.quorate = known(true, life));
+        assert_eq!(lines, [end]);
+    }
 }
 
 #[test]
