@@ -155,7 +155,11 @@ fn without_effect(change: &Change, ran: &CommandResult) -> Outcome {
         }
         CommandResult::Failed(why) => Outcome::Refused(why.clone()),
         CommandResult::Undone(why) => Outcome::Undone(why.clone()),
-        CommandResult::Returned => Outcome::Refused(OutcomeCause::NoEffect(change.lever.guest())),
+        CommandResult::Returned => Outcome::Refused(match change.lever {
+            // `pct set --cores` only writes the configuration (pvestatd.pm: rebalance_lxc_containers).
+            Lever::Cores => OutcomeCause::CpusNotMoved,
+            lever => OutcomeCause::NoEffect(lever.guest()),
+        }),
     }
 }
 

@@ -148,6 +148,8 @@ pub enum OutcomeCause {
     OnlyInKernel,
     /// `pct` reported success, and did not write the configuration.
     IgnoredByPct,
+    /// `pct` reported success, and the container has kept its CPUs.
+    CpusNotMoved,
     /// The kernel keeps this memory limit.
     LimitKept(Mib),
     /// The agent cannot write its note about a lowered soft limit to this directory.

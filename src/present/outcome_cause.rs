@@ -63,6 +63,7 @@ impl fmt::Display for OutcomeCause {
 
             Self::ContainerStopped => f.write_str("the container has stopped"),
             Self::OnlyInKernel => f.write_str("the running container has the new value, but its configuration does not"),
+            Self::CpusNotMoved => f.write_str("pct reported success, but pvestatd has not moved the container to its new CPUs: check `systemctl status pvestatd`"),
             Self::IgnoredByPct => f.write_str("pct reported success"),
             Self::LimitKept(limit) => write!(f, "the kernel keeps the limit of {limit}"),
             Self::NoteNotWritten(path, why) => write!(f, "{} cannot be written: {why}", path.display()),

@@ -230,3 +230,14 @@ fn a_change_is_refused_if_the_lever_is_beyond_its_target_or_has_other_modules() 
     assert!(check_direction(&plug, &at(2)).is_ok());
     assert!(check_direction(&plug, &at(3)).is_err());
 }
+
+#[test]
+fn cores_of_a_container_that_do_not_move_name_pvestatd() {
+    let change = Change {
+        lever: Lever::Cores,
+        ..vcpus(1, 4)
+    };
+    let (ran, guest) = (&CommandResult::Returned, &GuestReaction::UsesAll);
+    let outcome = judge(&change, ran, &read_back(1), guest, false).to_string();
+    assert!(outcome.contains("systemctl status pvestatd"), "{outcome}");
+}
