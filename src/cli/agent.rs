@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use super::status::read_state;
-use super::{Failure, block_on};
+use super::{Failure, block_on, etc_pve};
 use crate::api::{Client, ClientError, Reply};
 use crate::diagnose::inactivity_reason;
 use crate::host::clock;
@@ -53,13 +53,18 @@ pub(super) fn read<T: DeserializeOwned + Send>(layout: &Layout, path: &str) -> O
 
 /// The path of a route for `vm`.
 pub(super) fn path(layout: &Layout, vm: VmId, route: &str) -> String {
-    format!("guests/{}/{vm}/{route}", kind(layout, vm).key())
+    // The daemon checks the kind only for a managed guest, so the request need not wait for /etc/pve.
+    let kind = managed_kind(layout, vm).unwrap_or_default();
+    format!("guests/{}/{vm}/{route}", kind.key())
 }
 
-/// The kind of `vm` in the daemon's state. Without a state it counts as a VM.
+/// The kind of `vm` in the daemon's state, or else in the cluster's list of guests.
 pub(super) fn kind(layout: &Layout, vm: VmId) -> GuestKind {
-    let state = read_state(layout);
-    state.map_or(GuestKind::Qemu, |state| state.kind(vm))
+    managed_kind(layout, vm).unwrap_or_else(|| etc_pve::kind(layout, vm))
+}
+
+fn managed_kind(layout: &Layout, vm: VmId) -> Option<GuestKind> {
+    Some(read_state(layout).ok()?.vm(vm)?.kind)
 }
 
 /// Sends a command to the daemon and waits until the command is finished. `fields` without a value are not sent.

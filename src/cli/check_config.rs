@@ -12,7 +12,7 @@ use super::status::read_state;
 use super::{CommandResult, Exit, block_on, ended, etc_pve, print_stderr};
 use crate::cluster::{self, Mounted, text_digest};
 use crate::config::{self, Effective, EffectiveWindow, Fault, LoadError, NoProfile, ValidConfig};
-use crate::diagnose::{exceeded_maximums, missing_secrets, unused_vmids};
+use crate::diagnose::{TaggedGuest, exceeded_maximums, missing_secrets, unused_vmids};
 use crate::host::clock;
 use crate::host::file::read_text;
 use crate::model::VmId;
@@ -107,6 +107,14 @@ pub enum CheckError {
     Print(#[from] io::Error),
 }
 
+/// The findings that need the node, and not only the file.
+#[derive(Default)]
+struct OnNode {
+    warnings: Vec<Fault>,
+    /// The guest that `--vm` names.
+    guest: TaggedGuest,
+}
+
 /// The file name that means standard input.
 const STDIN: &str = "-";
 
@@ -130,23 +138,26 @@ pub(super) fn command(args: &CheckConfig, layout: &Layout, format: OutputFormat)
 
     let in_use = layout.config_file();
     let out = &mut anstream::stdout().lock();
-    let in_use_now = |loaded: &ValidConfig<_>| match answers {
+    let on_node = |loaded: &ValidConfig<_>| match answers {
         Ok(()) => {
             // On standard error, so that programs can parse standard output.
             for note in unused_vmids(layout, &loaded.settings) {
                 print_stderr(format_args!("note: {note}"));
             }
             let exceeded = exceeded_maximums(layout, loaded, read_state(layout).ok());
-            [
-                missing_secrets(loaded),
-                block_on(exceeded).unwrap_or_default(),
-            ]
-            .concat()
+            let exceeded = block_on(exceeded).unwrap_or_default();
+            let guest = args
+                .vm
+                .and_then(|vm| TaggedGuest::read(layout, &loaded.settings, vm));
+            OnNode {
+                warnings: [missing_secrets(loaded), exceeded].concat(),
+                guest: guest.unwrap_or_default(),
+            }
         }
-        Err(_) => Vec::new(),
+        Err(_) => OnNode::default(),
     };
 
-    let result = match check(&args, &in_use, shared, &in_use_now, format, out) {
+    let result = match check(&args, &in_use, shared, &on_node, format, out) {
         Err(CheckError::Print(e)) => return Ok(ended(Err(e))),
         result => result?,
     };
@@ -183,15 +194,15 @@ pub fn run(
     format: OutputFormat,
     out: &mut dyn Write,
 ) -> Result<CheckResult, CheckError> {
-    check(args, in_use, cluster, &|_| Vec::new(), format, out)
+    check(args, in_use, cluster, &|_| OnNode::default(), format, out)
 }
 
-/// As [`run`], with the warnings that `more` finds in settings that can be used.
+/// As [`run`], with the findings of `on_node` for settings that can be used.
 fn check(
     args: &CheckConfig,
     in_use: &Path,
     cluster: Option<(&Path, &str)>,
-    more: &dyn Fn(&ValidConfig<notify::Settings>) -> Vec<Fault>,
+    on_node: &dyn Fn(&ValidConfig<notify::Settings>) -> OnNode,
     format: OutputFormat,
     out: &mut dyn Write,
 ) -> Result<CheckResult, CheckError> {
@@ -209,9 +220,13 @@ fn check(
             Ok(CheckResult::Valid)
         }
         Ok(mut loaded) => {
-            let more = more(&loaded);
-            loaded.warnings.extend(more);
-            usable(args, file, cluster, &loaded, format, out)
+            let OnNode {
+                warnings,
+                mut guest,
+            } = on_node(&loaded);
+            loaded.warnings.extend(warnings);
+            guest.profile = args.profile.clone().or(guest.profile);
+            usable(args, file, cluster, &loaded, &guest, format, out)
         }
         Err(error) => {
             // For a file of an old tool, the text output recommends the import instead of listing the faults.
@@ -249,6 +264,7 @@ fn usable(
     file: &Path,
     cluster: Option<(&Path, &str)>,
     loaded: &ValidConfig<notify::Settings>,
+    guest: &TaggedGuest,
     format: OutputFormat,
     out: &mut dyn Write,
 ) -> Result<CheckResult, CheckError> {
@@ -259,7 +275,7 @@ fn usable(
     let (effective, windows) = match args.vm {
         None => (loaded.provenance.node().to_vec(), Vec::new()),
         Some(id) => {
-            let vm = loaded.provenance.vm(id, args.profile.as_deref(), at);
+            let vm = loaded.provenance.vm(id, guest.profile.as_deref(), at);
             let vm = vm.map_err(|error| CheckError::NoProfile(error, profiles(loaded)))?;
             (vm.settings, vm.windows)
         }
@@ -282,7 +298,7 @@ fn usable(
     format.print(out, &report, |out| {
         print_findings(out, &loaded.source, &loaded.warnings, "warning")?;
         print_summary(out, &report, loaded)?;
-        print_heading(out, args, loaded)?;
+        print_heading(out, args, loaded, guest)?;
         print_table(out, &report.effective)?;
         print_windows(out, &report.windows, zone, at)
     })?;

@@ -17,7 +17,7 @@ use super::release::ReleaseResult;
 use super::releases::Releases;
 use crate::act::Executor;
 use crate::api::{Answer, ApiProblem, Request};
-use crate::model::{Change, ChangeResult, HandOverGap, Hold, VmId};
+use crate::model::{Change, ChangeResult, GuestKind, HandOverGap, Hold, VmId};
 use crate::record::{HourlyWarnings, OpenRelease};
 
 pub(super) use records::{DETAIL_MAX, command_event, outcome};
@@ -176,7 +176,7 @@ impl Commands {
             let now = executor.still_running();
             self.still_running.retain(|vm| now.contains(vm));
         }
-        let releases = self.releases.all().into_iter().map(|open| open.vmid);
+        let releases = self.releases.reasons().map(|(vm, _)| vm);
         let others = self.preparing.iter().chain(&self.still_running).copied();
         releases.chain(others).collect()
     }
@@ -203,14 +203,21 @@ impl Commands {
     }
 
     /// The unfinished releases.
-    pub(super) fn open_releases(&self) -> Vec<OpenRelease> {
-        self.releases.all()
+    pub(super) fn open_releases(&self, kind_of: impl Fn(VmId) -> GuestKind) -> Vec<OpenRelease> {
+        self.releases.all(kind_of)
     }
 
     /// Adds a hold for each VM that is being released or on which an earlier `qm` is still running.
     pub(super) fn hold(&self, holds: &mut BTreeMap<VmId, Hold>) {
-        let releases = self.releases.all().into_iter();
-        holds.extend(releases.map(|open| (open.vmid, Hold::Release { why: open.why })));
+        let releases = self.releases.reasons();
+        holds.extend(releases.map(|(vm, why)| {
+            (
+                vm,
+                Hold::Release {
+                    why: why.to_owned(),
+                },
+            )
+        }));
         let left = self.still_running.iter();
         holds.extend(left.map(|vm| {
             let why = HandOverGap::EarlierChange;

@@ -241,7 +241,9 @@ impl Agent {
     pub(super) fn state_after(&self, snapshot: &Snapshot, plan: &Plan) -> State {
         let last = |vm, resource| self.last.get(&(vm, resource)).cloned();
         State {
-            releases: self.commands.open_releases(),
+            releases: self
+                .commands
+                .open_releases(|vm| self.observer.vm_ref(vm).kind),
             problems: self.watch.lasting_problems(),
             ..State::new(self.agent_state(snapshot), snapshot, plan, last)
         }

@@ -313,7 +313,9 @@ impl Agent {
 
     /// Publishes the unfinished releases at once.
     fn show_releases(&mut self) {
-        let releases = self.commands.releases.all();
+        let releases = self
+            .commands
+            .open_releases(|vm| self.observer.vm_ref(vm).kind);
         // A change copies the whole state.
         if self
             .shown

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::api::{Answer, ApiProblem, Request};
 use crate::host::{self, LoadResult, OnDamage};
-use crate::model::{Actor, Moment, VmId};
+use crate::model::{Actor, GuestKind, Moment, VmId};
 use crate::present::detail;
 use crate::record::{HourlyWarnings, OpenRelease, without_numbers};
 
@@ -140,10 +140,18 @@ impl Releases {
         open.map(|(vm, _)| *vm).collect()
     }
 
-    /// All releases, for the state file and the decisions.
-    pub(super) fn all(&self) -> Vec<OpenRelease> {
+    /// The guests that are being released, each with the reason why its release is not finished.
+    pub(super) fn reasons(&self) -> impl Iterator<Item = (VmId, &str)> {
+        self.open
+            .iter()
+            .map(|(vm, release)| (*vm, release.waits_for()))
+    }
+
+    /// All releases, for the state file. `kind_of` looks up the kind of a guest.
+    pub(super) fn all(&self, kind_of: impl Fn(VmId) -> GuestKind) -> Vec<OpenRelease> {
         let open = self.open.iter().map(|(vm, release)| OpenRelease {
             vmid: *vm,
+            kind: kind_of(*vm),
             by: release.stored.by.clone(),
             since: release.stored.since,
             why: release.waits_for().to_owned(),

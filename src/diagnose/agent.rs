@@ -41,7 +41,7 @@ pub(crate) fn holds(state: &State, now: Moment) -> Vec<String> {
     }
     for release in &state.releases {
         let (vm, by, why) = (release.vmid, &release.by, &release.why);
-        let kind = state.kind(vm);
+        let kind = release.kind;
         lines.push(format!(
             "{kind} {vm} is being released by {by}; not finished yet: {why}; `vm-autoscale release {vm} --cancel` \
              cancels the release"

@@ -9,6 +9,7 @@ mod maximums;
 mod opt_in;
 mod report;
 mod secrets;
+mod tagged;
 mod unused;
 
 pub(crate) use agent::{holds, inactivity_reason};
@@ -16,6 +17,7 @@ pub(crate) use maximums::exceeded_maximums;
 pub(crate) use opt_in::unknown_profile;
 pub(crate) use report::{Report, Summary};
 pub(crate) use secrets::missing_secrets;
+pub(crate) use tagged::TaggedGuest;
 pub(crate) use unused::unused_vmids;
 
 use crate::pve::health::Check;

@@ -309,7 +309,7 @@ impl Settings {
         if self.select.excluded(vm).is_some() {
             return Selection::No;
         }
-        let tagged = self.profile_in_tags(self.select.trusted(vm));
+        let tagged = self.tagged_profile(vm);
         if tagged.is_none() && self.select.listed(vm).is_none() {
             return Selection::No;
         }
@@ -347,6 +347,11 @@ impl Settings {
                 None => Err(missing()),
             },
         }
+    }
+
+    /// The profile that the trusted tags of `vm` select.
+    pub fn tagged_profile<'t>(&self, vm: &'t Candidate<'_>) -> Option<&'t str> {
+        self.profile_in_tags(self.select.trusted(vm))
     }
 
     /// The profile that `tags` select. A tag with a profile name has precedence over a plain tag, which selects

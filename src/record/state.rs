@@ -75,6 +75,9 @@ pub struct LastingProblem {
 pub struct OpenRelease {
     /// The VM.
     pub vmid: VmId,
+    /// VM or container.
+    #[serde(default)]
+    pub kind: GuestKind,
     /// The user that requested the release.
     pub by: Actor,
     /// The time of the request.

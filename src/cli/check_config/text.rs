@@ -9,6 +9,7 @@ use crate::cli::table::for_terminal;
 use crate::config::{
     self, Effective, EffectiveWindow, Fault, LoadError, Origin, Source, ValidConfig,
 };
+use crate::diagnose::TaggedGuest;
 use crate::model::{Moment, Zone};
 use crate::notify;
 use crate::present::counted;
@@ -81,6 +82,7 @@ pub(super) fn print_heading(
     out: &mut dyn Write,
     args: &CheckConfig,
     loaded: &ValidConfig<notify::Settings>,
+    guest: &TaggedGuest,
 ) -> io::Result<()> {
     match args.vm {
         None => {
@@ -90,13 +92,17 @@ pub(super) fn print_heading(
             out.write_all(for_terminal(&heading).as_bytes())
         }
         Some(id) => {
-            writeln!(out, "\nSettings of VM {id} while it is managed:")?;
+            writeln!(
+                out,
+                "\nSettings of {} {id} while it is managed:",
+                guest.kind
+            )?;
             let mut excluded = loaded.settings.select.exclude.iter();
             if excluded.any(|entry| entry.includes_id(id)) {
-                writeln!(out, "(select.exclude lists this VM: it is not managed)")?;
+                writeln!(out, "(select.exclude lists this guest: it is not managed)")?;
             }
             let own = loaded.settings.vms.get(&id);
-            let open = own.is_none_or(|vm| vm.profile.is_none()) && args.profile.is_none();
+            let open = own.is_none_or(|vm| vm.profile.is_none()) && guest.profile.is_none();
             if open && loaded.settings.profiles.len() > 1 {
                 writeln!(out, "(a tag can select another profile: --profile NAME)")?;
             }

@@ -13,7 +13,40 @@ mod prepare_and_release;
 use crate::support;
 
 use crate::hand::decides;
+use support::container::Ct;
 use support::{Node, QUICK, Vm, eventually};
+
+#[test]
+fn check_config_shows_the_profile_that_the_tag_of_a_guest_selects() {
+    let node = Node::with_containers([Ct::new(200).set("tags", "autoscale-big")]);
+    node.write_config("profiles: {big: {priority: 7}, small: {}}\n");
+    let profile = |more: &[&str]| {
+        let words = ["check-config", "--vm", "200", "--output-format", "json"];
+        node.agent([&words, more].concat()).json()["effective"][0]["value"].clone()
+    };
+    assert_eq!(profile(&[]), "big");
+    assert_eq!(profile(&["--profile", "small"]), "small");
+    let text = node.agent(["check-config", "--vm", "200"]).stdout;
+    assert!(text.contains("Settings of CT 200"), "{text}");
+}
+
+#[test]
+fn an_unfinished_release_calls_a_container_a_container() {
+    let locked = Ct::new(200).set("lock", "backup");
+    let node = Node::with_containers([locked.set("tags", "autoscale")]);
+    node.write_config(QUICK);
+    let daemon = node.daemon();
+    daemon.eventually("the container is managed", has_a_vm);
+    let waiting = node.agent(["release", "200"]).stderr;
+    assert!(waiting.contains("CT 200 is not released yet"), "{waiting}");
+    node.write_config(&format!("select: {{exclude: [200]}}\n{QUICK}"));
+    daemon.signal(nix::sys::signal::Signal::SIGHUP);
+    daemon.eventually("only the release names the container", |state| {
+        !has_a_vm(state) && state["releases"][0]["kind"] == "lxc"
+    });
+    let cancelled = node.agent(["release", "200", "--cancel"]).stdout;
+    assert!(cancelled.contains("release of CT 200"), "{cancelled}");
+}
 
 #[test]
 fn a_vm_that_does_not_exist_is_one_error_for_every_command_of_one_vm() {
