@@ -1,11 +1,13 @@
 //! Sends the requests of commands to the daemon of the node.
 
+use std::io::ErrorKind::{ConnectionRefused, NotFound};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use hyper::Method;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use super::status::read_state;
@@ -49,6 +51,12 @@ pub(super) fn read<T: DeserializeOwned + Send>(layout: &Layout, path: &str) -> O
         Ok(Reply::Done(data)) => Some(data),
         _ => None,
     }
+}
+
+/// Whether no daemon runs. A daemon that hangs still has its socket.
+pub(super) fn is_absent(layout: &Layout) -> bool {
+    let connected = block_on(async { UnixStream::connect(layout.api_socket()).await.map(drop) });
+    matches!(connected, Ok(Err(e)) if [NotFound, ConnectionRefused].contains(&e.kind()))
 }
 
 /// The path of a route for `vm`.
@@ -95,7 +103,7 @@ pub(super) fn send<T: DeserializeOwned>(
     }
     match block_on(client(layout)?.request_json(method, path, &fields))? {
         Err(error @ ClientError::NoAgent(_)) => Err(Failure::from(format!(
-            "{error}; `release`, `pause` and `resume` work without the agent: add --offline"
+            "{error}; `release --all` works without the agent: add --offline"
         ))),
         reply => Ok(reply?),
     }

@@ -1,8 +1,8 @@
 //! Shell completion: the scripts for the shells, and the candidates that the scripts request.
 //!
-//! `vm-autoscale completions SHELL` prints a script; the package installs all three. A script calls the hidden command
-//! `vm-autoscale __complete INDEX -- WORDS…`, which prints a line for each candidate: the word, and a description after
-//! a tab.
+//! `vm-autoscale completions SHELL` prints a script; the package installs those for bash, zsh and fish. These call
+//! the hidden command `vm-autoscale __complete INDEX -- WORDS…`, which prints a line for each candidate: the word, and a
+//! description after a tab.
 
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Arg;
+use clap_complete::aot;
 use clap_complete::engine::{ArgValueCandidates, CompletionCandidate, complete};
 
 use super::{Exit, print};
@@ -27,17 +28,30 @@ pub enum Shell {
     Zsh,
     /// Friendly interactive shell.
     Fish,
+    /// Elvish.
+    Elvish,
+    /// PowerShell.
+    Powershell,
 }
 
 impl Shell {
     /// The completion script.
-    pub fn script(self) -> &'static str {
+    pub fn script(self) -> String {
         match self {
-            Self::Bash => include_str!("../../completions/vm-autoscale.bash"),
-            Self::Zsh => include_str!("../../completions/_vm-autoscale"),
-            Self::Fish => include_str!("../../completions/vm-autoscale.fish"),
+            Self::Bash => include_str!("../../completions/vm-autoscale.bash").to_owned(),
+            Self::Zsh => include_str!("../../completions/_vm-autoscale").to_owned(),
+            Self::Fish => include_str!("../../completions/vm-autoscale.fish").to_owned(),
+            Self::Elvish => generated(aot::Elvish),
+            Self::Powershell => generated(aot::PowerShell),
         }
     }
+}
+
+/// A script that completes commands and options, but no values of the daemon.
+fn generated(shell: impl aot::Generator) -> String {
+    let mut script = Vec::new();
+    aot::generate(shell, &mut super::command(), "vm-autoscale", &mut script);
+    String::from_utf8_lossy(&script).into_owned()
 }
 
 #[derive(Debug, clap::Args)]
@@ -48,7 +62,7 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args) -> Exit {
-    print(args.shell.script())
+    print(&args.shell.script())
 }
 
 /// The request of a completion script.

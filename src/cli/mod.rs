@@ -219,7 +219,7 @@ impl Command {
     fn reads_etc_pve(&self) -> bool {
         match self {
             Self::Status(args) => args.cluster,
-            Self::Prepare(args) => !args.yes,
+            Self::Prepare(args) => !args.yes || args.offline,
             Self::Release(args) => args.offline || args.all,
             Self::Pause(args) => args.offline,
             Self::Resume(args) => args.offline,
@@ -242,6 +242,17 @@ impl Command {
             | Self::CheckConfig(_)
             | Self::Completions(_)
             | Self::Complete(_) => false,
+        }
+    }
+
+    /// The switch `offline` of a command that does the work itself if no daemon runs.
+    fn offline_switch(&mut self) -> Option<&mut bool> {
+        match self {
+            Self::Pause(args) => Some(&mut args.offline),
+            Self::Resume(args) => Some(&mut args.offline),
+            Self::Prepare(args) if args.yes => Some(&mut args.offline),
+            Self::Release(args) if !args.all && !args.cancel => Some(&mut args.offline),
+            _ => None,
         }
     }
 
@@ -269,7 +280,7 @@ pub fn command() -> clap::Command {
 
 /// Runs the command line `args`, whose first element is the name of the program. `importer` runs `import-config`.
 pub fn main(args: impl IntoIterator<Item = OsString>, importer: Importer) -> ExitCode {
-    let cli = match Cli::try_parse_from(args) {
+    let mut cli = match Cli::try_parse_from(args) {
         Ok(cli) => cli,
         Err(error) => return usage::print_clap_error(&error),
     };
@@ -278,6 +289,10 @@ pub fn main(args: impl IntoIterator<Item = OsString>, importer: Importer) -> Exi
         Ok(root) => Layout::new(root),
         Err(e) => return fail(format_args!("--root {:?}: {e}", cli.root)).into(),
     };
+
+    if let Some(offline) = cli.command.offline_switch() {
+        *offline = *offline || agent::is_absent(&layout);
+    }
 
     // Check the preconditions that several commands share.
     if cli.command.reads_etc_pve()

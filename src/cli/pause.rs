@@ -24,7 +24,7 @@ pub(super) struct Args {
         hide_default_value = true
     )]
     reason: String,
-    /// Run without the agent; the agent must be stopped
+    /// Run without the agent, and fail if it runs
     #[arg(long)]
     pub(super) offline: bool,
 }
@@ -34,7 +34,7 @@ pub(super) struct ResumeArgs {
     /// End the pause of the whole cluster
     #[arg(long)]
     cluster: bool,
-    /// Run without the agent; the agent must be stopped
+    /// Run without the agent, and fail if it runs
     #[arg(long)]
     pub(super) offline: bool,
 }

@@ -10,6 +10,7 @@ use crate::api::Prepared;
 use crate::daemon::offline;
 use crate::model::{Start, VmId};
 use crate::paths::Layout;
+use crate::record::logging;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -19,11 +20,18 @@ pub(super) struct Args {
     /// Change the settings; without this option they are only shown
     #[arg(long)]
     pub(super) yes: bool,
+    /// Whether no daemon runs.
+    #[arg(skip)]
+    pub(super) offline: bool,
 }
 
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
     let path = agent::path(layout, args.vm, "prepare");
     let prepared: Prepared = match args.yes {
+        true if args.offline => {
+            let _log = logging::to_journal(layout);
+            block_on(offline::prepare(layout, args.vm))??
+        }
         true => agent::send_command(layout, Method::POST, &path, json!({}))?,
         // Showing the settings needs no agent.
         false => block_on(offline::show_preparation(layout, args.vm))??,

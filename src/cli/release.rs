@@ -35,7 +35,7 @@ pub(super) struct Args {
     cluster: bool,
     /// Cancel a release that is not finished
     #[arg(long, conflicts_with = "offline")]
-    cancel: bool,
+    pub(super) cancel: bool,
     /// Run without the agent; the agent must be stopped
     #[arg(long)]
     pub(super) offline: bool,

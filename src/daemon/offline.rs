@@ -259,9 +259,46 @@ pub fn refusal(layout: &Layout, owner: &NodeName, vm: VmId) -> Option<String> {
 /// # Errors
 /// The VM is not on this node, or cannot be read. The error is a sentence for the user.
 pub async fn show_preparation(layout: &Layout, vm: VmId) -> Result<Prepared, DaemonError> {
+    preparation(None, layout, &node(layout)?, vm).await
+}
+
+/// Makes the settings that [`show_preparation`] shows.
+///
+/// # Errors
+/// A daemon runs, the VM is not on this node or cannot be read, or `qm` failed.
+pub async fn prepare(layout: &Layout, vm: VmId) -> Result<Prepared, DaemonError> {
+    let _lock = instance::lock(layout)?;
     let node = node(layout)?;
+    let qm = Qm::new(layout, CommandLimits::default());
+    let executor = Executor::new(layout.clone(), node.clone(), qm);
+    let config = executor.config(vm).await.unwrap_or_default();
+    let about = VmRef {
+        id: vm,
+        kind: config.kind(),
+        name: config.name,
+        tags: config.tags,
+    };
+    let prepared = preparation(Some(&executor), layout, &node, vm).await;
+    let answer = match &prepared {
+        Ok(prepared) => Ok(Answer::Prepared(prepared.clone())),
+        Err(why) => Err(ApiProblem::new(ProblemCode::Failed, why.to_string())),
+    };
+    let order = Command::Prepare {
+        vmid: vm,
+        dry_run: false,
+    };
+    record(layout, &node, Some(about), order, &answer);
+    prepared
+}
+
+async fn preparation(
+    executor: Option<&Executor>,
+    layout: &Layout,
+    node: &NodeName,
+    vm: VmId,
+) -> Result<Prepared, DaemonError> {
     let settings = cluster::read_active_settings::<notify::Settings>(layout)?.settings;
-    prepare::prepare(None, layout, &node, &settings, vm)
+    prepare::prepare(executor, layout, node, &settings, vm)
         .await
         .map_err(DaemonError::Node)
 }

@@ -89,19 +89,16 @@ fn without_an_agent_each_command_says_so_and_offline_does_without() {
     let node = Node::with([Vm::new(101).cores(8).vcpus(1).cpu(6.0)]);
     node.write_config(QUICK);
     for command in [
-        vec!["pause"],
-        vec!["resume"],
         vec!["apply", "101"],
         vec!["manage", "101"],
-        vec!["prepare", "101", "--yes"],
-        vec!["release", "101"],
+        vec!["release", "--all"],
         vec!["release", "101", "--cancel"],
     ] {
         let run = node.agent(&command);
         assert_eq!(run.code, Some(1), "{command:?}: {run:?}");
         for part in [
             "the agent does not run on this node",
-            "`release`, `pause` and `resume` work without the agent: add --offline",
+            "`release --all` works without the agent: add --offline",
         ] {
             assert!(run.stderr.contains(part), "{run:?}");
         }
