@@ -1,9 +1,9 @@
 //! The checks of one guest: its settings, its levers, and its pending options.
 
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use crate::cluster::{self, Mounted};
-use crate::model::{GuestKind, NodeName, Selection, Settings, Start, VmId, VmName};
+use crate::model::{GuestKind, NodeName, Selection, Setting, Settings, Start, VmId, VmName};
 use crate::observe::{Inspection, inspect};
 use crate::paths::Layout;
 use crate::pve::{Datacenter, VmConfig, VmList, pmxcfs, set_command};
@@ -16,7 +16,7 @@ pub(crate) struct VmFindings {
     pub(crate) kind: GuestKind,
     #[serde(skip)]
     pub(crate) name: VmName,
-    #[serde(flatten, skip_serializing_if = "Option::is_none")]
+    #[serde(flatten, serialize_with = "with_unlock")]
     pub(crate) found: Option<Inspection>,
     /// Why the agent cannot manage the VM, one sentence each.
     pub(crate) faults: Vec<String>,
@@ -25,6 +25,24 @@ pub(crate) struct VmFindings {
     /// Whether the checks of the agent name a problem of the VM.
     #[serde(skip)]
     pub(super) has_problem: bool,
+}
+
+/// Adds the key `unlock` to an inspection: the advised options without their reasons.
+fn with_unlock<S: Serializer>(
+    found: &Option<Inspection>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    #[derive(Serialize)]
+    struct WithUnlock<'a> {
+        #[serde(flatten)]
+        found: &'a Inspection,
+        unlock: Vec<Setting>,
+    }
+    let found = found.as_ref().map(|found| WithUnlock {
+        found,
+        unlock: found.advice.settings(),
+    });
+    found.serialize(serializer)
 }
 
 impl VmFindings {

@@ -1,6 +1,7 @@
 //! The report about each setting of the old file.
 
-use serde::Serialize;
+use serde::ser::SerializeStruct;
+use serde::{Serialize, Serializer};
 use strum::VariantArray;
 
 use vm_autoscale::config::{Fault, FaultKind};
@@ -47,7 +48,7 @@ pub(crate) fn counts(lines: &[Line]) -> String {
 }
 
 /// A line of the report, without secrets.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Line {
     /// The line in the old file; `None` if no single line is the source, as for a default of the old tool.
     pub(crate) line: Option<usize>,
@@ -62,6 +63,29 @@ pub(crate) struct Line {
     pub(crate) value: Option<String>,
     /// An explanation.
     pub(crate) why: Option<String>,
+}
+
+impl Serialize for Line {
+    /// The result is also in the key `fate`, its name in the first release.
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self {
+            line,
+            result,
+            old,
+            new,
+            value,
+            why,
+        } = self;
+        let mut fields = serializer.serialize_struct("Line", 7)?;
+        fields.serialize_field("line", line)?;
+        fields.serialize_field("result", result)?;
+        fields.serialize_field("fate", result)?;
+        fields.serialize_field("old", old)?;
+        fields.serialize_field("new", new)?;
+        fields.serialize_field("value", value)?;
+        fields.serialize_field("why", why)?;
+        fields.end()
+    }
 }
 
 impl Line {

@@ -13,4 +13,7 @@ pub struct KnownPeak {
     pub days: String,
     /// The usual need.
     pub needs: Amount,
+    /// Whether the agent grows the guest before the peak. It does so for each peak that it lists.
+    #[serde(default)]
+    pub followed: bool,
 }

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
-use serde::Serialize;
+use serde::ser::{Serialize, SerializeStruct, Serializer};
 
 use super::{Pvesh, pmxcfs};
 use crate::host::Threads;
@@ -18,12 +18,23 @@ use crate::paths::Layout;
 const OLDEST: u32 = 8;
 
 /// The result of one check.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Check {
     /// Whether the check found no problem.
     pub ok: bool,
     /// The finding, with the remedy if there is a problem.
     pub message: String,
+}
+
+impl Serialize for Check {
+    /// The message is also in the key `told`, its name in the first release.
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut fields = serializer.serialize_struct("Check", 3)?;
+        fields.serialize_field("ok", &self.ok)?;
+        fields.serialize_field("message", &self.message)?;
+        fields.serialize_field("told", &self.message)?;
+        fields.end()
+    }
 }
 
 impl Check {

@@ -103,6 +103,7 @@ fn the_peaks_of_the_day_are_listed() {
         at: "09:00".to_owned(),
         days: "mon tue wed thu fri".to_owned(),
         needs: Resource::Cpu.amount(5.2),
+        followed: true,
     }];
     let text = text(&state, &state.vms[0], &[], NOW);
     assert!(

@@ -211,6 +211,7 @@ impl Forecast {
                 false => Days::WEEKEND.to_string(),
             },
             needs: resource.amount(expected),
+            followed: true,
         };
         rises.into_iter().map(describe).collect()
     }
