@@ -81,10 +81,16 @@ fn from_agent(args: &Args, from: Option<Moment>, layout: &Layout) -> Option<Vec<
 fn from_files(args: &Args, from: Option<Moment>, layout: &Layout) -> Result<Vec<Event>, String> {
     let directory = layout.data_dir();
     let unreadable = |e| format!("the history in {} cannot be read: {e}", directory.display());
-    let (mut events, damaged) = history::read(&directory).map_err(unreadable)?;
-    if damaged > 0 {
-        let lines = counted(damaged, "damaged line");
+    let (mut events, skipped) = history::read(&directory).map_err(unreadable)?;
+    if skipped.damaged > 0 {
+        let lines = counted(skipped.damaged, "damaged line");
         print_stderr(format_args!("the history has {lines}, not shown here"));
+    }
+    if skipped.unknown > 0 {
+        let unknown = counted(skipped.unknown, "event");
+        print_stderr(format_args!(
+            "the history has {unknown} of an unknown format; only the version that wrote them shows them"
+        ));
     }
     events.retain(|event| {
         args.vm

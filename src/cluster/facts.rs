@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::host::clock;
 use crate::model::{
-    Amount, ChangeResult, LearnedState, Lever, MOST_CHANGES, Moment, NodeName, OwnerSettings,
-    Resource, SizeOption, VmId, sanitize,
+    Amount, ChangeResult, DecodeError, Format, LearnedState, Lever, MOST_CHANGES, Moment, NodeName,
+    OwnerSettings, Resource, SizeOption, Stored, VmId, sanitize,
 };
 use crate::pve::{VmConfig, read_notes};
 
@@ -19,8 +19,6 @@ use super::edits::Edit;
 use super::files::{FilesError, SharedFiles, facts_path};
 use super::notes;
 
-/// The version of the file format.
-const FACTS_VERSION: u32 = 1;
 const DAY_MINUTES: i64 = 24 * 60;
 
 /// The shared data could not be read or written.
@@ -97,12 +95,16 @@ pub struct VmFacts {
     learned: Option<LearnedState>,
 }
 
+impl Stored for VmFacts {
+    const FORMAT: Format = Format::Facts;
+}
+
 impl VmFacts {
     /// The data of a VM that no agent has changed, with the configuration `config` at `now`. The `notes` show whether
     /// the VM is a copy of a VM that an agent has changed.
     pub fn new(owner: NodeName, config: &VmConfig, notes: &str, now: Moment) -> Self {
         Self {
-            version: FACTS_VERSION,
+            version: Format::Facts.version(),
             owner,
             term: 1,
             written: now,
@@ -120,26 +122,18 @@ impl VmFacts {
     /// # Errors
     /// The file exists but cannot be read or parsed.
     pub fn read(files: &impl SharedFiles, vm: VmId) -> Result<Option<Self>, FactsError> {
-        /// The part that all versions of the file have.
-        #[derive(Deserialize)]
-        struct VersionHeader {
-            version: u32,
-        }
         let path = facts_path(vm);
         let Some(text) = files.read_settled(&path)? else {
             return Ok(None);
         };
-        let damaged = |e: &serde_json::Error| FactsError::Damaged {
-            path: path.clone(),
-            why: sanitize(&e.to_string(), 120),
-        };
-        let any: VersionHeader = serde_json::from_str(&text).map_err(|e| damaged(&e))?;
-        if any.version > FACTS_VERSION {
-            return Err(FactsError::Later { path });
+        match Self::decode(text) {
+            Ok(facts) => Ok(Some(facts)),
+            Err(DecodeError::Unknown(_)) => Err(FactsError::Later { path }),
+            Err(DecodeError::Damaged(e)) => Err(FactsError::Damaged {
+                path,
+                why: sanitize(&e.to_string(), 120),
+            }),
         }
-        serde_json::from_str(&text)
-            .map(Some)
-            .map_err(|e| damaged(&e))
     }
 
     /// The shared data of `vm`, or the data in its notes if it is a copy. `None` if no agent has changed the VM.
@@ -275,7 +269,7 @@ impl VmFacts {
     /// # Errors
     /// The file cannot be written.
     pub fn write(&self, files: &impl SharedFiles, vm: VmId) -> Result<(), FilesError> {
-        files.replace(&facts_path(vm), &serde_json::to_string(self)?)
+        files.replace(&facts_path(vm), &self.encode()?)
     }
 
     /// The same data after `node` took the VM over at `now`.

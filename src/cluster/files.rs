@@ -5,7 +5,7 @@
 
 use serde::de::DeserializeOwned;
 
-use crate::model::{NodeName, VmId};
+use crate::model::{Format, NodeName, VmId};
 
 /// The reason why a shared file could not be read or changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -110,6 +110,17 @@ pub(super) fn read_list<T: DeserializeOwned>(
     let missing = || FilesError::NotMounted(format!("/etc/pve/{name} is missing"));
     let text = files.read(name)?.ok_or_else(missing)?;
     serde_json::from_str(&text).map_err(|e| FilesError::Failed(format!("/etc/pve/{name}: {e}")))
+}
+
+/// Checks that the file `path` may be replaced or removed. A missing or unreadable file may.
+pub(super) fn check_format(
+    files: &impl SharedFiles,
+    path: &str,
+    format: Format,
+) -> Result<(), FilesError> {
+    let text = files.read(path).ok().flatten().unwrap_or_default();
+    let checked = format.check(text);
+    checked.map_err(|e| FilesError::Failed(format!("/etc/pve/{path} cannot be used: {e}")))
 }
 
 /// The directory of the agents.

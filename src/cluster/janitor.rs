@@ -8,13 +8,14 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Day, Moment, NodeName, VmId};
+use crate::model::{Day, DecodeError, Format, Moment, NodeName, Stored, VmId};
 use crate::pve::VmList;
 
 use super::daily;
 use super::facts::VmFacts;
 use super::files::{
-    FilesError, NODES, SHARED, SharedFiles, USERS, VMS, facts_path, read_list, report_path,
+    FilesError, NODES, SHARED, SharedFiles, USERS, VMS, check_format, facts_path, read_list,
+    report_path,
 };
 use super::lock::Lock;
 use super::release_requests;
@@ -33,6 +34,10 @@ const SWEEP_EVERY: Duration = Duration::from_secs(24 * 3600);
 struct LastSweep {
     at: Moment,
     by: NodeName,
+}
+
+impl Stored for LastSweep {
+    const FORMAT: Format = Format::Sweep;
 }
 
 /// The state of the clean-up of this agent.
@@ -172,23 +177,22 @@ fn sweep(
     };
     let removed = remove(files, &leftover.vms, |owner| !lives(owner))?;
     for name in reports.keys().filter(|name| !is_node(name)) {
-        files.remove(&report_path(name))?;
+        if check_format(files, &report_path(name), Format::Report).is_ok() {
+            files.remove(&report_path(name))?;
+        }
     }
     for path in &leftover.litter {
         files.remove(path)?;
     }
 
     let by = node.clone();
-    files.replace(
-        &marker(),
-        &serde_json::to_string(&LastSweep { at: now, by })?,
-    )?;
+    files.replace(&marker(), &LastSweep { at: now, by }.encode()?)?;
     // The summary is reported at most once. If the agent fails here, the next summary comes tomorrow. After the first
     // installation there is no day to report.
     let day = || daily::day(files, &read_list(files, ".vmlist")?, now);
     Ok(CleanUpResult {
         removed,
-        day: before.map(|_| day()),
+        day: before.and_then(Result::ok).map(|_| day()),
     })
 }
 
@@ -196,17 +200,25 @@ fn marker() -> String {
     format!("{SHARED}/sweep.json")
 }
 
-fn last_sweep(files: &impl SharedFiles) -> Result<Option<LastSweep>, FilesError> {
+/// The content of the file, if there is one.
+type Marker = Option<Result<LastSweep, DecodeError>>;
+
+fn last_sweep(files: &impl SharedFiles) -> Result<Marker, FilesError> {
     let text = files.read_settled(&marker())?;
-    Ok(text.and_then(|text| serde_json::from_str(&text).ok()))
+    Ok(text.map(LastSweep::decode))
 }
 
 /// Whether there was no sweep in the last day. A time more than a day in the future comes from a wrong clock and does
 /// not count.
-fn is_due(last: &Option<LastSweep>, now: Moment) -> bool {
+fn is_due(last: &Marker, now: Moment) -> bool {
     let current =
         |swept: &LastSweep| swept.at <= now + SWEEP_EVERY && now.since(swept.at) < SWEEP_EVERY;
-    !last.as_ref().is_some_and(current)
+    match last {
+        Some(Ok(swept)) => !current(swept),
+        // The agents of the version that wrote the file do the duties.
+        Some(Err(DecodeError::Unknown(_))) => false,
+        Some(Err(DecodeError::Damaged(_))) | None => true,
+    }
 }
 
 /// Removes the shared data of the VMs in `gone` whose last owner `chosen` accepts.

@@ -5,9 +5,9 @@ use std::path::Path;
 
 use crate::host::ReadError;
 use crate::host::file::read_text_up_to;
-use crate::model::{Moment, Pause, REASON_MAX, sanitize};
+use crate::model::{DecodeError, Format, Moment, Pause, REASON_MAX, Stored, sanitize};
 
-use super::files::{FilesError, PAUSE, SharedFiles};
+use super::files::{FilesError, PAUSE, SharedFiles, check_format};
 use super::mounted::file_existed;
 
 /// The largest part of a pause file that is read, in bytes.
@@ -42,8 +42,8 @@ pub fn for_cluster(files: &impl SharedFiles) -> Result<Option<Pause>, FilesError
 /// # Errors
 /// The file cannot be written.
 pub fn pause_cluster(files: &impl SharedFiles, pause: &Pause) -> Result<(), FilesError> {
-    let text = serde_json::to_string(pause)?;
-    files.replace(PAUSE, &(text + "\n"))
+    check_format(files, PAUSE, Format::Pause)?;
+    files.replace(PAUSE, &(pause.encode()? + "\n"))
 }
 
 /// Resumes the cluster. Returns whether it was paused.
@@ -51,6 +51,7 @@ pub fn pause_cluster(files: &impl SharedFiles, pause: &Pause) -> Result<(), File
 /// # Errors
 /// The file cannot be removed: the pause continues.
 pub fn resume_cluster(files: &impl SharedFiles) -> Result<bool, FilesError> {
+    check_format(files, PAUSE, Format::Pause)?;
     files.remove(PAUSE)
 }
 
@@ -95,7 +96,7 @@ pub fn pause_node(path: &Path, pause: &Pause) -> io::Result<()> {
 /// # Errors
 /// The file cannot be removed: the pause continues.
 pub fn resume_node(path: &Path) -> io::Result<bool> {
-    file_existed(std::fs::remove_file(path))
+    file_existed(crate::host::remove_stored(path, Format::Pause))
 }
 
 /// The pause that the agent assumes because of a file. Its `description` is longer than the name of a user.
@@ -107,9 +108,12 @@ fn assumed_pause(description: &str) -> Pause {
 }
 
 fn parse_pause(text: &str, path: &str) -> Pause {
-    match serde_json::from_str::<Pause>(text) {
+    match Pause::decode(text) {
         Ok(pause) => Pause::new(&pause.by, pause.since, &pause.reason, pause.cluster),
-        Err(_) => assumed_pause(&format!("the file {path}")),
+        Err(DecodeError::Unknown(_)) => {
+            assumed_pause(&format!("the file {path}, which has an unknown format"))
+        }
+        Err(DecodeError::Damaged(_)) => assumed_pause(&format!("the file {path}")),
     }
 }
 

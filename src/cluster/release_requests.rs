@@ -5,9 +5,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Actor, Moment, NodeName, VmId};
+use crate::model::{Actor, DecodeError, Format, Moment, NodeName, Stored, VmId};
 
-use super::files::{FilesError, SHARED, SharedFiles, config_path, container_path};
+use super::files::{FilesError, SHARED, SharedFiles, check_format, config_path, container_path};
 
 /// A request to release a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,6 +16,10 @@ pub struct ReleaseRequest {
     pub by: Actor,
     /// The time of the request.
     pub since: Moment,
+}
+
+impl Stored for ReleaseRequest {
+    const FORMAT: Format = Format::ReleaseRequest;
 }
 
 /// The directory of the requests.
@@ -36,17 +40,18 @@ pub fn request_release(
     vm: VmId,
     request: &ReleaseRequest,
 ) -> Result<(), FilesError> {
-    let text = serde_json::to_string(request).map_err(|e| FilesError::Failed(e.to_string()))?;
-    files.replace(&path(vm), &text)
+    check_format(files, &path(vm), Format::ReleaseRequest)?;
+    files.replace(&path(vm), &request.encode()?)
 }
 
-/// Removes the request for `vm`. Returns whether there was one.
+/// Removes the request for `vm`. Returns whether there was one. A file of an unknown format is no request, and stays.
 ///
 /// # Errors
 /// The request cannot be removed and is still valid.
 pub fn end_release(files: &impl SharedFiles, vm: VmId) -> Result<bool, FilesError> {
     match files.read(&path(vm)) {
         Ok(None) => Ok(false),
+        Ok(Some(text)) if Format::ReleaseRequest.check(&text).is_err() => Ok(false),
         // An unreadable file also counts as a request.
         Ok(Some(_)) | Err(_) => files.remove(&path(vm)),
     }
@@ -71,10 +76,14 @@ pub(super) fn for_node(
         let Some(text) = files.read(&path(vm)).unwrap_or(Some(String::new())) else {
             continue;
         };
-        let request = serde_json::from_str(&text).unwrap_or(ReleaseRequest {
-            by: Actor::Root,
-            since: Moment::default(),
-        });
+        let request = match ReleaseRequest::decode(text) {
+            Ok(request) => request,
+            Err(DecodeError::Unknown(_)) => continue,
+            Err(DecodeError::Damaged(_)) => ReleaseRequest {
+                by: Actor::Root,
+                since: Moment::default(),
+            },
+        };
         requests.push((vm, request));
     }
     Ok(requests)

@@ -4,12 +4,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Amount, BudgetUse, Moment, NodeName, VmId, sanitize};
+use crate::model::{Amount, BudgetUse, Format, Moment, NodeName, Stored, VmId, sanitize};
 
 use super::files::{FilesError, NODES, SharedFiles, report_path};
 
-/// The version of the file format.
-const REPORT_VERSION: u32 = 1;
 /// The time between two reports. A start, a stop and a new or rejected configuration are reported at once.
 const REPORT_EVERY: Duration = Duration::from_secs(3600);
 /// The longest problem in a report, in characters.
@@ -76,11 +74,15 @@ pub struct LoadSum {
     pub allocation: Amount,
 }
 
+impl Stored for AgentReport {
+    const FORMAT: Format = Format::Report;
+}
+
 impl AgentReport {
     /// The report of an agent that runs.
     pub fn new(agent: &str, started: Moment, config: String, problem: Option<&str>) -> Self {
         Self {
-            version: REPORT_VERSION,
+            version: Format::Report.version(),
             agent: agent.to_owned(),
             running: true,
             started,
@@ -125,7 +127,7 @@ impl AgentReport {
         now.since(self.written) <= REPORT_EVERY * 2 + Duration::from_secs(300)
     }
 
-    /// The reports of all nodes. A report that cannot be parsed is `None`.
+    /// The reports of all nodes. A report that is damaged or has an unknown format is `None`.
     ///
     /// # Errors
     /// The shared files could not be read.
@@ -136,7 +138,7 @@ impl AgentReport {
                 continue;
             };
             if let Some(text) = files.read_settled(&report_path(&node))? {
-                reports.push((node, serde_json::from_str(&text).ok()));
+                reports.push((node, Self::decode(text).ok()));
             }
         }
         Ok(reports)
@@ -175,7 +177,7 @@ impl Reporter {
                 written: now,
                 ..report
             };
-            files.replace(&report_path(node), &serde_json::to_string(&report)?)?;
+            files.replace(&report_path(node), &report.encode()?)?;
             self.written = Some((at, report));
         }
         Ok(())

@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use crate::config::{self, LoadError, NotifySection, ValidConfig};
 use crate::host::clock;
 use crate::host::file::read_own;
-use crate::model::Pause;
+use crate::model::{Format, Pause, Stored};
 use crate::paths::Layout;
 
 use super::files::{CONFIG, FilesError, SharedFiles};
@@ -41,6 +41,10 @@ pub struct ActiveSettings<N> {
 #[derive(Serialize, Deserialize)]
 struct LastGood {
     text: Option<String>,
+}
+
+impl Stored for LastGood {
+    const FORMAT: Format = Format::ConfigCopy;
 }
 
 /// Reads the configuration of the cluster, if there is one. Blocks.
@@ -162,9 +166,9 @@ impl SharedSettings {
     }
 }
 
-/// A damaged copy counts as missing.
+/// A copy that is damaged or has an unknown format counts as missing.
 fn last_good(path: &Path) -> Option<LastGood> {
-    serde_json::from_slice(&read_own(path).ok()?).ok()
+    LastGood::decode(read_own(path).ok()?).ok()
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::{NodeName, UserSettings, VmId};
+use crate::model::{DecodeError, Format, NodeName, Stored, UserSettings, VmId};
 use crate::pve::VmConfig;
 
 use super::authorization::{Denied, read_config_text};
@@ -20,10 +20,12 @@ fn read(files: &impl SharedFiles, vm: VmId) -> Result<UserSettings, FilesError> 
     let Some(text) = files.read(&path)? else {
         return Ok(UserSettings::default());
     };
-    serde_json::from_str(&text).map_err(|e| {
-        FilesError::Failed(format!(
+    UserSettings::decode(text).map_err(|e| {
+        FilesError::Failed(match e {
+            DecodeError::Unknown(e) => format!("/etc/pve/{path} cannot be used: {e}"),
+            DecodeError::Damaged(e) => format!(
             "the file with the limits and hints of users is damaged: remove /etc/pve/{path} and set them again ({e})"
-        ))
+        ),})
     })
 }
 
@@ -60,20 +62,22 @@ pub fn change_user_settings<E: From<Denied>>(
     if settings.is_empty() {
         remove_user_settings(files, vm).map_err(Denied::from)?;
     } else if settings != before {
-        let text = serde_json::to_string(&settings).map_err(FilesError::from);
+        let text = settings.encode().map_err(FilesError::from);
         let written = text.and_then(|text| files.replace(&path(vm), &text));
         written.map_err(Denied::from)?;
     }
     Ok(settings)
 }
 
-/// Removes the settings of the users for `vm`.
+/// Removes the settings of the users for `vm`, unless their file has an unknown format.
 ///
 /// # Errors
 /// As far as is known, the file still exists.
 pub fn remove_user_settings(files: &impl SharedFiles, vm: VmId) -> Result<(), FilesError> {
     match files.read(&path(vm))? {
-        Some(_) => files.remove(&path(vm)).map(|_| ()),
-        None => Ok(()),
+        Some(text) if Format::UserSettings.check(&text).is_ok() => {
+            files.remove(&path(vm)).map(|_| ())
+        }
+        Some(_) | None => Ok(()),
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::api::{Answer, ApiProblem, Request};
 use crate::host::{self, LoadResult, OnDamage};
-use crate::model::{Actor, GuestKind, Moment, VmId};
+use crate::model::{Actor, Format, GuestKind, Moment, Stored, VmId};
 use crate::present::detail;
 use crate::record::{HourlyWarnings, OpenRelease, without_numbers};
 
@@ -40,6 +40,10 @@ pub(super) struct StoredRelease {
     pub(super) by: Actor,
     /// The time of the request.
     pub(super) since: Moment,
+}
+
+impl Stored for StoredRelease {
+    const FORMAT: Format = Format::Release;
 }
 
 /// An unfinished release.
@@ -79,7 +83,7 @@ impl Releases {
             let vm = path
                 .file_stem()
                 .and_then(|name| name.to_str()?.parse().ok());
-            match (vm, host::load(&path, on_damage, |_: &StoredRelease| true)) {
+            match (vm, host::load::<StoredRelease>(&path, on_damage)) {
                 (Some(vm), Ok(LoadResult::Value(stored))) => {
                     open.insert(vm, Release::new(stored, None));
                 }
@@ -217,7 +221,7 @@ impl Release {
 
 /// Removes the file of a finished release.
 pub(super) fn remove_release_file(file: &Path) -> io::Result<()> {
-    match fs::remove_file(file) {
+    match host::remove_stored(file, Format::Release) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
         _ => Ok(()),
     }

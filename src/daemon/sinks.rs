@@ -206,6 +206,12 @@ impl Writer {
             journal::write(&entry);
             self.carry_out(WriterTask::Record(entry));
         }
+        for (file, event) in self.commands.read_left() {
+            journal::write(&event);
+            self.carry_out(WriterTask::Record(event));
+            // If the file cannot be removed, the next start records the event again.
+            let _ = std::fs::remove_file(file);
+        }
     }
 
     fn carry_out(&mut self, task: WriterTask) {

@@ -22,7 +22,7 @@ use super::figures::FailureLog;
 use crate::decide::{Learned, VmLearned};
 use crate::host::file::read_lines;
 use crate::host::{self, LoadResult, OnDamage};
-use crate::model::{Boundary, Moment, VmId};
+use crate::model::{Boundary, Format, Moment, Stored, VmId};
 use crate::paths::Layout;
 use crate::record::HourlyWarnings;
 
@@ -69,6 +69,10 @@ struct Line {
     learned: Option<VmLearned>,
 }
 
+impl Stored for Line {
+    const FORMAT: Format = Format::LearnedLine;
+}
+
 impl Line {
     fn for_vm(learned: &Learned, vm: VmId) -> Self {
         Self {
@@ -88,12 +92,13 @@ struct Files {
 
 impl Store {
     /// Loads the stored values. An unusable file is renamed and logged, and the agent starts without learned values. If
-    /// `writes` is false, the store changes no file.
+    /// `writes` is false, or a file has an unknown format, the store changes no file.
     pub(super) fn open(layout: &Layout, writes: bool, failures: &FailureLog) -> (Self, Learned) {
         let files = Files {
             all: layout.data_dir().join("memory.json"),
             changes: layout.data_dir().join("memory.log"),
         };
+        let writes = files.have_known_formats() && writes;
         let learned = files.read_all(OnDamage::for_writer(writes));
         let (tasks, queue) = mpsc::channel(1);
         let store = Self {
@@ -192,9 +197,27 @@ async fn write(mut queue: mpsc::Receiver<SaveTask>, files: Files, failures: Fail
 }
 
 impl Files {
+    /// Logs each file that has an unknown format.
+    fn have_known_formats(&self) -> bool {
+        let mut are_known = true;
+        for (path, format) in [
+            (&self.all, Format::Learned),
+            (&self.changes, Format::LearnedLine),
+        ] {
+            if let Err(unknown) = host::check_format(path, format) {
+                tracing::warn!(
+                    "a restart loses cool-downs and learned values, because {} cannot be used: {unknown}",
+                    path.display()
+                );
+                are_known = false;
+            }
+        }
+        are_known
+    }
+
     fn read_all(&self, on_damage: OnDamage) -> Learned {
         let path = &self.all;
-        let mut learned = match host::load(path, on_damage, Learned::is_current) {
+        let mut learned = match host::load(path, on_damage) {
             Ok(LoadResult::Value(learned)) => learned,
             Ok(LoadResult::Missing) => Learned::default(),
             Ok(LoadResult::SetAside(aside, why)) => {
@@ -218,7 +241,7 @@ impl Files {
         // An incomplete line, written during a crash, is skipped. If the file is missing, there is nothing to add.
         let since = learned.decided();
         let _ = read_lines(&self.changes, |line| {
-            if let Ok(line) = serde_json::from_str::<Line>(line)
+            if let Ok(line) = Line::decode(line)
                 && line.at >= since
             {
                 match line.learned {
@@ -244,7 +267,7 @@ impl Files {
         for line in lines {
             // The line break comes first, so that an earlier incomplete line does not damage this one.
             bytes.push(b'\n');
-            serde_json::to_writer(&mut bytes, line)?;
+            bytes.extend(line.encode()?.into_bytes());
         }
         if let Some(folder) = self.changes.parent() {
             fs::create_dir_all(folder)?;
@@ -360,9 +383,7 @@ mod tests {
         let a_day = |every: Duration| (24 * 3600 / every.as_secs()) as usize;
         let all = serde_json::to_vec(&learned).unwrap().len();
         let lines = learned.vms().map(|vm| Line::for_vm(&learned, vm));
-        let rest: usize = lines
-            .map(|line| serde_json::to_vec(&line).unwrap().len())
-            .sum();
+        let rest: usize = lines.map(|line| line.encode().unwrap().len()).sum();
         let bytes = all * a_day(ALL_EVERY) + rest * (a_day(APPEND_ALL_EVERY) + CHANGES_A_DAY);
         println!("{all} bytes in all, {rest} without policies, {bytes} a day");
         assert!(all > 1_000_000, "{all} bytes: the peaks are missing");

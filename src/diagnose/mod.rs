@@ -3,6 +3,7 @@
 //! Its reads can hang, so only commands call it, never the daemon. The caller passes in the state of the daemon.
 
 mod agent;
+mod formats;
 mod guest;
 mod leftovers;
 mod maximums;

@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use super::agent::check_agent;
+use super::formats::unknown_formats;
 use super::guest::{VmFindings, examine, managed_vms};
 use super::opt_in::{name_opt_in_hint, tag_opt_in_hint};
 use super::{failed, leftovers};
@@ -105,6 +106,7 @@ async fn check_node(layout: &Layout, node: &NodeName, vms: &[VmId]) -> Vec<Check
     let mut checks = health::checks(layout, &pvesh).await;
     let unreadable = unreadable_items(layout, node, |vm| vms.contains(&vm));
     checks.extend(unreadable.into_iter().map(failed));
+    checks.extend(unknown_formats(layout).into_iter().map(failed));
     let ha = HaStatus::read(&Mounted::new(layout.clone()));
     let ha = ha.map_or_else(|e| Some(e.to_string()), |ha| ha.problem());
     checks.extend(ha.map(failed));

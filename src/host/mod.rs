@@ -22,8 +22,8 @@ pub use memory::NodeMemory;
 pub use open_reads::{hanging_read, watch_reads};
 pub use pressure::time_stalled;
 pub use replace::{
-    LoadResult, OnDamage, WriteOptions, load, replace_file, save, set_aside, write_atomic,
-    write_atomic_via,
+    LoadResult, OnDamage, WriteOptions, check_format, load, remove_stored, replace_file, save,
+    set_aside, write_atomic, write_atomic_via,
 };
 pub use systemd::notify_systemd;
 pub use threads::{NoAnswer, Threads};

@@ -5,10 +5,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-
 use super::file::{ReadError, read_own};
+use crate::model::{DecodeError, Format, Stored, UnknownFormat};
 
 /// The options of [`write_atomic`].
 #[derive(Debug, Clone, Copy)]
@@ -88,15 +86,34 @@ pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     write_atomic(path, bytes, how)
 }
 
-/// Replaces the file at `path` with `value` as JSON.
-pub fn save<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
-    replace_file(path, &serde_json::to_vec(value).map_err(io::Error::other)?)
+/// Replaces the file at `path` with `value` as JSON. A file of an unknown format stays, which is an error.
+pub fn save<T: Stored>(path: &Path, value: &T) -> io::Result<()> {
+    check_format(path, T::FORMAT).map_err(io::Error::other)?;
+    replace_file(path, value.encode()?.as_bytes())
+}
+
+/// Removes the file at `path`. A file of an unknown format stays, which is an error.
+pub fn remove_stored(path: &Path, format: Format) -> io::Result<()> {
+    check_format(path, format).map_err(io::Error::other)?;
+    fs::remove_file(path)
+}
+
+/// Checks the version of the file at `path`, which has one object on each line. A missing or unreadable file passes.
+pub fn check_format(path: &Path, format: Format) -> Result<(), UnknownFormat> {
+    // Opening a pipe would wait for a writer.
+    let Some(Ok(bytes)) = path.is_file().then(|| read_own(path)) else {
+        return Ok(());
+    };
+    let mut lines = bytes.split(|&byte| byte == b'\n');
+    // An editor can have spread one object over several lines.
+    format.check(&bytes)?;
+    lines.try_for_each(|line| format.check(line))
 }
 
 /// The result of [`load`].
 #[derive(Debug, PartialEq)]
 pub enum LoadResult<T> {
-    /// The file has a value, and `accept` returned true for it.
+    /// The file has a value.
     Value(T),
     /// There is no file.
     Missing,
@@ -104,7 +121,7 @@ pub enum LoadResult<T> {
     SetAside(PathBuf, String),
 }
 
-/// The way in which [`load`] treats a damaged or rejected file.
+/// The way in which [`load`] treats a damaged file.
 #[derive(Debug, Clone, Copy)]
 pub enum OnDamage {
     /// Renames the file to `<name>.damaged`, so that the next write does not replace it.
@@ -120,17 +137,13 @@ impl OnDamage {
     }
 }
 
-/// Reads JSON from `path`.
-pub fn load<T: DeserializeOwned>(
-    path: &Path,
-    on_damage: OnDamage,
-    accept: impl Fn(&T) -> bool,
-) -> io::Result<LoadResult<T>> {
+/// Reads JSON from `path`. A file of an unknown format is an error, and is never renamed.
+pub fn load<T: Stored>(path: &Path, on_damage: OnDamage) -> io::Result<LoadResult<T>> {
     let why = match read_own(path) {
-        Ok(bytes) => match serde_json::from_slice(&bytes) {
-            Ok(value) if accept(&value) => return Ok(LoadResult::Value(value)),
-            Ok(_) => "the file was written by another version".to_owned(),
-            Err(e) => e.to_string(),
+        Ok(bytes) => match T::decode(bytes) {
+            Ok(value) => return Ok(LoadResult::Value(value)),
+            Err(DecodeError::Unknown(unknown)) => return Err(io::Error::other(unknown)),
+            Err(DecodeError::Damaged(e)) => e.to_string(),
         },
         Err(ReadError::Io { error, .. }) if error.kind() == io::ErrorKind::NotFound => {
             return Ok(LoadResult::Missing);
@@ -154,6 +167,23 @@ pub fn set_aside(path: &Path) -> io::Result<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::UserSettings;
+
+    #[test]
+    fn a_file_of_an_unknown_format_is_not_renamed_replaced_or_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("101.json");
+        let text = "{\n\"format\": 2\n}";
+        fs::write(&path, text).unwrap();
+        for error in [
+            load::<UserSettings>(&path, OnDamage::SetAside).unwrap_err(),
+            save(&path, &UserSettings::default()).unwrap_err(),
+            remove_stored(&path, Format::UserSettings).unwrap_err(),
+        ] {
+            assert!(error.to_string().contains("it has format 2"), "{error}");
+        }
+        assert_eq!(fs::read_to_string(&path).unwrap(), text);
+    }
 
     #[test]
     fn a_temporary_file_of_a_killed_process_is_replaced() {
@@ -169,10 +199,10 @@ mod tests {
     fn a_damaged_file_is_set_aside_and_named() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("memory.json");
-        let load = || load::<u32>(&path, OnDamage::SetAside, |_| true).unwrap();
+        let load = || load::<UserSettings>(&path, OnDamage::SetAside).unwrap();
         assert_eq!(load(), LoadResult::Missing);
-        save(&path, &7).unwrap();
-        assert_eq!(load(), LoadResult::Value(7));
+        save(&path, &UserSettings::default()).unwrap();
+        assert_eq!(load(), LoadResult::Value(UserSettings::default()));
         fs::write(&path, "{\"cut of").unwrap();
         let LoadResult::SetAside(aside, why) = load() else {
             panic!()

@@ -15,6 +15,7 @@ mod event;
 mod figures;
 #[cfg(test)]
 pub(crate) mod fixture;
+mod format;
 mod guest_kind;
 mod hint;
 mod hook;
@@ -62,6 +63,7 @@ pub use event::{Day, Event, EventKind, Severity, VmRef};
 pub use figures::{
     Ages, Boundary, Failures, Figures, Slots, TICK_LIMITS, TickTimes, UnresponsiveParts,
 };
+pub use format::{DecodeError, Format, Stored, UnknownFormat};
 pub use guest_kind::GuestKind;
 pub use hint::{Hint, LONGEST_HINT, REMEMBERED, RequestKey};
 pub use hook::Hook;
@@ -85,7 +87,7 @@ pub use problem::{Problem, ProblemEnd};
 pub use program::{Argv, ProgramAnswer, ProgramQuestion, command_line};
 pub use quantity::{Cores, Mib, Percent, QuantityError, Ratio};
 pub use reading::{LONGEST_GAP, Reading, Source};
-pub use reason::Reason;
+pub use reason::{Reason, RecentNeed};
 pub use release_warning::ReleaseWarning;
 pub use schedule::{CurrentSettings, Days, Overrides, TimeOfDay, Window, Zone};
 pub use select::{Candidate, Membership, Select, TrustTags, VmPattern};

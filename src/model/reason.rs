@@ -117,13 +117,12 @@ pub enum Reason {
     },
     /// The need was below the allocation for long enough.
     CalmedDown {
-        /// The present need.
-        need: Amount,
-        /// The highest need of the last `within`.
-        peak: Amount,
-        /// The time for which the policy keeps a peak.
-        #[serde(with = "crate::model::seconds")]
-        within: Duration,
+        /// The size that is enough. Some stored events lack it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        enough: Option<Amount>,
+        /// The figures behind this size. The events of the first release lack them.
+        #[serde(flatten)]
+        recent: Option<RecentNeed>,
     },
     /// The guest has more than it needs now, and the node has no room for another guest that needs it.
     GivesWay {
@@ -387,6 +386,18 @@ pub enum Reason {
         /// The user that paused the agent.
         by: String,
     },
+}
+
+/// The need of a guest, now and in the window of its policy.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct RecentNeed {
+    /// The present need.
+    pub need: Amount,
+    /// The highest need in the window.
+    pub peak: Amount,
+    /// The length of the window.
+    #[serde(with = "crate::model::seconds")]
+    pub within: Duration,
 }
 
 impl Reason {

@@ -12,12 +12,23 @@ pub(crate) fn serialize<S: Serializer>(span: &Duration, serializer: S) -> Result
     }
 }
 
+/// The forms in which the releases wrote a duration.
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "expected a number of seconds")]
+enum Written {
+    Number(f64),
+    /// The first release wrote `{"secs": 1, "nanos": 230000000}`.
+    Parts(Duration),
+}
+
 /// Reads any number that is a valid duration. Negative numbers are errors.
 pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Duration, D::Error> {
-    let seconds = f64::deserialize(deserializer)?;
-    Duration::try_from_secs_f64(seconds).map_err(D::Error::custom)
+    match Written::deserialize(deserializer)? {
+        Written::Number(seconds) => Duration::try_from_secs_f64(seconds).map_err(D::Error::custom),
+        Written::Parts(span) => Ok(span),
+    }
 }
 
 /// The same for an optional duration; `None` is null.
@@ -60,5 +71,7 @@ mod tests {
             assert_eq!(serde_json::from_str::<Took>(text).unwrap(), took);
         }
         assert!(serde_json::from_str::<Took>("-1").is_err());
+        let parts = serde_json::from_str::<Took>(r#"{"secs":1,"nanos":230000000}"#);
+        assert_eq!(parts.unwrap(), Took(Duration::from_millis(1230)));
     }
 }

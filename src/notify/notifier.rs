@@ -79,6 +79,7 @@ impl Notifier {
             heartbeat: Mutex::default(),
             heartbeat_outage: Mutex::default(),
         }));
+        spool::convert(spool_dir);
         notifier.reload(settings);
         notifier
     }

@@ -13,7 +13,7 @@ use crate::model::Event;
 /// A channel's queue and its file.
 pub(super) struct Outbox {
     pub(super) queue: Queue,
-    /// `None` after the channel was removed.
+    /// `None` after the channel was removed, and if the file has an unknown format.
     spool: Option<Spool>,
 }
 
@@ -22,7 +22,6 @@ impl Outbox {
     pub(super) fn open(dir: &Path, channel: &str, rules: Rules, now: Instant) -> Self {
         let (spool, saved) = Spool::open(dir, channel);
         let queue = Queue::new(rules, saved, now, fastrand::Rng::new());
-        let spool = Some(spool);
         Self { queue, spool }
     }
 
@@ -62,7 +61,7 @@ impl Outbox {
 
     fn save(&mut self) {
         if let Some(spool) = &mut self.spool {
-            spool.replace(&self.queue.saved());
+            spool.replace(self.queue.saved());
         }
     }
 }

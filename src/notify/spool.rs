@@ -4,8 +4,10 @@
 //! A written line is in the page cache, so it survives a crash of the process. There is no `fsync`: a power cut can
 //! lose the last seconds.
 
+mod common;
+
 use std::fs::{self, OpenOptions};
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -13,6 +15,9 @@ use serde::{Deserialize, Serialize};
 
 use super::queue::{Item, StoredQueue};
 use crate::host::{self, WriteOptions};
+use crate::model::{Format, Stored};
+
+pub(super) use common::convert;
 
 /// The size in bytes up to which the file can grow before [`Spool::add`] asks for its replacement.
 const LARGE: u64 = 1 << 20;
@@ -21,10 +26,20 @@ const WARN_EVERY: Duration = Duration::from_secs(3600);
 
 /// One line of the file.
 #[derive(Serialize, Deserialize)]
+struct Line {
+    #[serde(flatten)]
+    content: Content,
+}
+
+#[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Line<T, I> {
-    Saved(T),
-    Queued(I),
+enum Content {
+    Saved(StoredQueue),
+    Queued(Item),
+}
+
+impl Stored for Line {
+    const FORMAT: Format = Format::Spool;
 }
 
 /// The file of one channel.
@@ -38,10 +53,17 @@ pub(super) struct Spool {
 }
 
 impl Spool {
-    /// The file of `channel` in `dir`, and the events in it. Never fails: without a file, a warning is logged and
-    /// events are kept in memory only.
-    pub(super) fn open(dir: &Path, channel: &str) -> (Self, StoredQueue) {
-        let path = dir.join(format!("{channel}.jsonl"));
+    /// The file of `channel` in `dir`, and the events in it. Never fails: if the file cannot be written or has an
+    /// unknown format, a warning is logged and events are kept in memory only.
+    pub(super) fn open(dir: &Path, channel: &str) -> (Option<Self>, StoredQueue) {
+        let path = path(dir, channel);
+        if let Err(unknown) = host::check_format(&path, Format::Spool) {
+            tracing::warn!(
+                "a restart loses waiting notifications, because {} cannot be used: {unknown}",
+                path.display()
+            );
+            return (None, StoredQueue::default());
+        }
         let mut size = 0;
         // A missing file is normal: no event was waiting.
         let (saved, damaged) = match host::file::read_own(&path) {
@@ -73,12 +95,12 @@ impl Spool {
             fresh_size: 0,
             warned: None,
         };
-        (spool, saved)
+        (Some(spool), saved)
     }
 
     /// Adds a queued event. Returns whether [`Self::replace`] should follow, because the file is large or damaged.
     pub(super) fn add(&mut self, item: &Item) -> bool {
-        let line = encode(&Line::<(), _>::Queued(item));
+        let line = encode(Content::Queued(item.clone()));
         let file = OpenOptions::new().append(true).open(&self.path);
         let written = file.and_then(|mut file| file.write_all(&line));
         self.size += line.len() as u64;
@@ -87,22 +109,9 @@ impl Spool {
     }
 
     /// Replaces the content of the file by `saved`, or removes the file if `saved` is empty.
-    pub(super) fn replace(&mut self, saved: &StoredQueue) {
-        if *saved == StoredQueue::default() {
-            // If the file cannot be removed, its events are sent again after a restart.
-            let _ = fs::remove_file(&self.path);
-            self.size = 0;
-            return;
-        }
-        let line = encode(&Line::<_, ()>::Saved(saved));
-        let how = WriteOptions {
-            // Only root may read the events of the node.
-            mode: Some(0o600),
-            to_disk: false,
-            replace: true,
-        };
-        let written = host::write_atomic(&self.path, &line, how);
-        self.size = line.len() as u64;
+    pub(super) fn replace(&mut self, saved: StoredQueue) {
+        let written = write(&self.path, saved);
+        self.size = written.as_ref().map_or(self.size, |size| *size);
         self.fresh_size = self.size;
         if let Err(error) = written
             && self.warned.is_none_or(|at| at.elapsed() >= WARN_EVERY)
@@ -116,7 +125,29 @@ impl Spool {
     }
 }
 
-/// Removes the files of channels for which `exists` is false. Returns the number of events in these files.
+fn path(dir: &Path, channel: &str) -> PathBuf {
+    dir.join(format!("{channel}.jsonl"))
+}
+
+/// Replaces the file at `path` by `saved`, or removes it if `saved` is empty. Returns the size of the file.
+fn write(path: &Path, saved: StoredQueue) -> io::Result<u64> {
+    if saved == StoredQueue::default() {
+        // If the file cannot be removed, its events are sent again after a restart.
+        let _ = fs::remove_file(path);
+        return Ok(0);
+    }
+    let line = encode(Content::Saved(saved));
+    let how = WriteOptions {
+        // Only root may read the events of the node.
+        mode: Some(0o600),
+        to_disk: false,
+        replace: true,
+    };
+    host::write_atomic(path, &line, how).map(|()| line.len() as u64)
+}
+
+/// Removes the files of channels for which `exists` is false. Returns the number of events in these files. A file that
+/// this version cannot read completely stays.
 pub(super) fn remove_others(dir: &Path, exists: impl Fn(&str) -> bool) -> usize {
     let files = fs::read_dir(dir).into_iter().flatten().flatten();
     let name = |path: &Path| {
@@ -127,7 +158,13 @@ pub(super) fn remove_others(dir: &Path, exists: impl Fn(&str) -> bool) -> usize 
         .map(|file| file.path())
         .filter(|path| name(path).is_some_and(|name| !exists(&name)));
     let lost = others.map(|path| {
-        let (saved, _) = parse(&host::file::read_own(&path).unwrap_or_default());
+        let Ok((saved, false)) = host::file::read_own(&path).map(|bytes| parse(&bytes)) else {
+            let path = path.display();
+            tracing::warn!(
+                "{path} belongs to no channel; it stays because this version cannot read it"
+            );
+            return 0;
+        };
         // If the file cannot be removed, the next start removes it.
         let _ = fs::remove_file(&path);
         saved.sending.len() + saved.waiting.len() + saved.since.len()
@@ -135,25 +172,29 @@ pub(super) fn remove_others(dir: &Path, exists: impl Fn(&str) -> bool) -> usize 
     lost.sum()
 }
 
-/// Parses the lines. Returns the queue, and whether some lines are damaged. A last line without a line break is
-/// ignored: the process died while writing it, before the event was queued.
-fn parse(bytes: &[u8]) -> (StoredQueue, bool) {
-    let (mut saved, mut damaged) = (StoredQueue::default(), false);
+/// The complete lines. A last line without a line break is left out: the process died while writing it, before the
+/// event was queued.
+fn lines(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     let end = bytes.iter().rposition(|&byte| byte == b'\n').unwrap_or(0);
     let lines = bytes[..end].split(|&byte| byte == b'\n');
-    for line in lines.filter(|line| !line.is_empty()) {
-        match serde_json::from_slice(line) {
-            Ok(Line::Saved(whole)) => saved = whole,
-            Ok(Line::Queued(item)) => saved.since.push(item),
+    lines.filter(|line| !line.is_empty())
+}
+
+/// Parses the lines. Returns the queue, and whether some lines cannot be read.
+fn parse(bytes: &[u8]) -> (StoredQueue, bool) {
+    let (mut saved, mut damaged) = (StoredQueue::default(), false);
+    for line in lines(bytes) {
+        match Line::decode(line).map(|line| line.content) {
+            Ok(Content::Saved(whole)) => saved = whole,
+            Ok(Content::Queued(item)) => saved.since.push(item),
             Err(_) => damaged = true,
         }
     }
     (saved, damaged)
 }
 
-fn encode(line: &impl Serialize) -> Vec<u8> {
+fn encode(content: Content) -> Vec<u8> {
     // Cannot fail: the types have string keys and derived serializers.
-    let mut bytes = serde_json::to_vec(line).unwrap_or_default();
-    bytes.push(b'\n');
-    bytes
+    let line = Line { content }.encode().unwrap_or_default();
+    (line + "\n").into_bytes()
 }

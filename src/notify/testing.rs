@@ -9,7 +9,7 @@ use super::queue::Rules;
 use super::settings::Route;
 use crate::model::{
     Amount, Change, ChangeResult, Cores, Event, EventKind, GuestKind, Lever, Mib, Moment, NodeName,
-    Outcome, Reading, Reason, Resource, Severity, Source, VmId, VmName, VmRef,
+    Outcome, Reading, Reason, RecentNeed, Resource, Severity, Source, VmId, VmName, VmRef,
 };
 
 /// 2026-11-24 10:20:10 UTC.
@@ -72,9 +72,12 @@ pub(super) fn memory(lever: Lever, from: Mib, to: Mib, outcome: Outcome) -> Even
         from: Amount::Memory(from),
         to: Amount::Memory(to),
         reason: Reason::CalmedDown {
-            need: Amount::Memory(Mib(1_100)),
-            peak: Amount::Memory(Mib(1_400)),
-            within: Duration::from_secs(3 * 3600),
+            enough: None,
+            recent: Some(RecentNeed {
+                need: Amount::Memory(Mib(1_100)),
+                peak: Amount::Memory(Mib(1_400)),
+                within: Duration::from_secs(3 * 3600),
+            }),
         },
     };
     let done = ChangeResult {

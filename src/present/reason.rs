@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::counted;
 use super::text::{remaining, span};
-use crate::model::{Amount, Moment, NoAnswer, Reason};
+use crate::model::{Amount, Moment, NoAnswer, Reason, RecentNeed};
 
 /// The urgency of a text, which decides its colour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -129,7 +129,11 @@ impl Reason {
                 };
                 format!("{adaptive}; the policy adaptive decides because the policy program {why}")
             }
-            Self::CalmedDown { need, peak, within } => {
+            Self::CalmedDown { enough, recent: None } => match enough {
+Some(enough) => format!("needs no more than {enough}"),
+None => "needs less".to_owned(),
+},
+Self::CalmedDown { recent: Some(RecentNeed { need, peak, within }), .. } => {
                 let peak = match peak {
                     Amount::Cpu(cores) => cores.to_string(),
                     Amount::Memory(_) => peak.to_string(),

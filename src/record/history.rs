@@ -21,7 +21,8 @@ pub use tail::{EventCursor, InvalidEventId, NewEvents, end, since};
 use super::{HourlyWarnings, VmState};
 use crate::host::ReadError;
 use crate::host::file::read_lines;
-use crate::model::{ChangeResult, Event, EventKind, Resource, VmId};
+use crate::model::{ChangeResult, DecodeError, Event, EventKind, Resource, Stored, VmId};
+use crate::present::counted;
 
 /// The size limit of one file: about 20,000 events. Both files together contain up to twice as many.
 const FULL: u64 = 8 << 20;
@@ -73,7 +74,7 @@ impl History {
         if !self.whole && ends_torn(&path) {
             line.push(b'\n');
         }
-        serde_json::to_writer(&mut line, event).map_err(io::Error::other)?;
+        line.extend(event.encode()?.into_bytes());
         line.push(b'\n');
         // The whole line is one write, so that after a crash only the last line of the file can be incomplete.
         OpenOptions::new()
@@ -98,17 +99,27 @@ fn ends_torn(path: &Path) -> bool {
     last_byte().is_ok_and(|last| last != b'\n')
 }
 
-/// Reads the events in `directory`, oldest first, and the number of lines that cannot be parsed.
+/// The numbers of lines that are no events for this version.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Skipped {
+    /// Lines that cannot be parsed.
+    pub damaged: usize,
+    /// Lines of an unknown format.
+    pub unknown: usize,
+}
+
+/// Reads the events in `directory`, oldest first.
 ///
 /// # Errors
 /// When a file exists but cannot be read. Without files, the history is empty.
-pub fn read(directory: &Path) -> io::Result<(Vec<Event>, usize)> {
-    let (mut events, mut damaged) = (Vec::new(), 0);
+pub fn read(directory: &Path) -> io::Result<(Vec<Event>, Skipped)> {
+    let (mut events, mut skipped) = (Vec::new(), Skipped::default());
     for path in [rotated_file(directory), current_file(directory)] {
         let read = read_lines(&path, |line| {
-            match serde_json::from_str(line) {
+            match Event::decode(line) {
                 Ok(event) => events.push(event),
-                Err(_) => damaged += 1,
+                Err(DecodeError::Damaged(_)) => skipped.damaged += 1,
+                Err(DecodeError::Unknown(_)) => skipped.unknown += 1,
             }
             ControlFlow::Continue(())
         });
@@ -119,7 +130,7 @@ pub fn read(directory: &Path) -> io::Result<(Vec<Event>, usize)> {
             Ok(()) => {}
         }
     }
-    Ok((events, damaged))
+    Ok((events, skipped))
 }
 
 /// The last change of each resource of each VM, for a daemon that has just started.
@@ -127,15 +138,18 @@ pub fn read(directory: &Path) -> io::Result<(Vec<Event>, usize)> {
 /// # Errors
 /// As [`read`].
 pub fn last_changes(directory: &Path) -> io::Result<BTreeMap<(VmId, Resource), ChangeResult>> {
-    let changes = read(directory)?
-        .0
-        .into_iter()
-        .filter_map(|event| match event.kind {
-            EventKind::Changed(done) => {
-                Some(((done.change.vm, done.change.lever.resource()), *done))
-            }
-            _ => None,
-        });
+    let (events, skipped) = read(directory)?;
+    if skipped.unknown > 0 {
+        tracing::warn!(
+            "the history in {} has {} of an unknown format; only the version that wrote them shows them",
+            directory.display(),
+            counted(skipped.unknown, "event")
+        );
+    }
+    let changes = events.into_iter().filter_map(|event| match event.kind {
+        EventKind::Changed(done) => Some(((done.change.vm, done.change.lever.resource()), *done)),
+        _ => None,
+    });
     Ok(changes.collect())
 }
 
@@ -238,7 +252,8 @@ mod tests {
         // The next process continues the same file.
         let mut history = History::new(dir.path());
         history.add(&event(2)).unwrap();
-        assert_eq!(read(dir.path()).unwrap(), (vec![event(1), event(2)], 1));
+        let (events, skipped) = read(dir.path()).unwrap();
+        assert_eq!((events, skipped.damaged), (vec![event(1), event(2)], 1));
     }
 
     #[test]

@@ -17,15 +17,15 @@ use serde::{Deserialize, Serialize};
 use crate::host::ReadError;
 use crate::host::file::read_own;
 use crate::model::{
-    Actor, Allow, Amount, Capabilities, ChangeResult, Cores, Figures, GuestKind, Hint, KnownPeak,
-    Lever, Mib, Moment, NodeName, OpenWindow, Outlook, Pause, Plan, Reading, Reason, Resource,
-    Snapshot, UserLimits, Verdict, VmId, VmName,
+    Actor, Allow, Amount, Capabilities, ChangeResult, Cores, Figures, Format, GuestKind, Hint,
+    KnownPeak, Lever, Mib, Moment, NodeName, OpenWindow, Outlook, Pause, Plan, Reading, Reason,
+    Resource, Snapshot, Stored, UserLimits, Verdict, VmId, VmName,
 };
 
 pub use recommendation::Recommendation;
 
 /// The version of the file format.
-pub const STATE_VERSION: u32 = 1;
+pub const STATE_VERSION: u32 = Format::State.version();
 
 /// The present state of the agent, the node and its VMs.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -335,9 +335,10 @@ impl State {
         pid.is_ok_and(|pid| kill(pid, None) != Err(Errno::ESRCH))
     }
 
-    /// Replaces the file at `path` atomically: a reader gets either the old or the new text.
+    /// Replaces the file at `path` atomically: a reader gets either the old or the new text. The file describes the
+    /// running daemon, so the format of the old text does not matter.
     pub fn write(&self, path: &Path) -> io::Result<()> {
-        crate::host::save(path, self)
+        crate::host::replace_file(path, self.encode()?.as_bytes())
     }
 
     /// Reads the state from the file at `path`.
@@ -346,8 +347,12 @@ impl State {
             ReadError::Io { error, .. } => error,
             other => io::Error::new(io::ErrorKind::InvalidData, other),
         })?;
-        serde_json::from_slice(&bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
+        Self::decode(bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
     }
+}
+
+impl Stored for State {
+    const FORMAT: Format = Format::State;
 }
 
 impl ResourceState {

@@ -1,16 +1,39 @@
 //! Notes on disk about soft limits that a shrink has lowered, so that the next agent can restore them after a kill.
 
-use std::fs::{self, File};
-use std::io::{self, Read};
+use std::fs;
+use std::io;
 use std::path::PathBuf;
 
+use serde::{Deserialize, Serialize};
+
 use super::Lxc;
-use crate::host::{WriteOptions, write_atomic};
-use crate::model::VmId;
+use crate::host::file::read_start;
+use crate::host::{WriteOptions, check_format, remove_stored, write_atomic};
+use crate::model::{DecodeError, Format, Stored, UnknownFormat, VmId};
 use crate::pve::ContainerCgroup;
 
-/// The content of the note for a container that had no soft limit.
-const NO_LIMIT: &str = "max";
+/// The largest part of a note that is read, in bytes.
+const NOTE_BYTES: u64 = 4096;
+
+/// The content of a note.
+#[derive(Serialize, Deserialize)]
+struct Note {
+    had_soft_limit: bool,
+}
+
+impl Stored for Note {
+    const FORMAT: Format = Format::Lowered;
+}
+
+/// Whether the container had a soft limit, according to its note.
+fn had_soft_limit(note: &[u8]) -> Result<bool, UnknownFormat> {
+    match Note::decode(note) {
+        Ok(note) => Ok(note.had_soft_limit),
+        Err(DecodeError::Unknown(unknown)) => Err(unknown),
+        // A note without a version is empty, or `max` for a container without a soft limit.
+        Err(DecodeError::Damaged(_)) => Ok(note != b"max"),
+    }
+}
 
 impl Lxc {
     /// Restores the soft limits of containers whose shrink was interrupted because the agent was killed.
@@ -21,11 +44,14 @@ impl Lxc {
             let Some(vm) = name.to_str().and_then(|name| name.parse().ok()) else {
                 continue;
             };
-            // The note is empty if the container had a soft limit.
-            let mut note = String::new();
-            let file = File::open(entry.path());
-            let _ = file.and_then(|file| file.take(64).read_to_string(&mut note));
-            let had_soft_limit = note != NO_LIMIT;
+            let note = read_start(&entry.path(), NOTE_BYTES).unwrap_or_default();
+            let had_soft_limit = match had_soft_limit(&note) {
+                Ok(had) => had,
+                Err(unknown) => {
+                    tracing::warn!("{} cannot be used: {unknown}", entry.path().display());
+                    continue;
+                }
+            };
             if let Err(e) = restore_soft_limit(&self.group(vm).files, had_soft_limit) {
                 tracing::warn!(
                     "CT {vm}: the agent cannot restore the soft memory limit after an interrupted shrink: {e}"
@@ -38,7 +64,8 @@ impl Lxc {
     /// Stores on disk that the soft limit of `vm` is about to be lowered, and whether it had one.
     pub(super) fn note_lowered(&self, vm: VmId, had_soft_limit: bool) -> io::Result<()> {
         fs::create_dir_all(self.layout.lowered_dir())?;
-        let note = if had_soft_limit { "" } else { NO_LIMIT };
+        check_format(&self.lowered(vm), Format::Lowered).map_err(io::Error::other)?;
+        let note = Note { had_soft_limit }.encode()?;
         // A power failure also ends the container and its limits, so the note need not reach the disk.
         let how = WriteOptions {
             mode: Some(0o640),
@@ -50,7 +77,7 @@ impl Lxc {
 
     pub(super) fn forget_lowered(&self, vm: VmId) {
         // The next start handles a note that could not be removed, and restores the same limit again.
-        let _ = fs::remove_file(self.lowered(vm));
+        let _ = remove_stored(&self.lowered(vm), Format::Lowered);
     }
 
     fn lowered(&self, vm: VmId) -> PathBuf {
@@ -66,5 +93,25 @@ pub(super) fn restore_soft_limit(group: &ContainerCgroup, had_soft_limit: bool) 
         // The container has stopped, and its limits no longer exist.
         Err(e) if e.is_missing() => Ok(()),
         Err(e) => Err(io::Error::other(e)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_notes_of_all_releases_are_read() {
+        assert_eq!(had_soft_limit(b""), Ok(true));
+        assert_eq!(had_soft_limit(b"max"), Ok(false));
+        for had in [true, false] {
+            let note = Note {
+                had_soft_limit: had,
+            }
+            .encode()
+            .unwrap();
+            assert_eq!(had_soft_limit(note.as_bytes()), Ok(had));
+        }
+        assert!(had_soft_limit(br#"{"format":2}"#).is_err());
     }
 }

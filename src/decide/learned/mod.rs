@@ -7,7 +7,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    Amount, ChangeResult, LearnedState, Lever, Moment, Outcome, Resource, Size, VmId, VmView,
+    Amount, ChangeResult, Format, LearnedState, Lever, Moment, Outcome, Resource, Size, Stored,
+    VmId, VmView,
 };
 
 mod backoff;
@@ -20,9 +21,6 @@ pub(in crate::decide) use backoff::Failures;
 pub(in crate::decide) use hand_hold::HandHold;
 pub(in crate::decide) use resource::{ReachedCap, ResourceLearned};
 pub use transfer::LEARNED_MAX;
-
-/// The version of the stored form. The agent sets a file of another version aside and starts without learned state.
-const STORED_VERSION: u32 = 1;
 
 /// The time without shrinks after a container needed the memory that was taken from it. It can grow meanwhile.
 const HOLD_AFTER_UNDO: Duration = Duration::from_secs(24 * 3600);
@@ -44,7 +42,7 @@ pub struct Learned {
 impl Default for Learned {
     fn default() -> Self {
         Self {
-            version: STORED_VERSION,
+            version: Format::Learned.version(),
             decided: Moment::default(),
             vms: BTreeMap::new(),
         }
@@ -74,12 +72,11 @@ pub struct VmLearned {
     keep_memory_until: Option<Moment>,
 }
 
-impl Learned {
-    /// Whether this version can read the stored state.
-    pub fn is_current(&self) -> bool {
-        self.version == STORED_VERSION
-    }
+impl Stored for Learned {
+    const FORMAT: Format = Format::Learned;
+}
 
+impl Learned {
     /// The state of one resource of one VM; empty if nothing was learned.
     pub(super) fn state(&self, vm: VmId, resource: Resource) -> &ResourceLearned {
         static EMPTY: LazyLock<ResourceLearned> = LazyLock::new(ResourceLearned::default);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Amount, Moment, NextShrink, Outlook, Reason, Size};
+use crate::model::{Amount, Moment, NextShrink, Outlook, Reason, RecentNeed, Size};
 
 use super::peaks::Peaks;
 use super::{ENOUGH_WINDOW, FULL, Observation, Want, clamp_size, round_up_to_step, with_headroom};
@@ -173,7 +173,9 @@ impl PeakWindow {
                 _ => observation.allocation,
             };
             let (need, peak) = (resource.amount(demand.need), resource.amount(peak));
-            (amount, Reason::CalmedDown { need, peak, within })
+            let enough = Some(resource.amount(amount));
+            let recent = Some(RecentNeed { need, peak, within });
+            (amount, Reason::CalmedDown { enough, recent })
         });
         let amount = clamp_size(amount, observation.max).max(observation.min.min(observation.max));
         // The size to which a full node may reduce the VM.

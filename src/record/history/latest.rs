@@ -11,7 +11,7 @@ use std::path::Path;
 use serde::Deserialize;
 
 use super::{current_file, rotated_file};
-use crate::model::{Event, EventKind, Moment, VmId};
+use crate::model::{Event, EventKind, Moment, Stored, VmId};
 
 /// The number of bytes that are read at a time.
 const BLOCK: u64 = 256 << 10;
@@ -75,7 +75,7 @@ pub fn latest(
             // A damaged line is no event.
             if let Some(Ok(head)) = head
                 && search.wants(&head)
-                && let Ok(event) = serde_json::from_str::<Event>(line)
+                && let Ok(event) = Event::decode(line)
                 && take(&event.kind)
             {
                 found.push(event);
