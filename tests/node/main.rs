@@ -41,6 +41,7 @@ mod shared;
 #[path = "../support/mod.rs"]
 mod support;
 mod true_state;
+mod upgrade;
 #[cfg(feature = "tls")]
 mod web;
 #[cfg(not(feature = "tls"))]

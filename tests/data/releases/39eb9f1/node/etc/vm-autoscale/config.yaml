@@ -1,0 +1,7 @@
+check_interval: 1s
+profiles:
+  default: {cooldown: {up: 1s, down: 1s}, cpu: {max: 4}}
+  careful: {mode: recommend}
+vms: {101: {policy: threshold}}
+host: {max_cpu: 1%}
+notify: {channels: {phone: {type: webhook, url: 'http://127.0.0.1:32791/'}}}
