@@ -29,7 +29,7 @@ use support::{Daemon, Node, Vm, pause};
 use vm_autoscale::host::clock;
 use vm_autoscale::model::{EventKind, Moment, Resource};
 use vm_autoscale::paths::Layout;
-use vm_autoscale::record::{ResourceState, State, history};
+use vm_autoscale::record::{ResourceState, State, events};
 
 /// The number of VMs that become busy, and the number of VMs on each simulated node.
 const ROUNDS: u32 = 50;
@@ -152,7 +152,7 @@ fn grows(daemon: &Daemon, vm: u32, since: Moment) -> Option<Moment> {
 
 /// The start of `qm` for the first growth after `since`, and the time of the read-back.
 fn life_of_the_change(node: &Node, vm: u32, since: Moment) -> Option<(Moment, Moment)> {
-    let (events, _) = history::read(&Layout::new(node.root()).data_dir()).ok()?;
+    let (events, _) = events::read(&Layout::new(node.root()).data_dir()).ok()?;
     events
         .into_iter()
         .map(|event| event.kind)

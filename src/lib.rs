@@ -22,8 +22,12 @@ pub mod config;
 pub mod daemon;
 pub mod decide;
 mod diagnose;
+#[cfg(test)]
+mod fixture;
 pub mod history;
 pub mod host;
+pub mod import;
+pub mod levers;
 pub mod metrics;
 pub mod model;
 pub mod notify;

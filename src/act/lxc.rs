@@ -15,12 +15,13 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::host::{Threads, clock};
+use crate::levers::SHRINK_SHARE;
 use crate::model::{
     Amount, Change, Cores, Lever, Mib, Outcome, OutcomeCause, Reading, Source, VmId,
 };
 use crate::paths::Layout;
 use crate::pve::container::{ContainerMemory, USED_CACHE};
-use crate::pve::{ContainerCgroup, ReadError, SHRINK_SHARE, VmConfig};
+use crate::pve::{ContainerCgroup, ReadError, VmConfig};
 
 use super::actuator::Actuator;
 use super::blocking::FILES_LIMIT;

@@ -10,7 +10,7 @@ use strum::VariantNames;
 use super::answer::{ApiProblem, ProblemCode};
 use crate::model::{Moment, Period, Reason, VmId, sanitize};
 use crate::record::VmState;
-use crate::record::history::Search;
+use crate::record::events::Search;
 
 /// The time range of a query for samples.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

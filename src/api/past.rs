@@ -17,7 +17,7 @@ use super::routes::Report;
 use crate::history::{Guest, HistoryError, Line, Reader, TrendSamples, ledger_csv};
 use crate::host::clock;
 use crate::model::{Moment, NodeName, VmId};
-use crate::record::history;
+use crate::record::events;
 
 /// The type of comma-separated values.
 pub(super) const CSV: &str = "text/csv; charset=utf-8";
@@ -117,7 +117,7 @@ impl ServerContext {
         let mut search = fields::events(query, Some(vm))?;
         search.from = search.from.max(self.events_from(only).await?);
         let last = search.last;
-        let read = move |directory: &Path| history::latest(directory, &search, |_| true);
+        let read = move |directory: &Path| events::latest(directory, &search, |_| true);
         let own = self.read(read).await?;
 
         // Merge the events from the other nodes, and keep the newest `last`.
@@ -125,7 +125,7 @@ impl ServerContext {
         let (parts, missing) = self.ask_for_parts(caller, head, query, events_of).await;
         let mut all: Vec<Value> = parts.into_iter().flatten().collect();
         let is_moved = !all.is_empty();
-        let own = history::with_texts(&own);
+        let own = events::with_texts(&own);
         all.extend(
             own.iter()
                 .filter_map(|event| serde_json::to_value(event).ok()),

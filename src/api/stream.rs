@@ -17,7 +17,7 @@ use super::caller::Caller;
 use super::respond::{ServerContext, unavailable};
 use crate::host::clock;
 use crate::model::{Event, Moment, VmId};
-use crate::record::history::{self, EventCursor};
+use crate::record::events::{self, EventCursor};
 
 /// The interval of the comments that keep an idle connection alive.
 const ALIVE: Duration = Duration::from_secs(15);
@@ -71,7 +71,7 @@ async fn run(
     // A client that reconnects resumes after its last event. A new client gets only new events.
     let mut at = match last {
         Some(place) => Some(place),
-        None => shared.read(history::end).await.ok()?,
+        None => shared.read(events::end).await.ok()?,
     };
     // Each part has an id, because a client that reconnects sends the last one.
     let id = |at: Option<EventCursor>| at.map_or(String::new(), |at| format!("id: {at}\n"));
@@ -80,7 +80,7 @@ async fn run(
     let mut decided = None;
     loop {
         let added = shared
-            .read(move |directory| history::since(directory, at))
+            .read(move |directory| events::since(directory, at))
             .await
             .ok()?;
         if added.lost {

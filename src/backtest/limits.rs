@@ -1,9 +1,9 @@
 //! The sizes of a backtest: the limits of the VM's settings, in steps of the lever.
 
+use crate::levers::{BALLOON_GRAIN, CPULIMIT_GRAIN};
 use crate::model::{
     Cores, CpuMethod, Limits, MemoryMethod, Mib, OwnerSettings, Resource, VmSettings,
 };
-use crate::pve::levers::{BALLOON_GRAIN, CPULIMIT_GRAIN};
 
 use super::bill::Grid;
 

@@ -5,6 +5,7 @@ mod views;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::levers::lever_state;
 use crate::model::{
     Amount, Change, ChangeResult, ClusterView, ContainerView, Cores, CpuMethod, GuestKind,
     HostView, Lever, Membership, MemoryMethod, MemoryView, Mib, Mode, Moment, NodeName, Outcome,
@@ -12,7 +13,6 @@ use crate::model::{
     RunningChange, Select, Settings, Snapshot, Source, Unselected, VmId, VmName, VmSettings,
     VmView,
 };
-use crate::pve::levers::lever_state;
 
 use super::bill::Grid;
 use super::lever_times;

@@ -13,7 +13,7 @@ use crate::model::{
 use crate::observe::AUTO_BALLOONING;
 use crate::paths::Layout;
 use crate::present::{adaptive_rule, cache_rule, span, sufficient_sizes};
-use crate::record::{ResourceState, State, VmState, history};
+use crate::record::{ResourceState, State, VmState, events};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -46,7 +46,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         print_stderr(format_args!("the history cannot be read: {e}"));
     }
     let changes = changes.as_deref().ok();
-    let explanation = history::VmWithChanges::new(vm, changes);
+    let explanation = events::VmWithChanges::new(vm, changes);
     let shown = show(format, &explanation, || {
         text(&state, vm, changes.unwrap_or_default(), now)
     });
@@ -59,7 +59,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
 
 /// The last changes of a VM, oldest first.
 pub(super) fn changes_of(layout: &Layout, vm: &VmState) -> io::Result<Vec<Event>> {
-    /// The fields of [`history::VmWithChanges`] that are not in the state.
+    /// The fields of [`events::VmWithChanges`] that are not in the state.
     #[derive(serde::Deserialize)]
     struct RecentChanges {
         changes: Vec<Event>,
@@ -74,7 +74,7 @@ pub(super) fn changes_of(layout: &Layout, vm: &VmState) -> io::Result<Vec<Event>
         return Ok(changes);
     }
     let is_change = |kind: &EventKind| matches!(kind, EventKind::Changed(_));
-    history::vm_events(&layout.data_dir(), vm.vmid, is_change, history::CHANGES)
+    events::vm_events(&layout.data_dir(), vm.vmid, is_change, events::CHANGES)
 }
 
 /// The explanation as text.

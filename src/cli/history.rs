@@ -9,7 +9,7 @@ use crate::host::clock;
 use crate::model::{Event, Moment, VmId};
 use crate::paths::Layout;
 use crate::present::counted;
-use crate::record::history;
+use crate::record::events;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -51,7 +51,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         return Err(why.into());
     }
     let last = events.split_off(events.len().saturating_sub(args.last));
-    let shown = show(format, &history::with_texts(&last), || text(&last));
+    let shown = show(format, &events::with_texts(&last), || text(&last));
     if !events.is_empty() {
         // On standard error, so that programs can parse standard output.
         let more = args.last.max(1).saturating_mul(10);
@@ -81,7 +81,7 @@ fn from_agent(args: &Args, from: Option<Moment>, layout: &Layout) -> Option<Vec<
 fn from_files(args: &Args, from: Option<Moment>, layout: &Layout) -> Result<Vec<Event>, String> {
     let directory = layout.data_dir();
     let unreadable = |e| format!("the history in {} cannot be read: {e}", directory.display());
-    let (mut events, skipped) = history::read(&directory).map_err(unreadable)?;
+    let (mut events, skipped) = events::read(&directory).map_err(unreadable)?;
     if skipped.damaged > 0 {
         let lines = counted(skipped.damaged, "damaged line");
         print_stderr(format_args!("the history has {lines}, not shown here"));

@@ -13,7 +13,7 @@ use crate::model::{Command, CommandOutcome, Event, EventKind, Period, VmId};
 use crate::paths::Layout;
 use crate::present::span;
 use crate::pve::node_name;
-use crate::record::history::{self, EventWithText};
+use crate::record::events::{self, EventWithText};
 
 /// The ledger, with the hints of its days if it is the ledger of one VM.
 #[derive(Serialize)]
@@ -75,14 +75,14 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     }
     // The hints of the period show who asked for a larger size.
     let mut events = match args.vm {
-        Some(vm) => history::vm_events(&layout.data_dir(), vm, is_hint, usize::MAX)?,
+        Some(vm) => events::vm_events(&layout.data_dir(), vm, is_hint, usize::MAX)?,
         None => Vec::new(),
     };
     let day = |at| settings.zone.date(at);
     events.retain(|event| day(event.at).is_some_and(|day| period.has(day)));
     let shown = WithHints {
         ledger: &ledger,
-        hints: history::with_texts(&events),
+        hints: events::with_texts(&events),
     };
     Ok(show(format, &shown, || {
         text(&ledger, args.vm.is_some()) + &hints(&events)

@@ -12,7 +12,7 @@ mod etc_pve;
 mod explain;
 mod hint;
 mod history;
-pub mod import_config;
+mod import_config;
 mod ledger;
 mod limits;
 mod manage;
@@ -51,7 +51,6 @@ use crate::model::{Settings, VmId};
 use crate::notify;
 use crate::paths::Layout;
 
-use import_config::Importer;
 use output::OutputFormat;
 use printing::{ended, fail, print, print_stderr, print_wrapped, show, write};
 pub use table::for_terminal;
@@ -278,8 +277,8 @@ pub fn command() -> clap::Command {
     Cli::command()
 }
 
-/// Runs the command line `args`, whose first element is the name of the program. `importer` runs `import-config`.
-pub fn main(args: impl IntoIterator<Item = OsString>, importer: Importer) -> ExitCode {
+/// Runs the command line `args`, whose first element is the name of the program.
+pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let mut cli = match Cli::try_parse_from(args) {
         Ok(cli) => cli,
         Err(error) => return usage::print_clap_error(&error),
@@ -328,7 +327,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>, importer: Importer) -> Exi
         Command::CheckConfig(args) => {
             check_config::command(&args, &layout, cli.output_format).into()
         }
-        Command::ImportConfig(args) => importer(&args, &layout, cli.output_format)
+        Command::ImportConfig(args) => import_config::run(&args, &layout, cli.output_format)
             .map_err(Failure::from)
             .into(),
         Command::NotifyTest(args) => notify_test::run(&args, &layout, cli.output_format).into(),

@@ -13,18 +13,6 @@ use super::mounted::file_existed;
 /// The largest part of a pause file that is read, in bytes.
 const FILE_BYTES: u64 = 16 << 10;
 
-impl Pause {
-    /// A pause by `by`.
-    pub fn new(by: &str, since: Moment, reason: &str, cluster: bool) -> Self {
-        Self {
-            by: sanitize(by, 64),
-            since,
-            reason: sanitize(reason, REASON_MAX),
-            cluster,
-        }
-    }
-}
-
 /// The pause of the whole cluster. A file that cannot be parsed also counts as a pause.
 ///
 /// # Errors

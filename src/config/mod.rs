@@ -41,3 +41,4 @@ pub mod tree {
     pub use super::parse::{Entry, Node, Value, tree as read};
     pub use super::report::{ReadResult, Report};
 }
+pub use windows::overrides_text;

@@ -1,7 +1,6 @@
 //! The windows in the section `schedule` of a profile or a VM, and their faults.
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use super::fault::Place;
 use super::file::{File, Layer};
@@ -311,21 +310,19 @@ const DAYS: [&str; 9] = [
     "mon", "tue", "wed", "thu", "fri", "sat", "sun", "weekdays", "weekend",
 ];
 
-/// Keys and values in the notation of the file.
-impl fmt::Display for Overrides {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fn key_value_text<T: Scalar>(key: &str, value: Option<T>) -> Option<String> {
-            value.map(|value| format!("{key} {}", value.show()))
-        }
-        let sets = [
-            key_value_text("mode", self.mode),
-            key_value_text("policy", self.policy),
-            key_value_text("cpu.min", self.cpu_min),
-            key_value_text("cpu.max", self.cpu_max),
-            key_value_text("memory.min", self.memory_min),
-            key_value_text("memory.max", self.memory_max),
-        ];
-        let sets: Vec<String> = sets.into_iter().flatten().collect();
-        f.pad(&sets.join(", "))
+/// The keys and values of `sets` in the notation of the file.
+pub fn overrides_text(sets: &Overrides) -> String {
+    fn key_value_text<T: Scalar>(key: &str, value: Option<T>) -> Option<String> {
+        value.map(|value| format!("{key} {}", value.show()))
     }
+    let sets = [
+        key_value_text("mode", sets.mode),
+        key_value_text("policy", sets.policy),
+        key_value_text("cpu.min", sets.cpu_min),
+        key_value_text("cpu.max", sets.cpu_max),
+        key_value_text("memory.min", sets.memory_min),
+        key_value_text("memory.max", sets.memory_max),
+    ];
+    let sets: Vec<String> = sets.into_iter().flatten().collect();
+    sets.join(", ")
 }

@@ -352,7 +352,7 @@ impl Agent {
 
 /// The last changes of each guest in the history. An unreadable history gives a warning and no changes.
 fn last_changes(layout: &Layout) -> BTreeMap<(VmId, Resource), ChangeResult> {
-    record::history::last_changes(&layout.data_dir()).unwrap_or_else(|e| {
+    record::events::last_changes(&layout.data_dir()).unwrap_or_else(|e| {
         tracing::warn!("the history cannot be read: {e}; `status` shows no earlier changes");
         BTreeMap::new()
     })

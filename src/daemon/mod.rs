@@ -12,6 +12,8 @@ mod configuration;
 mod configure;
 mod decision;
 mod figures;
+#[cfg(test)]
+mod fixture;
 mod instance;
 mod interrupted;
 mod manage;

@@ -21,7 +21,7 @@ use crate::model::{
 use crate::notify;
 use crate::paths::Layout;
 use crate::pve::{CommandLimits, Datacenter, PmxcfsError, Qm, VmConfig, VmList, pmxcfs};
-use crate::record::{History, journal};
+use crate::record::{EventLog, journal};
 
 /// The lock of the node. While this value exists, this process is the only writer.
 #[derive(Debug)]
@@ -335,5 +335,5 @@ fn add(layout: &Layout, node: &NodeName, vm: Option<VmRef>, kind: EventKind) {
     };
     journal::write(&event);
     // The command has already ended, and an error is already logged.
-    let _ = History::new(&layout.data_dir()).add(&event);
+    let _ = EventLog::new(&layout.data_dir()).add(&event);
 }

@@ -18,7 +18,7 @@ use crate::model::{Boundary, Event, EventKind, NodeName};
 use crate::notify::{self, NodeContext, Notifier};
 use crate::paths::Layout;
 use crate::present::counted;
-use crate::record::{History, HourlyWarnings, journal};
+use crate::record::{EventLog, HourlyWarnings, journal};
 
 /// The time limit for running notifications when the agent stops. Important ones are sent after the next start.
 const SEND_WITHIN: Duration = Duration::from_secs(5);
@@ -41,7 +41,7 @@ enum WriterTask {
 
 /// Writes events to the history and passes them to the notifier.
 struct Writer {
-    history: History,
+    history: EventLog,
     commands: RunningCommands,
     /// `None` for a single decision, whose user sees the result directly.
     notifier: Option<Arc<Notifier>>,
@@ -101,7 +101,7 @@ impl EventSinks {
 
     fn write_with(&mut self, layout: &Layout, notifier: Option<Arc<Notifier>>) {
         let writer = Writer {
-            history: History::new(&layout.data_dir()),
+            history: EventLog::new(&layout.data_dir()),
             commands: RunningCommands::new(layout),
             notifier,
             failures: self.failures.clone(),

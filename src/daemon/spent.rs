@@ -151,7 +151,7 @@ pub(super) fn report(readings: &Readings, settings: &Settings) -> Vec<GuestSpent
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::fixture::{NOW, vm};
+    use crate::fixture::{NOW, vm};
     use crate::model::{Budget, BudgetUse, Consumption, Hours, Moment, PeriodConsumption};
 
     fn spent(core_ms: i64) -> BudgetUse {
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn the_use_on_other_nodes_counts_for_the_same_vm_only() {
-        let mut readings = Readings::with_vms([101, 102, 103, 104].map(vm));
+        let mut readings = crate::daemon::fixture::readings_with([101, 102, 103, 104].map(vm));
         for vm in readings.vms.values_mut() {
             vm.uuid = Some("a".to_owned());
         }
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn only_vms_with_a_budget_are_reported() {
-        let mut readings = Readings::with_vms([vm(101)]);
+        let mut readings = crate::daemon::fixture::readings_with([vm(101)]);
         readings.added.spent.insert(id(101), spent(10));
         let mut settings = Settings::default();
         assert!(report(&readings, &settings).is_empty());

@@ -285,7 +285,7 @@ impl Files {
 mod tests {
     use super::*;
     use crate::decide;
-    use crate::model::fixture::{self, cpu_usage, later, memory_need, node, with_levers};
+    use crate::fixture::{self, cpu_usage, later, memory_need, node, with_levers};
     use crate::model::{Resource, Settings, Size};
 
     fn open(layout: &Layout, writes: bool) -> (Store, Learned) {

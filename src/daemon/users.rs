@@ -93,14 +93,18 @@ impl Users {
         let _lock = self.files.lock_shared_data();
         let changed = change_user_settings(&self.files, &self.node, vm, |settings| {
             *settings = settings.valid_at(now);
-            change(settings)
-        })?;
+            change(settings).map_err(NotChanged)
+        });
+        let changed = changed.map_err(|NotChanged(problem)| problem)?;
         lock(&self.known).insert(vm, Ok(changed));
         Ok(())
     }
 }
 
-impl From<Denied> for ApiProblem {
+/// The reason why the settings were not changed.
+struct NotChanged(ApiProblem);
+
+impl From<Denied> for NotChanged {
     fn from(denied: Denied) -> Self {
         let code = match denied {
             Denied::Files(FilesError::NoQuorum | FilesError::Busy | FilesError::NotMounted(_)) => {
@@ -109,14 +113,17 @@ impl From<Denied> for ApiProblem {
             Denied::State(OutcomeCause::LeftNode(_)) => ProblemCode::Conflict,
             _ => ProblemCode::Failed,
         };
-        Self::new(code, format!("nothing was changed: {denied}"))
+        Self(ApiProblem::new(
+            code,
+            format!("nothing was changed: {denied}"),
+        ))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::fixture::vm;
+    use crate::fixture::vm;
 
     #[test]
     fn a_vm_whose_limits_are_damaged_is_not_changed_and_others_are() {
@@ -128,7 +135,7 @@ mod tests {
         std::fs::write(folder.join("102.json"), "{}").unwrap();
         let users = Users::new(&layout, &"pve1".parse().unwrap());
         users.refresh(|_| true);
-        let mut readings = Readings::with_vms([vm(101), vm(102), vm(103)]);
+        let mut readings = crate::daemon::fixture::readings_with([vm(101), vm(102), vm(103)]);
         users.fill_in(&mut readings);
         let unreadable: Vec<_> = (readings.vms.values())
             .map(|vm| vm.unreadable.clone().unwrap_or_default())

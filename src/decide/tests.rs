@@ -33,7 +33,7 @@ use crate::model::{
 use std::time::Duration;
 
 use super::*;
-use crate::model::fixture::{NOW, can, cpu_usage, later, memory_need, node, vm, with_levers};
+use crate::fixture::{NOW, can, cpu_usage, later, memory_need, node, vm, with_levers};
 
 const TICK: Duration = Duration::from_secs(5);
 

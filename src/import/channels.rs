@@ -9,8 +9,8 @@ use super::draft::{OldKey, Value, from, quoted};
 use super::old::{Flag, Number, Words};
 use super::report::LineResult;
 use super::{Options, SecretFile};
-use vm_autoscale::config::{Section, Spanned};
-use vm_autoscale::notify::Secret;
+use crate::config::{Section, Spanned};
+use crate::notify::Secret;
 
 /// The default port of both old tools for e-mail, always with STARTTLS.
 const SUBMISSION: u16 = 587;

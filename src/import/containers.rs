@@ -12,8 +12,8 @@ use super::draft::{Value, from};
 use super::machines::is_address_of;
 use super::old::{Flag, Number, Words};
 use super::report::{Line, LineResult};
-use vm_autoscale::config::{Scalar, Section, Spanned};
-use vm_autoscale::model::VmId;
+use crate::config::{Scalar, Section, Spanned};
+use crate::model::VmId;
 
 /// The section with the rule for all containers.
 pub(super) const DEFAULT: &str = "DEFAULT";

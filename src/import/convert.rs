@@ -6,7 +6,7 @@ use super::draft::{Draft, Value, from, list};
 use super::old::{Flag, Number, Words};
 use super::report::{Line, LineResult};
 use super::{ImportError, Options, channels, machines};
-use vm_autoscale::config::{Section, Spanned};
+use crate::config::{Section, Spanned};
 
 /// Defaults of the predecessor, in seconds and cycles.
 const CHECK_INTERVAL: f64 = 300.0;

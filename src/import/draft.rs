@@ -5,9 +5,9 @@ use std::path::Path;
 
 use super::SecretFile;
 use super::report::{Line, LineResult};
-use vm_autoscale::config::{self, Fault, LoadError, Spanned};
-use vm_autoscale::model::sanitize;
-use vm_autoscale::notify;
+use crate::config::{self, Fault, LoadError, Spanned};
+use crate::model::sanitize;
+use crate::notify;
 
 /// The maximum length of the old file's name in a comment.
 const NAME_LENGTH: usize = 200;

@@ -2,8 +2,8 @@
 //! used Python's `configparser`. The report needs the line of each value, which INI libraries do not keep.
 
 use super::convert::Converter;
-use vm_autoscale::config::tree::{Entry, Node, Value};
-use vm_autoscale::config::{ConfigLayer, Place};
+use crate::config::tree::{Entry, Node, Value};
+use crate::config::{ConfigLayer, Place};
 
 /// The maximum length of the name of a section or a key, in bytes.
 const NAME: usize = 128;

@@ -7,8 +7,8 @@ use super::draft::Value;
 use super::old::{Flag, Number, Words};
 use super::report::{Line, LineResult};
 use super::{ImportError, Options};
-use vm_autoscale::config::{MOST_VMS, Section, Spanned};
-use vm_autoscale::model::{VmId, sanitize};
+use crate::config::{MOST_VMS, Section, Spanned};
+use crate::model::{VmId, sanitize};
 
 /// The maximum number of hosts.
 const HOSTS: usize = 256;

@@ -1,8 +1,7 @@
 //! Converts the configuration of proxmox-vm-autoscale, the predecessor, and of proxmox-lxc-autoscale, with a report
 //! line for each setting.
 //!
-//! This module belongs to the executable and uses only the public interface of the library. `command` reads and writes
-//! the files. The rest is pure: text in, text and report out.
+//! The conversion is pure: text in, text and report out.
 //!
 //! `ini` reads the first format of the other tool; `tidy` brings the tree into one form; `old` parses values; `convert`,
 //! `machines` and `channels` convert the keys of the predecessor, `containers` those of the other tool; `draft` is the
@@ -11,7 +10,6 @@
 //! result then has `mode: recommend`.
 
 mod channels;
-pub(crate) mod command;
 mod containers;
 mod convert;
 mod draft;
@@ -23,54 +21,54 @@ mod tidy;
 
 use std::path::{Path, PathBuf};
 
-use vm_autoscale::config::{ConfigLayer, Invalid, OldTool, Section, Source, known_keys, tree};
-use vm_autoscale::model::VmId;
-use vm_autoscale::notify::{self, Secret};
+use crate::config::{ConfigLayer, Invalid, OldTool, Section, Source, known_keys, tree};
+use crate::model::VmId;
+use crate::notify::{self, Secret};
 
 use convert::Converter;
-pub(crate) use report::{Line, LineResult, counts};
+pub use report::{Line, LineResult, counts};
 
 /// Information that the old file does not have.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Options {
+pub struct Options {
     /// The names of this node and of the other nodes of its cluster in `proxmox_hosts`. If empty: the host with the
     /// name of this node, or the only host.
-    pub(crate) hosts: Vec<String>,
+    pub hosts: Vec<String>,
     /// The name of this node, if known.
-    pub(crate) node: Option<String>,
+    pub node: Option<String>,
     /// The containers on this node; `None` on a machine without Proxmox VE.
-    pub(crate) containers: Option<Vec<VmId>>,
+    pub containers: Option<Vec<VmId>>,
     /// The folder for files with secrets: an absolute path.
-    pub(crate) secrets: PathBuf,
+    pub secrets: PathBuf,
 }
 
 /// The result of the conversion.
 #[derive(Debug)]
-pub(crate) struct Import {
+pub struct Import {
     /// The tool that the old file belongs to.
-    pub(crate) tool: OldTool,
+    pub tool: OldTool,
     /// The new file. It has no faults.
-    pub(crate) text: String,
+    pub text: String,
     /// The files for its secrets.
-    pub(crate) secrets: Vec<SecretFile>,
+    pub secrets: Vec<SecretFile>,
     /// The report, in the order of the old file.
-    pub(crate) lines: Vec<Line>,
+    pub lines: Vec<Line>,
     /// Whether the new file only recommends changes, because a part of the old file was not understood.
-    pub(crate) in_doubt: bool,
+    pub in_doubt: bool,
 }
 
 /// A file for a secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct SecretFile {
+pub struct SecretFile {
     /// The path in the new configuration.
-    pub(crate) path: PathBuf,
+    pub path: PathBuf,
     /// The content.
-    pub(crate) secret: Secret,
+    pub secret: Secret,
 }
 
 /// The reason why the old file cannot be converted.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ImportError {
+pub enum ImportError {
     /// The file is not valid YAML.
     #[error(transparent)]
     Unreadable(Invalid),
@@ -105,7 +103,7 @@ pub(crate) enum ImportError {
 /// # Errors
 /// The file is not valid YAML or not from an old tool, the host of this node cannot be found in the file, or the
 /// result is too large.
-pub(crate) fn import(bytes: &[u8], file: &Path, options: &Options) -> Result<Import, ImportError> {
+pub fn import(bytes: &[u8], file: &Path, options: &Options) -> Result<Import, ImportError> {
     let unreadable = |faults| {
         ImportError::Unreadable(Invalid {
             file: file.to_owned(),

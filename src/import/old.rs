@@ -1,8 +1,8 @@
 //! Parses the booleans, numbers and texts of the old tools, which read YAML 1.1.
 
-use vm_autoscale::config::Scalar;
-use vm_autoscale::config::ValueForm;
-use vm_autoscale::model::sanitize;
+use crate::config::Scalar;
+use crate::config::ValueForm;
+use crate::model::sanitize;
 
 /// The maximum lengths of numbers and texts.
 const NUMBER_LENGTH: usize = 20;

@@ -4,13 +4,13 @@ use serde::ser::SerializeStruct;
 use serde::{Serialize, Serializer};
 use strum::VariantArray;
 
-use vm_autoscale::config::{Fault, FaultKind};
+use crate::config::{Fault, FaultKind};
 
 /// The result for a setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 #[derive(strum::Display, strum::VariantArray)]
-pub(crate) enum LineResult {
+pub enum LineResult {
     /// The new file has the same setting.
     #[strum(serialize = "carried over")]
     Carried,
@@ -32,7 +32,7 @@ pub(crate) enum LineResult {
 }
 
 /// The number of lines for each result: `12 carried over, 3 new meaning, 1 left out`.
-pub(crate) fn counts(lines: &[Line]) -> String {
+pub fn counts(lines: &[Line]) -> String {
     let count = |result: &LineResult| lines.iter().filter(|line| line.result == *result).count();
     let counted = LineResult::VARIANTS
         .iter()
@@ -49,20 +49,20 @@ pub(crate) fn counts(lines: &[Line]) -> String {
 
 /// A line of the report, without secrets.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Line {
+pub struct Line {
     /// The line in the old file; `None` if no single line is the source, as for a default of the old tool.
-    pub(crate) line: Option<usize>,
+    pub line: Option<usize>,
     /// The result.
-    pub(crate) result: LineResult,
+    pub result: LineResult,
     /// The old key, with numbers from 0 for list items, or a description of the source. Empty for a fault that has
     /// no key.
-    pub(crate) old: String,
+    pub old: String,
     /// The new key, if there is one.
-    pub(crate) new: Option<String>,
+    pub new: Option<String>,
     /// The new value, if it is not secret.
-    pub(crate) value: Option<String>,
+    pub value: Option<String>,
     /// An explanation.
-    pub(crate) why: Option<String>,
+    pub why: Option<String>,
 }
 
 impl Serialize for Line {
@@ -115,7 +115,7 @@ impl Line {
     }
 
     /// The line as text, without a line break.
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         let line = self
             .line
             .map_or_else(String::new, |line| format!("line {line}"));

@@ -7,8 +7,8 @@ use std::mem::take;
 use super::containers::{DEFAULT, IGNORED, MEMBERS, is_for_all};
 use super::convert::Converter;
 use super::report::LineResult;
-use vm_autoscale::config::OldTool;
-use vm_autoscale::config::tree::{Entry, Node, Value};
+use crate::config::OldTool;
+use crate::config::tree::{Entry, Node, Value};
 
 /// The beginnings of the keys of `DEFAULT` that also count at the top level, where the samples of
 /// proxmox-lxc-autoscale show most of them. None of them can cause a change.

@@ -18,7 +18,7 @@ use prometheus_client::registry::Registry;
 
 use crate::model::{Event, EventKind};
 use crate::record::State;
-use crate::record::history::{self, EventCursor};
+use crate::record::events::{self, EventCursor};
 
 pub use export::Exporter;
 use families::Families;
@@ -42,14 +42,14 @@ impl Counts {
     /// Counts from the next event in `directory` on.
     pub fn from_now(directory: &Path) -> Self {
         Self {
-            place: history::end(directory).ok().flatten(),
+            place: events::end(directory).ok().flatten(),
             changes: Changes::new(),
         }
     }
 
     /// Counts the events since the last call. Events that cannot be read are counted by a later call.
     pub fn update(&mut self, directory: &Path) {
-        while let Ok(news) = history::since(directory, self.place) {
+        while let Ok(news) = events::since(directory, self.place) {
             let is_all = news.lines.is_empty();
             self.place = news.end;
             for (_, line) in news.lines {

@@ -13,8 +13,6 @@ mod cluster_warning;
 mod command;
 mod event;
 mod figures;
-#[cfg(test)]
-pub(crate) mod fixture;
 mod format;
 mod guest_kind;
 mod hint;

@@ -78,6 +78,16 @@ pub struct Pause {
 }
 
 impl Pause {
+    /// A pause by `by`.
+    pub fn new(by: &str, since: Moment, reason: &str, cluster: bool) -> Self {
+        Self {
+            by: super::sanitize(by, 64),
+            since,
+            reason: super::sanitize(reason, super::REASON_MAX),
+            cluster,
+        }
+    }
+
     /// Whether the agent only assumes the pause because its file is not readable. The time is unknown then.
     pub fn is_in_doubt(&self) -> bool {
         self.since == Moment::default()

@@ -111,20 +111,3 @@ fn levers_set_by_agent(vm: &VmView, cluster: &ClusterFindings) -> Vec<Lever> {
         .map(|option| option.lever_of(vm.kind()))
         .collect()
 }
-
-#[cfg(test)]
-impl Readings {
-    /// The readings of the node of the fixtures, with these guests.
-    pub(crate) fn with_vms(vms: impl IntoIterator<Item = VmView>) -> Self {
-        let snapshot = crate::model::fixture::node(vms);
-        Self {
-            at: snapshot.at,
-            node: snapshot.node,
-            quorate: snapshot.cluster.quorate,
-            others: snapshot.cluster.others,
-            host: snapshot.host,
-            vms: snapshot.vms,
-            added: DaemonInputs::default(),
-        }
-    }
-}

@@ -9,13 +9,13 @@ use tokio::sync::Notify;
 
 use crate::host::file::{LIST_MAX, read_text_up_to};
 use crate::host::{CpuTimes, NodeMemory};
+use crate::levers::lever_states;
 use crate::model::{
     Capabilities, Capability, CapabilityCause, ContainerView, Cores, CpuUsage, HostView,
     MemoryNeed, Mib, Moment, NodeName, Power, Reading, Source, VmId, VmView,
 };
 use crate::paths::Layout;
 use crate::pve::container::{ContainerMemory, ContainerRunState, USED_CACHE, is_cgroup_v1};
-use crate::pve::levers::lever_states;
 use crate::pve::{
     Advice, ContainerCgroup, PressureAlarm, VmConfig, container_capabilities, keeps_memory, pmxcfs,
 };
@@ -223,7 +223,12 @@ impl WatchedContainer {
         host: &HostSize,
     ) -> VmView {
         let group = ContainerCgroup::new(layout, vm);
-        let mut view = VmView::from_config(vm, owner, config, container_power(layout, vm, &group));
+        let mut view = crate::observe::vm::unmeasured_view(
+            vm,
+            owner,
+            config,
+            container_power(layout, vm, &group),
+        );
         view.can = Capabilities::none(CapabilityCause::OnlyForVms);
         if view.power != Power::Running {
             // The state can be unknown during a start. The kept CPU time lets the next reading detect that start.

@@ -366,5 +366,5 @@ fn configured_maximum(settings: &Settings, vm: &Candidate<'_>, config: &VmConfig
 fn unknown_power(vm: VmId, listed: &GuestEntry, why: String) -> VmView {
     let nothing = VmConfig::default();
     let config = listed.last_config().unwrap_or(&nothing);
-    VmView::from_config(vm, &listed.owner, config, Power::Unknown(why))
+    crate::observe::vm::unmeasured_view(vm, &listed.owner, config, Power::Unknown(why))
 }

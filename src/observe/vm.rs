@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use crate::levers::lever_states;
 use crate::model::{
     Balloon, Capabilities, Cores, CpuView, Membership, MemoryNeed, MemoryView, Mib, Moment,
     NodeName, Power, Reading, Source, VmId, VmView,
 };
 use crate::pve::ladder::ModuleLimits;
-use crate::pve::levers::lever_states;
 use crate::pve::process::VcpuThread;
 use crate::pve::qmp::{Answers, Questions};
 use crate::pve::{GuestResources, Running, TargetSize, VmConfig, capabilities};
@@ -235,7 +235,7 @@ impl VmTracker {
         } = subject;
         let Some(process) = process else {
             *self = Self::default();
-            return VmView::from_config(vm, owner, config, Power::Stopped);
+            return unmeasured_view(vm, owner, config, Power::Stopped);
         };
         // The measurements of an earlier QEMU process do not apply to a new one.
         if self.pid.replace(process.pid) != Some(process.pid) {
@@ -248,7 +248,7 @@ impl VmTracker {
             };
         }
         self.sample(time);
-        let mut view = VmView::from_config(vm, owner, config, self.power());
+        let mut view = unmeasured_view(vm, owner, config, self.power());
         view.resumed = process.resumed;
         view.uptime = match &process.uptime {
             Ok(uptime) => {
@@ -337,70 +337,73 @@ impl VmTracker {
     }
 }
 
-impl VmView {
-    /// A view with the configuration only. All measurements are unknown, for the reason that `power` gives.
-    pub(super) fn from_config(vm: VmId, owner: &NodeName, config: &VmConfig, power: Power) -> Self {
-        let unknown = match &power {
-            Power::Stopped => "the VM does not run",
-            Power::Running => "the VM was not measured",
-            Power::Suspended(_) => "the VM does not execute",
-            Power::Unknown(why) => why.as_str(),
-        };
-        Self {
-            id: vm,
-            name: config.name.clone(),
-            uuid: config.uuid.clone(),
-            owner: owner.clone(),
-            tags: config.tags.clone(),
-            member: Membership::default(),
-            template: config.template,
-            lock: config.lock.clone(),
-            uptime: Reading::unknown(unknown),
-            unreadable: config.fault(vm),
-            owner_settings: config.owner_settings(),
-            can: Capabilities::none(unknown),
-            levers: Vec::new(),
-            cpu: CpuView {
-                // The VM would not start with more `vcpus` than its pending cores.
-                ceiling: config.useful_vcpus().min(config.next().max_vcpus()),
-                configured: config.plugged_vcpus(),
-                vcpus: Reading::unknown(unknown),
-                idle: 0,
-                limit: Reading::unknown(unknown),
-                usage: Reading::unknown(unknown),
+/// A view with the configuration only. All measurements are unknown, for the reason that `power` gives.
+pub(super) fn unmeasured_view(
+    vm: VmId,
+    owner: &NodeName,
+    config: &VmConfig,
+    power: Power,
+) -> VmView {
+    let unknown = match &power {
+        Power::Stopped => "the VM does not run",
+        Power::Running => "the VM was not measured",
+        Power::Suspended(_) => "the VM does not execute",
+        Power::Unknown(why) => why.as_str(),
+    };
+    VmView {
+        id: vm,
+        name: config.name.clone(),
+        uuid: config.uuid.clone(),
+        owner: owner.clone(),
+        tags: config.tags.clone(),
+        member: Membership::default(),
+        template: config.template,
+        lock: config.lock.clone(),
+        uptime: Reading::unknown(unknown),
+        unreadable: config.fault(vm),
+        owner_settings: config.owner_settings(),
+        can: Capabilities::none(unknown),
+        levers: Vec::new(),
+        cpu: CpuView {
+            // The VM would not start with more `vcpus` than its pending cores.
+            ceiling: config.useful_vcpus().min(config.next().max_vcpus()),
+            configured: config.plugged_vcpus(),
+            vcpus: Reading::unknown(unknown),
+            idle: 0,
+            limit: Reading::unknown(unknown),
+            usage: Reading::unknown(unknown),
+        },
+        memory: MemoryView {
+            configured: config.memory,
+            ceiling: Reading::unknown(unknown),
+            balloon: Balloon {
+                device: config.has_balloon(),
+                configured: config.balloon,
+                most: config.pending_memory,
+                shares: config.shares,
+                actual: Reading::unknown(unknown),
             },
-            memory: MemoryView {
-                configured: config.memory,
-                ceiling: Reading::unknown(unknown),
-                balloon: Balloon {
-                    device: config.has_balloon(),
-                    configured: config.balloon,
-                    most: config.pending_memory,
-                    shares: config.shares,
-                    actual: Reading::unknown(unknown),
-                },
-                resident: Reading::unknown(unknown),
-                touched: Reading::unknown(unknown),
-                peak: None,
-                spike: None,
-                cache_misses: None,
-                huge_pages_free: Mib::ZERO,
-                bound_free: None,
-                pinned: config.is_pinned(),
-                offline: None,
-                need: Reading::unknown(unknown),
-                killed: None,
-            },
-            answers: BTreeMap::new(),
-            running_changes: Vec::new(),
-            pending: config.pending.clone(),
-            hold: None,
-            fails_over: false,
-            resumed: false,
-            set_by_agent: Vec::new(),
-            container: config.container.as_ref().map(|_| Default::default()),
-            power,
-        }
+            resident: Reading::unknown(unknown),
+            touched: Reading::unknown(unknown),
+            peak: None,
+            spike: None,
+            cache_misses: None,
+            huge_pages_free: Mib::ZERO,
+            bound_free: None,
+            pinned: config.is_pinned(),
+            offline: None,
+            need: Reading::unknown(unknown),
+            killed: None,
+        },
+        answers: BTreeMap::new(),
+        running_changes: Vec::new(),
+        pending: config.pending.clone(),
+        hold: None,
+        fails_over: false,
+        resumed: false,
+        set_by_agent: Vec::new(),
+        container: config.container.as_ref().map(|_| Default::default()),
+        power,
     }
 }
 

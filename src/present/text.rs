@@ -12,22 +12,13 @@ impl fmt::Display for Moment {
             Ok(time) => write!(
                 f,
                 "{}",
-                zone().to_datetime(time).strftime("%Y-%m-%d %H:%M:%S")
+                jiff::tz::TimeZone::system()
+                    .to_datetime(time)
+                    .strftime("%Y-%m-%d %H:%M:%S")
             ),
             Err(_) => f.write_str(&self.rfc3339()),
         }
     }
-}
-
-#[cfg(not(test))]
-fn zone() -> jiff::tz::TimeZone {
-    jiff::tz::TimeZone::system()
-}
-
-/// Snapshots are the same on every machine.
-#[cfg(test)]
-fn zone() -> jiff::tz::TimeZone {
-    jiff::tz::TimeZone::UTC
 }
 
 /// A duration in the largest unit that keeps it readable: `340 ms`, `1.2 s`, `5 min`, `3 h`.

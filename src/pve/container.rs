@@ -282,11 +282,9 @@ pub fn is_cgroup_v1(layout: &Layout) -> bool {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use super::*;
-
-    pub(crate) const STAT: &str = "anon 209715200\nfile 157286400\nkernel 10485760\nshmem 104857600\ninactive_file 41943040\n\
-        active_file 10485760\nslab_reclaimable 4194304\nworkingset_refault_anon 2\nworkingset_refault_file 40\n";
+    use crate::fixture::MEMORY_STAT;
 
     fn container(files: &[(&str, &str)]) -> (tempfile::TempDir, ContainerCgroup) {
         let dir = tempfile::tempdir().unwrap();
@@ -302,7 +300,7 @@ pub(crate) mod tests {
     #[test]
     fn tmpfs_and_swap_are_need_and_droppable_cache_is_not() {
         let (_dir, container) = container(&[
-            ("memory.stat", STAT),
+            ("memory.stat", MEMORY_STAT),
             ("memory.current", "377487360\n"),
             ("memory.swap.current", "52428800\n"),
             ("memory.events", "low 0\nhigh 9\nmax 8\noom 7\noom_kill 6\n"),

@@ -2,14 +2,14 @@
 //!
 //! This room knows which events are worth a report. It does not decide about changes.
 
-pub mod history;
+pub mod events;
 mod hourly_warnings;
 pub mod journal;
 pub(crate) mod logging;
 mod state;
 mod watch;
 
-pub use history::History;
+pub use events::EventLog;
 pub use hourly_warnings::{HourlyWarnings, without_numbers};
 pub use state::{
     AgentState, HostState, LastingProblem, OpenRelease, Recommendation, ResourceState,

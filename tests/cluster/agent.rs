@@ -9,6 +9,7 @@ use vm_autoscale::cluster::{
 };
 use vm_autoscale::daemon::learn_from_cluster;
 use vm_autoscale::decide::{self, Learned, VmLearned};
+use vm_autoscale::levers::lever_states;
 use vm_autoscale::model::{
     Amount, Balloon, Capabilities, Capability, Change, ChangeResult, Cores, CpuSample, CpuUsage,
     CpuView, Day, HostView, Membership, MemoryView, Mib, Moment, NodeName, Outcome, Power, Reading,
@@ -16,7 +17,6 @@ use vm_autoscale::model::{
 };
 use vm_autoscale::observe::{DaemonInputs, Readings};
 use vm_autoscale::pve::VmConfig;
-use vm_autoscale::pve::levers::lever_states;
 
 use crate::handle::Handle;
 use crate::world::{NODES, World};

@@ -11,8 +11,5 @@ mod docs;
 mod fuzz;
 mod generated;
 mod import;
-#[allow(dead_code, reason = "only the executable runs the command")]
-#[path = "../../src/import/mod.rs"]
-mod importer;
 mod links;
 mod unit;

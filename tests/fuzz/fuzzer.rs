@@ -7,9 +7,6 @@
     reason = "a fuzzer may end where what it needs is missing"
 )]
 
-#[allow(dead_code, reason = "only the executable runs the command")]
-#[path = "../../src/import/mod.rs"]
-mod importer;
 mod targets;
 
 use std::sync::LazyLock;

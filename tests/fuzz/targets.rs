@@ -22,10 +22,10 @@ use vm_autoscale::model::{
 };
 use vm_autoscale::paths::Layout;
 use vm_autoscale::pve::{VmConfig, dialog};
-use vm_autoscale::record::{State, history};
+use vm_autoscale::record::{State, events};
 use vm_autoscale::{config, notify};
 
-use crate::importer;
+use vm_autoscale::import;
 
 /// A reader under test, by the name of its folder in `tests/data/fuzz`.
 type Target = (&'static str, fn(&[u8]));
@@ -64,13 +64,13 @@ fn read_config(data: &[u8]) {
 
 /// A file of the predecessor. The importer's output must load.
 fn import_config(data: &[u8]) {
-    let options = importer::Options {
+    let options = import::Options {
         hosts: Vec::new(),
         containers: None,
         node: Some("pve1".to_owned()),
         secrets: PathBuf::from("/etc/vm-autoscale"),
     };
-    if let Ok(done) = importer::import(data, Path::new("old.yaml"), &options) {
+    if let Ok(done) = import::import(data, Path::new("old.yaml"), &options) {
         let made = config::read::<notify::Settings>(done.text.as_bytes(), Path::new("new.yaml"));
         assert!(made.is_ok(), "{}\n{}", made.unwrap_err(), done.text);
     }
@@ -123,13 +123,13 @@ fn read_history(data: &[u8]) {
     let root = Root::new();
     root.put(&root.layout.data_dir().join("history.jsonl"), data);
     let directory = root.layout.data_dir();
-    let _ = black_box(history::last_changes(&directory));
-    let _ = black_box(history::since(&directory, None));
-    let search = history::Search {
+    let _ = black_box(events::last_changes(&directory));
+    let _ = black_box(events::since(&directory, None));
+    let search = events::Search {
         last: 10,
         ..Default::default()
     };
-    let _ = black_box(history::latest(&directory, &search, |_| true));
+    let _ = black_box(events::latest(&directory, &search, |_| true));
 }
 
 /// The notifications that an earlier process has not sent.

@@ -10,8 +10,6 @@ mod commands;
 mod demo;
 mod event_sender;
 mod faults;
-#[path = "../../src/import/mod.rs"]
-mod importer;
 mod node;
 mod recorder;
 mod shrinks;
@@ -127,7 +125,7 @@ fn as_agent(called_as: &Path) -> ExitCode {
         return ExitCode::FAILURE;
     }
     let args = demo::with_root(&root_of(called_as), env::args_os());
-    vm_autoscale::cli::main(args, importer::command::run)
+    vm_autoscale::cli::main(args)
 }
 
 /// Runs the command `load`, which changes the load of a VM.

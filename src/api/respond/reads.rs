@@ -23,7 +23,7 @@ use crate::history::{Guest, HistoryError, Reader};
 use crate::host::clock;
 use crate::metrics;
 use crate::model::{Event, EventKind, VmId, lock};
-use crate::record::history::{self, Search, VmWithChanges};
+use crate::record::events::{self, Search, VmWithChanges};
 use crate::record::{Recommendation, State, VmState};
 
 /// The time for which a scrape waits for the disk.
@@ -86,7 +86,7 @@ impl ServerContext {
         let guest = self.guest_state(vm)?;
         let is_change = |kind: &EventKind| matches!(kind, EventKind::Changed(_));
         let read =
-            move |directory: &Path| history::vm_events(directory, vm, is_change, history::CHANGES);
+            move |directory: &Path| events::vm_events(directory, vm, is_change, events::CHANGES);
         let changes = async {
             let from = self.events_from(only).await.ok()?;
             let mut changes = self.read(read).await.ok()?;
@@ -155,7 +155,7 @@ impl ServerContext {
             .all_events(caller, fields::events(query, None)?)
             .await?;
         self.limit_events(caller, &mut events).await?;
-        data(&history::with_texts(&events))
+        data(&events::with_texts(&events))
     }
 
     /// The output of a command of the program, without the parts that the caller has no permission to see. `sent` is the
@@ -198,7 +198,7 @@ impl ServerContext {
     ) -> Result<Vec<Event>, ApiProblem> {
         loop {
             let wanted = search.clone();
-            let read = move |directory: &Path| history::latest(directory, &wanted, |_| true);
+            let read = move |directory: &Path| events::latest(directory, &wanted, |_| true);
             let events = self.read(read).await?;
             let vms = events.iter().flat_map(|event| &event.vm).map(|vm| vm.id);
             let vms: BTreeSet<VmId> = vms.collect();

@@ -165,7 +165,10 @@ pub(super) fn print_windows(
             ),
             None => (Style::new().dimmed(), String::new()),
         };
-        let (sets, from) = (&scheduled.window.sets, &scheduled.from);
+        let (sets, from) = (
+            config::overrides_text(&scheduled.window.sets),
+            &scheduled.from,
+        );
         let line =
             format!("  {style}{name:names$}  {when:times$}  {sets}{open}{style:#}  {from}\n");
         out.write_all(for_terminal(&line).as_bytes())?;

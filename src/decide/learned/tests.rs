@@ -1,5 +1,5 @@
 use super::*;
-use crate::model::fixture::{NOW, vm};
+use crate::fixture::{NOW, vm};
 use crate::model::{ByHand, Caps, Change, Reading, Reason, SizeOption, VmName};
 
 const DAY: Duration = Duration::from_secs(86_400);

@@ -1,7 +1,7 @@
 //! Tests of levers: which one moves, how far, and which limits apply.
 
 use super::*;
-use crate::model::fixture::with_modules;
+use crate::fixture::with_modules;
 use crate::model::{Percent, PolicyKind, Reason};
 
 pub(super) fn memory(mib: u64) -> Amount {

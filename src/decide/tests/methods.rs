@@ -1,7 +1,7 @@
 //! The lever of a previous method.
 
 use super::*;
-use crate::model::fixture::now;
+use crate::fixture::now;
 use crate::model::{Capabilities, LeverObstacle, MemoryMethod};
 
 /// A VM whose owner configured 6 of 8 vCPUs and no CPU limit. The agent has set 4 vCPUs and a limit of 2 cores.

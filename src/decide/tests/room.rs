@@ -196,7 +196,7 @@ fn a_vm_that_gets_no_share_of_the_room_has_the_reason_host_full() {
 
 #[test]
 fn modules_of_huge_pages_draw_on_their_own_pool() {
-    let mut huge = crate::model::fixture::with_modules(holding(101, Mib::gib(4), 3700), 8192);
+    let mut huge = crate::fixture::with_modules(holding(101, Mib::gib(4), 3700), 8192);
     huge.memory.balloon.device = false;
     huge.memory.ceiling = Reading::known(Mib::gib(4), NOW, Source::Qemu);
     huge.memory.pinned = true;
@@ -292,7 +292,7 @@ fn a_growth_that_the_room_cuts_short_is_one_change_and_not_one_for_each_little_t
 
 /// VM 101 needs more than its 4 GiB, and grows only by modules of 512 MiB.
 fn needing_modules(is_short: bool) -> VmView {
-    let mut vm = crate::model::fixture::with_modules(holding(101, Mib::gib(4), 3700), 8192);
+    let mut vm = crate::fixture::with_modules(holding(101, Mib::gib(4), 3700), 8192);
     vm.memory.balloon.device = false;
     vm.memory.configured = Mib::gib(4);
     vm.memory.ceiling = Reading::known(Mib::gib(4), NOW, Source::Qemu);

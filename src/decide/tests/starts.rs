@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::model::fixture::now;
+use crate::fixture::now;
 use crate::model::{Capabilities, ContainerView, Moment, PolicyKind};
 
 const HOUR: Duration = Duration::from_secs(3600);

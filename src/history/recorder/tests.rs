@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use proptest::prelude::*;
 
 use super::*;
+use crate::fixture::{NOW, node, vm};
 use crate::history::store::{LEVELS, Store};
 use crate::history::usage::{Row, Usage};
 use crate::history::{FILE, HistoryError, LEDGER_FILE, Reader};
 use crate::host::clock;
-use crate::model::fixture::{NOW, node, vm};
 use crate::model::{
     Allow, ContainerView, GuestKind, Reading, Reason, Resource, Source, Verdict, VmName,
 };

@@ -118,7 +118,7 @@ impl Container {
     fn run(&self, kills: u32) {
         self.write("cgroup.events", "populated 1\nfrozen 0\n");
         self.write("cpu.stat", "usage_usec 5000\n");
-        self.write("memory.stat", crate::pve::container::tests::STAT);
+        self.write("memory.stat", crate::fixture::MEMORY_STAT);
         self.write("memory.current", "377487360\n");
         self.write("memory.high", "max\n");
         self.write("memory.max", "1073741824\n");

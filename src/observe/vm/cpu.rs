@@ -160,8 +160,8 @@ impl VmTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixture::vm;
     use crate::model::Mib;
-    use crate::model::fixture::vm;
     use crate::observe::clock::OwnClock;
     use crate::observe::reader::SlowValues;
     use crate::pve::cgroup::CpuStat;

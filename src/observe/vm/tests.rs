@@ -83,7 +83,7 @@ fn a_vm_that_starts_has_neither_fewer_vcpus_nor_ignored_ones() {
             configured: 3,
             vcpus: Reading::known(threads, point.own, Source::Proc),
             idle: threads - 1,
-            ..crate::model::fixture::vm(101).cpu
+            ..crate::fixture::vm(101).cpu
         };
         watched.allow_for_start(Some(Duration::from_secs(uptime)), &mut cpu);
         assert_eq!((cpu.vcpus.get(), cpu.idle), expected, "after {uptime} s");
@@ -94,7 +94,12 @@ fn a_vm_that_starts_has_neither_fewer_vcpus_nor_ignored_ones() {
 fn a_guest_that_could_not_be_read_is_not_said_to_be_stopped() {
     let (vm, node) = (VmId::try_from(200).unwrap(), "pve1".parse().unwrap());
     let why = "the control group does not answer";
-    let view = VmView::from_config(vm, &node, &VmConfig::default(), Power::Unknown(why.into()));
+    let view = crate::observe::vm::unmeasured_view(
+        vm,
+        &node,
+        &VmConfig::default(),
+        Power::Unknown(why.into()),
+    );
     assert_eq!(view.memory.need, Reading::unknown(why));
     assert_eq!(view.cpu.usage, Reading::unknown(why));
 }

@@ -68,8 +68,7 @@ impl Answers {
     }
 
     /// The result of a visit whose timeout ended before the first answer.
-    #[cfg(test)]
-    pub(crate) fn timed_out() -> Self {
+    pub fn timed_out() -> Self {
         let late = || super::connection::LATE.to_owned();
         Self {
             status: Err(late()),

@@ -2,7 +2,7 @@ mod obstacles;
 
 use super::*;
 use crate::decide::{self, Learned};
-use crate::model::fixture::{later, memory_need, node, vm, with_levers};
+use crate::fixture::{later, memory_need, node, vm, with_levers};
 use crate::model::{
     Allow, Amount, Cores, CpuMethod, HandOverGap, MemoryMethod, Mib, Missing, Pause, PolicyKind,
     Reading, Source, VmName,

@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::importer::{Options, import};
 use proptest::prelude::*;
 use proptest::sample::Index;
 use vm_autoscale::config;
+use vm_autoscale::import::{Options, import};
 use vm_autoscale::notify;
 
 /// Checks the import of `bytes`. Returns false if the importer refuses them.

@@ -1,7 +1,8 @@
 //! Tests that guests give way only if that frees room, and then quickly.
 
 use super::*;
-use crate::model::{Capabilities, Change, ContainerView, RunningChange, fixture};
+use crate::fixture;
+use crate::model::{Capabilities, Change, ContainerView, RunningChange};
 
 /// VM 102 has 16 GiB, occupies `resident` of them and has needed little for eleven minutes. Now VM 101 needs more.
 fn calm_and_needy(resident: Mib) -> Story {

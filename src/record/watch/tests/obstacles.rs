@@ -1,7 +1,7 @@
 //! The problems of a VM that needs more and does not grow, from real decisions.
 
 use super::*;
-use crate::model::fixture::{NOW, cpu_usage};
+use crate::fixture::{NOW, cpu_usage};
 use crate::model::{Capability, Lever, Mode, VmSettings};
 
 /// A change of the VM or its profile.

@@ -29,14 +29,14 @@ const FULL: u64 = 8 << 20;
 
 /// Writes the history.
 #[derive(Debug)]
-pub struct History {
+pub struct EventLog {
     directory: PathBuf,
     warnings: HourlyWarnings,
     /// Whether the file is known to end with a complete line.
     whole: bool,
 }
 
-impl History {
+impl EventLog {
     /// The history in `directory`. The directory is created with the first event.
     pub fn new(directory: &Path) -> Self {
         Self {
@@ -242,7 +242,7 @@ mod tests {
     #[test]
     fn events_come_back_in_order_and_a_torn_line_costs_itself_only() {
         let dir = tempfile::tempdir().unwrap();
-        let mut history = History::new(dir.path());
+        let mut history = EventLog::new(dir.path());
         history.add(&event(1)).unwrap();
         let mut file = OpenOptions::new()
             .append(true)
@@ -250,7 +250,7 @@ mod tests {
             .unwrap();
         file.write_all(b"{\"at\":\"1970-01-").unwrap();
         // The next process continues the same file.
-        let mut history = History::new(dir.path());
+        let mut history = EventLog::new(dir.path());
         history.add(&event(2)).unwrap();
         let (events, skipped) = read(dir.path()).unwrap();
         assert_eq!((events, skipped.damaged), (vec![event(1), event(2)], 1));
@@ -259,7 +259,7 @@ mod tests {
     #[test]
     fn a_full_file_makes_room_and_the_one_before_is_kept() {
         let dir = tempfile::tempdir().unwrap();
-        let mut history = History::new(dir.path());
+        let mut history = EventLog::new(dir.path());
         history.add(&event(1)).unwrap();
         OpenOptions::new()
             .write(true)

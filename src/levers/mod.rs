@@ -1,14 +1,17 @@
-//! The positions and steps of a VM's levers, as input of a decision.
+//! The positions and steps of a guest's levers, as input of a decision.
 //!
-//! The functions have no side effects: they convert the readings of the VM to one [`LeverState`] for each lever.
+//! The functions have no side effects: they convert the readings of the guest to one [`LeverState`] for each lever.
+
+mod container;
 
 use std::sync::Arc;
 
-use super::container_levers;
 use crate::model::{
     Amount, Cores, GuestKind, Lever, LeverObstacle, LeverState, Mib, Missing, Moment, Reading,
     Reason, Resource, Size, Stops, VmView,
 };
+
+pub use container::SHRINK_SHARE;
 
 /// The step of the balloon. Smaller changes are not worth a call.
 pub const BALLOON_GRAIN: Mib = Mib(64);
@@ -44,9 +47,9 @@ pub fn lever_state(vm: &VmView, lever: Lever, now: Moment) -> LeverState {
         Lever::Cpulimit => cpulimit(vm),
         Lever::Balloon => balloon(vm),
         Lever::Dimm => modules(vm),
-        Lever::Quota => container_levers::quota(vm),
-        Lever::Limit => container_levers::limit(vm, now),
-        Lever::Cores => container_levers::cores(vm),
+        Lever::Quota => container::quota(vm),
+        Lever::Limit => container::limit(vm, now),
+        Lever::Cores => container::cores(vm),
     }
 }
 

@@ -132,7 +132,7 @@ mod tests {
 
     use super::*;
     use crate::model::{VmName, VmRef};
-    use crate::record::history::read;
+    use crate::record::events::read;
 
     /// Event `n` of 9,000: of VMs 100 to 109, and each eleventh of the node.
     fn event(n: u32) -> Event {

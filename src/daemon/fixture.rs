@@ -1,0 +1,18 @@
+//! Readings for the tests of the daemon.
+
+use crate::model::VmView;
+use crate::observe::{DaemonInputs, Readings};
+
+/// The readings of the node of the fixtures, with these guests.
+pub(super) fn readings_with(vms: impl IntoIterator<Item = VmView>) -> Readings {
+    let snapshot = crate::fixture::node(vms);
+    Readings {
+        at: snapshot.at,
+        node: snapshot.node,
+        quorate: snapshot.cluster.quorate,
+        others: snapshot.cluster.others,
+        host: snapshot.host,
+        vms: snapshot.vms,
+        added: DaemonInputs::default(),
+    }
+}
