@@ -19,12 +19,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use vm_autoscale::access::{Access, PveDaemon};
-use vm_autoscale::api::{ApiProblem, ProblemCode, Server, Sources, StateFeed};
-use vm_autoscale::history::{FILE, Recorder, Sample};
-use vm_autoscale::host::clock;
-use vm_autoscale::model::{Mib, VmId, Zone};
-use vm_autoscale::record::State;
+use vm_autoscale_api::access::{Access, PveDaemon};
+use vm_autoscale_api::{ApiProblem, ProblemCode, Server, Sources, StateFeed};
+use vm_autoscale_history::{FILE, Recorder, Sample};
+use vm_autoscale_host::clock;
+use vm_autoscale_model::{Mib, VmId, Zone};
+use vm_autoscale_record::State;
 
 #[cfg(feature = "tls")]
 #[path = "api/page.rs"]
@@ -58,7 +58,7 @@ fn main() {
         node: "pve1".parse().expect("a node's name"),
         access: Access::new(PveDaemon::new(Some(dir.path().join("pvedaemon")))),
         data: dir.path().to_owned(),
-        last_read: vm_autoscale::history::LastRead::default(),
+        last_read: vm_autoscale_history::LastRead::default(),
         hooks: tokio::sync::watch::Sender::default().subscribe(),
         peers: Arc::new(()),
         report: Box::new(move |_, _| Box::pin(ready(Err(refused())))),

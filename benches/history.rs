@@ -10,9 +10,9 @@
 
 use std::time::{Duration, Instant};
 
-use vm_autoscale::history::{FILE, Reader, Recorder, Sample};
-use vm_autoscale::host::clock;
-use vm_autoscale::model::{Mib, Moment, VmId, Zone};
+use vm_autoscale_history::{FILE, Reader, Recorder, Sample};
+use vm_autoscale_host::clock;
+use vm_autoscale_model::{Mib, Moment, VmId, Zone};
 
 const VMS: u32 = 200;
 const DAYS: i64 = 30;

@@ -10,9 +10,9 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use vm_autoscale::host::clock;
-use vm_autoscale::model::{Event, EventKind};
-use vm_autoscale::notify::{ChannelSettings, Command, Kind, NodeContext, Notifier, Settings};
+use vm_autoscale_host::clock;
+use vm_autoscale_model::{Event, EventKind};
+use vm_autoscale_notify::{ChannelSettings, Command, Kind, NodeContext, Notifier, Settings};
 
 const BURST: u32 = 10_000;
 

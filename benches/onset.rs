@@ -26,10 +26,10 @@ use std::time::{Duration, Instant};
 use support::guest::{Serial, Turn, turn};
 use support::scenario::Curve;
 use support::{Daemon, Node, Vm, pause};
-use vm_autoscale::host::clock;
-use vm_autoscale::model::{EventKind, Moment, Resource};
-use vm_autoscale::paths::Layout;
-use vm_autoscale::record::{ResourceState, State, events};
+use vm_autoscale_host::clock;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{EventKind, Moment, Resource};
+use vm_autoscale_record::{ResourceState, State, events};
 
 /// The number of VMs that become busy, and the number of VMs on each simulated node.
 const ROUNDS: u32 = 50;

@@ -18,8 +18,8 @@ use lab::prices::PriceList;
 use lab::reaction::{self, percentile};
 use lab::scores;
 use lab::sets::{Set, read_sets};
-use vm_autoscale::config::Scalar;
-use vm_autoscale::model::{CpuMethod, GuestKind, MemoryMethod};
+use vm_autoscale_config::Scalar;
+use vm_autoscale_model::{CpuMethod, GuestKind, MemoryMethod};
 
 fn main() -> ExitCode {
     match Options::parse(std::env::args().skip(1)).and_then(|options| run(&options)) {

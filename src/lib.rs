@@ -10,31 +10,8 @@
 //!                                         pve: qm set …, read back
 //! ```
 //!
-//! The first lines of each module describe its purpose and its restrictions.
+//! This crate has the daemon, which runs that loop, and the command line. ARCHITECTURE.md lists the other crates.
 
-pub mod access;
-pub mod act;
-pub mod api;
-pub mod backtest;
 pub mod cli;
-pub mod cluster;
-pub mod config;
 pub mod daemon;
-pub mod decide;
 mod diagnose;
-#[cfg(test)]
-mod fixture;
-pub mod history;
-pub mod host;
-pub mod import;
-pub mod levers;
-pub mod metrics;
-pub mod model;
-pub mod notify;
-pub mod observe;
-pub mod paths;
-pub mod present;
-pub mod pve;
-pub mod record;
-#[cfg(feature = "tls")]
-pub mod web;

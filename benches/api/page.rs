@@ -9,7 +9,7 @@ use std::thread;
 
 use openssl::ssl::{SslConnector, SslMethod, SslStream, SslVerifyMode};
 use tokio::runtime::Builder;
-use vm_autoscale::web::{self, Options};
+use vm_autoscale_web::{self as web, Options};
 
 #[path = "../../tests/pve_sim/certificate.rs"]
 mod certificate;

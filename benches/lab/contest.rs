@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use vm_autoscale::backtest::bill::{Grid, SizeHistory};
-use vm_autoscale::backtest::predecessor;
-use vm_autoscale::backtest::replay::Replay;
-use vm_autoscale::backtest::trace::{Demand, Trace};
-use vm_autoscale::model::{
+use vm_autoscale_backtest::bill::{Grid, SizeHistory};
+use vm_autoscale_backtest::predecessor;
+use vm_autoscale_backtest::replay::Replay;
+use vm_autoscale_backtest::trace::{Demand, Trace};
+use vm_autoscale_model::{
     Cores, CpuMethod, GuestKind, MemoryMethod, Mib, Moment, PolicyKind, Resource, Settings,
     VmSettings,
 };

@@ -4,9 +4,9 @@
 //! demand, without delay; the first size is free. No policy can be cheaper, so the costs of policies are given as
 //! multiples of this cost.
 
-use vm_autoscale::backtest::bill::{Grid, SizeHistory, unit};
-use vm_autoscale::backtest::trace::Demand;
-use vm_autoscale::model::Resource;
+use vm_autoscale_backtest::bill::{Grid, SizeHistory, unit};
+use vm_autoscale_backtest::trace::Demand;
+use vm_autoscale_model::Resource;
 
 use super::prices::Prices;
 

@@ -2,8 +2,8 @@
 //!
 //! `cost = Σ allocation + unmet · Σ unmet demand + change · changes`, with the sums in core-hours or GiB-hours.
 
-use vm_autoscale::backtest::bill::Bill;
-use vm_autoscale::model::Resource;
+use vm_autoscale_backtest::bill::Bill;
+use vm_autoscale_model::Resource;
 
 /// The prices of one resource, as ratios: one core or GiB that is held for an hour costs 1.
 #[derive(Debug, Clone, Copy, PartialEq)]

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use vm_autoscale::backtest::trace::Demand;
-use vm_autoscale::model::Resource;
+use vm_autoscale_backtest::trace::Demand;
+use vm_autoscale_model::Resource;
 
 use super::contest::{Contestant, Levers, Race};
 use super::prices::Prices;

@@ -3,8 +3,8 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use vm_autoscale::backtest::bill::Bill;
-use vm_autoscale::model::Resource;
+use vm_autoscale_backtest::bill::Bill;
+use vm_autoscale_model::Resource;
 
 use super::contest::{Contestant, Race};
 use super::prices::PriceList;

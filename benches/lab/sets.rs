@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use vm_autoscale::backtest::trace::Trace;
+use vm_autoscale_backtest::trace::Trace;
 
 /// A folder of traces.
 #[derive(Debug, Clone)]

@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
-use vm_autoscale::backtest::bill::{Grid, SizeHistory};
-use vm_autoscale::backtest::meter::Meter;
-use vm_autoscale::backtest::trace::Demand;
-use vm_autoscale::model::Resource;
+use vm_autoscale_backtest::bill::{Grid, SizeHistory};
+use vm_autoscale_backtest::meter::Meter;
+use vm_autoscale_backtest::trace::Demand;
+use vm_autoscale_model::Resource;
 
 use super::rules::{Rule, View};
 

@@ -8,7 +8,7 @@ page=$(mktemp --suffix=.html)
 picture=$(mktemp --suffix=.png)
 trap 'rm -f "$page" "$picture"' EXIT
 # A snapshot is the text behind the second line of dashes.
-snapshots=src/notify/message/snapshots/vm_autoscale__notify__message__tests
+snapshots=crates/notify/src/message/snapshots/vm_autoscale_notify__message__tests
 for name in event digest; do
   awk 'dashes == 2 { print } /^---$/ && dashes < 2 { dashes++ }' "${snapshots}__$name.html.snap"
 done > "$page"

@@ -12,12 +12,12 @@ use tokio::time::timeout;
 
 use super::status::read_state;
 use super::{Failure, block_on, etc_pve};
-use crate::api::{Client, ClientError, Reply};
 use crate::diagnose::inactivity_reason;
-use crate::host::clock;
-use crate::model::{GuestKind, VmId, lock};
-use crate::paths::Layout;
-use crate::record::State;
+use vm_autoscale_api::{Client, ClientError, Reply};
+use vm_autoscale_host::clock;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{GuestKind, VmId, lock};
+use vm_autoscale_record::State;
 
 /// The time limit for a reading request. The daemon answers within milliseconds unless it hangs.
 const READ_WITHIN: Duration = Duration::from_secs(1);

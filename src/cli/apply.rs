@@ -8,11 +8,11 @@ use super::output::OutputFormat;
 use super::status::{read_state, warn_if_inactive};
 use super::{CommandResult, Exit, agent, show};
 use crate::diagnose::inactivity_reason;
-use crate::host::clock;
-use crate::model::{ChangeResult, Outcome, VmId};
-use crate::paths::Layout;
-use crate::present::sufficient_sizes;
-use crate::record::{Recommendation, VmState};
+use vm_autoscale_host::clock;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::present::sufficient_sizes;
+use vm_autoscale_model::{ChangeResult, Outcome, VmId};
+use vm_autoscale_record::{Recommendation, VmState};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {

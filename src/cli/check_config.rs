@@ -10,17 +10,19 @@ use serde::Serialize;
 use super::output::OutputFormat;
 use super::status::read_state;
 use super::{CommandResult, Exit, block_on, ended, etc_pve, print_stderr};
-use crate::cluster::{self, Mounted, text_digest};
-use crate::config::{self, Effective, EffectiveWindow, Fault, LoadError, NoProfile, ValidConfig};
 use crate::diagnose::{TaggedGuest, exceeded_maximums, missing_secrets, unused_vmids};
-use crate::host::clock;
-use crate::host::file::read_text;
-use crate::model::VmId;
-use crate::notify;
-use crate::paths::Layout;
 use text::{
     print_faults, print_findings, print_heading, print_summary, print_table, print_windows,
 };
+use vm_autoscale_cluster::{self as cluster, Mounted, text_digest};
+use vm_autoscale_config::{
+    self as config, Effective, EffectiveWindow, Fault, LoadError, NoProfile, ValidConfig,
+};
+use vm_autoscale_host::clock;
+use vm_autoscale_host::file::read_text;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::VmId;
+use vm_autoscale_notify as notify;
 
 /// Check the configuration file and show the active settings.
 ///

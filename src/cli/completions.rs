@@ -14,10 +14,10 @@ use clap_complete::aot;
 use clap_complete::engine::{ArgValueCandidates, CompletionCandidate, complete};
 
 use super::{Exit, print};
-use crate::host::Threads;
-use crate::paths::Layout;
-use crate::pve::{VmList, probe};
-use crate::record::State;
+use vm_autoscale_host::Threads;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_pve::{VmList, probe};
+use vm_autoscale_record::State;
 
 /// A supported shell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]

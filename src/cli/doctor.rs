@@ -4,8 +4,8 @@ use super::output::OutputFormat;
 use super::status::read_state;
 use super::{CommandResult, block_on, print_stderr, rights, show};
 use crate::diagnose::{Report, Summary};
-use crate::model::{NodeName, VmId};
-use crate::paths::Layout;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{NodeName, VmId};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -15,7 +15,7 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
-    let node = crate::pve::node_name(layout)?;
+    let node = vm_autoscale_pve::node_name(layout)?;
     let state = read_state(layout).map_err(|failure| failure.message);
     let report = block_on(Report::collect(layout, &node, args.vm, state))?;
 

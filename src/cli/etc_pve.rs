@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use super::status::read_state;
 use super::{block_on, print_stderr, sleep};
-use crate::history::Guest;
-use crate::host::{Threads, hanging_read, watch_reads};
-use crate::model::{GuestKind, VmId};
-use crate::paths::Layout;
-use crate::present::unknown_guest;
-use crate::pve::probe::answers_within;
-use crate::pve::{VmConfig, VmList, node_name, pmxcfs};
+use vm_autoscale_history::Guest;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::{Threads, hanging_read, watch_reads};
+use vm_autoscale_model::present::unknown_guest;
+use vm_autoscale_model::{GuestKind, VmId};
+use vm_autoscale_pve::probe::answers_within;
+use vm_autoscale_pve::{VmConfig, VmList, node_name, pmxcfs};
 
 /// The time limit for reading. A busy pmxcfs needs milliseconds.
 const WITHIN: Duration = Duration::from_secs(3);

@@ -6,14 +6,14 @@ use super::output::OutputFormat;
 use super::status::{is_at_limit, notices, read_state, warn_if_inactive};
 use super::{CommandResult, Failure, agent, etc_pve, manage, print_stderr, show, words};
 use crate::diagnose::inactivity_reason;
-use crate::host::clock;
-use crate::model::{
+use vm_autoscale_host::clock;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::present::{adaptive_rule, cache_rule, span, sufficient_sizes};
+use vm_autoscale_model::{
     Actor, Amount, Event, EventKind, Moment, Outlook, Reading, Reason, VmId, sanitize,
 };
-use crate::observe::AUTO_BALLOONING;
-use crate::paths::Layout;
-use crate::present::{adaptive_rule, cache_rule, span, sufficient_sizes};
-use crate::record::{ResourceState, State, VmState, events};
+use vm_autoscale_observe::AUTO_BALLOONING;
+use vm_autoscale_record::{ResourceState, State, VmState, events};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use crate::model::{
+use vm_autoscale_model::{
     Allow, Capabilities, Change, ChangeResult, Cores, Figures, GuestKind, Lever, Mib, Missing,
     Mode, Moment, Outcome, Reading, Reason, Resource, Source, UserLimits, VmId, VmName,
 };
-use crate::record::{AgentState, HostState, ResourceState, STATE_VERSION, State, VmState};
+use vm_autoscale_record::{AgentState, HostState, ResourceState, STATE_VERSION, State, VmState};
 
 /// The time of the tests: 2026-11-24, 12:00 UTC.
 pub(super) const NOW: Moment = Moment::from_millis(1_795_521_600_000);

@@ -9,12 +9,12 @@ use serde_json::json;
 use super::history::span_from;
 use super::output::OutputFormat;
 use super::{CommandResult, agent, show};
-use crate::api::Hinted;
-use crate::config::Scalar;
-use crate::host::clock;
-use crate::model::{Cores, GuestKind, Hint, Mib, VmId};
-use crate::paths::Layout;
-use crate::present::span;
+use vm_autoscale_api::Hinted;
+use vm_autoscale_config::Scalar;
+use vm_autoscale_host::clock;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::present::span;
+use vm_autoscale_model::{Cores, GuestKind, Hint, Mib, VmId};
 
 #[derive(Debug, clap::Args)]
 // Without this, clap creates a group for the struct that contains every argument.

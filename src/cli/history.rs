@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use super::output::OutputFormat;
 use super::{CommandResult, agent, etc_pve, print_stderr, samples, show};
-use crate::api::MOST_EVENTS;
-use crate::host::clock;
-use crate::model::{Event, Moment, VmId};
-use crate::paths::Layout;
-use crate::present::counted;
-use crate::record::events;
+use vm_autoscale_api::MOST_EVENTS;
+use vm_autoscale_host::clock;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::present::counted;
+use vm_autoscale_model::{Event, Moment, VmId};
+use vm_autoscale_record::events;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {

@@ -7,12 +7,12 @@ use serde::Serialize;
 
 use super::output::OutputFormat;
 use super::{Exit, for_terminal};
-use crate::config::{self, LoadError};
-use crate::host::{WriteOptions, write_atomic};
-use crate::import::{Import, Line, LineResult, Options, counts, import};
-use crate::model::{GuestKind, NodeName, VmId};
-use crate::paths::Layout;
-use crate::pve::vmlist::{Guest, VmList};
+use vm_autoscale_config::{self as config, LoadError};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::{WriteOptions, write_atomic};
+use vm_autoscale_import::{Import, Line, LineResult, Options, counts, import};
+use vm_autoscale_model::{GuestKind, NodeName, VmId};
+use vm_autoscale_pve::vmlist::{Guest, VmList};
 
 /// Convert a configuration of proxmox-vm-autoscale or proxmox-lxc-autoscale
 ///
@@ -77,7 +77,7 @@ fn convert(args: &Args, layout: &Layout) -> anyhow::Result<Import> {
         (None, Some(beside)) => Path::new(".").join(beside),
         (None, None) => layout.config_dir(),
     };
-    let node = crate::pve::node_name(layout).ok();
+    let node = vm_autoscale_pve::node_name(layout).ok();
     let options = Options {
         hosts: args.hosts.clone(),
         containers: node.as_ref().and_then(|node| containers(layout, node)),

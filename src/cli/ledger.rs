@@ -7,13 +7,13 @@ use serde::Serialize;
 use super::output::OutputFormat;
 use super::table::{Table, terminal_width};
 use super::{CommandResult, etc_pve, print, read_active_settings, show};
-use crate::history::{LEDGER_FILE, Ledger, Reader, Total, ledger_csv};
-use crate::host::clock;
-use crate::model::{Command, CommandOutcome, Event, EventKind, Period, VmId};
-use crate::paths::Layout;
-use crate::present::span;
-use crate::pve::node_name;
-use crate::record::events::{self, EventWithText};
+use vm_autoscale_history::{LEDGER_FILE, Ledger, Reader, Total, ledger_csv};
+use vm_autoscale_host::clock;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::present::span;
+use vm_autoscale_model::{Command, CommandOutcome, Event, EventKind, Period, VmId};
+use vm_autoscale_pve::node_name;
+use vm_autoscale_record::events::{self, EventWithText};
 
 /// The ledger, with the hints of its days if it is the ledger of one VM.
 #[derive(Serialize)]

@@ -9,13 +9,13 @@ use serde_json::json;
 use super::history::span_from;
 use super::output::OutputFormat;
 use super::{CommandResult, agent, show};
-use crate::api::LimitsSet;
-use crate::config::Scalar;
-use crate::host::clock;
-use crate::model::{
+use vm_autoscale_api::LimitsSet;
+use vm_autoscale_config::Scalar;
+use vm_autoscale_host::clock;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{
     AllowedLimits, Amount, Cores, GuestKind, Mib, RequestedLimits, Span, UserLimit, VmId,
 };
-use crate::paths::Layout;
 
 #[derive(Debug, clap::Args)]
 // Without this, clap creates a group for the struct that contains every argument.

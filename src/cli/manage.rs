@@ -5,11 +5,11 @@ use serde_json::json;
 
 use super::output::OutputFormat;
 use super::{CommandResult, agent, etc_pve, read_active_settings, show};
-use crate::api::Managed;
 use crate::diagnose::unknown_profile;
-use crate::model::VmId;
-use crate::paths::Layout;
-use crate::pve::{VmConfig, VmList, pmxcfs};
+use vm_autoscale_api::Managed;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::VmId;
+use vm_autoscale_pve::{VmConfig, VmList, pmxcfs};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {

@@ -1,6 +1,6 @@
 //! The command line: one file for each command; printing and exit codes.
 //!
-//! A command shows data of other rooms or sends a command to the daemon. It decides nothing.
+//! A command shows data of other crates or sends a command to the daemon. It decides nothing.
 
 mod agent;
 mod apply;
@@ -45,11 +45,11 @@ use std::time::Duration;
 
 use clap::{CommandFactory, Parser, Subcommand};
 
-use crate::cluster;
-use crate::config::LoadError;
-use crate::model::{Settings, VmId};
-use crate::notify;
-use crate::paths::Layout;
+use vm_autoscale_cluster as cluster;
+use vm_autoscale_config::LoadError;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{Settings, VmId};
+use vm_autoscale_notify as notify;
 
 use output::OutputFormat;
 use printing::{ended, fail, print, print_stderr, print_wrapped, show, write};

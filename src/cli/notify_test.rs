@@ -4,9 +4,9 @@ use serde::Serialize;
 
 use super::output::OutputFormat;
 use super::{CommandResult, Exit, block_on, show};
-use crate::cluster;
-use crate::notify::{self, Answer, NodeContext};
-use crate::paths::Layout;
+use vm_autoscale_cluster as cluster;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_notify::{self as notify, Answer, NodeContext};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -30,7 +30,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         let why = "no notification channels: add one under notify.channels in the configuration";
         return Err(why.into());
     }
-    let node = NodeContext::new(crate::pve::node_name(layout)?, layout.root());
+    let node = NodeContext::new(vm_autoscale_pve::node_name(layout)?, layout.root());
     let answers = block_on(notify::test(&settings, only, &node))??;
     let tested = answers.into_iter();
     let tested: Vec<ChannelResult> = tested

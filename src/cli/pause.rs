@@ -5,11 +5,11 @@ use serde_json::json;
 
 use super::output::OutputFormat;
 use super::{CommandResult, agent, block_on, show};
-use crate::api::{Paused, Resumed};
 use crate::daemon::offline;
-use crate::model::{Pause, PauseScope};
-use crate::paths::Layout;
-use crate::record::logging;
+use vm_autoscale_api::{Paused, Resumed};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{Pause, PauseScope};
+use vm_autoscale_record::logging;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {

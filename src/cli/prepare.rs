@@ -6,11 +6,11 @@ use serde_json::json;
 
 use super::output::OutputFormat;
 use super::{CommandResult, agent, block_on, show};
-use crate::api::Prepared;
 use crate::daemon::offline;
-use crate::model::{Start, VmId};
-use crate::paths::Layout;
-use crate::record::logging;
+use vm_autoscale_api::Prepared;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{Start, VmId};
+use vm_autoscale_record::logging;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {

@@ -11,13 +11,13 @@ use super::output::OutputFormat;
 use super::{
     CommandResult, Exit, Failure, agent, block_on, etc_pve, print_stderr, print_wrapped, show,
 };
-use crate::api::{ReleaseRequested, Released, Reply};
 use crate::daemon::offline::{self, NodeLock};
-use crate::host::NodeMemory;
-use crate::model::{GuestKind, Mib, NodeName, VmId};
-use crate::paths::Layout;
-use crate::pve::{QemuProcess, VmConfig, VmList, pmxcfs};
-use crate::record::logging;
+use vm_autoscale_api::{ReleaseRequested, Released, Reply};
+use vm_autoscale_host::NodeMemory;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{GuestKind, Mib, NodeName, VmId};
+use vm_autoscale_pve::{QemuProcess, VmConfig, VmList, pmxcfs};
+use vm_autoscale_record::logging;
 
 #[derive(Debug, clap::Args)]
 // Without this, clap creates a group for the struct that contains every argument.
@@ -92,7 +92,7 @@ fn release_all(
     layout: &Layout,
     format: OutputFormat,
 ) -> CommandResult {
-    let node = crate::pve::node_name(layout)?;
+    let node = vm_autoscale_pve::node_name(layout)?;
     let mut guests = offline::managed_or_changed(layout)?;
     guests.retain(|(_, owner)| args.cluster || *owner == node);
     let (mut results, mut exits) = (Vec::new(), Vec::new());

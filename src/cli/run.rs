@@ -5,8 +5,8 @@ use tracing::Level;
 use super::output::OutputFormat;
 use super::{Exit, status};
 use crate::daemon;
-use crate::paths::Layout;
-use crate::record::logging;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_record::logging;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {

@@ -10,15 +10,15 @@ use super::output::OutputFormat;
 use super::status::read_state;
 use super::table::{Table, terminal_width};
 use super::{CommandResult, Failure, agent, etc_pve, show, words};
-use crate::api::FromAllNodes;
-use crate::history::{
-    self, Columns, HistoryError, Month, Reader, ResourceMonth, Series, Trend, Trends,
+use vm_autoscale_api::FromAllNodes;
+use vm_autoscale_history::{
+    self as history, Columns, HistoryError, Month, Reader, ResourceMonth, Series, Trend, Trends,
 };
-use crate::host::clock;
-use crate::model::{Moment, Resource, VmId};
-use crate::paths::Layout;
-use crate::present::counted;
-use crate::record::State;
+use vm_autoscale_host::clock;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::present::counted;
+use vm_autoscale_model::{Moment, Resource, VmId};
+use vm_autoscale_record::State;
 
 /// The arguments of `trends`.
 #[derive(Debug, clap::Args)]

@@ -12,13 +12,13 @@ use super::{
     CommandResult, Exit, Failure, agent, ended, print_stderr, samples, sleep, status_agent,
     status_cluster, write,
 };
-use crate::cluster::pause;
 use crate::diagnose::{holds, inactivity_reason};
-use crate::host::clock;
-use crate::model::{ChangeResult, GuestKind, Mib, Moment, Reason, VmId};
-use crate::paths::Layout;
-use crate::present::{counted, span};
-use crate::record::{ResourceState, State, VmState};
+use vm_autoscale_cluster::pause;
+use vm_autoscale_host::clock;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::present::{counted, span};
+use vm_autoscale_model::{ChangeResult, GuestKind, Mib, Moment, Reason, VmId};
+use vm_autoscale_record::{ResourceState, State, VmState};
 
 /// From this number of columns on, limits and levers have columns of their own and reasons are whole sentences.
 const WIDE: usize = 140;

@@ -6,11 +6,11 @@ use super::output::OutputFormat;
 use super::status::{read_state, warn_if_inactive};
 use super::{CommandResult, show};
 use crate::diagnose::inactivity_reason;
-use crate::host::clock;
-use crate::model::{Figures, Moment};
-use crate::paths::Layout;
-use crate::present::{counted, span};
-use crate::record::State;
+use vm_autoscale_host::clock;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::present::{counted, span};
+use vm_autoscale_model::{Figures, Moment};
+use vm_autoscale_record::State;
 
 pub(super) fn run(layout: &Layout, format: OutputFormat) -> CommandResult {
     let (state, now) = (read_state(layout)?, clock::now());

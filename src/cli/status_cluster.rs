@@ -6,13 +6,13 @@ use super::output::OutputFormat;
 use super::status::read_state;
 use super::table::{Cell, Table, terminal_width};
 use super::{CommandResult, print_stderr, show};
-use crate::cluster::{Mounted, Overview};
 use crate::diagnose::inactivity_reason;
-use crate::host::clock;
-use crate::model::{ClusterWarning, sanitize};
-use crate::paths::Layout;
-use crate::present::span;
-use crate::pve::{Members, VmList};
+use vm_autoscale_cluster::{Mounted, Overview};
+use vm_autoscale_host::clock;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::present::span;
+use vm_autoscale_model::{ClusterWarning, sanitize};
+use vm_autoscale_pve::{Members, VmList};
 
 pub(super) fn run(layout: &Layout, format: OutputFormat) -> CommandResult {
     let files = Mounted::new(layout.clone());
@@ -123,8 +123,8 @@ fn vms(overview: &Overview) -> Table {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::Pause;
     use std::fs;
+    use vm_autoscale_model::Pause;
 
     /// A cluster of four nodes: one well, one with another version and configuration, one stopped, one without agent.
     fn cluster() -> (tempfile::TempDir, Layout) {

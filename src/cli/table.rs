@@ -3,7 +3,7 @@
 
 use anstyle::Style;
 
-use crate::model::sanitize;
+use vm_autoscale_model::sanitize;
 
 /// The space between two columns.
 const GAP: usize = 2;

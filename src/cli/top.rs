@@ -21,10 +21,10 @@ use super::output::OutputFormat;
 use super::status::{self, read_state};
 use super::{CommandResult, Exit, explain};
 use crate::diagnose::inactivity_reason;
-use crate::host::clock;
-use crate::model::{Event, Moment, VmId};
-use crate::paths::Layout;
-use crate::record::{State, VmState};
+use vm_autoscale_host::clock;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{Event, Moment, VmId};
+use vm_autoscale_record::{State, VmState};
 
 use list::{List, SortKey};
 use trail::NeedHistory;

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use super::CommandResult;
-use crate::paths::{Layout, WEB_PORT};
+use vm_autoscale_host::paths::{Layout, WEB_PORT};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -20,8 +20,8 @@ pub(super) struct Args {
 
 #[cfg(feature = "tls")]
 pub(super) fn run(args: Args, layout: &Layout) -> CommandResult {
-    let _log = crate::record::logging::start(tracing::Level::INFO);
-    let options = crate::web::Options {
+    let _log = vm_autoscale_record::logging::start(tracing::Level::INFO);
+    let options = vm_autoscale_web::Options {
         socket: layout.api_socket(),
         certificate: layout.web_socket(),
         listen: args.listen,
@@ -31,9 +31,9 @@ pub(super) fn run(args: Args, layout: &Layout) -> CommandResult {
     let ready = |address| {
         tracing::info!("the page is on https://{address}");
         // Without systemd, no program waits for this message.
-        crate::host::notify_systemd("READY=1");
+        vm_autoscale_host::notify_systemd("READY=1");
     };
-    match super::block_on(crate::web::serve(options, ready))?? {}
+    match super::block_on(vm_autoscale_web::serve(options, ready))?? {}
 }
 
 #[cfg(not(feature = "tls"))]

@@ -2,10 +2,10 @@
 
 use std::borrow::Cow;
 
-use crate::model::{Amount, Moment, Reading, Reason, VmId};
-pub(super) use crate::present::Tone;
-use crate::present::{CHANGE_IN_PROGRESS, outlook};
-use crate::record::ResourceState;
+pub(super) use vm_autoscale_model::present::Tone;
+use vm_autoscale_model::present::{CHANGE_IN_PROGRESS, outlook};
+use vm_autoscale_model::{Amount, Moment, Reading, Reason, VmId};
+use vm_autoscale_record::ResourceState;
 
 /// A bare number: cores, or gibibytes.
 pub(super) fn number(amount: Amount) -> String {

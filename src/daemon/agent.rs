@@ -27,19 +27,19 @@ use super::startup::{from_disk, name_of_node};
 use super::store::Store;
 use super::users::Users;
 use super::{DaemonError, Options};
-use crate::access::{Access, PveDaemon};
-use crate::act::{Executor, Report};
-use crate::api::{Server, Sources};
-use crate::cluster::GuestSpent;
-use crate::decide::{self, Learned};
-use crate::history::{self, LastRead, Recorder};
-use crate::host::clock;
-use crate::metrics::Exporter;
-use crate::model::{ChangeResult, Event, EventKind, Moment, NodeName, Resource, VmId};
-use crate::observe::Observer;
-use crate::paths::Layout;
-use crate::pve::{CommandLimits, Qm};
-use crate::record::{self, ProblemTracker};
+use vm_autoscale_act::{Executor, Report};
+use vm_autoscale_api::access::{Access, PveDaemon};
+use vm_autoscale_api::{Server, Sources};
+use vm_autoscale_cluster::GuestSpent;
+use vm_autoscale_decide::{self as decide, Learned};
+use vm_autoscale_history::{self as history, LastRead, Recorder};
+use vm_autoscale_host::clock;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_metrics::Exporter;
+use vm_autoscale_model::{ChangeResult, Event, EventKind, Moment, NodeName, Resource, VmId};
+use vm_autoscale_observe::Observer;
+use vm_autoscale_pve::{CommandLimits, Qm};
+use vm_autoscale_record::{self as record, ProblemTracker};
 
 /// The events that the loop processes between ticks.
 #[derive(Debug)]

@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
-use crate::api::{ApiProblem, ProblemCode};
-use crate::model::{Change, Command, ExpectedChange};
-use crate::record::State;
+use vm_autoscale_api::{ApiProblem, ProblemCode};
+use vm_autoscale_model::{Change, Command, ExpectedChange};
+use vm_autoscale_record::State;
 
 /// The changes of `planned` that `command` selects. The caller has seen the allocations in `state`, which differ from the
 /// positions of the levers if the guest has memory offline.

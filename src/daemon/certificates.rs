@@ -10,10 +10,10 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::api::{self, WEB_USER};
-use crate::host::Threads;
-use crate::paths::Layout;
-use crate::pve::page_certificate;
+use vm_autoscale_api::{self as api, WEB_USER};
+use vm_autoscale_host::Threads;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_pve::page_certificate;
 
 /// The time limit for reading the certificate, and for sending it.
 const WITHIN: Duration = Duration::from_secs(5);

@@ -9,11 +9,11 @@ use tokio::time::{Instant, timeout_at};
 
 use super::LONGEST_CHANGE;
 use super::agent::Agent;
-use crate::act::{Report, Slot, unplug_time};
-use crate::cluster::AppliedChange;
-use crate::decide::VmLearned;
-use crate::host::clock;
-use crate::model::{
+use vm_autoscale_act::{Report, Slot, unplug_time};
+use vm_autoscale_cluster::AppliedChange;
+use vm_autoscale_decide::VmLearned;
+use vm_autoscale_host::clock;
+use vm_autoscale_model::{
     Boundary, Change, ChangeResult, EventKind, Outcome, Plan, Reading, Reason, Resource,
     RunningChange, VmId,
 };

@@ -6,19 +6,19 @@ use std::time::{Duration, Instant};
 
 use super::spent::RemoteBudgetUse;
 use super::users::Users;
-use crate::cluster::{
+use vm_autoscale_cluster::{
     AgentReport, AppliedChange, DryRunChanges, FilesError, Load, LoadSum, Member, Mounted,
     ReadOnly, Round, View, pause,
 };
-use crate::decide::Learned;
-use crate::host::clock;
-use crate::model::{
+use vm_autoscale_decide::Learned;
+use vm_autoscale_host::clock;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{
     ClusterFindings, HandOverGap, Hold, LearnedState, Moment, NodeName, Pause, Resource, VmId,
     VmPresence,
 };
-use crate::observe::{BlockingWorker, Readings};
-use crate::paths::Layout;
-use crate::record::{State, VmState};
+use vm_autoscale_observe::{BlockingWorker, Readings};
+use vm_autoscale_record::{State, VmState};
 
 /// The time limit for a round in a tick. A round without events takes milliseconds; while the cluster synchronises,
 /// writes block.

@@ -15,10 +15,10 @@ use self::held::HeldAnswer;
 use super::configuration::Reread;
 use super::release::ReleaseResult;
 use super::releases::Releases;
-use crate::act::Executor;
-use crate::api::{Answer, ApiProblem, Request};
-use crate::model::{Change, ChangeResult, GuestKind, HandOverGap, Hold, VmId};
-use crate::record::{HourlyWarnings, OpenRelease};
+use vm_autoscale_act::Executor;
+use vm_autoscale_api::{Answer, ApiProblem, Request};
+use vm_autoscale_model::{Change, ChangeResult, GuestKind, HandOverGap, Hold, VmId};
+use vm_autoscale_record::{HourlyWarnings, OpenRelease};
 
 pub(super) use records::{DETAIL_MAX, command_event, outcome};
 

@@ -9,12 +9,12 @@ use tokio::task::spawn_blocking;
 
 use super::DaemonError;
 use super::startup::from_disk;
-use crate::cluster::{self, ActiveSettings, FilesError, Mounted, SharedSettings};
-use crate::model::{Hook, Pause, Settings};
-use crate::notify;
-use crate::observe::BlockingWorker;
-use crate::paths::Layout;
-use crate::present::detail;
+use vm_autoscale_cluster::{self as cluster, ActiveSettings, FilesError, Mounted, SharedSettings};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::present::detail;
+use vm_autoscale_model::{Hook, Pause, Settings};
+use vm_autoscale_notify as notify;
+use vm_autoscale_observe::BlockingWorker;
 
 /// The interval of the checks of the cluster's file. /etc/pve does not announce changes by other nodes (pve-cluster:
 /// pmxcfs.c sends no notifications).

@@ -3,11 +3,11 @@
 
 use serde_json::json;
 
-use crate::api::{ApiProblem, ProblemCode};
-use crate::cluster::{self, Mounted, SharedFiles, text_digest};
-use crate::config::{self, LoadError};
-use crate::notify;
-use crate::paths::Layout;
+use vm_autoscale_api::{ApiProblem, ProblemCode};
+use vm_autoscale_cluster::{self as cluster, Mounted, SharedFiles, text_digest};
+use vm_autoscale_config::{self as config, LoadError};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_notify as notify;
 
 /// Replaces the settings. `digest` is the digest of the text that the caller read, if there was one. Blocks.
 pub(super) fn configure(

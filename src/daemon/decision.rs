@@ -6,11 +6,11 @@ use super::agent::Agent;
 use super::cluster::{self, learn_from_cluster};
 use super::runtimes::run_in_runtime;
 use super::spent;
-use crate::cluster::{AgentReport, View};
-use crate::decide;
-use crate::model::{Boundary, EventKind, Plan, Problem, Snapshot};
-use crate::observe::Readings;
-use crate::present::{detail, outdated_shared_files};
+use vm_autoscale_cluster::{AgentReport, View};
+use vm_autoscale_decide as decide;
+use vm_autoscale_model::present::{detail, outdated_shared_files};
+use vm_autoscale_model::{Boundary, EventKind, Plan, Problem, Snapshot};
+use vm_autoscale_observe::Readings;
 
 /// The time after the start at which the need of all guests is known. Before that, the report to the other nodes has no
 /// load.

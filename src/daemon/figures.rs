@@ -7,8 +7,8 @@ use std::time::Duration;
 use nix::sys::resource::{UsageWho, getrusage};
 use tokio::time::Instant;
 
-use crate::host::{CounterFile, clock};
-use crate::model::{
+use vm_autoscale_host::{CounterFile, clock};
+use vm_autoscale_model::{
     Ages, Boundary, Failures, Mib, Power, Snapshot, TICK_LIMITS, TickTimes, VmView, lock, sanitize,
 };
 

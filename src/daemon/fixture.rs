@@ -1,11 +1,11 @@
 //! Readings for the tests of the daemon.
 
-use crate::model::VmView;
-use crate::observe::{DaemonInputs, Readings};
+use vm_autoscale_model::VmView;
+use vm_autoscale_observe::{DaemonInputs, Readings};
 
 /// The readings of the node of the fixtures, with these guests.
 pub(super) fn readings_with(vms: impl IntoIterator<Item = VmView>) -> Readings {
-    let snapshot = crate::fixture::node(vms);
+    let snapshot = vm_autoscale_fixture::node(vms);
     Readings {
         at: snapshot.at,
         node: snapshot.node,

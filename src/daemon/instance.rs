@@ -8,7 +8,7 @@ use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 
 use super::DaemonError;
-use crate::paths::Layout;
+use vm_autoscale_host::paths::Layout;
 
 /// Takes the lock of the node. The kernel releases it when this process ends, also after a crash.
 pub(super) fn lock(layout: &Layout) -> Result<Flock<File>, DaemonError> {

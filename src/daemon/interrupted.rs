@@ -9,9 +9,9 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::host::{self, LoadResult, OnDamage};
-use crate::model::{Event, Format, Stored};
-use crate::paths::Layout;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::{self as host, LoadResult, OnDamage};
+use vm_autoscale_model::{Event, Format, Stored};
 
 /// The history entry that each running command gets if it never ends, by the number of the command.
 pub(super) struct RunningCommands {

@@ -2,12 +2,12 @@
 
 use super::release::without_opt_in;
 use super::tag_rights;
-use crate::act::Executor;
-use crate::api::{ApiProblem, CallerRights, Managed, ProblemCode};
-use crate::cluster::restore::Step;
-use crate::model::{Candidate, Selection, Settings, VmId};
-use crate::paths::Layout;
-use crate::pve::Datacenter;
+use vm_autoscale_act::Executor;
+use vm_autoscale_api::{ApiProblem, CallerRights, Managed, ProblemCode};
+use vm_autoscale_cluster::restore::Step;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{Candidate, Selection, Settings, VmId};
+use vm_autoscale_pve::Datacenter;
 
 /// Opts `vm` in, with `profile` if it is set. Changes nothing if the VM is already managed with this profile.
 ///
@@ -133,8 +133,8 @@ fn profile_with(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{TrustTags, VmSettings};
-    use crate::pve::VmConfig;
+    use vm_autoscale_model::{TrustTags, VmSettings};
+    use vm_autoscale_pve::VmConfig;
 
     /// The profile that VM 101 would have after `manage` with `profile`, if it had no tags before.
     fn outcome(settings: &Settings, profile: Option<&str>) -> Result<String, String> {

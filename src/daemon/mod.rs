@@ -1,6 +1,6 @@
 //! The daemon's loop: timers, signals, reload, watchdog, shutdown.
 //!
-//! All other work is done by other rooms.
+//! All other work is done by other crates.
 
 mod agent;
 mod apply;
@@ -45,10 +45,10 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until, timeout};
 
-use crate::config;
-use crate::host::notify_systemd;
-use crate::paths::Layout;
-use crate::record::State;
+use vm_autoscale_config as config;
+use vm_autoscale_host::notify_systemd;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_record::State;
 
 use agent::Agent;
 

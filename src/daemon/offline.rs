@@ -7,21 +7,21 @@ use nix::fcntl::Flock;
 
 use super::commands::{command_event, outcome};
 use super::{DaemonError, instance, pausing, prepare, release, release_requests, releases};
-use crate::act::Executor;
-use crate::api::{
+use vm_autoscale_act::Executor;
+use vm_autoscale_api::{
     Answer, ApiProblem, Paused, Prepared, ProblemCode, ReleaseRequested, Released, Resumed,
 };
-use crate::cluster::{self, Mounted, SharedSettings, Sources, VmFacts};
-use crate::config::LoadError;
-use crate::host::clock;
-use crate::model::{
+use vm_autoscale_cluster::{self as cluster, Mounted, SharedSettings, Sources, VmFacts};
+use vm_autoscale_config::LoadError;
+use vm_autoscale_host::clock;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{
     Actor, Command, CommandRecord, Event, EventKind, GuestKind, NodeName, PauseScope,
     ReleaseWarning, Selection, Settings, VmId, VmName, VmRef,
 };
-use crate::notify;
-use crate::paths::Layout;
-use crate::pve::{CommandLimits, Datacenter, PmxcfsError, Qm, VmConfig, VmList, pmxcfs};
-use crate::record::{EventLog, journal};
+use vm_autoscale_notify as notify;
+use vm_autoscale_pve::{CommandLimits, Datacenter, PmxcfsError, Qm, VmConfig, VmList, pmxcfs};
+use vm_autoscale_record::{EventLog, journal};
 
 /// The lock of the node. While this value exists, this process is the only writer.
 #[derive(Debug)]
@@ -304,7 +304,7 @@ async fn preparation(
 }
 
 fn node(layout: &Layout) -> Result<NodeName, DaemonError> {
-    crate::pve::node_name(layout).map_err(|e| DaemonError::Node(e.to_string()))
+    vm_autoscale_pve::node_name(layout).map_err(|e| DaemonError::Node(e.to_string()))
 }
 
 fn record(

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::agent::Agent;
 use super::runtimes::run_in_runtime;
-use crate::model::Change;
-use crate::record::State;
+use vm_autoscale_model::Change;
+use vm_autoscale_record::State;
 
 /// The number of seconds for which a single decision waits for the policy programs: longer than a program may take to
 /// start.

@@ -6,11 +6,11 @@ use std::path::PathBuf;
 
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use crate::decide::Learned;
-use crate::history::{FILE, Guest, Reader};
-use crate::host::clock;
-use crate::model::{Moment, Resource, Size, Snapshot, VmId, Zone};
-use crate::paths::Layout;
+use vm_autoscale_decide::Learned;
+use vm_autoscale_history::{FILE, Guest, Reader};
+use vm_autoscale_host::clock;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{Moment, Resource, Size, Snapshot, VmId, Zone};
 
 /// The number of resources that are read at a time, which limits the memory.
 const AT_A_TIME: usize = 20;

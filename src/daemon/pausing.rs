@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use crate::api::{ApiProblem, Paused, ProblemCode, Resumed};
-use crate::cluster::{Mounted, pause};
-use crate::host::{Threads, clock};
-use crate::model::{Actor, NodeName, Pause, PauseScope};
-use crate::paths::Layout;
+use vm_autoscale_api::{ApiProblem, Paused, ProblemCode, Resumed};
+use vm_autoscale_cluster::{Mounted, pause};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::{Threads, clock};
+use vm_autoscale_model::{Actor, NodeName, Pause, PauseScope};
 
 /// The time limit for a change in /etc/pve. A write blocks while the cluster synchronises, and fails with "busy" after
 /// 10 s (pve-cluster: dfsm.c: dfsm_send_message_full).

@@ -13,11 +13,11 @@ use hyper::body::Bytes;
 #[cfg(feature = "tls")]
 use tokio::time::timeout;
 
-use crate::api::{PeerRequest, Peers, Pending};
-use crate::host::Threads;
-use crate::model::NodeName;
-use crate::paths::{Layout, WEB_PORT};
-use crate::pve::{Members, certificates_of};
+use vm_autoscale_api::{PeerRequest, Peers, Pending};
+use vm_autoscale_host::Threads;
+use vm_autoscale_host::paths::{Layout, WEB_PORT};
+use vm_autoscale_model::NodeName;
+use vm_autoscale_pve::{Members, certificates_of};
 
 /// The time limit for reading /etc/pve, and for a connection with its TLS handshake.
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);

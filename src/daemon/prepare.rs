@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use crate::act::Executor;
-use crate::api::Prepared;
-use crate::cluster::{self, Mounted};
-use crate::host::Threads;
-use crate::model::{NodeName, Settings, VmId, VmSettings};
-use crate::observe::inspect;
-use crate::paths::Layout;
-use crate::pve::{Datacenter, VmConfig, pmxcfs, set_command};
+use vm_autoscale_act::Executor;
+use vm_autoscale_api::Prepared;
+use vm_autoscale_cluster::{self as cluster, Mounted};
+use vm_autoscale_host::Threads;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{NodeName, Settings, VmId, VmSettings};
+use vm_autoscale_observe::inspect;
+use vm_autoscale_pve::{Datacenter, VmConfig, pmxcfs, set_command};
 
 /// Returns the settings that `vm` needs to grow while it runs. `executor` makes them; without an executor they are only
 /// shown.

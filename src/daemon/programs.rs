@@ -10,15 +10,15 @@ use std::sync::{Arc, Mutex, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::host::clock;
-use crate::model::{
+use vm_autoscale_host::clock;
+use vm_autoscale_model::present::{failed_program, slow_program};
+use vm_autoscale_model::{
     Amount, Argv, Moment, PolicyKind, ProgramAnswer, ProgramQuestion, Resource, Selection,
     Settings, VmId, command_line, lock,
 };
-use crate::observe::Readings;
-use crate::present::{failed_program, slow_program};
-use crate::pve::dialog::Dialog;
-use crate::record::HourlyWarnings;
+use vm_autoscale_observe::Readings;
+use vm_autoscale_pve::dialog::Dialog;
+use vm_autoscale_record::HourlyWarnings;
 
 /// The time after which a failed program is started again.
 const RESTART_AFTER: Duration = Duration::from_secs(30);

@@ -11,15 +11,15 @@ use tokio::time::{Instant, timeout};
 
 use super::agent::Agent;
 use super::figures::{self, FailureLog};
-use crate::api::StateFeed;
-use crate::decide::VmLearned;
-use crate::history::Recorder;
-use crate::host::notify_systemd;
-use crate::model::{
+use vm_autoscale_api::StateFeed;
+use vm_autoscale_decide::VmLearned;
+use vm_autoscale_history::Recorder;
+use vm_autoscale_host::notify_systemd;
+use vm_autoscale_model::present::{counted, silent_pve_api};
+use vm_autoscale_model::{
     Boundary, EventKind, Figures, HeldByHand, Plan, Problem, Snapshot, UnresponsiveParts, VmId,
 };
-use crate::present::{counted, silent_pve_api};
-use crate::record::{AgentState, HourlyWarnings, State};
+use vm_autoscale_record::{AgentState, HourlyWarnings, State};
 
 /// The time limit for writing the state file when the agent stops.
 const WRITE_WITHIN: Duration = Duration::from_secs(1);

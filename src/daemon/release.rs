@@ -4,20 +4,20 @@
 //! Each attempt starts from the present state and makes only the steps that remain, because an earlier attempt can have
 //! been interrupted at any point.
 
-use crate::act::{Executor, RestoreError};
-use crate::api::Released;
-use crate::cluster::restore::{
+use vm_autoscale_act::{Executor, RestoreError};
+use vm_autoscale_api::Released;
+use vm_autoscale_cluster::restore::{
     Step, container_steps, memory_step, steps, steps_of_stopped, takes_memory,
 };
-use crate::decide::{least_memory, memory_margin};
-use crate::host::file::unless_missing;
-use crate::model::{
+use vm_autoscale_decide::{least_memory, memory_margin};
+use vm_autoscale_host::file::unless_missing;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{
     Candidate, GuestKind, NodeName, OutcomeCause, OwnerSettings, Power, ReleaseWarning, Settings,
     SizeOption, VmId, VmSettings,
 };
-use crate::observe::{container_power, inspect};
-use crate::paths::Layout;
-use crate::pve::{ContainerCgroup, ReadError, VmConfig};
+use vm_autoscale_observe::{container_power, inspect};
+use vm_autoscale_pve::{ContainerCgroup, ReadError, VmConfig};
 
 /// A finished release.
 #[derive(Debug)]

@@ -12,17 +12,17 @@ use super::commands::{DETAIL_MAX, TaskResult};
 use super::pausing::WITHIN;
 use super::release::{self, ReleaseResult};
 use super::releases::{self, Release, Reply, StoredRelease};
-use crate::api::{
+use vm_autoscale_api::{
     Answer, ApiProblem, CallerRights, ProblemCode, ReleaseRequested, Request, Waiting,
 };
-use crate::cluster::{self, Mounted, ReleaseRequest};
-use crate::host::{self, Threads, clock};
-use crate::model::{
+use vm_autoscale_cluster::{self as cluster, Mounted, ReleaseRequest};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::{self as host, Threads, clock};
+use vm_autoscale_model::present::detail;
+use vm_autoscale_model::{
     Actor, Command, CommandOutcome, CommandRecord, EventKind, Reading, Reason, VmId, sanitize,
 };
-use crate::paths::Layout;
-use crate::present::detail;
-use crate::pve::VmList;
+use vm_autoscale_pve::VmList;
 
 /// The threads for the requests in /etc/pve, and for those on the disk. They have no time limit: a write that landed after
 /// the end of its release would request the release again.

@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::api::{Answer, ApiProblem, Request};
-use crate::host::{self, LoadResult, OnDamage};
-use crate::model::{Actor, Format, GuestKind, Moment, Stored, VmId};
-use crate::present::detail;
-use crate::record::{HourlyWarnings, OpenRelease, without_numbers};
+use vm_autoscale_api::{Answer, ApiProblem, Request};
+use vm_autoscale_host::{self as host, LoadResult, OnDamage};
+use vm_autoscale_model::present::detail;
+use vm_autoscale_model::{Actor, Format, GuestKind, Moment, Stored, VmId};
+use vm_autoscale_record::{HourlyWarnings, OpenRelease, without_numbers};
 
 /// The pause before the second attempt. It doubles with each attempt, up to [`LONGEST_PAUSE`].
 const FIRST_PAUSE: Duration = Duration::from_secs(5);
@@ -279,9 +279,9 @@ mod tests {
         let vmid = "101".parse().unwrap();
         let (earlier, _) = release.request_again(Request {
             id: 8,
-            command: crate::model::Command::Release { vmid },
+            command: vm_autoscale_model::Command::Release { vmid },
             by: Actor::Root,
-            rights: crate::api::CallerRights::Admin,
+            rights: vm_autoscale_api::CallerRights::Admin,
             key: None,
             reply: oneshot::channel().0,
         });

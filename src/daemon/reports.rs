@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::api::{ApiProblem, ProblemCode, ReportFuture};
-use crate::paths::Layout;
-use crate::pve::command::{self, CommandOutput, Termination};
+use vm_autoscale_api::{ApiProblem, ProblemCode, ReportFuture};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_pve::command::{self, CommandOutput, Termination};
 
 /// The time limit for a report: `doctor` starts `pvesh` twice, which takes seconds on a busy node.
 const WITHIN: Duration = Duration::from_secs(30);

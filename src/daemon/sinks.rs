@@ -14,11 +14,11 @@ use super::DaemonError;
 use super::figures::FailureLog;
 use super::interrupted::RunningCommands;
 use super::startup::from_disk;
-use crate::model::{Boundary, Event, EventKind, NodeName};
-use crate::notify::{self, NodeContext, Notifier};
-use crate::paths::Layout;
-use crate::present::counted;
-use crate::record::{EventLog, HourlyWarnings, journal};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::present::counted;
+use vm_autoscale_model::{Boundary, Event, EventKind, NodeName};
+use vm_autoscale_notify::{self as notify, NodeContext, Notifier};
+use vm_autoscale_record::{EventLog, HourlyWarnings, journal};
 
 /// The time limit for running notifications when the agent stops. Important ones are sent after the next start.
 const SEND_WITHIN: Duration = Duration::from_secs(5);

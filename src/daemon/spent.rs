@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use crate::cluster::{AgentReport, GuestSpent, Mounted};
-use crate::history::{HistoryError, LEDGER_FILE, LocalBudgetUse, Reader};
-use crate::host::clock;
-use crate::model::{Budgets, NodeName, Selection, Settings, VmView, Zone, lock};
-use crate::observe::Readings;
-use crate::paths::Layout;
-use crate::record::HourlyWarnings;
+use vm_autoscale_cluster::{AgentReport, GuestSpent, Mounted};
+use vm_autoscale_history::{HistoryError, LEDGER_FILE, LocalBudgetUse, Reader};
+use vm_autoscale_host::clock;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{Budgets, NodeName, Selection, Settings, VmView, Zone, lock};
+use vm_autoscale_observe::Readings;
+use vm_autoscale_record::HourlyWarnings;
 
 /// The time between two readings of the reports, or of the ledger.
 const READ_EVERY: Duration = Duration::from_secs(60);
@@ -151,8 +151,8 @@ pub(super) fn report(readings: &Readings, settings: &Settings) -> Vec<GuestSpent
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixture::{NOW, vm};
-    use crate::model::{Budget, BudgetUse, Consumption, Hours, Moment, PeriodConsumption};
+    use vm_autoscale_fixture::{NOW, vm};
+    use vm_autoscale_model::{Budget, BudgetUse, Consumption, Hours, Moment, PeriodConsumption};
 
     fn spent(core_ms: i64) -> BudgetUse {
         let since = |until: Moment| PeriodConsumption {
@@ -213,7 +213,7 @@ mod tests {
         assert!(report(&readings, &settings)[0].is_on_other_node);
     }
 
-    fn id(vm: u32) -> crate::model::VmId {
+    fn id(vm: u32) -> vm_autoscale_model::VmId {
         vm.try_into().unwrap()
     }
 }

@@ -7,10 +7,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::DaemonError;
-use crate::host::Threads;
-use crate::model::NodeName;
-use crate::paths::Layout;
-use crate::pve::node_name;
+use vm_autoscale_host::Threads;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::NodeName;
+use vm_autoscale_pve::node_name;
 
 /// Runs `read`, which reads files in `place`. The time limit is a third of `TimeoutStartSec=` of the unit.
 pub(super) async fn from_disk<T: Send + 'static>(

@@ -19,12 +19,12 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, timeout};
 
 use super::figures::FailureLog;
-use crate::decide::{Learned, VmLearned};
-use crate::host::file::read_lines;
-use crate::host::{self, LoadResult, OnDamage};
-use crate::model::{Boundary, Format, Moment, Stored, VmId};
-use crate::paths::Layout;
-use crate::record::HourlyWarnings;
+use vm_autoscale_decide::{Learned, VmLearned};
+use vm_autoscale_host::file::read_lines;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::{self as host, LoadResult, OnDamage};
+use vm_autoscale_model::{Boundary, Format, Moment, Stored, VmId};
+use vm_autoscale_record::HourlyWarnings;
 
 /// The interval at which all values are written. After three weeks they take 13 KB per VM.
 const ALL_EVERY: Duration = Duration::from_secs(4 * 3600);
@@ -284,9 +284,9 @@ impl Files {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::decide;
-    use crate::fixture::{self, cpu_usage, later, memory_need, node, with_levers};
-    use crate::model::{Resource, Settings, Size};
+    use vm_autoscale_decide as decide;
+    use vm_autoscale_fixture::{self as fixture, cpu_usage, later, memory_need, node, with_levers};
+    use vm_autoscale_model::{Resource, Settings, Size};
 
     fn open(layout: &Layout, writes: bool) -> (Store, Learned) {
         Store::open(layout, writes, &FailureLog::default())

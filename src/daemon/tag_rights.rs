@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::release::without_opt_in;
-use crate::api::{ApiProblem, CallerRights, ProblemCode};
-use crate::host::Threads;
-use crate::model::{Settings, VmId};
-use crate::paths::Layout;
-use crate::pve::{Datacenter, VmConfig, VmList, pmxcfs};
+use vm_autoscale_api::{ApiProblem, CallerRights, ProblemCode};
+use vm_autoscale_host::Threads;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{Settings, VmId};
+use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs};
 
 /// The threads that read /etc/pve.
 static THREADS: Threads = Threads::new(2, Duration::from_secs(10));

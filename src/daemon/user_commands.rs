@@ -7,13 +7,13 @@ use std::mem::discriminant;
 use super::agent::Agent;
 use super::commands::TaskResult;
 use super::pausing::{WITHIN, blocking};
-use crate::api::{Answer, ApiProblem, CallerRights, Hinted, LimitsSet, ProblemCode, Request};
-use crate::host::{Threads, clock};
-use crate::model::{
+use checks::{check_here, check_hint, check_limits, on_other_node};
+use vm_autoscale_api::{Answer, ApiProblem, CallerRights, Hinted, LimitsSet, ProblemCode, Request};
+use vm_autoscale_host::{Threads, clock};
+use vm_autoscale_model::{
     Actor, Amount, Command, Hint, Moment, REASON_MAX, RequestKey, RequestedLimits, Resource,
     UserLimit, UserLimits, UserSettings, VmId, sanitize,
 };
-use checks::{check_here, check_hint, check_limits, on_other_node};
 
 /// The largest number of hints for one VM from each kind of sender: root, hooks and users.
 const HINTS: usize = 8;
@@ -259,7 +259,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::model::REMEMBERED;
+    use vm_autoscale_model::REMEMBERED;
 
     const NOW: Moment = Moment::from_millis(1_800_000_000_000);
 

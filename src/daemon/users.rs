@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use crate::api::{ApiProblem, ProblemCode};
-use crate::cluster::{Denied, FilesError, Mounted, change_user_settings, read_user_settings};
-use crate::model::{Moment, NodeName, OutcomeCause, UserSettings, VmId, lock};
-use crate::observe::Readings;
-use crate::paths::Layout;
-use crate::record::HourlyWarnings;
+use vm_autoscale_api::{ApiProblem, ProblemCode};
+use vm_autoscale_cluster::{Denied, FilesError, Mounted, change_user_settings, read_user_settings};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{Moment, NodeName, OutcomeCause, UserSettings, VmId, lock};
+use vm_autoscale_observe::Readings;
+use vm_autoscale_record::HourlyWarnings;
 
 /// The settings of the users, as last read or written.
 #[derive(Debug, Clone)]
@@ -123,7 +123,7 @@ impl From<Denied> for NotChanged {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixture::vm;
+    use vm_autoscale_fixture::vm;
 
     #[test]
     fn a_vm_whose_limits_are_damaged_is_not_changed_and_others_are() {

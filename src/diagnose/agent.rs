@@ -1,11 +1,11 @@
 //! The checks of the daemon, from its state.
 
 use super::failed;
-use crate::host::clock;
-use crate::model::{GuestKind, Moment, VmId};
-use crate::present::span;
-use crate::pve::health::Check;
-use crate::record::State;
+use vm_autoscale_host::clock;
+use vm_autoscale_model::present::span;
+use vm_autoscale_model::{GuestKind, Moment, VmId};
+use vm_autoscale_pve::health::Check;
+use vm_autoscale_record::State;
 
 /// The reason why the daemon that wrote `state` no longer works: it has stopped, or it hangs.
 pub(crate) fn inactivity_reason(state: &State, now: Moment) -> Option<String> {

@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::PathBuf;
 
-use crate::host::check_format;
-use crate::model::Format;
-use crate::paths::Layout;
+use vm_autoscale_host::check_format;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::Format;
 
 /// The files, and the directories of files, in the data directory of the node.
 const ON_THE_NODE: [(&str, Format); 10] = [

@@ -2,11 +2,11 @@
 
 use serde::{Serialize, Serializer};
 
-use crate::cluster::{self, Mounted};
-use crate::model::{GuestKind, NodeName, Selection, Setting, Settings, Start, VmId, VmName};
-use crate::observe::{Inspection, inspect};
-use crate::paths::Layout;
-use crate::pve::{Datacenter, VmConfig, VmList, pmxcfs, set_command};
+use vm_autoscale_cluster::{self as cluster, Mounted};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{GuestKind, NodeName, Selection, Setting, Settings, Start, VmId, VmName};
+use vm_autoscale_observe::{Inspection, inspect};
+use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs, set_command};
 
 /// The findings about one VM.
 #[derive(Serialize)]
@@ -87,7 +87,7 @@ pub(super) async fn examine(
     datacenter: &Datacenter,
     vm: VmId,
 ) -> VmFindings {
-    let fallback = crate::model::VmSettings::default();
+    let fallback = vm_autoscale_model::VmSettings::default();
     let mut faults = Vec::new();
     // A VM with unusable settings is still examined, with the built-in ones.
     let text = pmxcfs::read_vm_config(layout, node, vm).ok().flatten();

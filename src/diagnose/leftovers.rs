@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use super::guest::VmFindings;
 use super::unknown_profile;
-use crate::cluster::restore::{command, steps, steps_of_stopped};
-use crate::cluster::{
+use vm_autoscale_cluster::restore::{command, steps, steps_of_stopped};
+use vm_autoscale_cluster::{
     CloneOrigin, Mounted, Sources, VmFacts, restore_command_from_notes, unknown_line,
 };
-use crate::host::{Threads, clock};
-use crate::model::{GuestKind, NodeName, OwnerSettings, Settings, VmId};
-use crate::paths::Layout;
-use crate::pve::container::ContainerRunState;
-use crate::pve::{ContainerCgroup, QemuProcess, VmConfig, VmList, pmxcfs};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::{Threads, clock};
+use vm_autoscale_model::{GuestKind, NodeName, OwnerSettings, Settings, VmId};
+use vm_autoscale_pve::container::ContainerRunState;
+use vm_autoscale_pve::{ContainerCgroup, QemuProcess, VmConfig, VmList, pmxcfs};
 
 /// Adds the findings about the VMs of this node that are not `managed`, and returns notes about all VMs that can be copies or
 /// have a tag with an unknown profile. With `only`, just those about this VM.

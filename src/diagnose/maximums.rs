@@ -9,13 +9,15 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::inactivity_reason;
-use crate::config::{Fault, Origin, Provenance, ValidConfig};
-use crate::host::clock;
-use crate::model::{Amount, Cores, Moment, NodeName, Selection, VmId, VmName, VmSettings};
-use crate::observe::inspect;
-use crate::paths::Layout;
-use crate::pve::{CommandLimits, Datacenter, GuestResources, Pvesh, VmConfig, VmList, pmxcfs};
-use crate::record::State;
+use vm_autoscale_config::{Fault, Origin, Provenance, ValidConfig};
+use vm_autoscale_host::clock;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{Amount, Cores, Moment, NodeName, Selection, VmId, VmName, VmSettings};
+use vm_autoscale_observe::inspect;
+use vm_autoscale_pve::{
+    CommandLimits, Datacenter, GuestResources, Pvesh, VmConfig, VmList, pmxcfs,
+};
+use vm_autoscale_record::State;
 
 /// The known needs of VMs.
 type Needs = BTreeMap<VmId, Vec<Amount>>;
@@ -35,7 +37,7 @@ pub(crate) async fn exceeded_maximums<N>(
     loaded: &ValidConfig<N>,
     state: Option<State>,
 ) -> Vec<Fault> {
-    let (Ok(node), Ok(list)) = (crate::pve::node_name(layout), VmList::read(layout)) else {
+    let (Ok(node), Ok(list)) = (vm_autoscale_pve::node_name(layout), VmList::read(layout)) else {
         return Vec::new();
     };
     let now = clock::now();

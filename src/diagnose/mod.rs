@@ -1,4 +1,4 @@
-//! The checks behind `doctor` and the warnings of `check-config`. This room reads the node and changes nothing.
+//! The checks behind `doctor` and the warnings of `check-config`. This module reads the node and changes nothing.
 //!
 //! Its reads can hang, so only commands call it, never the daemon. The caller passes in the state of the daemon.
 
@@ -21,7 +21,7 @@ pub(crate) use secrets::missing_secrets;
 pub(crate) use tagged::TaggedGuest;
 pub(crate) use unused::unused_vmids;
 
-use crate::pve::health::Check;
+use vm_autoscale_pve::health::Check;
 
 fn failed(message: String) -> Check {
     Check { ok: false, message }

@@ -1,7 +1,7 @@
 //! The checks of the tags and names that opt a guest in.
 
-use crate::model::{Settings, TrustTags, VmPattern};
-use crate::pve::Datacenter;
+use vm_autoscale_model::{Settings, TrustTags, VmPattern};
+use vm_autoscale_pve::Datacenter;
 
 /// A hint about the people who can opt a VM in by a tag. An error names the tags that opt no VM in.
 pub(super) fn tag_opt_in_hint(

@@ -7,15 +7,15 @@ use super::formats::unknown_formats;
 use super::guest::{VmFindings, examine, managed_vms};
 use super::opt_in::{name_opt_in_hint, tag_opt_in_hint};
 use super::{failed, leftovers};
-use crate::cluster::{self, HaStatus, Mounted};
-use crate::metrics::skipped_servers;
-use crate::model::{NodeName, Settings, VmId};
-use crate::notify;
-use crate::observe::unreadable_items;
-use crate::paths::Layout;
-use crate::pve::health::{self, Check};
-use crate::pve::{CommandLimits, Datacenter, Pvesh, pmxcfs};
-use crate::record::State;
+use vm_autoscale_cluster::{self as cluster, HaStatus, Mounted};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_metrics::skipped_servers;
+use vm_autoscale_model::{NodeName, Settings, VmId};
+use vm_autoscale_notify as notify;
+use vm_autoscale_observe::unreadable_items;
+use vm_autoscale_pve::health::{self, Check};
+use vm_autoscale_pve::{CommandLimits, Datacenter, Pvesh, pmxcfs};
+use vm_autoscale_record::State;
 
 /// All findings.
 #[derive(Serialize)]

@@ -5,8 +5,8 @@ use std::fs::metadata;
 
 use serde_json::Value;
 
-use crate::config::{ConfigLayer, Fault, Place, ValidConfig};
-use crate::notify;
+use vm_autoscale_config::{ConfigLayer, Fault, Place, ValidConfig};
+use vm_autoscale_notify as notify;
 
 /// A warning for each file that the configuration names for a secret and that is missing or empty.
 pub(crate) fn missing_secrets(loaded: &ValidConfig<notify::Settings>) -> Vec<Fault> {
@@ -66,7 +66,7 @@ mod tests {
             "notify:\n  channels:\n    phone:\n      type: webhook\n      url: {{file: {there}}}\n      \
              headers: {{X-Key: {{file: {gone}}}}}\nhooks:\n  ci: {{secret_file: {gone}.ci, vm: 101, cpu: 2, for: 1h}}\n"
         );
-        let loaded = crate::config::read(text.as_bytes(), Path::new("config.yaml")).unwrap();
+        let loaded = vm_autoscale_config::read(text.as_bytes(), Path::new("config.yaml")).unwrap();
         let faults: Vec<String> = missing_secrets(&loaded)
             .iter()
             .map(Fault::to_string)

@@ -1,8 +1,8 @@
 //! The facts about a guest that `check-config --vm` takes from the guest's configuration.
 
-use crate::model::{GuestKind, Settings, VmId};
-use crate::paths::Layout;
-use crate::pve::{Datacenter, VmConfig, VmList, pmxcfs};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{GuestKind, Settings, VmId};
+use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs};
 
 /// A guest as its configuration describes it. The default stands for a guest that cannot be read.
 #[derive(Debug, Default)]

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::model::{Selection, Settings, VmId, VmPattern};
-use crate::paths::Layout;
-use crate::pve::{Datacenter, VmConfig, VmList, pmxcfs};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{Selection, Settings, VmId, VmPattern};
+use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs};
 
 /// A sentence about each VMID in the configuration whose guest does not exist, or has settings but is not selected.
 /// The list is empty if the cluster cannot be read.
@@ -41,7 +41,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::model::VmEntry;
+    use vm_autoscale_model::VmEntry;
 
     #[test]
     fn a_vmid_that_does_not_exist_or_is_not_managed_is_named() {

@@ -4,19 +4,19 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vm_autoscale::cluster::{
+use vm_autoscale::daemon::learn_from_cluster;
+use vm_autoscale_cluster::{
     AgentReport, AppliedChange, Member, Round, SharedFiles, authorize, record_intent,
 };
-use vm_autoscale::daemon::learn_from_cluster;
-use vm_autoscale::decide::{self, Learned, VmLearned};
-use vm_autoscale::levers::lever_states;
-use vm_autoscale::model::{
+use vm_autoscale_decide::{self as decide, Learned, VmLearned};
+use vm_autoscale_levers::lever_states;
+use vm_autoscale_model::{
     Amount, Balloon, Capabilities, Capability, Change, ChangeResult, Cores, CpuSample, CpuUsage,
     CpuView, Day, HostView, Membership, MemoryView, Mib, Moment, NodeName, Outcome, Power, Reading,
     Resource, Settings, Source, Unselected, VmId, VmView,
 };
-use vm_autoscale::observe::{DaemonInputs, Readings};
-use vm_autoscale::pve::VmConfig;
+use vm_autoscale_observe::{DaemonInputs, Readings};
+use vm_autoscale_pve::VmConfig;
 
 use crate::handle::Handle;
 use crate::world::{NODES, World};
@@ -174,11 +174,11 @@ impl Agent {
     fn observe(&self, world: &RefCell<World>, files: &Handle<'_>) -> Option<Readings> {
         let quorate = files.quorate().ok()?;
         let list = files.read(".vmlist").ok()??;
-        let list: vm_autoscale::pve::VmList = serde_json::from_str(&list).ok()?;
+        let list: vm_autoscale_pve::VmList = serde_json::from_str(&list).ok()?;
         let now = Moment::from_millis(world.borrow().clock_ms(self.node));
         let mut vms = BTreeMap::new();
         for (vm, guest) in list.vms() {
-            let path = vm_autoscale::cluster::config_path(&guest.node, vm);
+            let path = vm_autoscale_cluster::config_path(&guest.node, vm);
             let Ok(Some(text)) = files.read(&path) else {
                 continue;
             };

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vm_autoscale::cluster::{VmFacts, facts_path};
-use vm_autoscale::model::VmId;
+use vm_autoscale_cluster::{VmFacts, facts_path};
+use vm_autoscale_model::VmId;
 
 use crate::agent::{Agent, CPU};
 use crate::world::{CORES, Changed, NODES, World, config};
@@ -111,7 +111,7 @@ impl World {
 /// The last change of each VM that an agent saw take effect: by which node, at what time by its clock.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
-    last: BTreeMap<u32, (usize, vm_autoscale::model::Moment)>,
+    last: BTreeMap<u32, (usize, vm_autoscale_model::Moment)>,
     /// Changes that were lost because their agent died before it could store them.
     pub(crate) lost_with_their_agent: usize,
     /// Changes whose VM another agent took over before their own agent, which was stopped, could store them.

@@ -2,9 +2,9 @@
 
 use std::cell::RefCell;
 
-use vm_autoscale::cluster::SharedFiles;
-use vm_autoscale::decide::Learned;
-use vm_autoscale::model::{Day, Moment};
+use vm_autoscale_cluster::SharedFiles;
+use vm_autoscale_decide::Learned;
+use vm_autoscale_model::{Day, Moment};
 
 use crate::agent::Agent;
 use crate::handle::Handle;

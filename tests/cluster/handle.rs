@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use vm_autoscale::cluster::{FilesError, SharedFiles};
+use vm_autoscale_cluster::{FilesError, SharedFiles};
 
 use crate::cluster_fs::{Change, Errno};
 use crate::world::World;

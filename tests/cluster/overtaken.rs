@@ -4,16 +4,16 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vm_autoscale::cluster::{
+use vm_autoscale::daemon::learn_from_cluster;
+use vm_autoscale_cluster::{
     AgentReport, AppliedChange, Member, Round, View, authorize, record_intent,
 };
-use vm_autoscale::daemon::learn_from_cluster;
-use vm_autoscale::decide::{Learned, VmLearned};
-use vm_autoscale::model::{
+use vm_autoscale_decide::{Learned, VmLearned};
+use vm_autoscale_model::{
     Amount, Change, ChangeResult, Lever, Moment, NodeName, Outcome, Reading, Reason, Source, VmId,
     VmName, VmPresence,
 };
-use vm_autoscale::pve::VmConfig;
+use vm_autoscale_pve::VmConfig;
 
 use crate::agent::CPU;
 use crate::cluster_fs;

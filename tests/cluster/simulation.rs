@@ -4,8 +4,8 @@ use std::cell::RefCell;
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
-use vm_autoscale::decide::Learned;
-use vm_autoscale::model::{Cooldown, CpuMethod, MemoryMethod, Moment, Settings};
+use vm_autoscale_decide::Learned;
+use vm_autoscale_model::{Cooldown, CpuMethod, MemoryMethod, Moment, Settings};
 
 use crate::agent::Agent;
 use crate::checks::{COOL_DOWN, COOL_UP, Ledger};

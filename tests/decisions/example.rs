@@ -8,9 +8,9 @@
 
 use std::time::Duration;
 
-use vm_autoscale::backtest::replay::Replay;
-use vm_autoscale::backtest::trace::Demand;
-use vm_autoscale::model::{Cores, CpuMethod, GuestKind, Moment, Resource, Settings, VmSettings};
+use vm_autoscale_backtest::replay::Replay;
+use vm_autoscale_backtest::trace::Demand;
+use vm_autoscale_model::{Cores, CpuMethod, GuestKind, Moment, Resource, Settings, VmSettings};
 
 /// The decisions in the table: the second of the day, and the new number of cores.
 fn documented() -> Vec<(i64, f64)> {

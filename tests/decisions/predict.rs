@@ -9,10 +9,10 @@
 
 use std::time::Duration;
 
-use vm_autoscale::backtest::bill::Bill;
-use vm_autoscale::backtest::replay::Replay;
-use vm_autoscale::backtest::trace::Demand;
-use vm_autoscale::model::{
+use vm_autoscale_backtest::bill::Bill;
+use vm_autoscale_backtest::replay::Replay;
+use vm_autoscale_backtest::trace::Demand;
+use vm_autoscale_model::{
     Cores, CpuMethod, GuestKind, MemoryMethod, Mib, Moment, Resource, Settings, VmSettings,
 };
 

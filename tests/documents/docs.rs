@@ -10,10 +10,12 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use vm_autoscale::host::clock;
-use vm_autoscale::model::{Argv, Moment, ProgramQuestion, Resource, VmName, VmSettings};
-use vm_autoscale::pve::dialog::Dialog;
-use vm_autoscale::{cli, config, notify};
+use vm_autoscale::cli;
+use vm_autoscale_config as config;
+use vm_autoscale_host::clock;
+use vm_autoscale_model::{Argv, Moment, ProgramQuestion, Resource, VmName, VmSettings};
+use vm_autoscale_notify as notify;
+use vm_autoscale_pve::dialog::Dialog;
 
 /// The written pages. The manual pages are made from the code, and tests/documents/generated holds them to it.
 fn pages() -> Vec<(String, String)> {
@@ -155,7 +157,7 @@ fn every_section_of_the_configuration_is_on_a_page() {
 fn every_snake_case_word_on_a_page_is_in_the_code() {
     let mut sources = String::new();
     // Pages also contain the names of tests.
-    let mut directories = ["src", "tests", "contrib"]
+    let mut directories = ["src", "crates", "tests", "contrib"]
         .map(|d| Path::new(env!("CARGO_MANIFEST_DIR")).join(d))
         .to_vec();
     while let Some(directory) = directories.pop() {

@@ -12,4 +12,5 @@ mod fuzz;
 mod generated;
 mod import;
 mod links;
+mod threads;
 mod unit;

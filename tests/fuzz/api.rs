@@ -18,12 +18,12 @@ use tokio::net::UnixStream;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::timeout;
-use vm_autoscale::access::{Access, PveDaemon};
-use vm_autoscale::api::{
+use vm_autoscale_api::access::{Access, PveDaemon};
+use vm_autoscale_api::{
     ApiProblem, PeerRequest, Peers, Pending, ProblemCode, Request, Server, Sources, StateFeed,
 };
-use vm_autoscale::model::{Amount, Cores, Hook, NodeName, VmId};
-use vm_autoscale::record::State;
+use vm_autoscale_model::{Amount, Cores, Hook, NodeName, VmId};
+use vm_autoscale_record::State;
 
 use super::Root;
 
@@ -87,7 +87,7 @@ impl Agent {
             node: state.node.clone(),
             access: Access::new(PveDaemon::new(Some(root.layout.root().join("nobody")))),
             data: root.layout.data_dir(),
-            last_read: vm_autoscale::history::LastRead::default(),
+            last_read: vm_autoscale_history::LastRead::default(),
             hooks: tokio::sync::watch::Sender::new(hooks).subscribe(),
             peers: peer.clone(),
             report: Box::new(move |_, _| Box::pin(ready(Err(refused())))),

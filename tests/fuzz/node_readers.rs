@@ -5,11 +5,11 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixListener;
 use std::time::Duration;
 
-use vm_autoscale::access::{Access, Credential, PveDaemon, Right};
-use vm_autoscale::host::{CpuTimes, NodeMemory};
-use vm_autoscale::metrics;
-use vm_autoscale::model::VmId;
-use vm_autoscale::pve::{
+use vm_autoscale_api::access::{Access, Credential, PveDaemon, Right};
+use vm_autoscale_host::{CpuTimes, NodeMemory};
+use vm_autoscale_metrics as metrics;
+use vm_autoscale_model::VmId;
+use vm_autoscale_pve::{
     Cgroup, ContainerCgroup, Datacenter, GuestResources, Launch, Members, RrdPoint, VmConfig,
     VmList, ladder, nodes, qmp, read_notes,
 };

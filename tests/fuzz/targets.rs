@@ -10,22 +10,23 @@ use std::hint::black_box;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use vm_autoscale::backtest::trace::{self, Trace};
-use vm_autoscale::cluster::{
+use vm_autoscale_backtest::trace::{self, Trace};
+use vm_autoscale_cluster::{
     AgentReport, FilesError, HaStatus, Member, Round, SharedFiles, VmFacts, pause,
     read_user_settings,
 };
-use vm_autoscale::decide::{Learned, VmLearned};
-use vm_autoscale::model::{
+use vm_autoscale_config as config;
+use vm_autoscale_decide::{Learned, VmLearned};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{
     Cores, Event, EventKind, LearnedState, Mib, Moment, NodeName, OwnerSettings, Resource, VmId,
     VmPresence,
 };
-use vm_autoscale::paths::Layout;
-use vm_autoscale::pve::{VmConfig, dialog};
-use vm_autoscale::record::{State, events};
-use vm_autoscale::{config, notify};
+use vm_autoscale_notify as notify;
+use vm_autoscale_pve::{VmConfig, dialog};
+use vm_autoscale_record::{State, events};
 
-use vm_autoscale::import;
+use vm_autoscale_import as import;
 
 /// A reader under test, by the name of its folder in `tests/data/fuzz`.
 type Target = (&'static str, fn(&[u8]));

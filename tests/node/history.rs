@@ -15,9 +15,9 @@ use crate::support::{Daemon, Node, QUICK, Run, Vm, eventually, pause};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rusqlite::{Connection, OpenFlags};
 use serde_json::Value;
-use vm_autoscale::history::{FILE, Recorder, Sample};
-use vm_autoscale::host::clock;
-use vm_autoscale::model::{Mib, Moment, Zone};
+use vm_autoscale_history::{FILE, Recorder, Sample};
+use vm_autoscale_host::clock;
+use vm_autoscale_model::{Mib, Moment, Zone};
 
 /// VM 101 has grown to four cores, and the agent has ended.
 fn after_a_growth() -> Node {

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use vm_autoscale::host::clock;
-use vm_autoscale::model::Moment;
+use vm_autoscale_host::clock;
+use vm_autoscale_model::Moment;
 
 use crate::hand::decides;
 use crate::support::{self, Node, QUICK, Vm};

@@ -24,12 +24,12 @@ use support::command::Command;
 use support::scenario::{MonitorState, STATE_DIR};
 use support::truth::{Truth, VmTruth};
 use support::{Node, Vm, eventually_within, pause};
-use vm_autoscale::act::{Executor, Report};
-use vm_autoscale::model::{
+use vm_autoscale_act::{Executor, Report};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{
     Amount, Change, ChangeResult, Cores, Lever, Mib, Outcome, Reason, VmName,
 };
-use vm_autoscale::paths::Layout;
-use vm_autoscale::pve::{CommandLimits, Qm};
+use vm_autoscale_pve::{CommandLimits, Qm};
 
 const CHANGES: usize = 500;
 const VMS: u32 = 12;

@@ -350,8 +350,8 @@ fn the_former_name_of_a_key_sets_the_same_setting() {
         let shared = format!("host: {{{cluster}}}\n");
         node.write("etc/pve/vm-autoscale/config.yaml", &shared);
         node.write_config(&format!("host: {{{own}}}\n"));
-        let layout = vm_autoscale::paths::Layout::new(node.root());
-        let read = vm_autoscale::cluster::read_active_settings::<vm_autoscale::notify::Settings>;
+        let layout = vm_autoscale_host::paths::Layout::new(node.root());
+        let read = vm_autoscale_cluster::read_active_settings::<vm_autoscale_notify::Settings>;
         read(&layout).map(|loaded| loaded.settings.host.failover_fit)
     };
     let all = value("", "failover_fit: all").unwrap();

@@ -11,7 +11,7 @@ use anyhow::Result;
 use fixture::{around, refused, unlimited};
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
-use vm_autoscale::notify::Notifier;
+use vm_autoscale_notify::Notifier;
 
 /// Sends one event for each of these VMs, prints `queued VMID` after each, and then waits until it is killed.
 pub(crate) fn run(spool: &Path, url: &str, vms: Range<u32>) -> Result<()> {

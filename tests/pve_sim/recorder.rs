@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::Result;
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
-use vm_autoscale::history::{Recorder, Sample};
-use vm_autoscale::model::{Mib, Moment};
+use vm_autoscale_history::{Recorder, Sample};
+use vm_autoscale_model::{Mib, Moment};
 
 /// Writes samples of ten VMs to `database`, starting with `minute`, and prints each minute.
 pub(crate) fn run(database: &Path, minute: i64) -> Result<()> {

@@ -6,12 +6,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use tokio::sync::mpsc;
-use vm_autoscale::act::{Executor, Report};
-use vm_autoscale::model::{
-    Amount, Change, Lever, Mib, Outcome, OutcomeCause, Reason, VmId, VmName,
-};
-use vm_autoscale::paths::Layout;
-use vm_autoscale::pve::{CommandLimits, ContainerCgroup, Qm};
+use vm_autoscale_act::{Executor, Report};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{Amount, Change, Lever, Mib, Outcome, OutcomeCause, Reason, VmId, VmName};
+use vm_autoscale_pve::{CommandLimits, ContainerCgroup, Qm};
 
 /// The containers that share the slots of one executor. Each shrink is watched for two seconds, so one executor for fifty
 /// containers takes too long; fifty executors overload an emulated guest.

@@ -5,11 +5,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vm_autoscale::model::{
+use vm_autoscale_model::{
     Amount, Change, ChangeResult, Cores, Event, EventKind, Lever, Moment, Outcome, Reading, Reason,
     Source, VmId, VmName, VmRef,
 };
-use vm_autoscale::notify::{
+use vm_autoscale_notify::{
     ChannelSettings, Http, Kind, Method, NodeContext, Secret, SecretSource, Settings, Webhook,
 };
 

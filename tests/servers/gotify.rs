@@ -1,7 +1,7 @@
 //! Gotify, its documented API field by field, and a server that answers awkwardly.
 
 use serde_json::json;
-use vm_autoscale::notify::{
+use vm_autoscale_notify::{
     Address, Answer, Gotify, Http, Kind, Notifier, Secret, SecretSource, Settings,
 };
 

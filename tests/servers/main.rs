@@ -30,8 +30,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use fixture::{around, only, refused};
-use vm_autoscale::model::Event;
-use vm_autoscale::notify::{Answer, Kind, Notifier, Settings, test as test_channels};
+use vm_autoscale_model::Event;
+use vm_autoscale_notify::{Answer, Kind, Notifier, Settings, test as test_channels};
 
 /// Long, because a busy machine is not a fault.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use vm_autoscale::notify::{
+use vm_autoscale_notify::{
     ChannelSettings, Heartbeat, Http, Kind, Notifier, Secret, SecretSource, Settings,
 };
 
@@ -88,7 +88,7 @@ async fn a_failing_channel_is_reported_through_the_others_once() {
     assert_eq!(messages(&good).len(), 3);
 }
 
-fn topic(word: &str) -> vm_autoscale::notify::Topic {
+fn topic(word: &str) -> vm_autoscale_notify::Topic {
     serde_json::from_value(word.into()).unwrap()
 }
 

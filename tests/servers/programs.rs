@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tempfile::TempDir;
-use vm_autoscale::notify::{Answer, Command, Kind, NodeContext, Pve, test as test_channels};
+use vm_autoscale_notify::{Answer, Command, Kind, NodeContext, Pve, test as test_channels};
 
 use super::{answer, answer_within, around, only, refused, send_through};
 

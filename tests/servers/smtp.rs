@@ -1,6 +1,6 @@
 //! E-mail through a real SMTP server, and everything that can go wrong with one.
 
-use vm_autoscale::notify::{
+use vm_autoscale_notify::{
     Answer, Kind, Login, NodeContext, Notifier, Secret, SecretSource, Settings, Smtp, SmtpTls,
     test as test_channels,
 };

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use vm_autoscale::notify::{
+use vm_autoscale_notify::{
     Address, Answer, Gotify, Http, Kind, Secret, SecretSource, Smtp, SmtpTls,
 };
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
-use vm_autoscale::notify::{
+use vm_autoscale_notify::{
     Answer, Http, Kind, NodeContext, Preset, Secret, SecretSource, Signature, Webhook,
     test as test_channels,
 };

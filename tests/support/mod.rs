@@ -118,7 +118,7 @@ pub(crate) fn pause(span: Duration) {
 pub(crate) fn avoid_end_of_month() {
     let zone = jiff::tz::TimeZone::system();
     let month_in = |span| {
-        let millis = (vm_autoscale::host::clock::now() + span).as_millis();
+        let millis = (vm_autoscale_host::clock::now() + span).as_millis();
         zone.to_datetime(jiff::Timestamp::from_millisecond(millis).unwrap())
             .month()
     };

@@ -10,8 +10,8 @@ pub(crate) use hpa::Hpa;
 pub(crate) use neon::Neon;
 pub(crate) use vpa::Vpa;
 
-use vm_autoscale::backtest::meter::Usage;
-use vm_autoscale::model::Resource;
+use vm_autoscale_backtest::meter::Usage;
+use vm_autoscale_model::Resource;
 
 /// The input of a rule at one time. It contains no data of the future.
 #[derive(Debug, Clone, Copy)]

@@ -1,6 +1,6 @@
 //! The rule of Neon's autoscaler-agent: the one-minute load divided by 0.9, and the memory usage divided by 0.75.
 
-use vm_autoscale::model::Resource;
+use vm_autoscale_model::Resource;
 
 use super::{Answer, Rule, View};
 

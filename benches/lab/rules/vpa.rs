@@ -4,7 +4,7 @@
 //! size if the allocation is outside the range from the 50th to the 95th percentile (each plus 15 %, and wider while
 //! the history is short), or if the allocation is 12 h old and differs by 10 %.
 
-use vm_autoscale::model::Resource;
+use vm_autoscale_model::Resource;
 
 use super::{Answer, Rule, View};
 

@@ -8,15 +8,15 @@ use std::path::{Path, PathBuf};
 use super::output::OutputFormat;
 use super::table::terminal_width;
 use super::{CommandResult, block_on, print_stderr, show};
-use crate::backtest::report::{Report, page, text};
-use crate::backtest::run;
-use crate::backtest::sources::{self, Methods, Sources, printable_name};
-use crate::cluster::{self, SharedSettings};
-use crate::config::{self, LoadError};
-use crate::model::{CpuMethod, MemoryMethod, Settings, VmId};
-use crate::notify;
-use crate::paths::Layout;
-use crate::pve::Timeframe;
+use vm_autoscale_backtest::report::{Report, page, text};
+use vm_autoscale_backtest::run;
+use vm_autoscale_backtest::sources::{self, Methods, Sources, printable_name};
+use vm_autoscale_cluster::{self as cluster, SharedSettings};
+use vm_autoscale_config::{self as config, LoadError};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{CpuMethod, MemoryMethod, Settings, VmId};
+use vm_autoscale_notify as notify;
+use vm_autoscale_pve::Timeframe;
 
 /// Show what the agent would have done with a history
 ///
@@ -94,7 +94,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
 
 /// `Made on node pve1 by vm-autoscale 0.1.0, 2026-12-01 04:20:11 +01:00`.
 fn origin(layout: &Layout) -> String {
-    let node = match crate::pve::node_name(layout) {
+    let node = match vm_autoscale_pve::node_name(layout) {
         Ok(node) => format!(" on node {node}"),
         // The machine is not a node.
         Err(_) => String::new(),

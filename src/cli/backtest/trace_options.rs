@@ -7,10 +7,10 @@ use std::time::Duration;
 use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser};
 use jiff::tz::TimeZone;
 
-use crate::backtest::trace::{DateOrder, DecimalMark, Options, TimeUnit, Unit};
 use crate::cli::history::span_from;
-use crate::config::{CORES, MEMORY, Scalar};
-use crate::model::{Cores, Mib, Resource};
+use vm_autoscale_backtest::trace::{DateOrder, DecimalMark, Options, TimeUnit, Unit};
+use vm_autoscale_config::{CORES, MEMORY, Scalar};
+use vm_autoscale_model::{Cores, Mib, Resource};
 
 // Each option applies to all files.
 #[derive(Debug, clap::Args)]

@@ -6,13 +6,13 @@ use anstyle::{AnsiColor, Style};
 
 use super::{CheckConfig, CheckResult, Report, profiles};
 use crate::cli::table::for_terminal;
-use crate::config::{
-    self, Effective, EffectiveWindow, Fault, LoadError, Origin, Source, ValidConfig,
-};
 use crate::diagnose::TaggedGuest;
-use crate::model::{Moment, Zone};
-use crate::notify;
-use crate::present::counted;
+use vm_autoscale_config::{
+    self as config, Effective, EffectiveWindow, Fault, LoadError, Origin, Source, ValidConfig,
+};
+use vm_autoscale_model::present::counted;
+use vm_autoscale_model::{Moment, Zone};
+use vm_autoscale_notify as notify;
 
 /// The maximum width of a column.
 const COLUMN: usize = 60;

@@ -1,9 +1,9 @@
 use super::*;
 use crate::cli::fixture::{NOW, done, state};
-use crate::model::{
+use std::time::Duration;
+use vm_autoscale_model::{
     KnownPeak, NextShrink, Outcome, Outlook, Reading, Reason, Resource, Source, VmRef,
 };
-use std::time::Duration;
 
 fn explanation(number: u32, changes: &[Event]) -> String {
     let state = state();
@@ -155,7 +155,7 @@ fn a_growth_for_the_page_cache_is_explained_by_its_rule_also_at_a_limit() {
             reads: Resource::Memory.amount(8.0),
         }),
         wanted: Resource::Memory.amount(6144.0),
-        by: crate::model::GrowthLimit::Maximum(most),
+        by: vm_autoscale_model::GrowthLimit::Maximum(most),
     };
     let text = text(&state, &state.vms[1], &[], NOW);
     assert!(

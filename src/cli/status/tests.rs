@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::cli::fixture::{NOW, state};
-use crate::model::{Missing, NextShrink, Outlook, Pause, Resource};
+use vm_autoscale_model::{Missing, NextShrink, Outlook, Pause, Resource};
 
 fn plain(state: &State, width: usize) -> String {
     anstream::adapter::strip_str(&screen(state, NOW, width, &LastDay::new())).to_string()
@@ -63,7 +63,7 @@ fn a_wide_screen_has_the_need_of_the_last_day() {
 fn no_line_of_the_table_is_longer_than_the_terminal_is_wide() {
     let mut state = state();
     state.vms[2].vmid = "999999999".parse().unwrap();
-    state.vms[2].memory.min = Some(crate::model::Resource::Memory.amount(1_234_567.0));
+    state.vms[2].memory.min = Some(vm_autoscale_model::Resource::Memory.amount(1_234_567.0));
     for width in [1, 20, 40, 80, 100, 139, 140, 160, 200] {
         let text = plain(&state, width);
         let (_, below) = text.split_once("\n\n").unwrap();

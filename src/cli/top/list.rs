@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use ratatui::crossterm::event::KeyCode;
 
-use crate::record::{ResourceState, VmState};
+use vm_autoscale_record::{ResourceState, VmState};
 
 /// The key by which the VMs are sorted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

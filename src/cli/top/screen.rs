@@ -11,9 +11,9 @@ use super::{Page, Top};
 use crate::cli::table::wrapped;
 use crate::cli::words::{self, Tone};
 use crate::cli::{explain, status};
-use crate::model::{Moment, sanitize};
-use crate::present::{counted, span};
-use crate::record::{ResourceState, VmState};
+use vm_autoscale_model::present::{counted, span};
+use vm_autoscale_model::{Moment, sanitize};
+use vm_autoscale_record::{ResourceState, VmState};
 
 /// The lines of one VM: CPU and memory.
 const LINES: u16 = 2;

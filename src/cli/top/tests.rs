@@ -3,7 +3,7 @@ use ratatui::backend::TestBackend;
 
 use super::*;
 use crate::cli::fixture::{NOW, state};
-use crate::model::{Reading, Resource, Source};
+use vm_autoscale_model::{Reading, Resource, Source};
 
 /// The screen after twelve minutes in which VM 102 needed more and more CPU.
 fn after_a_while() -> Top {

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use crate::history::{self, Reader};
-use crate::model::{Moment, Resource, VmId};
-use crate::paths::Layout;
-use crate::record::State;
+use vm_autoscale_history::{self as history, Reader};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{Moment, Resource, VmId};
+use vm_autoscale_record::State;
 
 /// The number of minutes: the columns of the widest sparkline.
 const KEPT: usize = 40;

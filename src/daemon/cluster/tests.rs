@@ -1,5 +1,5 @@
 use super::*;
-use crate::model::{
+use vm_autoscale_model::{
     Amount, ByHand, Change, ChangeResult, Lever, Outcome, OwnerSettings, Reading, Reason,
     SizeOption, SizeValue, VmName,
 };

@@ -5,17 +5,17 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Applying, DECISION_VALID, Event, TaskResult};
-use crate::api::{Answer, ApiProblem, CallerRights, ProblemCode, Reloaded, Request};
 use crate::daemon::agent::Agent;
 use crate::daemon::configuration::Reread;
 use crate::daemon::configure::configure;
 use crate::daemon::manage::manage;
 use crate::daemon::prepare::prepare;
 use crate::daemon::{apply, pausing, release_requests, tag_rights};
-use crate::host::Threads;
-use crate::model::{Change, ChangeResult, Command, EventKind, VmId};
-use crate::present::detail;
-use crate::record::without_numbers;
+use vm_autoscale_api::{Answer, ApiProblem, CallerRights, ProblemCode, Reloaded, Request};
+use vm_autoscale_host::Threads;
+use vm_autoscale_model::present::detail;
+use vm_autoscale_model::{Change, ChangeResult, Command, EventKind, VmId};
+use vm_autoscale_record::without_numbers;
 
 /// The threads that write the settings of the cluster.
 static WRITES: Threads = Threads::new(1, pausing::WITHIN);

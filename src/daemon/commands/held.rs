@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::api::{Answer, ApiProblem};
 use crate::daemon::agent::Agent;
 use crate::daemon::releases::Reply;
-use crate::model::Selection;
+use vm_autoscale_api::{Answer, ApiProblem};
+use vm_autoscale_model::Selection;
 
 /// The longest time for which an answer waits. A tick notices a newly registered tag within 10 s.
 const HELD_AT_MOST: Duration = Duration::from_secs(12);

@@ -1,12 +1,12 @@
 //! The end of a command: its answer, and its entry in the journal and the history.
 
-use crate::api::{Answer, ApiProblem, ProblemCode, Request};
 use crate::daemon::agent::Agent;
-use crate::model::{
+use vm_autoscale_api::{Answer, ApiProblem, ProblemCode, Request};
+use vm_autoscale_model::present::detail;
+use vm_autoscale_model::{
     Actor, Command, CommandOutcome, CommandRecord, EventKind, Outcome, REASON_MAX, Resource,
     sanitize,
 };
-use crate::present::detail;
 
 /// The largest length of the recorded detail of a command, in characters.
 pub(in crate::daemon) const DETAIL_MAX: usize = 500;

@@ -13,8 +13,8 @@ use tokio::net::TcpStream;
 use tokio_openssl::SslStream;
 
 use super::{PeerEndpoint, WEB_PORT};
-use crate::access::http_exchange;
-use crate::api::PeerRequest;
+use vm_autoscale_api::PeerRequest;
+use vm_autoscale_api::access::http_exchange;
 
 /// The largest size of an answer, in bytes: 4 KiB for each of a thousand guests.
 const ANSWER_MAX: usize = 4 << 20;

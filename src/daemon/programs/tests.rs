@@ -3,8 +3,8 @@
 use tempfile::NamedTempFile;
 
 use super::*;
-use crate::fixture::{NOW, vm};
-use crate::model::{VmEntry, VmName, VmSettings};
+use vm_autoscale_fixture::{NOW, vm};
+use vm_autoscale_model::{VmEntry, VmName, VmSettings};
 
 fn id(vm: u32) -> VmId {
     vm.try_into().unwrap()

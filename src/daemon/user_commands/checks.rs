@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use crate::api::{ApiProblem, ProblemCode};
-use crate::model::{
+use vm_autoscale_api::{ApiProblem, ProblemCode};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{
     Allow, AllowedLimits, Amount, Cores, LONGEST_HINT, Mib, Moment, NodeName, Reason,
     RequestedLimits, Resource, Span, VmId,
 };
-use crate::paths::Layout;
-use crate::pve::VmList;
-use crate::record::{State, VmState};
+use vm_autoscale_pve::VmList;
+use vm_autoscale_record::{State, VmState};
 
 /// A number of cores that no node has. `Cores` cannot hold much larger numbers, so a message would quote a wrong one.
 const TOO_MANY_CORES: Cores = Cores::whole(100_000);

@@ -6,12 +6,12 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use vm_autoscale::cluster::{AgentReport, AppliedChange, Member, Round, authorize, record_intent};
 use vm_autoscale::daemon::learn_from_cluster;
-use vm_autoscale::decide::{self, Learned, VmLearned};
-use vm_autoscale::model::{Amount, Change, ChangeResult, Outcome, Reading, Settings, Source};
-use vm_autoscale::observe::Readings;
-use vm_autoscale::pve::VmConfig;
+use vm_autoscale_cluster::{AgentReport, AppliedChange, Member, Round, authorize, record_intent};
+use vm_autoscale_decide::{self as decide, Learned, VmLearned};
+use vm_autoscale_model::{Amount, Change, ChangeResult, Outcome, Reading, Settings, Source};
+use vm_autoscale_observe::Readings;
+use vm_autoscale_pve::VmConfig;
 
 use super::shared::{Answer, ModelFiles, Shared, Stepped, Tree, name, vm};
 use super::{Broken, Mutation, STEP_S, time};
@@ -346,10 +346,10 @@ fn learn(mind: &AgentState, (from, to): (u32, u32), moved: bool, at: u8) -> Phas
     let change = Change {
         vm: vm(),
         name: VmConfig::parse("name: model\n").name,
-        lever: vm_autoscale::model::Lever::Vcpus,
+        lever: vm_autoscale_model::Lever::Vcpus,
         from: Amount::vcpus(from),
         to,
-        reason: vm_autoscale::model::Reason::Fits,
+        reason: vm_autoscale_model::Reason::Fits,
     };
     let outcome = match moved {
         true => Outcome::Applied,

@@ -20,7 +20,7 @@ mod shared;
 mod state;
 
 use stateright::{Checker, HasDiscoveries, Model};
-use vm_autoscale::model::Moment;
+use vm_autoscale_model::Moment;
 
 use events::Budget;
 use state::Ownership;

@@ -4,8 +4,8 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use vm_autoscale::cluster::{FilesError, SharedFiles, VmFacts, config_path, facts_path};
-use vm_autoscale::model::{NodeName, Resource, VmId};
+use vm_autoscale_cluster::{FilesError, SharedFiles, VmFacts, config_path, facts_path};
+use vm_autoscale_model::{NodeName, Resource, VmId};
 
 use super::{Broken, Mutation, NODES, VM};
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use stateright::{Model, Property};
-use vm_autoscale::decide::Learned;
-use vm_autoscale::model::{Cooldown, CpuMethod, MemoryMethod, PolicyKind, Settings};
+use vm_autoscale_decide::Learned;
+use vm_autoscale_model::{Cooldown, CpuMethod, MemoryMethod, PolicyKind, Settings};
 
 use super::agent::{AgentState, Phase, StepContext};
 use super::events::{Budget, Event};

@@ -2,7 +2,7 @@
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
-use vm_autoscale::host::clock;
+use vm_autoscale_host::clock;
 
 use super::NODES;
 use super::names::Names;

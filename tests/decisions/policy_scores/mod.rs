@@ -13,9 +13,9 @@ use crate::lab::prices::PriceList;
 use crate::lab::reaction::{percentile, reaction};
 use crate::lab::scores;
 use crate::lab::sets::read_sets;
-use vm_autoscale::backtest::bill::Bill;
-use vm_autoscale::backtest::trace::Demand;
-use vm_autoscale::model::{CpuMethod, GuestKind, MemoryMethod, PolicyKind, Resource};
+use vm_autoscale_backtest::bill::Bill;
+use vm_autoscale_backtest::trace::Demand;
+use vm_autoscale_model::{CpuMethod, GuestKind, MemoryMethod, PolicyKind, Resource};
 
 const ADAPTIVE: Contestant = Contestant::Ours(PolicyKind::Adaptive);
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use proptest::prelude::*;
-use vm_autoscale::backtest::bill::{Bill, Grid, SizeHistory};
-use vm_autoscale::backtest::trace::Demand;
-use vm_autoscale::model::Resource;
+use vm_autoscale_backtest::bill::{Bill, Grid, SizeHistory};
+use vm_autoscale_backtest::trace::Demand;
+use vm_autoscale_model::Resource;
 
 use crate::lab::oracle::oracle;
 use crate::lab::prices::{PriceList, Prices};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use vm_autoscale::backtest::bill::Grid;
-use vm_autoscale::backtest::trace::Demand;
-use vm_autoscale::model::Resource;
+use vm_autoscale_backtest::bill::Grid;
+use vm_autoscale_backtest::trace::Demand;
+use vm_autoscale_model::Resource;
 
 use crate::lab::rules::{Answer, Hpa, Rule, View, Vpa};
 use crate::lab::simulate::{Setup, simulate};

@@ -3,8 +3,8 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
-use vm_autoscale::config;
-use vm_autoscale::notify;
+use vm_autoscale_config as config;
+use vm_autoscale_notify as notify;
 
 /// The most memory that `check-config` may allocate, in KiB.
 const MEMORY: u32 = 50 * 1024;

@@ -1,12 +1,12 @@
 //! The cluster's settings below the node's own.
 
 use std::path::Path;
-use vm_autoscale::model::Cores;
+use vm_autoscale_model::Cores;
 
 use vm_autoscale::cli::check_config::{self, CheckConfig, CheckResult};
 use vm_autoscale::cli::output::OutputFormat;
-use vm_autoscale::config::{self, ConfigLayer, LoadError, Origin, ValidConfig};
-use vm_autoscale::notify;
+use vm_autoscale_config::{self as config, ConfigLayer, LoadError, Origin, ValidConfig};
+use vm_autoscale_notify as notify;
 
 const OWN: &str = "/etc/vm-autoscale/config.yaml";
 const SHARED: &str = "/etc/pve/vm-autoscale/config.yaml";

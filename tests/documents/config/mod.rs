@@ -18,9 +18,9 @@ use std::path::{Path, PathBuf};
 use similar::TextDiff;
 use vm_autoscale::cli::check_config::{self, CheckConfig, CheckResult};
 use vm_autoscale::cli::output::OutputFormat;
-use vm_autoscale::config::{self, LoadError};
-use vm_autoscale::model::{Candidate, Cores, Mib, Percent, Selection, Settings, VmId, VmSettings};
-use vm_autoscale::notify;
+use vm_autoscale_config::{self as config, LoadError};
+use vm_autoscale_model::{Candidate, Cores, Mib, Percent, Selection, Settings, VmId, VmSettings};
+use vm_autoscale_notify as notify;
 
 fn data(path: &str) -> PathBuf {
     Path::new("tests/data/config").join(path)

@@ -5,9 +5,9 @@ use std::path::Path;
 use anstyle::AnsiColor;
 use proptest::prelude::*;
 use proptest::sample::Index;
-use vm_autoscale::config::{self, LoadError};
-use vm_autoscale::model::{Settings, VmSettings};
-use vm_autoscale::notify;
+use vm_autoscale_config::{self as config, LoadError};
+use vm_autoscale_model::{Settings, VmSettings};
+use vm_autoscale_notify as notify;
 
 /// Reads `text` and checks the invariants of every result.
 fn read(text: &str) {

@@ -1,7 +1,7 @@
 //! Schedule windows: their precedence, and their display in `check-config`.
 
-use vm_autoscale::model::Overrides;
-use vm_autoscale::notify;
+use vm_autoscale_model::Overrides;
+use vm_autoscale_notify as notify;
 
 use super::*;
 

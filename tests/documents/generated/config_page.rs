@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
-use vm_autoscale::config::{self, Form};
-use vm_autoscale::model::Moment;
-use vm_autoscale::notify;
+use vm_autoscale_config::{self as config, Form};
+use vm_autoscale_model::Moment;
+use vm_autoscale_notify as notify;
 
 use super::guide_page::INSTALLED;
 use super::roff::{bold, escape, fill};

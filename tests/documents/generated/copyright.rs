@@ -128,7 +128,7 @@ fn linked() -> Vec<Crate> {
         .collect();
     let root = word(&all["resolve"]["root"]);
     let mut seen = BTreeSet::new();
-    let mut open = vec![root.clone()];
+    let mut open = vec![root];
     while let Some(id) = open.pop() {
         let targets = list(&packages[&id]["targets"]);
         let is_macro = targets
@@ -149,7 +149,9 @@ fn linked() -> Vec<Crate> {
                 .map(|dep| word(&dep["pkg"])),
         );
     }
-    seen.remove(&root);
+    for member in list(&all["workspace_members"]) {
+        seen.remove(&word(&member));
+    }
     seen.iter().map(|id| read_crate(&packages[id])).collect()
 }
 

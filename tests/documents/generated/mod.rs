@@ -24,8 +24,8 @@ use std::fs;
 use std::path::Path;
 use std::sync::OnceLock;
 
-use vm_autoscale::config::{KeySpec, known_keys};
-use vm_autoscale::notify;
+use vm_autoscale_config::{KeySpec, known_keys};
+use vm_autoscale_notify as notify;
 
 /// Every key that the configuration may have.
 fn keys() -> &'static BTreeMap<String, KeySpec> {

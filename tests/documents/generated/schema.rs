@@ -1,7 +1,7 @@
 //! The configuration's JSON schema, for editors that complete and check YAML (`yaml-language-server`).
 
 use serde_json::{Map, Value, json};
-use vm_autoscale::config::{Form, KeySpec, ValueForm};
+use vm_autoscale_config::{Form, KeySpec, ValueForm};
 
 use super::config_page::built_in;
 use super::{annotations, keys};

@@ -5,8 +5,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use vm_autoscale::config;
-use vm_autoscale::notify;
+use vm_autoscale_config as config;
+use vm_autoscale_notify as notify;
 
 /// Runs `vm-autoscale import-config OLD args…`; gives its exit code, stdout and stderr.
 #[allow(

@@ -14,13 +14,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use similar::TextDiff;
-use vm_autoscale::config::{self, ValidConfig};
-use vm_autoscale::import::{Import, ImportError, LineResult, Options, import};
-use vm_autoscale::model::{
+use vm_autoscale_config::{self as config, ValidConfig};
+use vm_autoscale_import::{Import, ImportError, LineResult, Options, import};
+use vm_autoscale_model::{
     Candidate, Cores, CpuMethod, Mib, Mode, Percent, PolicyKind, Selection, Settings, VmId,
     VmSettings,
 };
-use vm_autoscale::notify;
+use vm_autoscale_notify as notify;
 
 const FOLDER: &str = "tests/data/import";
 
@@ -226,7 +226,7 @@ fn a_huge_list_of_vms_is_imported_as_far_as_a_configuration_goes() {
     let loaded =
         config::read::<notify::Settings>(import.text.as_bytes(), Path::new("new")).unwrap();
     assert_eq!(loaded.settings.select.vms.len(), 4_096);
-    let left_out = |line: &&vm_autoscale::import::Line| line.result == LineResult::LeftOut;
+    let left_out = |line: &&vm_autoscale_import::Line| line.result == LineResult::LeftOut;
     assert_eq!(import.lines.iter().filter(left_out).count(), 1);
 }
 

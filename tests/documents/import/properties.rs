@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use proptest::prelude::*;
 use proptest::sample::Index;
-use vm_autoscale::config;
-use vm_autoscale::import::{Options, import};
-use vm_autoscale::notify;
+use vm_autoscale_config as config;
+use vm_autoscale_import::{Options, import};
+use vm_autoscale_notify as notify;
 
 /// Checks the import of `bytes`. Returns false if the importer refuses them.
 fn check(bytes: &[u8]) -> bool {

@@ -11,7 +11,7 @@ fn import_with(old: &str, options: &Options) -> (Import, Settings) {
 /// The settings from a file that is understood completely.
 fn understood(old: &str) -> Settings {
     let (import, settings) = import_with(old, &options(b""));
-    let left_out = |line: &&vm_autoscale::import::Line| line.result == LineResult::LeftOut;
+    let left_out = |line: &&vm_autoscale_import::Line| line.result == LineResult::LeftOut;
     assert_eq!(import.lines.iter().find(left_out), None, "{old}");
     assert!(!import.in_doubt, "{old}");
     settings

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use serde_json::{Value, json};
 
 static DESCRIPTION: LazyLock<Value> = LazyLock::new(|| {
-    let text = vm_autoscale::api::description().unwrap();
+    let text = vm_autoscale_api::description().unwrap();
     serde_json::from_str(&text).unwrap()
 });
 

@@ -3,7 +3,7 @@
 use std::process::Command as Process;
 
 use serde_json::{Value, json};
-use vm_autoscale::host::clock;
+use vm_autoscale_host::clock;
 
 use super::access::{ALICE, send};
 use super::http::{Answer, ask, ask_as};

@@ -15,7 +15,7 @@ use crate::support::{Node, Run, Vm, eventually};
 /// Every path with its methods, about VM 101.
 fn routes() -> BTreeMap<String, Vec<&'static str>> {
     let mut paths: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    for (method, path) in vm_autoscale::api::routes() {
+    for (method, path) in vm_autoscale_api::routes() {
         paths
             .entry(path.replace("{kind}/{vmid}", "qemu/101"))
             .or_default()

@@ -99,7 +99,7 @@ fn every_route_judges_every_caller() {
         },
     ];
     for (address, row) in rows.iter().enumerate() {
-        for (count, (method, template)) in vm_autoscale::api::routes().enumerate() {
+        for (count, (method, template)) in vm_autoscale_api::routes().enumerate() {
             let path = template.replace("{kind}/{vmid}", &format!("qemu/{}", row.vm));
             // Ten refused logins block an address for a minute.
             let address = 10 * address + count / 9 + 1;
@@ -122,7 +122,7 @@ fn every_route_judges_every_caller() {
             );
         }
     }
-    for (method, template) in vm_autoscale::api::routes().filter(|(method, _)| *method == "GET") {
+    for (method, template) in vm_autoscale_api::routes().filter(|(method, _)| *method == "GET") {
         let path = template.replace("{kind}/{vmid}", "qemu/101");
         let got = status(&node, method, &path, ROOT, 99);
         assert!(
@@ -145,7 +145,7 @@ fn every_route_with_a_body_gives_up_on_one_that_does_not_come() {
     node.write_config(RECOMMEND);
     let daemon = node.daemon();
     decided(&daemon);
-    let with_body = vm_autoscale::api::routes().filter(|(method, _)| *method != "GET");
+    let with_body = vm_autoscale_api::routes().filter(|(method, _)| *method != "GET");
     // All at once: each takes ten seconds.
     let begun = with_body.map(|(method, template)| {
         let path = template.replace("{kind}/{vmid}", "qemu/101");

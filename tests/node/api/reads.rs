@@ -35,8 +35,8 @@ fn every_route_is_described_and_every_description_is_a_route() {
     let daemon = node.daemon();
     decided(&daemon);
     let served = raw(&node, "GET", "openapi.json", &[]).1;
-    assert_eq!(served, vm_autoscale::api::description().unwrap());
-    let routes: BTreeSet<_> = vm_autoscale::api::routes()
+    assert_eq!(served, vm_autoscale_api::description().unwrap());
+    let routes: BTreeSet<_> = vm_autoscale_api::routes()
         .map(|(method, path)| (method.to_owned(), path.to_owned()))
         .collect();
     assert_eq!(BTreeSet::from_iter(description::routes()), routes);

@@ -1,7 +1,7 @@
 //! Changes of memory with outdated inputs: the guest's statistics or the decision are older than QEMU's state.
 
-use vm_autoscale::model::OutcomeCause;
-use vm_autoscale::pve::qmp;
+use vm_autoscale_model::OutcomeCause;
+use vm_autoscale_pve::qmp;
 
 use super::*;
 

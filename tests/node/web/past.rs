@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use vm_autoscale::backtest::bill::SizeHistory;
-use vm_autoscale::backtest::replay::Replay;
-use vm_autoscale::backtest::trace::{Demand, Trace};
-use vm_autoscale::history::{FILE, Recorder, Sample};
-use vm_autoscale::host::clock;
-use vm_autoscale::model::{Cores, GuestKind, Mib, Moment, Resource, Settings, VmSettings};
+use vm_autoscale_backtest::bill::SizeHistory;
+use vm_autoscale_backtest::replay::Replay;
+use vm_autoscale_backtest::trace::{Demand, Trace};
+use vm_autoscale_history::{FILE, Recorder, Sample};
+use vm_autoscale_host::clock;
+use vm_autoscale_model::{Cores, GuestKind, Mib, Moment, Resource, Settings, VmSettings};
 
 use crate::support::{Node, Vm};
 

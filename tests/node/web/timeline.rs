@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use vm_autoscale::host::clock;
+use vm_autoscale_host::clock;
 
 use super::browser::Browser;
 use super::site::{ROOT, Site};

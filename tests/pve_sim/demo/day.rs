@@ -7,11 +7,11 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use vm_autoscale::backtest::bill::{Bill, Grid, SizeHistory};
-use vm_autoscale::backtest::predecessor;
-use vm_autoscale::backtest::replay::Replay;
-use vm_autoscale::backtest::trace::{Demand, Trace};
-use vm_autoscale::model::{Cores, GuestKind, Mib, Moment, Resource, Settings, VmSettings};
+use vm_autoscale_backtest::bill::{Bill, Grid, SizeHistory};
+use vm_autoscale_backtest::predecessor;
+use vm_autoscale_backtest::replay::Replay;
+use vm_autoscale_backtest::trace::{Demand, Trace};
+use vm_autoscale_model::{Cores, GuestKind, Mib, Moment, Resource, Settings, VmSettings};
 
 /// The minutes of the day. The recordings have a line for each minute.
 pub(crate) const MINUTES: usize = 1440;

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use anstyle::{AnsiColor, Style};
-use vm_autoscale::backtest::bill::{Bill, unit};
-use vm_autoscale::model::Resource;
-use vm_autoscale::present::span;
+use vm_autoscale_backtest::bill::{Bill, unit};
+use vm_autoscale_model::Resource;
+use vm_autoscale_model::present::span;
 
 use super::day::{Day, DayVm, MINUTES, Way};
 use super::screen::styled;

@@ -13,8 +13,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
-use vm_autoscale::paths::Layout;
-use vm_autoscale::record::State;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_record::State;
 
 use super::stage::{Stage, container, set_load, truth, vm};
 use crate::node::scenario::{Curve, Load, Ramp, STATE_DIR, Scenario};

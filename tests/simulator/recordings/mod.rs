@@ -56,7 +56,7 @@ const LEFT_OUT: &[(&str, &str)] = &[
     ("README.md", "says what the others are"),
     (
         "auth/",
-        "answers of pvedaemon: src/access/tests.rs reads them",
+        "answers of pvedaemon: crates/api/src/access/tests.rs reads them",
     ),
     (
         "copies/",
@@ -83,7 +83,7 @@ const LEFT_OUT: &[(&str, &str)] = &[
     ),
     (
         "with-the-agent/status.cfg",
-        "metric servers: src/metrics/servers.rs reads them",
+        "metric servers: crates/metrics/src/servers.rs reads them",
     ),
 ];
 

@@ -10,9 +10,9 @@ use std::process::{Command, Stdio};
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
-use vm_autoscale::model::{Cores, Mib};
-use vm_autoscale::pve::ladder::ModuleLimits;
-use vm_autoscale::pve::{Levers, StartNode, StartNodes, TargetSize, VmConfig, advise};
+use vm_autoscale_model::{Cores, Mib};
+use vm_autoscale_pve::ladder::ModuleLimits;
+use vm_autoscale_pve::{Levers, StartNode, StartNodes, TargetSize, VmConfig, advise};
 
 use super::*;
 

@@ -1,0 +1,406 @@
+//! Makes the changes: several VMs in parallel, one change per VM at a time. After each change the real value is read
+//! back.
+
+mod catch_up;
+mod decision;
+mod leftovers;
+mod restore;
+mod unrecorded;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+
+use vm_autoscale_cluster::{self as cluster, Baseline, Mounted, pause};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::{Threads, clock};
+use vm_autoscale_model::{
+    Amount, ByHand, Change, ChangeResult, GuestKind, NodeName, Outcome, OutcomeCause, Reading,
+    Slots, VmId,
+};
+use vm_autoscale_pve::{CommandLimits, Qm, VmConfig, pmxcfs};
+
+use super::actuator::Actuator;
+use super::blocking::{FILES_LIMIT, blocking};
+use super::guest::{self, GuestReaction, POLL_INTERVAL};
+use super::judge::{CommandResult, check_direction, judge, unrecorded_modules};
+use super::levers;
+use super::lxc::Lxc;
+use super::qemu::Qemu;
+use super::setter::{SetError, Setter};
+use super::slots::{QmSlots, Slot};
+use decision::Decision;
+pub use restore::RestoreError;
+
+/// A report of the executor to the daemon.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Report {
+    /// The owner's settings of a VM were stored for `release`, before its first change.
+    BaselineStored {
+        /// The VM.
+        vm: VmId,
+        /// The owner's settings.
+        baseline: Box<Baseline>,
+    },
+    /// A change ended.
+    Done(Box<ChangeResult>),
+}
+
+/// Makes changes on this node.
+#[derive(Debug, Clone)]
+pub struct Executor {
+    layout: Layout,
+    node: NodeName,
+    setter: Setter,
+    qemu: Qemu,
+    /// The setter for containers, which uses `pct`.
+    pct: Setter,
+    lxc: Lxc,
+    files: Mounted,
+    slots: QmSlots,
+    /// Set in all earlier clones by [`Self::drop_decisions`].
+    is_outdated: Arc<AtomicBool>,
+}
+
+/// The state around a change that `qm` or `pct` has made or tried.
+struct AttemptedChange<B> {
+    /// The configuration before the change.
+    config: VmConfig,
+    before: B,
+    ran: CommandResult,
+    /// Whether the configuration had the new value when the command ended.
+    was_written: bool,
+}
+
+impl Executor {
+    /// An executor for the VMs of `node`.
+    pub fn new(layout: Layout, node: NodeName, qm: Qm) -> Self {
+        let files = Mounted::new(layout.clone());
+        let setter = Setter::new(layout.clone(), node.clone(), GuestKind::Qemu, qm);
+        let pct = Qm::for_containers(&layout, CommandLimits::default());
+        let pct = Setter::new(layout.clone(), node.clone(), GuestKind::Lxc, pct);
+        Self {
+            qemu: Qemu::new(layout.clone(), setter.clone()),
+            lxc: Lxc::new(layout.clone(), pct.clone()),
+            pct,
+            layout,
+            node,
+            setter,
+            files,
+            slots: QmSlots::default(),
+            is_outdated: Arc::default(),
+        }
+    }
+
+    /// Makes all earlier clones of this executor skip the changes whose command has not started yet. The daemon calls this
+    /// when it gets other settings.
+    pub fn drop_decisions(&mut self) {
+        std::mem::take(&mut self.is_outdated).store(true, Ordering::Relaxed);
+    }
+
+    /// Sets whether this executor and its clones keep the line in the notes of a guest. A new executor does.
+    pub fn record_in_notes(&self, is_wanted: bool) {
+        self.setter.record_in_notes(is_wanted);
+        self.pct.record_in_notes(is_wanted);
+    }
+
+    fn setter(&self, kind: GuestKind) -> &Setter {
+        match kind {
+            GuestKind::Qemu => &self.setter,
+            GuestKind::Lxc => &self.pct,
+        }
+    }
+
+    /// A slot for a change, if one is free. The last slot is reserved for urgent changes.
+    pub fn free_slot(&self, urgent: bool) -> Option<Slot> {
+        self.slots.free_slot(urgent)
+    }
+
+    /// The number of used slots.
+    pub fn slots_in_use(&self) -> Slots {
+        self.slots.in_use()
+    }
+
+    /// Makes the changes of one VM, at most one per lever, in order and reports each. The first change uses `slot`; all
+    /// others wait for a free slot. `tags` are the VM's tags at the time of the decision: with other tags, the changes are skipped.
+    pub async fn carry_out(
+        &self,
+        mut slot: Option<Slot>,
+        changes: Vec<Change>,
+        tags: &[String],
+        reports: mpsc::UnboundedSender<Report>,
+    ) {
+        let at = Instant::now();
+        let Some(first) = changes.first() else { return };
+        let config = self.config(first.vm).await;
+        let decision = Decision {
+            at,
+            sizes: &config.map(|config| config.owner_settings()),
+            tags,
+            is_outdated: &self.is_outdated,
+        };
+        for change in changes {
+            let started = Instant::now();
+            let slot = match slot.take() {
+                Some(slot) => Ok(slot),
+                None => self.slots.next_slot().await,
+            };
+            let slot = slot.and_then(|slot| decision.check(&change).map(|()| slot));
+            let (outcome, now) = match slot {
+                Ok(slot) => match change.lever.guest() {
+                    GuestKind::Qemu => {
+                        self.attempt(&self.qemu, &change, decision, slot, &reports)
+                            .await
+                    }
+                    GuestKind::Lxc => {
+                        self.attempt(&self.lxc, &change, decision, slot, &reports)
+                            .await
+                    }
+                },
+                Err(why) => {
+                    let read_back = match change.lever.guest() {
+                        GuestKind::Qemu => self.qemu.read(change.vm, change.lever).await,
+                        GuestKind::Lxc => self.lxc.read(change.vm, change.lever).await,
+                    };
+                    (Outcome::Skipped(why), read_back)
+                }
+            };
+            let done = ChangeResult {
+                change,
+                outcome,
+                now,
+                at: clock::now(),
+                took: started.elapsed(),
+            };
+            // Sending fails only while the daemon stops.
+            let _ = reports.send(Report::Done(Box::new(done)));
+        }
+    }
+
+    /// Restores the soft memory limits of containers whose shrink was interrupted.
+    pub async fn recover(&self) {
+        static THREADS: Threads = Threads::new(2, FILES_LIMIT);
+        let lxc = self.lxc.clone();
+        if let Err(why) = THREADS.run(move || lxc.recover()).await {
+            tracing::warn!(
+                "cannot read {}: {why}; a container can keep a lowered soft limit until the next start of the agent",
+                self.layout.lowered_dir().display()
+            );
+        }
+    }
+
+    /// Makes one change. The slot is free again while the value settles.
+    async fn attempt(
+        &self,
+        actuator: &impl Actuator,
+        change: &Change,
+        decision: Decision<'_>,
+        slot: Slot,
+        reports: &mpsc::UnboundedSender<Report>,
+    ) -> (Outcome, Reading<Amount>) {
+        let made = slot.hold_during(self.make_change(actuator, change, decision, reports));
+        let made = match made.await {
+            Ok(made) => made,
+            Err(why) => return (why, actuator.read(change.vm, change.lever).await),
+        };
+        let AttemptedChange {
+            config,
+            before,
+            ran,
+            was_written,
+        } = made;
+        // Read back: first the value of the lever, then whether the guest uses it.
+        let read_back = read_until_target(actuator, change).await;
+        let guest = await_guest(actuator, change, &read_back, &before).await;
+        // Proxmox VE can store the option as pending, and an admin can overwrite it meanwhile.
+        let after = self.config(change.vm).await.ok();
+        let left_pending = |after| levers::is_left_pending(change, &config, after);
+        let pending = after.as_ref().is_some_and(left_pending);
+        let is_written = after
+            .as_ref()
+            .is_none_or(|after| levers::is_configured(change, after));
+        let took_effect =
+            levers::is_at_target(change, &read_back) && guest == GuestReaction::UsesAll;
+        if was_written && !is_written && !took_effect {
+            return (Outcome::Skipped(OutcomeCause::Edited), read_back);
+        }
+        let mut outcome = after
+            .and_then(|after| unrecorded_modules(change, &ran, &read_back, after.memory))
+            .unwrap_or_else(|| judge(change, &ran, &read_back, &guest, pending));
+        // A value that stays pending would take effect at the next start, so it is reverted.
+        if pending {
+            self.revert(change, &mut outcome).await;
+        }
+        self.catch_up(change, config.memory, &outcome, reports);
+        (outcome, read_back)
+    }
+
+    /// Checks the conditions again and runs `qm`. An error says why `qm` was not started.
+    async fn make_change<A: Actuator>(
+        &self,
+        actuator: &A,
+        change: &Change,
+        decision: Decision<'_>,
+        reports: &mpsc::UnboundedSender<Report>,
+    ) -> Result<AttemptedChange<A::Before>, Outcome> {
+        let decided_with = self.config(change.vm).await.map_err(Outcome::Skipped)?;
+        let unedited = decision.check_size(change, &decided_with.owner_settings());
+        unedited.map_err(Outcome::Skipped)?;
+        let checked = self.setter(change.lever.guest()).check_lines(change.vm);
+        checked.await.map_err(|error| match error {
+            SetError::NotStarted(why) => Outcome::Skipped(why),
+            // Without a back-off, each decision would start the failing command again.
+            SetError::Command(error) => Outcome::Refused(OutcomeCause::from_error(error)),
+        })?;
+        let before = actuator.read_before_change(change).await;
+
+        // The tags select the VM and its profile. They are checked before `prepare`, which would store a new baseline
+        // for a VM that was just released.
+        if self.config(change.vm).await.map_err(Outcome::Skipped)?.tags != decision.tags {
+            return Err(Outcome::Skipped(OutcomeCause::Retagged));
+        }
+        let config = self.prepare(change, reports).await;
+        let config = config.map_err(Outcome::Skipped)?;
+        // The check of the lines and the wait for the guest's statistics can take seconds.
+        if !config
+            .owner_settings()
+            .has_sizes_of(&decided_with.owner_settings())
+        {
+            return Err(Outcome::Skipped(OutcomeCause::Edited));
+        }
+        actuator.reconcile(change, &config).await?;
+        let position = actuator.read(change.vm, change.lever).await;
+        check_direction(change, &position).map_err(Outcome::Skipped)?;
+        // The checks above can be slow, for example while `qm config` waits.
+        decision.check(change).map_err(Outcome::Skipped)?;
+        let mut ran = actuator.set(change, &config).await;
+        let written = self.config(change.vm).await;
+        if let Ok(written) = &written {
+            ran = actuator.confirm(change, ran, &config, written);
+        }
+        Ok(AttemptedChange {
+            config,
+            before,
+            ran,
+            was_written: written.is_ok_and(|config| levers::is_configured(change, &config)),
+        })
+    }
+
+    /// Checks the conditions of the change again: owner, lock, quorum and pause. Stores the owner's settings before the
+    /// first change.
+    async fn prepare(
+        &self,
+        change: &Change,
+        reports: &mpsc::UnboundedSender<Report>,
+    ) -> Result<VmConfig, OutcomeCause> {
+        let (files, layout, node, vm) = (
+            self.files.clone(),
+            self.layout.clone(),
+            self.node.clone(),
+            change.vm,
+        );
+        let authorization = blocking(move || {
+            let _lock = files.lock_shared_data();
+            match pause::for_node(&layout.pause_file()) {
+                Ok(None) => cluster::authorize(&files, &node, vm, clock::now())
+                    .map_err(OutcomeCause::from_error),
+                Ok(Some(_)) => Err(OutcomeCause::Paused),
+                Err(error) => Err(OutcomeCause::PauseUnknown(
+                    layout.pause_file(),
+                    error.to_string(),
+                )),
+            }
+        });
+        let authorization = authorization.await?;
+        if let Some(baseline) = authorization.new_baseline {
+            let _ = reports.send(Report::BaselineStored {
+                vm,
+                baseline: Box::new(baseline),
+            });
+        }
+        Ok(authorization.config)
+    }
+
+    /// Whether `vm` is on this node.
+    ///
+    /// # Errors
+    /// The configuration of the VM cannot be read.
+    pub async fn is_here(&self, vm: VmId) -> Result<bool, OutcomeCause> {
+        let (layout, node) = (self.layout.clone(), self.node.clone());
+        blocking(move || {
+            let text =
+                pmxcfs::read_vm_config(&layout, &node, vm).map_err(OutcomeCause::from_error)?;
+            Ok(text.is_some())
+        })
+        .await
+    }
+
+    /// The present configuration of the VM, if the VM is on this node and the cluster has quorum.
+    ///
+    /// # Errors
+    /// The cluster has no quorum, the VM has left the node, or its configuration cannot be read.
+    pub async fn config(&self, vm: VmId) -> Result<VmConfig, OutcomeCause> {
+        let (layout, node) = (self.layout.clone(), self.node.clone());
+        blocking(move || {
+            if !pmxcfs::quorate(&layout).map_err(OutcomeCause::from_error)? {
+                return Err(OutcomeCause::NoQuorum);
+            }
+            let text =
+                pmxcfs::read_vm_config(&layout, &node, vm).map_err(OutcomeCause::from_error)?;
+            let config = text.map(|text| VmConfig::parse(&text));
+            config.ok_or(OutcomeCause::LeftNode(node))
+        })
+        .await
+    }
+
+    /// The guests on which a `qm` or `pct` of an earlier process is still running.
+    pub fn still_running(&self) -> BTreeSet<VmId> {
+        self.setter.still_running()
+    }
+
+    /// The edits by people that were found when changes started. Each is returned once.
+    pub fn take_edits(&self) -> Vec<ByHand> {
+        let mut edits = self.setter.take_edits();
+        edits.extend(self.pct.take_edits());
+        edits
+    }
+}
+
+/// Reads the value until it reaches the target or the time is over.
+async fn read_until_target(actuator: &impl Actuator, change: &Change) -> Reading<Amount> {
+    let deadline = Instant::now() + actuator.settle_time(change.lever);
+    loop {
+        let read_back = actuator.read(change.vm, change.lever).await;
+        let settled = levers::is_at_target(change, &read_back);
+        if settled || Instant::now() >= deadline {
+            return read_back;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits until the guest uses the new resources or the time is over.
+async fn await_guest<A: Actuator>(
+    actuator: &A,
+    change: &Change,
+    read_back: &Reading<Amount>,
+    before: &A::Before,
+) -> GuestReaction {
+    if !levers::is_at_target(change, read_back) {
+        return GuestReaction::UsesAll;
+    }
+    let deadline = Instant::now() + guest::ONLINE_TIMEOUT;
+    loop {
+        let guest = actuator.guest_reaction(change, before).await;
+        if guest == GuestReaction::UsesAll || Instant::now() >= deadline {
+            return guest;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests;

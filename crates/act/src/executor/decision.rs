@@ -1,0 +1,59 @@
+//! The decision behind a change. The executor drops a change whose decision is outdated.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::levers::size_option;
+use vm_autoscale_model::{Change, OutcomeCause, OwnerSettings};
+
+/// The age at which a shrink is dropped: its need can have grown since the decision.
+pub(super) const SHRINKS_EXPIRE_AFTER: Duration = Duration::from_secs(10);
+/// The age at which a growth is dropped. A late growth does no harm, and the previous change can take 20 s or more.
+const GROWTHS_EXPIRE_AFTER: Duration = Duration::from_secs(60);
+
+/// The conditions under which changes were decided.
+#[derive(Clone, Copy)]
+pub(super) struct Decision<'a> {
+    /// The time of the decision.
+    pub(super) at: Instant,
+    /// The configured sizes of the VM before its first change, or the reason why they are unknown.
+    pub(super) sizes: &'a Result<OwnerSettings, OutcomeCause>,
+    /// The tags of the VM.
+    pub(super) tags: &'a [String],
+    /// Whether the agent has got other settings since the decision.
+    pub(super) is_outdated: &'a AtomicBool,
+}
+
+impl Decision<'_> {
+    /// Refuses a `change` whose option an admin has set while the change waited. `is` is the present configuration.
+    pub(super) fn check_size(
+        self,
+        change: &Change,
+        is: &OwnerSettings,
+    ) -> Result<(), OutcomeCause> {
+        let option = size_option(change.lever);
+        match self.sizes.clone()?.get(option) == is.get(option) {
+            true => Ok(()),
+            false => Err(OutcomeCause::Edited),
+        }
+    }
+
+    /// Refuses a `change` whose decision is too old, or was made with other settings.
+    pub(super) fn check(self, change: &Change) -> Result<(), OutcomeCause> {
+        if self.is_outdated.load(Ordering::Relaxed) {
+            return Err(OutcomeCause::SettingsChanged);
+        }
+        let expires_after = match change.grows() {
+            true => GROWTHS_EXPIRE_AFTER,
+            false => SHRINKS_EXPIRE_AFTER,
+        };
+        match self.at.elapsed() > expires_after {
+            true => Err(OutcomeCause::Expired {
+                seconds: expires_after.as_secs(),
+            }),
+            false => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,353 @@
+//! The work of the executor for commands such as `release`: it restores settings, reverts pending values, and reads and
+//! removes the shared data of a guest.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::Executor;
+use crate::blocking::blocking;
+use crate::guest::POLL_INTERVAL;
+use crate::judge::CommandResult;
+use crate::levers;
+use crate::lxc::Group;
+use vm_autoscale_cluster::restore::Step;
+use vm_autoscale_cluster::{
+    UnknownLine, VmFacts, end_release, is_only_record, read_config_text, remove_user_settings,
+    restore_command_from_notes, unknown_line,
+};
+use vm_autoscale_host::clock;
+use vm_autoscale_model::{
+    Change, GuestKind, Mib, Outcome, OutcomeCause, OwnerSettings, PendingOption, ReleaseWarning,
+    VmId,
+};
+use vm_autoscale_pve::{VmConfig, pmxcfs};
+
+/// The time limit for reading settings back.
+const SETTLE: Duration = Duration::from_secs(5);
+
+/// The reason why steps of a release were not made.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RestoreError {
+    /// A command was not started, or Proxmox VE declined it because of a lock, an edit or the quorum.
+    Blocked(OutcomeCause),
+    /// Commands failed, with these errors.
+    Failed(String),
+}
+
+impl<T: Into<OutcomeCause>> From<T> for RestoreError {
+    fn from(why: T) -> Self {
+        Self::Blocked(why.into())
+    }
+}
+
+impl From<RestoreError> for String {
+    fn from(error: RestoreError) -> Self {
+        match error {
+            RestoreError::Blocked(why) => why.into(),
+            RestoreError::Failed(errors) => errors,
+        }
+    }
+}
+
+impl Executor {
+    /// Sets `options` of `vm` by order of its owner and adds them to the baseline. The caller has derived the options from
+    /// the configuration `before`.
+    ///
+    /// # Errors
+    /// No slot was free, the configuration has changed, `qm` failed or changed nothing, or the baseline could not be written.
+    pub async fn set_owner_options(
+        &self,
+        vm: VmId,
+        before: &VmConfig,
+        options: &[(&str, String)],
+    ) -> Result<(), OutcomeCause> {
+        let slot = self.slots.next_slot().await?;
+        let setter = self.setter(before.kind());
+        let work = async {
+            setter
+                .check_lines(vm)
+                .await
+                .map_err(OutcomeCause::from_error)?;
+            setter.set_owner_options(vm, before, options).await?;
+            let after = self.config(vm).await?;
+            // The parsed configuration has only the names of the pending options, and not their values.
+            let is_pending = |name: &String| options.iter().any(|(option, _)| option == name);
+            match after != *before || after.pending.iter().any(is_pending) {
+                true => Ok(()),
+                false => Err(OutcomeCause::NoEffect(before.kind())),
+            }
+        };
+        slot.hold_during(work).await
+    }
+
+    /// Reverts a value that waits for a power cycle, because the change was meant to take effect now.
+    pub(super) async fn revert(&self, change: &Change, outcome: &mut Outcome) {
+        let (kind, vm) = (change.lever.guest(), change.vm);
+        let option = levers::size_option(change.lever);
+        let ready = async { Ok((self.slots.next_slot().await?, self.config(vm).await?)) };
+        let reverted = match ready.await {
+            // An admin can have replaced the pending value during the wait.
+            Ok((_, config)) if !levers::is_configured(change, config.next()) => return,
+            Ok((slot, config)) => {
+                slot.hold_during(self.record_and_revert(vm, option, &config))
+                    .await
+            }
+            Err(why) => {
+                let option = option.name();
+                OutcomeCause::RevertNotStarted(PendingOption { kind, vm, option }, Box::new(why))
+            }
+        };
+        match outcome {
+            Outcome::Pending(why)
+            | Outcome::Partial(why)
+            | Outcome::Refused(why)
+            | Outcome::Unknown(why) => {
+                *why = why.clone().followed_by(reverted);
+            }
+            Outcome::Applied | Outcome::Undone(_) | Outcome::Skipped(_) => {
+                tracing::info!(
+                    VMID = vm.get(),
+                    "{kind} {vm}: {}: {reverted}",
+                    option.name()
+                );
+            }
+        }
+    }
+
+    /// Makes `steps` in order. Each step uses a slot of its own.
+    ///
+    /// Returns a warning for each value that Proxmox VE does not accept, and for memory that a container keeps because
+    /// its shrink was reverted. All other steps are done, or wait for a power cycle: see [`Executor::pending`].
+    ///
+    /// # Errors
+    /// The steps that failed for another reason, or an edit by an admin since the call. A retry with new steps can help.
+    pub async fn run_restore_steps(
+        &self,
+        kind: GuestKind,
+        vm: VmId,
+        steps: &[Step],
+    ) -> Result<Vec<ReleaseWarning>, RestoreError> {
+        if steps.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (setter, own) = (self.setter(kind), self.baseline_settings(vm).await?);
+        let tags = self.config(vm).await?.tags_as_written;
+        let slot = self.slots.next_slot().await?;
+        let checked = slot.hold_during(setter.check_lines(vm)).await;
+        checked.map_err(|error| error.to_string())?;
+
+        // A failed command does not stop the remaining steps.
+        let (mut refused, mut failed) = (Vec::new(), Vec::new());
+        for step in steps {
+            if let (GuestKind::Lxc, Some(memory)) = (kind, step.memory()) {
+                match self.restore_memory(vm, memory, own).await? {
+                    CommandResult::Returned => {}
+                    CommandResult::Undone(why) => {
+                        refused.push(self.memory_stays(vm, memory, why).await)
+                    }
+                    CommandResult::NothingSet(why)
+                    | CommandResult::Failed(why)
+                    | CommandResult::Declined(why)
+                    | CommandResult::Interrupted(why) => failed.push(why.into()),
+                }
+                continue;
+            }
+            let slot = self.slots.next_slot().await?;
+            self.check_unedited(vm, own).await?;
+            let before = self.config(vm).await?;
+            if step.options().contains(&"tags") && before.tags_as_written != tags {
+                return Err(OutcomeCause::Edited.into());
+            }
+            let Err(error) = slot
+                .hold_during(setter.restore(vm, &step.qm_options()))
+                .await
+            else {
+                // Each step changes a size or the tags, so the configuration shows whether the command worked.
+                let after = self.config(vm).await?;
+                let is_same = after.owner_settings() == before.owner_settings()
+                    && after.tags_as_written == before.tags_as_written;
+                if is_same && !self.has_pending_option(vm, step).await {
+                    failed.push(OutcomeCause::CommandWithoutEffect(step.command(kind, vm)).into());
+                }
+                continue;
+            };
+            self.record_failed_step(vm, &before, step).await?;
+            match error.refusal() {
+                Some(why) => refused.push(ReleaseWarning::Refused {
+                    command: step.command(kind, vm),
+                    why: why.to_owned(),
+                }),
+                None if error.is_by_guest() && self.has_pending_option(vm, step).await => {}
+                None if error.is_declined() => return Err(error.to_string().into()),
+                None => failed.push(error.to_string()),
+            }
+        }
+
+        if failed.is_empty() {
+            Ok(refused)
+        } else {
+            Err(RestoreError::Failed(failed.join("; ")))
+        }
+    }
+
+    /// Restores the memory that the owner gave the container `vm`. The memory above that is removed in small steps. The
+    /// slot is free for other changes between two steps.
+    async fn restore_memory(
+        &self,
+        vm: VmId,
+        memory: Mib,
+        own: Option<OwnerSettings>,
+    ) -> Result<CommandResult, OutcomeCause> {
+        loop {
+            let slot = self.slots.next_slot().await?;
+            self.check_unedited(vm, own).await?;
+            if let Some(ran) = slot.hold_during(self.lxc.restore_memory(vm, memory)).await {
+                return Ok(ran);
+            }
+        }
+    }
+
+    /// Checks that the owner's settings of `vm` are still those for which a release was `planned`.
+    ///
+    /// # Errors
+    /// An admin has changed a size, or the shared data cannot be read.
+    pub async fn check_unedited(
+        &self,
+        vm: VmId,
+        planned: Option<OwnerSettings>,
+    ) -> Result<(), OutcomeCause> {
+        match self.baseline_settings(vm).await?.zip(planned) {
+            Some((own, planned)) if own != planned => Err(OutcomeCause::Edited),
+            _ => Ok(()),
+        }
+    }
+
+    async fn baseline_settings(&self, vm: VmId) -> Result<Option<OwnerSettings>, OutcomeCause> {
+        Ok(self.facts(vm).await?.map(|facts| facts.baseline.own))
+    }
+
+    /// Whether an option of `step` waits for a power cycle.
+    async fn has_pending_option(&self, vm: VmId, step: &Step) -> bool {
+        let config = self.config(vm).await.unwrap_or_default();
+        let options = step.options();
+        config.pending.iter().any(|p| options.contains(&p.as_str()))
+    }
+
+    /// The warning that the container `vm` keeps more memory than the `owner` gave it.
+    async fn memory_stays(&self, vm: VmId, owner: Mib, why: OutcomeCause) -> ReleaseWarning {
+        let limit = Group::new(&self.layout, vm).memory_limit().await;
+        ReleaseWarning::LimitKept {
+            vm,
+            has: limit.ok().flatten(),
+            owner,
+            why,
+        }
+    }
+
+    /// The options of `steps` that still wait for a power cycle after a few seconds.
+    ///
+    /// # Errors
+    /// The settings cannot be read back.
+    pub async fn pending(&self, vm: VmId, steps: &[Step]) -> Result<Vec<String>, OutcomeCause> {
+        let deadline = Instant::now() + SETTLE;
+        loop {
+            let config = self.config(vm).await?;
+            let waits = |option: &&&str| config.is_pending(option);
+            let options: Vec<&str> = steps.iter().flat_map(Step::options).collect();
+            let pending: Vec<String> = options
+                .iter()
+                .filter(waits)
+                .map(ToString::to_string)
+                .collect();
+            if pending.is_empty() || Instant::now() >= deadline {
+                return Ok(pending);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// The shared data of `vm`, or those of its source if it is a copy. Edits by people are included in the baseline.
+    ///
+    /// # Errors
+    /// The data cannot be read.
+    pub async fn facts(&self, vm: VmId) -> Result<Option<VmFacts>, OutcomeCause> {
+        let (files, layout, node) = (self.files.clone(), self.layout.clone(), self.node.clone());
+        blocking(move || {
+            let _lock = files.lock_shared_data();
+            let text =
+                pmxcfs::read_vm_config(&layout, &node, vm).map_err(OutcomeCause::from_error)?;
+            let text = text.unwrap_or_default();
+            let facts = VmFacts::find_or_trace(&files, &node, vm, &text);
+            let facts = facts.map_err(OutcomeCause::from_error)?;
+            Ok(facts.map(|mut facts| {
+                facts.accept(&text, clock::now());
+                facts
+            }))
+        })
+        .await
+    }
+
+    /// The command that restores the sizes in the notes of `vm`, if these are larger than the present ones. Returns
+    /// `None` for a guest with shared data, because its notes only repeat that data.
+    ///
+    /// # Errors
+    /// The configuration or the shared data cannot be read.
+    pub async fn restore_command_from_notes(
+        &self,
+        vm: VmId,
+    ) -> Result<Option<String>, OutcomeCause> {
+        let (files, node) = (self.files.clone(), self.node.clone());
+        blocking(move || {
+            let text = read_config_text(&files, &node, vm).map_err(OutcomeCause::from_error)?;
+            let facts = VmFacts::read(&files, vm).map_err(OutcomeCause::from_error)?;
+            Ok(match facts {
+                Some(_) => None,
+                None => restore_command_from_notes(vm, &text),
+            })
+        })
+        .await
+    }
+
+    /// Forgets the checked configurations of the guests that do not exist.
+    pub fn forget_checks(&self, exists: impl Fn(VmId) -> bool) {
+        self.setter.forget_checks(&exists);
+        self.pct.forget_checks(&exists);
+    }
+
+    /// The line of a later or unknown version in the notes of `vm`, if there is one.
+    ///
+    /// # Errors
+    /// The configuration cannot be read.
+    pub async fn unknown_line(&self, vm: VmId) -> Result<Option<UnknownLine>, OutcomeCause> {
+        let (files, node) = (self.files.clone(), self.node.clone());
+        blocking(move || {
+            let text = read_config_text(&files, &node, vm).map_err(OutcomeCause::from_error)?;
+            Ok(unknown_line(&text))
+        })
+        .await
+    }
+
+    /// Removes the line in the notes of `vm`, the hints and limits that users set, a request to release it, and its shared
+    /// data: they must not apply if the VM opts in again.
+    ///
+    /// If the guest keeps a size of the agent, a later release needs the owner's value. The line then stays, or else the
+    /// shared data.
+    ///
+    /// # Errors
+    /// The data could not be removed.
+    pub async fn delete_vm_data(&self, kind: GuestKind, vm: VmId) -> Result<(), OutcomeCause> {
+        self.setter(kind).clean_up_file(vm).await?;
+        let (files, node) = (self.files.clone(), self.node.clone());
+        blocking(move || {
+            let _lock = files.lock_shared_data();
+            end_release(&files, vm).map_err(OutcomeCause::from_error)?;
+            remove_user_settings(&files, vm).map_err(OutcomeCause::from_error)?;
+            if is_only_record(&files, &node, vm, clock::now()).map_err(OutcomeCause::from_error)? {
+                return Ok(());
+            }
+            VmFacts::remove(&files, vm).map_err(OutcomeCause::from_error)
+        })
+        .await
+    }
+}

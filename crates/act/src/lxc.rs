@@ -1,0 +1,394 @@
+//! Containers: changes sizes with `pct set` and reads them back from the control group.
+//!
+//! If a container gets less memory than it needs, the kernel kills its processes, while `pct set` reports success. So a
+//! shrink sets the soft limit first: under it the kernel only frees the memory that it can reclaim. The hard limit
+//! follows. The agent watches the container after each of the two steps and reverts the shrink at the first sign of
+//! harm.
+
+mod group;
+mod lowered;
+mod turns;
+
+use std::io;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::{Threads, clock};
+use vm_autoscale_levers::SHRINK_SHARE;
+use vm_autoscale_model::{
+    Amount, Change, Cores, Lever, Mib, Outcome, OutcomeCause, Reading, Source, VmId,
+};
+use vm_autoscale_pve::container::{ContainerMemory, USED_CACHE};
+use vm_autoscale_pve::{ContainerCgroup, ReadError, VmConfig};
+
+use super::actuator::Actuator;
+use super::blocking::FILES_LIMIT;
+use super::guest::GuestReaction;
+use super::judge::CommandResult;
+use super::levers;
+use super::setter::Setter;
+pub(super) use group::Group;
+use lowered::restore_soft_limit;
+use turns::MemoryTurns;
+
+/// The time for which a container is watched after each of the two steps of a shrink. The kernel's OOM killer acts
+/// within a second (measured).
+const WATCH: Duration = Duration::from_secs(2);
+/// The pause between two readings during [`WATCH`].
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The shrink harms the container if its processes wait for memory for longer than this during [`WATCH`].
+const STALLED: Duration = Duration::from_millis(100);
+/// The memory that a shrink must leave beside the memory that the kernel cannot reclaim. The value is an estimate
+/// for the start of a small program. Without this room, the kernel killed a process in one run of
+/// `tests/real/containers.rs`, in which some shrinks left only 1 MiB.
+const LEAST_ROOM: Mib = Mib(8);
+
+/// The time in which pvestatd moves a container to its CPUs: twice its interval of 10 s.
+const REBALANCED: Duration = Duration::from_secs(20);
+
+/// One thread writes and removes the notes about lowered limits, so that they keep their order.
+static NOTES: Threads = Threads::new(1, FILES_LIMIT);
+
+/// Changes the levers of containers.
+#[derive(Debug, Clone)]
+pub(super) struct Lxc {
+    layout: Layout,
+    pct: Setter,
+    pub(super) turns: MemoryTurns,
+}
+
+impl Lxc {
+    /// The containers under `layout`, changed by `pct`.
+    pub(super) fn new(layout: Layout, pct: Setter) -> Self {
+        let turns = MemoryTurns::default();
+        Self { layout, pct, turns }
+    }
+
+    fn group(&self, vm: VmId) -> Group {
+        Group::new(&self.layout, vm)
+    }
+
+    /// Sets the memory with `pct`, and nothing else.
+    pub(super) async fn set_memory(&self, vm: VmId, size: Mib) -> CommandResult {
+        let memory = [("memory", size.0.to_string())];
+        // `pct` would change nothing, but could fail.
+        if self.pct.has_options(vm, &memory).await == Ok(true) {
+            return CommandResult::Returned;
+        }
+        CommandResult::from_set(self.pct.set(vm, &memory).await)
+    }
+
+    /// Increases the memory: first in the kernel, at once, and then with `pct`, which needs a second to start.
+    async fn grow(&self, vm: VmId, to: Mib) -> CommandResult {
+        let group = self.group(vm);
+        if group.has_more_than(to).await {
+            return CommandResult::NothingSet(OutcomeCause::Edited);
+        }
+        if let Err(e) = group.raise_limits(to).await {
+            tracing::debug!("CT {vm}: {e}; the agent falls back to `pct set`");
+        }
+        self.set_memory(vm, to).await
+    }
+
+    /// Makes one step towards the memory that the owner configured. Returns `None` if more steps must follow. The
+    /// memory above the owner's value is removed in small steps, each of which is watched. A step that harms the
+    /// container is reverted, and no step follows it.
+    pub(super) async fn restore_memory(&self, vm: VmId, to: Mib) -> Option<CommandResult> {
+        let _turn = match self.turns.wait(vm).await {
+            Ok(turn) => turn,
+            Err(why) => return Some(CommandResult::NothingSet(why)),
+        };
+        let has = match self.group(vm).memory_limit().await {
+            Ok(Some(has)) if has > to => has,
+            Ok(Some(_)) => return Some(self.grow(vm, to).await),
+            Err(e) if !e.is_missing() => return Some(unreadable(&e)),
+            // The container does not run, or runs without a limit.
+            _ => return Some(self.set_memory(vm, to).await),
+        };
+        let step = Mib::from_f64(has.as_f64() * SHRINK_SHARE).max(Mib(1));
+        let next = has.saturating_sub(step).max(to);
+        let ran = self.shrink(vm, has, next).await;
+        if ran != CommandResult::Returned || next == to {
+            return Some(ran);
+        }
+        let is_lower =
+            matches!(self.group(vm).memory_limit().await, Ok(Some(limit)) if limit < has);
+        let kept = || CommandResult::Failed(OutcomeCause::LimitKept(has));
+        (!is_lower).then(kept)
+    }
+
+    /// Shrinks the memory in two steps, and reverts them at the first sign of harm.
+    async fn shrink(&self, vm: VmId, from: Mib, to: Mib) -> CommandResult {
+        let group = self.group(vm);
+        let had_soft_limit = match group.read(ContainerCgroup::has_soft_limit).await {
+            Ok(had) => had,
+            Err(e) => return unreadable(&e),
+        };
+        let lxc = self.clone();
+        // A shrink that waited for a hanging disk would be outdated.
+        let noted = NOTES
+            .run(move || lxc.note_lowered(vm, had_soft_limit))
+            .await;
+        if let Err(e) = noted.map_err(io::Error::other).flatten() {
+            let path = self.layout.lowered_dir();
+            return CommandResult::Failed(OutcomeCause::NoteNotWritten(path, e.to_string()));
+        }
+        let restore = move |files: &ContainerCgroup| restore_soft_limit(files, had_soft_limit);
+        let ran = match try_soft_limit(&group, to, restore).await {
+            Ok(()) => self.set_watched(vm, &group, from, to).await,
+            Err(ran) => ran,
+        };
+        // The soft limit is set to match the present hard limit, whether the shrink succeeded or not.
+        match group.raise(restore).await {
+            Ok(()) => {
+                let lxc = self.clone();
+                // A note that stays does no harm.
+                let _ = NOTES.run(move || lxc.forget_lowered(vm)).await;
+            }
+            Err(e) => {
+                tracing::warn!("CT {vm}: the agent cannot restore the soft memory limit: {e}")
+            }
+        }
+        ran
+    }
+
+    /// Sets the new size with `pct`, and restores the previous size if the new one harms the container.
+    async fn set_watched(&self, vm: VmId, group: &Group, from: Mib, to: Mib) -> CommandResult {
+        let before = match group.memory().await {
+            Ok(before) => before,
+            Err(e) => return unreadable(&e),
+        };
+        // An admin can have set another size while the soft limit was watched.
+        match group.memory_limit().await {
+            Ok(Some(limit)) if limit == from => {}
+            Ok(_) => return CommandResult::NothingSet(OutcomeCause::Edited),
+            Err(e) => return unreadable(&e),
+        }
+        let ran = self.set_memory(vm, to).await;
+        if ran != CommandResult::Returned {
+            // A failed `pct` may already have changed the kernel's limit, which it sets before the configuration.
+            let is_admins = matches!(group.memory_limit().await, Ok(Some(has)) if has != to);
+            if !is_admins && let Err(e) = group.raise_limits(from).await {
+                tracing::warn!("CT {vm}: the agent cannot restore the memory limit of {from}: {e}");
+            }
+            return ran;
+        }
+        // `pct` does not set the kernel's limit if the configuration already had this size.
+        let limits = |size| move |files: &ContainerCgroup| files.set_limits(size);
+        if group.has_limit(from).await
+            && let Err(e) = group.lower(limits(to), limits(from)).await
+        {
+            // A write that ends late is reverted by its thread, so the configuration must not keep the new size.
+            let why = OutcomeCause::LimitNotSet(e.to_string());
+            return CommandResult::Failed(self.undo_shrink(vm, group, from, why).await);
+        }
+        let why = match watch(group, &before, to).await {
+            Ok(()) => return CommandResult::Returned,
+            Err(CommandResult::Undone(why)) => why,
+            Err(CommandResult::Failed(e)) => OutcomeCause::NotWatched(Box::new(e)),
+            Err(stopped) => return stopped,
+        };
+        CommandResult::Undone(self.undo_shrink(vm, group, from, why).await)
+    }
+
+    /// Restores the previous memory, unless an admin gave more. Returns `why`, with the errors of the restoration.
+    async fn undo_shrink(
+        &self,
+        vm: VmId,
+        group: &Group,
+        from: Mib,
+        why: OutcomeCause,
+    ) -> OutcomeCause {
+        if group.has_more_than(from).await {
+            return why.followed_by(OutcomeCause::Edited);
+        }
+        // The kernel's limit is set first, because `pct` needs a second to start.
+        let mut result = match group.raise_limits(from).await {
+            Ok(()) => why,
+            Err(e) => why.followed_by(OutcomeCause::PreviousLimitRejected(e.to_string())),
+        };
+        // Unlike a shrink, this never becomes outdated, so it is retried.
+        let memory = [("memory", from.0.to_string())];
+        let set = self.pct.restore(vm, &memory).await;
+        if let CommandResult::Failed(e)
+        | CommandResult::Declined(e)
+        | CommandResult::Interrupted(e) = CommandResult::from_set(set)
+        {
+            result = result.followed_by(OutcomeCause::NotRestored {
+                vm,
+                memory: from,
+                why: Box::new(e),
+            });
+        }
+        result
+    }
+}
+
+/// The result if a container's control group cannot be read: the container has stopped, or the kernel reported an
+/// error.
+fn unreadable(error: &ReadError) -> CommandResult {
+    if error.is_missing() {
+        CommandResult::Declined(OutcomeCause::ContainerStopped)
+    } else {
+        CommandResult::Failed(OutcomeCause::from_error(error))
+    }
+}
+
+/// Sets the soft limit to `to` and watches the container. `restore` reverts a write that ends too late. The error is the
+/// result of the shrink.
+async fn try_soft_limit(
+    group: &Group,
+    to: Mib,
+    restore: impl FnOnce(&ContainerCgroup) -> io::Result<()> + Send + 'static,
+) -> Result<(), CommandResult> {
+    let before = group.memory().await.map_err(|e| unreadable(&e))?;
+    let write = move |files: &ContainerCgroup| files.set_soft_limit(to);
+    let set = group.lower(write, restore).await;
+    set.map_err(|e| CommandResult::Failed(OutcomeCause::SoftLimitNotSet(e.to_string())))?;
+    watch(group, &before, to).await?;
+    check_room(&group.memory().await.map_err(|e| unreadable(&e))?, to)
+}
+
+/// Refuses a hard `limit` that leaves the container no room for another process.
+fn check_room(memory: &ContainerMemory, limit: Mib) -> Result<(), CommandResult> {
+    let occupied = memory.occupied();
+    if occupied + LEAST_ROOM > limit {
+        return Err(CommandResult::Undone(OutcomeCause::MemoryInUse(occupied)));
+    }
+    Ok(())
+}
+
+/// Watches a container with the new `limit`. The error is [`CommandResult::Undone`] if the container needs more.
+async fn watch(group: &Group, before: &ContainerMemory, limit: Mib) -> Result<(), CommandResult> {
+    let deadline = Instant::now() + WATCH;
+    loop {
+        let now = group.memory().await.map_err(|e| unreadable(&e))?;
+        if let Some(harm) = harm_of_shrink(before, &now) {
+            return Err(CommandResult::Undone(harm));
+        }
+        if Instant::now() >= deadline {
+            if now.current <= limit.bytes() {
+                return Ok(());
+            }
+            let uses = Mib::from_bytes(now.current);
+            return Err(CommandResult::Undone(OutcomeCause::MemoryInUse(uses)));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The harm that a shrink has done to a container between two readings, if any.
+fn harm_of_shrink(before: &ContainerMemory, now: &ContainerMemory) -> Option<OutcomeCause> {
+    if !now.was_full(before) {
+        None
+    } else if now.out_of_memory > before.out_of_memory {
+        Some(OutcomeCause::ProcessKilled)
+    } else if now.stalled.saturating_sub(before.stalled) > STALLED {
+        Some(OutcomeCause::Stalled)
+    } else if now.refaults.saturating_sub(before.refaults) > USED_CACHE {
+        Some(OutcomeCause::CacheReadAgain)
+    } else {
+        None
+    }
+}
+
+/// The quota in cores, rounded up to hundredths, as in the form of Proxmox VE's page.
+fn cpulimit(to: Cores) -> String {
+    format!("{}", f64::from(to.as_milli().div_ceil(10)) / 100.0)
+}
+
+impl Actuator for Lxc {
+    type Before = ();
+
+    async fn read(&self, guest: VmId, lever: Lever) -> Reading<Amount> {
+        let group = self.group(guest);
+        let cpus = || group.read(|files| files.cpus().map(Amount::vcpus));
+        let amount = match lever {
+            Lever::Cores => cpus().await,
+            Lever::Quota => match group.read(|files| files.common.cpu_limit()).await {
+                Ok(Some(limit)) => Ok(Amount::Cpu(limit)),
+                // Without a quota the number of CPUs is the limit.
+                Ok(None) => cpus().await,
+                Err(e) => Err(e),
+            },
+            _ => match group.memory_limit().await {
+                Ok(Some(limit)) => Ok(Amount::Memory(limit)),
+                Ok(None) => return Reading::unknown("the container runs without a memory limit"),
+                Err(e) => Err(e),
+            },
+        };
+        match amount {
+            Ok(amount) => Reading::known(amount, clock::now(), Source::Cgroup),
+            Err(e) => Reading::unknown(e.to_string()),
+        }
+    }
+
+    /// Nothing to do: `pct` sets each value as it is, and computes none from the configuration.
+    async fn reconcile(&self, _change: &Change, _config: &VmConfig) -> Result<(), Outcome> {
+        Ok(())
+    }
+
+    async fn read_before_change(&self, _change: &Change) {}
+
+    async fn set(&self, change: &Change, config: &VmConfig) -> CommandResult {
+        let vm = change.vm;
+        match (change.lever, change.from, change.to) {
+            // A shrink does not wait for its turn, because its decision would be outdated by then.
+            (_, Amount::Memory(from), Amount::Memory(to)) if to < from => {
+                match self.turns.take_if_free(vm) {
+                    Ok(_turn) => self.shrink(vm, from, to).await,
+                    Err(why) => CommandResult::NothingSet(why),
+                }
+            }
+            (_, _, Amount::Memory(to)) => match self.turns.wait(vm).await {
+                Ok(_turn) => self.grow(vm, to).await,
+                Err(why) => CommandResult::NothingSet(why),
+            },
+            (Lever::Cores, _, Amount::Cpu(to)) => {
+                CommandResult::from_set(self.pct.set(vm, &[("cores", to.ceil().to_string())]).await)
+            }
+            // A quota of all `cores` is the same as no limit, on any node. Proxmox VE refuses the value 0 for a running
+            // container.
+            (_, _, Amount::Cpu(to)) => match config.owner_settings().cores {
+                Some(cores) if to >= Cores::whole(cores) => {
+                    let delete = [("delete", "cpulimit".to_owned())];
+                    CommandResult::from_set(self.pct.set(vm, &delete).await)
+                }
+                _ => CommandResult::from_set(self.pct.set(vm, &[("cpulimit", cpulimit(to))]).await),
+            },
+        }
+    }
+
+    /// The agent raises the limit of a container in the kernel itself, so the limit does not prove that `pct` worked.
+    fn confirm(
+        &self,
+        change: &Change,
+        ran: CommandResult,
+        before: &VmConfig,
+        after: &VmConfig,
+    ) -> CommandResult {
+        let is_ignored = after.memory == before.memory && !levers::is_configured(change, after);
+        if change.lever == Lever::Limit && ran == CommandResult::Returned && is_ignored {
+            return CommandResult::Failed(OutcomeCause::IgnoredByPct);
+        }
+        ran
+    }
+
+    /// The kernel has each new limit when `pct` returns. Only the CPUs change later, when pvestatd moves the container
+    /// to them (pvestatd.pm: rebalance_lxc_containers).
+    fn settle_time(&self, lever: Lever) -> Duration {
+        match lever {
+            Lever::Cores => REBALANCED,
+            _ => Duration::ZERO,
+        }
+    }
+
+    async fn guest_reaction(&self, _change: &Change, _before: &()) -> GuestReaction {
+        GuestReaction::UsesAll
+    }
+}
+
+#[cfg(test)]
+mod tests;

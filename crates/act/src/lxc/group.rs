@@ -1,0 +1,109 @@
+//! Reads and writes the control group of a container in threads that may block.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::{NoAnswer, Threads};
+use vm_autoscale_model::{Mib, VmId};
+use vm_autoscale_pve::container::ContainerMemory;
+use vm_autoscale_pve::{ContainerCgroup, ReadError};
+
+/// The time limit of each access. It is long, because a shrink is reverted if a read fails, and because the kernel
+/// reclaims the memory above a lower limit before the write returns.
+const WITHIN: Duration = Duration::from_secs(10);
+
+static READS: Threads = Threads::new(16, WITHIN);
+// Two kinds of writes, so that a limit can be raised while the write that lowers it hangs.
+static LOWERS: Threads = Threads::new(8, WITHIN);
+static RAISES: Threads = Threads::new(8, WITHIN);
+
+/// The control group of a container.
+#[derive(Debug, Clone)]
+pub(crate) struct Group {
+    vm: VmId,
+    path: PathBuf,
+    /// The files, whose accesses block.
+    pub(super) files: ContainerCgroup,
+}
+
+impl Group {
+    pub(crate) fn new(layout: &Layout, vm: VmId) -> Self {
+        Self {
+            vm,
+            path: layout.container_group(vm),
+            files: ContainerCgroup::new(layout, vm),
+        }
+    }
+
+    /// Runs `read` with a time limit.
+    pub(super) async fn read<T: Send + 'static>(
+        &self,
+        read: fn(&ContainerCgroup) -> Result<T, ReadError>,
+    ) -> Result<T, ReadError> {
+        let files = self.files.clone();
+        let answer = READS.run_for(self.vm, move || read(&files)).await;
+        answer.map_err(|why| ReadError::Io {
+            path: self.path.clone(),
+            error: io::Error::other(why),
+        })?
+    }
+
+    /// Runs `write`, which lowers a limit. If `write` ends after the time limit, its thread runs `undo`, because the
+    /// caller no longer watches the container.
+    pub(super) async fn lower(
+        &self,
+        write: impl FnOnce(&ContainerCgroup) -> io::Result<()> + Send + 'static,
+        undo: impl FnOnce(&ContainerCgroup) -> io::Result<()> + Send + 'static,
+    ) -> io::Result<()> {
+        let (vm, files, deadline) = (self.vm, self.files.clone(), Instant::now() + WITHIN);
+        let work = move || {
+            let written = write(&files);
+            if Instant::now() < deadline {
+                return written;
+            }
+            if let Err(e) = undo(&files) {
+                tracing::warn!("CT {vm}: the agent cannot restore its memory limit: {e}");
+            }
+            Err(io::Error::other(NoAnswer::Late(WITHIN)))
+        };
+        LOWERS.run_for(vm, work).await.map_err(io::Error::other)?
+    }
+
+    /// Runs `write`, which raises or restores a limit, with a time limit.
+    pub(super) async fn raise(
+        &self,
+        write: impl FnOnce(&ContainerCgroup) -> io::Result<()> + Send + 'static,
+    ) -> io::Result<()> {
+        let files = self.files.clone();
+        let answer = RAISES.run_for(self.vm, move || write(&files)).await;
+        answer.map_err(io::Error::other)?
+    }
+
+    pub(super) async fn memory(&self) -> Result<ContainerMemory, ReadError> {
+        self.read(ContainerCgroup::memory).await
+    }
+
+    pub(crate) async fn memory_limit(&self) -> Result<Option<Mib>, ReadError> {
+        self.read(ContainerCgroup::memory_limit).await
+    }
+
+    /// Whether the hard limit is known to be `size`.
+    pub(crate) async fn has_limit(&self, size: Mib) -> bool {
+        matches!(self.memory_limit().await, Ok(Some(limit)) if limit == size)
+    }
+
+    /// Sets the limits unless the container has more, as after an edit by an admin. Only a watched shrink lowers a limit.
+    pub(super) async fn raise_limits(&self, limit: Mib) -> io::Result<()> {
+        match self.has_more_than(limit).await {
+            true => Ok(()),
+            false => self.raise(move |files| files.set_limits(limit)).await,
+        }
+    }
+
+    /// Whether the hard limit is known to be above `size`, so that `pct set` with `size` would take memory.
+    pub(super) async fn has_more_than(&self, size: Mib) -> bool {
+        matches!(self.memory_limit().await, Ok(Some(limit)) if limit > size)
+    }
+}

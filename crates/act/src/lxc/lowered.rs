@@ -1,0 +1,117 @@
+//! Notes on disk about soft limits that a shrink has lowered, so that the next agent can restore them after a kill.
+
+use std::fs;
+use std::io;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use super::Lxc;
+use vm_autoscale_host::file::read_start;
+use vm_autoscale_host::{WriteOptions, check_format, remove_stored, write_atomic};
+use vm_autoscale_model::{DecodeError, Format, Stored, UnknownFormat, VmId};
+use vm_autoscale_pve::ContainerCgroup;
+
+/// The largest part of a note that is read, in bytes.
+const NOTE_BYTES: u64 = 4096;
+
+/// The content of a note.
+#[derive(Serialize, Deserialize)]
+struct Note {
+    had_soft_limit: bool,
+}
+
+impl Stored for Note {
+    const FORMAT: Format = Format::Lowered;
+}
+
+/// Whether the container had a soft limit, according to its note.
+fn had_soft_limit(note: &[u8]) -> Result<bool, UnknownFormat> {
+    match Note::decode(note) {
+        Ok(note) => Ok(note.had_soft_limit),
+        Err(DecodeError::Unknown(unknown)) => Err(unknown),
+        // A note without a version is empty, or `max` for a container without a soft limit.
+        Err(DecodeError::Damaged(_)) => Ok(note != b"max"),
+    }
+}
+
+impl Lxc {
+    /// Restores the soft limits of containers whose shrink was interrupted because the agent was killed.
+    pub(crate) fn recover(&self) {
+        let entries = fs::read_dir(self.layout.lowered_dir());
+        for entry in entries.into_iter().flatten().flatten() {
+            let name = entry.file_name();
+            let Some(vm) = name.to_str().and_then(|name| name.parse().ok()) else {
+                continue;
+            };
+            let note = read_start(&entry.path(), NOTE_BYTES).unwrap_or_default();
+            let had_soft_limit = match had_soft_limit(&note) {
+                Ok(had) => had,
+                Err(unknown) => {
+                    tracing::warn!("{} cannot be used: {unknown}", entry.path().display());
+                    continue;
+                }
+            };
+            if let Err(e) = restore_soft_limit(&self.group(vm).files, had_soft_limit) {
+                tracing::warn!(
+                    "CT {vm}: the agent cannot restore the soft memory limit after an interrupted shrink: {e}"
+                );
+            }
+            self.forget_lowered(vm);
+        }
+    }
+
+    /// Stores on disk that the soft limit of `vm` is about to be lowered, and whether it had one.
+    pub(super) fn note_lowered(&self, vm: VmId, had_soft_limit: bool) -> io::Result<()> {
+        fs::create_dir_all(self.layout.lowered_dir())?;
+        check_format(&self.lowered(vm), Format::Lowered).map_err(io::Error::other)?;
+        let note = Note { had_soft_limit }.encode()?;
+        // A power failure also ends the container and its limits, so the note need not reach the disk.
+        let how = WriteOptions {
+            mode: Some(0o640),
+            to_disk: false,
+            replace: true,
+        };
+        write_atomic(&self.lowered(vm), note.as_bytes(), how)
+    }
+
+    pub(super) fn forget_lowered(&self, vm: VmId) {
+        // The next start handles a note that could not be removed, and restores the same limit again.
+        let _ = remove_stored(&self.lowered(vm), Format::Lowered);
+    }
+
+    fn lowered(&self, vm: VmId) -> PathBuf {
+        self.layout.lowered_dir().join(vm.to_string())
+    }
+}
+
+/// Sets the soft limit to match the hard limit, or removes it if the container had none.
+pub(super) fn restore_soft_limit(group: &ContainerCgroup, had_soft_limit: bool) -> io::Result<()> {
+    match group.memory_limit() {
+        Ok(Some(limit)) if had_soft_limit => group.set_soft_limit(limit),
+        Ok(_) => group.lift_soft_limit(),
+        // The container has stopped, and its limits no longer exist.
+        Err(e) if e.is_missing() => Ok(()),
+        Err(e) => Err(io::Error::other(e)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_notes_of_all_releases_are_read() {
+        assert_eq!(had_soft_limit(b""), Ok(true));
+        assert_eq!(had_soft_limit(b"max"), Ok(false));
+        for had in [true, false] {
+            let note = Note {
+                had_soft_limit: had,
+            }
+            .encode()
+            .unwrap();
+            assert_eq!(had_soft_limit(note.as_bytes()), Ok(had));
+        }
+        assert!(had_soft_limit(br#"{"format":2}"#).is_err());
+    }
+}

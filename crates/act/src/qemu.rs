@@ -1,0 +1,198 @@
+//! VMs: changes sizes with `qm set` and reads them back from QEMU, the control group and the guest.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{
+    Amount, Change, Lever, Mib, Outcome, OutcomeCause, Reading, Resource, VmId, lock,
+};
+use vm_autoscale_pve::VmConfig;
+
+use super::actuator::Actuator;
+use super::guest::{self, GuestReaction, MemoryReading};
+use super::judge::CommandResult;
+use super::levers;
+use super::setter::{SetError, Setter};
+
+/// The time for which a balloon can still move after a change. The guest's statistics lag by another 2 s.
+const BALLOON_MOVES: Duration = Duration::from_secs(60);
+
+/// A change that can still move the balloon of a VM.
+#[derive(Debug, Clone, Copy)]
+struct BalloonMove {
+    at: Instant,
+    /// The guest's memory before the balloon began to move. The balloon does not change which memory is online.
+    before: Option<MemoryReading>,
+}
+
+/// Changes the levers of VMs.
+#[derive(Debug, Clone)]
+pub(super) struct Qemu {
+    layout: Layout,
+    setter: Setter,
+    /// The last move of each balloon.
+    balloons: Arc<Mutex<HashMap<VmId, BalloonMove>>>,
+}
+
+impl Qemu {
+    /// The VMs under `layout`, changed by `setter`.
+    pub(super) fn new(layout: Layout, setter: Setter) -> Self {
+        Self {
+            layout,
+            setter,
+            balloons: Arc::default(),
+        }
+    }
+
+    /// The balloons that may still move.
+    fn moving_balloons(&self) -> MutexGuard<'_, HashMap<VmId, BalloonMove>> {
+        // A panic of another thread leaves the entries valid.
+        let mut balloons = lock(&self.balloons);
+        balloons.retain(|_, moved| moved.at.elapsed() < BALLOON_MOVES);
+        balloons
+    }
+
+    /// Runs `qm` for `change`.
+    async fn set_options(&self, change: &Change, config: &VmConfig) -> Result<(), SetError> {
+        let mut options = levers::options(change, config);
+        if change.lever == Lever::Dimm && self.has_needless_balloon(change.vm, config).await? {
+            let delete = ("delete", "balloon".to_owned());
+            match change.grows() {
+                // Proxmox VE deletes options before it plugs modules (QemuServer.pm: vmconfig_hotplug_pending).
+                true => options.push(delete),
+                // Proxmox VE refuses a `memory` below `balloon`, even if the same command deletes `balloon`.
+                false => self.setter.set(change.vm, &[delete]).await?,
+            }
+        }
+        self.setter.set(change.vm, &options).await
+    }
+
+    /// Whether the owner switched auto-ballooning off with a `balloon` of all memory. With more modules, this `balloon`
+    /// would let pvestatd take the new memory from the guest again.
+    async fn has_needless_balloon(&self, vm: VmId, config: &VmConfig) -> Result<bool, SetError> {
+        let is_minimum = config.shares != Some(0) && !config.is_pending("balloon");
+        if !is_minimum || config.balloon != Some(config.memory) {
+            return Ok(false);
+        }
+        // The agent can also have unplugged the modules above a real minimum.
+        let own = self.setter.owner_settings(vm).await?;
+        Ok(own.is_none_or(|own| own.balloon_minimum().is_none()))
+    }
+}
+
+impl Actuator for Qemu {
+    /// The memory of the guest, if a module is plugged and the guest reports it.
+    type Before = Option<Mib>;
+
+    async fn read(&self, guest: VmId, lever: Lever) -> Reading<Amount> {
+        levers::read(&self.layout, guest, lever).await
+    }
+
+    /// Makes the configuration consistent with QEMU, because Proxmox VE counts from the configuration. Refuses a
+    /// change that does not fit the pending values.
+    ///
+    /// If a guest released a vCPU late, the configuration has one vCPU too many. Setting the number that QEMU has
+    /// corrects only the configuration (recorded in 22-vcpus-1-after-divergence.txt). For memory modules the same call
+    /// would remove another module.
+    async fn reconcile(&self, change: &Change, config: &VmConfig) -> Result<(), Outcome> {
+        levers::check_next_start(change, config).map_err(Outcome::Refused)?;
+        let read = || self.read(change.vm, change.lever);
+        match change.lever {
+            Lever::Vcpus => match read().await {
+                Reading::Known {
+                    value: Amount::Cpu(has),
+                    ..
+                } if has.floor() < config.plugged_vcpus() => {
+                    let vcpus = [("vcpus", has.floor().to_string())];
+                    let set = self.setter.set(change.vm, &vcpus).await;
+                    match CommandResult::from_set(set) {
+                        CommandResult::Returned => Ok(()),
+                        // A lock or a lost quorum is no failure of the lever.
+                        CommandResult::Declined(why) | CommandResult::NothingSet(why) => {
+                            Err(Outcome::Skipped(why))
+                        }
+                        CommandResult::Failed(why)
+                        | CommandResult::Interrupted(why)
+                        | CommandResult::Undone(why) => Err(Outcome::Refused(why)),
+                    }
+                }
+                _ => Ok(()),
+            },
+            Lever::Dimm => match read().await {
+                Reading::Known {
+                    value: Amount::Memory(has),
+                    ..
+                } if has != config.memory => Err(Outcome::Refused(OutcomeCause::ModulesDiffer {
+                    configured: config.memory,
+                    plugged: has,
+                })),
+                Reading::Known { .. } => Ok(()),
+                // A busy monitor is no failure of the lever: a back-off would leave the guest without memory.
+                Reading::Unknown(why) => Err(Outcome::Skipped(why.into())),
+            },
+            _ => Ok(()),
+        }
+    }
+
+    async fn read_before_change(&self, change: &Change) -> Option<Mib> {
+        if change.lever.resource() != Resource::Memory {
+            return None;
+        }
+        let moved = self.moving_balloons().get(&change.vm).copied();
+        let before = match moved {
+            Some(moved) => moved.before,
+            None => guest::plausible_memory(&self.layout, change.vm).await,
+        };
+        if change.lever == Lever::Dimm && change.grows() {
+            return guest::memory_before_growth(&self.layout, change, before).await;
+        }
+        // The guest's statistics also lag after a shrink by modules.
+        let at = Instant::now();
+        self.moving_balloons()
+            .insert(change.vm, BalloonMove { at, before });
+        None
+    }
+
+    async fn set(&self, change: &Change, config: &VmConfig) -> CommandResult {
+        if let Err(why) = guest::check_process(&self.layout, change.vm).await {
+            return CommandResult::Declined(why);
+        }
+        CommandResult::from_set(self.set_options(change, config).await)
+    }
+
+    /// `qm` writes a value as pending before it changes QEMU. So a declined command that wrote nothing did not move the
+    /// lever, but pvestatd or an admin can have moved it.
+    fn confirm(
+        &self,
+        _change: &Change,
+        ran: CommandResult,
+        before: &VmConfig,
+        after: &VmConfig,
+    ) -> CommandResult {
+        let is_unwritten = after.pending == before.pending
+            && after
+                .owner_settings()
+                .has_sizes_of(&before.owner_settings());
+        match ran {
+            CommandResult::Declined(why) if is_unwritten => CommandResult::NothingSet(why),
+            ran => ran,
+        }
+    }
+
+    fn settle_time(&self, lever: Lever) -> Duration {
+        levers::settle_time(lever)
+    }
+
+    async fn guest_reaction(&self, change: &Change, before: &Option<Mib>) -> GuestReaction {
+        let reaction = guest::guest_reaction(&self.layout, change, *before).await;
+        // The check of new modules has seen the balloon at rest, so the next modules need not wait.
+        if before.is_some() && reaction == GuestReaction::UsesAll {
+            self.moving_balloons().remove(&change.vm);
+        }
+        reaction
+    }
+}

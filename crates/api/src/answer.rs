@@ -1,0 +1,297 @@
+//! The responses of the API: the data of each command, and problems.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::access::AccessError;
+use vm_autoscale_history::HistoryError;
+use vm_autoscale_model::{
+    Allow, ChangeResult, GuestKind, Hint, Moment, NodeName, Pause, ReleaseWarning, Setting, Start,
+    UserLimits, VmId,
+};
+
+/// The result of a command. The API sends it with status 200, and [`Answer::Waiting`] with 202.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+#[serde(untagged)]
+pub enum Answer {
+    /// The agent is paused and changes no VM.
+    Paused(Paused),
+    /// The pause was ended.
+    Resumed(Resumed),
+    /// The configuration was read again.
+    Reloaded(Reloaded),
+    /// The changes were made; each has its outcome.
+    Applied(Vec<ChangeResult>),
+    /// The VM is managed.
+    Managed(Managed),
+    /// The settings were made, or only shown.
+    Prepared(Prepared),
+    /// The VM is no longer managed.
+    Released(Released),
+    /// The release was cancelled.
+    ReleaseCancelled {
+        /// The VM.
+        vmid: VmId,
+    },
+    /// The request to release a VM is stored for the agent of its node.
+    ReleaseRequested(ReleaseRequested),
+    /// Hints were added or withdrawn.
+    Hinted(Hinted),
+    /// The limits of users were set or removed.
+    Limited(Box<LimitsSet>),
+    /// The command is not finished.
+    Waiting(Waiting),
+}
+
+/// The hints that are valid for a VM after the command.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Hinted {
+    /// The VM.
+    pub vmid: VmId,
+    /// All valid hints.
+    pub hints: Vec<Hint>,
+}
+
+/// The limits that users set for a VM, and the ranges in which they can.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct LimitsSet {
+    /// The VM.
+    pub vmid: VmId,
+    /// The limits that are valid.
+    pub limits: UserLimits,
+    /// The ranges that the profile of the VM allows.
+    pub allow: Allow,
+}
+
+/// The pause that is active after the command.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Paused {
+    /// The pause.
+    pub pause: Pause,
+}
+
+/// The end of a pause.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Resumed {
+    /// Whether there was a pause.
+    pub was_paused: bool,
+    /// The pause that is still active: that of the cluster if the node was resumed, or that of the node if the
+    /// cluster was resumed.
+    pub still: Option<Pause>,
+}
+
+/// The present configuration.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reloaded {
+    /// The files of the configuration.
+    pub origin: String,
+}
+
+/// A VM that opted in.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Managed {
+    /// The VM.
+    pub vmid: VmId,
+    /// Whether the guest is a VM or a container.
+    #[serde(default)]
+    pub kind: GuestKind,
+    /// The profile of the VM.
+    pub profile: String,
+    /// The command line that opted the VM in; `None` if it was already managed with this profile.
+    pub command: Option<String>,
+}
+
+/// The settings with which a VM can get more resources.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Prepared {
+    /// The VM.
+    pub vmid: VmId,
+    /// The settings.
+    pub set: Vec<Setting>,
+    /// The purpose of each setting, in the same order.
+    #[serde(default)]
+    pub reasons: Vec<String>,
+    /// The reasons why further settings are not advised, one sentence each.
+    #[serde(default)]
+    pub not_advised: Vec<String>,
+    /// The effects that are unknown until they are tried, one sentence each.
+    #[serde(default)]
+    pub not_known: Vec<String>,
+    /// Whether the VM starts without the settings.
+    #[serde(default)]
+    pub start: Start,
+    /// The command line that makes the settings.
+    pub command: Option<String>,
+    /// Whether the agent made the settings.
+    pub done: bool,
+    /// The options that wait for a power cycle.
+    pub pending: Vec<String>,
+}
+
+/// A finished release.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Released {
+    /// The VM.
+    pub vmid: VmId,
+    /// Whether the guest is a VM or a container.
+    #[serde(default)]
+    pub kind: GuestKind,
+    /// The commands that restore the owner's settings, in order.
+    pub commands: Vec<String>,
+    /// The tags that were removed, because each of them opts the guest in.
+    #[serde(default)]
+    pub removed_tags: Vec<String>,
+    /// The settings that are not restored, or that wait for a power cycle, one sentence each.
+    pub attention: Vec<String>,
+}
+
+impl Released {
+    /// The line that names the removed tags, if there are any.
+    pub fn tags_line(&self) -> Option<String> {
+        let tags = self.removed_tags.join(", ");
+        (!tags.is_empty()).then(|| format!("removed tags: {tags}"))
+    }
+
+    /// Adds the sentences of `warnings` to [`Self::attention`].
+    pub fn warn(&mut self, warnings: impl IntoIterator<Item = ReleaseWarning>) {
+        self.attention
+            .extend(warnings.into_iter().map(|warning| warning.to_string()));
+    }
+}
+
+/// A stored request to release a VM.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleaseRequested {
+    /// The VM.
+    pub vmid: VmId,
+    /// The node that has the VM now.
+    pub node: NodeName,
+}
+
+/// A command that has not ended. The agent continues it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Waiting {
+    /// The number of the command in the history.
+    pub id: u64,
+    /// The reason why the command has not ended.
+    pub why: String,
+    /// The time of the next attempt, if it is known.
+    pub next_try: Option<Moment>,
+}
+
+/// The stable name of a kind of problem, with its HTTP status.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ProblemCode {
+    /// 400: the request cannot be understood.
+    BadRequest,
+    /// 401: the caller's credential or the signature for a hook is missing or not accepted.
+    Login,
+    /// 403: the caller lacks a permission.
+    Forbidden,
+    /// 404: there is no such route or VM.
+    NotFound,
+    /// 405: the route supports only other methods.
+    MethodNotAllowed,
+    /// 408: the request did not arrive in time.
+    Timeout,
+    /// 409: the request contradicts the present state.
+    Conflict,
+    /// 409: the recommendation or the configuration has changed. `data` has the new one.
+    Changed,
+    /// 413: the body is too large.
+    TooLarge,
+    /// 429: too many refused logins, commands or event streams.
+    TooMany,
+    /// 500: the command failed.
+    Failed,
+    /// 503: the agent cannot process the request now.
+    Unavailable,
+}
+
+impl ProblemCode {
+    /// The HTTP status.
+    pub fn status(self) -> u16 {
+        match self {
+            Self::BadRequest => 400,
+            Self::Login => 401,
+            Self::Forbidden => 403,
+            Self::NotFound => 404,
+            Self::MethodNotAllowed => 405,
+            Self::Timeout => 408,
+            Self::Conflict | Self::Changed => 409,
+            Self::TooLarge => 413,
+            Self::TooMany => 429,
+            Self::Failed => 500,
+            Self::Unavailable => 503,
+        }
+    }
+}
+
+/// The reason why a request was not processed.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, thiserror::Error)]
+#[error("{message}")]
+pub struct ApiProblem {
+    /// A sentence for the user.
+    pub message: String,
+    /// The kind of problem.
+    pub code: ProblemCode,
+    /// The problem with each invalid field of the request.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub errors: BTreeMap<String, String>,
+    /// Further data, such as the present recommendation or the faults of a configuration.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<serde_json::Value>,
+}
+
+impl From<AccessError> for ApiProblem {
+    fn from(denied: AccessError) -> Self {
+        let code = match denied {
+            AccessError::Malformed(_) => ProblemCode::BadRequest,
+            AccessError::Login => ProblemCode::Login,
+            AccessError::Missing { .. } | AccessError::OnlyRoot => ProblemCode::Forbidden,
+            AccessError::Unseen(_) => ProblemCode::NotFound,
+            AccessError::TooMany => ProblemCode::TooMany,
+            AccessError::Busy | AccessError::Silent(_) => ProblemCode::Unavailable,
+        };
+        Self::new(code, denied.to_string())
+    }
+}
+
+impl From<HistoryError> for ApiProblem {
+    fn from(error: HistoryError) -> Self {
+        let code = match &error {
+            HistoryError::NoSamples(_) => ProblemCode::NotFound,
+            HistoryError::Query(_) => ProblemCode::BadRequest,
+            _ => ProblemCode::Unavailable,
+        };
+        Self::new(code, error.to_string())
+    }
+}
+
+impl ApiProblem {
+    /// A problem with the sentence `message`.
+    pub fn new(code: ProblemCode, message: impl Into<String>) -> Self {
+        Self {
+            message: message.into(),
+            code,
+            errors: BTreeMap::new(),
+            data: None,
+        }
+    }
+
+    /// The problem that the agent has no state yet, because it has just started.
+    pub fn no_state_yet() -> Self {
+        let why = "the agent has just started and has not decided yet";
+        Self::new(ProblemCode::Unavailable, why)
+    }
+
+    /// The problem with the invalid field `name`.
+    pub(super) fn field(name: &str, why: String) -> Self {
+        Self {
+            errors: BTreeMap::from([(name.to_owned(), why.clone())]),
+            ..Self::new(ProblemCode::BadRequest, format!("field {name:?}: {why}"))
+        }
+    }
+}

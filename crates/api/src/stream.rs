@@ -1,0 +1,188 @@
+//! The event stream (`text/event-stream`): each event of the history when it is written, and each decision.
+//!
+//! A client that sends the last received `id` as `Last-Event-ID` misses no event, even if the agent restarted.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http_body_util::channel::{Channel, Sender};
+use hyper::HeaderMap;
+use hyper::body::Bytes;
+use serde::Deserialize;
+use serde_json::Value;
+use tokio::time::timeout;
+
+use super::answer::{ApiProblem, ProblemCode};
+use super::caller::Caller;
+use super::respond::{ServerContext, unavailable};
+use vm_autoscale_host::clock;
+use vm_autoscale_model::{Event, Moment, VmId};
+use vm_autoscale_record::events::{self, EventCursor};
+
+/// The interval of the comments that keep an idle connection alive.
+const ALIVE: Duration = Duration::from_secs(15);
+/// The time limit for sending a part. A client that does not receive it in time counts as disconnected.
+const TAKES_WITHIN: Duration = Duration::from_secs(30);
+/// The largest number of parts that wait for the client.
+const WAITING: usize = 4;
+
+/// Starts a stream after the last event that the client received. It has only events that `caller` has permission to
+/// see.
+pub(super) fn begin(
+    shared: &Arc<ServerContext>,
+    headers: &HeaderMap,
+    caller: Caller,
+) -> Result<Channel<Bytes>, ApiProblem> {
+    let last = headers.get("last-event-id").map(|id| {
+        let place = id
+            .to_str()
+            .ok()
+            .and_then(|id| id.parse::<EventCursor>().ok());
+        place.ok_or_else(|| {
+            ApiProblem::new(
+                ProblemCode::BadRequest,
+                "Last-Event-ID is not the id of an event",
+            )
+        })
+    });
+    let last = last.transpose()?;
+    let counted = shared.allowances.count_stream(&caller.actor())?;
+    let slot = Arc::clone(&shared.streams).try_acquire_owned();
+    let slot = slot.map_err(|_| unavailable("too many event streams are open"))?;
+    let (out, body) = Channel::new(WAITING);
+    let shared = Arc::clone(shared);
+    tokio::spawn(async move {
+        // The stream ends when the client disconnects or the agent stops.
+        let _ = run(&shared, last, &caller, out).await;
+        drop((slot, counted));
+    });
+    Ok(body)
+}
+
+async fn run(
+    shared: &ServerContext,
+    last: Option<EventCursor>,
+    caller: &Caller,
+    mut out: Sender<Bytes>,
+) -> Option<()> {
+    let began = clock::now();
+    let mut state = shared.state.clone();
+
+    // A client that reconnects resumes after its last event. A new client gets only new events.
+    let mut at = match last {
+        Some(place) => Some(place),
+        None => shared.read(events::end).await.ok()?,
+    };
+    // Each part has an id, because a client that reconnects sends the last one.
+    let id = |at: Option<EventCursor>| at.map_or(String::new(), |at| format!("id: {at}\n"));
+    send(&mut out, format!("{}retry: 2000\n\n", id(at))).await?;
+
+    let mut decided = None;
+    loop {
+        let added = shared
+            .read(move |directory| events::since(directory, at))
+            .await
+            .ok()?;
+        if added.lost {
+            let id = id(added.end);
+            send(&mut out, format!("{id}event: lost\ndata: {{}}\n\n")).await?;
+        }
+
+        let is_all = added.lines.is_empty();
+        at = added.end;
+        send_visible(shared, caller, began, added.lines, &mut out).await?;
+
+        // Read on until the history has no more lines. Then wait for a new state, or send a keep-alive.
+        if !is_all {
+            continue;
+        }
+        match timeout(ALIVE, state.changed()).await {
+            Err(_) => send(&mut out, ": alive\n\n".to_owned()).await?,
+            Ok(changed) => {
+                changed.ok()?;
+                let now = state.borrow_and_update().as_ref().map(|state| state.at);
+                // The state can also change without a new decision.
+                if decided != now {
+                    decided = now;
+                    let (id, tick) = (id(at), serde_json::json!({ "at": now }));
+                    send(&mut out, format!("{id}event: tick\ndata: {tick}\n\n")).await?;
+                }
+            }
+        }
+    }
+}
+
+/// Sends the events in `lines` that `caller` may see. `began` is the start of the stream. `None` ends the stream.
+async fn send_visible(
+    shared: &ServerContext,
+    caller: &Caller,
+    began: Moment,
+    lines: Vec<(EventCursor, String)>,
+    out: &mut Sender<Bytes>,
+) -> Option<()> {
+    // The permissions are checked for each part; `Access` remembers an answer for 10 s. Without an answer the
+    // stream ends, and the client reconnects.
+    let visible = caller.visible(&shared.sources.access).await.ok()?;
+    let sees_node = !lines.is_empty() && shared.audits_node(caller).await.ok()?;
+
+    for (place, line) in lines {
+        let event = serde_json::from_str::<Value>(&line).unwrap_or_default();
+        let is_visible = match &event["vm"] {
+            Value::Null => sees_node,
+            of => (visible.as_ref()).is_none_or(|seen| seen.iter().any(|vm| of["id"] == vm.get())),
+        };
+
+        // An old event can be about an earlier guest with the same VMID.
+        let is_visible = match Moment::deserialize(&event["at"]) {
+            Ok(at) if is_visible && !sees_node && at < began => {
+                is_of_present_guest(shared, &event, at).await?
+            }
+            _ => is_visible,
+        };
+        // An incomplete line is not an event.
+        if let Some(kind) = event["event"].as_str().filter(|_| is_visible) {
+            let line = match (&event["vm"], &visible) {
+                (Value::Null, Some(_)) => without_hidden_vms(shared, caller, line).await?,
+                _ => line,
+            };
+            send(out, format!("id: {place}\nevent: {kind}\ndata: {line}\n\n")).await?;
+        }
+    }
+    Some(())
+}
+
+/// The event of the node in `line`, without texts about guests that `caller` may not see. `None` if this is unknown.
+async fn without_hidden_vms(
+    shared: &ServerContext,
+    caller: &Caller,
+    line: String,
+) -> Option<String> {
+    let Ok(event) = serde_json::from_str::<Event>(&line) else {
+        return Some(line);
+    };
+    let mut limited = [event.clone()];
+    shared.limit_events(caller, &mut limited).await.ok()?;
+    match limited {
+        [limited] if limited == event => Some(line),
+        [limited] => serde_json::to_string(&limited).ok(),
+    }
+}
+
+/// Whether `event` from the history is about the guest that has its number now. `None` if this is unknown.
+async fn is_of_present_guest(shared: &ServerContext, event: &Value, at: Moment) -> Option<bool> {
+    let vm = VmId::deserialize(&event["vm"]["id"]).ok()?;
+    // Before the first decision, no guest is known. The client reconnects.
+    shared.state().ok()?;
+    let Ok(guest) = shared.present_guest(vm) else {
+        return Some(false);
+    };
+    Some(Some(at) >= shared.events_from(Some(guest)).await.ok()?)
+}
+
+/// Sends a part. Returns `None` if the client has disconnected or does not receive it in time.
+async fn send(out: &mut Sender<Bytes>, text: String) -> Option<()> {
+    timeout(TAKES_WITHIN, out.send_data(text.into()))
+        .await
+        .ok()?
+        .ok()
+}

@@ -1,0 +1,248 @@
+//! The results of a backtest, for each VM and in total: the agent's allocations, compared with other ways of sizing.
+
+pub mod page;
+mod plot;
+pub mod text;
+
+use serde::ser::SerializeMap;
+use serde::{Serialize, Serializer};
+
+use vm_autoscale_model::Resource;
+
+use super::bill::{Bill, SizeHistory};
+use super::trace::Demand;
+
+/// The compared ways of sizing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SizingMethod {
+    /// This agent.
+    Agent,
+    /// proxmox-vm-autoscale 1.7.2 with its defaults: [`super::predecessor`].
+    Predecessor,
+    /// A fixed size for the peak: the smallest fixed size without shortages.
+    FixedAtPeak,
+    /// A fixed size at the maximum.
+    FixedAtMax,
+}
+
+impl SizingMethod {
+    /// All ways, in the order of tables.
+    pub const ALL: [Self; 4] = [
+        Self::Agent,
+        Self::Predecessor,
+        Self::FixedAtPeak,
+        Self::FixedAtMax,
+    ];
+
+    /// The name in texts.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Agent => "vm-autoscale",
+            Self::Predecessor => "proxmox-vm-autoscale",
+            Self::FixedAtPeak => "fixed at peak",
+            Self::FixedAtMax => "fixed at max",
+        }
+    }
+
+    fn key(self) -> &'static str {
+        match self {
+            Self::Agent => "vm_autoscale",
+            Self::Predecessor => "predecessor",
+            Self::FixedAtPeak => "fixed_at_peak",
+            Self::FixedAtMax => "fixed_at_max",
+        }
+    }
+}
+
+/// The comparison of all ways for one resource, of one VM or of all VMs.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Comparison {
+    /// The resource.
+    pub resource: Resource,
+    /// The sums, in the order of [`SizingMethod::ALL`].
+    pub bills: [Bill; 4],
+}
+
+impl Comparison {
+    /// The sums of one way.
+    pub fn bill(&self, way: SizingMethod) -> &Bill {
+        match way {
+            SizingMethod::Agent => &self.bills[0],
+            SizingMethod::Predecessor => &self.bills[1],
+            SizingMethod::FixedAtPeak => &self.bills[2],
+            SizingMethod::FixedAtMax => &self.bills[3],
+        }
+    }
+
+    fn add(&mut self, other: &Self) {
+        for (sum, bill) in self.bills.iter_mut().zip(&other.bills) {
+            sum.add_up(bill);
+        }
+    }
+
+    /// `core` or `gib`, for the names of JSON fields.
+    fn unit(&self) -> &'static str {
+        match self.resource {
+            Resource::Cpu => "core",
+            Resource::Memory => "gib",
+        }
+    }
+}
+
+impl Serialize for Comparison {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut map = serializer.serialize_map(None)?;
+        map.serialize_entry(
+            &format!("demand_{}_hours", self.unit()),
+            &rounded(self.bills[0].demand),
+        )?;
+        for way in SizingMethod::ALL {
+            let bill = self.bill(way);
+            map.serialize_entry(
+                way.key(),
+                &Named {
+                    bill,
+                    unit: self.unit(),
+                },
+            )?;
+        }
+        map.end()
+    }
+}
+
+/// The sums with the unit in the names of the JSON fields.
+struct Named<'a> {
+    bill: &'a Bill,
+    unit: &'static str,
+}
+
+impl Serialize for Named<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { bill, unit } = self;
+        let mut map = serializer.serialize_map(None)?;
+        map.serialize_entry(&format!("allocated_{unit}_hours"), &rounded(bill.allocated))?;
+        map.serialize_entry(&format!("slack_{unit}_hours"), &rounded(bill.slack))?;
+        map.serialize_entry(&format!("unmet_{unit}_hours"), &rounded(bill.unmet))?;
+        map.serialize_entry("short_hours", &rounded(bill.short))?;
+        map.serialize_entry("shortages", &bill.spells)?;
+        map.serialize_entry("shortages_after_a_shrink", &bill.regretted)?;
+        map.serialize_entry("changes", &bill.changes)?;
+        map.end()
+    }
+}
+
+/// The totals of one VM or of all VMs.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct Summary {
+    /// The hours of history of all VMs.
+    #[serde(serialize_with = "hours")]
+    pub hours: f64,
+    /// The hours without data, which are not in `hours`.
+    #[serde(serialize_with = "hours")]
+    pub unknown_hours: f64,
+    /// The comparison for CPU.
+    pub cpu: Comparison,
+    /// The comparison for memory, if the history has memory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory: Option<Comparison>,
+}
+
+/// The results of one VM.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct VmReport {
+    /// The name of the trace, or the number of the VM.
+    pub trace: String,
+    /// The maximum number of cores.
+    pub max_cores: f64,
+    /// The maximum memory, if the history has memory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_memory_mib: Option<f64>,
+    /// The agent's allocations of CPU: the start in seconds, and the cores.
+    #[serde(serialize_with = "seconds")]
+    pub cpu: SizeHistory,
+    /// The agent's allocations of memory in MiB; empty if the history has no memory.
+    #[serde(serialize_with = "seconds")]
+    pub memory: SizeHistory,
+    /// The totals.
+    pub summary: Summary,
+    /// The need, for charts.
+    #[serde(skip)]
+    pub demand: (Demand, Option<Demand>),
+    /// The failure of the policy program, if it failed.
+    #[serde(skip)]
+    pub failed: Option<String>,
+}
+
+/// All results.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct Report {
+    /// The VMs, in the order of the arguments.
+    pub vms: Vec<VmReport>,
+    /// The totals of all VMs.
+    pub total: Summary,
+    /// Notes about the results, one sentence each.
+    pub notes: Vec<String>,
+}
+
+impl Report {
+    /// The report with the totals of `vms`.
+    pub fn from_vms(vms: Vec<VmReport>, mut notes: Vec<String>) -> Self {
+        let mut total = Summary {
+            hours: 0.0,
+            unknown_hours: 0.0,
+            cpu: empty_comparison(Resource::Cpu),
+            memory: None,
+        };
+        for vm in &vms {
+            let VmReport { summary, trace, .. } = vm;
+            notes.extend(vm.failed.as_ref().map(|why| {
+                format!(
+                    "{trace}: the policy program {why}; after that, the policy adaptive decided"
+                )
+            }));
+            total.hours += summary.hours;
+            total.unknown_hours += summary.unknown_hours;
+            total.cpu.add(&summary.cpu);
+            if let Some(memory) = &summary.memory {
+                let sum = &mut total.memory;
+                sum.get_or_insert_with(|| empty_comparison(Resource::Memory))
+                    .add(memory);
+            }
+        }
+        Self { vms, total, notes }
+    }
+}
+
+fn empty_comparison(resource: Resource) -> Comparison {
+    Comparison {
+        resource,
+        bills: [Bill::default(); 4],
+    }
+}
+
+/// A sum without rounding errors.
+fn rounded(sum: f64) -> f64 {
+    (sum * 1e9).round() / 1e9
+}
+
+fn hours<S: Serializer>(sum: &f64, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_f64(rounded(*sum))
+}
+
+/// Converts milliseconds to seconds.
+fn seconds<S: Serializer>(allocations: &SizeHistory, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(
+        allocations
+            .iter()
+            .map(|(at, amount)| (number(*at as f64 / 1000.0), number(*amount))),
+    )
+}
+
+/// `4` rather than `4.0`.
+fn number(value: f64) -> serde_json::Number {
+    let whole = value as i64;
+    match serde_json::Number::from_f64(value) {
+        Some(fraction) if whole as f64 != value => fraction,
+        _ => whole.into(),
+    }
+}

@@ -1,0 +1,442 @@
+//! The baseline of a guest: the owner's settings and the values that the agent has set. So the agent knows who set each
+//! value in the configuration.
+//!
+//! The agent stores an intent before it starts `qm set`. A value within an intent was set by the agent; any other value
+//! that differs from the baseline was set by a person.
+
+mod recent;
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use vm_autoscale_model::{Change, GuestKind, Lever, Moment, OwnerSettings, SizeOption, SizeValue};
+
+use super::edits::Edit;
+use recent::RecentValues;
+
+/// The settings that `release` restores, and the values that the agent has set.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Baseline {
+    /// The owner's settings.
+    #[serde(flatten)]
+    pub own: OwnerSettings,
+    /// The last values that the agent set. `None` in a file of an earlier version, which did not store them.
+    #[serde(default)]
+    intents: Option<BTreeMap<SizeOption, Intent>>,
+    /// The lowest and the highest value that the agent has ever set. A snapshot or a backup can restore such a value.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    reach: BTreeMap<SizeOption, (SizeValue, SizeValue)>,
+    /// The values of the agent that were replaced lately. Another tool can have noted one, and put it back.
+    #[serde(default, skip_serializing_if = "RecentValues::is_empty")]
+    recent: RecentValues,
+    /// Whether the owner wrote "no CPU limit" as `cpulimit: 0`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    zero_cpulimit: bool,
+}
+
+/// A change of one option. After the change, `from` and `to` both contain the result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Intent {
+    from: SizeValue,
+    to: SizeValue,
+    /// The time at which the intent was stored.
+    pub(super) at: Moment,
+    /// Whether the change can leave only `from` or `to` in the configuration, so that a person set any value between both.
+    /// False for [`is_written_in_steps`], and for an intent that was reconstructed from the position of a lever.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(rename = "reached")]
+    is_exact: bool,
+}
+
+impl Intent {
+    fn new(from: SizeValue, to: SizeValue, at: Moment) -> Self {
+        Self {
+            from,
+            to,
+            at,
+            is_exact: false,
+        }
+    }
+
+    /// The intent of a command that sets `option` to `to` in the configuration `is`.
+    fn for_command(is: &OwnerSettings, option: SizeOption, to: SizeValue, at: Moment) -> Self {
+        Self {
+            is_exact: !is_written_in_steps(is.kind, option),
+            ..Self::new(is.get(option), to, at)
+        }
+    }
+
+    fn is_open(self) -> bool {
+        self.from != self.to
+    }
+
+    fn covers(self, value: SizeValue) -> bool {
+        match self.is_exact {
+            true => value == self.from || value == self.to,
+            false => is_between(value, self.from, self.to),
+        }
+    }
+}
+
+/// Whether Proxmox VE writes intermediate values of `option` to the configuration. It does so for the vCPUs and memory
+/// modules of a VM, which it plugs one by one (QemuServer.pm: qemu_cpu_hotplug; Memory.pm: qemu_memory_hotplug).
+fn is_written_in_steps(kind: GuestKind, option: SizeOption) -> bool {
+    kind == GuestKind::Qemu && matches!(option, SizeOption::Vcpus | SizeOption::Memory)
+}
+
+/// Whether `value` is one of the bounds or between them, in either order.
+pub(super) fn is_between(value: SizeValue, one: SizeValue, other: SizeValue) -> bool {
+    let [value, one, other] = [value, one, other].map(SizeOption::rank);
+    (one.min(other)..=one.max(other)).contains(&value)
+}
+
+impl Baseline {
+    /// The baseline of a VM that no agent has changed.
+    pub fn new(own: OwnerSettings) -> Self {
+        Self {
+            own,
+            intents: Some(BTreeMap::new()),
+            reach: BTreeMap::new(),
+            recent: RecentValues::default(),
+            zero_cpulimit: false,
+        }
+    }
+
+    /// The baseline of a VM with the owner's settings `own`. All other values in `is` count as set by the agent.
+    pub(super) fn from_owner_settings(own: OwnerSettings, is: &OwnerSettings) -> Self {
+        let mut baseline = Self::new(own);
+        baseline.accept_configuration(is, &[], Moment::default());
+        baseline
+    }
+
+    /// The values that the agent set, if they differ from the owner's values.
+    pub(super) fn agent_values(&self) -> impl Iterator<Item = (SizeOption, SizeValue)> {
+        self.targets()
+            .filter(|(option, to)| self.own.get(*option) != *to)
+    }
+
+    /// As [`Self::agent_values`], and the owner's values that an unfinished change is about to restore.
+    pub(super) fn targets(&self) -> impl Iterator<Item = (SizeOption, SizeValue)> {
+        let differs = |(option, intent): &(&SizeOption, &Intent)| {
+            [intent.from, intent.to] != [self.own.get(**option); 2]
+        };
+        let intents = self.intents.iter().flatten().filter(differs);
+        intents.map(|(option, intent)| (*option, intent.to))
+    }
+
+    /// Stores that the configuration has the line `cpulimit: 0`, which the agent never writes during a change.
+    pub(super) fn note_zero_cpulimit(&mut self) {
+        self.zero_cpulimit = true;
+    }
+
+    /// Whether the owner's configuration has the line `cpulimit: 0`, and the agent has replaced it.
+    pub(super) fn had_zero_cpulimit(&self) -> bool {
+        self.zero_cpulimit && self.own.cpulimit.is_none() && self.was_set(SizeOption::Cpulimit)
+    }
+
+    /// Forgets the values that the agent has not had in the configuration for a long time.
+    pub(super) fn forget_old_values(&mut self, now: Moment) {
+        self.recent.forget_old(now);
+    }
+
+    /// Remembers the value of the agent that `option` has, because a command or a person replaces it.
+    fn remember_value(&mut self, option: SizeOption, by: recent::ReplacedBy, at: Moment) {
+        let intent = self.intents.as_ref().and_then(|all| all.get(&option));
+        let own = self.own.get(option);
+        if let Some(intent) = intent.filter(|intent| intent.to != own) {
+            self.recent.add(option, intent.to, own, by, at);
+        }
+    }
+
+    /// The owner's value from the time at which the agent had set `option` to `value`, if that was lately and `value`
+    /// would lower the baseline.
+    fn own_at_agents_value(&self, option: SizeOption, value: SizeValue) -> Option<SizeValue> {
+        let lowers = SizeOption::rank(value) < SizeOption::rank(self.own.get(option));
+        self.recent.owners_value(option, value).filter(|_| lowers)
+    }
+
+    /// The value of `option` before an unfinished change, if it is not the owner's. The guest keeps it if it refuses
+    /// the change.
+    pub(super) fn value_before(&self, option: SizeOption) -> Option<SizeValue> {
+        let intent = self.intents.as_ref()?.get(&option)?;
+        (intent.is_open() && intent.from != self.own.get(option)).then_some(intent.from)
+    }
+
+    /// Whether the agent has ever set `option`.
+    pub fn was_set(&self, option: SizeOption) -> bool {
+        self.reach.contains_key(&option)
+    }
+
+    /// Whether `value` is within the range of the values that the agent has set for `option`.
+    pub fn may_have_set(&self, option: SizeOption, value: SizeValue) -> bool {
+        let reach = self.reach.get(&option);
+        reach.is_some_and(|(least, most)| is_between(value, *least, *most))
+    }
+
+    /// Whether the author of each value in `is` is known and no change is unfinished.
+    pub(super) fn is_settled(&self, is: &OwnerSettings) -> bool {
+        let is_known = |option| self.explains_value(option, is.get(option));
+        self.intents.is_some()
+            && self.unfinished_intents().next().is_none()
+            && self.own.max_vcpus == is.max_vcpus
+            && SizeOption::ALL.into_iter().all(is_known)
+    }
+
+    /// Whether `value` is the target of the last intent for `option`, or the owner's value if there is no intent.
+    fn explains_value(&self, option: SizeOption, value: SizeValue) -> bool {
+        match self.intents.as_ref().and_then(|all| all.get(&option)) {
+            Some(intent) => intent.to == value,
+            None => self.own.get(option) == value,
+        }
+    }
+
+    /// The unfinished changes.
+    pub(super) fn unfinished_intents(&self) -> impl Iterator<Item = (SizeOption, Intent)> {
+        let intents = self.intents.iter().flatten();
+        intents.filter_map(|(option, intent)| intent.is_open().then_some((*option, *intent)))
+    }
+
+    /// Stores that the agent is about to run `qm set` with `options`. `is` is the present configuration.
+    pub(super) fn record_intent(
+        &mut self,
+        is: &OwnerSettings,
+        options: &[(&str, String)],
+        at: Moment,
+    ) {
+        let deleted = |option: SizeOption| {
+            let names = options.iter().filter(|(name, _)| *name == "delete");
+            names
+                .flat_map(|(_, names)| names.split(','))
+                .any(|name| name == option.name())
+        };
+        for option in SizeOption::ALL {
+            let set = options.iter().find(|(name, _)| *name == option.name());
+            let to = match set {
+                Some((_, text)) => option.parse(text),
+                None if deleted(option) => None,
+                None => continue,
+            };
+            self.extend_reach(option, to);
+            self.remember_value(option, recent::ReplacedBy::Agent, at);
+            let intents = self.intents.get_or_insert_default();
+            intents.insert(option, Intent::for_command(is, option, to, at));
+        }
+    }
+
+    /// Adds the owner's pending values that `options` are about to overwrite to the owner's settings. `next` is the
+    /// configuration after a power cycle. A value that the agent can have left pending does not count.
+    pub(super) fn adopt_pending(
+        &mut self,
+        is: &OwnerSettings,
+        next: &OwnerSettings,
+        options: &[(&str, String)],
+    ) {
+        for option in SizeOption::ALL {
+            let value = next.get(option);
+            let is_overwritten = options.iter().any(|(name, _)| *name == option.name());
+            if is_overwritten && value != is.get(option) && !self.may_have_set(option, value) {
+                self.own.set(option, value);
+            }
+        }
+    }
+
+    /// Adds the values that the agent has set according to `copy`, a baseline from the notes of the same VM.
+    pub(super) fn add_copied_values(&mut self, copy: &Self) {
+        for (option, value) in copy.agent_values() {
+            self.extend_reach(option, value);
+        }
+    }
+
+    fn extend_reach(&mut self, option: SizeOption, value: SizeValue) {
+        let (least, most) = self.reach.entry(option).or_insert((value, value));
+        if SizeOption::rank(value) < SizeOption::rank(*least) {
+            *least = value;
+        } else if SizeOption::rank(value) > SizeOption::rank(*most) {
+            *most = value;
+        }
+    }
+
+    /// Stores a change that the agent made and that ended at `at`. Its intent can be lost, because a delayed write of
+    /// the previous owner can have overwritten it. `is` is the present configuration, if the VM is still on this node.
+    pub(super) fn note_change(&mut self, change: &Change, at: Moment, is: Option<&OwnerSettings>) {
+        // Translate the lever into options of the configuration. `cpulimit` is stored in thousandths of a core.
+        let [from, to] = [change.from, change.to].map(|amount| amount.value());
+        let made = match change.lever {
+            Lever::Vcpus => vec![(SizeOption::Vcpus, from, to)],
+            Lever::Cpulimit | Lever::Quota => {
+                vec![(SizeOption::Cpulimit, from * 1000.0, to * 1000.0)]
+            }
+            Lever::Dimm | Lever::Limit => vec![(SizeOption::Memory, from, to)],
+            Lever::Cores => vec![(SizeOption::Cores, from, to)],
+            // The same command turns auto-ballooning off.
+            Lever::Balloon => vec![
+                (SizeOption::Balloon, from, to),
+                (SizeOption::Shares, 0.0, 0.0),
+            ],
+        };
+
+        // Update the intent of each option, or recreate it if it was lost.
+        for (option, from, to) in made {
+            let [from, to] = [from, to].map(|value| Some(value.round() as u64));
+            // A release or a request can have replaced the value since the change.
+            let is_replaced = is.is_some_and(|is| self.explains_value(option, is.get(option)));
+            let intents = self.intents.get_or_insert_default();
+            match intents.get_mut(&option) {
+                Some(intent) if intent.covers(to) => {}
+                _ if is_replaced || self.own.get(option) == to => {}
+                // The quota in the configuration is rounded up, so that it can differ from `to`.
+                Some(intent) if is_between(to, intent.from, intent.to) => intent.is_exact = false,
+                _ => {
+                    intents.insert(option, Intent::new(from, to, at));
+                }
+            }
+        }
+    }
+
+    /// The options whose changes by the agent wait for a power cycle. `next` is the configuration after it.
+    pub(super) fn left_pending(&self, is: &OwnerSettings, next: &OwnerSettings) -> Vec<SizeOption> {
+        let waits = |(option, intent): &(SizeOption, Intent)| {
+            next.get(*option) != is.get(*option) && next.get(*option) == intent.to
+        };
+        self.unfinished_intents()
+            .filter(waits)
+            .map(|(option, _)| option)
+            .collect()
+    }
+
+    /// The options that a person changed. If `was_restored` is true, the configuration is from a snapshot or a backup
+    /// and can contain any value that the agent has ever set.
+    pub(super) fn edits(&self, is: &OwnerSettings, was_restored: bool) -> Vec<Edit> {
+        let Some(intents) = &self.intents else {
+            // An earlier version changed the VM and did not store the values.
+            return Vec::new();
+        };
+        let edit = |option: SizeOption| {
+            let (to, intent) = (is.get(option), intents.get(&option));
+            let from = intent.map_or(self.own.get(option), |intent| intent.to);
+            let covers = |intent: &Intent| match option {
+                // Every number lies between "unset" and the agent's 0.
+                SizeOption::Shares => to == intent.from,
+                _ => intent.covers(to),
+            };
+            let mut is_known = to == from || intent.is_some_and(covers);
+            if let (true, Some((least, most))) = (was_restored, self.reach.get(&option)) {
+                is_known |= to == self.own.get(option) || is_between(to, *least, *most);
+            }
+            let from = effective_size(option, from, &self.own);
+            (!is_known).then_some(Edit {
+                option,
+                from,
+                to,
+                is_same_size: from == effective_size(option, to, is),
+                was_agents: self.own_at_agents_value(option, to).is_some(),
+            })
+        };
+        SizeOption::ALL.into_iter().filter_map(edit).collect()
+    }
+
+    /// Whether each value in `is` is the owner's or one that the agent can have set.
+    pub(super) fn accounts_for(&self, is: &OwnerSettings) -> bool {
+        self.intents.is_some() && self.edits(is, true).is_empty()
+    }
+
+    /// Accepts the configuration `is`: the values in `edits` belong to the owner, all others to the agent.
+    ///
+    /// A recent value of the agent that comes back is an exception. A tool that raises a size for a while and then puts
+    /// the previous value back has undone its own edit, so the owner's value of that time applies again.
+    pub(super) fn accept_configuration(&mut self, is: &OwnerSettings, edits: &[Edit], at: Moment) {
+        self.forget_old_values(at);
+        for Edit { option, to, .. } in self.edits(is, false) {
+            let is_owners = edits.iter().any(|edit| edit.option == option);
+            let own = self.own_at_agents_value(option, to);
+            self.remember_value(option, recent::ReplacedBy::Others, at);
+            if let Some(own) = own.or(is_owners.then_some(to)) {
+                self.own.set(option, own);
+            }
+            self.zero_cpulimit &= !(is_owners && option == SizeOption::Cpulimit);
+        }
+        // The agent never changes `cores` of a VM.
+        self.own.max_vcpus = is.max_vcpus;
+        let intents = self.intents.get_or_insert_default();
+        for option in SizeOption::ALL {
+            let value = is.get(option);
+            if self.own.get(option) == value {
+                intents.remove(&option);
+                continue;
+            }
+            let new = Intent::new(value, value, at);
+            let intent = intents.entry(option).or_insert(new);
+            (intent.from, intent.to) = (value, value);
+        }
+    }
+
+    /// As [`Self::accept_configuration`], but the changes of [`Self::left_pending`] stay unfinished. Their pending values
+    /// would otherwise count as the owner's.
+    pub(super) fn accept_with_pending(
+        &mut self,
+        is: &OwnerSettings,
+        next: &OwnerSettings,
+        edits: &[Edit],
+        at: Moment,
+    ) {
+        let left = self.left_pending(is, next).into_iter();
+        self.accept_configuration(is, edits, at);
+        let unfinished = |option| {
+            (
+                option,
+                Intent::for_command(is, option, next.get(option), at),
+            )
+        };
+        self.intents
+            .get_or_insert_default()
+            .extend(left.map(unfinished));
+    }
+
+    /// Restores the changes of `known` that are missing here, because a delayed write of the previous owner removed
+    /// them.
+    pub(super) fn merge_lost_changes(&mut self, known: &Self) {
+        self.own = known.own;
+        let intents = self.intents.get_or_insert_default();
+        for (option, intent) in known.intents.iter().flatten() {
+            if intents.get(option).is_none_or(|own| own.at < intent.at) {
+                intents.insert(*option, *intent);
+            }
+        }
+    }
+
+    /// Adds values that the owner requested through the agent to the owner's settings: `options` in the configuration
+    /// `is`.
+    pub(super) fn adopt_owner_options(&mut self, is: &OwnerSettings, options: &[&str]) {
+        // The number of vCPUs must stay the same. If `vcpus` is not set, a larger `cores` would increase it.
+        if options.contains(&"cores") && !options.contains(&SizeOption::Vcpus.name()) {
+            let all = effective_size(SizeOption::Vcpus, None, &self.own);
+            self.own
+                .set(SizeOption::Vcpus, self.own.get(SizeOption::Vcpus).or(all));
+        }
+        let named = |option: &SizeOption| options.contains(&option.name());
+        for option in SizeOption::ALL.into_iter().filter(named) {
+            self.own.set(option, is.get(option));
+            self.recent.forget(option);
+            if let Some(intents) = &mut self.intents {
+                intents.remove(&option);
+            }
+        }
+    }
+}
+
+/// The size that `value` means in the configuration `of`: without `vcpus`, a VM has all its vCPUs.
+fn effective_size(option: SizeOption, value: SizeValue, of: &OwnerSettings) -> SizeValue {
+    let all = (option == SizeOption::Vcpus && of.max_vcpus > 0).then_some(of.max_vcpus.into());
+    value.or(all)
+}
+
+impl fmt::Display for Baseline {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.own.fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests;

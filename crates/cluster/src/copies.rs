@@ -1,0 +1,340 @@
+//! Recognises copies of managed VMs that lack the notes of their source: clones of a snapshot, and clones made with
+//! `qm clone --description`.
+//!
+//! Such a clone has the sizes that the agent gave to its source. Proxmox VE copies the creation time (`meta`) to a
+//! clone, and gives it a new `uuid` (API2/Qemu.pm: clone_vm). Several VMs can have the same creation time, for example
+//! the clones of one template, so it does not prove the origin alone.
+
+use std::cell::OnceCell;
+
+use vm_autoscale_host::clock;
+use vm_autoscale_model::{Moment, NodeName, OwnerSettings, SizeOption, VmId};
+use vm_autoscale_pve::VmConfig;
+
+use super::authorization::{Denied, unlocked_config_with_text};
+use super::baseline::Baseline;
+use super::facts::{FactsError, VmFacts};
+use super::files::{FilesError, SharedFiles, VMS, config_path};
+use super::member::OwnedVm;
+use super::notes::unknown_line;
+use super::round::View;
+
+/// A VM that an agent has changed.
+#[derive(Debug)]
+struct Source {
+    vm: VmId,
+    created: u64,
+    baseline: Baseline,
+    /// The sizes that the VM has now, and had at each of its snapshots.
+    sizes: Vec<OwnerSettings>,
+}
+
+/// The VMs of the cluster that agents have changed.
+#[derive(Debug)]
+pub struct Sources(Vec<Source>);
+
+/// The probable origin of a VM whose sizes an agent gave to another VM.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CloneOrigin {
+    /// The VM that the agent changed.
+    pub from: VmId,
+    /// The settings of its owner.
+    pub own: OwnerSettings,
+    /// Whether the origin is certain: the VM has exactly the sizes that its source has now or had at a snapshot. Among
+    /// them are a balloon size and `shares: 0`, which the owner of the source did not set.
+    pub is_certain: bool,
+}
+
+impl Sources {
+    /// Reads the VMs with shared data. A VM that cannot be read is omitted, because it proves nothing.
+    ///
+    /// # Errors
+    /// The shared data cannot be read.
+    pub fn read(files: &impl SharedFiles) -> Result<Self, FilesError> {
+        let mut sources = Vec::new();
+        for vm in files.guests(VMS)? {
+            let Ok(Some(facts)) = VmFacts::read(files, vm) else {
+                continue;
+            };
+            let Ok(Some(text)) = files.read(&config_path(&facts.owner, vm)) else {
+                continue;
+            };
+            let config = VmConfig::parse(&text);
+            let Some(created) = config.created.filter(|_| facts.matches_config(&config)) else {
+                continue;
+            };
+            let snapshots = VmConfig::at_snapshots(&text);
+            let sizes = snapshots.iter().chain([&config]);
+            sources.push(Source {
+                vm,
+                created,
+                baseline: facts.baseline,
+                sizes: sizes.map(VmConfig::owner_settings).collect(),
+            });
+        }
+        Ok(Self(sources))
+    }
+
+    /// The origin of `vm`, which was created at `created`, if an agent set its present settings `is`. Also `None` if
+    /// there are several sources whose owners' settings differ.
+    pub fn origin(
+        &self,
+        vm: VmId,
+        created: Option<u64>,
+        is: &OwnerSettings,
+    ) -> Option<CloneOrigin> {
+        let related = |source: &&Source| source.vm != vm && created == Some(source.created);
+        let mut found = self.0.iter().filter(related).filter_map(|s| s.copied(is));
+        // Guests from one template are all related, and only the true source may have the exact sizes.
+        let best = found.clone().min_by_key(|origin| !origin.is_certain)?;
+        found.all(|other| other.own == best.own).then_some(best)
+    }
+
+    /// The data of `vm`, which has no shared data, if it is certainly a copy.
+    fn facts_of_copy(
+        &self,
+        node: &NodeName,
+        vm: VmId,
+        config: &VmConfig,
+        now: Moment,
+    ) -> Option<(VmFacts, CloneOrigin)> {
+        let is = config.owner_settings();
+        let origin = self.origin(vm, config.created, &is);
+        let copied = origin.filter(|copied| copied.is_certain)?;
+        let mut facts = VmFacts::new(node.clone(), config, "", now);
+        facts.baseline = Baseline::from_owner_settings(copied.own, &is);
+        Some((facts, copied))
+    }
+}
+
+impl Source {
+    fn copied(&self, is: &OwnerSettings) -> Option<CloneOrigin> {
+        let own = OwnerSettings {
+            max_vcpus: is.max_vcpus,
+            ..self.baseline.own
+        };
+        if own == *is || !self.baseline.accounts_for(is) {
+            return None;
+        }
+        let was_set = |option: SizeOption| is.get(option) != own.get(option);
+        let by_balloon = was_set(SizeOption::Shares) && was_set(SizeOption::Balloon);
+        let is_exact = self.sizes.iter().any(|sizes| sizes.has_sizes_of(is));
+        (is_exact || by_balloon).then_some(CloneOrigin {
+            from: self.vm,
+            own,
+            is_certain: is_exact && by_balloon,
+        })
+    }
+}
+
+impl VmFacts {
+    /// Like [`VmFacts::find`], also for a copy without notes whose origin is certain. Stores the data of such a copy,
+    /// because its sizes no longer prove the origin when a part of them is restored. The caller must hold the lock of
+    /// the shared data.
+    ///
+    /// # Errors
+    /// The file exists but cannot be read or parsed, or the data cannot be written.
+    pub fn find_or_trace(
+        files: &impl SharedFiles,
+        node: &NodeName,
+        vm: VmId,
+        text: &str,
+    ) -> Result<Option<Self>, FactsError> {
+        let config = VmConfig::parse(text);
+        let found = Self::find(files, node, vm, text)?;
+        if found.is_some() || config.created.is_none() {
+            return Ok(found);
+        }
+        let traced = Sources::read(files)?.facts_of_copy(node, vm, &config, clock::now());
+        let Some((facts, _)) = traced else {
+            return Ok(None);
+        };
+        facts.write(files, vm)?;
+        Ok(Some(facts))
+    }
+}
+
+impl OwnedVm {
+    /// Finds the settings of the owner if the VM is a copy: in its notes, or else from its source. Without notes, they are
+    /// stored if the origin is certain. This is tried once, when the agent first sees the VM: later, the source has other sizes.
+    pub(super) fn recognise_copy(
+        &mut self,
+        files: &impl SharedFiles,
+        (node, vm): (&NodeName, VmId),
+        is: &OwnerSettings,
+        sources: &OnceCell<Sources>,
+        now: Moment,
+        view: &mut View,
+    ) -> Result<(), Denied> {
+        let is_new = self.facts.is_none() && !self.edits.has_begun();
+        if !is_new {
+            return Ok(());
+        }
+
+        let (config, text) = unlocked_config_with_text(files, node, vm)?;
+        // The first change would store the present sizes as the owner's.
+        if let Some(unknown) = unknown_line(&text) {
+            return Err(unknown.into());
+        }
+        if let Some(facts) = VmFacts::find(files, node, vm, &text)? {
+            self.edits.begin_with(facts.baseline);
+            return Ok(());
+        }
+
+        // Only a VM with a creation time, a balloon size and `shares: 0` can be identified as a copy with certainty.
+        if config.created.is_none() || is.shares != Some(0) || is.balloon.is_none() {
+            return Ok(());
+        }
+
+        // All VMs of a round share one reading of the sources.
+        let sources = match sources.get() {
+            Some(sources) => sources,
+            None => {
+                let read = Sources::read(files)?;
+                sources.get_or_init(|| read)
+            }
+        };
+        if let Some((facts, copied)) = sources.facts_of_copy(node, vm, &config, now) {
+            facts.write(files, vm)?;
+            self.facts = Some(facts);
+            view.copies.push((vm, copied));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::{AgentReport, Member, Mounted, Round};
+    use vm_autoscale_host::paths::Layout;
+    use vm_autoscale_model::VmPresence;
+
+    /// The recorded configurations of copies. The agent had given 6 vCPUs and 5 GiB to their source.
+    macro_rules! recorded {
+        ($name:literal) => {
+            include_str!(concat!(
+                "../../../tests/data/recordings/copies/",
+                $name,
+                ".conf"
+            ))
+        };
+    }
+
+    /// VM 101 with the configuration `source`. Its owner gave it 2 vCPUs and 1 GiB.
+    fn sources(source: &str) -> Sources {
+        let root = tempfile::tempdir().unwrap();
+        let layout = Layout::new(root.path());
+        let (node, vm): (NodeName, VmId) = ("pve1".parse().unwrap(), "101".parse().unwrap());
+        let path = layout.pve().join(config_path(&node, vm));
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, source).unwrap();
+        fs::write(layout.version(), "{}").unwrap();
+        let files = Mounted::new(layout);
+        let config = VmConfig::parse(source);
+        let mut facts = VmFacts::new(node, &config, "", Moment::default());
+        let own =
+            VmConfig::parse("cores: 8\nmemory: 8192\nvcpus: 2\nballoon: 1024\n").owner_settings();
+        facts.baseline = Baseline::new(own);
+        let set = [("vcpus", "6"), ("balloon", "5120"), ("shares", "0")];
+        let set = set.map(|(option, value)| (option, value.to_owned()));
+        facts.baseline.record_intent(&own, &set, Moment::default());
+        facts.write(&files, vm).unwrap();
+        Sources::read(&files).unwrap()
+    }
+
+    /// The origin of VM 200 with the configuration `copy`.
+    fn origin_among(sources: &Sources, copy: &str) -> Option<CloneOrigin> {
+        let copy = VmConfig::parse(copy);
+        sources.origin("200".parse().unwrap(), copy.created, &copy.owner_settings())
+    }
+
+    fn origin(source: &str, copy: &str) -> Option<CloneOrigin> {
+        origin_among(&sources(source), copy)
+    }
+
+    #[test]
+    fn a_sibling_of_the_source_does_not_make_a_clone_uncertain() {
+        let (source, clone) = (recorded!("source"), recorded!("clone-with-description"));
+        let mut all = sources(&source.replace("balloon: 5120", "balloon: 3072"));
+        assert!(!origin_among(&all, clone).unwrap().is_certain);
+        all.0.extend(sources(source).0);
+        assert!(origin_among(&all, clone).unwrap().is_certain);
+    }
+
+    #[test]
+    fn a_clone_without_notes_is_recognised_by_the_sizes_of_its_source() {
+        let owned = |copied: Option<CloneOrigin>| {
+            let CloneOrigin {
+                own, is_certain, ..
+            } = copied.unwrap();
+            assert_eq!((own.vcpus, own.shares), (Some(2), None));
+            assert_eq!(own.balloon.map(|size| size.0), Some(1024));
+            is_certain
+        };
+        let clone = recorded!("clone-with-description");
+        assert!(owned(origin(recorded!("source"), clone)));
+        // The agent has changed the source again.
+        let later = |source: &str| {
+            let source = source.replacen("vcpus: 6", "vcpus: 4", 1);
+            source.replacen("balloon: 5120", "balloon: 3072", 1)
+        };
+        assert!(!owned(origin(&later(recorded!("source")), clone)));
+        let rolled_back = later(recorded!("rolled-back"));
+        assert!(owned(origin(&rolled_back, recorded!("clone-of-snapshot"))));
+    }
+
+    #[test]
+    fn the_settings_of_a_copys_owner_count_before_its_first_change() {
+        let root = tempfile::tempdir().unwrap();
+        let layout = Layout::new(root.path());
+        let (node, vm): (NodeName, VmId) = ("pve1".parse().unwrap(), "200".parse().unwrap());
+        let notes = "#<!-- vm-autoscale, own settings%3A balloon=2048; set%3A balloon=4032 -->";
+        let text = format!("{notes}\ncores: 4\nmemory: 8192\nballoon: 4032\nshares: 0\n");
+        let path = layout.pve().join(config_path(&node, vm));
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, &text).unwrap();
+        fs::write(layout.version(), "{}").unwrap();
+        let seen = VmPresence {
+            owner: node.clone(),
+            uuid: None,
+            free: true,
+            settings: Some(VmConfig::parse(&text).owner_settings()),
+        };
+        let now = Moment::default();
+        let round = Round {
+            now,
+            at: Duration::ZERO,
+            quorate: true,
+            vms: [(vm, seen)].into(),
+            notes: Vec::new(),
+            report: AgentReport::new("0.1.0", now, String::new(), None),
+        };
+        let view = Member::new(node)
+            .round(&Mounted::new(layout), round)
+            .unwrap();
+        let balloon = view.owners.get(&vm).and_then(|own| own.balloon);
+        assert_eq!(balloon.map(|size| size.0), Some(2048), "{view:?}");
+        assert!(view.holds.is_empty() && view.by_hand.is_empty(), "{view:?}");
+    }
+
+    #[test]
+    fn a_vm_with_sizes_of_its_own_is_no_copy() {
+        let clone = recorded!("clone-with-description");
+        for (from, to) in [
+            ("ctime=1795499580", "ctime=1795499581"),
+            ("balloon: 5120", "balloon: 6144"),
+            ("vcpus: 6", "vcpus: 7"),
+            // The copy has the same number of vCPUs as the source by chance.
+            ("balloon: 5120\n", ""),
+            ("shares: 0\n", ""),
+        ] {
+            let other = clone.replace(from, to);
+            assert_ne!(other, clone);
+            assert_eq!(origin(recorded!("source"), &other), None, "{to:?}");
+        }
+    }
+}

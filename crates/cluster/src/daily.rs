@@ -1,0 +1,66 @@
+//! The daily summary of the cluster. The agent that holds the lock of the daily duties creates it.
+
+use std::time::Duration;
+
+use vm_autoscale_model::{Day, Moment, VmId};
+use vm_autoscale_pve::{Members, VmList};
+
+use super::facts::VmFacts;
+use super::files::{FilesError, SharedFiles, read_list};
+use super::overview::{NodeOverview, Overview, VmOverview};
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// The largest number of listed problems.
+const FAULTS: usize = 20;
+
+/// The summary of the day that ends at `now`.
+///
+/// # Errors
+/// The shared files could not be read.
+pub(super) fn day(files: &impl SharedFiles, vms: &VmList, now: Moment) -> Result<Day, FilesError> {
+    let members: Members = read_list(files, ".members")?;
+    let seen = Overview::read(files, &members, vms, now)?;
+    let runs = |node: &&NodeOverview| {
+        let agent = node.agent.as_ref();
+        node.online && agent.is_some_and(|agent| agent.running && agent.is_recent(now))
+    };
+    // Collect the findings of all nodes and VMs, each with the name of its subject.
+    let mut attention = Vec::new();
+    for NodeOverview {
+        node,
+        attention: of_node,
+        ..
+    } in &seen.nodes
+    {
+        attention.extend(of_node.iter().map(|what| format!("{node}: {what}")));
+    }
+    for VmOverview {
+        vmid,
+        kind,
+        attention: of_vm,
+        ..
+    } in &seen.vms
+    {
+        let kind = kind.unwrap_or_default();
+        attention.extend(of_vm.iter().map(|what| format!("{kind} {vmid}: {what}")));
+    }
+    // The summary counts all findings, but lists only the first ones.
+    let faults = attention.len();
+    attention.truncate(FAULTS);
+    let changes = seen.vms.iter().map(|vm| changes(files, vm.vmid, now));
+    Ok(Day {
+        nodes: seen.nodes.len(),
+        agents: seen.nodes.iter().filter(runs).count(),
+        vms: seen.vms.len(),
+        changes: changes.sum(),
+        faults,
+        attention,
+    })
+}
+
+/// The number of changes of `vm` in the last day, as shared by its owner.
+fn changes(files: &impl SharedFiles, vm: VmId, now: Moment) -> usize {
+    let facts = VmFacts::read(files, vm).ok().flatten();
+    facts.map_or(0, |facts| facts.changes_since(now - DAY))
+}

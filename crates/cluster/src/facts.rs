@@ -1,0 +1,368 @@
+//! The shared data of a VM, which follow it to any node: `/etc/pve/vm-autoscale/vms/<vmid>.json`.
+//!
+//! The file has one writer at a time: the agent of the node that it names as owner. An agent that takes a VM over first
+//! writes its own node into the file, and then changes the VM.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use vm_autoscale_host::clock;
+use vm_autoscale_model::{
+    Amount, ChangeResult, DecodeError, Format, LearnedState, Lever, MOST_CHANGES, Moment, NodeName,
+    OwnerSettings, Resource, SizeOption, Stored, VmId, sanitize,
+};
+use vm_autoscale_pve::{VmConfig, read_notes};
+
+use super::baseline::Baseline;
+use super::edits::Edit;
+use super::files::{FilesError, SharedFiles, facts_path};
+use super::notes;
+
+const DAY_MINUTES: i64 = 24 * 60;
+
+/// The shared data could not be read or written.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum FactsError {
+    /// The shared files cannot be read or written.
+    #[error(transparent)]
+    Files(#[from] FilesError),
+    /// The file is damaged. It is kept, because it can contain the only copy of a baseline.
+    #[error(
+        "/etc/pve/{path} is damaged ({why}); the agent does not change the VM until the file is repaired, or moved away \
+         if the VM's own settings are in order"
+    )]
+    Damaged {
+        /// The file.
+        path: String,
+        /// The damage.
+        why: String,
+    },
+    /// A later version of this program wrote it.
+    #[error(
+        "a later version wrote /etc/pve/{path}; the agent does not change the VM until this node is upgraded"
+    )]
+    Later {
+        /// The file.
+        path: String,
+    },
+}
+
+/// The last change of a resource that took effect.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastChange {
+    /// The time, by the clock of the node that made the change.
+    pub at: Moment,
+    /// The node.
+    pub node: NodeName,
+    /// The lever.
+    pub lever: Lever,
+    /// The value before the change.
+    pub from: Amount,
+    /// The value after the change, as read back.
+    pub to: Amount,
+}
+
+/// The data of one VM that the agents share.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct VmFacts {
+    version: u32,
+    /// The node whose agent can change the VM and this file.
+    pub owner: NodeName,
+    /// The number of the ownership. It increases with each change of the owner, so an agent sees that it lost the VM in
+    /// between.
+    pub term: u64,
+    /// The time of writing, by the owner's clock.
+    pub written: Moment,
+    /// The `uuid` of the VM, which distinguishes it from a later VM with the same number. Unknown if the VM has none,
+    /// or if an earlier version wrote the file.
+    #[serde(default)]
+    uuid: Option<String>,
+    /// The `vmgenid` of the VM at the last comparison. A new value means that the VM was restored or rolled back.
+    #[serde(default)]
+    generation: Option<String>,
+    /// The owner's settings for `release`, and the values that the agent set.
+    pub baseline: Baseline,
+    /// The last change of each resource that took effect.
+    #[serde(default)]
+    pub changes: BTreeMap<Resource, LastChange>,
+    /// The minutes since 1970 of the changes in the last 24 hours, oldest first; at most [`MOST_CHANGES`].
+    #[serde(default)]
+    change_minutes: VecDeque<i64>,
+    /// The learned state of the VM, stored as it was received: a version that cannot read it must still be able to read
+    /// the baseline.
+    #[serde(default)]
+    learned: Option<LearnedState>,
+}
+
+impl Stored for VmFacts {
+    const FORMAT: Format = Format::Facts;
+}
+
+impl VmFacts {
+    /// The data of a VM that no agent has changed, with the configuration `config` at `now`. The `notes` show whether
+    /// the VM is a copy of a VM that an agent has changed.
+    pub fn new(owner: NodeName, config: &VmConfig, notes: &str, now: Moment) -> Self {
+        Self {
+            version: Format::Facts.version(),
+            owner,
+            term: 1,
+            written: now,
+            uuid: config.uuid.clone(),
+            generation: config.generation.clone(),
+            baseline: notes::baseline_of_copy(config, notes),
+            changes: BTreeMap::new(),
+            change_minutes: VecDeque::new(),
+            learned: None,
+        }
+    }
+
+    /// Reads the shared data of `vm`, if there are any.
+    ///
+    /// # Errors
+    /// The file exists but cannot be read or parsed.
+    pub fn read(files: &impl SharedFiles, vm: VmId) -> Result<Option<Self>, FactsError> {
+        let path = facts_path(vm);
+        let Some(text) = files.read_settled(&path)? else {
+            return Ok(None);
+        };
+        match Self::decode(text) {
+            Ok(facts) => Ok(Some(facts)),
+            Err(DecodeError::Unknown(_)) => Err(FactsError::Later { path }),
+            Err(DecodeError::Damaged(e)) => Err(FactsError::Damaged {
+                path,
+                why: sanitize(&e.to_string(), 120),
+            }),
+        }
+    }
+
+    /// The shared data of `vm`, or the data in its notes if it is a copy. `None` if no agent has changed the VM.
+    ///
+    /// # Errors
+    /// The file exists but cannot be read or parsed.
+    pub fn find(
+        files: &impl SharedFiles,
+        node: &NodeName,
+        vm: VmId,
+        text: &str,
+    ) -> Result<Option<Self>, FactsError> {
+        let config = VmConfig::parse(text);
+        let facts = Self::read(files, vm)?.filter(|facts| facts.matches_config(&config));
+        Ok(facts.or_else(|| {
+            let notes = read_notes(text)?;
+            let facts = Self::new(node.clone(), &config, &notes, clock::now());
+            facts.baseline.agent_values().next()?;
+            Some(facts)
+        }))
+    }
+
+    /// Adds the changes that people made since the last comparison to the baseline, and returns them.
+    pub fn accept(&mut self, text: &str, now: Moment) -> Vec<Edit> {
+        let config = VmConfig::parse(text);
+        let is = config.owner_settings();
+        let was_restored = self.was_restored(&config, text);
+        let edits = self.baseline.edits(&is, was_restored);
+        let next = config.next().owner_settings();
+        self.baseline.accept_with_pending(&is, &next, &edits, now);
+        self.store_identity(&config);
+        edits
+    }
+
+    /// The options of an interrupted change that wait for a power cycle, according to the configuration `text`.
+    pub fn left_pending(&self, text: &str) -> Vec<SizeOption> {
+        let config = VmConfig::parse(text);
+        let is = config.owner_settings();
+        let next = config.next().owner_settings();
+        let mut left = self.baseline.left_pending(&is, &next);
+        // `qm` removes a pending value with a write of its own, after the last vCPU or module.
+        left.extend(SizeOption::ALL.into_iter().filter(|option| {
+            self.baseline.was_set(*option)
+                && config.is_pending(option.name())
+                && next.get(*option) == is.get(*option)
+        }));
+        left
+    }
+
+    /// Whether the data can distinguish the VM from a later one with the same number.
+    pub(super) fn has_uuid(&self) -> bool {
+        self.uuid.is_some()
+    }
+
+    /// Whether the data can belong to the VM with the configuration `config`, and not to an earlier one with the same
+    /// number.
+    ///
+    /// An admin can change the `uuid` of a VM, but the `vmgenid` then stays the same. A new VM has new values of both.
+    pub fn matches_config(&self, config: &VmConfig) -> bool {
+        let is_same =
+            |known: &Option<String>, now: &Option<String>| known.is_some() && known == now;
+        self.uuid.is_none()
+            || config.uuid.is_none()
+            || is_same(&self.uuid, &config.uuid)
+            || is_same(&self.generation, &config.generation)
+            || self.has_size_set_by_agent(config)
+    }
+
+    /// Whether the VM was restored from a backup or rolled back to a snapshot since the last comparison. If so, the
+    /// agent's values in the notes of the backup are added.
+    pub(super) fn was_restored(&mut self, config: &VmConfig, text: &str) -> bool {
+        let notes = read_notes(text).unwrap_or_default();
+        let was_restored = match self.generation {
+            Some(_) => self.generation != config.generation,
+            None => self.has_restored_sizes(config, text, &notes),
+        };
+        if was_restored {
+            self.baseline
+                .add_copied_values(&notes::baseline_of_copy(config, &notes));
+        }
+        was_restored
+    }
+
+    /// Whether an agent has earlier set the present sizes of a guest without `vmgenid`, such as a container. These are
+    /// the sizes of a snapshot, or new values that the agent set according to the notes, as in a restored backup.
+    fn has_restored_sizes(&self, config: &VmConfig, text: &str, notes: &str) -> bool {
+        let is = config.owner_settings();
+        let edits = self.baseline.edits(&is, false);
+        // A person can also restore the owner's sizes by hand.
+        let is_snapshot = |then: &VmConfig| then.owner_settings().has_sizes_of(&is);
+        let is_rolled_back = || {
+            !is.has_sizes_of(&self.baseline.own)
+                && VmConfig::at_snapshots(text).iter().any(is_snapshot)
+        };
+        let was_set = |edit: &Edit| notes::was_set(notes, edit.option, edit.to);
+        edits.iter().any(was_set) || !edits.is_empty() && is_rolled_back()
+    }
+
+    /// Stores a new `vmgenid` or `uuid` if all sizes of the VM are known, as after a rollback that changed no size.
+    /// Returns whether one of them is new.
+    pub(super) fn recognise_rollback(&mut self, config: &VmConfig) -> bool {
+        let is_new = (self.generation != config.generation || self.uuid != config.uuid)
+            && self.baseline.is_settled(&config.owner_settings());
+        if is_new {
+            self.store_identity(config);
+        }
+        is_new
+    }
+
+    /// Stores the `uuid` and the `vmgenid` of the VM.
+    pub(super) fn store_identity(&mut self, config: &VmConfig) {
+        self.uuid.clone_from(&config.uuid);
+        self.generation.clone_from(&config.generation);
+    }
+
+    /// Whether `config` is a container that still has a size which the agent set. A container is identified by its
+    /// first network card, which an admin can replace.
+    fn has_size_set_by_agent(&self, config: &VmConfig) -> bool {
+        let last_set = |resource| self.changes.get(&resource).map(|change| change.to);
+        let cpulimit = config.cpulimit.map(Amount::Cpu);
+        let cores = (
+            SizeOption::Cores,
+            config.owner_settings().get(SizeOption::Cores),
+        );
+        config.container.is_some()
+            && (self.baseline.agent_values().any(|set| set == cores)
+                || last_set(Resource::Memory) == Some(Amount::Memory(config.memory))
+                || (cpulimit.is_some() && last_set(Resource::Cpu) == cpulimit))
+    }
+
+    /// Writes the data of `vm`. Only the owner may call this.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn write(&self, files: &impl SharedFiles, vm: VmId) -> Result<(), FilesError> {
+        files.replace(&facts_path(vm), &self.encode()?)
+    }
+
+    /// The same data after `node` took the VM over at `now`.
+    pub fn with_owner(self, node: NodeName, now: Moment) -> Self {
+        Self {
+            owner: node,
+            term: self.term.saturating_add(1),
+            written: now,
+            ..self
+        }
+    }
+
+    /// Removes the data of `vm` after the release.
+    ///
+    /// # Errors
+    /// The file cannot be removed.
+    pub fn remove(files: &impl SharedFiles, vm: VmId) -> Result<(), FilesError> {
+        files.remove(&facts_path(vm)).map(|_| ())
+    }
+
+    /// Restores changes of the owner that are in `known` but missing here, and returns whether there were any.
+    ///
+    /// A delayed write of the previous owner can overwrite newer data.
+    pub fn merge_lost_changes(&mut self, known: &Self) -> bool {
+        let own = |change: &LastChange| change.node == known.owner;
+        let mut regained = false;
+        for (resource, change) in known.changes.iter().filter(|(_, change)| own(change)) {
+            if self.term <= known.term && self.changes.get(resource) != Some(change) {
+                self.changes.insert(*resource, change.clone());
+                self.learned.clone_from(&known.learned);
+                self.change_minutes.clone_from(&known.change_minutes);
+                self.baseline.merge_lost_changes(&known.baseline);
+                regained = true;
+            }
+        }
+        self.term = self.term.max(known.term);
+        regained
+    }
+
+    /// Stores a change that took effect, and the learned state after it. `is` is the present configuration, if the VM is
+    /// still on this node.
+    pub fn record(
+        &mut self,
+        done: &ChangeResult,
+        learned: Option<&LearnedState>,
+        is: Option<&OwnerSettings>,
+    ) {
+        let change = &done.change;
+        let to = done.now.get().unwrap_or(change.to);
+        let last = LastChange {
+            at: done.at,
+            node: self.owner.clone(),
+            lever: change.lever,
+            from: change.from,
+            to,
+        };
+        self.baseline.note_change(change, done.at, is);
+        self.changes.insert(change.lever.resource(), last);
+        self.written = done.at;
+        self.learned = learned.cloned();
+    }
+
+    /// Stores the learned state after an edit by hand at `now`.
+    pub(super) fn record_learned(&mut self, learned: Option<&LearnedState>, now: Moment) {
+        (self.learned, self.written) = (learned.cloned(), now);
+    }
+
+    /// Counts a change that took effect at `at`.
+    pub fn count_change(&mut self, at: Moment) {
+        let minute = at.minute();
+        self.change_minutes.push_back(minute);
+        let old = |first: &i64| *first < minute - DAY_MINUTES;
+        while self.change_minutes.len() > MOST_CHANGES as usize
+            || self.change_minutes.front().is_some_and(old)
+        {
+            self.change_minutes.pop_front();
+        }
+    }
+
+    /// The state that the last owner's decisions had learned.
+    pub fn learned(&self) -> Option<LearnedState> {
+        self.learned.clone()
+    }
+
+    /// The number of changes that took effect since `then`, within the last 24 hours.
+    pub fn changes_since(&self, then: Moment) -> usize {
+        let first = then.minute();
+        self.change_minutes
+            .iter()
+            .filter(|minute| **minute >= first)
+            .count()
+    }
+}
+
+#[cfg(test)]
+mod tests;

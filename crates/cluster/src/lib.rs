@@ -1,0 +1,54 @@
+//! Coordination of the agents of a cluster: the owner of each VM, and the shared data under /etc/pve/vm-autoscale/.
+//!
+//! The agents write only on events: a takeover, a change that took effect, a release, and one report per node and hour.
+//! This crate does not decide sizes.
+
+mod authorization;
+mod baseline;
+mod copies;
+mod daily;
+mod edits;
+mod facts;
+mod files;
+mod ha;
+mod janitor;
+mod lock;
+mod member;
+mod mounted;
+mod notes;
+mod overview;
+pub mod pause;
+mod read_only;
+mod release_requests;
+mod report;
+pub mod restore;
+mod round;
+mod settings;
+mod user_settings;
+
+pub use authorization::{
+    Authorization, Denied, IntentResult, adopt_requested_values, authorize, config_digest,
+    read_config_text, record_intent, write_size,
+};
+pub use baseline::Baseline;
+pub use copies::{CloneOrigin, Sources};
+pub use edits::Edit;
+pub use facts::{FactsError, LastChange, VmFacts};
+pub use files::{CONFIG, FilesError, SharedFiles, config_path, facts_path, report_path};
+pub use ha::{HaStatus, may_fail_over};
+pub use lock::Lock;
+pub use member::Member;
+pub use mounted::Mounted;
+pub use notes::{
+    Occasion, Rewrite, UnknownLine, is_only_record, restore_command_from_notes, unknown_line,
+};
+pub use overview::{NodeOverview, Overview, VmOverview};
+pub use read_only::{DryRunChanges, ReadOnly};
+pub use release_requests::{ReleaseRequest, end_release, request_release};
+pub use report::{AgentReport, GuestSpent, Load, LoadSum, digest};
+pub use round::{AppliedChange, Arrival, Round, View};
+pub use settings::{
+    ActiveSettings, SharedSettings, active_settings, active_settings_with, read_active_settings,
+    read_settings, text_digest,
+};
+pub use user_settings::{change_user_settings, read_user_settings, remove_user_settings};

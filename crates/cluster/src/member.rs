@@ -1,0 +1,352 @@
+//! The agent as a member of the cluster: it claims the VMs of its node and shares their data.
+//!
+//! A round runs once per tick. A round without events only reads.
+
+mod adopt;
+mod departure;
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use vm_autoscale_model::{
+    ChangeResult, HandOverGap, Hold, LearnedState, Moment, NodeName, OutcomeCause, Pause, Resource,
+    VmId, VmPresence,
+};
+use vm_autoscale_pve::VmConfig;
+
+use super::authorization::{Denied, read_config_text, unlocked_config};
+use super::edits::Edits;
+use super::facts::{LastChange, VmFacts};
+use super::files::{FilesError, SharedFiles};
+use super::ha::HaStatus;
+use super::janitor::{Clock, Janitor};
+use super::report::{AgentReport, Reporter};
+use super::round::{AppliedChange, Round, View};
+use super::{pause, release_requests};
+
+/// The time between two readings of the shared data of an own VM. A delayed write of the previous owner can overwrite
+/// the data once; the agent restores them at the next reading.
+const VERIFY_EVERY: Duration = Duration::from_secs(60);
+/// After a longer gap between rounds, all shared data are read again, because VMs can have moved away and back.
+const GAP: Duration = Duration::from_secs(30);
+
+/// The agent of this node as a member of the cluster.
+#[derive(Debug, Clone)]
+pub struct Member {
+    node: NodeName,
+    /// The VMs of this agent, with their shared data as last read or written.
+    own: BTreeMap<VmId, OwnedVm>,
+    /// Changes that are not stored in the shared data yet.
+    unstored: BTreeMap<VmId, UnstoredChange>,
+    pause: Option<Pause>,
+    last_round: Option<Duration>,
+    reporter: Reporter,
+    janitor: Janitor,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct OwnedVm {
+    pub(super) facts: Option<VmFacts>,
+    /// The time at which `facts` were read; `None` after a gap between rounds.
+    read: Option<Duration>,
+    pub(super) edits: Edits,
+}
+
+#[derive(Debug, Clone, Default)]
+struct UnstoredChange {
+    done: BTreeMap<Resource, ChangeResult>,
+    /// The times at which the changes took effect.
+    times: Vec<Moment>,
+    learned: Option<LearnedState>,
+    /// The changes before these ones, in the shared data. A newer change that another agent stored since is kept.
+    before: BTreeMap<Resource, LastChange>,
+}
+
+impl Member {
+    /// The agent of `node`, without any VMs yet.
+    pub fn new(node: NodeName) -> Self {
+        Self {
+            node,
+            own: BTreeMap::new(),
+            unstored: BTreeMap::new(),
+            pause: None,
+            last_round: None,
+            reporter: Reporter::default(),
+            janitor: Janitor::default(),
+        }
+    }
+
+    /// The node of the agent.
+    pub fn node(&self) -> &NodeName {
+        &self.node
+    }
+
+    /// Runs one round. Changes that cannot be stored are tried again in the next round.
+    ///
+    /// # Errors
+    /// It is unknown whether changes are allowed, so nothing must be changed.
+    pub fn round(&mut self, files: &impl SharedFiles, round: Round) -> Result<View, FilesError> {
+        self.queue_notes(round.notes);
+        if self
+            .last_round
+            .is_some_and(|last| round.at.saturating_sub(last) > GAP)
+        {
+            // The comparison of the settings continues: with a long `check_interval`, each round follows a gap.
+            for own in self.own.values_mut() {
+                (own.facts, own.read) = (None, None);
+            }
+        }
+        self.last_round = Some(round.at);
+        let clock = Clock {
+            at: round.at,
+            now: round.now,
+        };
+
+        let mut view = View {
+            ha: HaStatus::read(files)?,
+            pause: self.read_pause(files)?,
+            ..View::default()
+        };
+        // Nothing may fail after the claims, because they report an arrival only once.
+        if round.quorate {
+            view.release_requests = release_requests::for_node(files, &self.node)?;
+        }
+
+        self.forget_departed(files, &round.vms, clock.now, &mut view);
+        // Store changes before the claims, because an unstored change holds its VM.
+        if round.quorate {
+            self.store_changes(files, clock, &round.vms);
+        }
+        self.claim_all(files, &round.vms, clock, round.quorate, &mut view);
+
+        for (&vm, own) in &self.own {
+            if let Some(baseline) = own.baseline() {
+                view.owners.insert(vm, baseline.own);
+                let values = baseline.agent_values();
+                view.agent_values
+                    .extend(values.map(|(option, value)| ((vm, option), value)));
+            }
+        }
+        if round.quorate {
+            view.problem = self
+                .housekeeping(files, round.report, clock, &mut view)
+                .err();
+        }
+        Ok(view)
+    }
+
+    /// Stores the remaining changes when the agent stops, and reports that it stopped.
+    ///
+    /// # Errors
+    /// The shared files cannot be read or written.
+    pub fn stop(&mut self, files: &impl SharedFiles, round: Round) -> Result<(), FilesError> {
+        self.queue_notes(round.notes);
+        let clock = Clock {
+            at: round.at,
+            now: round.now,
+        };
+        self.store_changes(files, clock, &round.vms);
+        let mut report = round.report;
+        report.running = false;
+        self.reporter
+            .write_if_due(files, &self.node, report, clock.at, clock.now)
+    }
+
+    /// Queues the learned state of `vm` after an edit by hand or an undone shrink, so that the hold also applies after a
+    /// migration.
+    pub fn note_hold(&mut self, vm: VmId, learned: LearnedState) {
+        self.unstored_change(vm).learned = Some(learned);
+    }
+
+    fn unstored_change(&mut self, vm: VmId) -> &mut UnstoredChange {
+        let facts = self.own.get(&vm).and_then(|own| own.facts.as_ref());
+        self.unstored.entry(vm).or_insert_with(|| UnstoredChange {
+            before: facts.map(|facts| facts.changes.clone()).unwrap_or_default(),
+            ..UnstoredChange::default()
+        })
+    }
+
+    /// Queues changes that must be stored.
+    fn queue_notes(&mut self, notes: Vec<AppliedChange>) {
+        for note in notes {
+            let unstored = self.unstored_change(note.done.change.vm);
+            let resource = note.done.change.lever.resource();
+            unstored.times.push(note.done.at);
+            unstored.done.insert(resource, note.done);
+            unstored.learned = note.learned;
+        }
+    }
+
+    /// Reads the pause of the cluster. It counts as ended if two rounds in a row do not find the file, because the file
+    /// is missing for a moment while it is replaced.
+    fn read_pause(&mut self, files: &impl SharedFiles) -> Result<Option<Pause>, FilesError> {
+        let found = pause::for_cluster(files)?;
+        let before = std::mem::replace(&mut self.pause, found.clone());
+        Ok(found.or(before))
+    }
+
+    /// Claims each free VM of this node, then checks whether the VM is a copy or was edited by hand.
+    fn claim_all(
+        &mut self,
+        files: &impl SharedFiles,
+        vms: &BTreeMap<VmId, VmPresence>,
+        clock: Clock,
+        quorate: bool,
+        view: &mut View,
+    ) {
+        let node = self.node.clone();
+        let sources = OnceCell::new();
+        for (vm, seen) in vms
+            .iter()
+            .filter(|(_, seen)| seen.owner == node && seen.free)
+        {
+            if let Some(hold) = self.claim(files, *vm, seen, clock, quorate, view) {
+                view.holds.insert(*vm, hold);
+            } else if let (true, Some(own), Some(is)) =
+                (quorate, self.own.get_mut(vm), &seen.settings)
+                && let Err(why) = own
+                    .recognise_copy(files, (&node, *vm), is, &sources, clock.now, view)
+                    .and_then(|()| own.compare(files, (&node, *vm), is, clock, view))
+            {
+                let why = HandOverGap::Text(why.to_string());
+                view.holds.insert(*vm, Hold::HandOver { why });
+                // The next round reads everything again.
+                self.own.remove(vm);
+            }
+        }
+    }
+
+    /// Claims a VM that runs here. Returns the reason if it must not be changed now.
+    fn claim(
+        &mut self,
+        files: &impl SharedFiles,
+        vm: VmId,
+        seen: &VmPresence,
+        clock: Clock,
+        quorate: bool,
+        view: &mut View,
+    ) -> Option<Hold> {
+        debug_assert!(seen.free);
+        if let Some(state) = view.ha.blocking_state(vm) {
+            return Some(Hold::Ha { state });
+        }
+        // The shared data are verified at intervals, and only with quorum.
+        let is_fresh = |read: Duration| clock.at.saturating_sub(read) < VERIFY_EVERY;
+        if quorate && !self.read_at(vm).is_some_and(is_fresh) {
+            match self.adopt(files, vm, clock, view) {
+                Ok(arrival) => view.arrivals.extend(arrival),
+                Err(why) => {
+                    self.own.remove(&vm);
+                    return Some(Hold::HandOver {
+                        why: HandOverGap::Text(why.to_string()),
+                    });
+                }
+            }
+        }
+        // A change needs shared data that were read and that contain the previous change.
+        let Some(own) = self.own.get_mut(&vm).filter(|own| own.read.is_some()) else {
+            return Some(Hold::HandOver {
+                why: HandOverGap::NotRead,
+            });
+        };
+        own.edits.track_identity(&seen.uuid);
+        self.unstored.contains_key(&vm).then_some(Hold::HandOver {
+            why: HandOverGap::NotStored,
+        })
+    }
+
+    /// The time at which the shared data of `vm` were read, if they are known.
+    fn read_at(&self, vm: VmId) -> Option<Duration> {
+        self.own.get(&vm)?.read
+    }
+
+    /// Stores the remaining changes. If another node took the VM over, its agent is responsible.
+    fn store_changes(
+        &mut self,
+        files: &impl SharedFiles,
+        clock: Clock,
+        vms: &BTreeMap<VmId, VmPresence>,
+    ) {
+        let due: Vec<VmId> = self.unstored.keys().copied().collect();
+        for vm in due {
+            let here = vms.get(&vm).is_some_and(|seen| seen.owner == self.node);
+            match self.store_change(files, vm, clock, here) {
+                Ok(()) => {
+                    self.unstored.remove(&vm);
+                }
+                Err(why) => {
+                    tracing::debug!("VM {vm}: cannot store the last change yet: {why}")
+                }
+            }
+        }
+    }
+
+    fn store_change(
+        &mut self,
+        files: &impl SharedFiles,
+        vm: VmId,
+        clock: Clock,
+        here: bool,
+    ) -> Result<(), Denied> {
+        let Some(mut facts) = VmFacts::read(files, vm)? else {
+            return Ok(());
+        };
+
+        // Another node's data are written only if the VM is here, and then this node takes it over.
+        if facts.owner != self.node {
+            if !here {
+                return Ok(());
+            }
+            unlocked_config(files, &self.node, vm)?;
+            facts = facts.with_owner(self.node.clone(), clock.now);
+        }
+
+        if let Some(unstored) = self.unstored.get(&vm) {
+            if unstored.done.is_empty() {
+                facts.record_learned(unstored.learned.as_ref(), clock.now);
+            }
+            let is = match read_config_text(files, &self.node, vm) {
+                Err(Denied::State(OutcomeCause::LeftNode(_))) => None,
+                text => Some(VmConfig::parse(&text?).owner_settings()),
+            };
+            for (resource, done) in &unstored.done {
+                if !unstored.was_overtaken(*resource, &facts, &self.node) {
+                    facts.record(done, unstored.learned.as_ref(), is.as_ref());
+                }
+            }
+            for at in &unstored.times {
+                facts.count_change(*at);
+            }
+        }
+        facts.write(files, vm)?;
+        if let Some(own) = self.own.get_mut(&vm).filter(|own| own.read.is_some()) {
+            (own.facts, own.read) = (Some(facts), Some(clock.at));
+        }
+        Ok(())
+    }
+
+    fn housekeeping(
+        &mut self,
+        files: &impl SharedFiles,
+        report: AgentReport,
+        clock: Clock,
+        view: &mut View,
+    ) -> Result<(), FilesError> {
+        self.reporter
+            .write_if_due(files, &self.node, report, clock.at, clock.now)?;
+        let cleaned = self.janitor.clean_up(files, &self.node, clock)?;
+        view.cleared = cleaned.removed;
+        view.day = cleaned.day.transpose()?;
+        Ok(())
+    }
+}
+
+impl UnstoredChange {
+    /// Whether another agent owned the VM in the meantime and changed `resource`, while the agent of `node` was
+    /// stopped.
+    fn was_overtaken(&self, resource: Resource, facts: &VmFacts, node: &NodeName) -> bool {
+        let last = facts.changes.get(&resource);
+        last.is_some_and(|last| last.node != *node && self.before.get(&resource) != Some(last))
+    }
+}

@@ -1,0 +1,154 @@
+//! Keeps the line in a guest's configuration file up to date.
+//!
+//! The line is written before a command, with the values before and after it, and again after the command. So a copy
+//! finds the owner's settings at each instant, also if the agent is killed in between.
+
+use super::{baseline_of_copy, line, placement, restore_command_from_notes, unknown_line};
+use crate::authorization::{Denied, config_digest, is_verbatim, read_config_text, unlocked_config};
+use crate::facts::VmFacts;
+use crate::files::{SharedFiles, config_path, container_path};
+use vm_autoscale_model::{GuestKind, Moment, NodeName, OutcomeCause, SizeOption, VmId};
+use vm_autoscale_pve::{VmConfig, read_notes};
+
+/// The moment at which the agent writes the configuration file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Occasion {
+    /// The intent of a command is stored for the configuration with this digest. Any other configuration is not written,
+    /// because its new digest would let the command overwrite the edit of an admin.
+    BeforeCommand(String),
+    /// A command has ended, with any result.
+    AfterCommand,
+    /// A release has restored all that it can.
+    Release,
+}
+
+/// A change of a guest's configuration file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Rewrite {
+    /// The present text.
+    pub before: String,
+    /// The new text.
+    pub after: String,
+    path: String,
+    node: NodeName,
+}
+
+impl Rewrite {
+    /// The change that the file of the guest needs at `occasion`, if any. `is_wanted` is the setting `record_in_notes`.
+    ///
+    /// # Errors
+    /// The files cannot be read, or the file must change and the guest has a lock.
+    pub fn plan(
+        files: &impl SharedFiles,
+        (node, kind, vm): (&NodeName, GuestKind, VmId),
+        occasion: &Occasion,
+        is_wanted: bool,
+        now: Moment,
+    ) -> Result<Option<Self>, Denied> {
+        let before = read_config_text(files, node, vm)?;
+        let is_edited = matches!(occasion, Occasion::BeforeCommand(digest) if config_digest(&before).as_ref() != Some(digest));
+        if is_edited || !is_verbatim(&before) {
+            return Ok(None);
+        }
+        let config = VmConfig::parse(&before);
+        let facts = VmFacts::read(files, vm)?.filter(|facts| facts.matches_config(&config));
+        let after = match facts {
+            Some(facts) => text_for(facts, &before, occasion, is_wanted, now),
+            None if *occasion == Occasion::Release && is_spent(vm, &before) => {
+                placement::with_line(&before, None)
+            }
+            None => return Ok(None),
+        };
+        if after == before {
+            return Ok(None);
+        }
+        unlocked_config(files, node, vm)?;
+        let path = match kind {
+            GuestKind::Qemu => config_path(node, vm),
+            GuestKind::Lxc => container_path(node, vm),
+        };
+        let node = node.clone();
+        Ok(Some(Self {
+            before,
+            after,
+            path,
+            node,
+        }))
+    }
+
+    /// Replaces the file. The caller has held the guest's lock since [`Self::plan`].
+    ///
+    /// # Errors
+    /// [`Denied`]: the file is unchanged.
+    pub fn write(&self, files: &impl SharedFiles) -> Result<(), Denied> {
+        // An editor, and the HA manager that moves the file, do not take the lock.
+        match files.read_settled(&self.path)? {
+            Some(text) if text == self.before => Ok(files.replace(&self.path, &self.after)?),
+            Some(_) => Err(Denied::State(OutcomeCause::ConfigChanged)),
+            None => Err(Denied::State(OutcomeCause::LeftNode(self.node.clone()))),
+        }
+    }
+}
+
+/// The configuration `text` of a guest with the shared data `facts`, as it must be at `occasion`.
+fn text_for(
+    mut facts: VmFacts,
+    text: &str,
+    occasion: &Occasion,
+    is_wanted: bool,
+    now: Moment,
+) -> String {
+    let line = match occasion {
+        Occasion::BeforeCommand(_) => line(&facts.baseline, facts.baseline.targets()),
+        Occasion::AfterCommand | Occasion::Release => {
+            facts.accept(text, now);
+            line(&facts.baseline, facts.baseline.agent_values())
+        }
+    };
+    let text = match unknown_line(text) {
+        Some(_) => text.to_owned(),
+        None => placement::with_line(text, line.as_deref().filter(|_| is_wanted)),
+    };
+
+    // `pct` refuses the value 0 for a running container, so a release deletes the option. The effect is the same.
+    let cpulimit = SizeOption::Cpulimit.name();
+    let is_deleted = VmConfig::has_options(&text, &[("delete", cpulimit.to_owned())]);
+    match *occasion == Occasion::Release && facts.baseline.had_zero_cpulimit() && is_deleted {
+        true => VmConfig::text_with(&text, cpulimit, 0),
+        false => text,
+    }
+}
+
+/// Whether the line in the configuration `text` of a guest without shared data records nothing that could be restored.
+fn is_spent(vm: VmId, text: &str) -> bool {
+    unknown_line(text).is_none()
+        && !has_recorded_values(text)
+        && restore_command_from_notes(vm, text).is_none()
+}
+
+/// Whether the line in the configuration `text` has the owner's value for a size of the guest.
+fn has_recorded_values(text: &str) -> bool {
+    let notes = read_notes(text).unwrap_or_default();
+    let copy = baseline_of_copy(&VmConfig::parse(text), &notes);
+    copy.agent_values().next().is_some()
+}
+
+/// Whether `vm` has a size of the agent whose original value is only in the shared data, and not in the notes.
+///
+/// # Errors
+/// The configuration or the shared data cannot be read.
+pub fn is_only_record(
+    files: &impl SharedFiles,
+    node: &NodeName,
+    vm: VmId,
+    now: Moment,
+) -> Result<bool, Denied> {
+    let text = read_config_text(files, node, vm)?;
+    let Some(mut facts) = VmFacts::find(files, node, vm, &text)? else {
+        return Ok(false);
+    };
+    facts.accept(&text, now);
+    let notes = read_notes(&text).unwrap_or_default();
+    let line = line(&facts.baseline, facts.baseline.agent_values());
+    Ok(line.is_some_and(|line| !notes.contains(&line)))
+}

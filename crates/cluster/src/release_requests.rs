@@ -1,0 +1,90 @@
+//! Requests to release VMs on any node: `/etc/pve/vm-autoscale/releases/<vmid>.json`.
+//!
+//! The agent of the VM's node releases the VM and then removes the request. The request waits for an agent that does not
+//! run, and follows a VM that moves.
+
+use serde::{Deserialize, Serialize};
+
+use vm_autoscale_model::{Actor, DecodeError, Format, Moment, NodeName, Stored, VmId};
+
+use super::files::{FilesError, SHARED, SharedFiles, check_format, config_path, container_path};
+
+/// A request to release a VM.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleaseRequest {
+    /// The user that made the request.
+    pub by: Actor,
+    /// The time of the request.
+    pub since: Moment,
+}
+
+impl Stored for ReleaseRequest {
+    const FORMAT: Format = Format::ReleaseRequest;
+}
+
+/// The directory of the requests.
+pub(super) fn directory() -> String {
+    format!("{SHARED}/releases")
+}
+
+fn path(vm: VmId) -> String {
+    format!("{}/{vm}.json", directory())
+}
+
+/// Asks the agent of the VM's node to release `vm`.
+///
+/// # Errors
+/// The request cannot be written.
+pub fn request_release(
+    files: &impl SharedFiles,
+    vm: VmId,
+    request: &ReleaseRequest,
+) -> Result<(), FilesError> {
+    check_format(files, &path(vm), Format::ReleaseRequest)?;
+    files.replace(&path(vm), &request.encode()?)
+}
+
+/// Removes the request for `vm`. Returns whether there was one. A file of an unknown format is no request, and stays.
+///
+/// # Errors
+/// The request cannot be removed and is still valid.
+pub fn end_release(files: &impl SharedFiles, vm: VmId) -> Result<bool, FilesError> {
+    match files.read(&path(vm)) {
+        Ok(None) => Ok(false),
+        Ok(Some(text)) if Format::ReleaseRequest.check(&text).is_err() => Ok(false),
+        // An unreadable file also counts as a request.
+        Ok(Some(_)) | Err(_) => files.remove(&path(vm)),
+    }
+}
+
+/// The requests for VMs on `node`.
+pub(super) fn for_node(
+    files: &impl SharedFiles,
+    node: &NodeName,
+) -> Result<Vec<(VmId, ReleaseRequest)>, FilesError> {
+    let mut requests = Vec::new();
+    for vm in files.guests(&directory())? {
+        // The request waits while the configuration is unreadable. The observer reports that.
+        let exists = |path: &String| matches!(files.read(path), Ok(Some(_)));
+        if ![config_path(node, vm), container_path(node, vm)]
+            .iter()
+            .any(exists)
+        {
+            continue;
+        }
+        // The request can have ended since the listing. An unreadable file counts as a request.
+        let Some(text) = files.read(&path(vm)).unwrap_or(Some(String::new())) else {
+            continue;
+        };
+        let request = match ReleaseRequest::decode(text) {
+            Ok(request) => request,
+            Err(DecodeError::Unknown(_)) => continue,
+            Err(DecodeError::Damaged(_)) => ReleaseRequest {
+                by: Actor::Root,
+                since: Moment::default(),
+            },
+        };
+        requests.push((vm, request));
+    }
+    Ok(requests)
+}

@@ -1,0 +1,124 @@
+//! The input and the result of a round.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use vm_autoscale_model::{
+    ByHand, ChangeResult, ClusterFindings, Day, Hold, LearnedState, Moment, NodeName,
+    OwnerSettings, Pause, Resource, SizeOption, SizeValue, VmId, VmPresence,
+};
+
+use super::copies::CloneOrigin;
+use super::facts::VmFacts;
+use super::files::FilesError;
+use super::ha::HaStatus;
+use super::release_requests::ReleaseRequest;
+use super::report::AgentReport;
+
+/// A change that took effect, and the learned state after it.
+#[derive(Debug, Clone, PartialEq)]
+pub struct AppliedChange {
+    /// The change.
+    pub done: ChangeResult,
+    /// The learned state.
+    pub learned: Option<LearnedState>,
+}
+
+/// The input of a round.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Round {
+    /// The present time.
+    pub now: Moment,
+    /// The time since the process started.
+    pub at: Duration,
+    /// Whether the cluster accepts changes.
+    pub quorate: bool,
+    /// The managed VMs of the whole cluster.
+    pub vms: BTreeMap<VmId, VmPresence>,
+    /// The changes since the last round.
+    pub notes: Vec<AppliedChange>,
+    /// The report of the agent.
+    pub report: AgentReport,
+}
+
+/// A VM that this agent can change from now on.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Arrival {
+    /// The VM.
+    pub vm: VmId,
+    /// The previous owner; this node after a restart of the agent.
+    pub from: NodeName,
+    /// The learned state of the previous owner.
+    pub learned: Option<LearnedState>,
+    /// The time at which the shared data were written, by the previous owner's clock.
+    pub written: Moment,
+}
+
+/// The result of a round.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct View {
+    /// The pause, if there is one.
+    pub pause: Option<Pause>,
+    /// VMs of this node that must not be changed, with the reason.
+    pub holds: BTreeMap<VmId, Hold>,
+    /// The owners' settings of VMs that agents have changed.
+    pub owners: BTreeMap<VmId, OwnerSettings>,
+    /// The last values that an agent set, where they differ from the owner's.
+    pub agent_values: BTreeMap<(VmId, SizeOption), SizeValue>,
+    /// The options that people changed by hand.
+    pub by_hand: Vec<ByHand>,
+    /// The changes that the agent may not know, with the start of their cool-down: those of an earlier process, and those
+    /// whose end was not observed.
+    pub cool_downs: Vec<(VmId, Resource, Moment)>,
+    /// The VMs in which an interrupted change left values that wait for a power cycle.
+    pub left_pending: Vec<VmId>,
+    /// Requests to release VMs of this node.
+    pub release_requests: Vec<(VmId, ReleaseRequest)>,
+    /// The state of high availability.
+    pub ha: HaStatus,
+    /// VMs that have come to this node.
+    pub arrivals: Vec<Arrival>,
+    /// Copies of managed VMs without the notes of their source, with their origin.
+    pub copies: Vec<(VmId, CloneOrigin)>,
+    /// VMs with the number of an earlier VM, whose data were removed.
+    pub replaced: Vec<VmId>,
+    /// VMs of this node that are no longer selected and keep sizes that an agent set, with their owner's settings.
+    pub deselected: Vec<(VmId, OwnerSettings)>,
+    /// Deleted VMs whose data were removed.
+    pub cleared: Vec<VmId>,
+    /// The daily summary, if this agent had to create it.
+    pub day: Option<Day>,
+    /// A problem of the clean-up or the report.
+    pub problem: Option<FilesError>,
+}
+
+impl View {
+    /// The findings for `vms`. `pause` is the pause of this node, if any.
+    pub fn findings(
+        &self,
+        vms: &BTreeMap<VmId, VmPresence>,
+        pause: Option<Pause>,
+    ) -> ClusterFindings {
+        let fails_over = vms.keys().copied().filter(|vm| self.ha.manages(*vm));
+        ClusterFindings {
+            silent: None,
+            pause: pause.or_else(|| self.pause.clone()),
+            holds: self.holds.clone(),
+            owners: self.owners.clone(),
+            agent_values: self.agent_values.clone(),
+            by_hand: self.by_hand.clone(),
+            fails_over: fails_over.collect(),
+        }
+    }
+}
+
+impl Arrival {
+    pub(super) fn from_facts(vm: VmId, facts: &VmFacts) -> Self {
+        Self {
+            vm,
+            from: facts.owner.clone(),
+            learned: facts.learned(),
+            written: facts.written,
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! The size that a VM should have: the answer of its policy, and the rules for all policies.
+
+use vm_autoscale_model::{Hint, Limits, Moment, Outlook, Reason, Resource, Size, VmView};
+
+use super::engine::Evaluation;
+use super::gates::least_free;
+use super::learn::Measurement;
+use super::learned::ResourceLearned;
+use super::levers::UsableLever;
+use super::policy::SHORTAGE_FACTOR;
+use super::range::{Range, is_moved_by_proxmox};
+use super::usage::{self, Usage};
+
+/// The size that a VM should have, by its policy and by the rules for all policies, and the measurements behind it.
+pub(super) struct PolicyAnswer {
+    /// The wanted size; the present size if nothing is to change.
+    pub(super) wanted: Size,
+    /// See [`super::policy::Want::enough`].
+    pub(super) enough: Size,
+    /// The need, as the policy measures it.
+    pub(super) need: Size,
+    /// The reason for the wanted size.
+    pub(super) reason: Reason,
+    /// The next steps of the policy.
+    pub(super) outlook: Option<Outlook>,
+    /// Whether the guest shows a shortage: throttled CPU, swap-in, failed allocations.
+    pub(super) short: bool,
+    /// Whether the guest still waits for its growth after a killed program.
+    pub(super) follows_kill: bool,
+    /// Whether the guest has less free memory than the reserve.
+    pub(super) is_tight: bool,
+    /// The size that would end the shortage, if the VM is short.
+    pub(super) ends_shortage: Option<Size>,
+    /// The time of the measurements.
+    pub(super) read: Moment,
+}
+
+impl Evaluation<'_> {
+    /// Raises the size that the policy wants where the policy does not decide: to the measured memory need, after a kill
+    /// or a start, for a hint, and for the page cache.
+    pub(super) fn complete_answer(
+        &self,
+        vm: &VmView,
+        lever: &UsableLever,
+        measured: Measurement,
+        state: &ResourceLearned,
+    ) -> PolicyAnswer {
+        let resource = lever.lever.resource();
+        let (usage, range, want) = (measured.usage, measured.range, measured.want);
+        let mut answer = PolicyAnswer {
+            wanted: want.amount,
+            enough: want.enough,
+            need: want.need,
+            reason: want.reason,
+            outlook: want.outlook,
+            short: measured.short,
+            follows_kill: false,
+            is_tight: Size::from(usage.least) > lever.allocation,
+            ends_shortage: usage::ends_shortage(vm, &usage, lever.lever, lever.allocation),
+            read: usage.read,
+        };
+
+        if let Some(outlook) = &mut answer.outlook
+            && usage::fills_all_vcpus(vm, &usage, lever.lever)
+        {
+            outlook.upper = None;
+        }
+
+        // No policy may leave a guest less memory than its need plus a free reserve.
+        let least = Size::from(usage.least);
+        // A program does not know the reserve, so its shrink can end just above it.
+        let is_program = matches!(answer.reason, Reason::AskedByProgram { .. });
+        let is_close =
+            is_program && answer.wanted < least_after_shrink(vm, &usage).min(lever.allocation);
+        if answer.wanted < least || (is_close && resource == Resource::Memory) {
+            (answer.wanted, answer.enough) = (size_with_reserve(vm, &usage, lever, &range), least);
+            answer.reason = Reason::NeedsMore {
+                need: lever.amount(answer.need),
+            };
+        }
+
+        // The growth after a kill outlasts the shortage, which ends with the killed program.
+        if let Some(size) = state.kills.and_then(|kills| kills.wanted_size()) {
+            answer.wanted = answer.wanted.max(size);
+            answer.follows_kill = true;
+            let (need, counted) = (lever.amount(answer.need), usage.killed.is_some());
+            answer.reason = Reason::ProgramKilled { need, counted };
+        }
+
+        // A report of the guest that the node cannot confirm does not enlarge the VM, but prevents a shrink.
+        if let Some(claim) = usage.claim {
+            let headroom = self.rule(resource).headroom.fraction();
+            let keeps = (Size::from(claim) * (1.0 + headroom)).min(lever.allocation);
+            (answer.wanted, answer.enough) = (answer.wanted.max(keeps), answer.enough.max(keeps));
+            answer.limit_next_shrink(lever, lever.stop_for(keeps), None);
+        }
+
+        // The first growth ends auto-ballooning. From then on the minimum applies, which would cause a second growth.
+        let ends_ballooning = lever.lever.moves_balloon() && is_moved_by_proxmox(vm);
+        if ends_ballooning && answer.wanted > lever.allocation {
+            let limits = Limits::new(self.vm_settings(), &vm.owner_settings);
+            answer.wanted = answer.wanted.max(range.top.min(limits.memory_min.into()));
+        }
+
+        self.follow_start(
+            vm,
+            lever,
+            (state.last_change_here(), range.top),
+            &mut answer,
+        );
+        self.follow_hint(vm, lever, &mut answer);
+        if let (Resource::Memory, Some(until)) = (resource, state.keep_cache_until) {
+            self.follow_cache(vm, lever, until, &mut answer);
+        }
+        answer
+    }
+
+    /// Raises the size that the policy wants, and the size that is enough, to the strongest hint. Policies do not learn
+    /// from hints.
+    fn follow_hint(&self, vm: &VmView, lever: &UsableLever, answer: &mut PolicyAnswer) {
+        let resource = lever.lever.resource();
+        let hints = Hint::valid_by_size(&self.snapshot.hints, vm.id, resource, self.now);
+        // The largest hint comes first, because it can delay the shrink until smaller hints have ended.
+        for hint in hints.iter().rev() {
+            answer.limit_next_shrink(
+                lever,
+                lever.stop_for(hint.at_least.into()),
+                Some(hint.until),
+            );
+        }
+        let Some(hint) = hints.last() else {
+            return;
+        };
+        let at_least = Size::from(hint.at_least);
+        answer.enough = answer.enough.max(at_least);
+        // The VM can have part of a step more than the hint requires.
+        let is_for_hint =
+            answer.reason == Reason::Fits && answer.wanted <= lever.stop_for(at_least);
+        if answer.wanted >= at_least && !is_for_hint {
+            return;
+        }
+        answer.wanted = answer.wanted.max(at_least);
+        answer.reason = Reason::Hinted {
+            at_least: hint.at_least,
+            until: hint.until,
+            by: hint.by.to_string(),
+            why: hint.reason.clone(),
+        };
+    }
+}
+
+/// The need plus one and a half reserves. With less, the next small rise of the need would undo a shrink.
+fn least_after_shrink(vm: &VmView, usage: &Usage) -> Size {
+    Size::from(usage.least) + Size::from(least_free(vm.kind(), usage.least)) * 0.5
+}
+
+/// The size for a guest whose policy wants less than its need plus the reserve. A change is at least as large as the
+/// reserve; otherwise the VM would follow its need in the smallest steps of the lever.
+fn size_with_reserve(vm: &VmView, usage: &Usage, lever: &UsableLever, range: &Range) -> Size {
+    let (least, has) = (Size::from(usage.least), lever.allocation);
+    let step = Size::from(least_free(vm.kind(), usage.least));
+    let shrunk = least_after_shrink(vm, usage);
+    let size = if has < least && usage.short {
+        // The need of a full guest is larger than the agent can measure.
+        (has + step).max(has * SHORTAGE_FACTOR)
+    } else if has < least {
+        has + step
+    } else if has < shrunk + step {
+        has
+    } else {
+        shrunk
+    };
+    size.min(range.top).max(least)
+}

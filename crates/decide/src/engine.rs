@@ -1,0 +1,159 @@
+//! Turns a snapshot into a plan in three stages. Each VM and resource passes [`super::learn`] and [`super::judge`] alone;
+//! the last stage grants the proposals from the room of the node.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use vm_autoscale_model::{
+    CurrentSettings, HostLimits, Limits, Moment, OpenWindow, Plan, Reason, Resource,
+    ResourceSettings, Selection, Settings, Size, Snapshot, VmSettings, VmView, Zone,
+};
+
+use super::gates;
+use super::learn::hold_levers_moved_by_hand;
+use super::learned::Learned;
+use super::levers::UsableLever;
+use super::node_room::NodeRoom;
+use super::page_cache::{grant_caches, room_for_cache};
+use super::proposal::{self, Proposal};
+use super::range::as_configured;
+use super::reclaim::reclaim;
+
+/// Decides what to change at `now`.
+///
+/// Returns one verdict for every managed VM and resource. `learned` is updated from the measurements even if nothing is
+/// changed. The caller reports the outcome of each change with [`Learned::record_outcome`].
+pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now: Moment) -> Plan {
+    learned.begin(now);
+    let by_hand = hold_levers_moved_by_hand(snapshot, learned, settings, now);
+    let mut room = NodeRoom::new(snapshot, &settings.host);
+    let mut proposals = learn_and_judge(snapshot, learned, settings, &room, now);
+    grant(&mut proposals, &mut room);
+    for proposal in &proposals {
+        learned.record_proposal(proposal, now);
+    }
+    Plan {
+        at: now,
+        changes: proposal::changes(&proposals, learned, now),
+        recommended: (proposals.iter_mut())
+            .filter_map(|p| Some(*p.recommended.take()?))
+            .collect(),
+        urgent: proposal::urgent(&proposals, learned, now),
+        by_hand,
+        memory_promised: room.memory_promised(),
+        questions: (proposals.iter_mut())
+            .filter_map(|p| p.question.take())
+            .collect(),
+        verdicts: proposals.into_iter().map(|p| p.verdict).collect(),
+    }
+}
+
+/// Makes one proposal for every selected VM and resource, without regard to the other VMs.
+fn learn_and_judge(
+    snapshot: &Snapshot,
+    learned: &mut Learned,
+    settings: &Settings,
+    room: &NodeRoom,
+    now: Moment,
+) -> Vec<Proposal> {
+    let room_for_cache = room_for_cache(room, learned, now);
+    let mut proposals = Vec::with_capacity(snapshot.vms.len() * Resource::ALL.len());
+    for vm in snapshot.vms.values() {
+        let held =
+            |reason: Reason| Resource::ALL.map(|r| Proposal::without_change(vm, r, reason.clone()));
+        match settings.selection(&vm.candidate()) {
+            Selection::No => {
+                // The tags of the VM are unknown, so it can have opted in.
+                let why = vm.unreadable.clone();
+                proposals.extend(
+                    why.into_iter()
+                        .flat_map(|why| held(Reason::Unreadable { why })),
+                );
+            }
+            Selection::Unusable(why) => proposals.extend(held(Reason::BadSettings { why })),
+            Selection::Managed(own) => {
+                let users = snapshot.limits.get(&vm.id);
+                let own = users.map_or(Cow::Borrowed(own), |users| own.with_limits(users));
+                let evaluation = Evaluation {
+                    snapshot,
+                    own: &own,
+                    zone: &settings.zone,
+                    current: own.scheduled_at(now, &settings.zone),
+                    widest: Limits::widest(&own, &vm.owner_settings),
+                    now,
+                    second_of_week: settings.zone.second_of_week(now),
+                    oldest: gates::oldest_reading(settings),
+                    longest_gap: gates::longest_gap(settings),
+                    host: &settings.host,
+                    room_for_cache,
+                };
+                for resource in Resource::ALL {
+                    let findings = evaluation.learn(vm, resource, learned);
+                    let mut proposal = evaluation.judge(vm, resource, findings, learned);
+                    proposal.verdict.windows = evaluation.open_windows();
+                    proposal.verdict.misses_own_size =
+                        evaluation.misses_own_size(vm, &proposal.verdict);
+                    proposal.verdict.allow = own.allow;
+                    proposals.push(proposal);
+                }
+            }
+        }
+    }
+    proposals
+}
+
+/// Divides the room of the node: needs come first, unused allocation is reclaimed for them, and caches get the rest.
+fn grant(proposals: &mut [Proposal], room: &mut NodeRoom) {
+    proposal::share_out(proposals, room);
+    reclaim(proposals, room);
+    grant_caches(proposals, room);
+}
+
+/// The inputs that all evaluations of one VM share in one tick.
+pub(super) struct Evaluation<'a> {
+    pub(super) snapshot: &'a Snapshot,
+    /// The settings of the VM before any schedule window is applied.
+    pub(super) own: &'a VmSettings,
+    /// The time zone of the schedule.
+    pub(super) zone: &'a Zone,
+    /// The settings of the VM at this time of the day.
+    pub(super) current: CurrentSettings<'a>,
+    /// The widest limits of all schedule windows. Policies learn within these limits, so a window does not reset them.
+    pub(super) widest: Limits,
+    pub(super) now: Moment,
+    /// The second of the week in the node's time zone, from Monday 00:00.
+    pub(super) second_of_week: u32,
+    pub(super) oldest: Duration,
+    pub(super) longest_gap: Duration,
+    pub(super) host: &'a HostLimits,
+    /// See [`room_for_cache`].
+    pub(super) room_for_cache: Option<Size>,
+}
+
+impl Evaluation<'_> {
+    pub(super) fn vm_settings(&self) -> &VmSettings {
+        &self.current.settings
+    }
+
+    /// The limits of the VM at this time of the day.
+    pub(super) fn limits(&self, vm: &VmView, lever: &UsableLever) -> Limits {
+        let limits = Limits::new(self.vm_settings(), &vm.owner_settings);
+        as_configured(limits, self.vm_settings(), vm, lever)
+    }
+
+    fn open_windows(&self) -> Vec<OpenWindow> {
+        let open = self.current.windows.iter();
+        open.map(|(window, until)| OpenWindow {
+            name: window.name.clone(),
+            until: *until,
+        })
+        .collect()
+    }
+
+    pub(super) fn rule(&self, resource: Resource) -> &ResourceSettings {
+        match resource {
+            Resource::Cpu => &self.vm_settings().cpu.rule,
+            Resource::Memory => &self.vm_settings().memory.rule,
+        }
+    }
+}

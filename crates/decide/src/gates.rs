@@ -1,0 +1,145 @@
+//! The conditions under which a VM is not changed, and the least memory that a guest keeps.
+
+use std::time::Duration;
+
+use vm_autoscale_model::{
+    GuestKind, Hold, LONGEST_GAP, MemoryNeed, Mib, Missing, Moment, Power, Reading, Reason,
+    Settings, Snapshot, VmView,
+};
+
+pub use vm_autoscale_model::memory_margin;
+
+/// The number of consecutive low readings before a shrink.
+pub(super) const LOW_READINGS: u32 = 2;
+
+/// The free memory below which a guest grows, whatever the policy wants.
+///
+/// A container often runs well with less than the margin of a VM, because the kernel drops file cache first. A tenth of
+/// the need is enough there, so that a container with its configured memory does not count as short. A shrink still
+/// leaves the whole margin.
+pub(super) fn least_free(kind: GuestKind, need: Mib) -> Mib {
+    match kind {
+        GuestKind::Qemu => memory_margin(need),
+        GuestKind::Lxc => least_memory(need).saturating_sub(need),
+    }
+}
+
+/// The least memory for a container with this need: a tenth more, at least 64 MiB more.
+pub fn least_memory(need: Mib) -> Mib {
+    need + Mib((need.0 / 10).max(64)).min(memory_margin(need))
+}
+
+/// Whether the agent reads the guest's memory every second, because a shortage is near.
+pub fn is_tight(need: &MemoryNeed) -> bool {
+    need.pressure
+        || need
+            .available
+            .is_some_and(|available| available < memory_margin(need.need))
+}
+
+/// Whether a shortage is so severe that a growth does not wait for the cool-down.
+///
+/// Memory pressure counts only if little memory is available, because reading large files also causes pressure.
+pub(super) fn is_short(need: &MemoryNeed) -> bool {
+    let margin = memory_margin(need.need).0;
+    need.out_of_memory
+        || match need.available {
+            Some(available) => {
+                available.0 < margin / 2 || (need.pressure && available.0 < margin * 2)
+            }
+            None => need.pressure,
+        }
+}
+
+/// The age at which a reading is too old for a decision.
+pub fn oldest_reading(settings: &Settings) -> Duration {
+    // Proxmox VE polls guests for memory statistics every 2 s. A driver that missed five polls does not respond.
+    (settings.check_interval * 2).max(Duration::from_secs(10))
+}
+
+/// The longest time between two ticks that does not interrupt the observation of a VM.
+pub(super) fn longest_gap(settings: &Settings) -> Duration {
+    oldest_reading(settings).max(LONGEST_GAP)
+}
+
+/// The value of `reading` if it is recent enough at `now`. An error says why there is none.
+pub(super) fn fresh_value<T: Clone>(
+    reading: &Reading<T>,
+    now: Moment,
+    oldest: Duration,
+) -> Result<T, Missing> {
+    match reading {
+        Reading::Known { value, at, .. } if now.since(*at) <= oldest => Ok(value.clone()),
+        Reading::Known { at, .. } => Err(Missing::Stale {
+            seconds: now.since(*at).as_secs(),
+        }),
+        Reading::Unknown(why) => Err(Missing::Text(why.clone())),
+    }
+}
+
+/// The reason why the VM cannot be managed now: it is on another node, not running, a template or unreadable.
+pub(super) fn unmanageable(vm: &VmView, snapshot: &Snapshot) -> Option<Reason> {
+    if vm.owner != snapshot.node {
+        return Some(Reason::OtherNode {
+            node: vm.owner.clone(),
+        });
+    }
+    if vm.template {
+        return Some(Reason::Template);
+    }
+    if let Some(Hold::Release { why }) = &vm.hold {
+        return Some(Reason::Releasing { why: why.clone() });
+    }
+    if let Some(why) = &vm.unreadable {
+        return Some(Reason::Unreadable { why: why.clone() });
+    }
+    match &vm.power {
+        Power::Running => None,
+        Power::Stopped => Some(Reason::NotRunning),
+        Power::Suspended(state) => Some(Reason::NotExecuting {
+            state: state.clone(),
+        }),
+        Power::Unknown(why) => Some(Reason::Unreadable { why: why.clone() }),
+    }
+}
+
+/// The reason why a managed and measured VM must not be changed now: a lock, no quorum, a pause or a hold.
+pub(super) fn blocked(vm: &VmView, snapshot: &Snapshot) -> Option<Reason> {
+    if let Some(lock) = &vm.lock {
+        return Some(Reason::Locked { lock: lock.clone() });
+    }
+    match &snapshot.cluster.quorate {
+        Reading::Known { value: true, .. } => {}
+        Reading::Known { value: false, .. } => return Some(Reason::NoQuorum),
+        Reading::Unknown(why) => {
+            return Some(Reason::Unmeasured {
+                why: Missing::Quorum(why.clone()),
+            });
+        }
+    }
+    if let Some(pause) = &snapshot.cluster.pause {
+        return Some(Reason::Paused {
+            by: pause.by.clone(),
+        });
+    }
+    Some(match vm.hold.clone()? {
+        Hold::Ha { state } => Reason::HighAvailability { state },
+        Hold::HandOver { why } => Reason::HandOver { why },
+        Hold::Release { why } => Reason::Releasing { why },
+    })
+}
+
+/// The least memory that a shrink leaves to a guest. An error says why memory must not be taken.
+pub(super) fn memory_floor(need: &MemoryNeed) -> Result<Mib, Reason> {
+    if need.includes_cache {
+        return Err(Reason::Unmeasured {
+            why: Missing::PageCache,
+        });
+    }
+    if need.pressure {
+        return Err(Reason::ShortOfMemory {
+            need: vm_autoscale_model::Amount::Memory(need.need),
+        });
+    }
+    Ok(need.need + memory_margin(need.need))
+}

@@ -1,0 +1,104 @@
+//! The growth of a guest whose kernel has killed a program. It applies with every policy.
+//!
+//! A guest that does not count its kills has probably had one if its usage suddenly drops from nearly all of its memory.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::gates::memory_margin;
+use super::policy::{FULL, SHORTAGE_FACTOR};
+use super::usage::Usage;
+use vm_autoscale_model::{Moment, Size};
+
+/// If usage was above this share of the allocation, and drops by [`KILLED`] of it between two ticks, the kernel has
+/// killed a program.
+const NEARLY_FULL: f64 = 0.9;
+const KILLED: f64 = 0.15;
+/// The time for which the growth after a kill waits for a lock or room on the node.
+const GROWTH_WAITS: Duration = Duration::from_secs(600);
+/// The time for which a counted kill waits for the confirmation of the node, whose readings are 5 s apart.
+const CONFIRMED_WITHIN: Duration = Duration::from_secs(15);
+
+/// The state for the memory of one guest.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Kills {
+    /// The need and the allocation at the previous tick.
+    before: Option<(Size, Size)>,
+    /// The time of the guest's last statistics, and the allocation when the agent first saw them.
+    statistics: Option<(Moment, Size)>,
+    /// The time of a kill that the guest has counted and the node has not confirmed yet.
+    unconfirmed: Option<Moment>,
+    /// The time of the last kill and the size that the guest should have after it, until the guest has this size.
+    growth: Option<(Moment, Size)>,
+}
+
+impl Kills {
+    /// Removes the signs of a shortage from `usage` if the guest has grown since it reported them. QEMU repeats the last
+    /// statistics for two seconds or more.
+    pub(super) fn ignore_outdated_signs(&mut self, usage: &mut Usage, allocation: Size) {
+        self.statistics.take_if(|(read, _)| *read != usage.read);
+        let (_, had) = *self.statistics.get_or_insert((usage.read, allocation));
+        if allocation > had {
+            (usage.short, usage.killed) = (false, usage.killed.and(Some(false)));
+        }
+    }
+
+    /// Adds the measurements of a tick. Returns whether they show a kill.
+    pub(super) fn record(
+        &mut self,
+        now: Moment,
+        usage: &Usage,
+        allocation: Size,
+        max: Size,
+    ) -> bool {
+        let dropped = self.dropped_from_full(usage, allocation);
+        if usage.killed == Some(true) {
+            self.unconfirmed = Some(now);
+        }
+        let confirmed = self.unconfirmed.take_if(|_| usage.was_full);
+        let killed = match usage.killed {
+            Some(_) => confirmed.is_some_and(|at| at <= now && now.since(at) <= CONFIRMED_WITHIN),
+            None => dropped,
+        };
+        if killed {
+            // Only a kill at the maximum shows that the maximum is too low.
+            let most = if allocation < max * FULL {
+                max
+            } else {
+                Size::INFINITE
+            };
+            self.growth = Some((now, most.min(allocation * SHORTAGE_FACTOR)));
+        }
+        self.growth = self.growth.filter(|(at, size)| {
+            *at <= now && now.since(*at) <= GROWTH_WAITS && allocation < *size * FULL
+        });
+        killed
+    }
+
+    /// Forgets the previous usage, so that the next one is no drop.
+    pub(super) fn forget_usage(&mut self) {
+        self.before = None;
+    }
+
+    /// The size for the guest after a recent kill, until the guest has it.
+    pub(super) fn wanted_size(&self) -> Option<Size> {
+        self.growth.map(|(_, size)| size)
+    }
+
+    /// Whether usage dropped as it does after a kill. A spike counts as the usage before.
+    fn dropped_from_full(&mut self, usage: &Usage, allocation: Size) -> bool {
+        let need = usage.samples.last().map_or(Size::ZERO, |last| last.value);
+        let Some((before, held)) = self.before.replace((need, allocation)) else {
+            return false;
+        };
+        // A large guest can have gibibytes free at nine tenths of its memory.
+        let reserve = Size::from(memory_margin(held.to_mib()));
+        let dropped_from = |peak: Size, free: Size| {
+            peak >= (held * NEARLY_FULL).max(held - free) && need <= peak.min(held) - held * KILLED
+        };
+        // The node does not see memory that the guest's kernel reserves without writing to it.
+        let spike = Size::from(usage.spike.unwrap_or_default());
+        held == allocation && (dropped_from(before, reserve) || dropped_from(spike, reserve * 2.0))
+    }
+}

@@ -1,0 +1,186 @@
+//! The first stage of a decision: adds the measurements of a tick to the learned state, and runs the policy.
+
+use std::time::Duration;
+
+use vm_autoscale_model::{
+    HeldByHand, Missing, Moment, PolicyKind, ProgramQuestion, Reason, Resource, Selection,
+    Settings, SizeOption, Snapshot, VmView,
+};
+
+use super::engine::Evaluation;
+use super::gates;
+use super::learned::{Learned, ResourceLearned};
+use super::levers::{self, Levers};
+use super::page_cache::record_cache_misses;
+use super::policy::{Observation, Policy, Want, program};
+use super::range::{Range, as_configured};
+use super::usage::{self, Usage};
+
+/// The result of this stage for a resource that has a lever.
+pub(super) struct Findings {
+    pub(super) levers: Levers,
+    /// An error says which reading is missing.
+    pub(super) measured: Result<Measurement, Missing>,
+}
+
+/// The measurements of one resource, and the size that the policy wants for them.
+pub(super) struct Measurement {
+    /// The usage as the policy saw it: a killed program counts as a shortage.
+    pub(super) usage: Usage,
+    /// Whether a shortage was measured. Only such a shortage is urgent when the node has little room.
+    pub(super) short: bool,
+    /// The widest range of all schedule windows.
+    pub(super) range: Range,
+    pub(super) want: Want,
+    /// The next question to the VM's policy program.
+    pub(super) question: Option<ProgramQuestion>,
+}
+
+/// Holds the levers that an admin moved by hand. Returns each edit once, when its value has settled.
+pub(super) fn hold_levers_moved_by_hand(
+    snapshot: &Snapshot,
+    learned: &mut Learned,
+    settings: &Settings,
+    now: Moment,
+) -> Vec<HeldByHand> {
+    let mut settled = Vec::new();
+    for change in &snapshot.cluster.by_hand {
+        let Some(vm) = snapshot.vms.get(&change.vm) else {
+            continue;
+        };
+        if let Selection::Managed(own) = settings.selection(&vm.candidate()) {
+            let mut hold = own.scheduled_at(now, &settings.zone).settings.hand_hold;
+            // A hold would keep the guest below its owner's size, although nobody chose the smaller value.
+            if change.was_agents && SizeOption::rank(change.to) < SizeOption::rank(change.from) {
+                hold = Duration::ZERO;
+            } else {
+                learned.hold(vm, change, hold, now);
+            }
+            let change = *change;
+            settled.extend(change.settled.then_some(HeldByHand { change, hold }));
+        }
+    }
+    settled
+}
+
+impl Evaluation<'_> {
+    /// Adds the measurements of one resource to `learned`. An error says why the resource has no lever.
+    pub(super) fn learn(
+        &self,
+        vm: &VmView,
+        resource: Resource,
+        learned: &mut Learned,
+    ) -> Result<Findings, Reason> {
+        let levers = self.levers(vm, resource, learned)?;
+        learned.track_identity(vm);
+        if let Some(uptime) = vm.uptime.get() {
+            learned.forget_failures_before(vm.id, self.now - uptime);
+        }
+        if let Some(Reason::MemoryInUse { until }) = &levers.first().no_shrink {
+            learned.keep_memory(vm.id, *until);
+        }
+        let state = learned.state_mut(vm.id, resource);
+        let measured = self.record_usage(vm, &levers, state);
+        Ok(Findings { levers, measured })
+    }
+
+    /// The levers that can be moved now. An error says why there are none.
+    fn levers(&self, vm: &VmView, resource: Resource, learned: &Learned) -> Result<Levers, Reason> {
+        if let Some(reason) = gates::unmanageable(vm, self.snapshot) {
+            return Err(reason);
+        }
+        let levers = levers::usable(resource, vm, self.vm_settings(), self.now, self.oldest);
+        let is_only_limit = matches!(levers, Err(Reason::Unlimited));
+        let levers = match self.previous_lever(vm, resource, is_only_limit, learned) {
+            Some(previous) => Levers::with_previous(previous, levers.ok()),
+            None => levers?,
+        };
+        Ok(levers.within_total_memory(|lever| self.limits(vm, lever).memory_max))
+    }
+
+    /// Gives the usage to the policy, and to the rules for kills and for the page cache.
+    fn record_usage(
+        &self,
+        vm: &VmView,
+        levers: &Levers,
+        state: &mut ResourceLearned,
+    ) -> Result<Measurement, Missing> {
+        let lever = levers.first();
+        let resource = lever.lever.resource();
+        let widest = as_configured(self.widest, self.vm_settings(), vm, lever);
+        let range = Range::within_limits(&widest, lever, levers.ceiling());
+        let mut usage = usage::measure(vm, lever.lever, self.now, self.oldest, state.undone)?;
+        // The usage of a VM also drops when the VM gets a new QEMU process. After a gap, a drop need not be sudden.
+        let started = vm.uptime.get().map(|uptime| self.now - uptime);
+        let last_measured = state.last_measured();
+        let is_interrupted = started.max(Some(self.now - self.longest_gap)) > last_measured;
+        if let Some(kills) = state.kills.as_mut().filter(|_| is_interrupted) {
+            kills.forget_usage();
+        }
+        state.watch(self.now, self.longest_gap);
+        let mut short = usage.short;
+        if resource == Resource::Memory {
+            let kills = state.kills.get_or_insert_default();
+            kills.ignore_outdated_signs(&mut usage, lever.allocation);
+            short = usage.short;
+            usage.short |= kills.record(self.now, &usage, lever.allocation, range.top);
+            record_cache_misses(vm, state, self.now);
+        }
+        let (want, question) = self.run_policy(vm, levers, &range, &usage, state);
+        Ok(Measurement {
+            usage,
+            short,
+            range,
+            want,
+            question,
+        })
+    }
+
+    /// Gives the measurements to the policy of the VM. Returns its answer, and the next question to the policy program if
+    /// the VM has one.
+    fn run_policy(
+        &self,
+        vm: &VmView,
+        levers: &Levers,
+        range: &Range,
+        usage: &Usage,
+        state: &mut ResourceLearned,
+    ) -> (Want, Option<ProgramQuestion>) {
+        let lever = levers.first();
+        let resource = lever.lever.resource();
+        let observation = Observation {
+            kind: vm.kind(),
+            now: self.now,
+            second_of_week: self.second_of_week,
+            longest_gap: self.longest_gap,
+            resource,
+            usage: &usage.samples,
+            allocation: lever.allocation,
+            short: usage.short,
+            waiting: usage.waiting,
+            more_can_wait: usage.more_can_wait,
+            throttled: usage.throttled,
+            min: range.bottom,
+            max: range.top,
+            grain: lever.finest_step(),
+            step_down: lever.least_step_down(),
+            overhead: lever.overhead(),
+            settings: self.rule(resource),
+        };
+
+        // A built-in policy runs even for a VM with a policy program: its answer is the fallback.
+        let policy = state.policy(self.vm_settings().policy);
+        let want = policy.want(&observation);
+        if self.vm_settings().policy != PolicyKind::Command {
+            return (want, None);
+        }
+
+        // The program decides within the limits of this moment, not within the widest ones.
+        let range = Range::within_limits(&self.limits(vm, lever), lever, levers.ceiling());
+        let limits = (range.bottom, range.top);
+        let question = program::question(vm, self.vm_settings(), &observation, limits);
+        let answer = vm.answers.get(&resource);
+        let want = program::answered(answer, &observation, self.oldest, want);
+        (want, Some(question))
+    }
+}

@@ -1,0 +1,350 @@
+//! The state that decisions keep between ticks and restarts: cool-downs, low readings, failures, policies.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use vm_autoscale_model::{
+    Amount, ChangeResult, Format, LearnedState, Lever, Moment, Outcome, Resource, Size, Stored,
+    VmId, VmView,
+};
+
+mod backoff;
+mod hand_hold;
+mod proposals;
+mod resource;
+mod transfer;
+
+pub(crate) use backoff::Failures;
+pub(crate) use hand_hold::HandHold;
+pub(crate) use resource::{ReachedCap, ResourceLearned};
+pub use transfer::LEARNED_MAX;
+
+/// The time without shrinks after a container needed the memory that was taken from it. It can grow meanwhile.
+const HOLD_AFTER_UNDO: Duration = Duration::from_secs(24 * 3600);
+
+/// Clocks of two nodes that differ by less count as equal: chrony keeps them within milliseconds, and corosync and Ceph
+/// warn at much smaller differences.
+const CLOCKS_AGREE: Duration = Duration::from_secs(60);
+
+/// The state of all VMs that decisions keep.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Learned {
+    version: u32,
+    /// The time of the last decision.
+    #[serde(default)]
+    decided: Moment,
+    vms: BTreeMap<VmId, VmLearned>,
+}
+
+impl Default for Learned {
+    fn default() -> Self {
+        Self {
+            version: Format::Learned.version(),
+            decided: Moment::default(),
+            vms: BTreeMap::new(),
+        }
+    }
+}
+
+/// The state of one VM. It moves with the VM to another node.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct VmLearned {
+    /// The UUID of the guest that was observed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    uuid: Option<String>,
+    cpu: ResourceLearned,
+    memory: ResourceLearned,
+    /// The failed growths.
+    #[serde(default)]
+    levers: BTreeMap<Lever, Failures>,
+    /// The failed shrinks. They do not delay a growth.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    shrinks: BTreeMap<Lever, Failures>,
+    /// The levers that an admin moved by hand.
+    #[serde(default)]
+    holds: BTreeMap<Lever, HandHold>,
+    /// The end of the time without memory shrinks, after a container needed all its memory or a shrink was undone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "hurt_until")]
+    keep_memory_until: Option<Moment>,
+}
+
+impl Stored for Learned {
+    const FORMAT: Format = Format::Learned;
+}
+
+impl Learned {
+    /// The state of one resource of one VM; empty if nothing was learned.
+    pub(super) fn state(&self, vm: VmId, resource: Resource) -> &ResourceLearned {
+        static EMPTY: LazyLock<ResourceLearned> = LazyLock::new(ResourceLearned::default);
+        match (self.vms.get(&vm), resource) {
+            (Some(vm), Resource::Cpu) => &vm.cpu,
+            (Some(vm), Resource::Memory) => &vm.memory,
+            (None, _) => &EMPTY,
+        }
+    }
+
+    /// The state of one resource of one VM, for an update.
+    pub(super) fn state_mut(&mut self, vm: VmId, resource: Resource) -> &mut ResourceLearned {
+        self.vms.entry(vm).or_default().state_mut(resource)
+    }
+
+    /// Observes `vm` anew if it has another UUID: Proxmox VE gives the number of a deleted guest to the next one. Holds
+    /// and cool-downs stay, because a person can also edit the UUID.
+    pub(super) fn track_identity(&mut self, vm: &VmView) {
+        let known = self.vms.entry(vm.id).or_default();
+        if vm.uuid.is_none() || known.uuid == vm.uuid {
+            return;
+        }
+        if std::mem::replace(&mut known.uuid, vm.uuid.clone()).is_some() {
+            known.cpu.forget_measurements();
+            known.memory.forget_measurements();
+        }
+    }
+
+    /// The end of the back-off, if `lever` is not used at `now` for a growth (`grows`) or a shrink.
+    pub fn backs_off_until(
+        &self,
+        vm: VmId,
+        lever: Lever,
+        grows: bool,
+        now: Moment,
+    ) -> Option<Moment> {
+        self.failures(vm, lever, grows)?.backoff_end(now)
+    }
+
+    /// The failed growths (`grows`) or shrinks of `lever`.
+    pub(super) fn failures(&self, vm: VmId, lever: Lever, grows: bool) -> Option<&Failures> {
+        let vm = self.vms.get(&vm)?;
+        let failures = if grows { &vm.levers } else { &vm.shrinks };
+        failures.get(&lever)
+    }
+
+    /// Forgets the failures of `vm` from before its start or migration at `started`, which can have removed their cause.
+    pub(super) fn forget_failures_before(&mut self, vm: VmId, started: Moment) {
+        if let Some(vm) = self.vms.get_mut(&vm) {
+            for by_lever in [&mut vm.levers, &mut vm.shrinks] {
+                by_lever.retain(|_, failures| !failures.ended_before(started));
+            }
+        }
+    }
+
+    /// Stores the outcome of a change. Returns the end of the back-off if repeated failures start one now.
+    pub fn record_outcome(&mut self, done: &ChangeResult) -> Option<Moment> {
+        let change = &done.change;
+        let vm = match done.outcome {
+            // A skip must not create a state for a VM that has just left the node.
+            Outcome::Skipped(_) => self.vms.get_mut(&change.vm)?,
+            _ => self.vms.entry(change.vm).or_default(),
+        };
+        vm.state_mut(change.lever.resource()).record_change(done);
+        match done.outcome {
+            Outcome::Skipped(_) => None,
+            Outcome::Undone(_) => {
+                vm.keep_memory_until = Some(done.at + HOLD_AFTER_UNDO);
+                None
+            }
+            _ if change.grows() => vm.levers.entry(change.lever).or_default().record(done),
+            _ => vm.shrinks.entry(change.lever).or_default().record(done),
+        }
+    }
+
+    /// Stores that the container `vm` keeps its memory until `until`, also after a restart of the agent.
+    pub(super) fn keep_memory(&mut self, vm: VmId, until: Moment) {
+        let known = &mut self.vms.entry(vm).or_default().keep_memory_until;
+        *known = (*known).max(Some(until));
+    }
+
+    /// The end of the time without memory shrinks of the container `vm`.
+    pub(super) fn keep_memory_until(&self, vm: VmId, now: Moment) -> Option<Moment> {
+        let until = self.vms.get(&vm)?.keep_memory_until?;
+        (until > now).then_some(until)
+    }
+
+    /// Starts the cool-down of `resource` at `at`, unless a later change is known.
+    pub fn start_cool_down(&mut self, vm: VmId, resource: Resource, at: Moment) {
+        let resource = self.state_mut(vm, resource);
+        resource.last_change = resource.last_change.max(Some(at));
+    }
+
+    /// Starts a decision at `now`. Times in the future come from a clock that was set back since; they are replaced by
+    /// `now`, so that each cool-down ends.
+    pub(super) fn begin(&mut self, now: Moment) {
+        let was_set_back = self.decided > now + CLOCKS_AGREE;
+        self.decided = now;
+        for vm in self.vms.values_mut() {
+            for resource in [&mut vm.cpu, &mut vm.memory] {
+                resource.last_change = resource.last_change.map(|at| at.min(now));
+                resource.refused = resource.refused.map(|at| at.min(now));
+                for minute in resource
+                    .changes
+                    .iter_mut()
+                    .rev()
+                    .take_while(|at| **at > now.minute())
+                {
+                    *minute = now.minute();
+                }
+                if was_set_back {
+                    resource.forget_policies();
+                }
+            }
+            for hold in vm.holds.values_mut() {
+                hold.at = hold.at.min(now);
+            }
+            vm.keep_memory_until = vm.keep_memory_until.map(|at| at.min(now + HOLD_AFTER_UNDO));
+            for failed in vm.levers.values_mut().chain(vm.shrinks.values_mut()) {
+                failed.limit_times(now);
+            }
+        }
+    }
+
+    /// Moves all cool-downs, holds, back-offs and counted changes later by `advance`, the time by which the clock was set
+    /// forward, so that none of them ends early.
+    pub fn postpone(&mut self, advance: Duration) {
+        let later = |at: &mut Option<Moment>| *at = at.map(|at| at + advance);
+        let minutes = i64::try_from(advance.as_secs() / 60).unwrap_or(0);
+        for vm in self.vms.values_mut() {
+            for resource in [&mut vm.cpu, &mut vm.memory] {
+                later(&mut resource.last_change);
+                later(&mut resource.last_shrink);
+                later(&mut resource.undone);
+                later(&mut resource.refused);
+                later(&mut resource.keep_cache_until);
+                resource.changes.iter_mut().for_each(|at| *at += minutes);
+            }
+            for hold in vm.holds.values_mut() {
+                hold.at = hold.at + advance;
+            }
+            later(&mut vm.keep_memory_until);
+            for failures in vm.levers.values_mut().chain(vm.shrinks.values_mut()) {
+                failures.postpone(advance);
+            }
+        }
+    }
+
+    /// The time of the last decision.
+    pub fn decided(&self) -> Moment {
+        self.decided
+    }
+
+    /// The VMs with a stored state.
+    pub fn vms(&self) -> impl Iterator<Item = VmId> {
+        self.vms.keys().copied()
+    }
+
+    /// Restores the cool-downs and failures of `vm` from `later`, which was stored after the rest. The policies keep
+    /// their state, unless it is that of another guest.
+    pub fn resume(&mut self, vm: VmId, mut later: VmLearned) {
+        let is_same = |known: &VmLearned| known.uuid.is_none() || known.uuid == later.uuid;
+        let known = self.vms.remove(&vm).filter(is_same).unwrap_or_default();
+        later.cpu.take_policies(known.cpu);
+        later.memory.take_policies(known.memory);
+        self.vms.insert(vm, later);
+    }
+
+    /// The stored state of `vm`.
+    pub fn vm_state(&self, vm: VmId) -> Option<&VmLearned> {
+        self.vms.get(&vm)
+    }
+
+    /// Takes over the state of `vm` from the agent of another node, which wrote it at `written` by its own clock.
+    ///
+    /// Every cool-down starts again at `now`, so a wrong clock cannot shorten or extend it; this also covers a last
+    /// change that the other agent could not store. Consecutive readings start again. The policies lose their state if
+    /// `written` is more than a minute ahead of `now`.
+    pub fn take_over(
+        &mut self,
+        vm: VmId,
+        learned: Option<LearnedState>,
+        written: Moment,
+        now: Moment,
+    ) {
+        let mut own = learned.and_then(VmLearned::unpacked).unwrap_or_default();
+        for resource in [&mut own.cpu, &mut own.memory] {
+            resource.reset_readings();
+            resource.refused = None;
+            resource.continue_watch();
+            (resource.last_change, resource.taken_over) = (Some(now), Some(now));
+            // Policy data with times ahead of this clock cannot be ordered with new measurements.
+            if written > now + CLOCKS_AGREE {
+                resource.forget_policies();
+            }
+        }
+        self.vms.insert(vm, own);
+    }
+
+    /// The resources whose policy has begun and knows no daily peaks.
+    pub fn without_peaks(&self) -> impl Iterator<Item = (VmId, Resource)> {
+        let both = |(vm, state): (&VmId, &VmLearned)| {
+            let lacks = |resource: &ResourceLearned| {
+                let policy = resource.policy.as_ref();
+                policy.is_some_and(|policy| !policy.knows_peaks())
+            };
+            let both = [
+                (Resource::Cpu, lacks(&state.cpu)),
+                (Resource::Memory, lacks(&state.memory)),
+            ];
+            let vm = *vm;
+            both.into_iter()
+                .filter_map(move |(resource, lacks)| lacks.then_some((vm, resource)))
+        };
+        self.vms.iter().flat_map(both)
+    }
+
+    /// Gives a policy without daily peaks the needs of earlier quarters of an hour, oldest first, each with the second
+    /// of the week at its start.
+    pub fn learn_peaks(
+        &mut self,
+        vm: VmId,
+        resource: Resource,
+        peaks: impl Iterator<Item = (u32, Size)>,
+    ) {
+        let state = self.vms.get_mut(&vm).map(|vm| vm.state_mut(resource));
+        if let Some(policy) = state.and_then(|state| state.policy.as_mut()) {
+            policy.learn_peaks(peaks);
+        }
+    }
+
+    /// Removes the state of VMs for which `known` is false: they no longer exist in the cluster.
+    pub fn retain(&mut self, known: impl Fn(VmId) -> bool) {
+        self.vms.retain(|id, _| known(*id));
+    }
+}
+
+/// The position of a lever of `vm`, as read back.
+pub(super) fn position(vm: &VmView, lever: Lever) -> Option<Amount> {
+    vm.lever(lever)?.position.get()
+}
+
+impl VmLearned {
+    fn state_mut(&mut self, resource: Resource) -> &mut ResourceLearned {
+        match resource {
+            Resource::Cpu => &mut self.cpu,
+            Resource::Memory => &mut self.memory,
+        }
+    }
+
+    /// A copy without the state of the policies.
+    pub fn without_policies(&self) -> Self {
+        let without = |resource: &ResourceLearned| {
+            let mut without = resource.clone();
+            without.forget_policies();
+            without
+        };
+        Self {
+            uuid: self.uuid.clone(),
+            cpu: without(&self.cpu),
+            memory: without(&self.memory),
+            levers: self.levers.clone(),
+            shrinks: self.shrinks.clone(),
+            holds: self.holds.clone(),
+            keep_memory_until: self.keep_memory_until,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

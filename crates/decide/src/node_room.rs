@@ -1,0 +1,314 @@
+//! The room that the node has left for growth. Shrinks do not depend on it.
+
+mod limits;
+
+use vm_autoscale_model::{
+    Amount, Cores, GuestKind, HostLimits, Mib, Missing, Reason, Resource, Size, Snapshot,
+};
+
+use self::limits::{cpu_room, memory_room};
+
+/// Hysteresis, as a share of the node: a request that was refused recently is granted only when this much is free
+/// beyond its smallest step. Without it, small amounts would be granted, reclaimed and granted again.
+const HYSTERESIS: f64 = 0.02;
+/// The largest hysteresis, for large nodes. For CPU, this is also the least room that a refused request waits for,
+/// unless it requests less.
+const HYSTERESIS_CPU: Cores = Cores::whole(1);
+const HYSTERESIS_MEMORY: Mib = Mib::gib(1);
+/// Smaller differences are rounding errors.
+const ROUNDING: f64 = 1e-9;
+
+/// The room that is left on the node in this tick.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct NodeRoom {
+    cpu: Result<Room, Missing>,
+    memory: Result<Room, Missing>,
+}
+
+/// The room for one resource.
+#[derive(Debug, Clone, PartialEq)]
+struct Room {
+    /// The free amount; negative if more is used than the limits allow.
+    left: Size,
+    /// The amount that the running changes will free.
+    pending_release: Size,
+    /// The most that can be granted if VMs give back unused allocation. `None` if that creates no room: removing an
+    /// idle vCPU does not lower the node's CPU usage.
+    most: Option<Size>,
+    /// For memory, the amount that VMs may use but do not occupy yet. For CPU, all allocated vCPUs if `cpu_overcommit`
+    /// limits the room, otherwise zero.
+    promised: Size,
+    /// The amount that must be free beyond one step before a request that was refused recently is granted.
+    hysteresis: Size,
+    /// The room that refused requests wait for; zero if none waits. Until it is free, guests of a lower priority get
+    /// only urgent memory.
+    reserved: Size,
+    /// Whether the memory in use limits the room, so that only occupied memory frees any.
+    by_usage: bool,
+}
+
+/// The shortage of one resource.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) struct Shortage {
+    /// The amount that is free without any VM giving way; negative if more is used than the limits allow.
+    pub(super) available: Size,
+    /// See [`Room`].
+    pub(super) most: Size,
+    /// See [`Room`].
+    pub(super) hysteresis: Size,
+    /// See [`Room`].
+    pub(super) by_usage: bool,
+}
+
+impl NodeRoom {
+    /// Computes the room that the limits leave.
+    ///
+    /// Memory that a guest may use but has not touched yet still counts as available in the kernel. It is promised, so
+    /// it is subtracted here. Running growths and the memory of VMs that are not selected are subtracted too.
+    pub(super) fn new(snapshot: &Snapshot, limits: &HostLimits) -> Self {
+        Self {
+            cpu: cpu_room(snapshot, limits),
+            memory: memory_room(snapshot, limits),
+        }
+    }
+
+    /// Divides the room among `requests` of equal priority, in whole steps: each request gets its amount or an equal
+    /// part, whichever is less. Urgent requests for memory come first.
+    pub(super) fn share(&mut self, resource: Resource, requests: &[Request]) -> Vec<Grant> {
+        let room = match self.room_mut(resource) {
+            Ok(room) => room,
+            Err(why) => return vec![Err(Reason::Unmeasured { why: why.clone() }); requests.len()],
+        };
+        match (resource, room.most) {
+            (Resource::Cpu, Some(idle)) => room.share_overcommitted_cpu(idle, requests),
+            (Resource::Cpu, None) => room.share(resource, requests),
+            (Resource::Memory, _) => room.share_memory(requests),
+        }
+    }
+
+    /// The shortage of `resource`, if VMs can relieve it by giving way.
+    pub(super) fn shortage(&self, resource: Resource) -> Option<Shortage> {
+        let room = self.room(resource).as_ref().ok()?;
+        Some(Shortage {
+            available: room.left + room.pending_release,
+            most: room.most?,
+            hysteresis: room.hysteresis,
+            by_usage: room.by_usage,
+        })
+    }
+
+    /// The memory that VMs of the node may use but do not occupy yet.
+    pub(super) fn memory_promised(&self) -> Mib {
+        let room = self.memory.as_ref();
+        room.map_or(Mib::ZERO, |room| room.promised.to_mib())
+    }
+
+    /// The free memory beyond twice the hysteresis, so that memory that a VM gave up for another one is not spare. `None` if
+    /// the node uses more than its limits allow. An unknown room has no spare memory.
+    pub(super) fn spare_memory(&self) -> Option<Size> {
+        self.memory.as_ref().map_or(Some(Size::ZERO), |room| {
+            (room.left >= Size::ZERO).then(|| (room.left - room.hysteresis * 2.0).max(Size::ZERO))
+        })
+    }
+
+    fn room(&self, resource: Resource) -> &Result<Room, Missing> {
+        match resource {
+            Resource::Cpu => &self.cpu,
+            Resource::Memory => &self.memory,
+        }
+    }
+
+    fn room_mut(&mut self, resource: Resource) -> &mut Result<Room, Missing> {
+        match resource {
+            Resource::Cpu => &mut self.cpu,
+            Resource::Memory => &mut self.memory,
+        }
+    }
+}
+
+impl Room {
+    /// Divides the room among requests that can wait. All requests for CPU can: a shortage only slows a VM down, and each
+    /// step costs a call of `qm`.
+    fn share(&mut self, resource: Resource, requests: &[Request]) -> Vec<Grant> {
+        let is_behind_higher_priority = self.reserved > Size::ZERO;
+        let refused = requests.iter().filter(|request| request.was_refused);
+        self.reserved = refused
+            .map(|request| self.required_room(resource, request))
+            .filter(|required| self.left < *required)
+            .fold(self.reserved, Size::max);
+        if self.reserved == Size::ZERO {
+            return self.grant(resource, requests);
+        }
+
+        // A large module may never fit, so it must not keep memory from the other guests of its priority.
+        let before = self.clone();
+        let awaited = |request: &Request| match resource {
+            Resource::Memory if !is_behind_higher_priority => {
+                before.required_room(resource, request)
+            }
+            _ => before.reserved,
+        };
+        let fits = |request: &Request| before.left >= awaited(request);
+        let (fitting, waiting): (Vec<_>, Vec<_>) = requests.iter().copied().partition(fits);
+        let granted = self.grant(resource, &fitting);
+        let refusal = |request: &Request| match self.left < request.grain {
+            true => self.host_full(resource, request),
+            false => Reason::WaitsForRoom {
+                resource,
+                wanted: resource.amount(awaited(request)),
+                free: resource.amount(self.left),
+                promised: self.promised_amount(resource, request),
+            },
+        };
+        let refusals = waiting.iter().map(refusal).map(Err).collect();
+        merge(requests, fits, [granted, refusals])
+    }
+
+    /// Divides the room at once, whether it is reserved or not.
+    fn grant(&mut self, resource: Resource, requests: &[Request]) -> Vec<Grant> {
+        let before = self.clone();
+        let granted = divide(&mut self.left, requests);
+        let grant = |(granted, request): (Size, &Request)| match granted > Size::ZERO {
+            true => Ok(granted),
+            false => Err(before.host_full(resource, request)),
+        };
+        granted.into_iter().zip(requests).map(grant).collect()
+    }
+
+    /// Divides the memory among the urgent requests first. They do not wait for a larger room.
+    fn share_memory(&mut self, requests: &[Request]) -> Vec<Grant> {
+        let is_urgent = |request: &Request| request.urgent;
+        let (urgent, others): (Vec<_>, Vec<_>) = requests.iter().copied().partition(is_urgent);
+        let granted = self.grant(Resource::Memory, &urgent);
+        let others = self.share(Resource::Memory, &others);
+        merge(requests, is_urgent, [granted, others])
+    }
+
+    /// Divides the room while `cpu_overcommit` is the tighter limit. This limit does not apply to containers: they share
+    /// the part of the `idle` CPU time that the VMs leave.
+    fn share_overcommitted_cpu(&mut self, idle: Size, requests: &[Request]) -> Vec<Grant> {
+        let is_vm = |request: &Request| request.kind == GuestKind::Qemu;
+        let (vms, containers): (Vec<_>, Vec<_>) = requests.iter().copied().partition(is_vm);
+        let before = self.left;
+        let vms = self.share(Resource::Cpu, &vms);
+        let mut rest = Self {
+            left: idle - (before - self.left),
+            promised: Size::ZERO,
+            reserved: Size::ZERO,
+            ..*self
+        };
+        let containers = rest.share(Resource::Cpu, &containers);
+        (self.left, self.most) = (self.left.min(rest.left), Some(rest.left));
+        merge(requests, is_vm, [vms, containers])
+    }
+
+    /// The amount that must be free for `request`, which was refused recently.
+    fn required_room(&self, resource: Resource, request: &Request) -> Size {
+        let clearly = request.grain + self.hysteresis;
+        match resource {
+            Resource::Cpu => clearly.max(HYSTERESIS_CPU.into()).min(request.extra),
+            Resource::Memory => clearly,
+        }
+    }
+
+    /// The reason for a `request` for which the room is too small.
+    fn host_full(&self, resource: Resource, request: &Request) -> Reason {
+        Reason::HostFull {
+            resource,
+            free: resource.amount(self.left.max(Size::ZERO)),
+            promised: self.promised_amount(resource, request),
+        }
+    }
+
+    /// The promised amount, if it is large enough to matter for `request`.
+    fn promised_amount(&self, resource: Resource, request: &Request) -> Option<Amount> {
+        (self.promised >= request.grain).then(|| resource.amount(self.promised))
+    }
+}
+
+/// The amount that a request gets, or the reason why it gets nothing.
+type Grant = Result<Size, Reason>;
+
+/// Puts the grants of two groups back into the order of `requests`.
+fn merge(
+    requests: &[Request],
+    is_first: impl Fn(&Request) -> bool,
+    groups: [Vec<Grant>; 2],
+) -> Vec<Grant> {
+    let [mut first, mut second] = groups.map(Vec::into_iter);
+    let grant = |request| match is_first(request) {
+        true => first.next(),
+        false => second.next(),
+    };
+    requests.iter().filter_map(grant).collect()
+}
+
+/// The request of one VM for more of a resource.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) struct Request {
+    /// The kind of the guest.
+    pub(super) kind: GuestKind,
+    /// The additional amount.
+    pub(super) extra: Size,
+    /// The smallest step.
+    pub(super) grain: Size,
+    /// Whether the VM is short of the resource, or below its minimum.
+    pub(super) urgent: bool,
+    /// Whether the node had no room for the VM recently.
+    pub(super) was_refused: bool,
+}
+
+/// Divides `left` fairly, the smallest request first. The remainder from rounding is distributed in single steps.
+fn divide(left: &mut Size, requests: &[Request]) -> Vec<Size> {
+    let mut granted = vec![Size::ZERO; requests.len()];
+    let mut order: Vec<usize> = (0..requests.len()).collect();
+    order.sort_by(|a, b| requests[*a].extra.0.total_cmp(&requests[*b].extra.0));
+    for (place, &i) in order.iter().enumerate() {
+        let Request { extra, grain, .. } = requests[i];
+        let part = Size(left.0 / (order.len() - place) as f64);
+        granted[i] = if extra <= part {
+            extra
+        } else {
+            grain * (part.max(Size::ZERO) / grain + ROUNDING).floor()
+        };
+        *left -= granted[i];
+    }
+    for &i in &order {
+        let Request { extra, grain, .. } = requests[i];
+        if granted[i] + grain <= extra + Size(ROUNDING) && grain <= *left {
+            granted[i] += grain;
+            *left -= grain;
+        }
+    }
+    granted
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The grants from `room` for requests, each with its amount and its step.
+    fn grants<const N: usize>(room: f64, requests: [(f64, f64); N]) -> Vec<f64> {
+        let requests = requests.map(|(extra, grain)| Request {
+            extra: Size(extra),
+            grain: Size(grain),
+            kind: GuestKind::Qemu,
+            urgent: false,
+            was_refused: false,
+        });
+        let mut left = Size(room);
+        let granted = divide(&mut left, &requests);
+        assert_eq!(left + granted.iter().copied().sum(), Size(room));
+        granted.iter().map(|size| size.0).collect()
+    }
+
+    #[test]
+    fn a_large_request_gets_the_part_that_a_small_one_does_not_need() {
+        assert_eq!(grants(8.0, [(7.0, 1.0), (1.0, 1.0)]), [7.0, 1.0]);
+    }
+
+    #[test]
+    fn a_balloon_gets_a_further_step_if_a_module_does_not_fit() {
+        assert_eq!(grants(384.0, [(256.0, 64.0), (512.0, 512.0)]), [256.0, 0.0]);
+    }
+}

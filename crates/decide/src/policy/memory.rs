@@ -1,0 +1,130 @@
+//! The rule of `adaptive` for memory.
+//!
+//! A guest always gets its need plus a reserve at once. If growths follow each other within a minute, each one doubles
+//! this reserve, up to 16 times its size. The guest shrinks to the peak of the last three hours plus headroom when one
+//! GiB above that was unused for the time `patience`, but not within this window after a growth. If the guest needs
+//! more again within this window, the window is an hour longer for a day.
+//!
+//! A shortage of memory stalls or kills programs. So a guest that is short grows by half; its allocation before
+//! the growth counts as a peak.
+//!
+//! `present/rule.rs` and docs/policies.md state the constants of this rule.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::gates::{least_free, memory_margin};
+use vm_autoscale_model::{GuestKind, Mib, Moment, Reason, Size};
+
+use super::window::{Demand, PeakWindow, Rule};
+use super::{FULL, Observation, SHORTAGE_FACTOR, Want, clamp_size, with_headroom};
+
+/// Growths within this time belong to the same rise.
+const SAME_RISE: Duration = Duration::from_secs(60);
+/// The largest number of doublings of the reserve in one rise.
+const MAX_DOUBLINGS: u32 = 4;
+/// The window of the peak. With two hours, shrinks cause twice as many shortages; docs/research.md has the figures.
+const WINDOW: Duration = Duration::from_secs(3 * 3600);
+/// The extension of the window for each regretted shrink.
+const PER_REGRET: Duration = Duration::from_secs(3600);
+
+/// The state of the rule for one VM.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct MemoryRule {
+    window: PeakWindow,
+    rise: Option<Rise>,
+}
+
+/// The last growth that the rule wanted.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+struct Rise {
+    at: Moment,
+    /// The allocation before the growth.
+    allocation: Size,
+    /// The number of doublings of the reserve.
+    doublings: u32,
+}
+
+impl MemoryRule {
+    /// Adds the measurements and returns the wanted size.
+    pub(super) fn want(&mut self, observation: &Observation<'_>) -> Want {
+        let allocation = observation.allocation;
+        let last = observation.usage.last().map(|sample| sample.value);
+        let need = clamp_size(last.unwrap_or_default(), observation.max);
+        let free = |need: Size| Size::from(least_free(observation.kind, need.to_mib()));
+        let rule = Rule {
+            window: WINDOW,
+            per_regret: PER_REGRET,
+            unit: Mib::gib(1).into(),
+            // After a smaller shrink, a slow rise would undo it in many small steps.
+            least: free(need),
+            keeps_growth: true,
+        };
+
+        // The real need is unknown in these cases: it was more than the allocation.
+        let is_full = observation.short || need >= allocation * FULL;
+        let known = if is_full { need.max(allocation) } else { need };
+        let known = clamp_size(known, observation.max);
+        self.window.record(observation, known, is_full);
+        let least = if is_full {
+            (need + free(need)).max(known * SHORTAGE_FACTOR)
+        } else {
+            need + free(need)
+        };
+        let grow = (least > allocation).then(|| {
+            let peak = self.window.peak(observation.now, self.window.length(&rule));
+            let ahead = self.extra_for_rise(observation, need, free(need));
+            // After a growth by less than the reserve, a slow rise would cause many more.
+            let least = (least + ahead).max(allocation + free(need));
+            let amount = with_headroom(observation, need.max(peak)).max(least);
+            let need = observation.resource.amount(need);
+            let reason = match observation.short {
+                true => Reason::ShortOfMemory { need },
+                false => Reason::NeedsMore { need },
+            };
+            (amount, reason)
+        });
+        let demand = Demand {
+            need,
+            grow,
+            is_full,
+            waited: None,
+            grows: (
+                growth_threshold(observation.kind, allocation),
+                Duration::ZERO,
+            ),
+        };
+        self.window.want(observation, &rule, demand)
+    }
+
+    /// The memory beyond the least size. For consecutive growths it is 0, 1, 3, 7 … times the reserve. An increase
+    /// counts as a growth if it is at least three quarters of `free`, the least free memory.
+    fn extra_for_rise(&mut self, observation: &Observation<'_>, value: Size, free: Size) -> Size {
+        let (now, has) = (observation.now, observation.allocation);
+        let rise = self
+            .rise
+            .filter(|rise| rise.at <= now && now.since(rise.at) <= SAME_RISE);
+        let (allocation, doublings) = match rise {
+            // A balloon that is still moving, or its last small step, is no further growth.
+            Some(rise) if has < rise.allocation + free * 0.75 => (rise.allocation, rise.doublings),
+            Some(rise) => (has, (rise.doublings + 1).min(MAX_DOUBLINGS)),
+            None => (has, 0),
+        };
+        self.rise = Some(Rise {
+            at: now,
+            allocation,
+            doublings,
+        });
+        let margin = Size::from(memory_margin(value.to_mib()));
+        margin * f64::from(2_u32.pow(doublings) - 1)
+    }
+}
+
+/// The need above which a guest with `size` has too little free memory, and grows with every policy.
+pub(super) fn growth_threshold(kind: GuestKind, size: Size) -> Size {
+    // The reserve depends on the need. Each round leaves at most a tenth of the error.
+    let has = size.to_mib();
+    let closer = |need, _round| has.saturating_sub(least_free(kind, need));
+    (0..3).fold(has, closer).into()
+}

@@ -1,0 +1,296 @@
+//! The proposal for one resource of one VM, and the way from all proposals to the changes of the plan.
+
+use std::collections::BTreeSet;
+
+use vm_autoscale_model::{
+    Allow, Amount, Change, Cores, GrowthLimit, GuestKind, Lever, Moment, ProgramQuestion, Reading,
+    Reason, Resource, Size, Verdict, VmId, VmView,
+};
+
+use super::learned::{Failures, Learned};
+use super::levers::UsableLever;
+use super::node_room::{NodeRoom, Request};
+use super::reclaim::Reclaimable;
+use super::usage::{WITHOUT_CPU_LEVER, cpu_need};
+
+/// The proposal for one resource of one VM, made without regard to the other VMs.
+pub(super) struct Proposal {
+    pub(super) verdict: Verdict,
+    /// The lever to move and the new size, if the VM is to change.
+    pub(super) target: Option<(UsableLever, Size)>,
+    /// The change that the mode leaves to an admin.
+    pub(super) recommended: Option<Box<Change>>,
+    pub(super) kind: GuestKind,
+    pub(super) priority: u32,
+    /// Whether the VM is short of the resource, or below its minimum.
+    pub(super) urgent: bool,
+    /// Whether the VM uses its whole allocation, or the guest shows a shortage or has little free memory.
+    pub(super) starved: bool,
+    /// The time of the last change of the resource.
+    pub(super) last_change: Option<Moment>,
+    /// The time of the last attempt, if the changes of the resource are skipped again and again.
+    pub(super) repeated_skip: Option<Moment>,
+    /// Whether the node had no room for the VM recently.
+    pub(super) was_refused: bool,
+    /// The part of the request for which the node has no room now.
+    pub(super) refused: Option<Request>,
+    /// The growth that needs no room of the node: free huge pages, which other processes cannot use.
+    pub(super) own_room: Size,
+    /// The allocation that the VM can give up if others need it.
+    pub(super) reclaimable: Option<Reclaimable>,
+    /// The time of the reading, if this reading calls for a shrink.
+    pub(super) low_reading: Option<Moment>,
+    /// The time of the reading, if this reading lets the VM give way.
+    pub(super) reclaimable_reading: Option<Moment>,
+    /// The next question to the VM's policy program.
+    pub(super) question: Option<ProgramQuestion>,
+}
+
+/// The kinds of changes, in the order in which they start. A lack of memory kills programs, while a lack of CPU only
+/// slows them down. A shrink makes room for other growths.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Urgency {
+    LacksMemory,
+    LacksCpu,
+    Shrink,
+    OtherGrowth,
+}
+
+impl Proposal {
+    /// A proposal for a resource that has no lever now.
+    pub(super) fn without_change(vm: &VmView, resource: Resource, reason: Reason) -> Self {
+        Self::new(vm, resource, None, reason)
+    }
+
+    /// The failures of earlier changes with the lever and the direction of this one.
+    fn failures<'a>(&self, learned: &'a Learned) -> Option<&'a Failures> {
+        let (lever, to) = self.target.as_ref()?;
+        learned.failures(self.verdict.vm, lever.lever, lever.grows_to(*to))
+    }
+
+    /// A proposal for the resource of `lever`, without a change so far.
+    pub(super) fn for_lever(vm: &VmView, lever: Lever) -> Self {
+        Self::new(vm, lever.resource(), Some(lever), Reason::Fits)
+    }
+
+    fn new(vm: &VmView, resource: Resource, lever: Option<Lever>, reason: Reason) -> Self {
+        let verdict = Verdict {
+            vm: vm.id,
+            name: vm.name.clone(),
+            resource,
+            need: need(vm, resource, lever),
+            allocation: allocation(vm, resource),
+            lever,
+            min: None,
+            max: None,
+            wanted: None,
+            target: None,
+            recommended: None,
+            reason,
+            misses_own_size: false,
+            outlook: None,
+            peaks: Vec::new(),
+            windows: Vec::new(),
+            allow: Allow::default(),
+        };
+        Self {
+            verdict,
+            target: None,
+            recommended: None,
+            kind: vm.kind(),
+            priority: 0,
+            urgent: false,
+            starved: false,
+            last_change: None,
+            repeated_skip: None,
+            was_refused: false,
+            refused: None,
+            own_room: Size::ZERO,
+            reclaimable: None,
+            low_reading: None,
+            reclaimable_reading: None,
+            question: None,
+        }
+    }
+
+    /// Whether the VM grows by less than it requested, because the node has no room for the rest.
+    pub(super) fn is_cut(&self) -> bool {
+        self.refused.is_some() && self.allocation_delta() > Size::ZERO
+    }
+
+    /// Whether the growth is for the page cache, which is served after all needs.
+    pub(super) fn is_for_cache(&self) -> bool {
+        matches!(self.verdict.reason.cause(), Reason::CacheTooSmall { .. })
+    }
+
+    /// The amount that the VM can still give up for others in this tick.
+    pub(super) fn reclaimable_amount(&self) -> Size {
+        self.reclaimable.as_ref().map_or(Size::ZERO, |reclaimable| {
+            reclaimable.lever.allocation + self.allocation_delta() - reclaimable.next_size
+        })
+    }
+
+    fn urgency(&self) -> Urgency {
+        match self.verdict.resource {
+            _ if self.allocation_delta() <= Size::ZERO => Urgency::Shrink,
+            _ if !self.urgent && !self.starved => Urgency::OtherGrowth,
+            Resource::Memory => Urgency::LacksMemory,
+            Resource::Cpu => Urgency::LacksCpu,
+        }
+    }
+
+    /// The change of `lever` that gives the VM the allocation `to`.
+    pub(super) fn change_to(&self, lever: &UsableLever, to: Size) -> Change {
+        Change {
+            vm: self.verdict.vm,
+            name: self.verdict.name.clone(),
+            lever: lever.lever,
+            from: lever.amount(lever.position),
+            to: lever.amount(lever.position_for(to)),
+            reason: self.verdict.reason.clone(),
+        }
+    }
+
+    /// The request for room of the node.
+    fn request(&self) -> Request {
+        let target = self.target.as_ref();
+        Request {
+            extra: self.allocation_delta(),
+            grain: target.map_or(Size::ZERO, |(lever, _)| lever.grain()),
+            kind: self.kind,
+            urgent: self.urgent,
+            was_refused: self.was_refused,
+        }
+    }
+
+    /// The change of the allocation; negative for a shrink.
+    pub(super) fn allocation_delta(&self) -> Size {
+        self.target
+            .as_ref()
+            .map_or(Size::ZERO, |(lever, to)| *to - lever.allocation)
+    }
+}
+
+/// Grants growths from the room of the node: the highest priority first, with equal parts within a priority.
+pub(super) fn share_out(proposals: &mut [Proposal], room: &mut NodeRoom) {
+    let growing = proposals
+        .iter()
+        .filter(|p| p.allocation_delta() > Size::ZERO);
+    let mut priorities: Vec<u32> = growing.map(|p| p.priority).collect();
+    priorities.sort_unstable_by(|a, b| b.cmp(a));
+    priorities.dedup();
+    for (priority, resource) in priorities
+        .iter()
+        .flat_map(|p| Resource::ALL.map(|r| (*p, r)))
+    {
+        // A growth that fits into the VM's own room (free huge pages) needs nothing from the node.
+        let mut served: Vec<&mut Proposal> = proposals
+            .iter_mut()
+            .filter(|p| {
+                let asks = p.allocation_delta() > p.own_room && !p.is_for_cache();
+                p.priority == priority && p.verdict.resource == resource && asks
+            })
+            .collect();
+        let requests: Vec<Request> = served.iter().map(|p| p.request()).collect();
+        let granted = room.share(resource, &requests);
+
+        // Cut each target to its grant, and record the part that was refused.
+        for ((proposal, request), granted) in served.iter_mut().zip(requests).zip(granted) {
+            match (granted, &mut proposal.target) {
+                (Ok(granted), Some((lever, to))) => {
+                    *to = lever.granted(granted);
+                    let extra = request.extra - granted;
+                    let is_cut = extra >= request.grain;
+                    proposal.refused = is_cut.then_some(Request { extra, ..request });
+                    if is_cut {
+                        let wanted = lever.allocation + request.extra;
+                        proposal.verdict.cut_short(wanted, GrowthLimit::Node);
+                    }
+                }
+                (Err(reason), _) => {
+                    proposal.refused = Some(request);
+                    proposal.target = None;
+                    proposal.verdict.reason = reason;
+                }
+                (Ok(_), None) => {}
+            }
+        }
+    }
+
+    for proposal in proposals.iter_mut() {
+        proposal.verdict.target = proposal
+            .target
+            .as_ref()
+            .map(|(lever, to)| lever.amount(*to));
+    }
+}
+
+/// The changes of the plan in the order in which they start: by urgency, then by priority, then the VM whose last
+/// change is the oldest. A change that is skipped again and again comes last, because it would block all behind it.
+pub(super) fn changes(proposals: &[Proposal], learned: &Learned, now: Moment) -> Vec<Change> {
+    let mut moving: Vec<&Proposal> = proposals.iter().filter(|p| p.target.is_some()).collect();
+    moving.sort_by_key(|p| {
+        let failed = p.failures(learned).and_then(|failures| failures.last(now));
+        (
+            // A change that was skipped or has failed comes last; the one that was tried longest ago leads these.
+            p.repeated_skip.max(failed),
+            p.urgency(),
+            std::cmp::Reverse(p.priority),
+            p.last_change,
+        )
+    });
+    let change = |p: &Proposal| {
+        let (lever, to) = p.target.as_ref()?;
+        Some(p.change_to(lever, *to))
+    };
+    moving.into_iter().filter_map(change).collect()
+}
+
+/// The growths of VMs that are short of the resource or below their minimum. A growth that keeps failing is not among
+/// them, so that it does not occupy the slot for urgent changes.
+pub(super) fn urgent(
+    proposals: &[Proposal],
+    learned: &Learned,
+    now: Moment,
+) -> BTreeSet<(VmId, Resource)> {
+    let keeps_failing = |p: &Proposal| p.failures(learned).is_some_and(|f| f.are_repeated(now));
+    let urgent = proposals
+        .iter()
+        .filter(|p| p.urgency() <= Urgency::LacksCpu && !keeps_failing(p));
+    urgent.map(|p| (p.verdict.vm, p.verdict.resource)).collect()
+}
+
+/// The present need, for the verdict.
+fn need(vm: &VmView, resource: Resource, lever: Option<Lever>) -> Reading<Amount> {
+    match resource {
+        Resource::Cpu => {
+            let need = |usage| Amount::Cpu(cpu_need(usage, lever.unwrap_or(WITHOUT_CPU_LEVER)));
+            vm.cpu.usage.as_ref().map(need)
+        }
+        Resource::Memory => vm
+            .memory
+            .need
+            .as_ref()
+            .map(|need| Amount::Memory(need.need)),
+    }
+}
+
+/// The present allocation, for the verdict.
+fn allocation(vm: &VmView, resource: Resource) -> Reading<Amount> {
+    match resource {
+        Resource::Cpu => {
+            let limit = vm.cpu.limit.get().flatten();
+            let cores =
+                |vcpus| limit.map_or(Cores::whole(vcpus), |limit| limit.min(Cores::whole(vcpus)));
+            vm.cpu
+                .vcpus
+                .as_ref()
+                .map(|vcpus| Amount::Cpu(cores(*vcpus)))
+        }
+        Resource::Memory if vm.memory.balloon.device => {
+            let given = vm.memory.balloon.actual.clone();
+            given.map(|given| Amount::Memory(vm.memory.usable(given)))
+        }
+        Resource::Memory => vm.memory.ceiling.clone().map(Amount::Memory),
+    }
+}

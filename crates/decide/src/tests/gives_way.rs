@@ -1,0 +1,323 @@
+//! Tests of calm VMs that give way on a full node.
+
+use super::room::{holding, leave, nearly_full};
+use super::*;
+use vm_autoscale_model::{Change, PolicyKind, Reason, VmSettings};
+
+/// VM 102 on a full node. It has more than 9 GiB and needed little of it in the last twelve minutes. Before that it
+/// needed much twice, so its peak window is long.
+fn a_calm_vm_on_a_full_node() -> Story {
+    let mut story = nearly_full([holding(102, Mib::gib(10), 9000)], Mib::ZERO);
+    for (need, minutes) in [(9000, 5), (1500, 7), (9000, 1), (1500, 12)] {
+        story.vm(102).memory.need = memory_need(need);
+        story.snapshot = later(story.snapshot.clone(), TICK);
+        wait(&mut story, minutes);
+    }
+    let held = story.vm(102).memory.balloon.actual.get().unwrap();
+    assert!(
+        held > Mib::gib(9),
+        "the peak is still in its window: {held}"
+    );
+    story
+}
+
+/// Adds a VM that needs more than it has.
+fn joins(story: &mut Story, needy: VmView) {
+    story.snapshot.vms.insert(needy.id, needy);
+    story.snapshot = later(story.snapshot.clone(), TICK);
+}
+
+/// Sets the policy of `vm` to `threshold`, without a window for shrinking memory.
+fn under_the_classic_rule(story: &mut Story, vm: u32) {
+    story.vm(vm).tags = vec!["autoscale-classic".into()];
+    let mut own = story.settings.profiles["default"].clone();
+    own.policy = PolicyKind::Threshold;
+    own.memory.rule.damping.down = Duration::ZERO;
+    story.settings.profiles.insert("classic".into(), own);
+}
+
+/// Runs ticks for `minutes` minutes.
+fn wait(story: &mut Story, minutes: u64) {
+    for _ in 0..minutes * 60 / TICK.as_secs() {
+        story.step();
+    }
+}
+
+#[test]
+fn calm_vms_give_way_before_a_vm_in_need_is_refused() {
+    let mut story = a_calm_vm_on_a_full_node();
+    joins(&mut story, holding(101, Mib::gib(2), 1900));
+    let plan = story.step();
+    let given: Vec<_> = plan
+        .changes
+        .iter()
+        .map(|change| (change.vm.get(), change.grows(), change.reason.clone()))
+        .collect();
+    let [(102, false, Reason::GivesWay { .. })] = given.as_slice() else {
+        panic!("{:?}", plan.verdicts);
+    };
+    let given = plan.changes[0].from.value() - plan.changes[0].to.value();
+    story.snapshot.host.memory_available = Reading::known(
+        Mib(64 * 1024 / 10) + Mib::from_f64(given),
+        story.snapshot.at,
+        Source::Proc,
+    );
+    let plan = story.step();
+    assert!(
+        plan.changes.iter().any(|c| c.vm.get() == 101 && c.grows()),
+        "{plan:?}"
+    );
+}
+
+#[test]
+fn no_vm_gives_way_to_a_vm_of_lower_priority() {
+    for (priority, gives_way) in [(100, true), (99, false)] {
+        let mut story = a_calm_vm_on_a_full_node();
+        let mut lower = story.settings.profiles["default"].clone();
+        lower.priority = priority;
+        story.settings.profiles.insert("lower".into(), lower);
+        let mut needy = holding(101, Mib::gib(2), 1900);
+        needy.tags = vec!["autoscale-lower".into()];
+        joins(&mut story, needy);
+        let gave = story.tick().changes.iter().any(|c| c.vm.get() == 102);
+        assert_eq!(gave, gives_way, "priority {priority}");
+    }
+}
+
+#[test]
+fn the_shortage_of_a_node_is_made_good_once() {
+    let mut story = a_calm_vm_on_a_full_node();
+    for id in 110..113 {
+        story
+            .snapshot
+            .vms
+            .insert(id.try_into().unwrap(), holding(id, Mib::gib(2), 1900));
+    }
+    story.snapshot = later(story.snapshot.clone(), TICK);
+    leave(&mut story, 0);
+    let before = story.vm(102).memory.balloon.actual.get().unwrap();
+    let plan = story.step();
+    let asked: f64 = plan
+        .verdicts
+        .iter()
+        .filter(|v| matches!(v.reason, Reason::HostFull { .. }))
+        .map(|v| v.wanted.unwrap().value() - 2048.0)
+        .sum();
+    assert!(asked > 1000.0, "{asked}");
+    let given = plan.changes[0].from.value() - plan.changes[0].to.value();
+    assert_eq!(plan.changes[0].from.value(), before.as_f64());
+    // The requested memory, the hysteresis of one GiB, and the rounding to whole steps.
+    let expected = asked + 1024.0..asked + 1024.0 + 4.0 * 64.0;
+    assert!(expected.contains(&given), "{given} of {expected:?}");
+}
+
+#[test]
+fn the_least_important_give_way_first() {
+    let mut story = a_calm_vm_on_a_full_node();
+    let mut lower = story.settings.profiles["default"].clone();
+    lower.priority = 1;
+    story.settings.profiles.insert("lower".into(), lower);
+    let mut twin = story.vm(102).clone();
+    (twin.id, twin.tags) = (104.try_into().unwrap(), vec!["autoscale-lower".into()]);
+    story.learned.take_over(
+        twin.id,
+        story
+            .learned
+            .vm_state(102.try_into().unwrap())
+            .and_then(VmLearned::packed),
+        story.snapshot.at,
+        story.snapshot.at,
+    );
+    story.snapshot.vms.insert(twin.id, twin);
+    joins(&mut story, holding(101, Mib::gib(2), 1900));
+    story.snapshot = later(story.snapshot.clone(), Duration::from_secs(60));
+    leave(&mut story, 0);
+    story.tick();
+    story.snapshot = later(story.snapshot.clone(), TICK);
+    leave(&mut story, 0);
+    let plan = story.tick();
+    let gave: Vec<u32> = plan.changes.iter().map(|change| change.vm.get()).collect();
+    assert_eq!(gave, [104], "{:?}", plan.verdicts);
+}
+
+#[test]
+fn vcpus_are_not_taken_where_the_nodes_cpu_is_used_up() {
+    let mut calm = vm(102);
+    calm.cpu.vcpus = Reading::known(8, NOW, Source::Qemu);
+    let mut busy = vm(101);
+    busy.cpu.usage = cpu_usage(2.0);
+    let ratio = Some(Ratio::hundredths(100));
+    for (ratio, used, gives_way) in [
+        (ratio, 14.2_f64, false),
+        (None, 13.1, false),
+        (ratio, 8.0, true),
+    ] {
+        let mut story = Story::with_vms([calm.clone(), busy.clone()]);
+        story.settings.host.cpu_overcommit = ratio;
+        let others = Unselected {
+            cores: Cores::whole(6),
+            untouched: Mib::ZERO,
+        };
+        story.snapshot.host.unselected = Reading::known(others, NOW, Source::ConfigFile);
+        let mut gave = 0;
+        for tick in 0..160 {
+            // The VM used 7 of its 8 vCPUs at first, so its peak window keeps all of them during the test.
+            story.vm(102).cpu.usage = cpu_usage(if tick < 20 { 7.0 } else { 4.5 });
+            story.snapshot = later(story.snapshot.clone(), TICK);
+            // The node is full in the first tick, so the request of VM 101 is refused.
+            let used = if tick == 0 { used.max(14.0) } else { used };
+            let at = story.snapshot.at;
+            story.snapshot.host.cpu_used = Reading::known(Cores::from_f64(used), at, Source::Proc);
+            let plan = story.tick();
+            let gives = |change: &&Change| matches!(change.reason, Reason::GivesWay { .. });
+            gave += plan.changes.iter().filter(gives).count();
+        }
+        assert_eq!(gave > 0, gives_way, "{used} cores used");
+    }
+}
+
+/// Applies a change of the agent to the balloon of VM 102.
+fn change_balloon(story: &mut Story, from: Mib, to: Mib) {
+    let vm = story.vm(102);
+    let change = Change {
+        vm: vm.id,
+        name: vm.name.clone(),
+        lever: Lever::Balloon,
+        from: Amount::Memory(from),
+        to: Amount::Memory(to),
+        reason: Reason::Fits,
+    };
+    story.apply(&change);
+}
+
+/// Whether VM 102 gives way to a VM that needs more, after `change` changed its settings and the story.
+fn gives_way(change: impl FnOnce(&mut VmSettings, &mut Story)) -> bool {
+    let mut story = a_calm_vm_on_a_full_node();
+    let mut own = story.settings.profiles["default"].clone();
+    change(&mut own, &mut story);
+    story.settings.profiles.insert("calm".into(), own);
+    story.vm(102).tags = vec!["autoscale-calm".into()];
+    joins(&mut story, holding(101, Mib::gib(2), 1900));
+    leave(&mut story, 0);
+    let plan = story.tick();
+    plan.changes.iter().any(|change| change.vm.get() == 102)
+}
+
+#[test]
+fn only_a_vm_that_may_be_shrunk_gives_way() {
+    assert!(gives_way(|_, _| {}));
+    assert!(!gives_way(|own, _| own.mode = Mode::Recommend));
+    assert!(!gives_way(|own, _| own.memory.min = Some(Mib::gib(9))));
+    for (hours, gives) in [(0, true), (24, false)] {
+        let just_changed = |own: &mut VmSettings, story: &mut Story| {
+            own.cooldown.down = Duration::from_secs(hours * 3600);
+            let held = story.vm(102).memory.balloon.actual.get().unwrap();
+            let by_hand = held.saturating_sub(Mib(64));
+            change_balloon(story, held, by_hand);
+            wait(story, 1);
+            change_balloon(story, by_hand, held);
+            wait(story, 1);
+        };
+        assert_eq!(gives_way(just_changed), gives, "{hours} hours");
+    }
+    assert!(!gives_way(
+        |_, story| story.vm(102).lock = Some("backup".into())
+    ));
+}
+
+#[test]
+fn a_calm_vm_gives_way_under_every_policy() {
+    let mut story = nearly_full([holding(102, Mib::gib(10), 3000)], Mib::ZERO);
+    under_the_classic_rule(&mut story, 102);
+    wait(&mut story, 11);
+    let held = story.vm(102).memory.balloon.actual.clone();
+    assert_eq!(held.get(), Some(Mib::gib(10)), "it fits of itself");
+    joins(&mut story, holding(101, Mib::gib(2), 1900));
+    leave(&mut story, 0);
+    let plan = story.tick();
+    assert!(plan.changes.iter().any(|c| c.vm.get() == 102), "{plan:?}");
+}
+
+#[test]
+fn a_calm_vm_also_gives_way_when_a_growth_fits_only_in_part() {
+    for (free, gives_way) in [(300, true), (4000, false)] {
+        let mut story = a_calm_vm_on_a_full_node();
+        joins(&mut story, holding(101, Mib::gib(2), 1900));
+        leave(&mut story, free);
+        let plan = story.tick();
+        let moves = |vm| plan.changes.iter().any(|change| change.vm.get() == vm);
+        assert!(moves(101), "{free} MiB free: {plan:?}");
+        assert_eq!(moves(102), gives_way, "{free} MiB free");
+    }
+}
+
+#[test]
+fn memory_that_one_vm_returns_anyway_is_not_also_taken_from_other_vms() {
+    let shrinks = |need| {
+        let mut story = a_calm_vm_on_a_full_node();
+        joins(&mut story, holding(103, Mib::gib(8), need));
+        under_the_classic_rule(&mut story, 103);
+        story.tick();
+        joins(&mut story, holding(101, Mib::gib(2), 1900));
+        leave(&mut story, 0);
+        let plan = story.tick();
+        [102, 103].map(|vm| {
+            let change = plan.changes.iter().find(|change| change.vm.get() == vm);
+            change.map_or(0.0, |change| change.from.value() - change.to.value())
+        })
+    };
+    let [alone, nothing] = shrinks(4000);
+    let [with_another, given] = shrinks(800);
+    assert_eq!((nothing, given), (0.0, 512.0));
+    assert_eq!(with_another, alone - given);
+}
+
+#[test]
+fn a_vm_that_was_short_in_the_last_ten_minutes_does_not_give_way() {
+    for (minutes_ago, gives) in [(5, false), (11, true)] {
+        let short = |_: &mut VmSettings, story: &mut Story| {
+            let calm = story.vm(102).memory.need.clone();
+            story.vm(102).memory.need = calm.clone().map(|mut need| {
+                need.pressure = true;
+                need
+            });
+            story.step();
+            story.vm(102).memory.need = calm;
+            story.snapshot = later(story.snapshot.clone(), TICK);
+            // The memory that became free is in use again.
+            leave(story, 0);
+            wait(story, minutes_ago);
+        };
+        assert_eq!(gives_way(short), gives, "{minutes_ago} minutes ago");
+    }
+}
+
+#[test]
+fn no_vm_gives_way_if_all_spare_memory_is_too_little_for_a_growth() {
+    for (spare, gives) in [(1000, false), (1200, true)] {
+        let least = |own: &mut VmSettings, story: &mut Story| {
+            let held = story.vm(102).memory.balloon.actual.get().unwrap();
+            own.memory.min = Some(held.saturating_sub(Mib(spare)));
+        };
+        assert_eq!(gives_way(least), gives, "{spare} MiB to spare");
+    }
+}
+
+#[test]
+fn one_low_reading_is_not_enough_to_give_way() {
+    let mut story = nearly_full([holding(102, Mib::gib(10), 1500)], Mib::ZERO);
+    under_the_classic_rule(&mut story, 102);
+    // The VM is short of memory, so its request needs no hysteresis.
+    let mut needy = holding(101, Mib::gib(2), 1900);
+    needy.memory.need = needy.memory.need.map(|mut need| {
+        need.pressure = true;
+        need
+    });
+    joins(&mut story, needy);
+    leave(&mut story, 0);
+    let first = story.tick();
+    assert!(first.changes.iter().all(|change| change.vm.get() != 102));
+    story.snapshot = later(story.snapshot.clone(), TICK);
+    let second = story.tick();
+    assert!(second.changes.iter().any(|change| change.vm.get() == 102));
+}

@@ -1,0 +1,135 @@
+//! Tests of memory modules, alone and together with the balloon.
+
+use super::levers::{hungry, memory};
+use super::*;
+use vm_autoscale_model::{LeverObstacle, MemoryMethod, Reason};
+
+#[test]
+fn above_the_balloons_ceiling_modules_go_on_in_sizes_of_the_ladder() {
+    let mut story = Story::with_vms([hungry(3700)]);
+    let plan = story.tick();
+    let change = &plan.changes[0];
+    assert_eq!((change.lever, change.from), (Lever::Dimm, memory(4096)));
+    assert!(
+        change.to.value() > 4096.0 && change.to.value() % 512.0 == 0.0,
+        "{change:?}"
+    );
+}
+
+#[test]
+fn below_its_ceiling_the_balloon_moves_first() {
+    let mut vm = hungry(3000);
+    vm.memory.balloon.actual = Reading::known(Mib(3072), NOW, Source::Qemu);
+    let plan = Story::with_vms([vm]).tick();
+    assert_eq!(
+        (plan.changes[0].lever, plan.changes[0].to),
+        (Lever::Balloon, memory(3584))
+    );
+}
+
+#[test]
+fn a_module_adds_to_all_memory_also_while_some_is_in_the_balloon() {
+    let mut vm = hungry(3000);
+    vm.memory.balloon.actual = Reading::known(Mib(3072), NOW, Source::Qemu);
+    let mut story = Story::with_vms([vm]);
+    story.profile().memory.method = MemoryMethod::Dimm;
+    let change = story.tick().changes.remove(0);
+    assert_eq!((change.lever, change.from), (Lever::Dimm, memory(4096)));
+    assert!(
+        change.to.value() >= 4608.0 && change.to.value() % 512.0 == 0.0,
+        "{change:?}"
+    );
+}
+
+#[test]
+fn a_growth_is_limited_so_that_its_page_structures_fit_the_available_guest_memory() {
+    let mut vm = hungry(4000);
+    vm.memory.need = memory_need(4050).map(|mut need| {
+        need.available = Some(Mib(46));
+        need
+    });
+    let change = Story::with_vms([vm]).tick().changes.remove(0);
+    // The page structures of 1.4 GiB need 23 of the 46 MiB.
+    assert_eq!(change.to, memory(4096 + 1024));
+}
+
+#[test]
+fn a_guest_gets_modules_as_soon_as_it_reports_its_need() {
+    let mut vm = hungry(3700);
+    vm.uptime = Reading::known(Duration::from_secs(10), NOW, Source::Proc);
+    let plan = Story::with_vms([vm.clone()]).tick();
+    assert_eq!(plan.changes[0].lever, Lever::Dimm);
+    vm.memory.need = Reading::unknown("the guest's balloon driver does not answer");
+    assert_eq!(Story::with_vms([vm]).tick().changes, []);
+}
+
+#[test]
+fn modules_are_unplugged_only_when_switched_on_several_in_a_call() {
+    let mut vm = hungry(1024);
+    vm.memory.balloon.device = false;
+    vm.memory.balloon.configured = Some(Mib::ZERO);
+    vm.can.balloon = Capability::blocked_by("no balloon");
+    let mut story = Story::with_vms([vm]);
+    (0..2500).for_each(|_| drop(story.step()));
+    assert!(matches!(
+        story.reason(101, Resource::Memory),
+        Reason::NoLever {
+            why: LeverObstacle::UnplugOff
+        }
+    ));
+    // The default setting is no problem, and the outlook promises no shrink.
+    let verdict = story.tick().verdicts.remove(1);
+    let problem = vm_autoscale_model::present::verdict_problem(&verdict, &story.settings.host);
+    assert_eq!((problem, verdict.outlook.unwrap().shrink), (None, None));
+    story.profile().memory.unplug = true;
+    let plan = story.tick();
+    assert_eq!(
+        (plan.changes[0].lever, plan.changes[0].to),
+        (Lever::Dimm, memory(1536))
+    );
+}
+
+#[test]
+fn memory_that_auto_ballooning_can_return_counts_towards_the_maximum() {
+    for (max, total) in [(4096, None), (4900, Some(memory(4608)))] {
+        let mut vm = hungry(2000);
+        let balloon = &mut vm.memory.balloon;
+        (balloon.configured, balloon.shares) = (Some(Mib(1024)), None);
+        balloon.actual = Reading::known(Mib(2048), NOW, Source::Qemu);
+        let mut story = Story::with_vms([vm]);
+        let limits = &mut story.profile().memory;
+        (limits.method, limits.min, limits.max) =
+            (MemoryMethod::Dimm, Some(Mib(4096)), Some(Mib(max)));
+        assert_eq!(story.tick().changes.first().map(|change| change.to), total);
+    }
+}
+
+#[test]
+fn a_pending_memory_stops_the_balloon_and_brings_no_modules() {
+    for need in [3000, 500] {
+        let mut vm = hungry(need);
+        vm.memory.balloon.most = Some(Mib(2048));
+        vm.memory.balloon.actual = Reading::known(Mib(3072), NOW, Source::Qemu);
+        let mut story = Story::with_vms([vm]);
+        (0..2500).for_each(|_| drop(story.step()));
+        assert_eq!(
+            story.reason(101, Resource::Memory),
+            LeverObstacle::PendingMemory(Mib(2048)).into()
+        );
+    }
+}
+
+#[test]
+fn the_outlook_promises_only_shrinks_by_whole_modules() {
+    // The VM has 4 GiB, and its last two modules have 1 GiB each.
+    for (need, expected) in [(3000, None), (2000, Some(memory(3072)))] {
+        let mut vm = hungry(need);
+        vm.memory.balloon.configured = None;
+        vm.can.sizes = [1024, 1536, 2048, 3072, 4096, 5120].map(Mib).into();
+        let mut story = Story::with_vms([vm]);
+        let own = &mut story.profile().memory;
+        (own.method, own.unplug) = (MemoryMethod::Dimm, true);
+        let outlook = story.tick().verdicts.remove(1).outlook.unwrap();
+        assert_eq!(outlook.shrink.map(|shrink| shrink.to), expected, "{need}");
+    }
+}

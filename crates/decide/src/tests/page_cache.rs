@@ -1,0 +1,171 @@
+//! Tests of guests that depend on their page cache.
+
+use super::room::{holding, leave, nearly_full};
+use super::*;
+use vm_autoscale_model::PolicyKind;
+
+/// A VM with `has` GiB that needs 1000 MiB and reads heavily from its disks. Its owner configured 8 GiB.
+pub(super) fn reading(id: u32, has: u64) -> VmView {
+    let mut vm = holding(id, Mib::gib(has), 1000);
+    (vm.owner_settings.memory, vm.owner_settings.balloon) = (Mib::gib(8), None);
+    vm.memory.cache_misses = Some(Mib(40));
+    vm
+}
+
+/// The new memory sizes within the next `minutes`, in MiB.
+fn sizes(story: &mut Story, minutes: u64) -> Vec<f64> {
+    let ticks = 0..minutes * 60 / TICK.as_secs();
+    let changes = ticks.flat_map(|_| story.step().changes);
+    let of_memory = changes.filter(|change| change.lever == Lever::Balloon);
+    of_memory.map(|change| change.to.value()).collect()
+}
+
+const NO_CHANGE: [f64; 0] = [];
+
+#[test]
+fn with_every_policy_a_cache_grows_by_half_up_to_the_owners_size_and_stays() {
+    for policy in [
+        PolicyKind::Adaptive,
+        PolicyKind::Threshold,
+        PolicyKind::Command,
+    ] {
+        let mut story = Story::with_vms([reading(101, 4)]);
+        story.profile().policy = policy;
+        assert_eq!(sizes(&mut story, 300), [6144.0, 8192.0], "{policy}");
+    }
+}
+
+#[test]
+fn a_cache_gets_no_memory_that_the_agent_has_not_taken() {
+    let cases: [fn(&mut VmView); 3] = [
+        |vm| vm.owner_settings.memory = Mib::gib(4),
+        |vm| (vm.owner_settings.balloon, vm.owner_settings.shares) = (Some(Mib::gib(4)), Some(0)),
+        |vm| vm.memory.balloon.shares = None,
+    ];
+    for configure in cases {
+        let mut story = Story::with_vms([reading(101, 4)]);
+        configure(story.vm(101));
+        assert_eq!(sizes(&mut story, 300), NO_CHANGE);
+    }
+    let mut above = Story::with_vms([reading(101, 12)]);
+    assert_eq!(sizes(&mut above, 300).last(), Some(&8192.0));
+}
+
+#[test]
+fn a_cache_stays_for_three_hours_after_its_reads_and_for_a_day_if_a_shrink_caused_them() {
+    let mut story = Story::with_vms([reading(101, 8)]);
+    sizes(&mut story, 240);
+    story.vm(101).memory.cache_misses = Some(Mib(1));
+    let reason = story.reason(101, Resource::Memory);
+    assert!(matches!(reason, Reason::KeepsCache { .. }), "{reason:?}");
+    let rule = vm_autoscale_model::present::cache_rule(&reason).unwrap();
+    assert!(
+        rule.contains("for three hours") && rule.contains("for a day"),
+        "{rule}"
+    );
+    assert_eq!(sizes(&mut story, 179), NO_CHANGE);
+    assert_ne!(sizes(&mut story, 2), NO_CHANGE);
+
+    story.vm(101).memory.cache_misses = Some(Mib(40));
+    assert_eq!(sizes(&mut story, 2).last(), Some(&8192.0));
+    story.vm(101).memory.cache_misses = None;
+    assert_eq!(sizes(&mut story, 24 * 60 - 1), NO_CHANGE);
+    assert_ne!(sizes(&mut story, 2), NO_CHANGE);
+}
+
+#[test]
+fn caches_get_only_spare_memory_and_take_none_from_other_guests() {
+    let calm = holding(103, Mib::gib(10), 1000);
+    let mut story = nearly_full([reading(101, 4), reading(102, 4), calm], Mib::gib(2));
+    assert_eq!(sizes(&mut story, 30), NO_CHANGE);
+    assert_eq!(story.reason(101, Resource::Memory), Reason::NoRoomForCache);
+    leave(&mut story, 5000);
+    let changes = story.step().changes;
+    let grown = changes
+        .iter()
+        .filter(|change| change.lever == Lever::Balloon);
+    let grown: Vec<f64> = grown.map(|change| change.to.value()).collect();
+    assert_eq!(grown, [6144.0]);
+}
+
+#[test]
+fn a_need_is_served_before_a_cache_of_the_same_tick() {
+    let needy = holding(102, Mib::gib(8), 8190);
+    let mut story = nearly_full([reading(101, 4), needy], Mib(5000));
+    let changes = story.step().changes;
+    let changes: Vec<_> = changes.iter().map(|c| (c.vm.get(), c.to.value())).collect();
+    assert_eq!(changes, [(102, 12_288.0)]);
+}
+
+#[test]
+fn a_cache_leaves_a_reserve_on_the_numa_nodes_of_its_vm() {
+    let mut story = Story::with_vms([reading(101, 4)]);
+    story.vm(101).memory.bound_free = Some(Reading::known(Mib(2200), NOW, Source::Proc));
+    assert_eq!(story.reason(101, Resource::Memory), Reason::NoRoomForCache);
+}
+
+#[test]
+fn a_node_above_its_limits_keeps_no_cache() {
+    let mut story = Story::with_vms([reading(101, 8)]);
+    assert_eq!(sizes(&mut story, 240), NO_CHANGE);
+    story.snapshot.host.memory_available =
+        Reading::known(Mib::gib(1), story.snapshot.at, Source::Proc);
+    assert_eq!(sizes(&mut story, 1).first(), Some(&6144.0));
+}
+
+#[test]
+fn a_cache_that_has_just_grown_gives_way_to_the_need_of_another_guest() {
+    let mut story = nearly_full([reading(101, 6)], Mib(100));
+    story.profile().cooldown.down = Duration::from_secs(300);
+    assert_eq!(sizes(&mut story, 240), NO_CHANGE);
+    leave(&mut story, 5000);
+    assert_eq!(sizes(&mut story, 1), [8192.0]);
+
+    story.vm(101).memory.resident = Reading::known(Mib::gib(8), story.snapshot.at, Source::Cgroup);
+    leave(&mut story, 10);
+    let needy = holding(102, Mib::gib(2), 1900);
+    story.snapshot.vms.insert(needy.id, needy);
+    story.snapshot = later(story.snapshot, TICK);
+    let reason = story.reason(101, Resource::Memory);
+    assert!(matches!(reason, Reason::GivesWay { .. }), "{reason:?}");
+}
+
+#[test]
+fn a_balloon_of_zero_is_no_limit_for_the_cache() {
+    let mut vm = reading(101, 4);
+    (vm.owner_settings.balloon, vm.owner_settings.shares) = (Some(Mib::ZERO), Some(0));
+    let mut story = Story::with_vms([vm]);
+    assert_eq!(sizes(&mut story, 10).last(), Some(&8192.0));
+}
+
+#[test]
+fn the_last_allowed_growth_of_a_cache_also_gets_only_spare_memory() {
+    let mut story = nearly_full([reading(101, 2)], Mib::gib(8));
+    let own = story.profile();
+    own.changes.per_day = Some(2);
+    assert_eq!(story.step().changes.len(), 1);
+    leave(&mut story, 1024);
+    assert_eq!(sizes(&mut story, 10), NO_CHANGE);
+    assert_eq!(story.reason(101, Resource::Memory), Reason::NoRoomForCache);
+}
+
+#[test]
+fn a_vm_above_its_owners_size_shrinks_only_to_that_size_while_it_keeps_its_cache() {
+    let mut story = Story::with_vms([reading(101, 10)]);
+    assert_eq!(sizes(&mut story, 300), [8192.0]);
+}
+
+#[test]
+fn a_growth_for_the_need_is_not_treated_as_a_growth_for_the_cache() {
+    let mut story = Story::with_vms([reading(101, 4)]);
+    story.vm(101).memory.need = memory_need(3800);
+    let reason = story.reason(101, Resource::Memory);
+    assert!(matches!(reason, Reason::NeedsMore { .. }), "{reason}");
+}
+
+#[test]
+fn a_cache_at_the_maximum_asks_for_no_more() {
+    let mut story = Story::with_vms([reading(101, 4)]);
+    story.profile().memory.max = Some(Mib::gib(4));
+    assert_eq!(story.reason(101, Resource::Memory), Reason::Fits);
+}

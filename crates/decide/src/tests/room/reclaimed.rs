@@ -1,0 +1,127 @@
+//! Tests that guests give way only if that frees room, and then quickly.
+
+use super::*;
+use vm_autoscale_fixture as fixture;
+use vm_autoscale_model::{Capabilities, Change, ContainerView, RunningChange};
+
+/// VM 102 has 16 GiB, occupies `resident` of them and has needed little for eleven minutes. Now VM 101 needs more.
+fn calm_and_needy(resident: Mib) -> Story {
+    let mut calm = holding(102, Mib::gib(16), 1000);
+    calm.memory.resident = Reading::known(resident, NOW, Source::Cgroup);
+    let mut story = nearly_full([calm, holding(101, Mib::gib(2), 1400)], Mib::ZERO);
+    let own = story.profile();
+    own.cooldown.down = Duration::from_secs(300);
+    assert_eq!(given_way(&mut story, 660), []);
+    story.vm(101).memory.need = memory_need(1900);
+    story.snapshot = later(story.snapshot, TICK);
+    story
+}
+
+/// The changes by which guests give way in the next `seconds`.
+fn given_way(story: &mut Story, seconds: u64) -> Vec<Change> {
+    let changes = (0..seconds / TICK.as_secs()).flat_map(|_| story.step().changes);
+    changes
+        .filter(|change| matches!(change.reason, Reason::GivesWay { .. }))
+        .collect()
+}
+
+#[test]
+fn a_vm_gives_way_in_quick_steps_if_one_step_frees_too_little() {
+    let mut story = calm_and_needy(Mib::gib(9));
+    // The 7 GiB that VM 102 does not occupy are promised beyond the room of the node.
+    leave(&mut story, 2000);
+    let steps = given_way(&mut story, 30);
+    assert_eq!(steps.len(), 2, "{steps:?}");
+    assert_eq!(story.vm(101).memory.balloon.actual.get(), Some(Mib(2560)));
+    let says_need =
+        matches!(steps[0].reason, Reason::GivesWay { enough } if enough.value() <= 4096.0);
+    assert!(says_need, "{steps:?}");
+}
+
+#[test]
+fn only_occupied_memory_is_taken_if_the_usage_of_the_node_is_the_limit() {
+    for (resident, gives_way) in [(Mib::gib(1), false), (Mib::gib(16), true)] {
+        let mut story = calm_and_needy(resident);
+        story.settings.host.memory_overcommit = None;
+        assert_eq!(
+            !given_way(&mut story, 30).is_empty(),
+            gives_way,
+            "{resident}"
+        );
+    }
+}
+
+#[test]
+fn a_vm_gives_up_unoccupied_memory_in_full_steps_on_its_way_to_occupied_memory() {
+    let mut story = calm_and_needy(Mib::gib(8));
+    story.settings.host.memory_overcommit = None;
+    let steps = given_way(&mut story, 60);
+    let frees_room = |step: &Change| step.to.value() < 8192.0;
+    assert_eq!(steps.iter().position(frees_room), Some(2), "{steps:?}");
+}
+
+#[test]
+fn of_two_vms_with_unoccupied_memory_only_one_begins_to_give_way() {
+    let mut story = calm_and_needy(Mib::gib(8));
+    story.settings.host.memory_overcommit = None;
+    let twin = VmView {
+        id: vm(103).id,
+        ..story.vm(102).clone()
+    };
+    story.snapshot.vms.insert(twin.id, twin);
+    for (need, seconds, changes) in [(1400, 660, 0), (1900, 5, 1)] {
+        story.vm(101).memory.need = memory_need(need);
+        story.snapshot = later(story.snapshot, TICK);
+        assert_eq!(given_way(&mut story, seconds).len(), changes);
+    }
+}
+
+/// A container with a CPU limit of `limit` cores that uses `used` of them.
+fn container(id: u32, limit: u32, used: f64) -> VmView {
+    let mut container = vm(id);
+    container.can = Capabilities::none("it is a container");
+    container.can.container = [(
+        Lever::Quota,
+        fixture::now(Amount::vcpus(1), Amount::vcpus(8)),
+    )]
+    .into();
+    container.container = Some(ContainerView {
+        squeezed: None,
+        keeps_memory: None,
+        growth_room: Mib::ZERO,
+    });
+    container.cpu.vcpus = Reading::known(8, NOW, Source::Cgroup);
+    container.cpu.limit = Reading::known(Some(Cores::whole(limit)), NOW, Source::Cgroup);
+    container.cpu.usage = cpu_usage(used);
+    container
+}
+
+#[test]
+fn cpu_overcommit_neither_limits_a_container_nor_takes_from_one() {
+    let mut busy = vm(101);
+    busy.cpu = container(101, 2, 2.0).cpu;
+    let mut story = Story::with_vms([busy, container(201, 1, 1.0), container(202, 6, 0.1)]);
+    story.profile().cpu.method = CpuMethod::Cpulimit;
+    story.settings.host.cpu_overcommit = Some(Ratio::hundredths(10));
+    for _ in 0..150 {
+        story.snapshot = later(story.snapshot, TICK);
+        let plan = story.tick();
+        let changed: Vec<u32> = plan.changes.iter().map(|change| change.vm.get()).collect();
+        assert_eq!(changed, [201], "{:?}", plan.verdicts);
+    }
+}
+
+#[test]
+fn the_running_growth_of_a_container_does_not_count_for_cpu_overcommit() {
+    let (mut busy, mut growing) = (vm(101), container(201, 2, 2.0));
+    busy.cpu.usage = wants_four();
+    growing.running_changes = vec![RunningChange {
+        lever: Lever::Quota,
+        from: Amount::vcpus(2),
+        to: Amount::vcpus(8),
+    }];
+    let mut story = Story::with_vms([busy, growing]);
+    // VMs may have four vCPUs in all.
+    story.settings.host.cpu_overcommit = Some(Ratio::hundredths(25));
+    assert_eq!(granted(&mut story), [101]);
+}

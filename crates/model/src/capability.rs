@@ -1,0 +1,148 @@
+//! The capabilities of each lever of a running guest, and the settings that would extend them.
+
+use crate::CapabilityCause;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Amount, Cores, Lever, Mib};
+
+/// The capability of one lever of one guest, from the state of the running guest.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "can", rename_all = "snake_case")]
+pub enum Capability {
+    /// The lever moves while the guest runs.
+    Now {
+        /// The smallest size.
+        least: Amount,
+        /// The largest size.
+        most: Amount,
+        /// Whether the lever can also shrink. Some guests release nothing.
+        shrinks: bool,
+    },
+    /// The lever moves after these settings are made and the guest was powered off and on.
+    AfterPowerCycle {
+        /// The reason why the lever does not move now.
+        why: CapabilityCause,
+        /// The settings to make.
+        set: Vec<Setting>,
+    },
+    /// The lever does not move, and a power cycle does not change that.
+    No {
+        /// The reason.
+        why: CapabilityCause,
+    },
+}
+
+/// Whether a VM starts with the settings that it has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Start {
+    /// No rule prevents the start.
+    #[default]
+    Starts,
+    /// The VM starts only with the advised options.
+    NeedsRepair,
+    /// The VM does not start, and no option is advised.
+    Refused,
+    /// QEMU can refuse the start, and no option is advised.
+    Unknown,
+}
+
+impl Capability {
+    /// A lever that does not move because of `why`.
+    pub fn blocked_by(why: impl Into<CapabilityCause>) -> Self {
+        Self::No { why: why.into() }
+    }
+
+    /// The reason why the lever does not move now; `None` if it moves.
+    pub fn obstacle(&self) -> Option<&CapabilityCause> {
+        match self {
+            Self::Now { .. } => None,
+            Self::AfterPowerCycle { why, .. } | Self::No { why } => Some(why),
+        }
+    }
+
+    /// Whether the lever can shrink now.
+    pub fn shrinks(&self) -> bool {
+        matches!(self, Self::Now { shrinks: true, .. })
+    }
+}
+
+/// An option of a VM and the value that it should have.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Setting {
+    /// The option.
+    pub option: String,
+    /// The value of the option.
+    pub value: String,
+}
+
+impl Setting {
+    /// `option` with `value`.
+    pub fn new(option: &str, value: impl fmt::Display) -> Self {
+        Self {
+            option: option.to_owned(),
+            value: value.to_string(),
+        }
+    }
+}
+
+/// The capabilities of all levers of one guest.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Capabilities {
+    /// vCPUs, by hot-plug.
+    pub vcpus: Capability,
+    /// The CPU limit.
+    pub cpulimit: Capability,
+    /// The balloon.
+    pub balloon: Capability,
+    /// Memory modules, by hot-plug.
+    pub dimm: Capability,
+    /// The levers of a container. Empty for a VM.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub container: BTreeMap<Lever, Capability>,
+    /// The memory sizes that modules can reach, in ascending order. Empty if modules cannot be plugged.
+    pub sizes: Arc<[Mib]>,
+    /// Differences between the configuration and the running guest, as sentences. The running guest is right.
+    pub disagreements: Vec<String>,
+}
+
+impl Capabilities {
+    /// The levers of the guest's kind with their capabilities.
+    pub fn levers(&self) -> Vec<(Lever, &Capability)> {
+        if !self.container.is_empty() {
+            return self.container.iter().map(|(l, can)| (*l, can)).collect();
+        }
+        vec![
+            (Lever::Vcpus, &self.vcpus),
+            (Lever::Cpulimit, &self.cpulimit),
+            (Lever::Balloon, &self.balloon),
+            (Lever::Dimm, &self.dimm),
+        ]
+    }
+
+    /// The capabilities of a guest whose levers are unknown because of `why`.
+    pub fn none(why: impl Into<CapabilityCause>) -> Self {
+        let blocked = Capability::blocked_by(why);
+        let no = || blocked.clone();
+        Self {
+            vcpus: no(),
+            cpulimit: no(),
+            balloon: no(),
+            dimm: no(),
+            container: BTreeMap::new(),
+            sizes: Arc::default(),
+            disagreements: Vec::new(),
+        }
+    }
+}
+
+impl Amount {
+    /// Whole vCPUs.
+    pub fn vcpus(count: u32) -> Self {
+        Self::Cpu(Cores::whole(count))
+    }
+}

@@ -1,0 +1,166 @@
+//! The details of a [`Reason`](super::Reason). `present::cause` contains their texts.
+//!
+//! The variant `Text` of an enum is a bare string in JSON. It also takes the sentences in files of earlier versions.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Amount, CapabilityCause, Lever, Mib, Reason};
+
+/// The limit that cuts a growth short.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum GrowthLimit {
+    /// The maximum of the admin.
+    Maximum(Amount),
+    /// The ceiling in QEMU.
+    Ceiling(Amount),
+    /// The room of the node.
+    Node,
+    /// The limit as an earlier version stored it.
+    #[serde(untagged)]
+    Text(String),
+}
+
+/// The way in which a policy program fails to answer.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NoAnswer {
+    /// The program has never answered.
+    NotYet,
+    /// The last answer is too old.
+    Silent {
+        /// The age of the answer.
+        seconds: u64,
+    },
+    /// The error of the program. The text continues a sentence that begins with the program.
+    #[serde(untagged)]
+    Text(String),
+}
+
+/// The period of a cap on changes, or of a budget.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Per {
+    /// An hour.
+    Hour,
+    /// A day.
+    Day,
+    /// A month.
+    Month,
+}
+
+/// The unit of a budget.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BudgetUnit {
+    /// The unit for CPU.
+    #[serde(rename = "core-hour")]
+    CoreHour,
+    /// The unit for memory.
+    #[serde(rename = "GiB-hour")]
+    GibHour,
+}
+
+/// A value that a decision needs and does not have. Each `String` is the error of the reader.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Missing {
+    /// The last reading is too old.
+    Stale {
+        /// The age of the reading.
+        seconds: u64,
+    },
+    /// The guest does not report its page cache.
+    PageCache,
+    /// The guest has not reported whether its memory modules are online.
+    OnlineModules,
+    /// The memory that the VM occupies on the node.
+    Occupied(String),
+    /// The free memory of the NUMA nodes to which the VM is bound.
+    MemoryNodes(String),
+    /// The CPU usage of the node.
+    NodeCpu(String),
+    /// The available memory of the node.
+    NodeMemory(String),
+    /// The allocation of the VMs that are not managed.
+    Unselected(String),
+    /// The free resources of the other nodes.
+    OtherNodes(String),
+    /// The quorum of the cluster.
+    Quorum(String),
+    /// A reading of the guest; the error names the value.
+    #[serde(untagged)]
+    Text(String),
+}
+
+/// The obstacle that keeps a lever from moving.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LeverObstacle {
+    /// The guest does not have this lever.
+    Absent(Lever),
+    /// `memory.method` names a lever of VMs, and the guest is a container.
+    MethodOfVms,
+    /// The guest cannot use more CPUs than this CPU limit.
+    Cpulimit(Amount),
+    /// `memory.unplug` is off.
+    UnplugOff,
+    /// The guest does not release vCPUs.
+    KeepsVcpus,
+    /// The guest does not release memory modules.
+    KeepsModules,
+    /// The guest has not brought this much of its plugged memory online.
+    Offline(Mib),
+    /// The balloon has `shares: 0`, so it gives memory back in place of the modules.
+    OwnedBalloon,
+    /// The lever belongs to the method that the guest had before, so it only grows.
+    PreviousMethod,
+    /// Another module would exceed the maximum, together with the memory in the balloon.
+    MemoryInBalloon,
+    /// Fewer modules would be less than this `balloon`, the minimum of auto-ballooning.
+    BalloonMinimum(Mib),
+    /// This `memory` waits for a power cycle, and limits the balloon.
+    PendingMemory(Mib),
+    /// `balloon` equals `memory`, and the agent cannot delete it because another value waits for a power cycle.
+    PendingBalloon,
+    /// The obstacle that the reader of the guest found, as in its [`Capability`](super::Capability).
+    #[serde(untagged)]
+    Incapable(CapabilityCause),
+}
+
+impl From<LeverObstacle> for Reason {
+    fn from(why: LeverObstacle) -> Self {
+        Self::NoLever { why }
+    }
+}
+
+/// The setting that allows only one size.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FixedBy {
+    /// `cpu.method` is off.
+    CpuOff,
+    /// `memory.method` is off.
+    MemoryOff,
+    /// The VM has one core, and its maximum is one core.
+    OneCore,
+    /// The setting as an earlier version stored it.
+    #[serde(untagged)]
+    Text(String),
+}
+
+/// The missing part of the handover of a guest to this agent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum HandOverGap {
+    /// The agent has not read the shared data of the guest.
+    NotRead,
+    /// The agent is reading the shared data of the guest.
+    BeingRead,
+    /// The agent has not stored the last change of the guest.
+    NotStored,
+    /// A change that began before the agent started still runs.
+    EarlierChange,
+    /// The error of an access to the shared data.
+    #[serde(untagged)]
+    Text(String),
+}

@@ -1,0 +1,300 @@
+//! The commands that a person can give to the agent, and their results.
+
+use std::fmt;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Amount, Cores, Mib, Moment, RequestedLimits, Resource, VmId, sanitize};
+
+/// The longest reason that a user can give with a command, in characters.
+pub const REASON_MAX: usize = 200;
+
+/// The user or program that sent a command.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub enum Actor {
+    /// The agent itself.
+    Agent,
+    /// The root user of the node, as Proxmox VE writes it.
+    Root,
+    /// A user or an API token of Proxmox VE: `alice@pve`, `alice@pve!ci`.
+    Pve(String),
+    /// A hook of the configuration, by its name.
+    Hook(String),
+}
+
+impl From<String> for Actor {
+    fn from(name: String) -> Self {
+        match name.as_str() {
+            "vm-autoscale" => Self::Agent,
+            "root@pam" => Self::Root,
+            // The name of a user of Proxmox VE has no space.
+            _ => match name.strip_prefix("hook ") {
+                Some(hook) => Self::Hook(sanitize(hook, 100)),
+                None => Self::Pve(sanitize(&name, 100)),
+            },
+        }
+    }
+}
+
+impl From<Actor> for String {
+    fn from(actor: Actor) -> Self {
+        actor.to_string()
+    }
+}
+
+impl fmt::Display for Actor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Agent => f.pad("vm-autoscale"),
+            Self::Root => f.pad("root@pam"),
+            Self::Pve(name) => f.pad(name),
+            Self::Hook(name) => f.pad(&format!("hook {name}")),
+        }
+    }
+}
+
+/// The scope of a pause.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[derive(strum::Display)]
+#[strum(serialize_all = "lowercase")]
+pub enum PauseScope {
+    /// The VMs of this node.
+    Node,
+    /// The VMs of every node of the cluster.
+    Cluster,
+}
+
+/// A recommendation as the caller of `apply` has read it.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct ExpectedChange {
+    /// The allocation before the change.
+    pub from: Amount,
+    /// The allocation after the change.
+    pub to: Amount,
+}
+
+/// A command to the agent.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "command", rename_all = "snake_case")]
+pub enum Command {
+    /// Change no VM until `resume`.
+    Pause {
+        /// The scope.
+        scope: PauseScope,
+        /// The reason of the admin; may be empty.
+        reason: String,
+    },
+    /// End the pause.
+    Resume {
+        /// The scope.
+        scope: PauseScope,
+    },
+    /// Read the configuration again.
+    Reload,
+    /// Replace the configuration of the cluster.
+    Configure {
+        /// The new configuration. It is not stored in any record.
+        #[serde(skip)]
+        text: String,
+        /// The SHA-256 of the configuration that the caller read; `None` if there was none.
+        digest: Option<String>,
+    },
+    /// Make the recommended changes of a VM whose mode is not `auto`.
+    Apply {
+        /// The VM.
+        vmid: VmId,
+        /// Only this resource.
+        resource: Option<Resource>,
+        /// The changes that the caller has read. The agent makes no other changes.
+        expect: Vec<ExpectedChange>,
+    },
+    /// Opt a VM in by adding a tag.
+    Manage {
+        /// The VM.
+        vmid: VmId,
+        /// The profile for the VM, if one is given.
+        profile: Option<String>,
+    },
+    /// Prepare a VM for larger sizes: hot-plug, NUMA, a higher ceiling.
+    Prepare {
+        /// The VM.
+        vmid: VmId,
+        /// Only show the settings.
+        dry_run: bool,
+    },
+    /// Restore the VM's own settings and stop managing the VM.
+    Release {
+        /// The VM.
+        vmid: VmId,
+    },
+    /// Cancel a release that is not finished.
+    CancelRelease {
+        /// The VM.
+        vmid: VmId,
+    },
+    /// Ask the agent of a VM's node to release the VM. The request waits for an agent that does not run.
+    OrderRelease {
+        /// The VM, on any node.
+        vmid: VmId,
+    },
+    /// Give a VM at least a certain size for a limited time.
+    Hint {
+        /// The VM.
+        vmid: VmId,
+        /// The smallest size of one or both resources.
+        at_least: Vec<Amount>,
+        /// The duration.
+        #[serde(with = "crate::seconds")]
+        lasts: Duration,
+        /// The expected event; may be empty.
+        reason: String,
+        /// See [`Hint::name`](super::Hint).
+        #[serde(default)]
+        name: String,
+    },
+    /// Withdraw hints before they end.
+    Withdraw {
+        /// The VM.
+        vmid: VmId,
+        /// Only hints for this resource.
+        resource: Option<Resource>,
+        /// Only hints with this name.
+        name: Option<String>,
+        /// Only hints of this user.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        by: Option<Actor>,
+    },
+    /// Set limits for a guest, in place of earlier ones for the same resource.
+    Limit {
+        /// The guest.
+        vmid: VmId,
+        /// The limits in cores.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        cpu: Option<RequestedLimits<Cores>>,
+        /// The limits in MiB.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        memory: Option<RequestedLimits<Mib>>,
+        /// The end of the limits; `None` if they have no end.
+        until: Option<Moment>,
+    },
+    /// Remove the limits that users set.
+    Unlimit {
+        /// The guest.
+        vmid: VmId,
+        /// Only the limits of this resource.
+        resource: Option<Resource>,
+    },
+}
+
+impl Command {
+    /// The VM of the command; `None` if the command concerns no single VM.
+    pub fn vm(&self) -> Option<VmId> {
+        match self {
+            Self::Apply { vmid, .. }
+            | Self::Manage { vmid, .. }
+            | Self::Prepare { vmid, .. }
+            | Self::Release { vmid }
+            | Self::CancelRelease { vmid }
+            | Self::OrderRelease { vmid }
+            | Self::Hint { vmid, .. }
+            | Self::Withdraw { vmid, .. }
+            | Self::Limit { vmid, .. }
+            | Self::Unlimit { vmid, .. } => Some(*vmid),
+            Self::Pause { .. } | Self::Resume { .. } | Self::Reload | Self::Configure { .. } => {
+                None
+            }
+        }
+    }
+
+    /// The name of the command: `pause`, `cluster pause`, `apply`.
+    pub fn name(&self) -> &'static str {
+        use PauseScope::{Cluster, Node};
+        match self {
+            Self::Pause { scope: Node, .. } => "pause",
+            Self::Pause { scope: Cluster, .. } => "cluster pause",
+            Self::Resume { scope: Node } => "resume",
+            Self::Resume { scope: Cluster } => "cluster resume",
+            Self::Reload => "reload",
+            Self::Configure { .. } => "configure",
+            Self::Apply { .. } => "apply",
+            Self::Manage { .. } => "manage",
+            Self::Prepare { .. } => "prepare",
+            Self::Release { .. } => "release",
+            Self::CancelRelease { .. } => "cancel release",
+            Self::OrderRelease { .. } => "request release",
+            Self::Hint { .. } => "hint",
+            Self::Withdraw { .. } => "withdraw hint",
+            Self::Limit { .. } => "set limits",
+            Self::Unlimit { .. } => "remove limits",
+        }
+    }
+}
+
+/// The result of a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[derive(strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
+pub enum CommandOutcome {
+    /// The command was carried out.
+    Done,
+    /// The command is not finished. The agent tries again.
+    Waiting,
+    /// The agent refused the command and changed nothing.
+    Refused,
+    /// The agent tried to carry out the command and failed.
+    Failed,
+}
+
+impl CommandOutcome {
+    /// The name of the result, also in the journal field `OUTCOME`.
+    pub fn word(self) -> &'static str {
+        self.into()
+    }
+}
+
+/// A command and its result, for the journal and the history.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct CommandRecord {
+    /// The command's number, unique on the node.
+    pub id: u64,
+    /// The user that gave the command.
+    pub by: Actor,
+    /// The command.
+    pub order: Command,
+    /// The result.
+    pub outcome: CommandOutcome,
+    /// The changes, or the reason for the failure; may be empty.
+    pub detail: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_reads_back_from_its_json_form() {
+        let record = CommandRecord {
+            id: 7,
+            by: Actor::Root,
+            order: Command::Apply {
+                vmid: "101".parse().unwrap(),
+                resource: Some(Resource::Cpu),
+                expect: vec![ExpectedChange {
+                    from: Resource::Cpu.amount(1.0),
+                    to: Resource::Cpu.amount(4.0),
+                }],
+            },
+            outcome: CommandOutcome::Done,
+            detail: String::new(),
+        };
+        let json = serde_json::to_string(&record).unwrap();
+        assert_eq!(
+            serde_json::from_str::<CommandRecord>(&json).unwrap(),
+            record
+        );
+    }
+}

@@ -1,0 +1,106 @@
+//! The types that pass between the crates: identifiers, quantities with units, guests, snapshots, settings, plans,
+//! reasons, outcomes and events.
+//!
+//! Quantities have their unit in the type. A failed reading is [`Reading::Unknown`], never zero. This crate does not
+//! know the commands of Proxmox VE, imports no other crate and has no I/O.
+
+mod amount;
+mod capability;
+mod capability_cause;
+mod cause;
+mod cluster;
+mod cluster_warning;
+mod command;
+mod event;
+mod figures;
+mod format;
+mod guest_kind;
+mod hint;
+mod hook;
+mod ids;
+mod learned_state;
+mod ledger;
+mod lever;
+mod lever_state;
+mod limits;
+mod moment;
+mod mutex;
+mod outcome;
+mod outcome_cause;
+mod outlook;
+mod owner;
+mod peak;
+mod plan;
+pub mod present;
+mod problem;
+mod program;
+mod quantity;
+mod reading;
+mod reason;
+mod release_warning;
+mod schedule;
+pub mod seconds;
+mod select;
+mod settings;
+mod size;
+mod snapshot;
+mod topic;
+mod user_settings;
+
+pub use amount::{Amount, Resource, memory_margin};
+pub use capability::{Capabilities, Capability, Setting, Start};
+pub use capability_cause::CapabilityCause;
+pub use cause::{
+    BudgetUnit, FixedBy, GrowthLimit, HandOverGap, LeverObstacle, Missing, NoAnswer, Per,
+};
+pub use cluster::{ClusterFindings, VmPresence};
+pub use cluster_warning::ClusterWarning;
+pub use command::{
+    Actor, Command, CommandOutcome, CommandRecord, ExpectedChange, PauseScope, REASON_MAX,
+};
+pub use event::{Day, Event, EventKind, Severity, VmRef};
+pub use figures::{
+    Ages, Boundary, Failures, Figures, Slots, TICK_LIMITS, TickTimes, UnresponsiveParts,
+};
+pub use format::{DecodeError, Format, Stored, UnknownFormat};
+pub use guest_kind::GuestKind;
+pub use hint::{Hint, LONGEST_HINT, REMEMBERED, RequestKey};
+pub use hook::Hook;
+pub use ids::{InvalidId, NodeName, VmId, VmName, sanitize, with_causes};
+pub use learned_state::LearnedState;
+pub use ledger::{
+    Budget, BudgetUse, Consumption, Hours, LedgerSettings, Period, PeriodConsumption, Price, Prices,
+};
+pub use lever::{Lever, QEMU_THREADS};
+pub use lever_state::{LeverState, Stops};
+pub use limits::Limits;
+pub use moment::{Moment, milliseconds};
+pub use mutex::lock;
+pub use outcome::{ChangeResult, Outcome};
+pub use outcome_cause::{OutcomeCause, PendingOption};
+pub use outlook::{NextShrink, Outlook};
+pub use owner::{OwnerSettings, SizeOption, SizeValue};
+pub use peak::KnownPeak;
+pub use plan::{ByHand, Change, HeldByHand, OpenWindow, Plan, Verdict};
+pub use problem::{Problem, ProblemEnd};
+pub use program::{Argv, ProgramAnswer, ProgramQuestion, command_line};
+pub use quantity::{Cores, Mib, Percent, QuantityError, Ratio};
+pub use reading::{LONGEST_GAP, Reading, Source};
+pub use reason::{Reason, RecentNeed};
+pub use release_warning::ReleaseWarning;
+pub use schedule::{CurrentSettings, Days, Overrides, TimeOfDay, Window, Zone};
+pub use select::{Candidate, Membership, Select, TrustTags, VmPattern};
+pub use settings::{
+    Budgets, Caps, Cooldown, CpuMethod, CpuSettings, Damping, FailoverFit, HostLimits,
+    MOST_CHANGES, MemoryMethod, MemorySettings, MetricsSettings, Mode, PolicyKind, Rate,
+    ResourceSettings, Selection, Settings, VmEntry, VmSettings,
+};
+pub use size::Size;
+pub use snapshot::{
+    Balloon, ClusterView, ContainerView, CpuSample, CpuUsage, CpuView, Hold, HostView, MemoryNeed,
+    MemoryView, OtherNode, Pause, Power, RunningChange, Snapshot, Unselected, VmView,
+};
+pub use topic::Topic;
+pub use user_settings::{
+    Allow, AllowedLimits, RequestedLimits, Span, UserLimit, UserLimits, UserSettings,
+};

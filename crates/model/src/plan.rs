@@ -1,0 +1,179 @@
+//! The result of a decision: the changes, and a verdict for every managed guest and resource.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Allow, Amount, Lever, Mib, Moment, Reading, Resource, SizeOption, SizeValue, VmId, VmName,
+};
+
+use super::{GrowthLimit, KnownPeak, Outlook, ProgramQuestion, Reason, Size};
+
+/// The changes and verdicts of one tick.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct Plan {
+    /// The time of the decision.
+    pub at: Moment,
+    /// The changes in the order in which they start.
+    pub changes: Vec<Change>,
+    /// The changes that wait for `apply`. As in `changes`, the sizes are positions of the lever, not allocations.
+    #[serde(skip)]
+    pub recommended: Vec<Change>,
+    /// The growths of guests that are short. They can use the reserved slot.
+    pub urgent: BTreeSet<(VmId, Resource)>,
+    /// The options that people changed by hand, with the time for which the agent keeps them. Each edit appears once.
+    pub by_hand: Vec<HeldByHand>,
+    /// The memory that guests of the node may use but do not occupy yet.
+    pub memory_promised: Mib,
+    /// One verdict for every managed guest and resource, also without a change, in the order of both.
+    pub verdicts: Vec<Verdict>,
+    /// The questions to policy programs. The next decision uses the answers.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub questions: Vec<ProgramQuestion>,
+}
+
+impl Plan {
+    /// Whether `change` is the growth of a guest that is short.
+    pub fn is_urgent(&self, change: &Change) -> bool {
+        self.urgent.contains(&(change.vm, change.lever.resource()))
+    }
+
+    /// Marks `change` as not started in this tick because of `why`.
+    pub fn postpone(&mut self, change: &Change, why: Reason) {
+        let place = self.verdict_index(change.vm, change.lever.resource());
+        if let Some(verdict) = place.and_then(|place| self.verdicts.get_mut(place)) {
+            verdict.target = None;
+            verdict.reason = why;
+        }
+    }
+
+    /// The verdict of `resource` of `vm`.
+    pub fn verdict(&self, vm: VmId, resource: Resource) -> Option<&Verdict> {
+        self.verdicts.get(self.verdict_index(vm, resource)?)
+    }
+
+    fn verdict_index(&self, vm: VmId, resource: Resource) -> Option<usize> {
+        let key = |verdict: &Verdict| (verdict.vm, verdict.resource);
+        self.verdicts
+            .binary_search_by_key(&(vm, resource), key)
+            .ok()
+    }
+}
+
+/// An option that a person changed in a guest's configuration. Changes by pvestatd or by the guest do not count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub struct ByHand {
+    /// The guest.
+    pub vm: VmId,
+    /// The option.
+    pub option: SizeOption,
+    /// The previous value.
+    pub from: SizeValue,
+    /// The new value.
+    pub to: SizeValue,
+    /// Whether the value has not changed for a while. Until then the agent keeps the value but does not report it,
+    /// because the person may still be editing.
+    pub settled: bool,
+    /// Whether the agent itself had set the new value lately, so that it does not become the owner's setting.
+    pub was_agents: bool,
+}
+
+/// A change by hand that the agent keeps for a while.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub struct HeldByHand {
+    /// The change.
+    pub change: ByHand,
+    /// The duration (`hand_hold`).
+    pub hold: Duration,
+}
+
+/// One change of one resource of one VM.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Change {
+    /// The guest.
+    pub vm: VmId,
+    /// The name of the guest.
+    pub name: VmName,
+    /// The lever.
+    pub lever: Lever,
+    /// The position of the lever before the change.
+    pub from: Amount,
+    /// The new position.
+    pub to: Amount,
+    /// The reason.
+    pub reason: Reason,
+}
+
+impl Change {
+    /// Whether the guest gets more.
+    pub fn grows(&self) -> bool {
+        self.to.value() > self.from.value()
+    }
+}
+
+/// The decision about one resource of one guest.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Verdict {
+    /// The guest.
+    pub vm: VmId,
+    /// The name of the guest.
+    pub name: VmName,
+    /// The resource.
+    pub resource: Resource,
+    /// The present need.
+    pub need: Reading<Amount>,
+    /// The present size.
+    pub allocation: Reading<Amount>,
+    /// The lever for this resource, if there is one.
+    pub lever: Option<Lever>,
+    /// The minimum, in whole steps of the lever.
+    pub min: Option<Amount>,
+    /// The maximum: from the settings, or the ceiling before a power cycle.
+    pub max: Option<Amount>,
+    /// The size that the policy wants, before limits, holds and the room of the node; `None` if the policy did not run.
+    pub wanted: Option<Amount>,
+    /// The new size in this tick; `None` without a change.
+    pub target: Option<Amount>,
+    /// The size that the mode `auto` would set; `None` in that mode, or without a change.
+    pub recommended: Option<Amount>,
+    /// The reason.
+    pub reason: Reason,
+    /// Whether the agent has made the guest smaller than its owner configured it, and the guest is short or cannot be measured.
+    #[serde(skip)]
+    pub misses_own_size: bool,
+    /// The next steps of the policy; `None` if the policy did not run or does not predict them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outlook: Option<Outlook>,
+    /// The daily peaks that the policy expects.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub peaks: Vec<KnownPeak>,
+    /// The open windows of the guest's schedule.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub windows: Vec<OpenWindow>,
+    /// The ranges in which users can set limits.
+    #[serde(default, skip_serializing_if = "Allow::is_nothing")]
+    pub allow: Allow,
+}
+
+/// An open window of a guest's schedule.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct OpenWindow {
+    /// The name of the window in the configuration.
+    pub name: String,
+    /// The time at which the window closes.
+    pub until: Moment,
+}
+
+impl Verdict {
+    /// Adds to the reason that `by` limits the change to less than `wanted`.
+    pub fn cut_short(&mut self, wanted: Size, by: GrowthLimit) {
+        let (why, wanted) = match std::mem::replace(&mut self.reason, Reason::Fits) {
+            // Of two limits, the reason names only the tighter one.
+            Reason::CutShort { why, wanted, .. } => (why, wanted),
+            why => (Box::new(why), self.resource.amount(wanted)),
+        };
+        self.reason = Reason::CutShort { why, wanted, by };
+    }
+}

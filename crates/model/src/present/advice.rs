@@ -1,0 +1,61 @@
+//! The advice that a message gives for an [`Event`].
+
+use crate::{Event, EventKind, GuestKind, Outcome};
+
+/// The recommended action for an event.
+pub fn advice(event: &Event) -> String {
+    let vm = event.vm.as_ref().map(|vm| vm.id.to_string());
+    let vm = vm.as_deref().unwrap_or("VMID");
+    match &event.kind {
+        EventKind::Changed(done) => match &done.outcome {
+            Outcome::Applied => format!("no action is needed; `vm-autoscale explain {vm}` shows the decision."),
+            Outcome::Partial(_) => format!("`vm-autoscale doctor {vm}` shows why the change is incomplete."),
+            // The agent reverts a pending value, so a restart alone does not make the change.
+            Outcome::Pending(_) if done.change.lever.guest() == GuestKind::Lxc => {
+                format!("`vm-autoscale doctor {vm}` shows the levers of the running container.")
+            }
+            Outcome::Pending(_) => format!(
+                "`vm-autoscale prepare {vm}` shows settings that allow such a change while the VM runs; new settings need one \
+                 power cycle."
+            ),
+            Outcome::Refused(_) | Outcome::Skipped(_) => {
+                format!("`vm-autoscale doctor {vm}` shows the obstacle. The agent tries again later.")
+            }
+            Outcome::Undone(_) => "the agent reclaims no more memory of this container for a day.".to_owned(),
+            Outcome::Unknown(_) => {
+                let kind = done.change.lever.guest();
+                let program = kind.program();
+                kind.reword(&format!("check the VM: `{program} status {vm} --verbose`, `vm-autoscale explain {vm}`."))
+            }
+        },
+        EventKind::WantsMore { .. } | EventKind::ProgramKilled { .. } => {
+            format!("`vm-autoscale explain {vm}` shows the limit.")
+        }
+        EventKind::BreakerOpened { .. } => format!("`vm-autoscale doctor {vm}` shows the obstacle."),
+        EventKind::Degraded { .. } if event.vm.is_some() => {
+            format!("`vm-autoscale doctor {vm}` shows what to repair.")
+        }
+        EventKind::Degraded { .. } => "`vm-autoscale doctor` shows what to repair.".to_owned(),
+        EventKind::HostLimit { .. } => "move a VM to another node, shut down VMs that are not needed, or raise the limits \
+             under host: in /etc/vm-autoscale/config.yaml. `vm-autoscale status` shows the allocation of each VM."
+            .to_owned(),
+        EventKind::ConfigRejected { .. } => {
+            "correct the file; `vm-autoscale check-config` shows every fault with its line.".to_owned()
+        }
+        EventKind::Daily(day) if day.faults > 0 => {
+            "`vm-autoscale status --cluster` shows every node with its agent, and every VM.".to_owned()
+        }
+        EventKind::Deselected { .. } => format!("`vm-autoscale release {vm}` restores the original settings."),
+        EventKind::Stopped { .. } => {
+            "the agent changes no VM until it runs again: `systemctl start vm-autoscale`.".to_owned()
+        }
+        EventKind::BaselineStored { .. }
+        | EventKind::ByHand { .. }
+        | EventKind::Released { .. }
+        | EventKind::Command(_)
+        | EventKind::ConfigLoaded { .. }
+        | EventKind::Recovered { .. }
+        | EventKind::Daily(_)
+        | EventKind::Started { .. } => "no action is needed.".to_owned(),
+    }
+}

@@ -1,0 +1,194 @@
+//! The texts of the details of a [`Reason`](crate::Reason): each is a part of its sentence.
+
+use std::fmt;
+
+use crate::{BudgetUnit, FixedBy, GrowthLimit, HandOverGap, LeverObstacle, Missing, NoAnswer, Per};
+
+impl fmt::Display for GrowthLimit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Maximum(max) => write!(f, "the maximum of {max}"),
+            Self::Ceiling(ceiling) => write!(f, "the ceiling of {ceiling} in QEMU"),
+            Self::Node => f.write_str("the room of the node"),
+            Self::Text(text) => f.write_str(text),
+        }
+    }
+}
+
+impl fmt::Display for NoAnswer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotYet => f.write_str("has not answered yet"),
+            Self::Silent { seconds } => write!(
+                f,
+                "has answered no question of the last {seconds} s about this resource"
+            ),
+            Self::Text(text) => f.write_str(text),
+        }
+    }
+}
+
+impl fmt::Display for Per {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Hour => "hour",
+            Self::Day => "day",
+            Self::Month => "month",
+        })
+    }
+}
+
+impl fmt::Display for BudgetUnit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::CoreHour => "core-hour",
+            Self::GibHour => "GiB-hour",
+        })
+    }
+}
+
+impl fmt::Display for Missing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Stale { seconds } => write!(f, "the last value is {seconds} s old"),
+            Self::PageCache => {
+                f.write_str("the guest does not report how much of its memory is page cache")
+            }
+            Self::OnlineModules => {
+                f.write_str("the guest has not reported yet whether it uses its memory modules")
+            }
+            Self::Occupied(why) => write!(f, "the memory that the VM occupies: {why}"),
+            Self::MemoryNodes(why) => write!(f, "the NUMA nodes to which the VM is bound: {why}"),
+            Self::NodeCpu(why) => write!(f, "the node's CPU usage: {why}"),
+            Self::NodeMemory(why) => write!(f, "the node's memory: {why}"),
+            Self::Unselected(why) => {
+                write!(f, "the allocation of the VMs that are not managed: {why}")
+            }
+            Self::OtherNodes(why) => write!(f, "the free resources of the other nodes: {why}"),
+            Self::Quorum(why) => write!(f, "quorum: {why}"),
+            Self::Text(text) => f.write_str(text),
+        }
+    }
+}
+
+impl fmt::Display for LeverObstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Absent(lever) => write!(f, "the guest has no {lever}"),
+            Self::MethodOfVms => f.write_str(
+                "a container has neither balloon nor memory modules; memory.method: auto moves its limit",
+            ),
+            Self::Cpulimit(limit) => write!(f, "the VM's cpulimit allows no more than {limit}"),
+            Self::UnplugOff => {
+                f.write_str("memory.unplug is off: modules are plugged, not unplugged")
+            }
+            Self::KeepsVcpus => f.write_str("the guest does not release vCPUs"),
+            Self::KeepsModules => f.write_str("the guest does not release memory modules"),
+            Self::Offline(offline) => {
+                write!(f, "the guest has not brought {offline} of its plugged memory online")
+            }
+            Self::MemoryInBalloon => f.write_str(
+                "another module would exceed the maximum, together with the memory in the balloon; \
+                 with memory.method: auto, the agent moves the balloon",
+            ),
+            Self::BalloonMinimum(least) => write!(f, "the VM keeps its modules, because its option `balloon` sets a minimum of {least}"),
+            Self::PendingMemory(pending) => write!(f, "a `memory` of {pending} waits for a power cycle, and Proxmox VE refuses a larger balloon"),
+            Self::PendingBalloon => f.write_str(
+                "a new `balloon` waits for a power cycle; until then, the present `balloon` keeps all modules plugged",
+            ),
+            Self::PreviousMethod => f.write_str(
+                "the lever of the previous method still limits the VM and only grows; release the VM and manage it again",
+            ),
+            Self::OwnedBalloon => f.write_str(
+                "the VM shrinks by its balloon instead, which the agent or an admin controls (shares: 0)",
+            ),
+            Self::Incapable(cause) => cause.fmt(f),
+        }
+    }
+}
+
+impl fmt::Display for FixedBy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::CpuOff => "cpu.method is off",
+            Self::MemoryOff => "memory.method is off",
+            Self::OneCore => "the VM has one core",
+            Self::Text(text) => text,
+        })
+    }
+}
+
+impl fmt::Display for HandOverGap {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NotRead => "the guest's shared data were not read yet",
+            Self::BeingRead => "the guest's shared data are being read",
+            Self::NotStored => "the guest's last change is not stored yet",
+            Self::EarlierChange => {
+                "a change that began before the agent started is still in progress"
+            }
+            Self::Text(text) => text,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use crate::Reason;
+
+    /// The sentence of a stored reason. The reason must have the same JSON when it is stored again.
+    fn sentence(stored: Value) -> String {
+        let reason: Reason = serde_json::from_str(&stored.to_string()).unwrap();
+        assert_eq!(serde_json::to_value(&reason).unwrap(), stored);
+        reason.to_string()
+    }
+
+    #[test]
+    fn a_stored_text_gives_the_same_sentence_as_its_variant() {
+        let size = json!({"memory": 2048});
+        let fits = json!({"code": "fits"});
+        let cut = json!({"code": "cut_short", "why": fits, "wanted": size});
+        let program = json!({"code": "in_place_of_program", "adaptive": fits});
+        let code = |code: &str| json!({"code": code});
+        for (reason, key, variant, text) in [
+            (cut.clone(), "by", json!("node"), "the room of the node"),
+            (cut, "by", json!({"maximum": size}), "the maximum of 2 GiB"),
+            (
+                program,
+                "why",
+                json!({"silent": {"seconds": 9}}),
+                "has answered no question of the last 9 s about this resource",
+            ),
+            (
+                code("unmeasured"),
+                "why",
+                json!({"quorum": "EIO"}),
+                "quorum: EIO",
+            ),
+            (
+                code("no_lever"),
+                "why",
+                json!("keeps_vcpus"),
+                "the guest does not release vCPUs",
+            ),
+            (
+                code("fixed"),
+                "why",
+                json!("one_core"),
+                "the VM has one core",
+            ),
+            (
+                code("hand_over"),
+                "why",
+                json!("being_read"),
+                "the guest's shared data are being read",
+            ),
+        ] {
+            let (mut new, mut old) = (reason.clone(), reason);
+            (new[key], old[key]) = (variant, json!(text));
+            assert_eq!(sentence(new), sentence(old));
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! The sentences of a [`Change`], its [`Outcome`], and both together as [`ChangeResult`]; and of a [`KnownPeak`].
+
+use std::fmt;
+
+use super::{counted, span};
+use crate::{Amount, Change, ChangeResult, KnownPeak, Lever, Outcome};
+
+impl fmt::Display for ChangeResult {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}; ", self.change, self.change.reason)?;
+        match &self.outcome {
+            Outcome::Applied => write!(f, "applied in {}", span(self.took)),
+            outcome => {
+                write!(f, "{outcome}")?;
+                match self.now.value() {
+                    Some(now) => write!(f, " (now {now})"),
+                    None => f.write_str(" (the value now is unknown)"),
+                }
+            }
+        }
+    }
+}
+
+impl fmt::Display for Change {
+    /// `vCPUs 1 → 4`, `cpulimit 0.5 → 2 cores`, `balloon 4 GiB → 6.5 GiB`.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.lever, self.from, self.to) {
+            (Lever::Vcpus, Amount::Cpu(from), Amount::Cpu(to)) => {
+                write!(f, "vCPUs {from} → {to}")
+            }
+            (Lever::Cpulimit | Lever::Quota, Amount::Cpu(from), Amount::Cpu(to)) => {
+                write!(f, "cpulimit {from} → {}", counted(to, "core"))
+            }
+            (Lever::Dimm | Lever::Limit, from, to) => write!(f, "memory {from} → {to}"),
+            (Lever::Cores, Amount::Cpu(from), Amount::Cpu(to)) => write!(f, "cores {from} → {to}"),
+            (lever, from, to) => write!(f, "{lever} {from} → {to}"),
+        }
+    }
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Applied => f.write_str("applied"),
+            Self::Partial(why)
+            | Self::Pending(why)
+            | Self::Refused(why)
+            | Self::Undone(why)
+            | Self::Skipped(why)
+            | Self::Unknown(why) => {
+                write!(f, "{}: {why}", self.word())
+            }
+        }
+    }
+}
+
+impl fmt::Display for KnownPeak {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            at, days, needs, ..
+        } = self;
+        write!(f, "{needs} from about {at}, {days}")
+    }
+}

@@ -1,0 +1,360 @@
+//! The sentence of an [`Event`], with its numbers.
+
+use std::fmt;
+
+use super::{counted, span};
+use crate::{
+    Command, CommandOutcome, CommandRecord, Day, Event, EventKind, Problem, ProblemEnd, SizeOption,
+};
+
+impl fmt::Display for Event {
+    /// `VM 101 (web): vCPUs 1 → 4: needs 3.6 cores; applied in 1.2 s`
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(vm) = &self.vm {
+            write!(f, "{} {}", vm.kind, vm.id)?;
+            if !vm.name.as_str().is_empty() {
+                write!(f, " ({})", vm.name)?;
+            }
+            f.write_str(": ")?;
+            return f.write_str(&vm.kind.reword(&self.kind.to_string()));
+        }
+        self.kind.fmt(f)
+    }
+}
+
+impl fmt::Display for EventKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            // Changes and their obstacles.
+            Self::Changed(done) => done.fmt(f),
+            Self::WantsMore {
+                resource,
+                wants,
+                limit,
+                why,
+            } => {
+                write!(
+                    f,
+                    "needs {wants} of {resource}, but the limit is {limit}: {why}"
+                )
+            }
+            Self::HostLimit { resource, why } => {
+                write!(f, "the node has no room for more {resource}: {why}")
+            }
+            Self::ProgramKilled { count, .. } => {
+                let programs = counted(*count, "program");
+                write!(
+                    f,
+                    "the VM's kernel killed {programs} because the VM had too little memory"
+                )
+            }
+            Self::BreakerOpened { lever, until, why } => {
+                write!(
+                    f,
+                    "{lever} failed repeatedly; such a change is not tried again until {until}; last failure: {why}"
+                )
+            }
+
+            // The owner's settings.
+            Self::BaselineStored { what } => {
+                write!(
+                    f,
+                    "now managed; settings before: {what}; `vm-autoscale release` restores them"
+                )
+            }
+            Self::ByHand {
+                option,
+                from,
+                to,
+                hold,
+                was_agents,
+            } => {
+                let limit = to
+                    .filter(|to| *to > 0)
+                    .map_or("", |_| default_limit(*option));
+                let (from, to) = (option.show(*from), option.show(*to));
+                write!(f, "{} was changed by hand, {from} → {to}: ", option.name())?;
+                if !hold.is_zero() {
+                    let hold = span(*hold);
+                    write!(
+                        f,
+                        "the agent does not reverse this change for {hold}, unless the VM is throttled or short of memory; "
+                    )?;
+                }
+                if *was_agents {
+                    return write!(
+                        f,
+                        "the agent had set {to} earlier, so the owner's setting of that time applies"
+                    );
+                }
+                write!(f, "`vm-autoscale release` restores {to} from now on{limit}")
+            }
+            Self::Released { what } => write!(f, "no longer managed; settings now: {what}"),
+            Self::Deselected { original } => write!(
+                f,
+                "no longer opted in, but the VM keeps the sizes that the agent set; `vm-autoscale release` restores {original}"
+            ),
+
+            // Commands and the configuration.
+            Self::Command(record) => record.fmt(f),
+            Self::ConfigLoaded { what } => write!(f, "configuration loaded: {what}"),
+            Self::ConfigRejected { why } => {
+                write!(
+                    f,
+                    "the new configuration is rejected and the previous one stays active: {why}"
+                )
+            }
+
+            // Problems.
+            Self::Degraded { why, .. } => f.write_str(why),
+            Self::Recovered { what, after, why } => {
+                let end = why
+                    .as_ref()
+                    .map_or_else(|| solved(what), ToString::to_string);
+                write!(f, "recovered after {}: {end}", span(*after))
+            }
+
+            // The agent itself.
+            Self::Daily(day) => day.fmt(f),
+            Self::Started { version, managed } => {
+                write!(
+                    f,
+                    "vm-autoscale {version} started; it manages {}",
+                    counted(*managed, "VM")
+                )
+            }
+            Self::Stopped { why } => write!(f, "vm-autoscale stopped: {why}"),
+        }
+    }
+}
+
+/// The end of a sentence about a new value of `option`, if the value is also a built-in limit.
+fn default_limit(option: SizeOption) -> &'static str {
+    match option {
+        SizeOption::Balloon => ", and without memory.min the VM keeps at least this much",
+        SizeOption::Memory => ", and without memory.max the VM gets at most this much",
+        SizeOption::Cores => ", and without cpu.max the VM gets at most this many",
+        SizeOption::Vcpus | SizeOption::Cpulimit | SizeOption::Shares => "",
+    }
+}
+
+impl fmt::Display for ProblemEnd {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NotManaged => "the VM is not managed any more",
+            Self::NotRunning => "the VM is not running any more",
+            Self::Moved => "the VM is on another node now",
+            Self::OtherObstacle => {
+                "the VM keeps its size for another reason now, which `vm-autoscale explain` shows"
+            }
+            Self::EtcPveAnswers => "/etc/pve can be read again",
+            Self::Text(text) => text,
+        })
+    }
+}
+
+/// The sentence about a solved `problem`.
+fn solved(problem: &Problem) -> String {
+    match problem {
+        Problem::Quorum => "the cluster has quorum again".to_owned(),
+        Problem::HostFull(resource) => format!("the node has room for more {resource} again"),
+        Problem::AtMax(_, resource)
+        | Problem::AtCeiling(_, resource)
+        | Problem::NoFailoverFit(_, resource) => {
+            format!("the VM needs no more {resource} than its limit")
+        }
+        Problem::Unmeasured(_, resource) => {
+            format!("the VM's {resource} can be measured and changed again")
+        }
+        Problem::KeptSmall(_, resource) => {
+            format!("the VM is no longer short of {resource} because of a shrink")
+        }
+        Problem::Unreadable(_) => "the VM can be read and its settings are valid again".to_owned(),
+        Problem::Program(_) => "the VM's policy program answers again".to_owned(),
+        Problem::History => "samples are written to the history again".to_owned(),
+        Problem::PveApi => "the agent can check API permissions with Proxmox VE again".to_owned(),
+        Problem::Pause => "the pause can be read again, or has ended".to_owned(),
+        Problem::SharedFiles => "/etc/pve/vm-autoscale is up to date again".to_owned(),
+        Problem::Facts(_) => "the agent may change the VM again".to_owned(),
+        Problem::ChangeBlocked(_, resource) => format!("the VM's {resource} can be changed again"),
+        Problem::Channel(name) => format!("the notification channel {name} works again"),
+        Problem::Other(name) => format!("the problem {name} has ended"),
+    }
+}
+
+impl fmt::Display for CommandRecord {
+    /// `pause by root@pam (storage maintenance)`, `release by root@pam: waiting: its configuration is locked (backup)`
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} by {}", self.order.name(), self.by)?;
+        if let Command::Pause { reason, .. } = &self.order
+            && !reason.is_empty()
+        {
+            write!(f, " ({reason})")?;
+        }
+        match (self.outcome, self.detail.as_str()) {
+            (CommandOutcome::Done, "") => Ok(()),
+            (CommandOutcome::Done, detail) => write!(f, ": {detail}"),
+            (outcome, "") => write!(f, ": {}", outcome.word()),
+            (outcome, detail) => write!(f, ": {}: {detail}", outcome.word()),
+        }
+    }
+}
+
+impl fmt::Display for Day {
+    /// `the last day: agents on 2 of 3 nodes, 12 VMs, 34 changes; pve3: agent does not report`
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            nodes,
+            agents,
+            vms,
+            changes,
+            faults,
+            attention,
+        } = self;
+        write!(
+            f,
+            "the last day: agents on {agents} of {}, {}, {}",
+            counted(*nodes, "node"),
+            counted(*vms, "VM"),
+            counted(*changes, "change")
+        )?;
+        for fault in attention {
+            write!(f, "; {fault}")?;
+        }
+        match faults.saturating_sub(attention.len()) {
+            0 => Ok(()),
+            more => write!(f, "; and {more} more, see `vm-autoscale status --cluster`"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::Reason;
+    use crate::{Actor, PauseScope};
+    use crate::{Amount, Change, ChangeResult, Lever, Outcome};
+    use crate::{Cores, Moment, Reading, Source, VmName};
+    use crate::{GuestKind, VmRef};
+
+    fn event(outcome: Outcome, now: Reading<Amount>) -> Event {
+        let id = "101".parse().unwrap();
+        let name = VmName::new("web\nVM 102: owned");
+        let change = Change {
+            vm: id,
+            name: name.clone(),
+            lever: Lever::Vcpus,
+            from: Amount::Cpu(Cores::whole(1)),
+            to: Amount::Cpu(Cores::whole(4)),
+            reason: Reason::NeedsMore {
+                need: Amount::Cpu(Cores::from_f64(3.6)),
+            },
+        };
+        let at = Moment::from_millis(0);
+        let done = ChangeResult {
+            change,
+            outcome,
+            now,
+            at,
+            took: Duration::from_millis(1_230),
+        };
+        Event {
+            at,
+            node: "pve1".parse().unwrap(),
+            vm: Some(VmRef {
+                id,
+                name,
+                tags: vec![],
+                kind: GuestKind::Qemu,
+            }),
+            kind: EventKind::Changed(Box::new(done)),
+        }
+    }
+
+    #[test]
+    fn a_change_reads_as_one_sentence_with_its_numbers() {
+        let now = Reading::known(
+            Amount::Cpu(Cores::whole(4)),
+            Moment::from_millis(0),
+            Source::Qemu,
+        );
+        let text = event(Outcome::Applied, now).to_string();
+        assert_eq!(
+            text,
+            "VM 101 (web?VM 102: owned): vCPUs 1 → 4: needs 3.6 cores; applied in 1.2 s"
+        );
+    }
+
+    #[test]
+    fn the_event_of_an_unfinished_change_shows_the_outcome_and_the_current_value() {
+        let now = Reading::known(
+            Amount::Cpu(Cores::whole(1)),
+            Moment::from_millis(0),
+            Source::Qemu,
+        );
+        let text = event(
+            Outcome::Pending("waits for a power cycle".to_owned().into()),
+            now,
+        )
+        .to_string();
+        assert!(
+            text.ends_with("pending: waits for a power cycle (now 1 core)"),
+            "{text}"
+        );
+        let text = event(
+            Outcome::Unknown("qm did not end within 120 s".to_owned().into()),
+            Reading::unknown(""),
+        )
+        .to_string();
+        assert!(
+            text.ends_with("unknown: qm did not end within 120 s (the value now is unknown)"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn the_advice_about_a_container_names_no_vm() {
+        let why = || "EIO".to_owned().into();
+        for (outcome, advice) in [
+            (
+                Outcome::Pending(why()),
+                "`vm-autoscale doctor 101` shows the levers of the running container.",
+            ),
+            (
+                Outcome::Unknown(why()),
+                "check the container: `pct status 101",
+            ),
+        ] {
+            let mut event = event(outcome, Reading::unknown(""));
+            if let EventKind::Changed(done) = &mut event.kind {
+                done.change.lever = Lever::Cores;
+            }
+            let text = crate::present::advice(&event);
+            assert!(text.starts_with(advice), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_record_names_the_actor_the_reason_and_the_outcome() {
+        let record = |order, outcome, detail: &str| CommandRecord {
+            id: 1,
+            by: Actor::Root,
+            order,
+            outcome,
+            detail: detail.to_owned(),
+        };
+        let pause = Command::Pause {
+            scope: PauseScope::Node,
+            reason: "storage maintenance".to_owned(),
+        };
+        let text = record(pause, CommandOutcome::Done, "").to_string();
+        assert_eq!(text, "pause by root@pam (storage maintenance)");
+        let release = Command::Release {
+            vmid: "101".parse().unwrap(),
+        };
+        let text = record(release, CommandOutcome::Waiting, "locked (backup)").to_string();
+        assert_eq!(text, "release by root@pam: waiting: locked (backup)");
+    }
+}

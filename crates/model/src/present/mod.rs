@@ -1,0 +1,28 @@
+//! The texts of reasons, changes, outcomes, events and release warnings. They quote the errors of other crates.
+
+mod advice;
+mod capability;
+mod cause;
+mod change;
+mod cluster_warning;
+pub mod detail;
+mod event;
+mod guest_kind;
+mod next_change;
+mod outcome_cause;
+mod problem;
+mod reason;
+mod release_warning;
+mod rule;
+mod text;
+
+pub use advice::advice;
+pub use next_change::{CHANGE_IN_PROGRESS, outlook, sufficient_sizes};
+pub use problem::{
+    blocked_change, failed_channel, failed_heartbeat, failed_program, kept_small,
+    outdated_shared_files, possible_pause, quorum_problem, silent_pve_api, slow_program, unchanged,
+    unknown_guest, verdict_problem,
+};
+pub use reason::Tone;
+pub use rule::{adaptive_rule, cache_rule};
+pub use text::{counted, span};

@@ -1,0 +1,220 @@
+//! The sentences of problems, for events and `doctor`.
+
+use std::fmt::Display;
+
+use super::reason::promised_suffix;
+use crate::{
+    Argv, HostLimits, Lever, LeverObstacle, Reading, Reason, Resource, Verdict, VmId, command_line,
+};
+
+/// The reason why the agent changes no VM of the cluster; `None` if the cluster has quorum.
+pub fn quorum_problem(quorate: &Reading<bool>) -> Option<String> {
+    match quorate {
+        Reading::Known { value: true, .. } => None,
+        Reading::Known { value: false, .. } => Some(
+            "the cluster has no quorum; the agent changes no VM until the cluster has quorum again"
+                .to_owned(),
+        ),
+        Reading::Unknown(why) => Some(format!(
+            "/etc/pve cannot be read ({why}); the agent changes no VM until /etc/pve can be read again"
+        )),
+    }
+}
+
+/// A pause that may exist: `file` describes the unreadable file.
+pub fn possible_pause(file: &str) -> String {
+    format!(
+        "the agent changes no VM: {file} may contain a pause; `vm-autoscale resume` removes the file"
+    )
+}
+
+/// Shared files that the agent cannot read or write, because of `why`.
+pub fn outdated_shared_files(why: impl Display) -> String {
+    format!("/etc/pve/vm-autoscale cannot be kept up to date: {why}")
+}
+
+/// An API of Proxmox VE that cannot check the rights of users, because of `why`.
+pub fn silent_pve_api(why: &str) -> String {
+    format!("only root can use the agent's API: {why}")
+}
+
+/// A heartbeat that fails: `why` continues the sentence.
+pub fn failed_heartbeat(why: &str) -> String {
+    format!("the heartbeat {why}")
+}
+
+/// The notification channel `name`, which fails because of `why`.
+pub fn failed_channel(name: &str, why: &str) -> String {
+    format!("notification channel {name}: {why}")
+}
+
+/// A guest that the cluster does not have.
+pub fn unknown_guest(vm: VmId) -> String {
+    format!(
+        "there is no VM or container {vm} in this cluster; `qm list` and `pct list` show those of this node"
+    )
+}
+
+/// A VM that the agent does not change, because of `why`.
+pub fn unchanged(why: impl Display) -> String {
+    format!("the agent does not change the VM: {why}")
+}
+
+/// A resource that the agent does not change, because of `why`.
+fn unchanged_resource(resource: Resource, why: impl Display) -> String {
+    format!("the agent does not change {resource}: {why}")
+}
+
+/// A decided change that cannot be made, because of `why`.
+pub fn blocked_change(resource: Resource, why: &str) -> String {
+    format!("the agent cannot make a necessary change of the VM's {resource}: {why}")
+}
+
+/// A policy program that does not answer: `why` continues the sentence.
+pub fn failed_program(command: &Argv, why: &str) -> String {
+    let program = command_line(command);
+    format!("the policy program {program} {why}; the policy adaptive decides until it answers")
+}
+
+/// The warning about a policy program whose answers expire before it gives the next ones.
+pub fn slow_program(command: &Argv) -> String {
+    let program = command_line(command);
+    format!(
+        "the policy program {program} is too slow for its number of guests, so the policy adaptive decides between its \
+         answers; make the program faster, or raise check_interval"
+    )
+}
+
+/// The problem of a guest that the agent made smaller and does not enlarge again; `None` if the guest has enough, or if
+/// the obstacle is a limit, a full node or a wait that ends by itself.
+pub fn kept_small(verdict: &Verdict) -> Option<String> {
+    let Verdict {
+        vm,
+        resource,
+        reason,
+        ..
+    } = verdict;
+    let remedy = match reason {
+        _ if !verdict.misses_own_size => return None,
+        Reason::NotAutomatic { .. }
+        | Reason::Fixed { .. }
+        | Reason::NoLever { .. }
+        | Reason::Unmeasured { .. } => {
+            format!("`vm-autoscale release {vm}` restores the original settings")
+        }
+        Reason::Locked { .. } | Reason::Paused { .. } | Reason::GuestIgnores { .. } => {
+            format!("see `vm-autoscale explain {vm}`")
+        }
+        _ => return None,
+    };
+    let has = verdict.allocation.get()?;
+    let need = if verdict.need.value().is_some() && !matches!(reason, Reason::Unmeasured { .. }) {
+        "needs"
+    } else {
+        "may need"
+    };
+    Some(format!(
+        "the agent set the VM's {resource} below its original size; the VM {need} more than {has}, but does not grow ({reason}); {remedy}"
+    ))
+}
+
+/// The problem in a verdict, with the settings that can solve it; `None` if the verdict is no problem.
+pub fn verdict_problem(verdict: &Verdict, host: &HostLimits) -> Option<String> {
+    Some(match &verdict.reason {
+        Reason::AtMax {
+            is_ceiling: true, ..
+        } => raises_max_and_ceiling(verdict),
+        Reason::AtMax { .. } => format!("raise {}.max to allow more", verdict.resource.key()),
+        Reason::AtCeiling { .. } => raises_ceiling(verdict.vm, verdict.lever),
+        Reason::HostFull {
+            resource,
+            free,
+            promised,
+        }
+        | Reason::WaitsForRoom {
+            resource,
+            free,
+            promised,
+            ..
+        } => format!(
+            "{free} free under the limits ({}{}), and a VM needs more",
+            host_limits(*resource, host),
+            promised_suffix(promised)
+        ),
+        Reason::NoFailoverFit { node, .. } => format!(
+            "no other node could run the VM at a larger size ({node} has the most room); see host.failover_fit"
+        ),
+        Reason::MemoryNodesFull { free } => {
+            format!("the NUMA nodes to which the VM is bound have {free} free")
+        }
+        Reason::Unmeasured { why } => unchanged_resource(verdict.resource, why),
+        // The built-in setting, the owner's minimum and a change of the method are no problems.
+        Reason::NoLever {
+            why:
+                LeverObstacle::UnplugOff
+                | LeverObstacle::BalloonMinimum(_)
+                | LeverObstacle::PreviousMethod,
+        } => return None,
+        Reason::NoLever { why } => unchanged_resource(verdict.resource, why),
+        Reason::Unreadable { why } | Reason::BadSettings { why } => unchanged(why),
+        _ => return None,
+    })
+}
+
+/// The way to more of a resource whose maximum is also the ceiling of its lever.
+fn raises_max_and_ceiling(verdict: &Verdict) -> String {
+    let (vm, key) = (verdict.vm, verdict.resource.key());
+    match verdict.lever {
+        Some(Lever::Quota) => {
+            format!("to allow more, raise {key}.max and run `pct set {vm} --cores N`")
+        }
+        Some(Lever::Cores | Lever::Limit) => raises_ceiling(vm, verdict.lever),
+        _ => format!(
+            "to allow more, raise {key}.max, run `vm-autoscale prepare {vm}` and power cycle the VM"
+        ),
+    }
+}
+
+/// The way to raise the ceiling of a lever.
+fn raises_ceiling(vm: VmId, lever: Option<Lever>) -> String {
+    match lever {
+        Some(Lever::Quota) => {
+            format!("the container has no more CPUs; `pct set {vm} --cores N` adds CPUs")
+        }
+        Some(Lever::Cores | Lever::Limit) => "the node has no more capacity".to_owned(),
+        _ => format!("`vm-autoscale prepare {vm}` raises the limit"),
+    }
+}
+
+/// The settings that limit a resource of the node.
+fn host_limits(resource: Resource, host: &HostLimits) -> String {
+    match (resource, host.cpu_overcommit) {
+        (Resource::Cpu, None) => format!("host.max_cpu is {}", host.max_cpu),
+        (Resource::Cpu, Some(ratio)) => {
+            format!(
+                "host.max_cpu is {}, host.cpu_overcommit {ratio}",
+                host.max_cpu
+            )
+        }
+        (Resource::Memory, _) => format!(
+            "host.max_memory is {}, host.reserve_memory {}, host.memory_overcommit {}",
+            host.max_memory,
+            host.reserve_memory,
+            host.memory_overcommit
+                .map_or("unlimited".to_owned(), |ratio| ratio.to_string())
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_container_is_not_prepared_but_gets_more_cores() {
+        let vm = VmId::try_from(200).unwrap();
+        let way = |lever| raises_ceiling(vm, Some(lever));
+        assert!(way(Lever::Vcpus).contains("vm-autoscale prepare 200"));
+        assert!(way(Lever::Quota).contains("pct set 200 --cores N"));
+    }
+}

@@ -1,0 +1,402 @@
+//! The texts of a [`Reason`]: the sentence, and the short text for a column.
+
+use std::fmt;
+
+use serde::Serialize;
+
+use super::counted;
+use super::text::{remaining, span};
+use crate::{Amount, Moment, NoAnswer, Reason, RecentNeed};
+
+/// The urgency of a text, which decides its colour.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Tone {
+    /// No change is necessary.
+    Calm,
+    /// The agent is changing something.
+    Acts,
+    /// The agent waits for a time, for room on the node, or for the admin.
+    Waits,
+    /// A problem prevents changes.
+    Stuck,
+}
+
+/// The pattern for the reasons that are only news: the agent has just changed the VM, and nothing holds it back. It is a
+/// macro, so that the compiler still asks each `match` for a text for every other reason.
+macro_rules! just_changed {
+    () => {
+        Reason::NeedsMore { .. }
+            | Reason::Saturated { .. }
+            | Reason::Throttled { .. }
+            | Reason::WaitsForCpu { .. }
+            | Reason::ProgramKilled { .. }
+            | Reason::CutShort { .. }
+            | Reason::LastChange { .. }
+            | Reason::JustStarted
+            | Reason::ShortOfMemory { .. }
+            | Reason::CacheTooSmall { .. }
+            | Reason::AboveThreshold { .. }
+            | Reason::CalmedDown { .. }
+            | Reason::BelowThreshold { .. }
+            | Reason::GivesWay { .. }
+            | Reason::OutsideLimits { .. }
+    };
+}
+pub(super) use just_changed;
+
+impl fmt::Display for Reason {
+    /// The rest of the sentence "VM 101 (web), CPU: …", with points in time.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.sentence(None))
+    }
+}
+
+impl Reason {
+    /// The rest of the sentence "VM 101 (web), CPU: …", with times counted from `now`: `cools down for another 12 s`.
+    pub fn sentence_at(&self, now: Moment) -> String {
+        self.sentence(Some(now))
+    }
+
+    fn sentence(&self, now: Option<Moment>) -> String {
+        let until = |until: Moment| match now {
+            Some(now) => format!("for another {}", remaining(until, now)),
+            None => format!("until {until}"),
+        };
+        match self {
+            // Changes.
+            Self::NeedsMore {
+                need: Amount::Memory(need),
+            } => format!("needs {need} plus a reserve of free memory"),
+            Self::NeedsMore { need } => format!("needs {need}"),
+            Self::Saturated { usage } => format!("uses its whole allocation ({usage})"),
+            Self::Throttled { usage, held_back } => {
+                format!("uses {usage}, and its CPU limit throttles it {held_back} of the time")
+            }
+            Self::WaitsForCpu { usage, waiting } => {
+                format!("uses {usage}, and its vCPUs wait for {waiting} more")
+            }
+            Self::ProgramKilled { need, counted: true } => {
+                format!("needs {need} now: the kernel has killed a program because memory ran out")
+            }
+            Self::ProgramKilled { need, .. } => format!(
+                "needs {need}: its memory use dropped suddenly from nearly all of its allocation, as when the guest's \
+                 kernel kills a program"
+            ),
+            Self::CacheTooSmall { reads } => {
+                format!("the guest reads {reads} a second from its disks while its page cache is full")
+            }
+            Self::LastChange { why, per } => format!(
+                "{}; the VM grows towards its original size, because changes.per_{per} allows no further growth",
+                why.sentence(now)
+            ),
+            Self::JustStarted => "the VM was just started, so it grows towards its original size".to_owned(),
+            Self::CutShort { why, wanted, by } => {
+                let asks = match why.as_ref() {
+                    // This reason names the size itself.
+                    Self::AskedByProgram { .. } => String::new(),
+                    _ => format!("; the policy asks for {wanted}"),
+                };
+                format!("{}{asks}, but {by} allows no more", why.sentence(now))
+            }
+            Self::ShortOfMemory { need } => {
+                format!("needs {need}: the guest reports a shortage of memory")
+            }
+            Self::AboveThreshold { usage, high } => {
+                format!("usage {usage} is above the threshold of {high}")
+            }
+            Self::PeakAhead { expected, at } => {
+                format!("usually needs {expected} from about {at}")
+            }
+            Self::AskedByProgram { wants } => format!("the policy program asks for {wants}"),
+            Self::Hinted {
+                at_least,
+                until: end,
+                by,
+                why,
+            } => {
+                let why = match why.as_str() {
+                    "" => String::new(),
+                    why => format!(" (“{why}”)"),
+                };
+                format!("{by} asks for at least {at_least}{why} {}", until(*end))
+            }
+            Self::InPlaceOfProgram { why, adaptive } => {
+                let adaptive = match adaptive.as_ref() {
+                    // The VM can have more than it needs: it keeps its size for a while.
+                    Self::Fits => "no change".to_owned(),
+                    adaptive => adaptive.sentence(now),
+                };
+                format!("{adaptive}; the policy adaptive decides because the policy program {why}")
+            }
+            Self::CalmedDown { enough, recent: None } => match enough {
+Some(enough) => format!("needs no more than {enough}"),
+None => "needs less".to_owned(),
+},
+Self::CalmedDown { recent: Some(RecentNeed { need, peak, within }), .. } => {
+                let peak = match peak {
+                    Amount::Cpu(cores) => cores.to_string(),
+                    Amount::Memory(_) => peak.to_string(),
+                };
+                format!("needs {need}, peak of the last {} {peak}", span(*within))
+            }
+            Self::GivesWay { enough } => format!(
+                "needs no more than {enough} now, and another VM needs the rest because the node is full"
+            ),
+            Self::BelowThreshold { usage, low } => {
+                format!("usage {usage} is below the threshold of {low}")
+            }
+            Self::OutsideLimits { min, max, window } => {
+                let window = window.as_ref().map_or(String::new(), |window| {
+                    format!(" of the schedule's window {window}")
+                });
+                format!("the allocation is outside the limits {min} to {max}{window}")
+            }
+
+            // Nothing to change.
+            Self::Fits => "the allocation fits the need".to_owned(),
+            Self::AtMax { max, wants, .. } => {
+                format!("at maximum, wants about {wants}; the maximum is {max}")
+            }
+            Self::AtMin { min } => format!("has its minimum of {min}"),
+            Self::AtCeiling { ceiling, wants } => format!(
+                "at ceiling, wants about {wants}; the VM can have {ceiling} before a power cycle"
+            ),
+            Self::GrowthDelayed { wants } => format!(
+                "wants {wants}, but threshold.rate or threshold.stabilization delays the growth"
+            ),
+            Self::FirstLowReading => {
+                "usage is low in one reading; a second low reading is required".to_owned()
+            }
+            Self::OneThread { busiest } => format!(
+                "one thread uses {busiest} of a vCPU and the other vCPUs have room: more vCPUs do not help"
+            ),
+            Self::UnconfirmedNeed { claims, seen } => format!(
+                "the guest reports a need of {claims}, but the node sees only {seen} in use; the VM does not grow for \
+                 memory that may only be reserved"
+            ),
+            Self::GuestIgnores { plugged, running } => format!(
+                "the VM has {plugged} vCPUs but the guest runs on {running}: the guest does not bring hot-plugged vCPUs \
+                 online (a udev rule may be missing in the guest)"
+            ),
+
+            // Blocked.
+            Self::InProgress => "an earlier change is still in progress".to_owned(),
+            Self::WaitsForSlot => {
+                "the agent is changing other VMs and decides again when one of these changes has finished".to_owned()
+            }
+            Self::Watching { until: end } => format!(
+                "needs less than its allocation; the agent observes the VM before the first shrink, {}",
+                until(*end)
+            ),
+            Self::HeldByHand { value, until: end } => format!(
+                "an admin set {value}; the agent keeps that value {}, unless the VM is throttled or short of memory",
+                until(*end)
+            ),
+            Self::CoolingDown { until: end } => format!("cools down {}", until(*end)),
+            Self::ChangeCapReached {
+                most,
+                per,
+                until: end,
+            } => {
+                format!(
+                    "the limit of {} per {per} delays this change {}",
+                    counted(most, "change"),
+                    until(*end)
+                )
+            }
+            Self::BudgetUsedUp {
+                budget,
+                unit,
+                per,
+                until: end,
+            } => format!(
+                "the budget of {} per {per} is used up: the VM does not grow {}",
+                counted(budget, &unit.to_string()),
+                until(*end)
+            ),
+            Self::HostFull {
+                resource,
+                free,
+                promised,
+            } => format!(
+                "the node has no room for more {resource} ({free} free{})",
+                promised_suffix(promised)
+            ),
+            Self::MemoryNodesFull { free } => format!(
+                "the NUMA nodes to which the VM is bound have no room for more ({free} free)"
+            ),
+            Self::WaitsForRoom {
+                resource,
+                wanted,
+                free,
+                promised,
+            } => format!(
+                "the node had no room for more {resource} recently; the VM waits until {wanted} are free (now {free}{})",
+                promised_suffix(promised)
+            ),
+            Self::NoFailoverFit { most, node } => {
+                format!("no other node could run the VM at a larger size: {node} has room for {most}")
+            }
+            Self::Unmeasured { why } => format!("not measured: {why}"),
+            Self::NoLever { why } => format!("no lever can change the allocation: {why}"),
+            Self::Fixed { why } => format!("the size is fixed: {why}"),
+            Self::BackingOff { lever, until: end } => {
+                format!("a change of {lever} failed and is not tried again {}", until(*end))
+            }
+            Self::KeepsMargin { floor } => format!("the guest needs at least {floor}"),
+            Self::MemoryInUse { until: end } => format!(
+                "the container used all of its memory recently, file cache included; the agent does not shrink it {}",
+                until(*end)
+            ),
+            Self::KeepsCache { until: end } => format!(
+                "the guest recently read heavily from its disks with a full page cache; the VM keeps its memory {}, unless \
+                 the node is full",
+                until(*end)
+            ),
+            Self::NoRoomForCache => {
+                "the guest reads heavily from its disks, but there is no spare memory for a larger page cache".to_owned()
+            }
+            Self::Unlimited => "no CPU limit is set: the container may use all of its CPUs".to_owned(),
+            Self::NotAutomatic { mode, to, why } => {
+                format!("mode {mode}: {to} recommended; {}", why.sentence(now))
+            }
+
+            // The guest must not be changed.
+            Self::OtherNode { node } => format!("the VM is on node {node}"),
+            Self::NotRunning => "the VM is not running".to_owned(),
+            Self::NotExecuting { state } => format!("the guest does not execute: QEMU is {state}"),
+            Self::Template => "the VM is a template".to_owned(),
+            Self::Locked { lock } => format!("the VM's configuration is locked ({lock})"),
+            Self::Unreadable { why } => format!("the VM cannot be read: {why}"),
+            Self::BadSettings { why } => format!("the VM's settings are invalid: {why}"),
+            Self::HighAvailability { state } => format!("the VM's HA state is {state}"),
+            Self::HandOver { why } => format!("the VM is not handed over to this node yet: {why}"),
+            Self::Releasing { why } => format!("the VM is being released: {why}"),
+            Self::NoQuorum => "the cluster has no quorum".to_owned(),
+            Self::Paused { by } => format!("{by} paused the agent"),
+        }
+    }
+
+    /// The urgency of the reason, which does not depend on the time.
+    pub fn tone(&self) -> Tone {
+        self.short(Moment::default()).0
+    }
+
+    /// A few words for a column, with times counted from `now`.
+    pub fn short(&self, now: Moment) -> (Tone, String) {
+        let (tone, text) = match self {
+            // Changes.
+            just_changed!() => (Tone::Acts, "just changed"),
+            Self::PeakAhead { .. } => (Tone::Acts, "peak ahead"),
+            Self::AskedByProgram { .. } => (Tone::Calm, "by program"),
+            Self::Hinted { until, .. } => {
+                return (Tone::Acts, format!("hint {}", remaining(*until, now)));
+            }
+            Self::InPlaceOfProgram {
+                why: NoAnswer::NotYet,
+                ..
+            } => (Tone::Waits, "program starts"),
+            Self::InPlaceOfProgram { .. } => (Tone::Stuck, "program fails"),
+
+            // Nothing to change.
+            Self::Fits => (Tone::Calm, "fits"),
+            Self::AtMax { wants, .. } => {
+                return (Tone::Stuck, format!("at maximum, wants about {wants}"));
+            }
+            Self::AtMin { .. } => (Tone::Calm, "at minimum"),
+            Self::AtCeiling { wants, .. } => {
+                return (Tone::Stuck, format!("at ceiling, wants about {wants}"));
+            }
+            Self::UnconfirmedNeed { .. } => (Tone::Waits, "need not seen"),
+            Self::GrowthDelayed { .. } => (Tone::Waits, "growth delayed"),
+            Self::FirstLowReading => (Tone::Calm, "low once"),
+            Self::OneThread { .. } => (Tone::Calm, "one thread"),
+            Self::GuestIgnores { .. } => (Tone::Stuck, "guest ignores"),
+
+            // Blocked.
+            Self::InProgress => (Tone::Acts, "changing"),
+            Self::WaitsForSlot => (Tone::Waits, "next in line"),
+            Self::Watching { until } => {
+                return (Tone::Calm, format!("watches {}", remaining(*until, now)));
+            }
+            Self::HeldByHand { until, .. } => {
+                return (Tone::Waits, format!("held {}", remaining(*until, now)));
+            }
+            Self::CoolingDown { until } => {
+                return (Tone::Waits, format!("cools {}", remaining(*until, now)));
+            }
+            Self::ChangeCapReached { until, .. } => {
+                return (Tone::Waits, format!("capped {}", remaining(*until, now)));
+            }
+            Self::BudgetUsedUp { until, .. } => {
+                return (Tone::Waits, format!("budget {}", remaining(*until, now)));
+            }
+            Self::HostFull { .. } | Self::MemoryNodesFull { .. } => (Tone::Stuck, "node is full"),
+            Self::WaitsForRoom { .. } => (Tone::Waits, "node was full"),
+            Self::NoFailoverFit { .. } => (Tone::Waits, "fits only here"),
+            Self::Unmeasured { .. } => (Tone::Stuck, "not measured"),
+            Self::NoLever { .. } => (Tone::Stuck, "no lever"),
+            Self::Fixed { .. } => (Tone::Calm, "fixed"),
+            Self::BackingOff { until, .. } => {
+                return (Tone::Stuck, format!("back-off {}", remaining(*until, now)));
+            }
+            Self::KeepsMargin { .. } => (Tone::Calm, "keeps reserve"),
+            Self::MemoryInUse { .. } => (Tone::Calm, "memory in use"),
+            Self::KeepsCache { .. } => (Tone::Calm, "keeps cache"),
+            Self::NoRoomForCache => (Tone::Waits, "no room for cache"),
+            Self::Unlimited => (Tone::Calm, "no limit"),
+            Self::NotAutomatic { .. } => (Tone::Waits, "waits for apply"),
+
+            // The guest must not be changed.
+            Self::OtherNode { node } => return (Tone::Calm, format!("on {node}")),
+            Self::NotRunning => (Tone::Calm, "not running"),
+            Self::NotExecuting { state } => return (Tone::Waits, format!("QEMU {state}")),
+            Self::Template => (Tone::Calm, "template"),
+            Self::Locked { lock } => return (Tone::Waits, format!("locked: {lock}")),
+            Self::Unreadable { .. } => (Tone::Stuck, "unreadable"),
+            Self::BadSettings { .. } => (Tone::Stuck, "bad settings"),
+            Self::HighAvailability { state } => return (Tone::Waits, format!("HA: {state}")),
+            Self::HandOver { .. } => (Tone::Waits, "hand-over"),
+            Self::Releasing { .. } => (Tone::Waits, "releasing"),
+            Self::NoQuorum => (Tone::Stuck, "no quorum"),
+            Self::Paused { .. } => (Tone::Waits, "paused"),
+        };
+        (tone, text.to_owned())
+    }
+}
+
+/// The CPU or memory that is promised to VMs, for the end of a parenthesis.
+pub(super) fn promised_suffix(promised: &Option<Amount>) -> String {
+    promised.map_or(String::new(), |promised| {
+        format!("; {promised} promised to VMs")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{GrowthLimit, Resource};
+
+    #[test]
+    fn a_size_beyond_the_maximum_is_named_once() {
+        let cores = |cores| Resource::Cpu.amount(cores);
+        for (why, expected) in [
+            (
+                Reason::AskedByProgram { wants: cores(5.0) },
+                "the policy program asks for 5 cores, but the maximum of 3 cores allows no more",
+            ),
+            (
+                Reason::NeedsMore { need: cores(4.0) },
+                "needs 4 cores; the policy asks for 5 cores, but the maximum of 3 cores allows no more",
+            ),
+        ] {
+            let cut = Reason::CutShort {
+                why: Box::new(why),
+                wanted: cores(5.0),
+                by: GrowthLimit::Maximum(cores(3.0)),
+            };
+            assert_eq!(cut.to_string(), expected);
+        }
+    }
+}

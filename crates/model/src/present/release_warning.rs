@@ -1,0 +1,34 @@
+//! The sentences of a [`ReleaseWarning`].
+
+use std::fmt;
+
+use crate::{ReleaseWarning, VmId};
+
+impl fmt::Display for ReleaseWarning {
+    // One line for each warning keeps the table readable.
+    #[rustfmt::skip]
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::BalloonNeeded { vm, owner, needs } => write!(f, "balloon is not restored to {owner}: the guest needs {needs} now; {}", release_again(*vm)),
+            Self::BalloonLimited(memory) => write!(f, "balloon is set to {memory}, the present or pending memory: the earlier value was larger"),
+            Self::VcpusLimited { owner, most } => write!(f, "vcpus is set to {most} instead of {owner}: the present or pending sockets × cores allow no more"),
+            Self::LimitKept { vm, has: Some(has), owner, why } => write!(f, "memory stays at {has} instead of {owner}: {why}; {}", release_again(*vm)),
+            Self::LimitKept { vm, has: None, owner, why } => write!(f, "memory is not restored to {owner}: {why}; {}", release_again(*vm)),
+            Self::ModulesKept { has, owner, command } => write!(f, "memory stays at {has} (it was {owner}): a release unplugs no modules of a running VM; after a shutdown: {command}"),
+            Self::AutoBallooning(vm, least) => write!(f, "balloon is now below memory, so Proxmox VE can shrink the guest to {least} when the node is short of memory; to prevent that: qm set {vm} --delete balloon"),
+            Self::ModulesLost { has, configured } => write!(f, "the VM has {has} of memory, and gets the {configured} of its configuration only with a power cycle"),
+            Self::ModulesMissing { owner, why, command } => write!(f, "memory is not restored to {owner}: {why}; to try again: {command}"),
+            Self::Refused { command, why } => write!(f, "Proxmox VE refuses `{command}`: {why}"),
+            Self::Pending(vm, option) => write!(f, "{option} waits for a power cycle (qm reboot {vm}; a reboot inside the guest is not enough)"),
+            Self::LargerInNotes(command) => write!(f, "the notes of the guest record larger original sizes; if they are right, run `{command}`"),
+            Self::UnknownLine(why) => f.write_str(why),
+            Self::StillSelected(entry) => write!(f, "the agent will manage the guest again when the service starts, because select.vms has {entry}: remove that entry, or add the guest to select.exclude"),
+            Self::FaultyConfiguration(file) => write!(f, "{} cannot be used (see `vm-autoscale check-config`): the release does not remove a tag that only this file selects", file.display()),
+        }
+    }
+}
+
+/// The remedy for memory that `vm` keeps after its release.
+fn release_again(vm: VmId) -> String {
+    format!("run `vm-autoscale release {vm}` again when the guest needs less")
+}

@@ -1,0 +1,51 @@
+//! The rules of the policy `adaptive`, in three sentences each, and the rule for the page cache.
+//! docs/policies.md has the details.
+
+use std::time::Duration;
+
+use super::text::span;
+use crate::{Reason, Resource};
+
+/// The rule for `resource` of a VM that keeps its peaks for `window` and has the setting `patience`.
+pub fn adaptive_rule(resource: Resource, window: Duration, patience: Duration) -> String {
+    let (growth, (unit, units), conditions, extension) = match resource {
+        Resource::Cpu => (
+            "At full usage or when throttled, the VM grows to its need plus headroom if waiting threads show that need, and \
+             otherwise to four times its size or its last higher need, whichever is more",
+            ("core", "cores"),
+            "",
+            "30 minutes",
+        ),
+        Resource::Memory => (
+            "With little free memory the VM grows at once",
+            ("GiB", "GiB"),
+            "; a shrink removes at least the reserve, can take several changes, and waits for the whole window after a growth",
+            "an hour",
+        ),
+    };
+    let wait = match patience {
+        Duration::ZERO => String::new(),
+        _ => format!(
+            " when one {unit} above that was unused for {}, or two {units} for half of that time",
+            span(patience)
+        ),
+    };
+    format!(
+        "{growth}. The VM shrinks to the peak of the last {} plus headroom{wait}{conditions}. If the VM soon needs \
+         more again, this window is {extension} longer for a day.",
+        span(window)
+    )
+}
+
+/// The rule for the page cache, if it is behind `reason`. The rule applies with every policy.
+pub fn cache_rule(reason: &Reason) -> Option<&'static str> {
+    match reason.cause() {
+        Reason::NotAutomatic { why, .. } => cache_rule(why),
+        Reason::CacheTooSmall { .. } | Reason::KeepsCache { .. } | Reason::NoRoomForCache => Some(
+            "If the guest keeps reading from disk with a full page cache, the VM grows by half, up to its original size. \
+             The VM keeps this memory for three hours after the last such reads, or for a day if they came within an \
+             hour after a shrink. The cache gets only spare memory of the node.",
+        ),
+        _ => None,
+    }
+}

@@ -1,0 +1,376 @@
+//! The settings in the form that the program uses: typed, checked and with all defaults.
+
+mod damping;
+mod defaults;
+
+pub use damping::{Damping, Rate};
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::schedule::{Window, Zone};
+use super::select::{Candidate, Select};
+use crate::{Allow, Argv, Budget, Cores, Hook, LedgerSettings, Mib, Percent, Ratio, VmId};
+
+/// The whole configuration.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct Settings {
+    /// The time between two decisions.
+    pub check_interval: Duration,
+    /// Whether the agent keeps a line with the owner's settings in the notes of a guest. The default is not serialised, so
+    /// that the digest of the settings equals that of a node whose release lacks the key.
+    #[serde(skip_serializing_if = "Clone::clone")]
+    pub record_in_notes: bool,
+    /// The time zone of schedules: the time zone of the node when the configuration was read.
+    pub zone: Zone,
+    /// The rules that select the managed VMs.
+    pub select: Select,
+    /// Settings by profile; `default` is always there.
+    pub profiles: BTreeMap<String, VmSettings>,
+    /// VMs that have a section of their own.
+    pub vms: BTreeMap<VmId, VmEntry>,
+    /// The limits of the node.
+    pub host: HostLimits,
+    /// The disk space for samples.
+    pub history: HistoryLimits,
+    /// The export of metrics.
+    pub metrics: MetricsSettings,
+    /// The currency and the prices of the ledger.
+    pub ledger: LedgerSettings,
+    /// The hints of signed requests, by the name of the hook.
+    pub hooks: BTreeMap<String, Hook>,
+}
+
+/// The export of metrics, once a minute.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct MetricsSettings {
+    /// Write to the directory that Debian's prometheus-node-exporter reads.
+    pub textfile: bool,
+    /// Send to the InfluxDB servers of the datacenter.
+    pub pve_servers: bool,
+}
+
+/// The disk space for samples.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct HistoryLimits {
+    /// The largest size of the database. The oldest samples are deleted first.
+    pub max_size: Mib,
+}
+
+/// The section of a single guest, combined with each profile that it can use.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct VmEntry {
+    /// The profile in the section. Without one, the tag selects the profile.
+    pub profile: Option<String>,
+    /// The effective settings for each profile. An error says why the section and the profile do not fit.
+    pub by_profile: BTreeMap<String, Result<Box<VmSettings>, String>>,
+}
+
+/// Whether a guest is managed.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Selection<'a> {
+    /// The guest did not opt in.
+    No,
+    /// The guest is managed with these settings.
+    Managed(&'a VmSettings),
+    /// The guest opted in, but its settings are invalid, with the reason.
+    Unusable(String),
+}
+
+/// The effective settings of one VM.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct VmSettings {
+    /// The profile.
+    pub profile: String,
+    /// The effect of decisions.
+    pub mode: Mode,
+    /// The policy.
+    pub policy: PolicyKind,
+    /// The program of the policy `command`; empty with any other.
+    #[serde(skip_serializing_if = "is_none")]
+    pub command: Argv,
+    /// CPU.
+    pub cpu: CpuSettings,
+    /// Memory.
+    pub memory: MemorySettings,
+    /// The time before the first shrink.
+    pub watch_first: Duration,
+    /// The time for which the agent keeps a value that an admin set by hand.
+    pub hand_hold: Duration,
+    /// The least time between changes.
+    pub cooldown: Cooldown,
+    /// The caps on the number of changes.
+    pub changes: Caps,
+    /// The resource use per day and per month after which the VM stops growing.
+    pub budget: Budgets,
+    /// The ranges in which users can set limits.
+    pub allow: Allow,
+    /// The priority when the node has too little room; higher numbers come first.
+    pub priority: u32,
+    /// The schedule. Use [`VmSettings::scheduled_at`] for the settings at a certain time.
+    pub schedule: Vec<Window>,
+}
+
+/// The effect of decisions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[derive(strum::Display, strum::IntoStaticStr, strum::VariantArray)]
+#[strum(serialize_all = "lowercase")]
+pub enum Mode {
+    /// Show need and allocation only.
+    Observe,
+    /// Also show recommended changes.
+    Recommend,
+    /// Make the changes.
+    Auto,
+}
+
+/// The policies, by their name in the configuration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[derive(strum::Display, strum::IntoStaticStr, strum::VariantArray)]
+#[strum(serialize_all = "lowercase")]
+pub enum PolicyKind {
+    /// Grow to the need at once, and shrink to the recent peak when the excess is worth a change.
+    Adaptive,
+    /// Grow by a step above `high`, and shrink by a step below `low`.
+    Threshold,
+    /// Ask the admin's program [`VmSettings::command`]. Without an answer `adaptive` decides.
+    Command,
+}
+
+fn is_none(command: &Argv) -> bool {
+    command.is_empty()
+}
+
+/// CPU settings of one VM.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct CpuSettings {
+    /// The minimum; `None` means one core.
+    pub min: Option<Cores>,
+    /// The maximum; `None` means the CPU in the VM's configuration.
+    pub max: Option<Cores>,
+    /// The lever.
+    pub method: CpuMethod,
+    /// Thresholds.
+    #[serde(flatten)]
+    pub rule: ResourceSettings,
+}
+
+/// Memory settings of one VM.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct MemorySettings {
+    /// The minimum; `None` means a quarter of `memory`, but at least 1 GiB and at least the VM's own `balloon`.
+    pub min: Option<Mib>,
+    /// The maximum; `None` means the memory in the VM's configuration.
+    pub max: Option<Mib>,
+    /// The lever.
+    pub method: MemoryMethod,
+    /// Whether memory modules are unplugged, too.
+    pub unplug: bool,
+    /// Thresholds.
+    #[serde(flatten)]
+    pub rule: ResourceSettings,
+}
+
+/// The thresholds of usage, and the free amount above the need.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct ResourceSettings {
+    /// The upper threshold, as a share of the allocation.
+    pub high: Percent,
+    /// The lower threshold, as a share of the allocation.
+    pub low: Percent,
+    /// The free amount above the need after each change, as a share of the need. For memory it is at least the margin.
+    pub headroom: Percent,
+    /// The time for which the policy `adaptive` leaves one unused core or GiB to a VM after the window of its peak: the
+    /// price of a change, which costs about a second of the node's CPU and a replicated write. Twice the excess stays for
+    /// half the time. docs/research.md has figures for several values.
+    pub patience: Duration,
+    /// Whether the policy `adaptive` grows the VM before daily peaks.
+    pub predict: bool,
+    /// The damping of the policy `threshold`.
+    pub damping: Damping,
+}
+
+impl ResourceSettings {
+    /// These thresholds and this headroom, with the built-in values for the rest.
+    pub const fn new(headroom: Percent, high: Percent, low: Percent) -> Self {
+        Self {
+            high,
+            low,
+            headroom,
+            patience: Duration::from_secs(3600),
+            predict: false,
+            damping: Damping::BUILT_IN,
+        }
+    }
+}
+
+/// The number of changes that the agent remembers for one resource of one VM. No cap is higher.
+pub const MOST_CHANGES: u32 = 96;
+
+/// The largest number of changes of one resource of one VM; `None` means no limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Default)]
+pub struct Caps {
+    /// In any hour.
+    pub per_hour: Option<u32>,
+    /// In any 24 hours.
+    pub per_day: Option<u32>,
+}
+
+/// The resource use after which a VM stops growing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Default)]
+pub struct Budgets {
+    /// In core-hours.
+    pub cpu: Budget,
+    /// In GiB-hours.
+    pub memory: Budget,
+}
+
+/// Levers for CPU.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+#[derive(strum::IntoStaticStr, strum::VariantArray)]
+#[strum(serialize_all = "lowercase")]
+pub enum CpuMethod {
+    /// The vCPUs of a VM, and a CPU limit that the owner has set.
+    Auto,
+    /// vCPUs only.
+    Vcpus,
+    /// The quota only.
+    Cpulimit,
+    /// CPU is not changed.
+    Off,
+}
+
+/// Levers for memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+#[derive(strum::IntoStaticStr, strum::VariantArray)]
+#[strum(serialize_all = "lowercase")]
+pub enum MemoryMethod {
+    /// The balloon up to the ceiling, then memory modules.
+    Auto,
+    /// The balloon only.
+    Balloon,
+    /// Memory modules only.
+    Dimm,
+    /// Memory is not changed.
+    Off,
+}
+
+/// The least time between changes of one resource of one VM.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub struct Cooldown {
+    /// The time before a growth.
+    pub up: Duration,
+    /// The time before a shrink, after a change in either direction.
+    pub down: Duration,
+}
+
+/// The limits of the node. They apply to growths; shrinks are always allowed.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct HostLimits {
+    /// The largest CPU usage of the node.
+    pub max_cpu: Percent,
+    /// The largest number of vCPUs of running VMs, as a multiple of the node's CPUs; `None` means no limit.
+    pub cpu_overcommit: Option<Ratio>,
+    /// The largest memory usage of the node.
+    pub max_memory: Percent,
+    /// The memory that must stay available.
+    pub reserve_memory: Mib,
+    /// The largest amount of promised memory, as a multiple of the usable memory; `None` means no limit.
+    pub memory_overcommit: Option<Ratio>,
+    /// The VMs that grow only as far as another node could run them.
+    pub failover_fit: FailoverFit,
+}
+
+/// The VMs that grow only as far as at least one other online node could run them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[derive(strum::Display, strum::IntoStaticStr, strum::VariantArray)]
+#[strum(serialize_all = "lowercase")]
+pub enum FailoverFit {
+    /// VMs that high availability restarts on another node if this node fails.
+    Ha,
+    /// All VMs, so that each can be migrated.
+    All,
+    /// None.
+    Off,
+}
+
+impl Settings {
+    /// Whether `vm` is managed, and with which settings.
+    ///
+    /// A tag can only opt in and select a profile that the admin has written.
+    pub fn selection(&self, vm: &Candidate<'_>) -> Selection<'_> {
+        if self.select.excluded(vm).is_some() {
+            return Selection::No;
+        }
+        let tagged = self.tagged_profile(vm);
+        if tagged.is_none() && self.select.listed(vm).is_none() {
+            return Selection::No;
+        }
+        match self.settings_of(vm.id, tagged) {
+            Ok(settings) => Selection::Managed(settings),
+            Err(why) => Selection::Unusable(why),
+        }
+    }
+
+    /// The settings of `vm`. For a guest that did not opt in: those that it would have with a plain tag.
+    ///
+    /// # Errors
+    /// The settings are invalid.
+    pub fn after_opt_in(&self, vm: &Candidate<'_>) -> Result<&VmSettings, String> {
+        match self.selection(vm) {
+            Selection::Managed(settings) => Ok(settings),
+            Selection::Unusable(why) => Err(why),
+            Selection::No => self.settings_of(vm.id, None),
+        }
+    }
+
+    /// The settings from the guest's own section, with the profile of the section or else of the tag.
+    fn settings_of(&self, vm: VmId, tagged: Option<&str>) -> Result<&VmSettings, String> {
+        let entry = self.vms.get(&vm);
+        let profile = entry
+            .and_then(|entry| entry.profile.as_deref())
+            .or(tagged)
+            .unwrap_or("default");
+        let missing = || format!("the tag selects the profile {profile:?}, which does not exist");
+        match entry {
+            None => self.profiles.get(profile).ok_or_else(missing),
+            Some(entry) => match entry.by_profile.get(profile) {
+                Some(Ok(settings)) => Ok(settings),
+                Some(Err(why)) => Err(why.clone()),
+                None => Err(missing()),
+            },
+        }
+    }
+
+    /// The profile that the trusted tags of `vm` select.
+    pub fn tagged_profile<'t>(&self, vm: &'t Candidate<'_>) -> Option<&'t str> {
+        self.profile_in_tags(self.select.trusted(vm))
+    }
+
+    /// The profile that `tags` select. A tag with a profile name has precedence over a plain tag, which selects
+    /// `default`.
+    fn profile_in_tags<'t>(&self, tags: &'t [String]) -> Option<&'t str> {
+        let picked = || tags.iter().filter_map(|tag| self.profile_of_tag(tag));
+        picked().find(|name| *name != "default").or(picked().next())
+    }
+
+    /// The profile that `tag` selects; `None` if the tag does not opt in.
+    pub fn profile_of_tag<'t>(&self, tag: &'t str) -> Option<&'t str> {
+        let rests = self.select.tags.iter();
+        let mut rests = rests.filter_map(|own| tag.strip_prefix(own.as_str()));
+        rests.find_map(|rest| match rest {
+            "" => Some("default"),
+            // An unrelated tag can begin with the same text, so the profile must exist.
+            _ => rest
+                .strip_prefix('-')
+                .filter(|profile| self.profiles.contains_key(*profile)),
+        })
+    }
+}

@@ -1,0 +1,89 @@
+//! The built-in settings.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::{
+    Budgets, Caps, Cooldown, CpuMethod, CpuSettings, FailoverFit, HistoryLimits, HostLimits,
+    MemoryMethod, MemorySettings, MetricsSettings, Mode, PolicyKind, ResourceSettings, Settings,
+    VmSettings,
+};
+use crate::select::{Select, TrustTags};
+use crate::{Allow, Argv, LedgerSettings, Mib, Percent, Ratio, Zone};
+
+impl Default for Settings {
+    fn default() -> Self {
+        let profile = VmSettings::default();
+        Self {
+            check_interval: Duration::from_secs(1),
+            record_in_notes: true,
+            zone: Zone::default(),
+            select: Select {
+                tags: vec!["autoscale".to_owned()],
+                trust_tags: TrustTags::Any,
+                vms: Vec::new(),
+                exclude: Vec::new(),
+            },
+            profiles: BTreeMap::from([(profile.profile.clone(), profile)]),
+            vms: BTreeMap::new(),
+            host: HostLimits {
+                max_cpu: Percent::whole(90),
+                cpu_overcommit: None,
+                max_memory: Percent::whole(90),
+                reserve_memory: Mib::gib(2),
+                memory_overcommit: Some(Ratio::hundredths(100)),
+                failover_fit: FailoverFit::Ha,
+            },
+            history: HistoryLimits { max_size: Mib(512) },
+            metrics: MetricsSettings::default(),
+            ledger: LedgerSettings::default(),
+            hooks: BTreeMap::new(),
+        }
+    }
+}
+
+impl Default for VmSettings {
+    fn default() -> Self {
+        Self {
+            profile: "default".to_owned(),
+            mode: Mode::Auto,
+            policy: PolicyKind::Adaptive,
+            command: Argv::default(),
+            cpu: CpuSettings {
+                min: None,
+                max: None,
+                method: CpuMethod::Auto,
+                rule: ResourceSettings::new(
+                    Percent::whole(25),
+                    Percent::whole(80),
+                    Percent::whole(20),
+                ),
+            },
+            memory: MemorySettings {
+                min: None,
+                max: None,
+                method: MemoryMethod::Auto,
+                unplug: false,
+                rule: ResourceSettings {
+                    patience: Duration::from_secs(1800),
+                    ..ResourceSettings::new(
+                        Percent::whole(15),
+                        Percent::whole(85),
+                        Percent::whole(25),
+                    )
+                },
+            },
+            watch_first: Duration::from_secs(3600),
+            hand_hold: Duration::from_secs(3600),
+            cooldown: Cooldown {
+                up: Duration::from_secs(1),
+                down: Duration::from_secs(300),
+            },
+            changes: Caps::default(),
+            budget: Budgets::default(),
+            allow: Allow::default(),
+            priority: 100,
+            schedule: Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,396 @@
+//! The snapshot: the state of the node and its guests at one moment. It is the only input of `decide` about the world.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Amount, BudgetUse, ByHand, Candidate, Capabilities, CapabilityCause, Cores, GuestKind,
+    HandOverGap, Hint, Lever, LeverState, Membership, Mib, Moment, NodeName, OwnerSettings,
+    Percent, ProgramAnswer, Reading, Resource, UserLimits, VmId, VmName,
+};
+
+/// The readings of one tick.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct Snapshot {
+    /// The time of the readings.
+    pub at: Moment,
+    /// The node on which the agent runs.
+    pub node: NodeName,
+    /// The cluster, as this node sees it.
+    pub cluster: ClusterView,
+    /// The node itself.
+    pub host: HostView,
+    /// The VMs that the configuration selects, wherever they are, by number.
+    pub vms: BTreeMap<VmId, VmView>,
+    /// The valid hints.
+    pub hints: Vec<Hint>,
+    /// The valid limits that users set.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub limits: BTreeMap<VmId, UserLimits>,
+    /// The CPU and memory that each VM has used in the present day and month, from the ledger of this node and the reports
+    /// of the others. A budget does not limit a VM without an entry.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub spent: BTreeMap<VmId, BudgetUse>,
+}
+
+/// The state of the cluster.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct ClusterView {
+    /// Whether /etc/pve accepts writes. Unknown while it is not mounted or does not answer.
+    pub quorate: Reading<bool>,
+    /// The pause, if an admin has paused the agent.
+    pub pause: Option<Pause>,
+    /// The other online nodes with their resources. Unknown if none of them reports its resources. Empty if there is no
+    /// other node, or if `host.failover_fit` is off.
+    pub others: Reading<Vec<OtherNode>>,
+    /// The options that people changed by hand.
+    pub by_hand: Vec<ByHand>,
+}
+
+/// The resources of another node, for a failover.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct OtherNode {
+    /// The name of the node.
+    pub name: NodeName,
+    /// The number of logical CPUs.
+    pub cpus: Cores,
+    /// The memory that the node's kernel manages.
+    pub memory_total: Mib,
+    /// The available memory.
+    pub memory_available: Mib,
+}
+
+/// A pause: the agent changes nothing until an admin resumes it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pause {
+    /// The user, or the node if the user is unknown.
+    pub by: String,
+    /// The time at which the pause began.
+    pub since: Moment,
+    /// The reason of the admin; may be empty.
+    #[serde(default)]
+    pub reason: String,
+    /// Whether the pause applies to all nodes of the cluster.
+    #[serde(default)]
+    pub cluster: bool,
+}
+
+impl Pause {
+    /// A pause by `by`.
+    pub fn new(by: &str, since: Moment, reason: &str, cluster: bool) -> Self {
+        Self {
+            by: super::sanitize(by, 64),
+            since,
+            reason: super::sanitize(reason, super::REASON_MAX),
+            cluster,
+        }
+    }
+
+    /// Whether the agent only assumes the pause because its file is not readable. The time is unknown then.
+    pub fn is_in_doubt(&self) -> bool {
+        self.since == Moment::default()
+    }
+}
+
+/// The reason in the cluster for which a guest of this node must not be changed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub enum Hold {
+    /// High availability works on the guest, or waits for an admin.
+    Ha {
+        /// The state in Proxmox VE.
+        state: String,
+    },
+    /// The handover from the agent of another node is not complete.
+    HandOver {
+        /// The missing part.
+        why: HandOverGap,
+    },
+    /// The release of the guest is not finished.
+    Release {
+        /// The obstacle.
+        why: String,
+    },
+}
+
+/// The node's own CPU and memory.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct HostView {
+    /// Logical CPUs. An efficiency core of a hybrid CPU counts for its share of a performance core.
+    pub cpus: Cores,
+    /// The CPU usage of the whole node: the mean since the previous tick or of the last ten seconds, whichever is
+    /// larger.
+    pub cpu_used: Reading<Cores>,
+    /// The memory that the kernel manages.
+    pub memory_total: Mib,
+    /// The available memory: MemAvailable plus the part of the ZFS ARC that ZFS releases.
+    pub memory_available: Reading<Mib>,
+    /// The resources of running guests that are not selected or have an unreadable configuration.
+    pub unselected: Reading<Unselected>,
+}
+
+/// The resources of running guests that are not selected, or whose configuration is not readable
+/// ([`VmView::unreadable`]). Other guests cannot get these resources.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+pub struct Unselected {
+    /// The number of vCPUs, or the CPU limit if it is lower.
+    pub cores: Cores,
+    /// The memory that the guests may use but do not occupy yet. With auto-ballooning only up to `balloon`.
+    pub untouched: Mib,
+}
+
+/// Whether a VM runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Power {
+    /// Its QEMU process runs on this node.
+    Running,
+    /// Not running.
+    Stopped,
+    /// QEMU is there but the guest does not execute: `paused`, `io-error`, `inmigrate`, …
+    Suspended(String),
+    /// Unknown, with the reason.
+    Unknown(String),
+}
+
+/// One guest: a VM, or a container.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct VmView {
+    /// The number of the guest.
+    pub id: VmId,
+    /// The name of the guest, sanitised.
+    pub name: VmName,
+    /// The UUID of a VM's firmware in lower case, or the first MAC address of a container. It distinguishes the guest
+    /// from a later one with the same number. `None` if the configuration has none.
+    pub uuid: Option<String>,
+    /// The node whose directory holds the guest's configuration.
+    pub owner: NodeName,
+    /// The tags of the guest, in lower case.
+    pub tags: Vec<String>,
+    /// The pool and the registered tags.
+    pub member: Membership,
+    /// Whether the guest runs on this node.
+    pub power: Power,
+    /// A template can never be started.
+    pub template: bool,
+    /// The configuration lock (`backup`, `migrate`, …), while one is held.
+    pub lock: Option<String>,
+    /// The time since the QEMU process or the container started.
+    pub uptime: Reading<Duration>,
+    /// Whether the guest ran before its QEMU process started, as after a live migration.
+    pub resumed: bool,
+    /// The reason why the configuration is not readable. The guest is not changed then.
+    pub unreadable: Option<String>,
+    /// The owner's configuration, before the agent changed it.
+    pub owner_settings: OwnerSettings,
+    /// The capabilities of the levers.
+    pub can: Capabilities,
+    /// The states of the levers.
+    pub levers: Vec<LeverState>,
+    /// The levers whose configured value is the agent's, and not the owner's.
+    pub set_by_agent: Vec<Lever>,
+    /// The CPU of the guest.
+    pub cpu: CpuView,
+    /// The memory of the guest.
+    pub memory: MemoryView,
+    /// The last answers of the policy program by resource; empty without a program.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub answers: BTreeMap<Resource, ProgramAnswer>,
+    /// The changes that are not finished.
+    pub running_changes: Vec<RunningChange>,
+    /// Options whose value waits for a power cycle, by name.
+    pub pending: Vec<String>,
+    /// The reason in the cluster for which the guest must not be changed.
+    pub hold: Option<Hold>,
+    /// Whether high availability restarts the guest on another node if this node fails.
+    pub fails_over: bool,
+    /// The readings that only a container has; `None` for a VM.
+    pub container: Option<ContainerView>,
+}
+
+impl VmView {
+    /// The state of `lever`, if the guest has it.
+    pub fn lever(&self, lever: Lever) -> Option<&LeverState> {
+        self.levers.iter().find(|state| state.lever == lever)
+    }
+
+    /// VM or container.
+    pub fn kind(&self) -> GuestKind {
+        match self.container {
+            Some(_) => GuestKind::Lxc,
+            None => GuestKind::Qemu,
+        }
+    }
+}
+
+/// The readings that only a container has.
+#[derive(Debug, Clone, Default, PartialEq, Serialize)]
+pub struct ContainerView {
+    /// The last time at which the kernel had to reclaim memory that the container uses: reclaim at the limit, refaults
+    /// of file pages, or processes that waited for memory.
+    pub squeezed: Option<Moment>,
+    /// The reason why the memory of the container never shrinks, if there is one.
+    pub keeps_memory: Option<CapabilityCause>,
+    /// The memory that is reserved on the node for sudden growth of the container. Its limit does not count as
+    /// promised, because nodes usually promise containers more than they have.
+    pub growth_room: Mib,
+}
+
+impl VmView {
+    /// The time that a guest can need until its kernel runs all vCPUs and its balloon driver reports.
+    pub const LONGEST_BOOT: Duration = Duration::from_secs(300);
+
+    /// The properties by which the guest is selected.
+    pub fn candidate(&self) -> Candidate<'_> {
+        Candidate {
+            id: self.id,
+            name: self.name.as_str(),
+            tags: &self.tags,
+            member: self.member.clone(),
+        }
+    }
+}
+
+/// The CPU of a guest: ceiling, allocation and usage.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct CpuView {
+    /// The largest useful number of vCPUs before a power cycle: sockets × cores, or the number of node CPUs to which
+    /// the VM is bound.
+    pub ceiling: u32,
+    /// vCPUs according to the active configuration.
+    pub configured: u32,
+    /// The vCPUs that are plugged in QEMU.
+    pub vcpus: Reading<u32>,
+    /// The plugged vCPUs that the guest has not brought online.
+    pub idle: u32,
+    /// The CPU limit of the control group; `None` means no limit.
+    pub limit: Reading<Option<Cores>>,
+    /// The usage since the previous tick.
+    pub usage: Reading<CpuUsage>,
+}
+
+/// CPU time that a VM used since the previous tick.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct CpuUsage {
+    /// The mean since the previous tick.
+    pub mean: Cores,
+    /// The samples, oldest first; at least one.
+    pub samples: Vec<CpuSample>,
+    /// The share of quota periods in which the guest was throttled; `None` without a quota, and just after it has
+    /// changed.
+    pub throttled: Option<Percent>,
+    /// The mean number of threads that waited for a CPU of the node or for the next quota period; `None` if the kernel
+    /// does not report it.
+    pub waiting: Option<Cores>,
+    /// Whether more threads can have waited than `waiting` says: the kernel only reports the time in which any of them
+    /// did, or vCPUs were just plugged.
+    pub more_can_wait: bool,
+    /// The usage of the busiest vCPU as a share of one core; `None` if the threads could not be read.
+    pub busiest_vcpu: Option<Percent>,
+    /// The part of `mean` that QEMU's own threads used, for disks, network and backups; `None` if it is unknown.
+    pub qemu_threads: Option<Cores>,
+}
+
+/// The CPU usage between two readings of the counter, about a second apart. In a history, one sample covers the time in
+/// which the usage does not change.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
+pub struct CpuSample {
+    /// The time between the two readings.
+    pub span: Duration,
+    /// The mean usage in that time.
+    pub mean: Cores,
+}
+
+/// A change of a lever that is not finished.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
+pub struct RunningChange {
+    /// The lever.
+    pub lever: Lever,
+    /// The position before the change.
+    pub from: Amount,
+    /// The new position.
+    pub to: Amount,
+}
+
+/// The memory of a guest: ceiling, allocation and need.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct MemoryView {
+    /// `memory` of the active configuration: the upper end of the balloon.
+    pub configured: Mib,
+    /// The most memory that QEMU gives the guest, including plugged modules.
+    pub ceiling: Reading<Mib>,
+    /// The balloon.
+    pub balloon: Balloon,
+    /// The memory of the node that the VM occupies, without the file cache of the host.
+    pub resident: Reading<Mib>,
+    /// The memory that the guest and its QEMU have written to: resident, swapped out or merged with other guests. The
+    /// guest cannot use more than this.
+    pub touched: Reading<Mib>,
+    /// The most memory that the VM has used on the node in the last minutes.
+    pub peak: Option<Mib>,
+    /// A new peak of the VM's memory on the node, for a minute after the guest has freed that memory again.
+    pub spike: Option<Mib>,
+    /// The amount that the guest has read from its disks each second for half a minute, while its page cache was full.
+    /// `None` if the cache can grow, or if the reads are unknown.
+    pub cache_misses: Option<Mib>,
+    /// The free huge pages of the node for memory modules of this guest; zero if it uses no huge pages.
+    pub huge_pages_free: Mib,
+    /// The free memory of the NUMA nodes to which the guest is bound; `None` if it is not bound.
+    pub bound_free: Option<Reading<Mib>>,
+    /// Whether the guest occupies all of its memory from the start: huge pages or a passed-through device. Huge pages
+    /// are not part of `resident`.
+    pub pinned: bool,
+    /// The memory of plugged modules that the guest has not brought online; `None` until the guest has reported its
+    /// memory with these modules.
+    pub offline: Option<Mib>,
+    /// The need of the guest.
+    pub need: Reading<MemoryNeed>,
+    /// A counter of the programs that the kernel has killed because the guest's memory was short; `None` if it is
+    /// unknown. Only its increase has a meaning.
+    pub killed: Option<u64>,
+}
+
+impl MemoryView {
+    /// The part of `given` that the guest can use. `given` is the memory that QEMU gives it.
+    pub fn usable(&self, given: Mib) -> Mib {
+        given.saturating_sub(self.offline.unwrap_or_default())
+    }
+}
+
+/// The balloon of a guest.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct Balloon {
+    /// Whether the device exists (`balloon: 0` removes it).
+    pub device: bool,
+    /// `balloon` of the active configuration: the minimum of auto-ballooning, or the target.
+    pub configured: Option<Mib>,
+    /// A pending `memory`. Proxmox VE refuses a larger balloon (API2/Qemu.pm: update_vm_api).
+    pub most: Option<Mib>,
+    /// `shares` of the active configuration. Only 0 keeps pvestatd from moving the balloon.
+    pub shares: Option<u32>,
+    /// The memory that the guest can use now, as QEMU reports it.
+    pub actual: Reading<Mib>,
+}
+
+impl Balloon {
+    /// Whether pvestatd changes the balloon (auto-ballooning).
+    pub fn is_automatic(&self) -> bool {
+        self.configured.is_some_and(|size| size > Mib::ZERO) && self.shares != Some(0)
+    }
+}
+
+/// The memory need of a guest.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct MemoryNeed {
+    /// The memory that the guest cannot give up: total − available. Page cache does not count.
+    pub need: Mib,
+    /// Whether `need` includes page cache, because the guest does not report it and the node cannot distinguish it.
+    pub includes_cache: bool,
+    /// The available memory, if the guest reports it.
+    pub available: Option<Mib>,
+    /// Swapping, major faults or delayed allocations since the previous statistics. The guest must not shrink then.
+    pub pressure: bool,
+    /// Whether the guest's kernel killed a program because of a memory shortage since the previous statistics.
+    pub out_of_memory: bool,
+}

@@ -1,0 +1,113 @@
+//! The last step of the observation: joins the readings with the findings of the cluster into an immutable snapshot.
+
+use std::collections::BTreeMap;
+
+use vm_autoscale_model::{
+    BudgetUse, ClusterFindings, ClusterView, Hint, HostView, Lever, Moment, NodeName, OtherNode,
+    OwnerSettings, Power, Reading, SizeOption, Snapshot, UserLimits, VmId, VmPresence, VmView,
+};
+
+/// The readings of /etc/pve, the node and its guests, before the findings of the cluster are added.
+#[derive(Debug)]
+pub struct Readings {
+    /// The time of the readings.
+    pub at: Moment,
+    /// The node on which the agent runs.
+    pub node: NodeName,
+    /// Whether /etc/pve accepts writes. Unknown while it is not mounted or does not answer.
+    pub quorate: Reading<bool>,
+    /// See [`ClusterView::others`].
+    pub others: Reading<Vec<OtherNode>>,
+    /// The node's own CPU and memory.
+    pub host: HostView,
+    /// The guests that the configuration selects, on all nodes, without holds.
+    pub vms: BTreeMap<VmId, VmView>,
+    /// The data that the observer does not read.
+    pub added: DaemonInputs,
+}
+
+/// The data that the daemon adds to the readings: the settings of users, and the sums of the ledger.
+#[derive(Debug, Default)]
+pub struct DaemonInputs {
+    /// See [`Snapshot::hints`].
+    pub hints: Vec<Hint>,
+    /// See [`Snapshot::limits`].
+    pub limits: BTreeMap<VmId, UserLimits>,
+    /// See [`Snapshot::spent`].
+    pub spent: BTreeMap<VmId, BudgetUse>,
+}
+
+impl Readings {
+    /// Whether /etc/pve is known to accept writes.
+    pub fn is_quorate(&self) -> bool {
+        self.quorate.get() == Some(true)
+    }
+
+    /// The locations of the managed guests of the whole cluster.
+    pub fn presence(&self) -> BTreeMap<VmId, VmPresence> {
+        let presence = |vm: &VmView| VmPresence {
+            owner: vm.owner.clone(),
+            uuid: vm.uuid.clone(),
+            free: vm.owner == self.node && vm.power == Power::Running && vm.lock.is_none(),
+            settings: (vm.running_changes.is_empty() && vm.unreadable.is_none())
+                .then_some(vm.owner_settings),
+        };
+        self.vms
+            .iter()
+            .map(|(id, vm)| (*id, presence(vm)))
+            .collect()
+    }
+
+    /// Joins the readings with the findings of the cluster.
+    pub fn assemble(self, cluster: ClusterFindings) -> Snapshot {
+        let mut vms = self.vms;
+        for (id, vm) in &mut vms {
+            vm.hold = cluster.holds.get(id).cloned();
+            vm.fails_over = cluster.fails_over.contains(id);
+            if let Some(owner) = cluster.owners.get(id) {
+                vm.set_by_agent = levers_set_by_agent(vm, &cluster);
+                // The agent never changes `cores` of a VM, so the present value is the owner's.
+                let max_vcpus = vm.owner_settings.max_vcpus;
+                vm.owner_settings = OwnerSettings {
+                    max_vcpus,
+                    ..*owner
+                };
+            }
+        }
+        let quorate = match cluster.silent {
+            Some(why) => Reading::Unknown(why),
+            None => self.quorate,
+        };
+        Snapshot {
+            at: self.at,
+            node: self.node,
+            cluster: ClusterView {
+                quorate,
+                pause: cluster.pause,
+                others: self.others,
+                by_hand: cluster.by_hand,
+            },
+            host: self.host,
+            vms,
+            hints: self.added.hints,
+            limits: self.added.limits,
+            spent: self.added.spent,
+        }
+    }
+}
+
+/// The levers of `vm` that still have the agent's value. `vm.owner_settings` must be the present configuration.
+fn levers_set_by_agent(vm: &VmView, cluster: &ClusterFindings) -> Vec<Lever> {
+    let is_agents = |option: &SizeOption| {
+        let value = vm.owner_settings.get(*option);
+        value.is_some() && cluster.agent_values.get(&(vm.id, *option)) == Some(&value)
+    };
+    // `shares` is not a size: an admin can have set `balloon` after the agent set `shares`.
+    let sizes = SizeOption::ALL
+        .into_iter()
+        .filter(|option| *option != SizeOption::Shares);
+    sizes
+        .filter(is_agents)
+        .map(|option| option.lever_of(vm.kind()))
+        .collect()
+}

@@ -1,0 +1,436 @@
+//! The state of one container between ticks: the counters of its control group, and the view that is made from them.
+//!
+//! All values come from the node's kernel within a few microseconds. The container itself is not queried.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+use vm_autoscale_host::file::{LIST_MAX, read_text_up_to};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::{CpuTimes, NodeMemory};
+use vm_autoscale_levers::lever_states;
+use vm_autoscale_model::{
+    Capabilities, Capability, CapabilityCause, ContainerView, Cores, CpuUsage, HostView,
+    MemoryNeed, Mib, Moment, NodeName, Power, Reading, Source, VmId, VmView,
+};
+use vm_autoscale_pve::container::{ContainerMemory, ContainerRunState, USED_CACHE, is_cgroup_v1};
+use vm_autoscale_pve::{
+    Advice, ContainerCgroup, PressureAlarm, VmConfig, container_capabilities, keeps_memory, pmxcfs,
+};
+
+use super::clock::TimePoint;
+use super::inspect::Inspection;
+use super::meter::CpuMeter;
+use super::other_guests::growth_room;
+
+/// The container is short of memory if its processes wait for memory for more than this share of the time.
+const STALLED_SHARE: f64 = 0.05;
+/// The shortest time between two readings from which a share of the time is computed.
+const SHORTEST: Duration = Duration::from_millis(200);
+
+/// The resources of the node that limit its containers.
+#[derive(Debug)]
+pub(super) struct HostSize {
+    /// Notified when a container waits for memory.
+    pub(super) alarm: Arc<Notify>,
+    cpus: u32,
+    memory: Mib,
+    /// The total swap space, or the reason why it is unknown.
+    swap: Result<Mib, String>,
+}
+
+impl HostSize {
+    /// `cpus` are the logical CPUs. On a node with efficiency cores, they are more than the capacity in `host`.
+    pub(super) fn read(layout: &Layout, host: &HostView, cpus: u32, alarm: Arc<Notify>) -> Self {
+        let swap = NodeMemory::swap(&layout.proc());
+        Self {
+            alarm,
+            cpus,
+            memory: host.memory_total,
+            swap: swap.map_err(|e| e.to_string()),
+        }
+    }
+}
+
+/// The result of one reading of a container.
+#[derive(Debug)]
+pub(super) enum ContainerReading {
+    /// Between two decisions: the container has enough memory, or its memory is unknown.
+    Calm,
+    /// Between two decisions: the container is short of memory, so the next decision must start at once.
+    Short,
+    /// The data for a decision.
+    View(Box<ContainerReport>),
+}
+
+/// The view of a container, and its last signs of shortage. A report can come too late for its tick, so reading a sign
+/// does not use it up: [`super::late::Undelivered`] knows which signs a decision has got.
+#[derive(Debug)]
+pub(super) struct ContainerReport {
+    /// The start of the reading, since the observer began.
+    pub(super) at: Duration,
+    /// The configuration that the view shows.
+    pub(super) config: Arc<VmConfig>,
+    /// The view. Its need has only the signs since the previous sample.
+    pub(super) view: VmView,
+    pub(super) last_signs: LastSigns,
+}
+
+/// The times of the last readings with signs of shortage, since the observer began.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct LastSigns {
+    /// See [`ContainerShortageSigns::short`].
+    pub(super) short: Option<Duration>,
+    /// See [`ContainerShortageSigns::out_of_memory`].
+    pub(super) out_of_memory: Option<Duration>,
+}
+
+/// The state of a container of this node between readings.
+#[derive(Debug, Default)]
+pub(super) struct WatchedContainer {
+    meter: CpuMeter,
+    /// The time of the last reading, and the memory at that reading.
+    memory: Option<(Duration, ContainerMemory)>,
+    /// The signs of shortage between the last two readings.
+    signs: ContainerShortageSigns,
+    last_signs: LastSigns,
+    /// The time of the last reading, and the total time in which any process had waited for a CPU until then.
+    stalled: Option<(Duration, Duration)>,
+    squeezed: Option<Moment>,
+    /// The last start of the container, if the agent has seen it.
+    started: Option<Moment>,
+    /// The used CPU time at the last sample; the largest value while the container is stopped.
+    cpu_time: Duration,
+    /// Notifies the agent when processes of the container wait for memory; `None` if the kernel has no such alarm.
+    alarm: Option<PressureAlarm>,
+}
+
+/// The signs of shortage between two readings of the memory counters.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct ContainerShortageSigns {
+    /// Whether processes were killed, waited for memory, or read back file pages that the kernel had just dropped.
+    short: bool,
+    /// Whether the kernel reclaimed memory at a limit. This is normal for a container that reads many files.
+    at_limit: bool,
+    /// Whether the kernel killed a process at the limit.
+    out_of_memory: bool,
+}
+
+impl ContainerShortageSigns {
+    fn between(before: &ContainerMemory, now: &ContainerMemory, span: Duration) -> Self {
+        if !now.was_full(before) {
+            return Self::default();
+        }
+        let stalled = now.stalled.saturating_sub(before.stalled).as_secs_f64();
+        let out_of_memory = now.out_of_memory > before.out_of_memory;
+        Self {
+            short: out_of_memory
+                || now.refaults.saturating_sub(before.refaults) > USED_CACHE
+                || stalled > STALLED_SHARE * span.as_secs_f64(),
+            at_limit: now.reached_limit(before) || now.stalled > before.stalled,
+            out_of_memory,
+        }
+    }
+}
+
+impl WatchedContainer {
+    /// Reads the counters between two decisions.
+    pub(super) fn sample(
+        &mut self,
+        layout: &Layout,
+        vm: VmId,
+        point: TimePoint,
+    ) -> ContainerReading {
+        let group = ContainerCgroup::new(layout, vm);
+        // If the CPU counters are not readable, the next decision reports the reason.
+        let _ = self.sample_cpu(&group, point);
+        match group.memory() {
+            Ok(memory) if self.compare(memory, point).short => ContainerReading::Short,
+            _ => ContainerReading::Calm,
+        }
+    }
+
+    fn sample_cpu(&mut self, group: &ContainerCgroup, point: TimePoint) -> Option<String> {
+        match group.common.cpu_stat() {
+            Ok(stat) => {
+                // The CPU time of a container that was started again begins at zero.
+                if stat.usage < self.cpu_time {
+                    // The alarm belonged to the old control group.
+                    (self.started, self.alarm) = (Some(point.own), None);
+                }
+                self.cpu_time = stat.usage;
+                self.meter.sample(point.at, stat);
+                None
+            }
+            Err(e) => Some(e.to_string()),
+        }
+    }
+
+    /// Compares the memory with the last reading.
+    fn compare(&mut self, memory: ContainerMemory, point: TimePoint) -> ContainerShortageSigns {
+        let at = point.at;
+        let Some((then, before)) = self.memory else {
+            self.memory = Some((at, memory));
+            return self.signs;
+        };
+        let span = at.saturating_sub(then);
+        // Counters that decrease belong to a container that was restarted.
+        if memory.stalled < before.stalled || memory.refaults < before.refaults {
+            (self.memory, self.signs) = (Some((at, memory)), ContainerShortageSigns::default());
+        } else if span >= SHORTEST {
+            self.memory = Some((at, memory));
+            self.signs = ContainerShortageSigns::between(&before, &memory, span);
+            let last = &mut self.last_signs;
+            last.short = self.signs.short.then_some(at).or(last.short);
+            last.out_of_memory = self
+                .signs
+                .out_of_memory
+                .then_some(at)
+                .or(last.out_of_memory);
+        }
+        if self.signs.short || self.signs.at_limit {
+            self.squeezed = Some(point.now);
+        }
+        self.signs
+    }
+
+    /// Reads the container for a decision.
+    pub(super) fn report(
+        &mut self,
+        layout: &Layout,
+        point: TimePoint,
+        guest: (VmId, &NodeName),
+        config: Arc<VmConfig>,
+        host: &HostSize,
+    ) -> ContainerReport {
+        let view = self.view(layout, point, guest, &config, host);
+        ContainerReport {
+            at: point.at,
+            config,
+            view,
+            last_signs: self.last_signs,
+        }
+    }
+
+    fn view(
+        &mut self,
+        layout: &Layout,
+        point: TimePoint,
+        (vm, owner): (VmId, &NodeName),
+        config: &VmConfig,
+        host: &HostSize,
+    ) -> VmView {
+        let group = ContainerCgroup::new(layout, vm);
+        let mut view =
+            crate::vm::unmeasured_view(vm, owner, config, container_power(layout, vm, &group));
+        view.can = Capabilities::none(CapabilityCause::OnlyForVms);
+        if view.power != Power::Running {
+            // The state can be unknown during a start. The kept CPU time lets the next reading detect that start.
+            *self = match view.power {
+                Power::Stopped => Self {
+                    cpu_time: Duration::MAX,
+                    ..Self::default()
+                },
+                _ => Self {
+                    cpu_time: self.cpu_time,
+                    started: self.started,
+                    memory: self.memory,
+                    last_signs: self.last_signs,
+                    ..Self::default()
+                },
+            };
+            return view;
+        }
+        self.fill_cpu(&mut view, &group, point, host);
+        if self.alarm.is_none() {
+            // Without the alarm, the reading of each second detects the same shortage.
+            self.alarm = PressureAlarm::set(&group, Arc::clone(&host.alarm)).ok();
+        }
+        self.fill_memory(&mut view, &group, point);
+        view.container = Some(ContainerView {
+            squeezed: self.squeezed,
+            keeps_memory: match (&config.container, &host.swap) {
+                (Some(options), Ok(swap)) => keeps_memory(vm, options, *swap),
+                (_, Err(why)) => Some(why.as_str().into()),
+                (None, _) => None,
+            },
+            growth_room: growth_room(&group, config.memory),
+        });
+        let size = (host.cpus, host.memory);
+        view.can.container = container_capabilities(config, view.cpu.vcpus.get(), size);
+        point.stamp(&mut view);
+        view.levers = lever_states(&view, point.now);
+        view
+    }
+
+    /// Adds the uptime, the CPUs, the quota and the CPU usage to `view`.
+    fn fill_cpu(
+        &mut self,
+        view: &mut VmView,
+        group: &ContainerCgroup,
+        point: TimePoint,
+        host: &HostSize,
+    ) {
+        let read_error = self.sample_cpu(group, point);
+        if let Some(started) = self.started {
+            view.uptime = Reading::known(point.own.since(started), point.own, Source::Cgroup);
+        }
+        view.cpu.vcpus = to_reading(group.cpus(), point.own);
+        view.cpu.ceiling = host.cpus;
+        view.cpu.limit = to_reading(group.common.cpu_limit(), point.own);
+        if let Some(limit) = view.cpu.limit.get() {
+            self.meter.under_limit(limit);
+        }
+        let has_limit = view.cpu.limit.get().flatten().is_some();
+        view.cpu.usage = self.cpu_usage(point, group, has_limit, read_error);
+    }
+
+    /// Adds the memory limit, the occupied memory and the need to `view`.
+    fn fill_memory(&mut self, view: &mut VmView, group: &ContainerCgroup, point: TimePoint) {
+        view.memory.ceiling = match group.memory_limit() {
+            Ok(Some(limit)) => Reading::known(limit, point.own, Source::Cgroup),
+            Ok(None) => Reading::unknown("the container runs without a memory limit"),
+            Err(e) => Reading::unknown(e.to_string()),
+        };
+        let memory = to_reading(group.memory(), point.own);
+        view.memory.resident = memory.clone().map(|memory| memory.occupied());
+        view.memory.killed = memory.value().map(|memory| memory.out_of_memory);
+        view.memory.need = memory.map(|memory| {
+            let signs = self.compare(memory, point);
+            MemoryNeed {
+                need: memory.need(),
+                includes_cache: false,
+                available: None,
+                pressure: signs.short,
+                out_of_memory: signs.out_of_memory,
+            }
+        });
+    }
+
+    /// The CPU usage since the last result, and the time in which processes waited for a CPU or for the quota.
+    fn cpu_usage(
+        &mut self,
+        point: TimePoint,
+        group: &ContainerCgroup,
+        has_limit: bool,
+        read_error: Option<String>,
+    ) -> Reading<CpuUsage> {
+        let any_waited = group.common.waited_for_cpu().ok().and_then(|stalled| {
+            let (then, before) = self.stalled.replace((point.at, stalled))?;
+            let span = point.at.saturating_sub(then).as_secs_f64();
+            let waited = stalled.saturating_sub(before).as_secs_f64();
+            (span > 0.0).then(|| Cores::from_f64(waited / span))
+        });
+        match self.meter.read_out() {
+            Some(usage) => {
+                // The throttled time counts each CPU. The pressure only says whether any thread waited.
+                let usage = CpuUsage {
+                    waiting: usage.waiting.filter(|_| has_limit).max(any_waited),
+                    more_can_wait: !has_limit,
+                    ..usage
+                };
+                Reading::known(usage, point.own, Source::Cgroup)
+            }
+            None => Reading::Unknown(
+                read_error.unwrap_or_else(|| "the CPU usage was measured only once".to_owned()),
+            ),
+        }
+    }
+}
+
+fn to_reading<T, E: ToString>(read: Result<T, E>, now: Moment) -> Reading<T> {
+    match read {
+        Ok(value) => Reading::known(value, now, Source::Cgroup),
+        Err(e) => Reading::unknown(e.to_string()),
+    }
+}
+
+/// Whether the container `vm` runs, according to its control group.
+pub fn container_power(layout: &Layout, vm: VmId, group: &ContainerCgroup) -> Power {
+    if is_cgroup_v1(layout) {
+        let why = "the node has control groups of version 1: boot the node without \
+                   systemd.unified_cgroup_hierarchy=0";
+        return Power::Unknown(why.to_owned());
+    }
+    match group.run_state() {
+        Ok(ContainerRunState::Runs) => Power::Running,
+        Ok(ContainerRunState::Frozen) => Power::Suspended("frozen".to_owned()),
+        Ok(ContainerRunState::Stopped) if is_started(layout, vm) => Power::Unknown(format!(
+            "the container is starting or stopping, or runs outside of the control group lxc/{vm}, as after an upgrade \
+             from Proxmox VE 6: if this lasts, restart the container"
+        )),
+        Ok(ContainerRunState::Stopped) => Power::Stopped,
+        Err(e) => Power::Unknown(e.to_string()),
+    }
+}
+
+/// Inspects one container once, for commands; `None` if `vm` is not a container of `node`. Blocks.
+///
+/// # Errors
+/// The configuration is not readable.
+pub(super) fn inspect(
+    layout: &Layout,
+    node: &NodeName,
+    vm: VmId,
+) -> Result<Option<Inspection>, String> {
+    let text = pmxcfs::read_vm_config(layout, node, vm).map_err(|e| e.to_string())?;
+    let config = text.map(|text| VmConfig::parse(&text));
+    let Some(config) = config.filter(|config| config.container.is_some()) else {
+        return Ok(None);
+    };
+    if let Some(problem) = config.fault(vm) {
+        return Err(format!(
+            "the configuration of CT {vm} is not readable: {problem}"
+        ));
+    }
+    // The ranges of the levers depend on the container's control group and on the size of the node.
+    let group = ContainerCgroup::new(layout, vm);
+    let power = container_power(layout, vm, &group);
+    let total = NodeMemory::read(&layout.proc()).map_or(Mib::ZERO, |memory| memory.total);
+    let cpus = CpuTimes::read(&layout.proc()).map_or(1, |times| times.cpus().floor());
+    let mut can = Capabilities::none(CapabilityCause::OnlyForVms);
+    can.container = container_capabilities(&config, group.cpus().ok(), (cpus, total));
+    // Collect the obstacles for the admin. An unknown power state blocks all levers and replaces their obstacles.
+    let obstacles = can.container.iter();
+    let obstacles =
+        obstacles.filter_map(|(lever, can)| Some(format!("{lever}: {}", can.obstacle()?)));
+    let mut disagreements: Vec<String> = obstacles.collect();
+    if let Power::Unknown(why) = &power {
+        let none = |can: &mut Capability| *can = Capability::blocked_by(why.clone());
+        can.container.values_mut().for_each(none);
+        disagreements = vec![why.clone()];
+    }
+    if let (Some(options), Ok(swap)) = (&config.container, NodeMemory::swap(&layout.proc())) {
+        let why = keeps_memory(vm, options, swap);
+        disagreements
+            .extend(why.map(|why| format!("the agent takes no memory from the container: {why}")));
+    }
+    can.disagreements = disagreements;
+    let memory = group.memory().map_err(|error| error.to_string());
+    Ok(Some(Inspection {
+        vmid: vm,
+        kind: config.kind(),
+        name: config.name.clone(),
+        running: power == Power::Running,
+        can,
+        advice: Advice::default(),
+        pending: config.pending.clone(),
+        need: memory.map(|memory| memory.need()),
+        balloon: None,
+        hints: Vec::new(),
+        config,
+    }))
+}
+
+/// Whether LXC serves the command socket of the container `vm`, as it does while the container runs (pve-container:
+/// LXC.pm: list_active_containers).
+fn is_started(layout: &Layout, vm: VmId) -> bool {
+    let sockets = read_text_up_to(&layout.proc().join("net/unix"), LIST_MAX);
+    let socket = format!("@/var/lib/lxc/{vm}/command");
+    sockets.is_ok_and(|text| text.lines().any(|line| line.ends_with(&socket)))
+}
+
+#[cfg(test)]
+mod tests;

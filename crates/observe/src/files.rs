@@ -1,0 +1,207 @@
+//! Reads the list of guests and their configurations from /etc/pve. Files are read again only if they changed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use vm_autoscale_host::clock;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{GuestKind, NodeName, OtherNode, Reading, Source, VmId};
+use vm_autoscale_pve::pmxcfs::{self, Counters};
+use vm_autoscale_pve::vmlist::VmList;
+use vm_autoscale_pve::{Datacenter, VmConfig};
+
+use super::other_nodes::OtherNodes;
+
+/// The interval for pools and registered tags, which only people change.
+const DATACENTER_EVERY: Duration = Duration::from_secs(10);
+/// The time for which the last known pools and tags stand in for unreadable ones.
+const DATACENTER_KEPT: Duration = Duration::from_secs(30);
+
+/// The parts of /etc/pve that only some settings need.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct OptionalFiles {
+    pub(super) other_nodes: bool,
+    /// The pools and registered tags.
+    pub(super) membership: bool,
+}
+
+/// The result of one reading of /etc/pve.
+#[derive(Debug, Clone)]
+pub(super) struct Listing {
+    /// Whether /etc/pve accepts writes. An error says why this is unknown.
+    pub(super) quorate: Result<bool, String>,
+    /// All guests of the cluster. An error says why they are unknown.
+    pub(super) vms: Result<Arc<BTreeMap<VmId, GuestEntry>>, String>,
+    /// The pools and registered tags.
+    pub(super) datacenter: Datacenter,
+    /// The other online nodes; empty if they are not needed.
+    pub(super) others: Reading<Vec<OtherNode>>,
+}
+
+/// One guest with its configuration.
+#[derive(Debug, Clone)]
+pub(super) struct GuestEntry {
+    pub(super) owner: NodeName,
+    /// VM or container.
+    pub(super) kind: GuestKind,
+    /// The configuration. An error says why it could not be read.
+    pub(super) config: Result<Arc<VmConfig>, String>,
+    /// The last readable configuration, if the present one is not readable.
+    pub(super) last: Option<Arc<VmConfig>>,
+}
+
+impl GuestEntry {
+    /// The configuration, or the last readable one.
+    pub(super) fn last_config(&self) -> Option<&VmConfig> {
+        self.config
+            .as_ref()
+            .ok()
+            .or(self.last.as_ref())
+            .map(Arc::as_ref)
+    }
+}
+
+/// Reads /etc/pve and keeps the results that have not changed.
+#[derive(Debug)]
+pub(super) struct Files {
+    layout: Layout,
+    /// The change counters of pmxcfs at the last reading.
+    counters: Option<Counters>,
+    /// The result of the last reading, if it was complete.
+    listed: Option<Arc<BTreeMap<VmId, GuestEntry>>>,
+    /// The configurations with their version in `.vmlist`. Those without a version must be read again.
+    known: BTreeMap<VmId, (NodeName, Option<u64>, Arc<VmConfig>)>,
+    others: OtherNodes,
+    datacenter: Option<(Instant, Datacenter)>,
+}
+
+impl Files {
+    pub(super) fn new(layout: Layout) -> Self {
+        Self {
+            layout,
+            counters: None,
+            listed: None,
+            known: BTreeMap::new(),
+            others: OtherNodes::default(),
+            datacenter: None,
+        }
+    }
+
+    /// Reads everything that is `needed`. Blocks while /etc/pve blocks.
+    pub(super) fn read_listing(&mut self, needed: OptionalFiles) -> Listing {
+        let vms = match self.refresh_datacenter() {
+            Err(why) if needed.membership => Err(why),
+            _ => self.vms(),
+        };
+        let datacenter = self.datacenter.as_ref().map(|(_, last)| last.clone());
+        Listing {
+            datacenter: datacenter.unwrap_or_default(),
+            others: if needed.other_nodes {
+                self.others.read_nodes(&self.layout)
+            } else {
+                Reading::known(Vec::new(), clock::now(), Source::ConfigFile)
+            },
+            quorate: pmxcfs::quorate(&self.layout).map_err(|e| e.to_string()),
+            vms,
+        }
+    }
+
+    /// Reads the pools and registered tags again if they are due.
+    ///
+    /// # Errors
+    /// They were not read within [`DATACENTER_KEPT`], so it is unknown which guests are excluded.
+    fn refresh_datacenter(&mut self) -> Result<(), String> {
+        let age = (self.datacenter.as_ref()).map_or(Duration::MAX, |(at, _)| at.elapsed());
+        if age < DATACENTER_EVERY {
+            return Ok(());
+        }
+        match Datacenter::read(&self.layout) {
+            Ok(read) => self.datacenter = Some((Instant::now(), read)),
+            Err(e) if age > DATACENTER_KEPT => return Err(e.to_string()),
+            Err(_) => {}
+        }
+        Ok(())
+    }
+
+    fn vms(&mut self) -> Result<Arc<BTreeMap<VmId, GuestEntry>>, String> {
+        let now = pmxcfs::counters(&self.layout).map_err(|e| e.to_string())?;
+        let before = self.counters.replace(now);
+        // In most ticks nothing has changed.
+        let listed = self.listed.take();
+        if let Some(listed) = listed.filter(|_| before == Some(now) && now.vmlist.is_some()) {
+            self.listed = Some(Arc::clone(&listed));
+            return Ok(listed);
+        }
+        // After a restart of pmxcfs its counters start again, so all files are read again.
+        if before.is_none_or(|before| before.started != now.started) {
+            for (_, version, _) in self.known.values_mut() {
+                *version = None;
+            }
+        }
+        let list = VmList::read(&self.layout).map_err(|e| e.to_string())?;
+        let mut vms = BTreeMap::new();
+        for (vm, guest) in list.valid_guests() {
+            let config = self.config(vm, &guest.node, guest.version);
+            let last = self.known.get(&vm).filter(|_| config.is_err());
+            let last = last.map(|(_, _, config)| Arc::clone(config));
+            let owner = guest.node.clone();
+            vms.insert(
+                vm,
+                GuestEntry {
+                    owner,
+                    kind: guest.kind.unwrap_or_default(),
+                    config,
+                    last,
+                },
+            );
+        }
+        // A guest with an unreadable entry keeps its last known state.
+        for (vm, (owner, _, config)) in &self.known {
+            let why = list.unreadable.get(&vm.to_string());
+            if let Some(why) = why {
+                let listed = GuestEntry {
+                    owner: owner.clone(),
+                    kind: config.kind(),
+                    config: Err(format!(
+                        "the guest's entry in /etc/pve/.vmlist cannot be read: {why}"
+                    )),
+                    last: Some(Arc::clone(config)),
+                };
+                vms.insert(*vm, listed);
+            }
+        }
+        self.known.retain(|vm, _| vms.contains_key(vm));
+        let all_read = vms.values().all(|listed| listed.config.is_ok());
+        let vms = Arc::new(vms);
+        self.listed = all_read.then(|| Arc::clone(&vms));
+        Ok(vms)
+    }
+
+    fn config(
+        &mut self,
+        vm: VmId,
+        owner: &NodeName,
+        version: u64,
+    ) -> Result<Arc<VmConfig>, String> {
+        if let Some((node, known, config)) = self.known.get(&vm)
+            && node == owner
+            && *known == Some(version)
+        {
+            return Ok(Arc::clone(config));
+        }
+        match pmxcfs::read_vm_config(&self.layout, owner, vm) {
+            Ok(Some(text)) => {
+                let config = Arc::new(VmConfig::parse(&text));
+                self.known
+                    .insert(vm, (owner.clone(), Some(version), Arc::clone(&config)));
+                Ok(config)
+            }
+            // The guest moved or was deleted after the list was read. The next list will contain that.
+            Ok(None) => Err(format!(
+                "the guest's configuration is not under node {owner} any more"
+            )),
+            Err(e) => Err(e.to_string()),
+        }
+    }
+}

@@ -1,0 +1,351 @@
+//! Computes the memory need of a guest from its statistics.
+
+use std::time::Duration;
+
+use vm_autoscale_model::{CapabilityCause, MemoryNeed, Mib, Moment, Reading, Source};
+use vm_autoscale_pve::VmConfig;
+use vm_autoscale_pve::qmp::{GuestStats, MemorySize};
+
+/// The age at which statistics are too old. Proxmox VE polls guests every 2 s.
+const STALE: Duration = Duration::from_secs(10);
+/// The smallest memory module in Proxmox VE (qemu-server: Memory.pm: foreach_dimm).
+const LEAST_MODULE: Mib = Mib(512);
+/// The amount of swapping between two statistics that counts as shortage.
+const SWAPPED_BYTES: u64 = 4 << 20;
+/// The number of major faults per second that counts as shortage. Starting a program causes fewer.
+const MAJOR_FAULTS_PER_S: f64 = 200.0;
+/// The amount reclaimed by programs that counts as shortage. Reading many files causes less.
+const RECLAIMED_BYTES: u64 = 32 << 20;
+/// The time by which statistics of Windows can be older than their stamp: one poll, and the time to collect them. The
+/// service collects the next statistics as soon as QEMU has taken the last ones (virtio-win: Balloon/app/device.cpp:
+/// WriteLoop).
+const WINDOWS_DELAY: Duration = Duration::from_secs(3);
+
+/// The operating system of a guest, as far as it changes the meaning of the statistics.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum GuestSystem {
+    /// Linux, or a system that reports like it.
+    #[default]
+    Linux,
+    /// Windows (virtio-win: Balloon/app/memstat.cpp). Its total includes the balloon, its free memory includes the file
+    /// cache, and its swap-in and major faults include the reads of files.
+    Windows,
+}
+
+impl GuestSystem {
+    /// The system according to `ostype`.
+    pub(super) fn of(config: &VmConfig) -> Self {
+        match config.is_windows() {
+            true => Self::Windows,
+            false => Self::Linux,
+        }
+    }
+
+    /// The earliest time at which the guest can have collected statistics with the stamp `at`.
+    fn collected(self, at: Moment) -> Moment {
+        match self {
+            Self::Linux => at,
+            Self::Windows => at - WINDOWS_DELAY,
+        }
+    }
+
+    /// The reason for missing statistics. `of_driver` is the reason where the driver itself sends them.
+    fn silence(self, of_driver: impl Into<String>) -> Reading<MemoryNeed> {
+        match self {
+            Self::Linux => Reading::unknown(of_driver),
+            Self::Windows => Reading::unknown(CapabilityCause::NoBalloonService),
+        }
+    }
+}
+
+/// The previous statistics of a guest, for comparison with the next ones.
+#[derive(Debug, Clone, Default)]
+pub(super) struct StatsTracker {
+    system: GuestSystem,
+    last: Option<(Moment, GuestStats)>,
+    signs: VmShortageSigns,
+    /// Whether an allocation stalled between the last two statistics.
+    has_stalled: bool,
+    /// See [`Self::kills`].
+    kills: u64,
+    /// The memory that QEMU gives the guest, and the time since when.
+    given: Option<(GivenMemory, Moment)>,
+    /// The memory that the guest's kernel reserves and does not count: the memory from QEMU without offline
+    /// modules, minus the total of the kernel at the same time.
+    uncounted: Option<Mib>,
+    /// An estimate from statistics of unknown age, used until `uncounted` is known. The least value counts, because a growth since
+    /// the statistics adds to it.
+    least_uncounted: Option<Mib>,
+    /// The memory in modules, and the part of it that the guest has not brought online.
+    offline: Option<(Mib, Mib)>,
+    /// Whether the total of the guest was seen to include the balloon, whatever `ostype` says.
+    counts_balloon: bool,
+    sizes: RecentSizes,
+}
+
+/// The recent sizes of a guest whose total includes the balloon. Its statistics do not show which of them it had.
+#[derive(Debug, Clone, Default)]
+struct RecentSizes {
+    /// The size and the need at the last reading.
+    last: Option<(Mib, Mib)>,
+    /// The earlier sizes, each with the first time at which another one was seen.
+    earlier: Vec<(Mib, Moment)>,
+}
+
+impl RecentSizes {
+    /// The need of a guest that has `size` at `now`, and had `available` at some time since `collected`.
+    ///
+    /// Each size since then gives another need. The result is the need between them that is closest to the last one, so a
+    /// move of the balloon alone does not change it.
+    fn need(&mut self, size: Mib, now: Moment, available: Mib, collected: Moment) -> Mib {
+        let (had, needed) = self.last.unwrap_or((size, Mib::ZERO));
+        self.earlier.extend((had != size).then_some((had, now)));
+        self.earlier.retain(|(_, until)| *until >= collected);
+        let sizes = self.earlier.iter().map(|(size, _)| *size);
+        let (least, most) = (
+            sizes.clone().fold(size, Ord::min),
+            sizes.fold(size, Ord::max),
+        );
+        let need = needed.clamp(
+            least.saturating_sub(available),
+            most.saturating_sub(available),
+        );
+        self.last = Some((size, need));
+        need
+    }
+}
+
+/// The memory that QEMU gives the guest: first the total minus the balloon, then the sizes of the boot memory and the
+/// modules, if known.
+pub(super) type GivenMemory = (Mib, Option<MemorySize>);
+
+/// The signs of shortage between two statistics.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct VmShortageSigns {
+    /// Whether programs waited for memory, or the guest swapped.
+    pub(super) pressure: bool,
+    /// Whether the kernel killed a program because the whole guest had no memory left.
+    pub(super) out_of_memory: bool,
+}
+
+impl StatsTracker {
+    /// A tracker for a guest with this `system`.
+    pub(super) fn new(system: GuestSystem) -> Self {
+        Self {
+            system,
+            ..Self::default()
+        }
+    }
+
+    /// The operating system of the guest.
+    pub(super) fn system(&self) -> GuestSystem {
+        self.system
+    }
+
+    /// The need and the available memory of the guest. The need is the total of its kernel minus the available memory,
+    /// plus the memory that the kernel does not count. The balloon and modules that are not online are no need.
+    ///
+    /// Only values of the same time are compared. The statistics can be seconds old while the balloon has moved since;
+    /// the difference would then hide the need.
+    ///
+    /// # Errors
+    /// After the start of the agent, until it is known why the guest's total differs from the memory in QEMU.
+    fn need(
+        &mut self,
+        given: GivenMemory,
+        at: Moment,
+        now: Moment,
+        stats: &GuestStats,
+        available: Mib,
+    ) -> Result<(Mib, Mib), &'static str> {
+        let (has, modules) = given;
+        let since = match self.given {
+            Some((known, since)) if known == given => since,
+            _ => {
+                self.given = Some((given, now));
+                now
+            }
+        };
+        let Some(total) = stats.total else {
+            return Ok((has.saturating_sub(available), available));
+        };
+        // The times of statistics are rounded down to seconds, so these are newer than the memory's size.
+        let is_newer = self.system.collected(at) > since;
+        if is_newer {
+            self.counts_balloon = total > has;
+        }
+        let counts_balloon = self.counts_balloon || self.system == GuestSystem::Windows;
+        let is_first = self.least_uncounted.is_none();
+
+        let mut offline = Some(Mib::ZERO);
+        if let Some(modules) = modules {
+            // Either the statistics are older than a move of the balloon, or the total includes the balloon.
+            if is_first && total > has && !counts_balloon {
+                return Err("the guest has not reported its memory with this balloon yet");
+            }
+            // Of its boot memory, Linux reserves a 64th (`struct page`). Windows counts its own structures as used.
+            let (expected, reserved) = match counts_balloon {
+                true => (modules.total(), Mib::ZERO),
+                false => (has, Mib(modules.base.0 / 64)),
+            };
+            self.compare_total(expected.saturating_sub(total), reserved, modules, is_newer);
+            offline = self.offline(modules);
+        }
+        if offline.is_none() && self.uncounted.is_none() && self.sizes.last.is_none() {
+            return Err("the guest has not reported yet which memory modules it uses");
+        }
+
+        if counts_balloon {
+            let size = has.saturating_sub(offline.unwrap_or_default());
+            let need = self.sizes.need(size, now, available, at - WINDOWS_DELAY);
+            return Ok((need, size.saturating_sub(need)));
+        }
+        let uncounted = self.uncounted.or(self.least_uncounted);
+        let needed = total + uncounted.unwrap_or(has.saturating_sub(total));
+        Ok((needed.saturating_sub(available), available))
+    }
+
+    /// Divides the memory that is `missing` in the guest's total into offline modules and the reserve of its kernel.
+    /// The reserve is at least `reserved`. `is_newer` says whether the total is newer than the memory's size.
+    fn compare_total(&mut self, missing: Mib, reserved: Mib, modules: MemorySize, is_newer: bool) {
+        let offline = missing_modules(missing.saturating_sub(reserved), modules);
+        // A total that contains the modules proves that they are online.
+        if is_newer || (offline == Mib::ZERO && self.offline(modules).is_none()) {
+            self.offline = Some((modules.plugged, offline));
+        }
+        let least = self.least_uncounted.unwrap_or(missing);
+        self.least_uncounted = Some(least.min(missing));
+        if is_newer {
+            self.uncounted = Some(missing.saturating_sub(offline));
+        }
+    }
+
+    /// The memory of plugged modules that the guest has not brought online; `None` until the guest has reported its
+    /// memory with these modules. A standard kernel of Debian 12 does not bring modules online by itself
+    /// (CONFIG_MEMORY_HOTPLUG_DEFAULT_ONLINE is not set).
+    pub(super) fn offline(&self, memory: MemorySize) -> Option<Mib> {
+        if memory.plugged == Mib::ZERO {
+            return Some(Mib::ZERO);
+        }
+        let (plugged, offline) = self.offline?;
+        (plugged == memory.plugged).then_some(offline)
+    }
+
+    /// The number of programs that were killed since the first statistics because the whole guest had no memory left;
+    /// `None` if the guest does not count its kills.
+    pub(super) fn kills(&self) -> Option<u64> {
+        let (_, stats) = self.last.as_ref()?;
+        stats.oom_kills.map(|_| self.kills)
+    }
+
+    /// The signs of shortage between the previous statistics and these.
+    ///
+    /// If the statistics have not changed, the result stays the same.
+    pub(super) fn signs(&mut self, at: Moment, stats: &GuestStats) -> VmShortageSigns {
+        if self.last.as_ref().is_some_and(|(then, _)| *then == at) {
+            return self.signs;
+        }
+        let Some((then, before)) = self.last.replace((at, stats.clone())) else {
+            return self.signs;
+        };
+        let seconds = at.since(then).as_secs_f64();
+        let rise = |now: Option<u64>, before: Option<u64>| match (now, before) {
+            (Some(now), Some(before)) => now.saturating_sub(before),
+            _ => 0,
+        };
+        let faults = rise(stats.major_faults, before.major_faults) as f64;
+
+        // Linux also counts kills at the limit of a control group in the guest (mm/oom_kill.c: __oom_kill_process), where
+        // more memory does not help. Only a shortage of the whole guest stalls allocations before the kill (mm/vmscan.c:
+        // do_try_to_free_pages). The statistics can have been taken between the stall and the kill.
+        let has_stalled = rise(stats.alloc_stalls, before.alloc_stalls) > 0;
+        let had_stalled = std::mem::replace(&mut self.has_stalled, has_stalled);
+        let kills = match has_stalled || had_stalled || stats.alloc_stalls.is_none() {
+            true => rise(stats.oom_kills, before.oom_kills),
+            false => 0,
+        };
+        self.kills = self.kills.saturating_add(kills);
+        let swaps = match self.system {
+            GuestSystem::Linux => {
+                rise(stats.swap_in, before.swap_in) > SWAPPED_BYTES
+                    || (seconds > 0.0 && faults / seconds > MAJOR_FAULTS_PER_S)
+            }
+            GuestSystem::Windows => rise(stats.swap_out, before.swap_out) > SWAPPED_BYTES,
+        };
+        self.signs = VmShortageSigns {
+            out_of_memory: kills > 0,
+            pressure: has_stalled
+                || rise(stats.direct_reclaims, before.direct_reclaims) > RECLAIMED_BYTES
+                || swaps,
+        };
+        self.signs
+    }
+}
+
+/// The part of the plugged modules that the guest's kernel does not count, in whole modules.
+///
+/// Further reserved memory, such as that for a crash kernel, is assumed to be less than a module, so the result is
+/// rounded down.
+fn missing_modules(missing: Mib, memory: MemorySize) -> Mib {
+    let modules = missing.0 / LEAST_MODULE.0;
+    Mib(modules * LEAST_MODULE.0).min(memory.plugged)
+}
+
+/// The need of the guest according to its own statistics.
+///
+/// The need is the guest's memory minus the available memory. Page cache counts as available, shared memory does not.
+pub(super) fn need(
+    given: GivenMemory,
+    stats: &GuestStats,
+    now: Moment,
+    tracker: &mut StatsTracker,
+) -> Reading<MemoryNeed> {
+    let system = tracker.system;
+    let Some(at) = stats.last_update else {
+        return system.silence("the guest's balloon driver does not answer");
+    };
+    let age = now.since(at);
+    if age > STALE {
+        return system.silence(format!(
+            "the guest's balloon driver has not answered for {} s",
+            age.as_secs()
+        ));
+    }
+    let Some(available) = stats.available else {
+        return system.silence("the guest does not report its available memory");
+    };
+    let signs = tracker.signs(at, stats);
+    let (need, available) = match tracker.need(given, at, now, stats, available) {
+        Ok(sizes) => sizes,
+        Err(why) => return Reading::unknown(why),
+    };
+    let need = MemoryNeed {
+        need,
+        includes_cache: false,
+        available: Some(available),
+        pressure: signs.pressure || signs.out_of_memory,
+        out_of_memory: signs.out_of_memory,
+    };
+    // The times of statistics are rounded to seconds. A reading must not be in the future.
+    Reading::known(need, at.min(now), Source::Guest)
+}
+
+/// The need of a guest that does not report statistics: all memory that it occupies on the node, including page cache.
+pub(super) fn need_with_cache(resident: &Reading<Mib>, why: String) -> Reading<MemoryNeed> {
+    match resident {
+        Reading::Known { value, at, source } => {
+            let need = MemoryNeed {
+                need: *value,
+                includes_cache: true,
+                available: None,
+                pressure: false,
+                out_of_memory: false,
+            };
+            Reading::known(need, *at, *source)
+        }
+        Reading::Unknown(_) => Reading::Unknown(why),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,31 @@
+//! Combines the readings of `pve` and `host` into one [`Snapshot`](vm_autoscale_model::Snapshot), the input of a decision.
+//!
+//! This crate selects the best source for each reading. It does not decide or write.
+
+mod assemble;
+mod blocking_worker;
+mod clock;
+mod container;
+mod files;
+mod guest;
+mod inspect;
+mod late;
+mod meter;
+mod monitors;
+mod node;
+mod observer;
+mod other_guests;
+mod other_nodes;
+mod reader;
+mod recent;
+mod unreadable_items;
+mod vm;
+mod workers;
+
+pub use assemble::{DaemonInputs, Readings};
+pub use blocking_worker::BlockingWorker;
+pub use container::container_power;
+pub use inspect::{AUTO_BALLOONING, Inspection, inspect};
+pub use observer::Observer;
+pub use unreadable_items::unreadable_items;
+pub use workers::HANGING_READINGS;

@@ -1,0 +1,372 @@
+//! Schedules the queries to QEMU's monitors. A working monitor answers in 2 ms, and the tick waits for it. A monitor
+//! that does not answer is queried at growing intervals, and no tick waits for it. After two such queries it counts as
+//! slow: it gets more time and is queried less often, until a query is fast again.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::iter::from_fn;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::{Instant, timeout_at};
+
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::VmId;
+use vm_autoscale_pve::qmp::{self, Answers, Questions};
+
+/// The number of monitors that are queried at the same time.
+const AT_A_TIME: usize = 16;
+/// The same for slow monitors, which must not delay the others. On an overloaded node, all are slow.
+const SLOW_AT_A_TIME: usize = 64;
+/// The time that a tick waits for all answers. Later answers are used in the next tick.
+const WITHIN: Duration = Duration::from_millis(250);
+/// The interval while a guest has enough memory: five ticks, which is half of the largest age of a reading.
+const NORMAL_INTERVAL: Duration = Duration::from_millis(4500);
+/// The interval while a guest has little memory. Proxmox VE polls guests every 2 s (QemuServer.pm: vm_start_nolock), so
+/// after new statistics the next ones come 2 s later.
+const LOW_MEMORY_INTERVAL: Duration = Duration::from_millis(1900);
+/// The interval while a guest is paused, or has little memory and its last statistics were not new.
+const SHORT_INTERVAL: Duration = Duration::from_millis(900);
+/// The shortest interval for a slow monitor.
+const SLOW_INTERVAL: Duration = Duration::from_millis(2900);
+/// The longest pause after a monitor did not answer. The first pause is one second, and each further one is twice as
+/// long. A QEMU that was only busy must be queried again soon, because its guest can need memory.
+const LONGEST: Duration = Duration::from_millis(9900);
+
+/// The state of the guest, from the last answers of QEMU. It determines when the monitor is queried again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum GuestState {
+    /// The guest has enough memory.
+    Calm,
+    /// The guest has little memory.
+    Tight {
+        /// Whether the last statistics were new.
+        has_new_statistics: bool,
+    },
+    /// The guest is paused or sleeps. It can be busy as soon as it resumes.
+    Paused,
+    /// Nothing is known of this QEMU process.
+    Unknown,
+}
+
+/// A query to a monitor, sent only if it is due.
+#[derive(Debug)]
+pub(super) struct Question {
+    pub(super) vm: VmId,
+    pub(super) guest_state: GuestState,
+    pub(super) questions: Questions,
+}
+
+/// The answers of QEMU, or the reason why there are none.
+pub(super) type QueryResult = (VmId, Result<Answers, String>);
+
+/// The time and the result of the last query of each monitor.
+#[derive(Debug)]
+pub(super) struct Monitors {
+    queries: BTreeMap<VmId, QueryState>,
+    /// The results that were not taken yet, at most one for each VM.
+    results: mpsc::UnboundedReceiver<(QueryResult, Duration)>,
+    /// Takes a result, and the time that its query took.
+    report: mpsc::UnboundedSender<(QueryResult, Duration)>,
+    slots: Arc<Semaphore>,
+    slow_slots: Arc<Semaphore>,
+    runtime: Handle,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct QueryState {
+    at: Instant,
+    /// Whether the query is still running.
+    is_running: bool,
+    /// The number of consecutive queries without an answer.
+    silent: u32,
+    /// The time that the last query took, if the monitor is slow.
+    slow: Option<Duration>,
+    /// Whether the VM was changed since the query began.
+    is_outdated: bool,
+    /// The time by which the next query of a calm guest comes earlier.
+    early: Duration,
+}
+
+impl Monitors {
+    /// `runtime` runs the queries. It must not be the runtime of the ticks: a slow tick would keep monitors occupied.
+    pub(super) fn new(runtime: Handle) -> Self {
+        let (report, results) = mpsc::unbounded_channel();
+        Self {
+            queries: BTreeMap::new(),
+            results,
+            report,
+            slots: Arc::new(Semaphore::new(AT_A_TIME)),
+            slow_slots: Arc::new(Semaphore::new(SLOW_AT_A_TIME)),
+            runtime,
+        }
+    }
+
+    /// Queries the monitors that are due. Returns the answers that have arrived, including late ones of earlier calls.
+    pub(super) async fn query_due(
+        &mut self,
+        layout: &Layout,
+        questions: Vec<Question>,
+    ) -> Vec<QueryResult> {
+        let now = Instant::now();
+        // The tick waits only for monitors that answered fast the last time. Each of their queries has a sender until it ends.
+        let (awaited, mut all_ended) = mpsc::channel(1);
+        for question in questions {
+            let before = self.queries.get(&question.vm).copied();
+            if before.is_some_and(|query| !query.is_due(question.guest_state, now)) {
+                continue;
+            }
+            let query = QueryState::start(question.vm, before, now);
+            self.queries.insert(question.vm, query);
+            let is_slow = query.slow.is_some();
+            let awaited = (query.silent == 0 && !is_slow).then(|| awaited.clone());
+            self.start_query(layout, question, is_slow, awaited);
+        }
+        drop(awaited);
+        let _ = timeout_at(now + WITHIN, all_ended.recv()).await;
+        let current = |((vm, answers), took): (QueryResult, Duration)| {
+            let query = self.queries.get_mut(&vm)?;
+            query.end(
+                answers.as_ref().is_ok_and(|it| !it.is_memory_cut_off()),
+                took,
+            );
+            (!query.is_outdated).then_some((vm, answers))
+        };
+        from_fn(|| self.results.try_recv().ok())
+            .filter_map(current)
+            .collect()
+    }
+
+    /// Drops the answers of a running query to `vm`, which was changed: they can have the old sizes.
+    pub(super) fn changed(&mut self, vm: VmId) {
+        if let Some(query) = self.queries.get_mut(&vm) {
+            query.is_outdated = true;
+        }
+    }
+
+    /// Removes the VMs for which `runs` is false.
+    pub(super) fn retain_vms(&mut self, runs: impl Fn(VmId) -> bool) {
+        self.queries
+            .retain(|vm, query| query.is_running || runs(*vm));
+    }
+
+    /// The number of monitors that did not answer the last query.
+    pub(super) fn silent(&self) -> usize {
+        self.queries
+            .values()
+            .filter(|query| query.silent > 0)
+            .count()
+    }
+
+    /// Starts a query, which drops `awaited` after it has sent its result.
+    fn start_query(
+        &self,
+        layout: &Layout,
+        question: Question,
+        is_slow: bool,
+        awaited: Option<mpsc::Sender<Infallible>>,
+    ) {
+        let Question { vm, questions, .. } = question;
+        let (slots, limit) = match is_slow {
+            true => (Arc::clone(&self.slow_slots), qmp::LONG_BORROW),
+            false => (Arc::clone(&self.slots), qmp::BORROW),
+        };
+        let socket = layout.qmp_socket(vm);
+        let report = self.report.clone();
+        self.runtime.spawn(async move {
+            // The semaphore is never closed.
+            let _slot = slots.acquire().await;
+            let began = Instant::now();
+            // Queries that wait for a slot stay small.
+            let answers = Box::pin(qmp::query_monitor_for(questions, &socket, limit)).await;
+            // The receiver is gone only if the agent stops.
+            let _ = report.send(((vm, answers.map_err(|e| e.to_string())), began.elapsed()));
+            drop(awaited);
+        });
+    }
+}
+
+impl QueryState {
+    /// The state of a query to `vm` that begins `now`. `before` is that of the last query.
+    fn start(vm: VmId, before: Option<Self>, now: Instant) -> Self {
+        // The first interval of each VM has another length, so that later ticks query a fifth of the VMs each.
+        let early = if before.is_none() { vm.get() % 5 } else { 0 };
+        Self {
+            early: Duration::from_secs(early.into()),
+            at: now,
+            is_running: true,
+            is_outdated: false,
+            silent: before.map_or(0, |query| query.silent),
+            slow: before.and_then(|query| query.slow),
+        }
+    }
+
+    /// Stores that the query has ended after `took`.
+    fn end(&mut self, has_answered: bool, took: Duration) {
+        self.is_running = false;
+        self.silent = if has_answered {
+            0
+        } else {
+            self.silent.saturating_add(1)
+        };
+        let stays_slow = self.slow.is_some() && took > qmp::BORROW;
+        let is_slow = stays_slow || qmp::borrow_after(self.silent) > qmp::BORROW;
+        self.slow = is_slow.then_some(took);
+    }
+
+    fn is_due(self, guest_state: GuestState, now: Instant) -> bool {
+        let pause = match (self.silent, guest_state) {
+            (0, GuestState::Unknown) => Duration::ZERO,
+            (
+                0,
+                GuestState::Tight {
+                    has_new_statistics: true,
+                },
+            ) => LOW_MEMORY_INTERVAL,
+            (
+                0,
+                GuestState::Tight {
+                    has_new_statistics: false,
+                }
+                | GuestState::Paused,
+            ) => SHORT_INTERVAL,
+            (0, GuestState::Calm) => NORMAL_INTERVAL - self.early,
+            // Slightly less than whole seconds, because ticks are one second apart.
+            (silent, _) => {
+                let seconds = 1 << silent.saturating_sub(1).min(8);
+                Duration::from_millis(seconds * 1000 - 100).min(LONGEST)
+            }
+        };
+        // Other clients have a slow monitor for at least half of the time.
+        let least = self
+            .slow
+            .map_or(Duration::ZERO, |took| SLOW_INTERVAL.max(took * 2));
+        let pause = pause.max(least);
+        !self.is_running && now.saturating_duration_since(self.at) >= pause
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn queries(silent: u32) -> QueryState {
+        QueryState {
+            at: Instant::now(),
+            is_running: false,
+            early: Duration::ZERO,
+            slow: None,
+            is_outdated: false,
+            silent,
+        }
+    }
+
+    /// The seconds after which a monitor is queried again, if it is checked every second.
+    fn pause(silent: u32, guest_state: GuestState) -> u64 {
+        let queries = queries(silent);
+        let due =
+            |second: &u64| queries.is_due(guest_state, queries.at + Duration::from_secs(*second));
+        (0..100).find(due).unwrap()
+    }
+
+    #[test]
+    fn a_guest_short_of_memory_is_asked_when_it_has_news_and_a_silent_monitor_ever_more_seldom() {
+        assert_eq!(pause(0, GuestState::Calm), 5);
+        assert_eq!(
+            pause(
+                0,
+                GuestState::Tight {
+                    has_new_statistics: true
+                }
+            ),
+            2
+        );
+        assert_eq!(
+            pause(
+                0,
+                GuestState::Tight {
+                    has_new_statistics: false
+                }
+            ),
+            1
+        );
+        assert_eq!(pause(0, GuestState::Paused), 1);
+        assert_eq!(pause(0, GuestState::Unknown), 0);
+        let silent = [1, 2, 3, 4, 5, 6, 99].map(|n| {
+            pause(
+                n,
+                GuestState::Tight {
+                    has_new_statistics: false,
+                },
+            )
+        });
+        assert_eq!(silent, [1, 2, 4, 8, 10, 10, 10]);
+    }
+
+    #[test]
+    fn a_monitor_is_slow_from_its_second_miss_until_it_answers_fast() {
+        let mut query = queries(0);
+        // Whether QEMU answered, the milliseconds, whether it is slow then, and the seconds until the next query.
+        for (answered, took, is_slow, pause) in [
+            (false, 200, false, 1),
+            (true, 400, false, 1),
+            (false, 200, false, 1),
+            (false, 200, true, 3),
+            (true, 600, true, 3),
+            (false, 1000, true, 3),
+            (true, 2400, true, 5),
+            (true, 5, false, 1),
+        ] {
+            query.end(answered, Duration::from_millis(took));
+            let is_due =
+                |s: &u64| query.is_due(GuestState::Paused, query.at + Duration::from_secs(*s));
+            let seen = (query.slow.is_some(), (0..100).find(is_due));
+            assert_eq!(seen, (is_slow, Some(pause)), "{answered} after {took} ms");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_result_of_a_query_from_before_a_change_is_dropped() {
+        let (layout, vm) = (
+            Layout::new(std::path::Path::new("/nonexistent")),
+            VmId::try_from(101).unwrap(),
+        );
+        let mut monitors = Monitors::new(Handle::current());
+        for is_changed in [true, false] {
+            let query = QueryState::start(vm, monitors.queries.get(&vm).copied(), Instant::now());
+            monitors.queries.insert(vm, query);
+            let result = (vm, Ok(Answers::timed_out()));
+            monitors.report.send((result, qmp::BORROW)).unwrap();
+            if is_changed {
+                monitors.changed(vm);
+            }
+            let results = monitors.query_due(&layout, Vec::new()).await;
+            assert_eq!(results.is_empty(), is_changed);
+            assert!(!monitors.queries[&vm].is_running);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_agent_does_not_wait_twice_for_a_monitor_that_accepts_and_stays_silent() {
+        let folder = tempfile::tempdir().unwrap();
+        let (layout, vm) = (Layout::new(folder.path()), VmId::try_from(101).unwrap());
+        let socket = layout.qmp_socket(vm);
+        std::fs::create_dir_all(socket.parent().unwrap()).unwrap();
+        let _listener = tokio::net::UnixListener::bind(&socket).unwrap();
+        let mut monitors = Monitors::new(Handle::current());
+        let question = || Question {
+            vm,
+            guest_state: GuestState::Unknown,
+            questions: Questions::SIZES,
+        };
+        let first = monitors.query_due(&layout, vec![question()]).await;
+        assert!(matches!(first.as_slice(), [(_, Err(_))]), "{first:?}");
+        tokio::time::sleep(Duration::from_millis(950)).await;
+        let again = monitors.query_due(&layout, vec![question()]).await;
+        assert!(again.is_empty(), "it is asked, and not waited for");
+        assert_eq!(monitors.silent(), 1);
+        assert!(monitors.queries[&vm].is_running);
+    }
+}

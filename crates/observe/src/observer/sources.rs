@@ -1,0 +1,309 @@
+//! Reads the sources of a tick: files, processes, control groups, monitors, and `pvesh` as the fallback.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::Observer;
+use crate::clock::TimePoint;
+use crate::container::{ContainerReading, HostSize, WatchedContainer};
+use crate::files::{Files, GuestEntry, OptionalFiles};
+use crate::monitors::Question;
+use crate::other_guests::{self, OtherGuest};
+use crate::reader::{Depth, Numbers, Reader};
+use crate::workers::Results;
+use vm_autoscale_model::{
+    Boundary, HostView, OtherNode, Power, Reading, Source, Unselected, VmId, VmView,
+};
+use vm_autoscale_pve::VmConfig;
+
+/// The time limit for /etc/pve in a tick. It usually answers in milliseconds.
+const FILES_LIMIT: Duration = Duration::from_millis(50);
+/// The time limit without an earlier answer that is still valid.
+const FIRST_LIMIT: Duration = Duration::from_secs(1);
+/// The time for which an answer of /etc/pve is valid while it does not answer again. Before each change, the agent
+/// reads the conditions again.
+const ANSWER_VALID: Duration = Duration::from_secs(3);
+/// The interval for `pvesh`, which costs a second of CPU time. It is called only for missing readings.
+const FALLBACK_EVERY: Duration = Duration::from_secs(30);
+
+impl Observer {
+    /// Reads the containers among `own`, and stores their reports for the decision.
+    pub(super) async fn read_containers(
+        &mut self,
+        own: &BTreeMap<VmId, Arc<VmConfig>>,
+        point: TimePoint,
+        host: &HostView,
+    ) {
+        let containers = own.iter().filter(|(_, config)| config.container.is_some());
+        let containers: Vec<(VmId, Arc<VmConfig>)> = containers
+            .map(|(vm, config)| (*vm, Arc::clone(config)))
+            .collect();
+        self.container_ids = containers.iter().map(|(vm, _)| *vm).collect();
+        if containers.is_empty() {
+            return;
+        }
+        let (layout, node) = (Arc::clone(&self.layout), self.node.clone());
+        let host = HostSize::read(&layout, host, self.host.logical_cpus(), self.alarm());
+        let read = move |vm, watched: &mut WatchedContainer, config: Arc<VmConfig>| {
+            let report = watched.report(&layout, point, (vm, &node), config, &host);
+            ContainerReading::View(Box::new(report))
+        };
+        let readings = self.containers.run(containers, read).await;
+        self.add_container_readings(readings);
+    }
+
+    /// Stores the reports among `readings`. Returns whether a sample among them shows a shortage.
+    pub(super) fn add_container_readings(
+        &mut self,
+        readings: Results<VmId, ContainerReading>,
+    ) -> bool {
+        let mut is_short = false;
+        for (vm, reading) in readings.late.into_iter().chain(readings.prompt) {
+            match reading {
+                ContainerReading::Calm => {}
+                ContainerReading::Short => is_short = true,
+                ContainerReading::View(report) => self.undelivered.add_report(vm, *report),
+            }
+        }
+        is_short
+    }
+
+    /// Reads the kernel's numbers of `vms`. A VM whose reading is late gets the numbers of its previous reading, if
+    /// that was late too; otherwise it is missing in the result.
+    pub(super) async fn read_numbers(
+        &mut self,
+        vms: Vec<VmId>,
+        depth: Depth,
+    ) -> BTreeMap<VmId, Numbers> {
+        let mut items = Vec::with_capacity(vms.len());
+        for vm in vms {
+            let all = depth == Depth::Usual && self.undelivered.is_changed(vm);
+            items.push((vm, if all { Depth::All } else { depth }));
+        }
+        let (layout, clock) = (Arc::clone(&self.layout), self.clock);
+        let began = clock.elapsed();
+        let read = move |vm, reader: &mut Reader, depth| {
+            (
+                began,
+                depth,
+                reader.read_numbers(&layout, vm, clock.elapsed(), depth),
+            )
+        };
+        let Results { prompt, late } = self.readers.run(items, read).await;
+        let mut samples = BTreeMap::new();
+        for (vm, (began, depth, numbers)) in late.into_iter().chain(prompt) {
+            match depth {
+                Depth::CpuTime => samples.extend([(vm, numbers)]),
+                Depth::Usual | Depth::All => self.undelivered.add_numbers(vm, began, numbers),
+            }
+        }
+        let numbers = match depth {
+            Depth::CpuTime => samples,
+            Depth::Usual | Depth::All => self.undelivered.take_numbers(),
+        };
+        let failed = |(vm, numbers): (&VmId, &Numbers)| {
+            let why = numbers.process.as_ref().err()?;
+            Some((Boundary::Processes, format!("VM {vm}: {why}")))
+        };
+        self.failures.extend(numbers.iter().filter_map(failed));
+        let hanging = self.readers.hanging_count();
+        if hanging > 0 {
+            let why = format!("VMs whose files do not answer: {hanging}");
+            self.failures.push((Boundary::Processes, why));
+        }
+        numbers
+    }
+
+    /// The resources of all running guests of this node that `decide` does not see. `own` are the managed ones.
+    pub(super) async fn unselected(&mut self, own: &BTreeMap<VmId, Arc<VmConfig>>) -> Unselected {
+        // `decide` counts guests with a readable configuration. All others count with the most that they can use.
+        let is_decided = |vm| own.get(vm).is_some_and(|config| config.problems.is_empty());
+        let others = self.listed.iter();
+        let others = others.filter(|(vm, listed)| listed.owner == self.node && !is_decided(vm));
+        let others: Vec<(VmId, GuestEntry)> = others.map(|(vm, l)| (*vm, l.clone())).collect();
+        let (layout, at) = (Arc::clone(&self.layout), self.clock.elapsed());
+        let read = move |vm, guest: &mut OtherGuest, listed: GuestEntry| {
+            guest.read_resources(&layout, vm, &listed, at)
+        };
+        let read = self.other_guests.run(others.clone(), read).await;
+        let mut latest = std::mem::take(&mut self.other_resources);
+        latest.extend(read.late.into_iter().chain(read.prompt));
+        let resources = |(vm, listed): &(VmId, GuestEntry)| {
+            let known = latest.get(vm).copied();
+            (
+                *vm,
+                known.unwrap_or_else(|| other_guests::configured_maximum(listed)),
+            )
+        };
+        self.other_resources = others.iter().map(resources).collect();
+        let sum = |all: Unselected, guest: &Unselected| Unselected {
+            cores: all.cores + guest.cores,
+            untouched: all.untouched + guest.untouched,
+        };
+        self.other_resources
+            .values()
+            .fold(Unselected::default(), sum)
+    }
+
+    /// Queries the monitors of all running VMs that are due.
+    pub(super) async fn ask_all(&mut self, numbers: &BTreeMap<VmId, Numbers>) {
+        let process = |vm: &VmId| numbers.get(vm)?.process.as_ref().ok()?.as_ref();
+        // A VM whose numbers are late can still run, and its monitor can be slow.
+        let is_late = |vm: &VmId| !numbers.contains_key(vm) && self.watched.contains_key(vm);
+        self.monitors
+            .retain_vms(|vm| process(&vm).is_some() || is_late(&vm));
+        let mut questions = Vec::new();
+        for vm in numbers.keys() {
+            let Some(process) = process(vm) else { continue };
+            let watched = self.watched.entry(*vm).or_default();
+            questions.push(watched.question(*vm, process.pid, process.threads.is_empty()));
+        }
+        self.ask_monitors(questions).await;
+    }
+
+    pub(super) async fn ask_monitors(&mut self, questions: Vec<Question>) {
+        for (vm, answers) in self.monitors.query_due(&self.layout, questions).await {
+            let point = self.clock.now();
+            let failure = answers
+                .as_ref()
+                .map_or_else(Some, |answers| answers.failure());
+            self.failures
+                .extend(failure.map(|why| (Boundary::Monitors, format!("VM {vm}: {why}"))));
+            if let Some(watched) = self.watched.get_mut(&vm) {
+                watched.answered(point, answers);
+            }
+        }
+    }
+
+    /// Reads /etc/pve and updates the list of guests. Returns whether writes are accepted, and the other nodes. If
+    /// /etc/pve is slow, the last answer stays valid for a moment.
+    pub(super) async fn read_files(
+        &mut self,
+        needed: OptionalFiles,
+    ) -> (Reading<bool>, Reading<Vec<OtherNode>>) {
+        let read = move |files: &mut Files| files.read_listing(needed);
+        // The wait is short if an earlier answer can take the place of this one.
+        let last = self.valid_answer();
+        let limit = last.as_ref().map_or(FIRST_LIMIT, |_| FILES_LIMIT);
+        let Some(listing) = self.files.read(limit, read).await else {
+            if let Some(last) = last {
+                return last;
+            }
+            let why = format!("/etc/pve has not answered for {} s", FIRST_LIMIT.as_secs());
+            self.failures.push((Boundary::EtcPve, why.clone()));
+            return (Reading::Unknown(why.clone()), Reading::Unknown(why));
+        };
+        // Without a readable list, the previous guests stay listed and the quorum counts as unknown.
+        let (quorate, others) = match listing.vms {
+            Err(why) => (Err(why), listing.others),
+            Ok(vms) => {
+                self.listed = vms;
+                self.datacenter = listing.datacenter;
+                (listing.quorate, listing.others)
+            }
+        };
+        let quorate = match quorate {
+            Ok(quorate) => Reading::known(quorate, self.clock.now().now, Source::ConfigFile),
+            Err(why) => {
+                self.failures.push((Boundary::EtcPve, why.clone()));
+                Reading::Unknown(why)
+            }
+        };
+        self.answer = Some((Instant::now(), quorate.clone(), others.clone()));
+        (quorate, others)
+    }
+
+    /// The last answer of /etc/pve, while it is valid.
+    pub(super) fn valid_answer(&self) -> Option<(Reading<bool>, Reading<Vec<OtherNode>>)> {
+        let last = self.answer.as_ref();
+        let (_, quorate, others) = last.filter(|(at, ..)| at.elapsed() < ANSWER_VALID)?;
+        Some((quorate.clone(), others.clone()))
+    }
+
+    /// Starts `pvesh` in the background if direct readings of a running VM are missing.
+    pub(super) fn start_fallback(&mut self, vms: &BTreeMap<VmId, VmView>) {
+        // The report has no effect on containers.
+        let mut vms = vms.values().filter(|vm| vm.container.is_none());
+        let blind = |vm: &VmView| {
+            let blind = vm.cpu.usage.value().is_none() || vm.memory.need.value().is_none();
+            // In the first seconds there are no measurements yet.
+            let started = vm
+                .uptime
+                .get()
+                .is_some_and(|uptime| uptime > FALLBACK_EVERY);
+            vm.owner == self.node && vm.power == Power::Running && blind && started
+        };
+        let is_due = self
+            .fallback_started_at
+            .is_none_or(|at| at.elapsed() >= FALLBACK_EVERY);
+        let watched_for_long = self.clock.elapsed() >= FALLBACK_EVERY;
+        if self.fallback.is_none() && is_due && watched_for_long && vms.any(blind) {
+            let pvesh = self.pvesh.clone();
+            self.fallback_started_at = Some(Instant::now());
+            let ask = async move { pvesh.cluster_resources().await.map_err(|e| e.to_string()) };
+            self.fallback = Some(self.background.spawn(ask));
+        }
+    }
+
+    /// Stores the report of `pvesh` when it has arrived. Drops an old report, so that `pvesh` is asked again if needed.
+    pub(super) async fn take_fallback(&mut self) {
+        let at = self.clock.now().own;
+        for watched in self.watched.values_mut() {
+            watched
+                .reported
+                .take_if(|(then, _)| at.since(*then) >= FALLBACK_EVERY);
+        }
+        let Some(asked) = self.fallback.take_if(|asked| asked.is_finished()) else {
+            return;
+        };
+        let guests = match asked.await.map_err(|e| e.to_string()).flatten() {
+            Ok(guests) => guests,
+            Err(why) => return self.failures.push((Boundary::Pvesh, why)),
+        };
+        for guest in guests {
+            if let Some(watched) = self.watched.get_mut(&guest.vmid) {
+                watched.reported = Some((at, guest));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::symlink;
+    use std::path::Path;
+
+    use nix::sys::stat::Mode;
+    use nix::unistd::mkfifo;
+
+    use super::*;
+    use vm_autoscale_host::paths::Layout;
+
+    #[tokio::test]
+    async fn while_etc_pve_is_slow_its_last_answer_is_valid() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::new(dir.path());
+        fs::create_dir_all(layout.pve().join("nodes/vm/qemu-server")).unwrap();
+        symlink("nodes/vm", layout.pve_local()).unwrap();
+        let recordings = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let recordings = recordings.join("../../tests/data/recordings/samples-base");
+        let members = fs::read(recordings.join("etc-pve-members.txt")).unwrap();
+        fs::write(layout.members(), &members).unwrap();
+        fs::copy(recordings.join("etc-pve-version.txt"), layout.version()).unwrap();
+        fs::write(layout.vmlist(), r#"{"version":1,"ids":{}}"#).unwrap();
+        let mut observer = Observer::new(layout.clone(), "vm".parse().unwrap());
+        let (answer, _) = observer.read_files(OptionalFiles::default()).await;
+        assert_eq!(answer.get(), Some(true), "{answer:?}");
+
+        // Opening a pipe for reading blocks until another process opens it for writing.
+        fs::remove_file(layout.members()).unwrap();
+        mkfifo(&layout.members(), Mode::S_IRWXU).unwrap();
+        let (meanwhile, _) = observer.read_files(OptionalFiles::default()).await;
+        let is_waiting = !observer.files.is_idle();
+        fs::write(layout.members(), &members).unwrap();
+        assert_eq!(meanwhile.get(), Some(true), "{meanwhile:?}");
+        assert!(is_waiting);
+    }
+}

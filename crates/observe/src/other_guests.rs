@@ -1,0 +1,304 @@
+//! The resources of running guests that `decide` does not see: guests that are not selected, and guests with an
+//! unreadable configuration.
+//!
+//! One unreadable guest does not make the sum unknown. It counts with the most that it can use, according to its QEMU
+//! process and control group, or to its last known configuration. `doctor` lists these guests.
+
+use std::time::Duration;
+
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{Cores, GuestKind, Mib, Unselected, VmId};
+use vm_autoscale_pve::cgroup::Cgroup;
+use vm_autoscale_pve::container::ContainerRunState;
+use vm_autoscale_pve::process::QemuProcess;
+use vm_autoscale_pve::{ContainerCgroup, VmConfig};
+
+use super::files::GuestEntry;
+use super::reader::{FileId, READ_EVERY, file_id};
+
+/// The state of one such guest between readings.
+#[derive(Debug, Default)]
+pub(super) struct OtherGuest {
+    pid_file: Option<FileId>,
+    read: Option<(Duration, Unselected)>,
+}
+
+impl OtherGuest {
+    /// The resources of the guest. They are read every few seconds and after each start and stop. `at` is the time
+    /// since the observer started.
+    pub(super) fn read_resources(
+        &mut self,
+        layout: &Layout,
+        vm: VmId,
+        listed: &GuestEntry,
+        at: Duration,
+    ) -> Unselected {
+        let pid_file = file_id(&layout.pid_file(vm));
+        let is_same = pid_file == std::mem::replace(&mut self.pid_file, pid_file);
+        match self.read {
+            Some((then, resources)) if is_same && at.saturating_sub(then) < READ_EVERY => resources,
+            _ => {
+                let resources = resources_of(layout, vm, listed);
+                self.read = Some((at, resources));
+                resources
+            }
+        }
+    }
+}
+
+/// The most that a guest can use according to its configuration. This counts if its process does not answer.
+pub(super) fn configured_maximum(listed: &GuestEntry) -> Unselected {
+    let config = listed.last_config().cloned().unwrap_or_default();
+    Unselected {
+        cores: config.cores_given(),
+        untouched: config.memory_given(),
+    }
+}
+
+/// The resources of one guest; zero if it does not run. A guest with an unreadable pid file counts as running.
+fn resources_of(layout: &Layout, vm: VmId, listed: &GuestEntry) -> Unselected {
+    if listed.kind == GuestKind::Lxc {
+        // Containers share the CPUs of the node, so no CPU is allocated to them.
+        let memory = configured_maximum(listed).untouched;
+        return Unselected {
+            cores: Cores::ZERO,
+            untouched: growth_room(&ContainerCgroup::new(layout, vm), memory),
+        };
+    }
+    let process = match QemuProcess::find(layout, vm) {
+        Ok(None) => return Unselected::default(),
+        Ok(process) => process,
+        Err(_) => None,
+    };
+    match &listed.config {
+        Ok(config) if config.size_problem.is_none() => Unselected {
+            cores: config.cores_given(),
+            untouched: unoccupied_memory(
+                layout,
+                vm,
+                config,
+                config.is_pinned(),
+                config.memory_given(),
+            ),
+        },
+        _ => by_process(layout, vm, process.as_ref(), listed.last_config()),
+    }
+}
+
+/// The memory that a container may allocate before the agent can react; all of its `memory` if this cannot be read.
+pub(super) fn growth_room(group: &ContainerCgroup, memory: Mib) -> Mib {
+    group
+        .growth_room()
+        .unwrap_or_else(|_| match group.run_state() {
+            Ok(ContainerRunState::Stopped) => Mib::ZERO,
+            _ => memory,
+        })
+}
+
+/// The resources of a VM with an unreadable configuration.
+fn by_process(
+    layout: &Layout,
+    vm: VmId,
+    process: Option<&QemuProcess>,
+    last: Option<&VmConfig>,
+) -> Unselected {
+    let threads = process.and_then(|process| process.vcpu_threads().ok());
+    let vcpus = threads
+        .map(|threads| threads.len() as u32)
+        .filter(|n| *n > 0);
+    let vcpus = vcpus.or(last.map(VmConfig::plugged_vcpus)).unwrap_or(0);
+    let limit = Cgroup::new(layout, vm).cpu_limit().ok().flatten();
+    let cores = Cores::whole(vcpus);
+    let launch = process.and_then(|process| process.launch().ok());
+    let launch = launch.unwrap_or_default();
+    let may_use = match launch.memory.filter(|_| !launch.grows) {
+        Some(memory) => Some(memory),
+        // The address space of the process contains all memory of the guest.
+        None => process.and_then(|process| process.address_space().ok()),
+    };
+    let may_use = may_use.or(last.map(|config| config.memory));
+    let pinned = launch.pinned || (process.is_none() && last.is_some_and(VmConfig::is_pinned));
+    // If neither the process nor any configuration is readable, no memory is reserved for the guest beyond what it
+    // already occupies.
+    let config = last.cloned().unwrap_or_default();
+    Unselected {
+        cores: limit.map_or(cores, |limit| limit.min(cores)),
+        untouched: unoccupied_memory(layout, vm, &config, pinned, may_use.unwrap_or(Mib::ZERO)),
+    }
+}
+
+/// The part of `may_use` that the guest does not occupy yet. If its control group is not readable, it counts as
+/// occupying nothing.
+fn unoccupied_memory(
+    layout: &Layout,
+    vm: VmId,
+    config: &VmConfig,
+    pinned: bool,
+    may_use: Mib,
+) -> Mib {
+    if pinned {
+        return Mib::ZERO;
+    }
+    let memory = Cgroup::new(layout, vm).memory();
+    let occupied = memory.map_or(Mib::ZERO, |memory| memory.occupied(config));
+    may_use.saturating_sub(occupied)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::sync::Arc;
+
+    use super::*;
+    use vm_autoscale_model::GuestKind;
+    use vm_autoscale_model::NodeName;
+
+    const MIB: u64 = 1 << 20;
+
+    /// VM 300 on its own node: 2 vCPUs, 3072 MiB charged, of which 1024 MiB are file cache, and 9 GiB of address space.
+    struct Stage {
+        _root: tempfile::TempDir,
+        layout: Layout,
+        vm: VmId,
+        node: NodeName,
+    }
+
+    impl Stage {
+        fn new() -> Self {
+            let root = tempfile::tempdir().unwrap();
+            let stage = Self {
+                layout: Layout::new(root.path()),
+                vm: VmId::try_from(300).unwrap(),
+                node: "pve1".parse().unwrap(),
+                _root: root,
+            };
+            let scope = stage.layout.scope(stage.vm);
+            fs::create_dir_all(&scope).unwrap();
+            fs::write(scope.join("memory.current"), format!("{}\n", 3072 * MIB)).unwrap();
+            fs::write(scope.join("memory.stat"), format!("file {}\n", 1024 * MIB)).unwrap();
+            fs::write(scope.join("cpu.max"), "max 100000\n").unwrap();
+            let pid_file = stage.layout.pid_file(stage.vm);
+            fs::create_dir_all(pid_file.parent().unwrap()).unwrap();
+            fs::write(&pid_file, "7\n").unwrap();
+            stage.started_with("-m 8192");
+            stage
+        }
+
+        fn started_with(&self, arguments: &str) {
+            let process = self.layout.proc().join("7");
+            let pid_file = self.layout.pid_file(self.vm);
+            let words = format!("/usr/bin/kvm -pidfile {} {arguments}", pid_file.display());
+            let stat = |name: &str| {
+                format!(
+                    "7 ({name}) S 1 7 7 0 -1 0 0 0 0 0 9 1 0 0 20 0 3 0 500 {} 0\n",
+                    9216 * MIB
+                )
+            };
+            for thread in ["8", "9"] {
+                let task = process.join("task").join(thread);
+                fs::create_dir_all(&task).unwrap();
+                fs::write(task.join("comm"), format!("CPU {thread}/KVM\n")).unwrap();
+                fs::write(task.join("stat"), stat("CPU")).unwrap();
+            }
+            fs::write(process.join("cmdline"), words.replace(' ', "\0") + "\0").unwrap();
+            fs::write(process.join("stat"), stat("kvm")).unwrap();
+        }
+
+        fn resources(&self, config: Result<&str, &str>, last: Option<&str>) -> (f64, u64) {
+            let parse = |text: &str| Arc::new(VmConfig::parse(text));
+            let listed = GuestEntry {
+                owner: self.node.clone(),
+                kind: GuestKind::Qemu,
+                config: config.map(parse).map_err(str::to_owned),
+                last: last.map(parse),
+            };
+            let resources = resources_of(&self.layout, self.vm, &listed);
+            (resources.cores.as_f64(), resources.untouched.0)
+        }
+    }
+
+    #[test]
+    fn the_untouched_memory_of_a_vm_counts_as_promised_to_that_vm() {
+        let stage = Stage::new();
+        for (config, left) in [
+            ("memory: 8192\n", 6144),
+            ("memory: 8192\nballoon: 0\n", 6144),
+            ("memory: 8192\nballoon: 4096\n", 2048),
+            ("memory: 1024\n", 0),
+            ("memory: 8192\nvirtiofs0: data\n", 5120),
+            ("memory: 8192\nhugepages: 2\n", 0),
+            ("memory: 8192\nhostpci0: 0000:01:00.0\n", 0),
+        ] {
+            assert_eq!(stage.resources(Ok(config), None).1, left, "{config}");
+        }
+        fs::remove_file(stage.layout.scope(stage.vm).join("memory.current")).unwrap();
+        assert_eq!(
+            stage.resources(Ok("memory: 8192\n"), None).1,
+            8192,
+            "it may have touched nothing"
+        );
+        fs::remove_file(stage.layout.pid_file(stage.vm)).unwrap();
+        assert_eq!(
+            stage.resources(Ok("memory: 8192\n"), None).1,
+            0,
+            "it does not run"
+        );
+    }
+
+    #[test]
+    fn a_container_whose_memory_cannot_be_read_counts_with_all_of_it() {
+        let stage = Stage::new();
+        let group = ContainerCgroup::new(&stage.layout, stage.vm);
+        assert_eq!(growth_room(&group, Mib(4096)), Mib::ZERO, "it does not run");
+        let folder = stage.layout.container_group(stage.vm);
+        fs::create_dir_all(&folder).unwrap();
+        fs::write(folder.join("cgroup.events"), "populated 1\nfrozen 0\n").unwrap();
+        fs::write(folder.join("memory.stat"), "anon many\n").unwrap();
+        assert_eq!(growth_room(&group, Mib(4096)), Mib(4096));
+    }
+
+    #[test]
+    fn a_line_that_pve_drops_does_not_make_the_resources_of_a_vm_unknown() {
+        let stage = Stage::new();
+        for config in [
+            "cores: 2  # x\nmemory: 8192\n",
+            "memory: 8192  # x\n",
+            "hostpci0 01:00.0\nmemory: 8192\n",
+            "",
+        ] {
+            assert_eq!(stage.resources(Ok(config), None), (2.0, 6144), "{config}");
+        }
+        stage.started_with("-m 8192 -device vfio-pci,host=01:00.0");
+        assert_eq!(
+            stage.resources(Ok("hostpci0 01:00.0\nmemory: 8192\n"), None),
+            (2.0, 0)
+        );
+    }
+
+    #[test]
+    fn a_vm_with_an_unreadable_configuration_counts_with_the_limits_of_its_process() {
+        let stage = Stage::new();
+        assert_eq!(stage.resources(Err("EIO"), None), (2.0, 6144));
+        stage.started_with("-m size=1024,slots=255,maxmem=524288M");
+        assert_eq!(
+            stage.resources(Err("EIO"), None),
+            (2.0, 9216 - 2048),
+            "modules may have been plugged"
+        );
+        fs::write(
+            stage.layout.scope(stage.vm).join("cpu.max"),
+            "50000 100000\n",
+        )
+        .unwrap();
+        assert_eq!(stage.resources(Err("EIO"), None).0, 0.5);
+        // The pid file cannot be read, so the last known configuration counts.
+        fs::write(stage.layout.pid_file(stage.vm), "nonsense").unwrap();
+        let last = "cores: 4\nmemory: 4096\n";
+        assert_eq!(stage.resources(Err("EIO"), Some(last)), (0.5, 2048));
+        assert_eq!(
+            stage.resources(Err("EIO"), None),
+            (0.0, 0),
+            "what it occupies is not available anyway"
+        );
+    }
+}

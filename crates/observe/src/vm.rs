@@ -1,0 +1,411 @@
+//! The state of one VM between ticks: its counters, the last answers of QEMU, and the view that is made from them.
+
+mod cache_misses;
+mod cpu;
+mod memory;
+mod spike;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use vm_autoscale_levers::lever_states;
+use vm_autoscale_model::{
+    Balloon, Capabilities, Cores, CpuView, Membership, MemoryNeed, MemoryView, Mib, Moment,
+    NodeName, Power, Reading, Source, VmId, VmView,
+};
+use vm_autoscale_pve::ladder::ModuleLimits;
+use vm_autoscale_pve::process::VcpuThread;
+use vm_autoscale_pve::qmp::{Answers, Questions};
+use vm_autoscale_pve::{GuestResources, Running, TargetSize, VmConfig, capabilities};
+
+use super::clock::TimePoint;
+use super::guest::{self, GuestSystem, StatsTracker};
+use super::meter::CpuMeter;
+use super::monitors::{GuestState, Question};
+use super::reader::{CpuTime, ProcessNumbers};
+
+/// The state of a managed VM of this node. All times are by the agent's own clock ([`TimePoint::own`]).
+#[derive(Debug, Default)]
+pub(super) struct VmTracker {
+    meter: CpuMeter,
+    tracker: StatsTracker,
+    peak: memory::Peak,
+    spikes: spike::Spikes,
+    cache_misses: cache_misses::CacheMisses,
+    /// The time of the last reading, and its vCPU threads, sorted by number.
+    threads: Option<(Duration, Vec<VcpuThread>)>,
+    /// The time of the last reading of the threads, and the CPU time of the control group until then.
+    cpu_time: Option<(Duration, Duration)>,
+    /// The time of the last reading, and the total waiting time of threads until then.
+    stalled: Option<(Duration, Duration)>,
+    /// The process at the last reading. A new process has new counters.
+    pid: Option<u32>,
+    /// The last answers of QEMU, or the reason why there are none.
+    answers: Option<(Moment, Result<Answers, String>)>,
+    /// The time stamp of the last statistics, and its time by the agent's clock; `None` if the stamp is in the future.
+    stamp_time: Option<(Moment, Option<Moment>)>,
+    /// Whether the last query returned new statistics.
+    has_new_statistics: bool,
+    /// The report of `pvesh`, if direct readings are missing.
+    pub(super) reported: Option<(Moment, GuestResources)>,
+}
+
+/// The data that all VMs of the node share.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct NodeFacts<'a> {
+    /// The directory in which the kernel describes NUMA nodes and huge pages.
+    pub(super) sys: &'a Path,
+    /// The node's limits of memory modules.
+    pub(super) module_limits: ModuleLimits,
+    /// Logical CPUs of the node.
+    pub(super) host_cpus: u32,
+}
+
+/// The VM to read.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Subject<'a> {
+    pub(super) vm: VmId,
+    pub(super) owner: &'a NodeName,
+    pub(super) config: &'a VmConfig,
+    /// The maximum in the settings.
+    pub(super) most: (Cores, Mib),
+}
+
+/// The uptime below which an idle vCPU thread can belong to a guest that is still booting.
+const BOOT: Duration = Duration::from_secs(60);
+
+impl VmTracker {
+    /// Adds the CPU counters. If the control group is missing, the VM has stopped.
+    pub(super) fn sample(&mut self, cpu: &CpuTime) {
+        if let Ok(stat) = &cpu.stat {
+            self.meter.sample(cpu.at, *stat);
+        }
+    }
+
+    /// The process at the last reading.
+    pub(super) fn pid(&self) -> Option<u32> {
+        self.pid
+    }
+
+    /// The query to the QEMU process `pid` of `vm`. `vcpus` says whether it includes the vCPUs, which is necessary only if
+    /// QEMU does not report their threads.
+    pub(super) fn question(&self, vm: VmId, pid: u32, vcpus: bool) -> Question {
+        let memory = match &self.answers {
+            Some((_, Ok(answers))) if self.pid == Some(pid) => {
+                answers.memory.as_ref().ok().copied()
+            }
+            _ => None,
+        };
+        Question {
+            vm,
+            guest_state: self.guest_state(pid),
+            questions: Questions {
+                vcpus,
+                disk_reads: self.cache_misses.is_due,
+                memory,
+            },
+        }
+    }
+
+    /// Whether QEMU reports the threads of its vCPUs.
+    pub(super) fn names_vcpus(&self) -> bool {
+        let threads = self.threads.as_ref();
+        threads.is_some_and(|(_, threads)| !threads.is_empty())
+    }
+
+    /// The state of the guest, if the process is still `pid`.
+    fn guest_state(&self, pid: u32) -> GuestState {
+        match &self.answers {
+            Some((_, Ok(_))) if self.pid == Some(pid) => match self.is_tight() {
+                true => GuestState::Tight {
+                    has_new_statistics: self.has_new_statistics,
+                },
+                false if self.is_paused() => GuestState::Paused,
+                false => GuestState::Calm,
+            },
+            _ => GuestState::Unknown,
+        }
+    }
+
+    /// Whether the guest has so little memory that a program could use it up between two ticks.
+    pub(super) fn is_tight(&self) -> bool {
+        /// The memory that a program with 100 MB a second allocates in ten seconds.
+        const LITTLE: Mib = Mib::gib(1);
+        let Some((
+            _,
+            Ok(Answers {
+                guest_stats: Ok(Some(stats)),
+                ..
+            }),
+        )) = &self.answers
+        else {
+            return false;
+        };
+        stats.available.is_some_and(|available| available < LITTLE)
+    }
+
+    /// The need of the guest according to the last answers of QEMU.
+    pub(super) fn memory_need(&self, point: TimePoint) -> Option<MemoryNeed> {
+        let (
+            _,
+            Ok(Answers {
+                balloon: Ok(Some(balloon)),
+                guest_stats: Ok(Some(stats)),
+                memory,
+                ..
+            }),
+        ) = self.answers.as_ref()?
+        else {
+            return None;
+        };
+        let given = (balloon.actual, memory.as_ref().ok().copied());
+        guest::need(given, stats, point.own, &mut self.tracker.clone())
+            .value()
+            .cloned()
+    }
+
+    /// Stores the answers of QEMU.
+    pub(super) fn answered(&mut self, point: TimePoint, answers: Result<Answers, String>) {
+        let answers = answers.map(|mut answers| {
+            self.cache_misses
+                .record(point.own, &answers, self.tracker.system());
+            answers.guest_stats = answers.guest_stats.and_then(|stats| match stats {
+                Some(mut stats) => {
+                    stats.last_update = match stats.last_update {
+                        Some(stamp) => Some(self.own_time_of(stamp, point)?),
+                        None => None,
+                    };
+                    Ok(Some(stats))
+                }
+                None => Ok(None),
+            });
+            answers
+        });
+        // If a monitor is only busy now, its last answers stay valid until they are too old.
+        let is_whole = |answers: &Result<Answers, String>| {
+            answers.as_ref().is_ok_and(|it| !it.is_memory_cut_off())
+        };
+        let kept = match &self.answers {
+            Some((_, last @ Ok(_))) => answers.is_err() || is_whole(last) && !is_whole(&answers),
+            _ => false,
+        };
+        if !kept {
+            self.answers = Some((point.own, answers));
+        }
+    }
+
+    /// The time of the guest's statistics by the agent's clock. `stamp` is the time in QEMU.
+    ///
+    /// QEMU uses the node's clock, which can be set. Statistics with an unchanged stamp get older nevertheless. The age
+    /// of statistics with a stamp in the future is unknown.
+    fn own_time_of(&mut self, stamp: Moment, point: TimePoint) -> Result<Moment, String> {
+        /// Stamps have whole seconds, and QEMU read the clock after the agent.
+        const ROUNDING: Duration = Duration::from_secs(1);
+        let known = self.stamp_time.filter(|(known, _)| *known == stamp);
+        self.has_new_statistics = known.is_none();
+        let (_, stamp_time) = *self.stamp_time.insert(known.unwrap_or_else(|| {
+            let is_past = stamp.since(point.now) <= ROUNDING;
+            (stamp, is_past.then(|| point.own - point.now.since(stamp)))
+        }));
+        stamp_time.ok_or_else(|| {
+            "the guest's statistics are from the future: the node's clock was set back".to_owned()
+        })
+    }
+
+    /// Drops the answers of QEMU after a change.
+    pub(super) fn forget_answers(&mut self) {
+        self.answers = None;
+    }
+
+    /// Creates the view of the VM.
+    pub(super) fn view(
+        &mut self,
+        point: TimePoint,
+        node: NodeFacts<'_>,
+        subject: Subject<'_>,
+        time: &CpuTime,
+        process: Option<&ProcessNumbers>,
+    ) -> VmView {
+        let Subject {
+            vm,
+            owner,
+            config,
+            most,
+        } = subject;
+        let Some(process) = process else {
+            *self = Self::default();
+            return unmeasured_view(vm, owner, config, Power::Stopped);
+        };
+        // The measurements of an earlier QEMU process do not apply to a new one.
+        if self.pid.replace(process.pid) != Some(process.pid) {
+            *self = Self {
+                pid: self.pid,
+                tracker: StatsTracker::new(GuestSystem::of(config)),
+                answers: self.answers.take(),
+                stamp_time: self.stamp_time,
+                ..Self::default()
+            };
+        }
+        self.sample(time);
+        let mut view = unmeasured_view(vm, owner, config, self.power());
+        view.resumed = process.resumed;
+        view.uptime = match &process.uptime {
+            Ok(uptime) => {
+                let since = point.at.saturating_sub(time.at);
+                Reading::known(*uptime + since, point.own, Source::Proc)
+            }
+            Err(why) => Reading::unknown(why),
+        };
+        self.fill_cpu(point, process, time, &mut view.cpu);
+        self.allow_for_start(view.uptime.get(), &mut view.cpu);
+        self.fill_memory(point, &process.slow, config, &mut view.memory);
+        view.memory.touched = memory::touched(config, &process.slow, &view.memory.resident);
+        let touched = view.memory.touched.get();
+        let largest = touched.map(|touched| self.peak.largest_reading(point.at, touched));
+        view.memory.peak = self.recent_peak(point.at, process, config).max(largest);
+        view.memory.spike = self.spike(point.at, &process.slow, config, &view.memory);
+        view.memory.cache_misses = self.cache_misses.per_second();
+        view.memory.huge_pages_free = memory::huge_pages_free(node.sys, config);
+        view.memory.bound_free = memory::bound_free(point, node.sys, config);
+        view.can = self.guest_capabilities(point, node, config, view.cpu.vcpus.get(), most);
+        point.stamp(&mut view);
+        view.levers = lever_states(&view, point.now);
+        view
+    }
+
+    /// Removes the readings in `cpu` that show only that QEMU or the guest is still starting.
+    fn allow_for_start(&self, uptime: Option<Duration>, cpu: &mut CpuView) {
+        let uptime = uptime.unwrap_or_default();
+        let stats = self.answers().map(|(_, answers)| &answers.guest_stats);
+        // The kernel starts its vCPUs before its balloon driver.
+        let has_reported = matches!(stats, Ok(Ok(Some(stats))) if stats.last_update.is_some());
+        if uptime < BOOT || (uptime < VmView::LONGEST_BOOT && !has_reported) {
+            cpu.idle = 0;
+        }
+        // QEMU writes its pid file before it creates the threads, one after the other.
+        if uptime < BOOT && cpu.vcpus.get().is_some_and(|vcpus| vcpus < cpu.configured) {
+            cpu.vcpus = Reading::unknown("QEMU has not created all vCPUs yet");
+        }
+    }
+
+    fn guest_capabilities(
+        &self,
+        point: TimePoint,
+        node: NodeFacts<'_>,
+        config: &VmConfig,
+        vcpus: Option<u32>,
+        most: (Cores, Mib),
+    ) -> Capabilities {
+        let answers = self.answers().map(|(_, answers)| answers);
+        let running = Running {
+            answers: answers
+                .as_ref()
+                .map(|answers| *answers)
+                .map_err(String::as_str),
+            vcpus,
+            now: point.own,
+            module_limits: node.module_limits,
+        };
+        let wish = TargetSize {
+            cpu: most.0,
+            memory: most.1,
+            host_cpus: node.host_cpus,
+        };
+        capabilities(config, Some(running), wish)
+    }
+
+    fn is_paused(&self) -> bool {
+        let status = self.answers().map(|(_, answers)| &answers.status);
+        matches!(status, Ok(Ok(status)) if status.is_paused())
+    }
+
+    fn power(&self) -> Power {
+        match self.answers().map(|(_, answers)| &answers.status) {
+            Ok(Ok(status)) if !status.running => Power::Suspended(status.word.clone()),
+            _ => Power::Running,
+        }
+    }
+
+    /// The last answers of QEMU, or the reason why there are none.
+    fn answers(&self) -> Result<(Moment, &Answers), String> {
+        match &self.answers {
+            Some((at, Ok(answers))) => Ok((*at, answers)),
+            Some((_, Err(why))) => Err(why.clone()),
+            None => Err("QEMU was not asked yet".to_owned()),
+        }
+    }
+}
+
+/// A view with the configuration only. All measurements are unknown, for the reason that `power` gives.
+pub(super) fn unmeasured_view(
+    vm: VmId,
+    owner: &NodeName,
+    config: &VmConfig,
+    power: Power,
+) -> VmView {
+    let unknown = match &power {
+        Power::Stopped => "the VM does not run",
+        Power::Running => "the VM was not measured",
+        Power::Suspended(_) => "the VM does not execute",
+        Power::Unknown(why) => why.as_str(),
+    };
+    VmView {
+        id: vm,
+        name: config.name.clone(),
+        uuid: config.uuid.clone(),
+        owner: owner.clone(),
+        tags: config.tags.clone(),
+        member: Membership::default(),
+        template: config.template,
+        lock: config.lock.clone(),
+        uptime: Reading::unknown(unknown),
+        unreadable: config.fault(vm),
+        owner_settings: config.owner_settings(),
+        can: Capabilities::none(unknown),
+        levers: Vec::new(),
+        cpu: CpuView {
+            // The VM would not start with more `vcpus` than its pending cores.
+            ceiling: config.useful_vcpus().min(config.next().max_vcpus()),
+            configured: config.plugged_vcpus(),
+            vcpus: Reading::unknown(unknown),
+            idle: 0,
+            limit: Reading::unknown(unknown),
+            usage: Reading::unknown(unknown),
+        },
+        memory: MemoryView {
+            configured: config.memory,
+            ceiling: Reading::unknown(unknown),
+            balloon: Balloon {
+                device: config.has_balloon(),
+                configured: config.balloon,
+                most: config.pending_memory,
+                shares: config.shares,
+                actual: Reading::unknown(unknown),
+            },
+            resident: Reading::unknown(unknown),
+            touched: Reading::unknown(unknown),
+            peak: None,
+            spike: None,
+            cache_misses: None,
+            huge_pages_free: Mib::ZERO,
+            bound_free: None,
+            pinned: config.is_pinned(),
+            offline: None,
+            need: Reading::unknown(unknown),
+            killed: None,
+        },
+        answers: BTreeMap::new(),
+        running_changes: Vec::new(),
+        pending: config.pending.clone(),
+        hold: None,
+        fails_over: false,
+        resumed: false,
+        set_by_agent: Vec::new(),
+        container: config.container.as_ref().map(|_| Default::default()),
+        power,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,181 @@
+//! Measures how much a guest reads from its disks while its page cache cannot grow.
+//!
+//! The statistics of a guest do not show whether its cache is too small: `read()` causes no page fault. QEMU counts the
+//! reads for every kind of storage.
+//!
+//! Windows reports its cache as free memory. So its cache counts as full, except after a growth, until the guest has read
+//! as much as it got.
+
+use std::time::Duration;
+
+use crate::guest::GuestSystem;
+use vm_autoscale_model::{Mib, Moment};
+use vm_autoscale_pve::qmp::{Answers, GuestStats};
+
+/// The age of the last reading at which a query includes the counter again. pvestatd reads the counter every 10 s, too.
+const DUE_AFTER: Duration = Duration::from_secs(10);
+/// With less free memory than this, or than a 32nd of the guest's memory, new data displaces the cache. Linux reclaims
+/// until its high watermark is free: one and a half times `min_free_kbytes` (usually 66 MiB), or that value plus 0.2 %
+/// of the memory (mm/page_alloc.c: __setup_per_zone_wmarks). `lowmem_reserve_ratio` adds at most a 256th for each lower
+/// zone.
+const LITTLE_FREE: Mib = Mib(256);
+
+/// The readings of one guest since its cache is full.
+#[derive(Debug, Default)]
+pub(super) struct CacheMisses {
+    /// The memory of the guest at the last answer.
+    size: Option<Mib>,
+    /// The memory that Windows got and cannot have filled with its reads yet.
+    unfilled: Mib,
+    /// The time of the last reading of the counter, and its value in bytes.
+    last: Option<(Moment, u64)>,
+    /// The amount read per second in the last two intervals.
+    rates: [Option<Mib>; 2],
+    /// Whether the next query must include the counter.
+    pub(super) is_due: bool,
+}
+
+impl CacheMisses {
+    /// Adds the answers that QEMU gave at `now`.
+    pub(super) fn record(&mut self, now: Moment, answers: &Answers, system: GuestSystem) {
+        let (Ok(Some(balloon)), Ok(Some(stats))) = (&answers.balloon, &answers.guest_stats) else {
+            return;
+        };
+        let is_windows = system == GuestSystem::Windows;
+        let is_full = is_windows || is_cache_full(stats);
+        let had = self.size.unwrap_or(balloon.actual);
+        let unfilled = (self.unfilled + balloon.actual).saturating_sub(had);
+        let has_failed = self.is_due && !matches!(answers.disk_reads, Some(Ok(_)));
+        if !is_full || has_failed || balloon.actual > had {
+            *self = Self::default();
+        }
+        self.size = Some(balloon.actual);
+        self.unfilled = if is_windows { unfilled } else { Mib::ZERO };
+
+        if let Some(Ok(bytes)) = answers.disk_reads
+            && is_full
+        {
+            let rate = self.last.replace((now, bytes)).and_then(|(then, before)| {
+                // The counter falls if a disk is removed.
+                let read = bytes.checked_sub(before)?;
+                let was_full = self.unfilled == Mib::ZERO;
+                self.unfilled = self.unfilled.saturating_sub(Mib::from_bytes(read));
+                read.checked_div(now.since(then).as_secs())
+                    .filter(|_| was_full)
+            });
+            self.rates = [self.rates[1], rate.map(Mib::from_bytes)];
+        }
+        self.is_due = is_full && self.last.is_none_or(|(at, _)| now.since(at) >= DUE_AFTER);
+    }
+
+    /// The amount that the guest has read each second in both of the last two intervals.
+    pub(super) fn per_second(&self) -> Option<Mib> {
+        Some(self.rates[0]?.min(self.rates[1]?))
+    }
+}
+
+/// Whether the page cache occupies all memory that programs do not use.
+fn is_cache_full(stats: &GuestStats) -> bool {
+    let sizes = stats.free.zip(stats.total);
+    sizes.is_some_and(|(free, total)| free < LITTLE_FREE.max(Mib(total.0 / 32)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use vm_autoscale_pve::qmp::Balloon;
+
+    /// The result for a guest that is queried every 5 s until the second `end`, and the number of readings of the counter.
+    /// `guest` gives the size, the free memory and the counter at a second, in MiB.
+    fn measured(end: u64, guest: impl Fn(u64) -> [u64; 3]) -> (Option<Mib>, u32) {
+        measured_every(5, end, guest)
+    }
+
+    fn measured_every(
+        seconds: usize,
+        end: u64,
+        guest: impl Fn(u64) -> [u64; 3],
+    ) -> (Option<Mib>, u32) {
+        measured_on(GuestSystem::Linux, seconds, end, guest)
+    }
+
+    fn measured_on(
+        system: GuestSystem,
+        seconds: usize,
+        end: u64,
+        guest: impl Fn(u64) -> [u64; 3],
+    ) -> (Option<Mib>, u32) {
+        let (mut misses, mut readings) = (CacheMisses::default(), 0);
+        for second in (0..=end).step_by(seconds) {
+            let [actual, free, read] = guest(second).map(Mib);
+            let stats = GuestStats {
+                total: Some(actual),
+                free: Some(free),
+                ..GuestStats::default()
+            };
+            let answers = Answers {
+                balloon: Ok(Some(Balloon {
+                    actual,
+                    max_mem: None,
+                })),
+                guest_stats: Ok(Some(stats)),
+                disk_reads: misses.is_due.then_some(Ok(read.0 << 20)),
+                ..Answers::timed_out()
+            };
+            readings += u32::from(misses.is_due);
+            misses.record(
+                Moment::default() + Duration::from_secs(second),
+                &answers,
+                system,
+            );
+        }
+        (misses.per_second(), readings)
+    }
+
+    #[test]
+    fn reads_count_after_half_a_minute_with_a_full_cache() {
+        for (size, free) in [(1024, 80), (65_536, 700)] {
+            let guest = |second| [size, free, 40 * second];
+            assert_eq!(measured(30, guest), (None, 2));
+            assert_eq!(measured(35, guest), (Some(Mib(40)), 3));
+            assert_eq!(measured_every(300, 1500, guest), (Some(Mib(40)), 3));
+        }
+    }
+
+    #[test]
+    fn reads_that_have_ended_count_no_longer() {
+        let guest = |second: u64| [1024, 80, 40 * second.min(20)];
+        assert_eq!(measured(35, guest).0, Some(Mib::ZERO));
+    }
+
+    #[test]
+    fn the_disks_of_a_guest_with_free_memory_are_not_queried() {
+        assert_eq!(measured(300, |second| [4096, 400, 40 * second]), (None, 0));
+    }
+
+    #[test]
+    fn the_cache_of_windows_is_full_until_a_growth_and_again_when_it_has_read_that_much() {
+        let guest = |second| [if second < 60 { 4096 } else { 6144 }, 2000, 40 * second];
+        let reads = |end| measured_on(GuestSystem::Windows, 5, end, guest).0;
+        assert_eq!(reads(35), Some(Mib(40)));
+        assert_eq!(reads(130), None, "2 GiB take 51 s");
+        assert_eq!(reads(160), Some(Mib(40)));
+    }
+
+    #[test]
+    fn one_burst_of_reads_does_not_count() {
+        let guest = |second| [4096, 80, if second < 25 { 0 } else { 5000 }];
+        assert_eq!(measured(35, guest).0, Some(Mib::ZERO));
+    }
+
+    #[test]
+    fn a_growth_and_a_removed_disk_start_the_measurement_again_but_a_shrink_does_not() {
+        let resized = |to| move |second| [if second < 60 { 4096 } else { to }, 80, 40 * second];
+        assert_eq!(measured(80, resized(6144)).0, None);
+        assert_eq!(measured(80, resized(3072)).0, Some(Mib(40)));
+        assert_eq!(
+            measured(80, |second| [4096, 80, 40 * (second % 60)]).0,
+            None
+        );
+    }
+}

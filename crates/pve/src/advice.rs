@@ -1,0 +1,427 @@
+//! Advises options of a VM's configuration that allow the VM to grow further. Each option has its reason, and each
+//! option that is not advised has one, too.
+//!
+//! The module applies each step to a copy of the configuration that the VM has at its next start. It advises the step
+//! only if [`obstacles`] finds no obstacle on any node where the VM may start. The functions have no side effects.
+
+use serde::Serialize;
+
+use super::capability::TargetSize;
+use super::config_file::{Hotplug, VmConfig};
+use super::ladder::{Ladder, ModuleLimits};
+use super::start_rules::{Obstacle, StartNode, obstacles};
+use vm_autoscale_model::{CapabilityCause, Setting, Start};
+
+/// The nodes on which a VM may start.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StartNodes {
+    /// This node.
+    pub here: StartNode,
+    /// The other nodes on which high availability may start the VM, by name; empty if it starts on this node only.
+    pub others: Vec<(String, StartNode)>,
+}
+
+impl StartNodes {
+    /// This node only, with the number of CPUs from `wish`.
+    pub(super) fn this_node(wish: TargetSize, limits: ModuleLimits) -> Self {
+        let here = StartNode {
+            cpus: Some(wish.host_cpus),
+            limits,
+        };
+        Self {
+            here,
+            others: Vec::new(),
+        }
+    }
+
+    fn nodes(&self) -> impl Iterator<Item = (Option<&str>, StartNode)> {
+        let others = self
+            .others
+            .iter()
+            .map(|(name, node)| (Some(name.as_str()), *node));
+        std::iter::once((None, self.here)).chain(others)
+    }
+
+    /// The number of CPUs of the smallest node; `None` if the number is unknown for any node.
+    pub fn cpus(&self) -> Option<u32> {
+        self.nodes().map(|(_, node)| node.cpus).min().flatten()
+    }
+
+    /// The obstacles to a start on any of the nodes, certain refusals first.
+    fn start_obstacles(&self, config: &VmConfig) -> Vec<Obstacle> {
+        let on = |(name, node): (Option<&str>, StartNode)| {
+            let found = obstacles(config, node).into_iter();
+            let named = found.map(|obstacle| on_node(obstacle, name));
+            named.collect::<Vec<_>>()
+        };
+        let mut found: Vec<Obstacle> = self.nodes().flat_map(on).collect();
+        found.sort_by_key(|obstacle| matches!(obstacle, Obstacle::Unknown { .. }));
+        found
+    }
+}
+
+fn on_node(obstacle: Obstacle, name: Option<&str>) -> Obstacle {
+    let Some(name) = name else { return obstacle };
+    let with =
+        |why: &str| format!("on node {name}, where high availability may start the VM: {why}");
+    match &obstacle {
+        Obstacle::Refused { why } => Obstacle::Refused { why: with(why) },
+        Obstacle::Unknown { why } => Obstacle::Unknown { why: with(why) },
+    }
+}
+
+/// One advised option.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct AdvisedOption {
+    /// The option and its value.
+    #[serde(flatten)]
+    pub setting: Setting,
+    /// The purpose of the option.
+    pub why: String,
+}
+
+/// The advised options, and the reasons for those that are not advised.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+pub struct Advice {
+    /// The advised options, each at most once.
+    pub lines: Vec<AdvisedOption>,
+    /// The reasons why further options are not advised, one sentence each.
+    pub not_advised: Vec<String>,
+    /// The effects that are unknown until they are tried, one sentence each.
+    pub not_known: Vec<String>,
+    /// Whether the VM starts without the advised options.
+    pub start: Start,
+}
+
+impl Advice {
+    /// The options and values without the reasons.
+    pub fn settings(&self) -> Vec<Setting> {
+        self.lines.iter().map(|line| line.setting.clone()).collect()
+    }
+
+    fn add_step(&mut self, step: Vec<AdvisedOption>) {
+        for line in step {
+            match self
+                .lines
+                .iter_mut()
+                .find(|l| l.setting.option == line.setting.option)
+            {
+                // A later step starts from the values of the earlier steps, so its value includes theirs.
+                Some(earlier) => {
+                    earlier.why = format!("{}; {}", earlier.why, line.why);
+                    earlier.setting = line.setting;
+                }
+                None => self.lines.push(line),
+            }
+        }
+    }
+}
+
+/// The levers for which advice is wanted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Levers {
+    /// vCPUs.
+    pub vcpus: bool,
+    /// Memory modules.
+    pub modules: bool,
+    /// The balloon.
+    pub balloon: bool,
+}
+
+impl Levers {
+    /// Only vCPUs.
+    pub(super) const VCPUS: Self = Self {
+        vcpus: true,
+        modules: false,
+        balloon: false,
+    };
+    /// Only memory modules.
+    pub(super) const MODULES: Self = Self {
+        vcpus: false,
+        modules: true,
+        balloon: false,
+    };
+    /// Only the balloon.
+    pub(super) const BALLOON: Self = Self {
+        vcpus: false,
+        modules: false,
+        balloon: true,
+    };
+}
+
+/// Advises the options with which `levers` can reach `wish`. `config` is the configuration at the VM's next start.
+pub fn advise(config: &VmConfig, places: &StartNodes, wish: TargetSize, levers: Levers) -> Advice {
+    let mut advice = Advice::default();
+    if config.template {
+        return advice;
+    }
+    if !config.bound_to.is_empty() {
+        let nodes: Vec<String> = config.bound_to.iter().map(u64::to_string).collect();
+        advice.not_known.push(format!(
+            "whether the NUMA nodes {} of the host, to which the VM is bound, have enough memory at its next start",
+            nodes.join(", ")
+        ));
+    }
+
+    // Each accepted step changes this copy, so later steps are checked together with the earlier ones.
+    let mut config = config.clone();
+    repair(&mut advice, &mut config, places);
+    // A VM that may fail to start as it is gets no further advice: the cause of a failed start would be unclear.
+    match places.start_obstacles(&config).first() {
+        Some(Obstacle::Refused { why }) => {
+            advice.start = Start::Refused;
+            advice.not_advised.push(format!(
+                "the VM does not start with its current settings: {why}"
+            ));
+            return advice;
+        }
+        Some(Obstacle::Unknown { why }) => {
+            advice.start = Start::Unknown;
+            advice.not_advised.push(format!(
+                "it is unknown whether the VM starts with its current settings: {why}"
+            ));
+            return advice;
+        }
+        None => {}
+    }
+
+    if levers.vcpus {
+        let step = vcpu_step(&config, places, wish);
+        attempt(&mut advice, &mut config, places, ("vCPU hotplug", step));
+    }
+    if levers.modules {
+        let step = module_step(&config, places, wish);
+        attempt(&mut advice, &mut config, places, ("memory hotplug", step));
+        if advice.lines.iter().any(|line| line.why.contains("modules")) {
+            let ladder = Ladder::for_config(&config, places.here.limits.address_bits);
+            advice.not_known.push(format!(
+                "whether the guest brings memory modules online; if /sys/devices/system/memory/auto_online_blocks in the \
+                 guest says \"offline\" and no udev rule does it, the guest has only {} after the power cycle (remedy: \
+                 the kernel option memhp_default_state=online)",
+                ladder.fixed()
+            ));
+        }
+        if config.hotplug.contains(&Hotplug::Memory) {
+            name_vhost_limit(&mut advice, &config, places, wish);
+        }
+    }
+    if levers.balloon && !config.has_balloon() {
+        let step = balloon_step(&config);
+        attempt(&mut advice, &mut config, places, ("a balloon", step));
+    }
+    advice
+}
+
+/// Says where vhost ends the growth by modules before `wish`, on this node or possibly on another one.
+fn name_vhost_limit(advice: &mut Advice, config: &VmConfig, places: &StartNodes, wish: TargetSize) {
+    let below_wish = |limits: ModuleLimits| {
+        let most = limits.most_by_vhost(config);
+        most.filter(|most| *most < wish.memory)
+    };
+    let limits = places.here.limits;
+    let here = below_wish(limits);
+    if let Some(most) = here {
+        let why = limits.explain_vhost(most);
+        advice
+            .not_advised
+            .push(format!("memory above {most}: {why}"));
+    }
+    // Other nodes do not report their number of regions.
+    if let Some(usual) = below_wish(limits.with_default_regions())
+        && here.is_none_or(|most| most > usual)
+        && !places.others.is_empty()
+    {
+        advice.not_known.push(format!(
+            "whether max_mem_regions of vhost is also raised on the nodes where high availability may start the VM; \
+             without that, the VM may not start there with more than {usual}"
+        ));
+    }
+}
+
+/// The options of a step, or the reason why there is no step. The list is empty if no option is missing.
+type Step = Result<Vec<AdvisedOption>, String>;
+
+fn line(option: &str, value: impl std::fmt::Display, why: &str) -> AdvisedOption {
+    AdvisedOption {
+        setting: Setting::new(option, value),
+        why: why.to_owned(),
+    }
+}
+
+/// Tries a step, and advises it if the VM then starts on all nodes.
+fn attempt(
+    advice: &mut Advice,
+    config: &mut VmConfig,
+    places: &StartNodes,
+    (name, step): (&str, Step),
+) {
+    let step = match step {
+        Ok(step) if step.is_empty() => return,
+        Ok(step) => step,
+        Err(why) => return advice.not_advised.push(format!("{name}: {why}")),
+    };
+    let settings: Vec<&Setting> = step.iter().map(|line| &line.setting).collect();
+    let next = config.with(&settings);
+    match places.start_obstacles(&next).first() {
+        Some(obstacle) => advice
+            .not_advised
+            .push(format!("{name}: {}", obstacle.why())),
+        None => {
+            advice.add_step(step);
+            *config = next;
+        }
+    }
+}
+
+/// Corrects options that prevent a start: memory hotplug without NUMA, or a memory size that is not on the ladder.
+fn repair(advice: &mut Advice, config: &mut VmConfig, places: &StartNodes) {
+    let mut step = Vec::new();
+    let plugs = config.hotplug.contains(&Hotplug::Memory);
+    if !config.numa && plugs {
+        step.push(line(
+            "numa",
+            1,
+            "without NUMA the VM does not start with memory hotplug",
+        ));
+    }
+    let ladder = Ladder::for_config(config, places.here.limits.address_bits);
+    match ladder.at_least(config.memory) {
+        Some(size) if plugs && size != config.memory => {
+            step.push(line(
+                "memory",
+                size.0,
+                "the VM does not start with another size and memory hotplug",
+            ));
+        }
+        _ => {}
+    }
+    // Advise the repair only if the repaired configuration has no obstacle to a start.
+    let settings: Vec<&Setting> = step.iter().map(|line| &line.setting).collect();
+    let next = config.with(&settings);
+    if !step.is_empty() && places.start_obstacles(&next).is_empty() {
+        advice.start = Start::NeedsRepair;
+        advice.add_step(step);
+        *config = next;
+    }
+}
+
+/// Raises the number of vCPUs up to the wish, but not above the CPUs of the smallest node or of the VM's affinity.
+fn vcpu_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> Step {
+    let mut step = Vec::new();
+    if config.is_windows() {
+        return Ok(step);
+    }
+    if !config.is_x86() {
+        return Err(CapabilityCause::VcpusNeedX86.to_string());
+    }
+    let Some(cpus) = places.cpus() else {
+        return Err("the VM may start on a node whose number of CPUs is not known".to_owned());
+    };
+
+    // `cores` is per socket. The division rounds down, so the total stays within the limits.
+    let useful = config.affinity.unwrap_or(u32::MAX);
+    let wanted = wish.cpu.ceil().min(cpus).min(useful);
+    let cores = wanted / config.sockets.max(1);
+    let grows = config.sockets.saturating_mul(cores) > config.max_vcpus();
+    let plugs = config.hotplug.contains(&Hotplug::Cpu);
+    if config.max_vcpus() == 1 && !grows {
+        return Ok(step);
+    }
+
+    if !plugs {
+        let why = "vCPUs can then be added while the VM runs";
+        step.push(line("hotplug", hotplug_with(config, Hotplug::Cpu), why));
+    }
+    if grows {
+        if config.custom_numa {
+            return Err("the VM's NUMA topology (numa0 to numa7) names its cores".to_owned());
+        }
+        step.push(line(
+            "cores",
+            cores,
+            "the maximum number of vCPUs without another power cycle",
+        ));
+    }
+    if !step.is_empty() && config.vcpus.is_none() {
+        let why = "the VM starts with its current number of vCPUs, not with all cores";
+        step.push(line("vcpus", config.plugged_vcpus(), why));
+    }
+    Ok(step)
+}
+
+/// Switches on memory modules if the wish exceeds the VM's memory.
+fn module_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> Step {
+    if config.hotplug.contains(&Hotplug::Memory) || wish.memory <= config.memory {
+        return Ok(Vec::new());
+    }
+    // With memory hotplug, all memory above the first GiB is in modules, from the start of the VM.
+    if config.ostype != "l26" {
+        let why = "only a Linux guest (ostype: l26) is known to use memory modules";
+        return Err(why.to_owned());
+    }
+    // A module must be left for a growth.
+    let limits = places.here.limits;
+    let ladder = Ladder::for_config(config, limits.address_bits);
+    let size = ladder.at_least(config.memory);
+    if let Some(most) = limits.most_by_vhost(config)
+        && size.is_some_and(|size| size >= most)
+    {
+        return Err(limits.explain_vhost(most));
+    }
+    let why = match config.pinned_because() {
+        Some(_) if !config.has_balloon() => {
+            let why = "without a balloon device the guest does not report how much memory it needs";
+            return Err(why.to_owned());
+        }
+        Some(pinned) => {
+            format!(
+                "memory modules can then be added while the VM runs, and the VM keeps them: {pinned}"
+            )
+        }
+        None => "memory modules can then be added while the VM runs".to_owned(),
+    };
+    let mut step = vec![line("hotplug", hotplug_with(config, Hotplug::Memory), &why)];
+    if !config.numa {
+        step.push(line(
+            "numa",
+            1,
+            "Proxmox VE plugs modules into a NUMA topology only",
+        ));
+    }
+    match size {
+        Some(size) if size != config.memory => {
+            let why = "with memory hotplug, Proxmox VE starts only VMs of certain sizes; this is the next larger size";
+            step.push(line("memory", size.0, why));
+        }
+        _ => {}
+    }
+    Ok(step)
+}
+
+fn balloon_step(config: &VmConfig) -> Step {
+    if let Some(why) = config.pinned_because() {
+        return Err(why.to_string());
+    }
+    Ok(vec![
+        line(
+            "balloon",
+            config.memory.0,
+            "a balloon device, even at full size, reports how much memory the guest needs",
+        ),
+        line(
+            "shares",
+            0,
+            "pvestatd leaves the balloon alone; the agent reduces it only if you set memory.min",
+        ),
+    ])
+}
+
+fn hotplug_with(config: &VmConfig, more: Hotplug) -> String {
+    let mut features = config.hotplug.clone();
+    features.insert(more);
+    let words = features.iter().map(Hotplug::to_string);
+    words.collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+mod tests;

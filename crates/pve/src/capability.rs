@@ -1,0 +1,261 @@
+//! The capabilities of each lever of a VM by the rules of Proxmox VE, derived from the active configuration and from
+//! the state of QEMU and the guest. If these disagree, QEMU's state counts, and the disagreement is reported.
+//!
+//! The functions have no side effects. Sources: qemu-server: QemuServer.pm: vmconfig_hotplug_pending, qemu_cpu_hotplug;
+//! Memory.pm: config; pve-docs: qm.adoc.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::advice::{Levers, StartNodes, advise};
+use super::config_file::{Hotplug, VmConfig};
+use super::ladder::{Ladder, ModuleLimits};
+use super::qmp::Answers;
+use vm_autoscale_model::{
+    Amount, Capabilities, Capability, CapabilityCause, Cores, Mib, Moment, Setting,
+};
+
+/// Proxmox VE makes QEMU poll the guest every 2 s (QemuServer.pm: vm_start_nolock). After five missed polls, the
+/// balloon driver counts as not responding.
+const SILENT: Duration = Duration::from_secs(10);
+/// The first machine version in which vCPUs can be unplugged (QemuServer.pm: qemu_cpu_hotplug).
+const UNPLUG_SINCE: (u32, u32) = (2, 7);
+
+/// The known state of a running VM.
+#[derive(Debug, Clone, Copy)]
+pub struct Running<'a> {
+    /// The answers of QEMU, or the reason why there are none.
+    pub answers: Result<&'a Answers, &'a str>,
+    /// The number of vCPUs in QEMU, if known.
+    pub vcpus: Option<u32>,
+    /// The current time.
+    pub now: Moment,
+    /// The node's limits of memory modules.
+    pub module_limits: ModuleLimits,
+}
+
+/// The largest size that the VM should be able to reach. The advised options depend on it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TargetSize {
+    /// CPU.
+    pub cpu: Cores,
+    /// Memory.
+    pub memory: Mib,
+    /// The number of logical CPUs of the node. Proxmox VE starts no VM with more vCPUs.
+    pub host_cpus: u32,
+}
+
+/// The capabilities of a VM's levers. `wish` is the largest size that the administrator allows.
+pub fn capabilities(
+    config: &VmConfig,
+    running: Option<Running<'_>>,
+    wish: TargetSize,
+) -> Capabilities {
+    let Some(running) = running else {
+        return Capabilities::none(CapabilityCause::NotRunning);
+    };
+    let ladder = Ladder::on_node(config, running.module_limits).including(config.memory);
+    let (dimm, sizes) = dimm(config, &running, &ladder, wish);
+    Capabilities {
+        vcpus: vcpus(config, &running, wish),
+        cpulimit: Capability::Now {
+            least: Amount::Cpu(Cores::milli(100)),
+            most: Amount::vcpus(running.vcpus.unwrap_or(config.plugged_vcpus())),
+            shrinks: true,
+        },
+        balloon: balloon(config, &running, wish),
+        dimm,
+        sizes,
+        disagreements: disagreements(config, &running),
+        container: BTreeMap::new(),
+    }
+}
+
+fn vcpus(config: &VmConfig, running: &Running<'_>, wish: TargetSize) -> Capability {
+    if !config.is_x86() {
+        return Capability::blocked_by(CapabilityCause::VcpusNeedX86);
+    }
+    if !config.hotplug.contains(&Hotplug::Cpu) {
+        let why = CapabilityCause::NoCpuHotplug;
+        return after_power_cycle(why, settings(config, running, wish, Levers::VCPUS));
+    }
+    if config.max_vcpus() == 1 {
+        return after_power_cycle(
+            CapabilityCause::OneCore,
+            settings(config, running, wish, Levers::VCPUS),
+        );
+    }
+    match running.vcpus {
+        Some(vcpus) if vcpus > config.plugged_vcpus() => {
+            Capability::blocked_by(vcpu_disagreement(config, vcpus))
+        }
+        _ => Capability::Now {
+            least: Amount::vcpus(1),
+            most: Amount::vcpus(config.max_vcpus()),
+            // Proxmox VE documents vCPU hotplug for Linux only (pve-docs: qm.adoc: vCPU hot-plug). Windows guests can
+            // get more vCPUs, but the agent does not unplug any.
+            shrinks: !config.is_windows()
+                && config.machine_version().is_none_or(|v| v >= UNPLUG_SINCE),
+        },
+    }
+}
+
+fn balloon(config: &VmConfig, running: &Running<'_>, wish: TargetSize) -> Capability {
+    if !config.has_balloon() {
+        return after_power_cycle(
+            CapabilityCause::BalloonOff,
+            settings(config, running, wish, Levers::BALLOON),
+        );
+    }
+    if let Some(why) = config.pinned_because() {
+        return Capability::blocked_by(why);
+    }
+
+    // The configuration allows a balloon. The guest's driver must also have reported its memory recently.
+    let answers = match running.answers {
+        Ok(answers) => answers,
+        Err(why) => return Capability::blocked_by(why),
+    };
+    let silent = |why: CapabilityCause| match config.is_windows() {
+        true => Capability::blocked_by(CapabilityCause::NoBalloonService),
+        false => Capability::blocked_by(why),
+    };
+    let last_update = match &answers.guest_stats {
+        Ok(Some(stats))
+            if stats.last_update.is_some()
+                && stats.total.is_none()
+                && stats.available.is_none() =>
+        {
+            return silent(CapabilityCause::NoMemoryStatistics);
+        }
+        Ok(Some(stats)) => stats.last_update,
+        Ok(None) => return Capability::blocked_by(CapabilityCause::NoBalloonDevice),
+        Err(why) => return Capability::blocked_by(why.clone()),
+    };
+    match last_update.map(|at| running.now.since(at)) {
+        None => return silent(CapabilityCause::NoDriver),
+        Some(age) if age > SILENT => {
+            let seconds = age.as_secs();
+            return silent(CapabilityCause::DriverSilent { seconds });
+        }
+        Some(_) => {}
+    }
+
+    match &answers.memory {
+        Ok(memory) => Capability::Now {
+            least: Amount::Memory(Mib(16)),
+            most: Amount::Memory(memory.total()),
+            shrinks: true,
+        },
+        Err(why) => Capability::blocked_by(why.clone()),
+    }
+}
+
+/// The capability of memory modules, and the memory sizes that they can reach.
+fn dimm(
+    config: &VmConfig,
+    running: &Running<'_>,
+    ladder: &Ladder,
+    wish: TargetSize,
+) -> (Capability, Arc<[Mib]>) {
+    let no = |why: CapabilityCause| (Capability::blocked_by(why), Arc::default());
+    if config.virtiofs {
+        return no(CapabilityCause::Virtiofs);
+    }
+    if config.custom_numa {
+        return no(CapabilityCause::CustomNuma);
+    }
+    if !config.is_x86() {
+        return no(CapabilityCause::ModulesNeedX86);
+    }
+
+    let after = |why: CapabilityCause| {
+        (
+            after_power_cycle(why, settings(config, running, wish, Levers::MODULES)),
+            Arc::default(),
+        )
+    };
+    if !config.hotplug.contains(&Hotplug::Memory) {
+        return after(CapabilityCause::NoMemoryHotplug);
+    }
+
+    // The running QEMU must agree with the configuration.
+    let memory = match running.answers {
+        Err(why) => return no(why.into()),
+        Ok(answers) => match &answers.memory {
+            Ok(memory) => *memory,
+            Err(why) => return no(why.as_str().into()),
+        },
+    };
+    if memory.base != ladder.fixed() {
+        return after(CapabilityCause::StartedWithoutSlots);
+    }
+    if memory.total() != config.memory {
+        return no(memory_disagreement(config, memory.total()));
+    }
+
+    let sizes = ladder.shared_sizes();
+    let most = sizes.last().copied().unwrap_or(memory.total());
+    let now = Capability::Now {
+        least: Amount::Memory(ladder.fixed()),
+        most: Amount::Memory(most),
+        shrinks: !config.is_windows(),
+    };
+    (now, sizes)
+}
+
+/// The options to set for one lever, if the VM is started on this node.
+fn settings(
+    config: &VmConfig,
+    running: &Running<'_>,
+    wish: TargetSize,
+    lever: Levers,
+) -> Vec<Setting> {
+    let places = StartNodes::this_node(wish, running.module_limits);
+    advise(config, &places, wish, lever).settings()
+}
+
+fn after_power_cycle(why: CapabilityCause, set: Vec<Setting>) -> Capability {
+    if set.is_empty() {
+        return Capability::blocked_by(why);
+    }
+    Capability::AfterPowerCycle { why, set }
+}
+
+fn disagreements(config: &VmConfig, running: &Running<'_>) -> Vec<String> {
+    let vcpus = running
+        .vcpus
+        .filter(|vcpus| *vcpus != config.plugged_vcpus());
+    let memory = running
+        .answers
+        .ok()
+        .and_then(|answers| answers.memory.as_ref().ok());
+    let memory = memory
+        .map(|memory| memory.total())
+        .filter(|total| *total != config.memory);
+    let vcpus = vcpus.map(|vcpus| vcpu_disagreement(config, vcpus));
+    let memory = memory.map(|total| memory_disagreement(config, total));
+    vcpus.into_iter().chain(memory).map(String::from).collect()
+}
+
+/// If the configuration has more vCPUs than QEMU, `qm set --vcpus` with QEMU's number corrects it (recorded in
+/// 22-vcpus-1-after-divergence.txt). If it has fewer, Proxmox VE refuses every plug, and every unplug times out.
+fn vcpu_disagreement(config: &VmConfig, vcpus: u32) -> CapabilityCause {
+    CapabilityCause::VcpusDiffer {
+        configured: config.plugged_vcpus(),
+        plugged: vcpus,
+    }
+}
+
+/// Proxmox VE derives the number of modules from the configuration, so a change would now remove one module too many
+/// (recorded in 23-memory-2048-after-divergence.txt).
+fn memory_disagreement(config: &VmConfig, total: Mib) -> CapabilityCause {
+    CapabilityCause::MemoryDiffers {
+        configured: config.memory,
+        plugged: total,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,242 @@
+//! Properties that are derived from a guest's configuration.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::value::{list, well_formed_tags};
+use super::{Section, VmConfig, header, key_value, note_pending};
+use crate::launch;
+use vm_autoscale_model::{CapabilityCause, Cores, GuestKind, Mib, OwnerSettings, VmId};
+
+impl VmConfig {
+    /// VM or container.
+    pub fn kind(&self) -> GuestKind {
+        match self.container {
+            Some(_) => GuestKind::Lxc,
+            None => GuestKind::Qemu,
+        }
+    }
+
+    /// The reason why the guest `vm` must not be changed, if its configuration has an invalid line, with the remedy.
+    ///
+    /// Proxmox VE skips such a line, so the next `qm set` writes the file without it (QemuServer.pm: parse_vm_config,
+    /// write_vm_config).
+    pub fn fault(&self, vm: VmId) -> Option<String> {
+        Some(self.fault_by(vm, self.problems.first()?))
+    }
+
+    /// The same for a `problem` that Proxmox VE reported.
+    pub fn fault_by(&self, vm: VmId, problem: &str) -> String {
+        let (program, folder) = match self.kind() {
+            GuestKind::Qemu => ("qm", "qemu-server"),
+            GuestKind::Lxc => ("pct", "lxc"),
+        };
+        format!(
+            "{problem}; the next `{program} set` would delete what Proxmox VE does not understand, so the agent changes \
+             nothing: correct or remove the line in /etc/pve/{folder}/{vm}.conf"
+        )
+    }
+
+    /// The options that the agent can set, with their present values.
+    pub fn owner_settings(&self) -> OwnerSettings {
+        let is_container = self.container.is_some();
+        OwnerSettings {
+            kind: self.kind(),
+            max_vcpus: if is_container { 0 } else { self.max_vcpus() },
+            cores: (is_container && self.cores > 0).then_some(self.cores),
+            vcpus: self.vcpus,
+            cpulimit: self.cpulimit,
+            memory: self.memory,
+            balloon: self.balloon.filter(|_| !is_container),
+            shares: self.shares,
+        }
+    }
+
+    /// The largest number of vCPUs of the running VM: sockets × cores.
+    pub fn max_vcpus(&self) -> u32 {
+        self.sockets.saturating_mul(self.cores)
+    }
+
+    /// The largest useful number of vCPUs: at most the number of node CPUs to which the VM is bound (`affinity`).
+    pub fn useful_vcpus(&self) -> u32 {
+        self.max_vcpus().min(self.affinity.unwrap_or(u32::MAX))
+    }
+
+    /// The number of plugged vCPUs according to the configuration.
+    pub fn plugged_vcpus(&self) -> u32 {
+        self.vcpus.unwrap_or_else(|| self.max_vcpus())
+    }
+
+    /// Whether the guest is any version of Windows (`ostype` wxp, w2k, wvista, win7 to win11).
+    pub fn is_windows(&self) -> bool {
+        self.ostype.starts_with('w')
+    }
+
+    /// The CPU allocation according to the configuration: the vCPUs, or the CPU limit if it is lower.
+    pub fn cores_given(&self) -> Cores {
+        let vcpus = Cores::whole(self.plugged_vcpus());
+        self.cpulimit.map_or(vcpus, |limit| limit.min(vcpus))
+    }
+
+    /// The memory that the VM can rely on. Above `balloon`, pvestatd takes memory back when the node has too little, or
+    /// never gives it (`pve-manager: PVE/AutoBalloon.pm: compute_alg1`).
+    pub fn memory_given(&self) -> Mib {
+        let balloon = self.balloon.filter(|balloon| *balloon > Mib::ZERO);
+        balloon.map_or(self.memory, |balloon| balloon.min(self.memory))
+    }
+
+    /// Whether the VM has the architecture x86_64. The other architectures in Proxmox VE have the machine type `virt`
+    /// (Machine.pm: $default_machines).
+    pub fn is_x86(&self) -> bool {
+        let virt = self
+            .machine
+            .as_deref()
+            .is_some_and(|m| m.starts_with("virt"));
+        !virt && self.arch.as_deref().is_none_or(|arch| arch == "x86_64")
+    }
+
+    /// The version in a machine type such as `pc-i440fx-9.2+pve1`; `None` means the newest version.
+    pub fn machine_version(&self) -> Option<(u32, u32)> {
+        let version = self.machine.as_deref()?.rsplit('-').next()?;
+        let (major, rest) = version.split_once('.')?;
+        let minor: String = rest.chars().take_while(char::is_ascii_digit).collect();
+        Some((major.parse().ok()?, minor.parse().ok()?))
+    }
+
+    /// The reason why a balloon could not return memory to the node, if there is one.
+    pub fn pinned_because(&self) -> Option<CapabilityCause> {
+        if self.hugepages.is_some() {
+            return Some(CapabilityCause::HugePages);
+        }
+        if self.passthrough {
+            return Some(CapabilityCause::Passthrough);
+        }
+        if self.keeps_memory {
+            return Some(CapabilityCause::PinnedByArgs);
+        }
+        self.confidential.then_some(CapabilityCause::Encrypted)
+    }
+
+    /// Whether the VM occupies all of its memory from its start. Proxmox VE preallocates only huge pages (`Memory.pm`);
+    /// `args` can preallocate or lock any memory; and QEMU pins all memory for a passed-through device, because the
+    /// device can write to any address.
+    pub fn is_pinned(&self) -> bool {
+        self.hugepages.is_some() || self.passthrough || self.keeps_memory
+    }
+
+    /// Whether pvestatd changes the balloon (auto-ballooning). With `balloon` equal to `memory` it has no range.
+    pub fn is_auto_ballooned(&self) -> bool {
+        let has_range = |size: Mib| size > Mib::ZERO && size < self.memory;
+        self.balloon.is_some_and(has_range) && self.shares != Some(0)
+    }
+
+    /// Whether the VM has a balloon device.
+    pub fn has_balloon(&self) -> bool {
+        self.balloon != Some(Mib::ZERO)
+    }
+
+    /// Notes whether raw QEMU arguments pass a device through, add a vhost device, or keep the VM's memory allocated.
+    pub(super) fn take_args(&mut self) {
+        let args = self.args.as_deref().unwrap_or_default();
+        let args = args.split_whitespace();
+        let args: Vec<&str> = args.map(|word| word.trim_matches(['\'', '"'])).collect();
+        let passed_through = args.iter().any(|word| launch::is_passthrough(word));
+        let keeps_memory = args.iter().enumerate().any(|(place, word)| {
+            let value = args.get(place + 1).copied().unwrap_or_default();
+            let option = word.strip_prefix('-');
+            option.is_some_and(|name| launch::keeps_memory(name.trim_start_matches('-'), value))
+        });
+        let is_vhost = |part: &str| part == "vhost=on" || part.starts_with("vhost-");
+        self.vhost |= args.iter().flat_map(|word| word.split(',')).any(is_vhost);
+        self.passthrough |= passed_through;
+        self.keeps_memory = keeps_memory;
+    }
+
+    /// The configuration with which the guest starts next time.
+    pub fn next(&self) -> &Self {
+        self.with_pending.as_deref().unwrap_or(self)
+    }
+
+    /// Whether a value of `option` waits for a power cycle.
+    pub fn is_pending(&self, option: &str) -> bool {
+        self.pending.iter().any(|pending| pending == option)
+    }
+
+    /// The configuration of the guest at its next start, with the values of `[PENDING]` (QemuServer.pm:
+    /// vmconfig_apply_pending). `text` is the content of the file, as in [`VmConfig::parse`].
+    pub(super) fn at_next_start(text: &str) -> Self {
+        let (mut active, mut pending) = (Vec::new(), Vec::new());
+        let mut section = Section::Active;
+        for line in text.lines() {
+            match section {
+                _ if line.starts_with('[') => section = header(line.trim_end()),
+                Section::Active => active.push(line),
+                Section::Pending => {
+                    pending.extend(key_value(line.trim_end()).map(|pair| (pair, line)))
+                }
+                Section::Other => {}
+            }
+        }
+        let mut replaced = BTreeSet::new();
+        for ((key, value), _) in &pending {
+            note_pending(&mut replaced, key, value);
+        }
+        active.retain(|line| {
+            key_value(line.trim_end()).is_none_or(|(key, _)| !replaced.contains(key))
+        });
+        let set = pending.iter().filter(|((key, _), _)| *key != "delete");
+        active.extend(set.map(|(_, line)| *line));
+        Self::parse(&active.join("\n"))
+    }
+
+    /// Whether the configuration `text` has the result of `qm set` or `pct set` with `options`. Pending values do not count.
+    pub fn has_options(text: &str, options: &[(&str, String)]) -> bool {
+        let active = text.lines().take_while(|line| !line.starts_with('['));
+        let active: BTreeMap<_, _> = active
+            .filter_map(|line| key_value(line.trim_end()))
+            .collect();
+        options
+            .iter()
+            .all(|(option, value)| match (*option, active.get(option)) {
+                ("delete", _) => list(value).all(|deleted| !active.contains_key(deleted)),
+                // Proxmox VE sorts the tags.
+                ("tags", Some(tags)) => well_formed_tags(tags) == well_formed_tags(value),
+                (_, written) => written == Some(&value.as_str()),
+            })
+    }
+
+    /// The configuration `text` with `value` as the active value of `option`. All other lines stay as they are.
+    pub fn text_with(text: &str, option: &str, value: u64) -> String {
+        let mut lines: Vec<&str> = text.split('\n').collect();
+        let first_section = lines.iter().position(|line| line.starts_with('['));
+        let active = &lines[..first_section.unwrap_or(lines.len())];
+        let new = format!("{option}: {value}");
+        // If an option has several lines, the last one counts.
+        let is_option = |line: &&str| key_value(line).is_some_and(|(key, _)| key == option);
+        match active.iter().rposition(is_option) {
+            Some(old) => lines[old] = &new,
+            None => {
+                let last = active.iter().rposition(|line| !line.is_empty());
+                lines.insert(last.map_or(0, |last| last + 1), &new);
+            }
+        }
+        lines.join("\n")
+    }
+
+    /// The configurations in the VM's snapshots. `text` is the content of the file, as in [`VmConfig::parse`].
+    pub fn at_snapshots(text: &str) -> Vec<Self> {
+        let mut snapshots: Vec<String> = Vec::new();
+        let mut section = Section::Active;
+        for line in text.lines() {
+            if line.starts_with('[') {
+                section = header(line.trim_end());
+                if section == Section::Other {
+                    snapshots.push(String::new());
+                }
+            } else if let (Section::Other, Some(snapshot)) = (section, snapshots.last_mut()) {
+                *snapshot += line;
+                snapshot.push('\n');
+            }
+        }
+        snapshots.iter().map(|text| Self::parse(text)).collect()
+    }
+}

@@ -1,0 +1,341 @@
+//! The queries to QEMU, and their typed answers.
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer};
+use serde_json::value::RawValue;
+
+use super::connection::Connection;
+use super::session::Refusal;
+use crate::pvesh::word;
+use vm_autoscale_model::{Mib, Moment, sanitize};
+
+/// One answer, or the reason why there is none.
+pub type Answer<T> = Result<T, String>;
+
+/// The optional queries of one visit to the monitor.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Questions {
+    /// Whether to query the vCPUs. Their threads can usually be counted without QEMU.
+    pub vcpus: bool,
+    /// Whether to query the reads from the disks.
+    pub disk_reads: bool,
+    /// The last answer of the same QEMU process about its memory. The memory is queried again only if `max_mem` of the
+    /// balloon, which includes the modules (pve-qemu: virtio-balloon-improve-query-balloon.patch), differs from this total.
+    pub memory: Option<MemorySize>,
+}
+
+impl Questions {
+    /// The queries for all sizes of the VM.
+    pub const SIZES: Self = Self {
+        vcpus: true,
+        disk_reads: false,
+        memory: None,
+    };
+}
+
+/// The answers of one visit to QEMU's monitor. Each answer can fail on its own.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Answers {
+    /// Whether the guest runs.
+    pub status: Answer<Status>,
+    /// The vCPUs in QEMU, if they were queried.
+    pub vcpus: Answer<Vec<Vcpu>>,
+    /// The balloon; `None` without a balloon device.
+    pub balloon: Answer<Option<Balloon>>,
+    /// The statistics of the guest; `None` without a balloon device.
+    pub guest_stats: Answer<Option<GuestStats>>,
+    /// The memory that QEMU gives the guest.
+    pub memory: Answer<MemorySize>,
+    /// The bytes that the guest has read from its disks; `None` if they were not queried.
+    pub disk_reads: Option<Answer<u64>>,
+    /// The point at which the connection timed out or broke; `None` if it lasted for all queries about sizes.
+    pub cut_off: Option<CutOff>,
+}
+
+/// The point at which a visit ended early.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CutOff {
+    /// The answers about the memory are incomplete.
+    AtMemory,
+    /// Only the vCPUs are missing.
+    AtVcpus,
+}
+
+impl Answers {
+    /// Whether the connection ended before [`Questions::SIZES`] were answered.
+    pub fn are_cut_off(&self) -> bool {
+        self.cut_off.is_some()
+    }
+
+    /// The result of a visit whose timeout ended before the first answer.
+    pub fn timed_out() -> Self {
+        let late = || super::connection::LATE.to_owned();
+        Self {
+            status: Err(late()),
+            vcpus: Err(late()),
+            balloon: Err(late()),
+            guest_stats: Err(late()),
+            memory: Err(late()),
+            disk_reads: None,
+            cut_off: Some(CutOff::AtMemory),
+        }
+    }
+
+    /// Whether the connection ended before all queries about memory were answered.
+    pub fn is_memory_cut_off(&self) -> bool {
+        self.cut_off == Some(CutOff::AtMemory)
+    }
+
+    /// The error that counts as a failure of the monitor: a cut-off before the memory was read, or unknown disk reads.
+    pub fn failure(&self) -> Option<&String> {
+        let late = self
+            .memory
+            .as_ref()
+            .err()
+            .filter(|_| self.is_memory_cut_off());
+        late.or_else(|| self.disk_reads.as_ref()?.as_ref().err())
+    }
+}
+
+/// The run state of the guest (`query-status`).
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct Status {
+    /// Whether the vCPUs run.
+    pub running: bool,
+    /// The state in QEMU: `running`, `paused`, `io-error`, `inmigrate`, …
+    #[serde(rename = "status", deserialize_with = "word")]
+    pub word: String,
+}
+
+impl Status {
+    /// Whether a person or the guest has stopped the vCPUs. In other states, a task of Proxmox VE can need the monitor.
+    pub fn is_paused(&self) -> bool {
+        matches!(self.word.as_str(), "paused" | "suspended")
+    }
+}
+
+/// One vCPU (`query-cpus-fast`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct Vcpu {
+    /// The number of the vCPU in QEMU.
+    #[serde(rename = "cpu-index")]
+    pub index: u32,
+    /// The thread ID on the node.
+    pub thread_id: i32,
+}
+
+/// The balloon (`query-balloon`, with the additions of Proxmox VE).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+pub struct Balloon {
+    /// The memory that the guest can use now.
+    #[serde(deserialize_with = "mib")]
+    pub actual: Mib,
+    /// The memory that the guest could use with an empty balloon, including modules. Only the QEMU of Proxmox VE
+    /// reports it.
+    #[serde(default, deserialize_with = "optional_mib")]
+    pub max_mem: Option<Mib>,
+}
+
+/// The statistics that the guest reports through the balloon device (`guest-stats`).
+///
+/// A value that the guest does not report is `None`. Counters start with the guest.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct GuestStats {
+    /// The time of the guest's last report; `None` if the guest has never reported, because no balloon driver responds.
+    pub last_update: Option<Moment>,
+    /// The total memory that the guest's kernel manages.
+    pub total: Option<Mib>,
+    /// The unused memory.
+    pub free: Option<Mib>,
+    /// The memory that programs can allocate without swapping.
+    pub available: Option<Mib>,
+    /// The page cache.
+    pub disk_caches: Option<Mib>,
+    /// The bytes that were swapped in since the guest started.
+    pub swap_in: Option<u64>,
+    /// The bytes that were swapped out since the guest started.
+    pub swap_out: Option<u64>,
+    /// The number of page faults that required a read from disk.
+    pub major_faults: Option<u64>,
+    /// The number of programs that the kernel killed because of missing memory.
+    pub oom_kills: Option<u64>,
+    /// The number of times that a program waited for the kernel to free memory.
+    pub alloc_stalls: Option<u64>,
+    /// The bytes that programs had to reclaim themselves (kernel: drivers/virtio/virtio_balloon.c).
+    pub direct_reclaims: Option<u64>,
+}
+
+/// The memory that QEMU gives the guest (`query-memory-size-summary`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct MemorySize {
+    /// The memory at the start, without modules.
+    #[serde(rename = "base-memory", deserialize_with = "mib")]
+    pub base: Mib,
+    /// The memory in modules.
+    #[serde(rename = "plugged-memory", default, deserialize_with = "mib")]
+    pub plugged: Mib,
+}
+
+impl MemorySize {
+    /// The sum of both.
+    pub fn total(self) -> Mib {
+        self.base + self.plugged
+    }
+}
+
+/// Sends the queries one after the other.
+pub(super) async fn collect(mut connection: Connection<'_>, questions: Questions) -> Answers {
+    let balloon_stats = r#"{"path":"/machine/peripheral/balloon0","property":"guest-stats"}"#;
+    // The most important queries are the first, in case that the time is too short for all.
+    let status = connection.query("query-status", None).await;
+    let guest_stats = connection.next_query("qom-get", Some(balloon_stats)).await;
+    let balloon: Answer<Option<Balloon>> =
+        unless_no_device(connection.next_query("query-balloon", None).await);
+    let total = balloon.as_ref().ok().and_then(|it| it.as_ref()?.max_mem);
+    // The balloon and the memory come from one connection, so that no module is plugged between the two answers.
+    let memory = match questions.memory {
+        Some(last) if total == Some(last.total()) => Ok(last),
+        _ => parse_answer(connection.query("query-memory-size-summary", None).await),
+    };
+    let cut_off = connection.is_closed().then_some(CutOff::AtMemory);
+    let vcpus = match questions.vcpus {
+        true => parse_answer(connection.next_query("query-cpus-fast", None).await),
+        false => Err("QEMU was not asked for its vCPUs".to_owned()),
+    };
+    let cut_off = cut_off.or(connection.is_closed().then_some(CutOff::AtVcpus));
+    let disks: Option<Answer<Vec<Disk>>> = match questions.disk_reads {
+        true => Some(parse_answer(
+            connection.next_query("query-blockstats", None).await,
+        )),
+        false => None,
+    };
+    Answers {
+        disk_reads: disks.map(|disks| {
+            disks
+                .as_deref()
+                .map(bytes_read)
+                .map_err(|why| format!("query-blockstats: {why}"))
+        }),
+        status: parse_answer(status),
+        vcpus,
+        balloon,
+        guest_stats: unless_no_device(guest_stats).map(|raw: Option<RawStats>| raw.map(Into::into)),
+        memory,
+        cut_off,
+    }
+}
+
+pub(super) fn parse_answer<T: DeserializeOwned>(
+    answer: Result<Box<RawValue>, Refusal>,
+) -> Answer<T> {
+    match answer {
+        Ok(json) => {
+            serde_json::from_str(json.get()).map_err(|error| sanitize(&error.to_string(), 200))
+        }
+        Err(Refusal::Error { text, .. } | Refusal::Broken(text)) => Err(text),
+    }
+}
+
+/// As [`parse_answer`], but a missing device is a valid answer (recorded in qmp-no-balloon-device.json).
+pub(super) fn unless_no_device<T: DeserializeOwned>(
+    answer: Result<Box<RawValue>, Refusal>,
+) -> Answer<Option<T>> {
+    match answer {
+        Err(Refusal::Error { class, .. })
+            if matches!(class.as_str(), "DeviceNotActive" | "DeviceNotFound") =>
+        {
+            Ok(None)
+        }
+        answer => parse_answer(answer).map(Some),
+    }
+}
+
+/// One entry of `query-blockstats`.
+#[derive(Deserialize)]
+struct Disk {
+    stats: DiskCounters,
+}
+
+#[derive(Deserialize)]
+struct DiskCounters {
+    rd_bytes: u64,
+}
+
+/// The sum that Proxmox VE shows as `diskread` (QemuServer.pm: vmstatus).
+fn bytes_read(disks: &[Disk]) -> u64 {
+    let counters = disks.iter().map(|disk| disk.stats.rd_bytes);
+    counters.fold(0, u64::saturating_add)
+}
+
+/// The format of `guest-stats`.
+#[derive(Deserialize)]
+struct RawStats {
+    #[serde(rename = "last-update")]
+    last_update: i64,
+    #[serde(default)]
+    stats: RawValues,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(rename_all = "kebab-case", default)]
+struct RawValues {
+    stat_total_memory: Statistic,
+    stat_free_memory: Statistic,
+    stat_available_memory: Statistic,
+    stat_disk_caches: Statistic,
+    stat_swap_in: Statistic,
+    stat_swap_out: Statistic,
+    stat_major_faults: Statistic,
+    stat_oom_kills: Statistic,
+    stat_alloc_stalls: Statistic,
+    stat_direct_reclaims: Statistic,
+}
+
+/// A value that the guest may not report. QEMU then returns the largest number (recorded in
+/// qmp-balloon-and-guest-stats.json).
+#[derive(Default)]
+struct Statistic(Option<u64>);
+
+impl<'de> Deserialize<'de> for Statistic {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let value = u64::deserialize(from)?;
+        Ok(Self((value != u64::MAX).then_some(value)))
+    }
+}
+
+impl Statistic {
+    fn mib(&self) -> Option<Mib> {
+        self.0.map(Mib::from_bytes)
+    }
+}
+
+impl From<RawStats> for GuestStats {
+    fn from(raw: RawStats) -> Self {
+        let has_reported = raw.last_update > 0;
+        let stats = raw.stats;
+        Self {
+            last_update: has_reported
+                .then(|| Moment::from_millis(raw.last_update.saturating_mul(1000))),
+            total: stats.stat_total_memory.mib(),
+            free: stats.stat_free_memory.mib(),
+            available: stats.stat_available_memory.mib(),
+            disk_caches: stats.stat_disk_caches.mib(),
+            swap_in: stats.stat_swap_in.0,
+            swap_out: stats.stat_swap_out.0,
+            major_faults: stats.stat_major_faults.0,
+            oom_kills: stats.stat_oom_kills.0,
+            alloc_stalls: stats.stat_alloc_stalls.0,
+            direct_reclaims: stats.stat_direct_reclaims.0,
+        }
+    }
+}
+
+fn mib<'de, D: Deserializer<'de>>(from: D) -> Result<Mib, D::Error> {
+    u64::deserialize(from).map(Mib::from_bytes)
+}
+
+fn optional_mib<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Mib>, D::Error> {
+    Ok(Option::<u64>::deserialize(from)?.map(Mib::from_bytes))
+}

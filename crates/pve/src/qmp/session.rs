@@ -1,0 +1,123 @@
+//! One connection to a QMP monitor: lines of JSON with a size limit, one command at a time, as in the client of Proxmox
+//! VE.
+
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::value::RawValue;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::UnixStream;
+
+use vm_autoscale_model::sanitize;
+
+/// The size limit of a line. 512 vCPUs need about 120 KiB.
+const LINE_MAX: u64 = 1 << 20;
+/// The size of one read in bytes. The statistics of a guest, the longest usual answer, have about 700.
+const READ_SIZE: usize = 1000;
+
+/// The reason why a command has no answer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Refusal {
+    /// QEMU returned an error with this class and description.
+    Error { class: String, text: String },
+    /// The connection was closed, or the answer was unexpected. No further command is possible.
+    Broken(String),
+}
+
+/// A line from QEMU: the greeting, an event, an answer or an error.
+#[derive(Deserialize)]
+struct Line {
+    #[serde(rename = "QMP")]
+    greeting: Option<IgnoredAny>,
+    event: Option<IgnoredAny>,
+    id: Option<Box<RawValue>>,
+    #[serde(rename = "return")]
+    answer: Option<Box<RawValue>>,
+    error: Option<Failure>,
+}
+
+/// The error with which QEMU refuses a command.
+#[derive(Deserialize, Default)]
+struct Failure {
+    class: Option<String>,
+    desc: Option<String>,
+}
+
+/// A connection to a monitor. Dropping it frees the monitor for other clients.
+pub(super) struct Session {
+    stream: BufReader<UnixStream>,
+    next_id: u64,
+}
+
+impl Session {
+    pub(super) fn new(stream: UnixStream) -> Self {
+        Self {
+            stream: BufReader::with_capacity(READ_SIZE, stream),
+            next_id: 0,
+        }
+    }
+
+    /// Waits for the greeting and ends the negotiation mode.
+    pub(super) async fn greet(&mut self) -> Result<(), String> {
+        self.line().await?.greeting.ok_or("no QMP greeting")?;
+        match self.command("qmp_capabilities", None).await {
+            Ok(_) => Ok(()),
+            Err(Refusal::Error { text, .. } | Refusal::Broken(text)) => Err(text),
+        }
+    }
+
+    /// Sends one command and waits for its answer, which is JSON. Events in between are ignored. `arguments` is a JSON object.
+    pub(super) async fn command(
+        &mut self,
+        name: &'static str,
+        arguments: Option<&'static str>,
+    ) -> Result<Box<RawValue>, Refusal> {
+        // QEMU repeats the id in its answer, which shows that the answer belongs to this command. The id is short,
+        // because QEMU reads a request byte by byte (monitor/monitor.c: monitor_can_read).
+        self.next_id += 1;
+        let id = self.next_id.to_string();
+        let mut request = format!(r#"{{"execute":"{name}","id":{id}"#);
+        if let Some(arguments) = arguments {
+            request.extend([r#","arguments":"#, arguments]);
+        }
+        request.push_str("}\n");
+        let sent = self.stream.get_mut().write_all(request.as_bytes()).await;
+        sent.map_err(|error| Refusal::Broken(error.to_string()))?;
+        // The caller's time limit ends this loop if QEMU sends only events.
+        loop {
+            let line = self.line().await.map_err(Refusal::Broken)?;
+            if line.event.is_some() {
+                continue;
+            }
+            if line.id.is_none_or(|answered| answered.get() != id) {
+                return Err(Refusal::Broken("an answer to another question".to_owned()));
+            }
+            return line.answer.ok_or_else(|| {
+                let Failure { class, desc } = line.error.unwrap_or_default();
+                let clean = |text: Option<String>| {
+                    sanitize(text.as_deref().unwrap_or("unknown error"), 200)
+                };
+                Refusal::Error {
+                    class: clean(class),
+                    text: clean(desc),
+                }
+            });
+        }
+    }
+
+    /// Reads the next line as JSON, with at most [`LINE_MAX`] bytes.
+    async fn line(&mut self) -> Result<Line, String> {
+        let mut line = Vec::new();
+        let mut bounded = (&mut self.stream).take(LINE_MAX);
+        let read = bounded.read_until(b'\n', &mut line).await;
+        read.map_err(|error| error.to_string())?;
+        if line.last() != Some(&b'\n') {
+            let why = if line.len() as u64 == LINE_MAX {
+                "a line without end"
+            } else {
+                "the connection was closed"
+            };
+            return Err(why.to_owned());
+        }
+        serde_json::from_slice(&line).map_err(|error| sanitize(&error.to_string(), 200))
+    }
+}

@@ -1,0 +1,457 @@
+//! Checks whether Proxmox VE and QEMU start a VM with a given configuration on a given node.
+//!
+//! Each rule in the table has its source: a line of qemu-server (9.2.6) or a part of QEMU. An unknown result is an
+//! obstacle of its own kind, so that the agent never advises a configuration that may not start. The functions have no
+//! side effects.
+
+use serde::Serialize;
+
+use super::config_file::{Hotplug, Hugepages, VmConfig};
+use super::ladder::{Ladder, ModuleLimits};
+use vm_autoscale_model::{CapabilityCause, Mib};
+
+/// The first machine version into which vCPUs can be plugged (QemuServer.pm:3385).
+pub(super) const CPU_HOTPLUG_SINCE: (u32, u32) = (2, 7);
+/// The largest number of vCPUs of QEMU's `-machine pc` (hw/i386/pc_piix.c: max_cpus). More vCPUs need an interrupt
+/// remapping that Proxmox VE does not configure by itself (hw/i386/x86-common.c: x86_cpus_init).
+const VCPUS_MAX: u32 = 255;
+/// The 32-bit CPU models. They have at most 36 address bits, too few for the `maxmem` that Proxmox VE passes (QEMU:
+/// hw/i386/pc.c: pc_memory_init, "phys-bits too low").
+const MODELS_OF_32_BITS: [&str; 9] = [
+    "486", "athlon", "coreduo", "kvm32", "pentium", "pentium2", "pentium3", "qemu32", "n270",
+];
+
+/// The properties of a node that matter for the start of a VM.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StartNode {
+    /// The number of logical CPUs, if known.
+    pub cpus: Option<u32>,
+    /// The limits of memory modules.
+    pub limits: ModuleLimits,
+}
+
+/// The reason why a start fails or may fail.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(tag = "start", rename_all = "snake_case")]
+pub enum Obstacle {
+    /// Proxmox VE or QEMU refuses the start.
+    Refused {
+        /// The reason, as the end of a sentence.
+        why: String,
+    },
+    /// Whether the VM starts is unknown.
+    Unknown {
+        /// The reason, as the end of a sentence.
+        why: String,
+    },
+}
+
+impl Obstacle {
+    /// The reason.
+    pub fn why(&self) -> &str {
+        match self {
+            Self::Refused { why } | Self::Unknown { why } => why,
+        }
+    }
+}
+
+type Rule = fn(&VmConfig, StartNode) -> Option<Obstacle>;
+
+/// The rules with their sources.
+const RULES: [(&str, Rule); 11] = [
+    ("QemuServer.pm:3383; QEMU: smp_parse", cpu_count),
+    ("CPUConfig.pm:675; QemuServer.pm:3385", cpu_hotplug),
+    ("QemuServer.pm:3852 and after: args come last", cpu_args),
+    ("Memory.pm: config, get_max_mem", memory_hotplug),
+    ("Memory.pm: config; QEMU: hw/core/numa.c", numa),
+    ("Memory.pm: config, foreach_dimm", ladder),
+    ("QemuServer.pm:1458; QEMU: hw/mem/memory-device.c", vhost),
+    (
+        "QemuServer.pm: config_to_command: args come last",
+        memory_args,
+    ),
+    ("QEMU: hw/i386/pc.c: pc_memory_init", cpu_model),
+    ("Memory.pm: hugepages_allocate", huge_pages),
+    ("QEMU: target/i386/sev.c, kvm/tdx.c", confidential),
+];
+
+/// All obstacles to a start of `config` on `node`; empty if the VM starts.
+pub fn obstacles(config: &VmConfig, node: StartNode) -> Vec<Obstacle> {
+    let found = RULES.iter().filter_map(|(_, rule)| rule(config, node));
+    found.collect()
+}
+
+/// The reason why no node starts `config`, if there is one.
+pub fn refusal(config: &VmConfig) -> Option<String> {
+    // For unknown address bits few are assumed, which would refuse sizes that other nodes start.
+    let any_node = StartNode {
+        cpus: None,
+        limits: ModuleLimits {
+            address_bits: Some(u64::BITS),
+            vhost_regions: None,
+        },
+    };
+    obstacles(config, any_node)
+        .into_iter()
+        .find_map(|obstacle| match obstacle {
+            Obstacle::Refused { why } => Some(why),
+            Obstacle::Unknown { .. } => None,
+        })
+}
+
+fn refused(why: impl Into<String>) -> Option<Obstacle> {
+    Some(Obstacle::Refused { why: why.into() })
+}
+
+fn unknown(why: impl Into<String>) -> Option<Obstacle> {
+    Some(Obstacle::Unknown { why: why.into() })
+}
+
+fn plugs(config: &VmConfig, feature: Hotplug) -> bool {
+    config.hotplug.contains(&feature)
+}
+
+fn cpu_count(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
+    let most = config.max_vcpus();
+    if config.vcpus.is_some_and(|vcpus| vcpus > most) {
+        return refused(format!("vcpus is more than sockets × cores ({most})"));
+    }
+    if most > VCPUS_MAX {
+        return unknown(format!(
+            "more than {VCPUS_MAX} vCPUs depend on the machine type and its interrupt controller"
+        ));
+    }
+    match node.cpus {
+        Some(cpus) if most > cpus => refused(format!(
+            "the node has {cpus} CPUs, and Proxmox VE does not start a VM with more vCPUs"
+        )),
+        Some(_) => None,
+        None => unknown(
+            "the node's CPUs are not known, and Proxmox VE does not start a VM with more vCPUs",
+        ),
+    }
+}
+
+fn cpu_hotplug(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
+    if !plugs(config, Hotplug::Cpu) {
+        return None;
+    }
+    if !config.is_x86() {
+        let why = CapabilityCause::VcpusNeedX86.to_string();
+        return if config.plugged_vcpus() > 1 {
+            refused(why)
+        } else {
+            unknown(why)
+        };
+    }
+    match config.machine_version() {
+        Some(version) if version < CPU_HOTPLUG_SINCE => {
+            unknown("Proxmox VE does not plug single vCPUs into a machine type before 2.7")
+        }
+        _ => None,
+    }
+}
+
+/// Proxmox VE plugs each vCPU with the model and the topology of the configuration. Options in `args` come last and
+/// override these, so that the plugged vCPUs do not match ("invalid CPU type", "APIC ID … exists").
+fn cpu_args(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
+    let args = config
+        .args
+        .as_deref()
+        .filter(|_| plugs(config, Hotplug::Cpu))?;
+    options(
+        args,
+        &["cpu", "smp", "machine", "M", "accel", "numa", "readconfig"],
+    )
+    .map(|option| format!("args sets -{option}, which is incompatible with vCPU hotplug"))
+    .and_then(unknown)
+}
+
+fn memory_args(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
+    let args = config
+        .args
+        .as_deref()
+        .filter(|_| plugs(config, Hotplug::Memory))?;
+    let option = options(args, &["m", "cpu", "machine", "M", "numa", "readconfig"]);
+    let option = option.or(args.contains("memory-backend").then_some("object"));
+    option
+        .map(|option| format!("args sets -{option}, which may be incompatible with memory hotplug"))
+        .and_then(unknown)
+}
+
+/// The first of `names` that `args` sets. Text in quotes counts, too, so the check may find too many options.
+fn options<'a>(args: &str, names: &[&'a str]) -> Option<&'a str> {
+    let words: Vec<&str> = args
+        .split(|c: char| c.is_whitespace() || matches!(c, '\'' | '"' | '='))
+        .filter(|word| word.starts_with('-'))
+        .map(|word| word.trim_start_matches('-'))
+        .collect();
+    names.iter().find(|name| words.contains(*name)).copied()
+}
+
+fn memory_hotplug(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
+    if !plugs(config, Hotplug::Memory) {
+        return None;
+    }
+    if !config.is_x86() {
+        return unknown("memory modules are known to start on x86_64 only");
+    }
+    if !config.numa {
+        return refused("memory hotplug needs numa: 1");
+    }
+    if config.custom_numa {
+        return refused(
+            "memory hotplug does not work with a custom NUMA topology (numa0 to numa7)",
+        );
+    }
+    if config.virtiofs {
+        return refused("memory hotplug does not work together with virtiofs");
+    }
+    if config.custom_cpu {
+        return unknown("the address bits of a custom CPU model are not known");
+    }
+    match node.limits.address_bits {
+        None => {
+            unknown("the address bits of the node's CPUs are not known, and they limit the memory")
+        }
+        Some(_) => None,
+    }
+}
+
+/// Proxmox VE splits the boot memory evenly among the sockets, and QEMU accepts whole parts only.
+fn numa(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
+    if config.hugepages.is_some() && !config.numa {
+        return refused("huge pages need numa: 1");
+    }
+    if !config.numa {
+        return None;
+    }
+    if config.custom_numa {
+        return unknown("a custom NUMA topology must fit the VM's cores and memory exactly");
+    }
+    let boot = match plugs(config, Hotplug::Memory) {
+        true => Ladder::for_config(config, node.limits.address_bits).fixed(),
+        false => config.memory,
+    };
+    (!boot.0.is_multiple_of(u64::from(config.sockets.max(1))))
+        .then(|| {
+            format!(
+                "{boot} cannot be split evenly among {} sockets",
+                config.sockets
+            )
+        })
+        .and_then(refused)
+}
+
+fn ladder(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
+    if !plugs(config, Hotplug::Memory) {
+        return None;
+    }
+    let ladder = Ladder::for_config(config, node.limits.address_bits);
+    match ladder.at_least(config.memory) {
+        Some(size) if size == config.memory => None,
+        Some(size) => refused(format!(
+            "with memory hotplug Proxmox VE does not start a VM of {}; the next size is {size}",
+            config.memory
+        )),
+        None => refused(format!(
+            "{} is more than the address bits of the CPU allow",
+            config.memory
+        )),
+    }
+}
+
+/// The start certainly fails if the modules alone take all regions. Below that, it depends on the VM's other memory.
+fn vhost(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
+    if !plugs(config, Hotplug::Memory) {
+        return None;
+    }
+    let most = node.limits.most_by_vhost(config);
+    let most = most.filter(|most| *most < config.memory)?;
+    let modules = Ladder::for_config(config, node.limits.address_bits).modules(config.memory);
+    let why = node.limits.explain_vhost(most);
+    match node.limits.vhost_regions {
+        Some(regions) if modules >= regions as usize => refused(why),
+        _ => unknown(why),
+    }
+}
+
+fn cpu_model(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
+    let model = config.cpu_model.as_deref()?;
+    let narrow = MODELS_OF_32_BITS.contains(&model) && plugs(config, Hotplug::Memory);
+    narrow
+        .then(|| {
+            format!("the CPU model {model} cannot address the range that memory hotplug reserves")
+        })
+        .and_then(refused)
+}
+
+fn huge_pages(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
+    let size = match config.hugepages? {
+        Hugepages::Gib1 => Mib(1024),
+        Hugepages::Any | Hugepages::Mib2 => Mib(2),
+    };
+    if !config.memory.0.is_multiple_of(size.0) {
+        return refused(format!(
+            "{} is not a multiple of its huge pages",
+            config.memory
+        ));
+    }
+    let needed = match plugs(config, Hotplug::Memory) {
+        true => format!("{} with modules", config.memory),
+        false => config.memory.to_string(),
+    };
+    unknown(format!(
+        "each NUMA node of the host needs enough free huge pages for {needed}"
+    ))
+}
+
+fn confidential(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
+    let hotplug = plugs(config, Hotplug::Cpu) || plugs(config, Hotplug::Memory);
+    (config.confidential && hotplug)
+        .then_some(
+            "a guest with encrypted memory (amd-sev, intel-tdx) may take neither vCPUs nor modules",
+        )
+        .and_then(unknown)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NODE: StartNode = StartNode {
+        cpus: Some(6),
+        limits: ModuleLimits {
+            address_bits: Some(46),
+            vhost_regions: Some(64),
+        },
+    };
+
+    fn against(config: &str) -> Vec<String> {
+        let found = obstacles(&VmConfig::parse(config), NODE);
+        found
+            .iter()
+            .map(|obstacle| obstacle.why().to_owned())
+            .collect()
+    }
+
+    #[test]
+    fn a_configuration_that_starts_has_no_obstacles() {
+        for config in [
+            "memory: 2100\ncores: 6\n",
+            "hotplug: cpu,memory\nnuma: 1\nmemory: 2560\ncores: 4\nvcpus: 1\n",
+            "args: -device vfio-pci,host=01:00.0\ncores: 2\n",
+            "args: -cpu host,kvm=off\ncores: 2\n",
+            "arch: aarch64\nmemory: 4096\n",
+        ] {
+            assert_eq!(against(config), Vec::<String>::new(), "{config}");
+        }
+    }
+
+    #[test]
+    fn each_kind_that_does_not_start_is_named() {
+        for (config, part) in [
+            ("arch: aarch64\nhotplug: cpu\n", "x86_64 only"),
+            ("machine: virt\nhotplug: cpu\n", "x86_64 only"),
+            ("sockets: 4\ncores: 2\n", "6 CPUs"),
+            ("cores: 2\nvcpus: 3\n", "more than sockets"),
+            ("hotplug: cpu\nargs: -cpu host,kvm=off\n", "-cpu"),
+            ("hotplug: cpu\nargs: --smp=4\n", "-smp"),
+            ("hotplug: memory\nmemory: 2048\n", "numa: 1"),
+            ("hotplug: memory\nnuma: 1\nmemory: 2100\n", "next size"),
+            ("hotplug: memory\nnuma: 1\nmemory: 512\n", "next size"),
+            (
+                "hotplug: memory\nnuma: 1\nmemory: 1048576\n",
+                "address bits",
+            ),
+            (
+                "hotplug: memory\nnuma: 1\nmemory: 2048\nnuma0: cpus=0,memory=2048\n",
+                "numa0",
+            ),
+            (
+                "hotplug: memory\nnuma: 1\nmemory: 2048\nvirtiofs0: x\n",
+                "virtiofs",
+            ),
+            (
+                "hotplug: memory\nnuma: 1\nmemory: 2048\nsockets: 3\n",
+                "evenly",
+            ),
+            (
+                "hotplug: memory\nnuma: 1\nmemory: 2048\ncpu: kvm32\n",
+                "kvm32",
+            ),
+            (
+                "hotplug: memory\nnuma: 1\nmemory: 2048\ncpu: custom-x\n",
+                "custom CPU model",
+            ),
+            ("hugepages: 2\nmemory: 2048\n", "numa: 1"),
+            ("hotplug: cpu\namd-sev: type=std\n", "encrypted"),
+            ("hotplug: cpu\nmachine: pc-i440fx-2.6\n", "before 2.7"),
+        ] {
+            let found = against(config);
+            assert!(
+                found.iter().any(|why| why.contains(part)),
+                "{config}: {found:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn more_modules_than_vhost_has_regions_do_not_start() {
+        let found = |gib: u64, vhost_regions| {
+            let text = format!(
+                "hotplug: memory\nnuma: 1\nnet0: virtio,bridge=vmbr0\nmemory: {}\n",
+                Mib::gib(gib).0
+            );
+            let limits = ModuleLimits {
+                vhost_regions,
+                ..NODE.limits
+            };
+            obstacles(&VmConfig::parse(&text), StartNode { limits, ..NODE })
+        };
+        assert_eq!(found(41, Some(64)), []);
+        assert!(matches!(
+            found(42, Some(64))[..],
+            [Obstacle::Unknown { .. }]
+        ));
+        assert!(matches!(
+            found(49, Some(64))[..],
+            [Obstacle::Refused { .. }]
+        ));
+        assert!(matches!(found(65, None)[..], [Obstacle::Unknown { .. }]));
+        assert_eq!(found(65, Some(509)), []);
+    }
+
+    #[test]
+    fn only_a_size_that_no_node_starts_is_refused_for_all_nodes() {
+        let config =
+            |mib: u64| VmConfig::parse(&format!("hotplug: memory\nnuma: 1\nmemory: {mib}\n"));
+        assert_eq!(refusal(&config(66_560)), None);
+        assert!(refusal(&config(65_536)).unwrap().contains("next size"));
+        assert!(
+            refusal(&config(1_033_216))
+                .unwrap()
+                .contains("address bits")
+        );
+    }
+
+    #[test]
+    fn unknown_properties_of_the_node_are_obstacles_to_a_start() {
+        let blind = StartNode {
+            cpus: None,
+            limits: ModuleLimits {
+                address_bits: None,
+                vhost_regions: None,
+            },
+        };
+        let config = VmConfig::parse("hotplug: memory\nnuma: 1\nmemory: 2048\n");
+        let unknown = |o: &Obstacle| matches!(o, Obstacle::Unknown { .. });
+        assert_eq!(
+            obstacles(&config, blind)
+                .iter()
+                .filter(|o| unknown(o))
+                .count(),
+            2
+        );
+    }
+}

@@ -1,0 +1,387 @@
+//! The state file `run/vm-autoscale/state.json`: the present state of the agent, the node and its VMs. The daemon
+//! replaces the file every five seconds. Commands read it if the daemon does not answer on its socket.
+
+mod json;
+mod recommendation;
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::sys::signal::kill;
+use nix::unistd::Pid;
+use serde::{Deserialize, Serialize};
+
+use vm_autoscale_host::ReadError;
+use vm_autoscale_host::file::read_own;
+use vm_autoscale_model::{
+    Actor, Allow, Amount, Capabilities, ChangeResult, Cores, Figures, Format, GuestKind, Hint,
+    KnownPeak, Lever, Mib, Moment, NodeName, OpenWindow, Outlook, Pause, Plan, Reading, Reason,
+    Resource, Snapshot, Stored, UserLimits, Verdict, VmId, VmName,
+};
+
+pub use recommendation::Recommendation;
+
+/// The version of the file format.
+pub const STATE_VERSION: u32 = Format::State.version();
+
+/// The present state of the agent, the node and its VMs.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct State {
+    /// The [`STATE_VERSION`] of the daemon that wrote the file.
+    pub version: u32,
+    /// The time of the state.
+    pub at: Moment,
+    /// The node.
+    pub node: NodeName,
+    /// The agent.
+    pub agent: AgentState,
+    /// Whether /etc/pve accepts writes.
+    pub quorate: Reading<bool>,
+    /// The pause, if the agent is paused.
+    pub pause: Option<Pause>,
+    /// The resources of the node.
+    pub host: HostState,
+    /// Releases that are not finished.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub releases: Vec<OpenRelease>,
+    /// Problems that were reported and have not ended.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<LastingProblem>,
+    /// The managed VMs, by number.
+    pub vms: Vec<VmState>,
+}
+
+/// A problem that was reported and has not ended.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct LastingProblem {
+    /// The name of the problem, which joins the events of its beginning and its end.
+    pub what: String,
+    /// The VM, if the problem concerns one.
+    pub vm: Option<VmId>,
+    /// The time at which the problem began.
+    pub since: Moment,
+    /// Whether the problem has ended before and returned within an hour.
+    #[serde(default)]
+    pub comes_and_goes: bool,
+    /// The cause, and the reaction of the agent.
+    pub why: String,
+}
+
+/// A release that is not finished.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct OpenRelease {
+    /// The VM.
+    pub vmid: VmId,
+    /// VM or container.
+    #[serde(default)]
+    pub kind: GuestKind,
+    /// The user that requested the release.
+    pub by: Actor,
+    /// The time of the request.
+    pub since: Moment,
+    /// The reason why the release is not finished.
+    pub why: String,
+}
+
+/// The agent that wrote the state.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct AgentState {
+    /// The version of the agent.
+    pub version: String,
+    /// The process ID of the agent.
+    pub pid: u32,
+    /// The time at which the agent started.
+    pub since: Moment,
+    /// The time between two decisions.
+    #[serde(with = "vm_autoscale_model::seconds")]
+    pub check_interval: Duration,
+    /// The reason why the agent does not use the present configuration file, if it was rejected.
+    pub config_rejected: Option<String>,
+    /// The names of the profiles in the configuration that the agent uses.
+    #[serde(default)]
+    pub profiles: Vec<String>,
+    /// The names of the notification channels in the configuration that the agent uses.
+    #[serde(default)]
+    pub channels: Vec<String>,
+    /// The statistics of the agent.
+    #[serde(default)]
+    pub figures: Figures,
+}
+
+/// The resources of the node.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct HostState {
+    /// Logical CPUs. An efficiency core of a hybrid CPU counts for its share of a performance core.
+    pub cpus: Cores,
+    /// The CPU usage.
+    pub cpu_used: Reading<Cores>,
+    /// The memory that the kernel manages.
+    pub memory_total: Mib,
+    /// The available memory.
+    pub memory_available: Reading<Mib>,
+    /// The memory that VMs may use but do not occupy yet.
+    #[serde(default)]
+    pub memory_promised: Mib,
+}
+
+/// One managed VM.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct VmState {
+    /// The number of the VM.
+    pub vmid: VmId,
+    /// VM or container.
+    #[serde(default)]
+    pub kind: GuestKind,
+    /// The name of the VM, sanitised.
+    pub name: VmName,
+    /// The tags of the VM, in lower case. The file does not contain them.
+    #[serde(skip)]
+    pub tags: Vec<String>,
+    /// The UUID that distinguishes the VM from an earlier one with its number. The file does not contain it.
+    #[serde(skip)]
+    pub uuid: Option<String>,
+    /// The node of the VM.
+    pub node: NodeName,
+    /// Whether the configuration selects the VM. Always true in this file.
+    pub managed: bool,
+    /// Options whose value waits for a power cycle.
+    pub pending: Vec<String>,
+    /// The capabilities of the levers.
+    pub can: Capabilities,
+    /// Whether Proxmox VE also changes the balloon (auto-ballooning).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub auto_ballooning: bool,
+    /// The open windows of the schedule.
+    #[serde(default)]
+    pub windows: Vec<OpenWindow>,
+    /// The valid hints for the VM.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hints: Vec<Hint>,
+    /// The limits that users set.
+    #[serde(default, skip_serializing_if = "UserLimits::is_empty")]
+    pub limits: UserLimits,
+    /// The ranges in which users can set limits.
+    #[serde(default, skip_serializing_if = "Allow::is_nothing")]
+    pub allow: Allow,
+    /// The CPU, in cores.
+    pub cpu: ResourceState,
+    /// The memory, in mebibytes.
+    pub memory: ResourceState,
+}
+
+/// One resource of one VM. In the file, amounts are numbers or null, in the unit of the field `unit`, so that a query
+/// such as `jq '.vms[].cpu.allocation'` is sufficient.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(from = "json::ResourceJson", into = "json::ResourceJson")]
+pub struct ResourceState {
+    /// The resource.
+    pub resource: Resource,
+    /// The present need.
+    pub need: Reading<Amount>,
+    /// The present allocation, as read back.
+    pub allocation: Reading<Amount>,
+    /// The lever for this resource.
+    pub lever: Option<Lever>,
+    /// The minimum.
+    pub min: Option<Amount>,
+    /// The maximum before a power cycle.
+    pub max: Option<Amount>,
+    /// The size that the policy wants.
+    pub wanted: Option<Amount>,
+    /// The new size, while a change is in progress.
+    pub target: Option<Amount>,
+    /// The size that `apply` would set, if the mode leaves the change to an admin.
+    pub recommended: Option<Amount>,
+    /// The reason as text.
+    pub why: String,
+    /// The reason as data.
+    pub reason: Reason,
+    /// The condition for the next change, as the end of the sentence "Acts when …"; `None` during a change.
+    pub acts_when: Option<String>,
+    /// The next steps of the policy.
+    pub outlook: Option<Outlook>,
+    /// The daily peaks that the policy expects.
+    pub peaks: Vec<KnownPeak>,
+    /// The last change that the agent tried, with its outcome and time.
+    pub last: Option<ChangeResult>,
+}
+
+impl VmState {
+    /// The state of the VM's CPU or memory.
+    pub fn resource(&self, resource: Resource) -> &ResourceState {
+        match resource {
+            Resource::Cpu => &self.cpu,
+            Resource::Memory => &self.memory,
+        }
+    }
+
+    /// The state of a VM after a tick, from the verdicts of its CPU and its memory.
+    fn new(
+        snapshot: &Snapshot,
+        verdicts: &[Verdict],
+        last: impl Fn(VmId, Resource) -> Option<ChangeResult>,
+    ) -> Option<Self> {
+        let [cpu, memory] = verdicts else { return None };
+        let view = snapshot.vms.get(&cpu.vm)?;
+        let (vm, kind, at) = (view.id, view.kind(), snapshot.at);
+        let limits = snapshot.limits.get(&vm);
+        let hints = snapshot.hints.iter().filter(|hint| hint.vm == vm);
+        Some(Self {
+            vmid: vm,
+            kind,
+            name: view.name.clone(),
+            tags: view.tags.clone(),
+            uuid: view.uuid.clone(),
+            node: view.owner.clone(),
+            managed: true,
+            pending: view.pending.clone(),
+            can: Capabilities {
+                // The list can have a hundred sizes, and readers only need the limits.
+                sizes: Arc::default(),
+                ..view.can.clone()
+            },
+            auto_ballooning: view.memory.balloon.is_automatic()
+                && view.memory.balloon.configured < Some(view.memory.configured),
+            windows: cpu.windows.clone(),
+            hints: hints.cloned().collect(),
+            limits: limits
+                .map(|limits| limits.allowed(&cpu.allow))
+                .unwrap_or_default(),
+            allow: cpu.allow,
+            cpu: ResourceState::new(kind, cpu, at, last(vm, Resource::Cpu)),
+            memory: ResourceState::new(kind, memory, at, last(vm, Resource::Memory)),
+        })
+    }
+}
+
+impl State {
+    /// The state after a tick. `last` returns the last change of one resource of a VM.
+    pub fn new(
+        agent: AgentState,
+        snapshot: &Snapshot,
+        plan: &Plan,
+        last: impl Fn(VmId, Resource) -> Option<ChangeResult>,
+    ) -> Self {
+        let host = &snapshot.host;
+        let by_vm = plan.verdicts.chunk_by(|a, b| a.vm == b.vm);
+        let mut vms = Vec::with_capacity(plan.verdicts.len() / Resource::ALL.len());
+        vms.extend(by_vm.filter_map(|verdicts| VmState::new(snapshot, verdicts, &last)));
+        Self {
+            version: STATE_VERSION,
+            at: snapshot.at,
+            node: snapshot.node.clone(),
+            agent,
+            releases: Vec::new(),
+            problems: Vec::new(),
+            quorate: snapshot.cluster.quorate.clone(),
+            pause: snapshot.cluster.pause.clone(),
+            host: HostState {
+                cpus: host.cpus,
+                cpu_used: host.cpu_used.clone(),
+                memory_total: host.memory_total,
+                memory_available: host.memory_available.clone(),
+                memory_promised: plan.memory_promised,
+            },
+            vms,
+        }
+    }
+
+    /// Adds a change that ended after the tick, so that the state agrees with the values that were read back.
+    pub fn add_change(&mut self, done: &ChangeResult) {
+        let Some(vm) = self.vms.iter_mut().find(|vm| vm.vmid == done.change.vm) else {
+            return;
+        };
+        let resource = match done.change.lever.resource() {
+            Resource::Cpu => &mut vm.cpu,
+            Resource::Memory => &mut vm.memory,
+        };
+        resource.allocation = done.now.clone();
+        resource.target = None;
+        resource.recommended = None;
+        resource.last = Some(done.clone());
+        self.at = self.at.max(done.at);
+    }
+
+    /// The managed VM with the number `vm`.
+    pub fn vm(&self, vm: VmId) -> Option<&VmState> {
+        self.vms.iter().find(|state| state.vmid == vm)
+    }
+
+    /// The kind of `vm`. A guest that is not managed counts as a VM.
+    pub fn kind(&self, vm: VmId) -> GuestKind {
+        self.vm(vm).map_or(GuestKind::Qemu, |vm| vm.kind)
+    }
+
+    /// The maximum of each resource of `vm`, if it is known.
+    pub fn maximums_of(&self, vm: VmId) -> Vec<Amount> {
+        let most = self.vm(vm).map(|vm| [vm.cpu.max, vm.memory.max]);
+        most.into_iter().flatten().flatten().collect()
+    }
+
+    /// Whether the state is older than it should be at `now`. A tick can wait some seconds for slow files and monitors.
+    /// A state from the future is old too: the clock was set back, and the agent has not decided since.
+    pub fn is_old(&self, now: Moment) -> bool {
+        let distance = now.since(self.at).max(self.at.since(now));
+        distance > self.agent.check_interval + Duration::from_secs(8)
+    }
+
+    /// Whether the process that wrote the state still exists. Another process can have its ID by now: see
+    /// [`State::is_old`].
+    pub fn has_process(&self) -> bool {
+        let pid = i32::try_from(self.agent.pid).map(Pid::from_raw);
+        pid.is_ok_and(|pid| kill(pid, None) != Err(Errno::ESRCH))
+    }
+
+    /// Replaces the file at `path` atomically: a reader gets either the old or the new text. The file describes the
+    /// running daemon, so the format of the old text does not matter.
+    pub fn write(&self, path: &Path) -> io::Result<()> {
+        vm_autoscale_host::replace_file(path, self.encode()?.as_bytes())
+    }
+
+    /// Reads the state from the file at `path`.
+    pub fn read(path: &Path) -> io::Result<Self> {
+        let bytes = read_own(path).map_err(|error| match error {
+            ReadError::Io { error, .. } => error,
+            other => io::Error::new(io::ErrorKind::InvalidData, other),
+        })?;
+        Self::decode(bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
+    }
+}
+
+impl Stored for State {
+    const FORMAT: Format = Format::State;
+}
+
+impl ResourceState {
+    /// Whether the recommended size is only a first step: the guest used its whole allocation, so its need is unknown.
+    pub fn is_first_step(&self) -> bool {
+        let grows = self.recommended.zip(self.allocation.get());
+        let grows = grows.is_some_and(|(to, has)| to.value() > has.value());
+        let outlook = self.outlook.as_ref();
+        grows && outlook.is_some_and(|outlook| outlook.lower.is_some() && outlook.upper.is_none())
+    }
+
+    /// The state of one resource of a guest of this `kind`, after the decision at `at`.
+    fn new(kind: GuestKind, verdict: &Verdict, at: Moment, last: Option<ChangeResult>) -> Self {
+        Self {
+            resource: verdict.resource,
+            need: verdict.need.clone(),
+            allocation: verdict.allocation.clone(),
+            lever: verdict.lever,
+            min: verdict.min,
+            max: verdict.max,
+            wanted: verdict.wanted,
+            target: verdict.target,
+            recommended: verdict.recommended,
+            why: kind.reword(&verdict.reason.to_string()),
+            reason: verdict.reason.clone(),
+            acts_when: verdict.acts_when(at).map(|text| kind.reword(&text)),
+            outlook: verdict.outlook.clone(),
+            peaks: verdict.peaks.clone(),
+            last,
+        }
+    }
+}

@@ -1,0 +1,391 @@
+//! Turns verdicts into events: a problem is reported once when it has lasted, and once when it ends.
+
+mod absence;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use vm_autoscale_model::present;
+use vm_autoscale_model::{
+    Event, EventKind, Hold, Moment, Plan, Problem, ProblemEnd, ProgramAnswer, Reason, Resource,
+    Selection, Settings, Snapshot, Verdict, VmId, VmRef, VmView,
+};
+
+use super::state::LastingProblem;
+use absence::{Absence, absence};
+
+/// The shortest time between two events about killed programs of a guest. The guest itself reports their number.
+const KILLS_EVERY: Duration = Duration::from_secs(60);
+/// The time that a shortage must last before it is reported.
+const SUSTAINED: Duration = Duration::from_secs(60);
+/// The time that a VM must be unmeasurable before it is reported: longer than a start, a stop or a migration takes.
+const UNMEASURED: Duration = Duration::from_secs(20);
+/// The time that a VM must miss its original size before it is reported. A short backup is no problem.
+const KEPT_SMALL: Duration = Duration::from_secs(600);
+/// If a problem returns within this time after its end, it counts as recurring. A recurring problem ends only after it
+/// was absent for as long.
+const RECURRENCE_WINDOW: Duration = Duration::from_secs(3600);
+/// The age at which a skipped change is no longer wanted. The change is decided again in each tick, so an older one is
+/// obsolete.
+const SKIP_VALID: Duration = Duration::from_secs(30);
+
+/// The problems that were found in one tick, each with its VM.
+type TickProblems = BTreeMap<Problem, (Option<VmRef>, EventKind)>;
+
+/// A problem that has not ended.
+#[derive(Debug, Clone)]
+struct Ongoing {
+    vm: Option<VmRef>,
+    since: Moment,
+    /// The time at which the problem was last found.
+    last_found: Moment,
+    /// The first evaluation after that time.
+    gone: Option<Moment>,
+    reported: bool,
+    /// Whether the problem returned less than [`RECURRENCE_WINDOW`] after its end.
+    returned: bool,
+    kind: EventKind,
+}
+
+/// The problems that exist now.
+#[derive(Debug, Default)]
+pub struct ProblemTracker {
+    problems: BTreeMap<Problem, Ongoing>,
+    /// The end times of problems that were reported.
+    ended: BTreeMap<Problem, Moment>,
+    /// The changes that were decided but not made: the reason, and the last time.
+    skipped: BTreeMap<(VmId, Resource), (String, Moment)>,
+    /// The problems that other parts of the agent found, with the reason.
+    noted: BTreeMap<Problem, String>,
+    /// The number of programs that the kernel of each guest had killed at its last event, and the time of that event.
+    killed: BTreeMap<VmId, (u64, Option<Moment>)>,
+    /// Whether the cluster was seen without quorum since [`Problem::Quorum`] began. Otherwise /etc/pve was unreadable.
+    has_lost_quorum: bool,
+    /// The time of the last evaluation.
+    evaluated: Moment,
+}
+
+impl ProblemTracker {
+    /// Stores that a change of `resource` of `vm` was not made at `at`, because of `why`.
+    pub fn note_skipped(&mut self, vm: VmId, resource: Resource, why: &str, at: Moment) {
+        self.skipped.insert((vm, resource), (why.to_owned(), at));
+    }
+
+    /// Stores whether `problem` exists, which another part of the agent detects: the reason, or `None` without the
+    /// problem.
+    pub fn set_problem(&mut self, problem: Problem, why: Option<String>) {
+        match why {
+            Some(why) => self.noted.insert(problem, why),
+            None => self.noted.remove(&problem),
+        };
+    }
+
+    /// Compares an evaluation with the earlier ones, and returns the events to report.
+    pub fn events(&mut self, snapshot: &Snapshot, plan: &Plan, settings: &Settings) -> Vec<Event> {
+        let now = snapshot.at;
+        self.follow_clock(now);
+        let found = self.find(snapshot, plan, settings);
+        let event = |vm: Option<VmRef>, kind| Event {
+            at: now,
+            node: snapshot.node.clone(),
+            vm,
+            kind,
+        };
+        let ended = self.ended(&found, snapshot, plan).into_iter();
+        let ended = ended.chain(self.kills(snapshot));
+        let mut events: Vec<Event> = ended.map(|(vm, kind)| event(vm, kind)).collect();
+
+        // Report each problem once, after it has lasted long enough.
+        for (what, (vm, kind)) in found {
+            let delay = match may_be_booting(&what, snapshot) {
+                true => VmView::LONGEST_BOOT,
+                false => report_delay(&what),
+            };
+            let returned = self.ended.contains_key(&what);
+            let problem = self.problems.entry(what).or_insert_with(|| Ongoing {
+                vm,
+                since: now,
+                last_found: now,
+                gone: None,
+                reported: false,
+                returned,
+                kind: kind.clone(),
+            });
+            (problem.kind, problem.last_found, problem.gone) = (kind, now, None);
+            if !problem.reported && now.since(problem.since) >= delay {
+                problem.reported = true;
+                events.push(event(problem.vm.clone(), problem.kind.clone()));
+            }
+        }
+        events
+    }
+
+    /// Moves all stored times back with a clock that was set back, so that each problem keeps its age.
+    fn follow_clock(&mut self, now: Moment) {
+        let back = std::mem::replace(&mut self.evaluated, now).since(now);
+        self.times().for_each(|at| *at = *at - back);
+    }
+
+    /// Moves all stored times with a clock that was set forward by `advance`.
+    pub fn postpone(&mut self, advance: Duration) {
+        self.times().for_each(|at| *at = *at + advance);
+    }
+
+    fn times(&mut self) -> impl Iterator<Item = &mut Moment> {
+        let ongoing = self.problems.values_mut().flat_map(|p| {
+            [&mut p.since, &mut p.last_found]
+                .into_iter()
+                .chain(&mut p.gone)
+        });
+        let skipped = self.skipped.values_mut().map(|(_, at)| at);
+        ongoing.chain(skipped).chain(self.ended.values_mut())
+    }
+
+    /// The programs that the kernels of the guests have killed, in at most one event a minute for each guest.
+    fn kills(&mut self, snapshot: &Snapshot) -> Vec<(Option<VmRef>, EventKind)> {
+        let before = std::mem::take(&mut self.killed);
+        let mut events = Vec::new();
+        for vm in snapshot.vms.values().filter(|vm| vm.owner == snapshot.node) {
+            // While the guest does not answer, its last number stays valid.
+            let first = vm.memory.killed.map(|killed| (killed, None));
+            let Some((before, reported_at)) = before.get(&vm.id).copied().or(first) else {
+                continue;
+            };
+            let is_due =
+                reported_at.is_none_or(|at| !(at..at + KILLS_EVERY).contains(&snapshot.at));
+            let now = vm.memory.killed.filter(|_| is_due).unwrap_or(before);
+            // After a restart of the guest, its number is smaller.
+            let count = now.saturating_sub(before);
+            let reported_at = (count > 0).then_some(snapshot.at).or(reported_at);
+            self.killed.insert(vm.id, (now, reported_at));
+            if count > 0 {
+                let resource = Resource::Memory;
+                events.push((
+                    Some(vm_ref(vm)),
+                    EventKind::ProgramKilled { resource, count },
+                ));
+            }
+        }
+        events
+    }
+
+    /// The problems that were reported and have not ended.
+    pub fn lasting_problems(&self) -> Vec<LastingProblem> {
+        let reported = self.problems.iter().filter(|(_, problem)| problem.reported);
+        let lasting = |(what, problem): (&Problem, &Ongoing)| LastingProblem {
+            what: what.to_string(),
+            vm: problem.vm.as_ref().map(|vm| vm.id),
+            since: problem.since,
+            comes_and_goes: problem.returned,
+            why: problem.kind.to_string(),
+        };
+        reported.map(lasting).collect()
+    }
+
+    /// Removes the problems that have ended, and returns the events for those that were reported.
+    fn ended(
+        &mut self,
+        found: &TickProblems,
+        snapshot: &Snapshot,
+        plan: &Plan,
+    ) -> Vec<(Option<VmRef>, EventKind)> {
+        let (now, mut events) = (snapshot.at, Vec::new());
+        self.ended
+            .retain(|_, at| now.since(*at) < RECURRENCE_WINDOW);
+        self.has_lost_quorum &= self.problems.contains_key(&Problem::Quorum);
+        self.has_lost_quorum |= snapshot.cluster.quorate.get() == Some(false);
+        let (ended, has_lost_quorum) = (&mut self.ended, self.has_lost_quorum);
+        self.problems.retain(|what, problem| {
+            if found.contains_key(what) {
+                return true;
+            }
+            let gone = *problem.gone.get_or_insert(now);
+            let absent = now.since(problem.last_found);
+            let damped = problem.reported && problem.returned && absent < RECURRENCE_WINDOW;
+            // A single contrary reading, such as a second of less load, does not end a shortage.
+            let interrupted = absent < report_delay(what) / 6;
+            if damped || interrupted {
+                return true;
+            }
+            let why = match absence(what, problem.vm.as_ref(), snapshot, plan) {
+                Absence::Hidden if problem.reported => return true,
+                // This problem concerns the node. After the VM has left, the node has room again.
+                Absence::NotJudged(_) if matches!(what, Problem::HostFull(_)) => None,
+                Absence::Solved if *what == Problem::Quorum && !has_lost_quorum => {
+                    Some(ProblemEnd::EtcPveAnswers)
+                }
+                Absence::Hidden | Absence::Solved => None,
+                Absence::Replaced => Some(ProblemEnd::OtherObstacle),
+                Absence::NotJudged(why) => Some(why),
+            };
+            if problem.reported {
+                ended.insert(what.clone(), now);
+                let kind = EventKind::Recovered {
+                    what: what.clone(),
+                    after: gone.since(problem.since),
+                    why,
+                };
+                events.push((problem.vm.clone(), kind));
+            }
+            false
+        });
+        events
+    }
+
+    /// The problems of this tick.
+    fn find(&mut self, snapshot: &Snapshot, plan: &Plan, settings: &Settings) -> TickProblems {
+        let now = snapshot.at;
+        let vm_ref = |id: VmId| snapshot.vms.get(&id).map(vm_ref);
+        let mut found = TickProblems::new();
+        let mut degraded = |problem: Problem, vm: Option<VmRef>, why: String| {
+            let what = problem.clone();
+            found.insert(problem, (vm, EventKind::Degraded { what, why }));
+        };
+
+        // Problems of the cluster and the node.
+        if let Some(why) = present::quorum_problem(&snapshot.cluster.quorate) {
+            degraded(Problem::Quorum, None, why);
+        }
+        if let Some(pause) = &snapshot.cluster.pause
+            && pause.is_in_doubt()
+        {
+            degraded(Problem::Pause, None, present::possible_pause(&pause.by));
+        }
+        for (problem, why) in &self.noted {
+            degraded(problem.clone(), None, why.clone());
+        }
+
+        // Problems of single VMs.
+        for vm in snapshot.vms.values() {
+            if let (Some(Hold::HandOver { why }), true) = (&vm.hold, vm.owner == snapshot.node) {
+                degraded(
+                    Problem::Facts(vm.id),
+                    vm_ref(vm.id),
+                    present::unchanged(why),
+                );
+            }
+        }
+        for vm in snapshot.vms.values() {
+            if let Some(why) = program_problem(vm, settings) {
+                degraded(Problem::Program(vm.id), vm_ref(vm.id), why);
+            }
+        }
+        // A change that was skipped right after a clock step has the new time, so `postpone` moves it into the future.
+        self.skipped
+            .retain(|_, (_, at)| now.since(*at).max(at.since(now)) < SKIP_VALID);
+        for ((vm, resource), (why, _)) in &self.skipped {
+            let why = present::blocked_change(*resource, why);
+            degraded(Problem::ChangeBlocked(*vm, *resource), vm_ref(*vm), why);
+        }
+
+        // Problems that the decisions reveal.
+        for verdict in &plan.verdicts {
+            if let Some(why) = present::kept_small(verdict) {
+                degraded(
+                    Problem::KeptSmall(verdict.vm, verdict.resource),
+                    vm_ref(verdict.vm),
+                    why,
+                );
+            }
+        }
+        for verdict in &plan.verdicts {
+            if let Some((what, kind)) = problem(verdict, settings) {
+                found.insert(what, (vm_ref(verdict.vm), kind));
+            }
+        }
+        found
+    }
+}
+
+fn vm_ref(vm: &VmView) -> VmRef {
+    VmRef {
+        id: vm.id,
+        name: vm.name.clone(),
+        tags: vm.tags.clone(),
+        kind: vm.kind(),
+    }
+}
+
+/// The time that a problem must last before it is reported.
+fn report_delay(problem: &Problem) -> Duration {
+    match problem {
+        // The parts that report the last two problems have already waited.
+        Problem::Quorum | Problem::Pause | Problem::History | Problem::PveApi => Duration::ZERO,
+        Problem::Unmeasured(..) | Problem::Unreadable(_) => UNMEASURED,
+        Problem::KeptSmall(..) => KEPT_SMALL,
+        _ => SUSTAINED,
+    }
+}
+
+/// Whether `problem` is only that a guest sends no statistics, although its QEMU answers. Each boot looks like this, also a
+/// reboot in the same QEMU process.
+fn may_be_booting(problem: &Problem, snapshot: &Snapshot) -> bool {
+    let Problem::Unmeasured(vm, Resource::Memory) = problem else {
+        return false;
+    };
+    snapshot.vms.get(vm).is_some_and(|vm| {
+        let need = vm.memory.need.value();
+        vm.memory.balloon.actual.value().is_some() && need.is_none_or(|need| need.includes_cache)
+    })
+}
+
+/// The failure of the VM's policy program, if it does not answer. The reason of a decision can be another one.
+fn program_problem(vm: &VmView, settings: &Settings) -> Option<String> {
+    let why = vm.answers.values().find_map(|answer| match answer {
+        ProgramAnswer::Failed { why, .. } => Some(why),
+        ProgramAnswer::Wants { .. } | ProgramAnswer::Keeps { .. } => None,
+    })?;
+    let Selection::Managed(own) = settings.selection(&vm.candidate()) else {
+        return None;
+    };
+    Some(present::failed_program(&own.command, why))
+}
+
+/// The problem that a verdict reports, if any, with the event.
+fn problem(verdict: &Verdict, settings: &Settings) -> Option<(Problem, EventKind)> {
+    let (vm, resource) = (verdict.vm, verdict.resource);
+    let why = present::verdict_problem(verdict, &settings.host)?;
+    let (problem, needed) = match &verdict.reason {
+        Reason::AtMax { max, wants, .. } => (Problem::AtMax(vm, resource), Some((*wants, *max))),
+        Reason::AtCeiling { ceiling, wants } => {
+            (Problem::AtCeiling(vm, resource), Some((*wants, *ceiling)))
+        }
+        Reason::NoFailoverFit { most, .. } => {
+            let needed = (verdict.wanted?, *most);
+            (Problem::NoFailoverFit(vm, resource), Some(needed))
+        }
+        Reason::MemoryNodesFull { .. } => {
+            let needed = (verdict.wanted?, verdict.allocation.get()?);
+            (Problem::AtCeiling(vm, resource), Some(needed))
+        }
+        Reason::HostFull { resource, .. } | Reason::WaitsForRoom { resource, .. } => {
+            let resource = *resource;
+            let event = EventKind::HostLimit { resource, why };
+            return Some((Problem::HostFull(resource), event));
+        }
+        // The VM has one problem, and not one for each resource.
+        Reason::Unreadable { .. } | Reason::BadSettings { .. } if resource == Resource::Cpu => {
+            (Problem::Unreadable(vm), None)
+        }
+        Reason::Unmeasured { .. } | Reason::NoLever { .. } => {
+            (Problem::Unmeasured(vm, resource), None)
+        }
+        _ => return None,
+    };
+    let event = match needed {
+        Some((wants, limit)) => EventKind::WantsMore {
+            resource,
+            wants,
+            limit,
+            why,
+        },
+        None => EventKind::Degraded {
+            what: problem.clone(),
+            why,
+        },
+    };
+    Some((problem, event))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,129 @@
+//! The problems of a VM that needs more and does not grow, from real decisions.
+
+use super::*;
+use vm_autoscale_fixture::{NOW, cpu_usage};
+use vm_autoscale_model::{Capability, Lever, Mode, VmSettings};
+
+/// A change of the VM or its profile.
+type Obstacle = fn(&mut VmView, &mut VmSettings);
+
+/// A node with one VM, on which no change takes effect.
+struct Node {
+    snapshot: Snapshot,
+    settings: Settings,
+    learned: Learned,
+    tracker: ProblemTracker,
+}
+
+impl Node {
+    /// The VM uses `cores` of the 2 vCPUs and the 4 GiB that the agent left it. Its owner configured 8 vCPUs and 16 GiB.
+    fn with_usage(cores: f64) -> Self {
+        let mut vm = vm(101);
+        vm.owner_settings.vcpus = None;
+        vm.set_by_agent = vec![Lever::Vcpus, Lever::Balloon];
+        vm.cpu.usage = cpu_usage(cores);
+        Self {
+            snapshot: node([vm]),
+            settings: Settings::default(),
+            learned: Learned::default(),
+            tracker: ProblemTracker::default(),
+        }
+    }
+
+    /// The events in `minutes` after `change` that contain `words`.
+    fn events_after(&mut self, change: Obstacle, minutes: u32, words: &str) -> Vec<String> {
+        let vm = self.snapshot.vms.values_mut().next().unwrap();
+        change(vm, self.settings.profiles.get_mut("default").unwrap());
+        let mut events = Vec::new();
+        for _ in 0..minutes * 12 {
+            self.snapshot = with_levers(later(self.snapshot.clone(), TICK * 5));
+            let plan = decide::plan(
+                &self.snapshot,
+                &mut self.learned,
+                &self.settings,
+                self.snapshot.at,
+            );
+            events.extend(self.tracker.events(&self.snapshot, &plan, &self.settings));
+        }
+        let texts = events.iter().map(ToString::to_string);
+        texts.filter(|text| text.contains(words)).collect()
+    }
+}
+
+const OBSERVE: Obstacle = |_, profile| profile.mode = Mode::Observe;
+const OFF: Obstacle = |_, profile| profile.cpu.method = CpuMethod::Off;
+const NO_HOTPLUG: Obstacle = |vm, _| vm.can.vcpus = Capability::blocked_by("no CPU hotplug");
+const LOCK: Obstacle = |vm, _| vm.lock = Some("backup".to_owned());
+const REDUCED: &str = "CPU below its original size; the VM needs more than 2 cores";
+
+#[test]
+fn a_vm_that_stays_short_at_a_size_of_the_agent_is_reported_after_ten_minutes() {
+    for obstacle in [OBSERVE, OFF, NO_HOTPLUG, LOCK] {
+        let mut node = Node::with_usage(2.0);
+        assert_eq!(node.events_after(obstacle, 9, REDUCED), [""; 0]);
+        assert_eq!(node.events_after(obstacle, 30, REDUCED).len(), 1);
+        let calm: Obstacle = |vm, _| vm.cpu.usage = cpu_usage(1.0);
+        assert_eq!(node.events_after(calm, 2, "no longer short of").len(), 1);
+    }
+}
+
+#[test]
+fn the_agent_takes_no_blame_for_a_calm_vm_or_for_the_owners_size() {
+    let cases: [Obstacle; 4] = [
+        |vm, _| vm.owner_settings.cpulimit = Some(Cores::whole(2)),
+        |vm, _| vm.cpu.usage = cpu_usage(1.0),
+        |vm, _| vm.set_by_agent.clear(),
+        |vm, _| vm.owner_settings.vcpus = Some(1),
+    ];
+    for case in cases {
+        let mut node = Node::with_usage(2.0);
+        node.events_after(OFF, 0, "");
+        assert_eq!(node.events_after(case, 30, "original size"), [""; 0]);
+    }
+}
+
+#[test]
+fn a_balloon_that_stays_inflated_in_a_silent_guest_is_reported() {
+    let silent: Obstacle = |vm, _| vm.memory.need = Reading::unknown("no statistics");
+    let words = "memory below its original size; the VM may need more than 4 GiB";
+    assert_eq!(
+        Node::with_usage(1.0).events_after(silent, 11, words).len(),
+        1
+    );
+}
+
+#[test]
+fn another_obstacle_does_not_mean_that_the_node_has_room_again() {
+    let unmeasured: Obstacle = |vm, _| vm.cpu.usage = Reading::unknown("no control group");
+    for obstacle in [OBSERVE, OFF, NO_HOTPLUG, unmeasured] {
+        let mut node = Node::with_usage(2.0);
+        node.snapshot.host.cpu_used = Reading::known(Cores::whole(16), NOW, Source::Proc);
+        assert_eq!(node.events_after(|_, _| {}, 2, "no room").len(), 1);
+        let ends = node.events_after(obstacle, 2, "recovered");
+        assert!(
+            ends.len() == 1 && ends[0].contains("for another reason"),
+            "{ends:?}"
+        );
+    }
+}
+
+#[test]
+fn an_unknown_size_is_no_recovery() {
+    let mut node = Node::with_usage(2.0);
+    assert_eq!(node.events_after(OFF, 11, REDUCED).len(), 1);
+    let unknown: Obstacle = |vm, _| vm.cpu.vcpus = Reading::unknown("QEMU does not answer");
+    assert_eq!(node.events_after(unknown, 5, "recovered"), [""; 0]);
+}
+
+#[test]
+fn a_previous_lever_that_does_not_shrink_is_no_problem() {
+    let previous: Obstacle = |vm, _| {
+        vm.set_by_agent = vec![Lever::Cpulimit];
+        vm.cpu.vcpus = Reading::known(8, NOW, Source::Qemu);
+        vm.cpu.limit = Reading::known(Some(Cores::whole(4)), NOW, Source::Cgroup);
+    };
+    assert_eq!(
+        Node::with_usage(0.1).events_after(previous, 240, "CPU"),
+        [""; 0]
+    );
+}
