@@ -1,7 +1,7 @@
 //! Compares the agent's policies with other rules and with the lowest possible cost, in the numbers for which there are
 //! goals: `cargo bench --bench policy_scores [-- FOLDER… [--only NAME]… [--memory-method METHOD] [--price-…=NUMBER]…]`.
 //!
-//! FOLDER contains a folder for each set of traces. Without FOLDER, the selection in `tests/data/traces` is used. The
+//! FOLDER contains a folder for each set of traces. Without FOLDER, the selection of `lab/sets.rs` is used. The
 //! prices are `--price-cpu-unmet`, `--price-cpu-change`, `--price-memory-unmet` and `--price-memory-change`, in held
 //! core-hours or GiB-hours. `--patience 4h` sets `cpu.patience` and `memory.patience` for the scores of `adaptive`.
 
@@ -9,7 +9,7 @@ mod lab;
 #[path = "lab/speed.rs"]
 mod speed;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -64,10 +64,6 @@ impl Options {
             let value = words.next().ok_or(format!("--{name} needs a value"))?;
             options.set(name, &value)?;
         }
-        if options.folders.is_empty() {
-            let own = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/traces");
-            options.folders.push(own);
-        }
         if options.contestants.is_empty() {
             options.contestants = Contestant::ALL.into();
         }
@@ -110,7 +106,19 @@ impl Options {
     }
 }
 
+/// The folders with their sets: those of the options, or else the selection.
+fn inputs(options: &Options) -> Result<Vec<(PathBuf, Vec<Set>)>, String> {
+    if options.folders.is_empty() {
+        let folder = lab::sets::folder()?;
+        let selection = lab::sets::read_selection(&folder)?;
+        return Ok(vec![(folder, selection)]);
+    }
+    let read = |folder: &PathBuf| Ok((folder.clone(), read_sets(folder)?));
+    options.folders.iter().map(read).collect()
+}
+
 fn run(options: &Options) -> Result<(), String> {
+    let inputs = inputs(options)?;
     for (kind, cpu, memory) in [
         (GuestKind::Qemu, CpuMethod::Vcpus, options.memory),
         (GuestKind::Qemu, CpuMethod::Cpulimit, options.memory),
@@ -119,10 +127,9 @@ fn run(options: &Options) -> Result<(), String> {
         let levers = Levers { kind, cpu, memory };
         println!("== {kind}, CPU by {}\n", cpu_name(cpu));
         show_reaction(options, levers);
-        for folder in &options.folders {
-            let sets = read_sets(folder)?;
+        for (folder, sets) in &inputs {
             let mut all = Vec::new();
-            for Set { name, traces } in &sets {
+            for Set { name, traces } in sets {
                 let races: Vec<Race> = traces
                     .iter()
                     .flat_map(|trace| Race::from_trace(trace, levers))

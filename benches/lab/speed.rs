@@ -19,7 +19,7 @@ pub(crate) fn show(contestants: &[Contestant]) -> Result<(), String> {
     println!("== Backtest of 100 VMs with a month each\n");
     let ours = |contestant: &&Contestant| matches!(contestant, Contestant::Ours(_));
     for (name, copies) in INPUTS {
-        let traces = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/traces");
+        let traces = crate::lab::sets::folder()?;
         for policy in contestants.iter().filter(ours).map(|it| it.name()) {
             let seconds = backtest(policy, &traces.join(name), copies);
             let seconds = seconds.map_err(|e| format!("backtest of {name}: {e}"))?;

@@ -27,6 +27,7 @@ fn the_demo_shows_a_day_a_rise_and_a_bill_that_beats_fixed_sizes() {
         )
     };
     says("2880 times as fast");
+    says("generated loads");
     says("all six");
     says("CPU, cores now     since 0:00");
     says("the load wants 6 cores; the VM has 1");

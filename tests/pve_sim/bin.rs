@@ -47,7 +47,7 @@ enum Command {
         #[arg(long)]
         with_parent: bool,
     },
-    /// Shows the benefit of the agent in a minute: a recorded day, one rise in real time, and the bill.
+    /// Shows the benefit of the agent in a minute: a generated day, one rise in real time, and the bill.
     Demo {
         /// Print each picture once, as without a terminal.
         #[arg(long)]

@@ -5,14 +5,13 @@
 mod oracle;
 mod simulate;
 
-use std::path::Path;
 use std::time::Duration;
 
 use crate::lab::contest::{Contestant, Levers, Race};
 use crate::lab::prices::PriceList;
 use crate::lab::reaction::{percentile, reaction};
 use crate::lab::scores;
-use crate::lab::sets::read_sets;
+use crate::lab::sets::{folder, read_selection};
 use vm_autoscale_backtest::bill::Bill;
 use vm_autoscale_backtest::trace::Demand;
 use vm_autoscale_model::{CpuMethod, GuestKind, MemoryMethod, PolicyKind, Resource};
@@ -33,8 +32,7 @@ const CONTAINER: Levers = Levers {
 
 /// The races of each set, by its name.
 fn sets(levers: Levers) -> Vec<(String, Vec<Race>)> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/traces");
-    let sets: Vec<_> = read_sets(&folder)
+    let sets: Vec<_> = read_selection(&folder().unwrap())
         .unwrap()
         .into_iter()
         .map(|set| {
@@ -45,12 +43,13 @@ fn sets(levers: Levers) -> Vec<(String, Vec<Race>)> {
             (set.name, races.collect::<Vec<_>>())
         })
         .collect();
-    assert_eq!(sets.len(), 6);
+    assert_eq!(sets.len(), 5);
     assert!(sets.iter().all(|(_, races)| !races.is_empty()));
     sets
 }
 
 #[test]
+#[ignore = "needs the public traces: see docs/research.md"]
 fn no_contestant_is_cheaper_than_the_clairvoyant() {
     let prices = PriceList::default();
     let (_, races) = sets(LEVERS).swap_remove(1);
@@ -131,6 +130,7 @@ fn days_and_weeks(levers: Levers) -> Vec<Race> {
 }
 
 #[test]
+#[ignore = "needs the public traces: see docs/research.md"]
 fn nine_of_ten_guests_are_hardly_short_of_cpu_with_few_changes() {
     let by_quota = Levers {
         cpu: CpuMethod::Cpulimit,
@@ -147,6 +147,7 @@ fn nine_of_ten_guests_are_hardly_short_of_cpu_with_few_changes() {
 }
 
 #[test]
+#[ignore = "needs the public traces: see docs/research.md"]
 fn no_shortage_of_memory_follows_from_a_shrink() {
     for levers in [LEVERS, CONTAINER] {
         let score = memory_score(levers, |_| true);
@@ -156,6 +157,7 @@ fn no_shortage_of_memory_follows_from_a_shrink() {
 
 /// docs/research.md has the goals for memory that the policy misses.
 #[test]
+#[ignore = "needs the public traces: see docs/research.md"]
 fn memory_costs_little_more_than_with_knowledge_of_the_future() {
     let all = memory_score(LEVERS, |_| true);
     assert!(all.cost <= 1.25, "{all:?}");

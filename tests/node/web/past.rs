@@ -1,13 +1,14 @@
-//! A week of history for a node: recorded loads, and the agent's own decisions for them.
+//! A week of history for a node: generated loads, and the agent's own decisions for them.
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use vm_autoscale_backtest::bill::SizeHistory;
 use vm_autoscale_backtest::replay::Replay;
-use vm_autoscale_backtest::trace::{Demand, Trace};
+use vm_autoscale_backtest::trace::Demand;
 use vm_autoscale_history::{FILE, Recorder, Sample};
 use vm_autoscale_host::clock;
+use vm_autoscale_loads::{DAY, Load, Shape};
 use vm_autoscale_model::{Cores, GuestKind, Mib, Moment, Resource, Settings, VmSettings};
 
 use crate::support::{Node, Vm};
@@ -15,12 +16,10 @@ use crate::support::{Node, Vm};
 const MINUTE: Duration = Duration::from_secs(60);
 const DAY_MS: i64 = 86_400_000;
 const DAYS: i64 = 7;
-/// The recordings are of machines with 32 GiB; the simulated node has 64 for all.
-const MEMORY_SHARE: f64 = 0.25;
 /// At most this many minutes are queued for the recorder's thread.
 const AT_ONCE: i64 = 50;
 
-/// A VM that has the same recorded day again and again.
+/// A VM that has the same generated day again and again.
 pub(super) struct Repeated {
     id: u32,
     name: &'static str,
@@ -32,16 +31,19 @@ pub(super) struct Repeated {
 const MOST: (u32, u64) = (8, 10_240);
 
 impl Repeated {
-    /// Has the agent decide the day of `trace`.
-    pub(super) fn new(id: u32, name: &'static str, trace: &str) -> Self {
-        let trace = Trace::parse(name, trace).unwrap();
-        let wanted = |demand: &Demand, share: f64| -> Vec<f64> {
-            demand.pieces().map(|piece| piece.value * share).collect()
+    /// Has the agent decide a day of this `shape`.
+    pub(super) fn new(id: u32, name: &'static str, shape: Shape) -> Self {
+        let load = Load {
+            shape,
+            seed: id.into(),
+            cores: 4.0,
+            memory_mib: 7168.0,
         };
-        let wanted = [
-            wanted(&trace.cpu, 1.0),
-            wanted(&trace.memory.unwrap(), MEMORY_SHARE),
-        ];
+        let day = load
+            .points()
+            .take(DAY)
+            .map(|point| (point.cores, point.memory_mib));
+        let wanted: [Vec<f64>; 2] = day.unzip().into();
         let mut own = VmSettings::default();
         own.cpu.max = Some(Cores::whole(MOST.0));
         own.memory.max = Some(Mib(MOST.1));

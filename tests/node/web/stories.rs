@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
+use vm_autoscale_loads::Shape;
 
 use super::browser::Browser;
 use super::past::{self, Repeated};
@@ -312,17 +313,17 @@ fn each_view_fits_each_screen_and_passes_the_accessibility_check() {
     }
 }
 
-/// Four VMs with a recorded week behind them. One has a hint, and one waits for a person.
+/// Four VMs with a generated week behind them. One has a hint, and one waits for a person.
 fn with_a_week() -> Site {
     let week = [
-        ("shop", include_str!("../../data/traces/day/server-1-6.csv")),
-        ("api", include_str!("../../data/traces/day/server-2-7.csv")),
-        ("wiki", include_str!("../../data/traces/day/server-1-7.csv")),
-        ("mail", include_str!("../../data/traces/day/server-2-3.csv")),
+        ("shop", Shape::Office),
+        ("api", Shape::Leak),
+        ("wiki", Shape::NightlyJob),
+        ("mail", Shape::Bursts),
     ];
     let vms: Vec<Repeated> = (101..)
         .zip(week)
-        .map(|(id, (name, trace))| Repeated::new(id, name, trace))
+        .map(|(id, (name, shape))| Repeated::new(id, name, shape))
         .collect();
     let node = Node::with(vms.iter().map(Repeated::vm));
     // The policy decides the size after the week. A minimum above this size gives a recommendation.

@@ -1,4 +1,4 @@
-//! One recorded day of six servers, sized in three ways: by the agent's decisions in virtual time, by a fixed size, and
+//! One generated day of six servers, sized in three ways: by the agent's decisions in virtual time, by a fixed size, and
 //! by the rule of the predecessor.
 //!
 //! The agent's code decides every second of the day with its built-in settings, through [`Replay`], which `backtest`
@@ -11,56 +11,33 @@ use vm_autoscale_backtest::bill::{Bill, Grid, SizeHistory};
 use vm_autoscale_backtest::predecessor;
 use vm_autoscale_backtest::replay::Replay;
 use vm_autoscale_backtest::trace::{Demand, Trace};
+use vm_autoscale_loads::{DAY, Load, Shape};
 use vm_autoscale_model::{Cores, GuestKind, Mib, Moment, Resource, Settings, VmSettings};
 
-/// The minutes of the day. The recordings have a line for each minute.
-pub(crate) const MINUTES: usize = 1440;
+/// The minutes of the day.
+pub(crate) const MINUTES: usize = DAY;
 const MINUTE: Duration = Duration::from_secs(60);
 /// The step between two fixed sizes, in cores and MiB: no customer orders a VM with 12,345 MiB.
 const FIXED_STEP: (f64, f64) = (1.0, 1024.0);
 
-/// The VMs with their number, name and recording.
-const VMS: [(u32, &str, &str); 6] = [
-    (
-        101,
-        "shop",
-        include_str!("../../data/traces/day/server-3-3.csv"),
-    ),
-    (
-        102,
-        "api",
-        include_str!("../../data/traces/day/server-2-1.csv"),
-    ),
-    (
-        103,
-        "web",
-        include_str!("../../data/traces/day/server-1-6.csv"),
-    ),
-    (
-        104,
-        "batch",
-        include_str!("../../data/traces/day/server-2-7.csv"),
-    ),
-    (
-        105,
-        "wiki",
-        include_str!("../../data/traces/day/server-1-7.csv"),
-    ),
-    (
-        106,
-        "mail",
-        include_str!("../../data/traces/day/server-2-3.csv"),
-    ),
+/// The VMs: number, name, shape of the load, and the most cores and GiB that the load can want.
+const VMS: [(u32, &str, Shape, f64, f64); 6] = [
+    (101, "shop", Shape::Office, 6.0, 12.0),
+    (102, "api", Shape::Office, 4.0, 8.0),
+    (103, "web", Shape::Office, 3.0, 6.0),
+    (104, "batch", Shape::NightlyJob, 6.0, 16.0),
+    (105, "wiki", Shape::Leak, 2.0, 6.0),
+    (106, "mail", Shape::Bursts, 3.0, 4.0),
 ];
 
-/// The recorded day of all VMs.
+/// The generated day of all VMs.
 #[derive(Debug)]
 pub(crate) struct Day {
     /// The VMs by number.
     pub(crate) vms: Vec<DayVm>,
 }
 
-/// The recorded day of one VM.
+/// The generated day of one VM.
 #[derive(Debug)]
 pub(crate) struct DayVm {
     /// The number.
@@ -100,8 +77,15 @@ impl Day {
     /// Runs the agent's decisions for the whole day.
     pub(crate) fn decide() -> Result<Self> {
         std::thread::scope(|scope| {
-            let days =
-                VMS.map(|(id, name, text)| scope.spawn(move || DayVm::decide(id, name, text)));
+            let days = VMS.map(|(id, name, shape, cores, gib)| {
+                let load = Load {
+                    shape,
+                    seed: id.into(),
+                    cores,
+                    memory_mib: gib * 1024.0,
+                };
+                scope.spawn(move || DayVm::decide(id, name, load))
+            });
             let vms = days.into_iter().map(|day| match day.join() {
                 Ok(day) => day,
                 Err(panic) => std::panic::resume_unwind(panic),
@@ -123,9 +107,9 @@ impl Day {
 }
 
 impl DayVm {
-    fn decide(id: u32, name: &'static str, text: &str) -> Result<Self> {
-        let trace = Trace::parse(name, text)?;
-        let memory = trace.memory.context("a recording without memory")?;
+    fn decide(id: u32, name: &'static str, load: Load) -> Result<Self> {
+        let trace = Trace::parse(name, &load.trace(MINUTES))?;
+        let memory = trace.memory.context("a load without memory")?;
         let mut own = VmSettings::default();
         let sized = |demand: &Demand, headroom: f64, step: f64| {
             (demand.peak() * (1.0 + headroom) / step).ceil() * step

@@ -1,4 +1,4 @@
-//! The recorded day as text: two charts, a line for each VM, and the bill at the end. The functions have no side
+//! The generated day as text: two charts, a line for each VM, and the bill at the end. The functions have no side
 //! effects.
 
 use std::time::Duration;
@@ -26,7 +26,7 @@ const HARDLY_SHORT: f64 = 0.001;
 
 /// The day until `minute`. It runs `speed` times as fast as in reality.
 pub(crate) fn picture(day: &Day, minute: usize, speed: f64) -> String {
-    let heading = format!("One day of six recorded servers, {speed:.0} times as fast");
+    let heading = format!("One day of six servers with generated loads, {speed:.0} times as fast");
     let mut text = format!(
         "{}{:>w$}\n {} wanted   {} given beyond that   · what fixed sizes would hold beyond that\n",
         styled(BOLD, &heading),

@@ -1,4 +1,4 @@
-//! `pve-sim demo` shows the benefit of the agent in a minute: a recorded day in virtual time, one rise in real time,
+//! `pve-sim demo` shows the benefit of the agent in a minute: a generated day in virtual time, one rise in real time,
 //! the bill, and the next steps. `pve-sim play` runs a simulated node until its shell ends.
 //!
 //! The agent runs from this binary, through a link named `vm-autoscale`. It has the same code as the binary of the
@@ -23,7 +23,7 @@ use day::{Day, MINUTES};
 use screen::Screen;
 use stage::Stage;
 
-/// The number of seconds in which the recorded day is shown.
+/// The number of seconds in which the generated day is shown.
 const DAY_S: f64 = 30.0;
 const SECONDS_OF_DAY: f64 = 86_400.0;
 /// The time between two pictures.
@@ -54,7 +54,7 @@ pub(crate) fn run(plain: bool) -> Result<()> {
 
 async fn show(mut screen: Screen) -> Result<()> {
     let day = Day::decide()?;
-    // The stage starts before the recorded day is shown, because the agent must have observed its VM for a while before
+    // The stage starts before the generated day is shown, because the agent must have observed its VM for a while before
     // the rise.
     let mut stage = Stage::build([rise::scenario()], []).await?;
     let speed = SECONDS_OF_DAY / DAY_S;

@@ -1,5 +1,7 @@
 //! A replay that skips ticks gives the same sizes at the same times as a replay of every tick.
 
+use vm_autoscale_loads::{DAY, Load, Shape};
+
 use super::*;
 
 /// Compares both replays. Returns the number of changes.
@@ -12,16 +14,16 @@ fn compare(replay: &Replay<'_>, demand: &Demand) -> usize {
 }
 
 #[test]
-fn with_half_a_day_of_real_services() {
-    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
-    let folder = folder.join("../../tests/data/traces/services-60s");
+fn with_half_a_day_of_generated_loads() {
     let settings = Settings::default();
-    for name in [
-        "ts-station-service-7f4f5f6f77-5qb6j-40.csv",
-        "ts-payment-service-7fc6f5476f-cr76x-32.csv",
-    ] {
-        let text = std::fs::read_to_string(folder.join(name)).unwrap();
-        let trace = Trace::parse("service", &text).unwrap();
+    for shape in [Shape::Office, Shape::Bursts] {
+        let load = Load {
+            shape,
+            seed: 1,
+            cores: 8.0,
+            memory_mib: 8192.0,
+        };
+        let trace = Trace::parse("service", &load.trace(DAY / 2)).unwrap();
         let mut own = own(PolicyKind::Adaptive, CpuMethod::Vcpus, MemoryMethod::Dimm);
         (own.cpu.max, own.memory.max) = (Some(trace.max_cores), trace.max_memory);
         for (resource, demand) in [
