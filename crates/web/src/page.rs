@@ -17,6 +17,13 @@ const HTML: &str = "text/html; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 const STYLE: &str = "text/css; charset=utf-8";
 
+/// A file of a library that `build.rs` has fetched.
+macro_rules! library {
+    ($file:literal) => {
+        include_bytes!(concat!(env!("OUT_DIR"), "/node_modules/", $file))
+    };
+}
+
 /// The path, the type and the text of each file.
 const FILES: &[(&str, &str, &[u8])] = &[
     ("/", HTML, include_bytes!("page/index.html")),
@@ -37,9 +44,17 @@ const FILES: &[(&str, &str, &[u8])] = &[
     ("/ledger.js", SCRIPT, include_bytes!("page/ledger.js")),
     ("/pages.js", SCRIPT, include_bytes!("page/pages.js")),
     ("/settings.js", SCRIPT, include_bytes!("page/settings.js")),
-    ("/preact.js", SCRIPT, include_bytes!("page/preact.js")),
-    ("/uplot.js", SCRIPT, include_bytes!("page/uplot.js")),
-    ("/uplot.css", STYLE, include_bytes!("page/uplot.css")),
+    (
+        "/preact.js",
+        SCRIPT,
+        library!("htm/preact/standalone.module.js"),
+    ),
+    (
+        "/uplot.js",
+        SCRIPT,
+        library!("uplot/dist/uPlot.iife.min.js"),
+    ),
+    ("/uplot.css", STYLE, library!("uplot/dist/uPlot.min.css")),
 ];
 
 /// The files, prepared for sending.
