@@ -14,18 +14,20 @@ use tracing_subscriber::prelude::*;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 
-use journal::{Journal, Journald};
+use journal::{Entry, Journal, Journald};
 use queue::{Lines, Stderr};
 
 /// The log. Dropping it writes the last lines.
 #[must_use]
-pub struct Log(Option<Lines>);
+pub struct Log {
+    journal: Option<Lines<Entry>>,
+    stderr: Option<Lines<Vec<u8>>>,
+}
 
 impl Drop for Log {
     fn drop(&mut self) {
-        if let Some(lines) = &self.0 {
-            lines.finish();
-        }
+        self.journal.iter().for_each(Lines::finish);
+        self.stderr.iter().for_each(Lines::finish);
     }
 }
 
@@ -34,17 +36,20 @@ pub fn start(level: Level) -> Log {
     let filter = Targets::new()
         .with_default(Level::WARN)
         .with_target("vm_autoscale", level);
-    let journald = stderr_is_the_journal().then(Journald::connect).flatten();
-    let (lines, is_journal) = match journald {
-        Some(journald) => (Lines::for_sink(journald), true),
-        None => (Lines::for_sink(Stderr), false),
-    };
     // Without a thread there is no log. The agent needs threads too, and reports that error itself.
-    let Ok(lines) = lines else { return Log(None) };
-    let journal = is_journal.then(|| Journal(lines.clone()));
-    let by_hand = (!is_journal).then(|| {
+    let log = match stderr_is_the_journal().then(Journald::find).flatten() {
+        Some(journald) => Log {
+            journal: Lines::for_sink(journald).ok(),
+            stderr: None,
+        },
+        None => Log {
+            journal: None,
+            stderr: Lines::for_sink(Stderr).ok(),
+        },
+    };
+    let by_hand = log.stderr.clone().map(|lines| {
         tracing_subscriber::fmt::layer()
-            .with_writer(lines.clone())
+            .with_writer(lines)
             .with_ansi(io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none())
             .with_target(false)
             .with_timer(UtcClock)
@@ -59,23 +64,26 @@ pub fn start(level: Level) -> Log {
     // A second call happens only in tests, which run several commands in one process.
     let _ = tracing_subscriber::registry()
         .with(filter)
-        .with(journal)
+        .with(log.journal.clone().map(Journal))
         .with(by_hand)
         .try_init();
-    Log(Some(lines))
+    log
 }
 
 /// Logs the work of a command without a daemon to the journal of the node.
 pub fn to_journal(layout: &Layout) -> Log {
     // Another root directory has no journal.
-    let journald = layout.is_system().then(Journald::connect).flatten();
+    let journald = layout.is_system().then(Journald::find).flatten();
     let lines = journald.and_then(|journald| Lines::for_sink(journald).ok());
     let filter = Targets::new().with_target("vm_autoscale", Level::INFO);
     let _ = tracing_subscriber::registry()
         .with(filter)
         .with(lines.clone().map(Journal))
         .try_init();
-    Log(lines)
+    Log {
+        journal: lines,
+        stderr: None,
+    }
 }
 
 /// Whether standard error goes to the journal: `JOURNAL_STREAM` has the device and the inode of the journal.

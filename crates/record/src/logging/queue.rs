@@ -15,31 +15,42 @@ const LAST_WITHIN: Duration = Duration::from_secs(1);
 
 /// The target of the lines.
 pub(super) trait Sink: Send + 'static {
+    /// A line in the form that the target takes.
+    type Line: Send + 'static;
+
     /// Writes a line. Errors are ignored.
-    fn write(&mut self, line: &[u8]);
+    fn write(&mut self, line: Self::Line);
     /// A line about the log itself.
-    fn own_line(&self, text: &str) -> Vec<u8>;
+    fn own_line(text: String) -> Self::Line;
 }
 
-enum Message {
-    Line(Vec<u8>),
+enum Message<L> {
+    Line(L),
     /// A reply is sent when all lines before it are written.
     Mark(SyncSender<()>),
 }
 
 /// The sender of the queue.
-#[derive(Clone)]
-pub(super) struct Lines {
-    queue: SyncSender<Message>,
+pub(super) struct Lines<L> {
+    queue: SyncSender<Message<L>>,
     dropped: Arc<AtomicUsize>,
 }
 
-impl Lines {
+impl<L> Clone for Lines<L> {
+    fn clone(&self) -> Self {
+        Self {
+            queue: self.queue.clone(),
+            dropped: Arc::clone(&self.dropped),
+        }
+    }
+}
+
+impl<L: Send + 'static> Lines<L> {
     /// A queue for `sink`, with a thread that writes.
     ///
     /// # Errors
     /// The thread cannot be started.
-    pub(super) fn for_sink(sink: impl Sink) -> io::Result<Self> {
+    pub(super) fn for_sink(sink: impl Sink<Line = L>) -> io::Result<Self> {
         let (queue, lines) = sync_channel(WAITING);
         let dropped = Arc::new(AtomicUsize::new(0));
         let counted = Arc::clone(&dropped);
@@ -49,7 +60,7 @@ impl Lines {
     }
 
     /// Adds a line. Never waits.
-    pub(super) fn add(&self, line: Vec<u8>) {
+    pub(super) fn add(&self, line: L) {
         if self.queue.try_send(Message::Line(line)).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
@@ -70,17 +81,17 @@ impl Lines {
     }
 }
 
-fn write_all(lines: &Receiver<Message>, dropped: &AtomicUsize, mut sink: impl Sink) {
+fn write_all<S: Sink>(lines: &Receiver<Message<S::Line>>, dropped: &AtomicUsize, mut sink: S) {
     for message in lines {
         match message {
-            Message::Line(line) => sink.write(&line),
+            Message::Line(line) => sink.write(line),
             // The receiver may have given up.
             Message::Mark(mark) => drop(mark.send(())),
         }
         let lost = dropped.swap(0, Ordering::Relaxed);
         if lost > 0 {
             let text = format!("{lost} log lines were dropped because the log was blocked");
-            sink.write(&sink.own_line(&text));
+            sink.write(S::own_line(text));
         }
     }
 }
@@ -89,16 +100,18 @@ fn write_all(lines: &Receiver<Message>, dropped: &AtomicUsize, mut sink: impl Si
 pub(super) struct Stderr;
 
 impl Sink for Stderr {
-    fn write(&mut self, line: &[u8]) {
-        let _ = io::stderr().write_all(line);
+    type Line = Vec<u8>;
+
+    fn write(&mut self, line: Vec<u8>) {
+        let _ = io::stderr().write_all(&line);
     }
 
-    fn own_line(&self, text: &str) -> Vec<u8> {
+    fn own_line(text: String) -> Vec<u8> {
         format!("{text}\n").into_bytes()
     }
 }
 
-impl<'a> MakeWriter<'a> for Lines {
+impl<'a> MakeWriter<'a> for Lines<Vec<u8>> {
     type Writer = OneLine<'a>;
 
     fn make_writer(&'a self) -> OneLine<'a> {
@@ -107,7 +120,7 @@ impl<'a> MakeWriter<'a> for Lines {
 }
 
 /// Adds each formatted line to the queue.
-pub(super) struct OneLine<'a>(&'a Lines);
+pub(super) struct OneLine<'a>(&'a Lines<Vec<u8>>);
 
 impl Write for OneLine<'_> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
@@ -133,14 +146,15 @@ mod tests {
     }
 
     impl Sink for Slow {
-        fn write(&mut self, line: &[u8]) {
+        type Line = String;
+
+        fn write(&mut self, line: String) {
             self.gate.recv().ok();
-            let line = String::from_utf8_lossy(line).into_owned();
             self.written.lock().unwrap().push(line);
         }
 
-        fn own_line(&self, text: &str) -> Vec<u8> {
-            text.as_bytes().to_vec()
+        fn own_line(text: String) -> String {
+            text
         }
     }
 
@@ -154,7 +168,7 @@ mod tests {
         };
         let lines = Lines::for_sink(sink).unwrap();
         for line in 0..WAITING + 100 {
-            lines.add(line.to_string().into_bytes());
+            lines.add(line.to_string());
         }
         // The log is no longer blocked.
         drop(open);
