@@ -1,4 +1,4 @@
-# Runs .ci/run, as on a developer's machine. The script installs its tools and runs every check.
+# Runs .ci/run, as on a developer's machine. The script installs its tools and runs the checks that a change must pass.
 name: CI
 on:
   push:

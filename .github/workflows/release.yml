@@ -22,7 +22,7 @@ jobs:
         run: .ci/version "$GITHUB_REF_NAME"
       - name: all checks, which also build the package
         # The container's disk is an overlay, which cannot be the upper layer of the tests' roots.
-        run: TMPDIR=$RUNNER_TEMP ROOTS=$PWD/target/debian-roots .ci/run
+        run: TMPDIR=$RUNNER_TEMP ROOTS=$PWD/target/debian-roots .ci/run full
       - uses: actions/upload-artifact@v4
         with:
           name: deb

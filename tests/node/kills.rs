@@ -225,7 +225,7 @@ fn killed_at_any_instant_the_agent_loses_no_baseline() {
 }
 
 #[test]
-#[ignore = "needs the machine for itself: .ci/run runs it"]
+#[ignore = "needs the machine for itself: .ci/run full runs it"]
 fn killed_at_three_hundred_instants_the_agent_loses_no_baseline() {
     killed_at_any_instant(10, 30);
 }

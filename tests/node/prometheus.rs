@@ -59,7 +59,7 @@ fn short_of_cpu(config: &str) -> Node {
 }
 
 #[test]
-#[ignore = "needs Debian's prometheus and nginx-light: .ci/run"]
+#[ignore = "needs Debian's prometheus and nginx-light: .ci/run full"]
 fn prometheus_scrapes_with_a_token_alerts_and_answers_every_query_of_the_dashboard() {
     let node = short_of_cpu("");
     let daemon = node.daemon();
@@ -170,7 +170,7 @@ fn prometheus_scrapes_with_a_token_alerts_and_answers_every_query_of_the_dashboa
 }
 
 #[test]
-#[ignore = "needs Debian's victoria-metrics: .ci/run"]
+#[ignore = "needs Debian's victoria-metrics: .ci/run full"]
 fn victoria_metrics_accepts_the_data_for_the_datacenters_metric_servers() {
     let node = short_of_cpu("metrics: {pve_servers: true, textfile: true}\n");
     let port = reserve_port();

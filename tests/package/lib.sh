@@ -153,6 +153,7 @@ run_stories() {
   local passed=0 failed=0 skipped=0 story code
   trap 'close_root; rm -rf "$work"' EXIT
   for story in $(sed -n 's/^\(it_[a-z0-9_]*\)() {$/\1/p' "$0"); do
+    [ "${STORY:-$story}" = "$story" ] || continue
     fresh_root
     # The story must not run in a condition, where bash would continue after a failed command.
     set +e

@@ -20,7 +20,7 @@ groups:
 "#;
 
 #[test]
-#[ignore = "needs Debian's prometheus and prometheus-alertmanager: .ci/run"]
+#[ignore = "needs Debian's prometheus and prometheus-alertmanager: .ci/run full"]
 fn an_alert_of_a_real_alertmanager_makes_the_vm_grow_and_its_end_withdraws_that() {
     let site = Site::with(QUICK, &[]);
     site.node
