@@ -188,7 +188,11 @@ impl ClusterWorker {
             report,
         };
 
-        let limit = self.last_round().map_or(FIRST_LIMIT, |_| ROUND_LIMIT);
+        // The wait is short only if the last findings are still valid after it, also on a busy node.
+        let outlasts_wait =
+            |last: &&LastRound| last.at.elapsed() + ROUND_LIMIT * 10 < FINDINGS_VALID;
+        let last = self.last.as_ref().filter(outlasts_wait);
+        let limit = last.map_or(FIRST_LIMIT, |_| ROUND_LIMIT);
         let found = self.worker.read(limit, |w| w.round(round, new_holds)).await;
         self.take_result(found)
     }

@@ -24,6 +24,8 @@ const FIRST_LIMIT: Duration = Duration::from_secs(1);
 /// The time for which an answer of /etc/pve is valid while it does not answer again. Before each change, the agent
 /// reads the conditions again.
 const ANSWER_VALID: Duration = Duration::from_secs(3);
+/// The time that a tick can take after it has read /etc/pve.
+const REST_OF_TICK: Duration = Duration::from_millis(750);
 /// The interval for `pvesh`, which costs a second of CPU time. It is called only for missing readings.
 const FALLBACK_EVERY: Duration = Duration::from_secs(30);
 
@@ -183,8 +185,8 @@ impl Observer {
         needed: OptionalFiles,
     ) -> (Reading<bool>, Reading<Vec<OtherNode>>) {
         let read = move |files: &mut Files| files.read_listing(needed);
-        // The wait is short if an earlier answer can take the place of this one.
-        let last = self.valid_answer();
+        // The wait is short if an earlier answer can take the place of this one until the tick has ended.
+        let last = self.answer_valid_for(REST_OF_TICK);
         let limit = last.as_ref().map_or(FIRST_LIMIT, |_| FILES_LIMIT);
         let Some(listing) = self.files.read(limit, read).await else {
             if let Some(last) = last {
@@ -216,8 +218,13 @@ impl Observer {
 
     /// The last answer of /etc/pve, while it is valid.
     pub(super) fn valid_answer(&self) -> Option<(Reading<bool>, Reading<Vec<OtherNode>>)> {
+        self.answer_valid_for(Duration::ZERO)
+    }
+
+    /// The last answer of /etc/pve, if it is still valid after `span`.
+    fn answer_valid_for(&self, span: Duration) -> Option<(Reading<bool>, Reading<Vec<OtherNode>>)> {
         let last = self.answer.as_ref();
-        let (_, quorate, others) = last.filter(|(at, ..)| at.elapsed() < ANSWER_VALID)?;
+        let (_, quorate, others) = last.filter(|(at, ..)| at.elapsed() + span < ANSWER_VALID)?;
         Some((quorate.clone(), others.clone()))
     }
 
@@ -305,5 +312,16 @@ mod tests {
         fs::write(layout.members(), &members).unwrap();
         assert_eq!(meanwhile.get(), Some(true), "{meanwhile:?}");
         assert!(is_waiting);
+
+        // An answer that expires during the tick would make /etc/pve count as silent after only the short wait.
+        observer
+            .files
+            .finish(Duration::from_secs(60))
+            .await
+            .unwrap();
+        observer.answer.as_mut().unwrap().0 = Instant::now() - (ANSWER_VALID - REST_OF_TICK);
+        let (after_long_wait, _) = observer.read_files(OptionalFiles::default()).await;
+        fs::write(layout.members(), &members).unwrap();
+        assert_eq!(after_long_wait.get(), None);
     }
 }
