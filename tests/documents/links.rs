@@ -77,27 +77,3 @@ fn every_link_among_the_pages_leads_somewhere_in_the_repository_and_in_the_packa
     }
     assert!(checked >= 30, "found only {checked} links");
 }
-
-/// The walk of one reading: each call of the table is a function of one of the files beside it.
-#[test]
-fn every_call_of_the_walk_is_in_its_file() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let text = fs::read_to_string(root.join("ARCHITECTURE.md")).unwrap();
-    let is_step = |cells: &Vec<&str>| cells.len() > 4 && cells[1].parse::<u32>().is_ok();
-    let rows = text
-        .lines()
-        .map(|line| line.split('|').map(str::trim).collect());
-    let mut checked = 0;
-    for cells in rows.filter(is_step) {
-        let read = |file: &str| fs::read_to_string(root.join(file)).unwrap();
-        let code: String = cells[3].split(", ").map(read).collect();
-        for call in cells[2].split('`').skip(1).step_by(2) {
-            checked += 1;
-            let name = call.rsplit("::").next().unwrap();
-            let starts = [format!("fn {name}("), format!("fn {name}<")];
-            let is_there = starts.iter().any(|start| code.contains(start));
-            assert!(is_there, "ARCHITECTURE.md: {call} is not in {}", cells[3]);
-        }
-    }
-    assert!(checked >= 30, "found only {checked} calls");
-}

@@ -209,7 +209,7 @@ fn the_socket_replaces_a_stale_one_goes_with_the_agent_and_no_second_agent_takes
     fs::create_dir_all(socket.parent().unwrap()).unwrap();
     // A killed agent leaves a socket without a listener.
     drop(UnixListener::bind(&socket).unwrap());
-    let alone = node.agent(["pause"]);
+    let alone = node.agent(["manage", "101"]);
     assert_eq!(alone.code, Some(1), "{alone:?}");
     assert!(alone.stderr.contains("does not run"), "{alone:?}");
     let daemon = node.daemon();

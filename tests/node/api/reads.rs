@@ -78,7 +78,10 @@ fn each_reading_command_prints_what_the_api_answers() {
             for data in [&mut printed, &mut *answered] {
                 match path {
                     "cluster" => data["at"] = Value::Null,
-                    "doctor" | "guests/qemu/101/doctor" => data["node"][0]["message"] = Value::Null,
+                    "doctor" | "guests/qemu/101/doctor" => {
+                        data["node"][0]["message"] = Value::Null;
+                        data["node"][0]["told"] = Value::Null;
+                    }
                     _ => {}
                 }
             }

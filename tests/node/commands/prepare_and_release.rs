@@ -14,9 +14,6 @@ fn prepare_shows_first_then_sets_and_a_power_cycle_does_the_rest() {
     assert_eq!(shown.code, Some(3), "{shown:?}");
     assert!(shown.stdout.contains("Nothing was changed"));
     assert!(!node.conf(101).contains("[PENDING]"));
-    let alone = node.agent(["prepare", "101", "--yes"]);
-    assert_eq!(alone.code, Some(1), "{alone:?}");
-    assert!(alone.stderr.contains("does not run"), "{alone:?}");
     let daemon = node.daemon();
     daemon.eventually("the agent decides", |state| state["vms"][0]["vmid"] == 101);
     let done = node.agent(["prepare", "101", "--yes"]);

@@ -43,6 +43,8 @@ fn recorded() -> Vec<String> {
             }
         }
     }
+    // Only containers have a root file system in their configuration.
+    all.retain(|text| !text.contains("rootfs: "));
     all.into_iter().collect()
 }
 
