@@ -116,7 +116,10 @@ pub(crate) fn pause(span: Duration) {
 
 /// Waits for the next month if it begins within five minutes. The command `ledger` shows only the present month.
 pub(crate) fn avoid_end_of_month() {
-    let zone = jiff::tz::TimeZone::system();
+    // The zone of the agent, which does not get the variable TZ of the tests.
+    let zone = std::fs::read("/etc/localtime").map_or(jiff::tz::TimeZone::UTC, |zone| {
+        jiff::tz::TimeZone::tzif("local", &zone).unwrap()
+    });
     let month_in = |span| {
         let millis = (vm_autoscale_host::clock::now() + span).as_millis();
         zone.to_datetime(jiff::Timestamp::from_millisecond(millis).unwrap())

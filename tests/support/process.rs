@@ -80,7 +80,8 @@ fn wait(child: &mut Child) -> Option<ExitStatus> {
 /// capability to override file permissions, because a read-only /etc/pve also refuses root on a real node.
 pub(crate) fn bound(program: &Path) -> Process {
     let mut process = Process::new("setpriv");
-    process.arg("--pdeathsig=KILL");
+    // Cargo sets TZ, but the agent does not pass its environment on to the commands that it starts.
+    process.arg("--pdeathsig=KILL").env_remove("TZ");
     if Uid::effective().is_root() {
         process.arg("--bounding-set=-dac_override,-dac_read_search");
     }
