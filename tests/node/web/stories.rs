@@ -171,8 +171,12 @@ fn a_user_limits_his_vm_where_the_administrator_allows_it() {
     agent.eventually("the limit is valid", |state| {
         state["vms"][0]["cpu"]["max"] == 6.0
     });
-    let words = ["limits", "101", "--cpu", "..5", "--for", "2h"];
-    site.node.agent(words).succeeded();
+    // The form has no field for an end, and keeps the one that the user has set through the API.
+    let answer = browser.wait_for(
+        "import('/live.js').then(({ask}) =>
+           ask('guests/qemu/101/limits', 'PUT', {cpu: {max: 5}, until: new Date(Date.now() + 7200e3)}))",
+    );
+    assert!(answer.is_object(), "{answer}");
     browser.says("At most 5 cores until");
     write("4");
     browser.click("Limit CPU");
@@ -181,6 +185,12 @@ fn a_user_limits_his_vm_where_the_administrator_allows_it() {
     agent.eventually("the limit is removed", |state| {
         state["vms"][0]["cpu"]["max"] == 8.0
     });
+    site.node
+        .agent(["limits", "101", "--cpu", "..3"])
+        .succeeded();
+    browser.says("At most 3 cores");
+    browser.click("Remove");
+    browser.says("root@pam has set the limits of the CPU");
     browser.go(&format!("{}#/vm/102", site.url()));
     browser.says("Recent events");
     assert!(!browser.text().contains("Own limits"), "alice only sees it");
@@ -383,7 +393,7 @@ fn a_week_of_changes_is_drawn_with_their_reasons() {
     let span_of_chart = "return document.querySelector('.u-over') && document.querySelector('.spans [aria-pressed=true]').innerText";
     eventually("the day is drawn", || browser.run(span_of_chart) == "Day");
     let text = browser.hover_over_a_change();
-    assert!(text.contains(" → ") && text.contains("cores"), "{text}");
+    assert!(text.contains(" → ") && text.contains("vCPUs"), "{text}");
     shoot(&browser, "vm");
 
     browser.go(&format!("{}#/config", site.url()));
