@@ -172,7 +172,11 @@ fn memory_args(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
         .args
         .as_deref()
         .filter(|_| plugs(config, Hotplug::Memory))?;
-    let option = options(args, &["m", "cpu", "machine", "M", "numa", "readconfig"]);
+    // Memory hotplug needs NUMA, whose nodes list the CPUs of the configuration, not those of `-smp`.
+    let option = options(
+        args,
+        &["m", "cpu", "smp", "machine", "M", "numa", "readconfig"],
+    );
     let option = option.or(args.contains("memory-backend").then_some("object"));
     option
         .map(|option| format!("args sets -{option}, which may be incompatible with memory hotplug"))
@@ -357,6 +361,10 @@ mod tests {
             ("cores: 2\nvcpus: 3\n", "more than sockets"),
             ("hotplug: cpu\nargs: -cpu host,kvm=off\n", "-cpu"),
             ("hotplug: cpu\nargs: --smp=4\n", "-smp"),
+            (
+                "hotplug: memory\nnuma: 1\nmemory: 2048\nargs: -smp 4\n",
+                "-smp",
+            ),
             ("hotplug: memory\nmemory: 2048\n", "numa: 1"),
             ("hotplug: memory\nnuma: 1\nmemory: 2100\n", "next size"),
             ("hotplug: memory\nnuma: 1\nmemory: 512\n", "next size"),
