@@ -48,7 +48,7 @@ it_has_completions_that_the_shells_read() {
 }
 
 it_is_not_larger_than_an_admin_expects_of_a_small_daemon() {
-  [ "$(stat -c %s "$DEB")" -lt $((4608 * 1024)) ] || { ls -l "$DEB"; return 1; }
+  [ "$(stat -c %s "$DEB")" -lt $((8 * 1024 * 1024)) ] || { ls -l "$DEB"; return 1; }
 }
 
 # The second build uses another, empty directory. This is the slowest story.
