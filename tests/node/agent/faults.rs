@@ -197,7 +197,11 @@ fn a_growth_whose_qm_was_killed_is_tried_again_without_a_back_off() {
     node.write_config(&QUICK.replace("check_interval: 1s", "check_interval: 1h"));
     node.faults("- {command: qm, args: set --vcpus, at: pending_written, times: 1, do: kill}\n");
     let daemon = node.daemon();
+    // Each `manage` causes a tick. The first ticks can come before the CPU samples show the need.
+    eventually("qm was killed", || {
+        let _ = node.agent(["manage", "101"]);
+        !node.fired().is_empty()
+    });
     eventually("VM 101 grows", || node.vm(101).vcpus > 1);
-    assert!(!node.fired().is_empty());
     assert!(log_of(&node, daemon).contains("pending"));
 }
