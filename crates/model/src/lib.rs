@@ -93,7 +93,7 @@ pub use select::{Candidate, Membership, Select, TrustTags, VmPattern};
 pub use settings::{
     Budgets, Caps, Cooldown, CpuMethod, CpuSettings, Damping, FailoverFit, HostLimits,
     MOST_CHANGES, MemoryMethod, MemorySettings, MetricsSettings, Mode, PolicyKind, Rate,
-    ResourceSettings, Selection, Settings, VmEntry, VmSettings,
+    ResourceSettings, Selection, Settings, Shrink, VmEntry, VmSettings,
 };
 pub use size::Size;
 pub use snapshot::{

@@ -2,8 +2,10 @@
 
 mod damping;
 mod defaults;
+mod shrink;
 
 pub use damping::{Damping, Rate};
+pub use shrink::Shrink;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -95,6 +97,9 @@ pub struct VmSettings {
     pub cpu: CpuSettings,
     /// Memory.
     pub memory: MemorySettings,
+    /// When a resource whose own setting is `auto` goes below the owner's size.
+    #[serde(skip_serializing_if = "Shrink::is_auto")]
+    pub shrink: Shrink,
     /// The time before the first shrink.
     pub watch_first: Duration,
     /// The time for which the agent keeps a value that an admin set by hand.
@@ -190,6 +195,9 @@ pub struct ResourceSettings {
     pub patience: Duration,
     /// Whether the policy `adaptive` grows the VM before daily peaks.
     pub predict: bool,
+    /// When the resource goes below the owner's size.
+    #[serde(skip_serializing_if = "Shrink::is_auto")]
+    pub shrink: Shrink,
     /// The damping of the policy `threshold`.
     pub damping: Damping,
 }
@@ -203,6 +211,7 @@ impl ResourceSettings {
             headroom,
             patience: Duration::from_secs(3600),
             predict: false,
+            shrink: Shrink::Auto,
             damping: Damping::BUILT_IN,
         }
     }

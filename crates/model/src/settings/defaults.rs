@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{
     Budgets, Caps, Cooldown, CpuMethod, CpuSettings, FailoverFit, HistoryLimits, HostLimits,
     MemoryMethod, MemorySettings, MetricsSettings, Mode, PolicyKind, ResourceSettings, Settings,
-    VmSettings,
+    Shrink, VmSettings,
 };
 use crate::select::{Select, TrustTags};
 use crate::{Allow, Argv, LedgerSettings, Mib, Percent, Ratio, Zone};
@@ -73,6 +73,7 @@ impl Default for VmSettings {
                     )
                 },
             },
+            shrink: Shrink::Auto,
             watch_first: Duration::from_secs(3600),
             hand_hold: Duration::from_secs(3600),
             cooldown: Cooldown {

@@ -1,0 +1,60 @@
+//! When a guest goes below its owner's size.
+
+use serde::Serialize;
+
+use super::{Budgets, PolicyKind, VmSettings};
+use crate::{LedgerSettings, Prices, Resource, Window};
+
+/// When a guest goes below its owner's size.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[derive(strum::IntoStaticStr, strum::VariantArray)]
+#[strum(serialize_all = "snake_case")]
+pub enum Shrink {
+    /// The other settings decide: see [`VmSettings::shrinks_always`].
+    Auto,
+    /// Whenever the guest needs less.
+    Always,
+    /// Only while the node needs the room.
+    WhenNeeded,
+}
+
+impl Shrink {
+    /// The default is not serialised, so that the digest of the settings equals that of a node whose release lacks the key.
+    pub(super) fn is_auto(&self) -> bool {
+        *self == Self::Auto
+    }
+}
+
+impl VmSettings {
+    /// Whether `resource` goes below the owner's size also on a node with room. With `auto`, it does for a guest that is
+    /// billed, or has a budget, a minimum or another policy than `adaptive`, also in a window of its schedule.
+    ///
+    /// The settings must be the admin's, without the limits of users.
+    pub fn shrinks_always(&self, resource: Resource, ledger: &LedgerSettings) -> bool {
+        let of_resource = match resource {
+            Resource::Cpu => self.cpu.rule.shrink,
+            Resource::Memory => self.memory.rule.shrink,
+        };
+        match (of_resource, self.shrink) {
+            (Shrink::Auto, Shrink::Auto) => self.is_billed(ledger) || self.is_sized_by_admin(),
+            (Shrink::Auto, chosen) | (chosen, _) => chosen == Shrink::Always,
+        }
+    }
+
+    fn is_billed(&self, ledger: &LedgerSettings) -> bool {
+        let mut prices = ledger.plan_prices(&self.profile).into_iter().flatten();
+        self.budget != Budgets::default() || prices.any(|(_, prices)| *prices != Prices::default())
+    }
+
+    fn is_sized_by_admin(&self) -> bool {
+        let is_other = |policy| policy != PolicyKind::Adaptive;
+        let in_window = |Window { sets, .. }: &Window| {
+            sets.cpu_min.is_some() || sets.memory_min.is_some() || sets.policy.is_some_and(is_other)
+        };
+        self.cpu.min.is_some()
+            || self.memory.min.is_some()
+            || is_other(self.policy)
+            || self.schedule.iter().any(in_window)
+    }
+}
