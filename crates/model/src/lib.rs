@@ -43,6 +43,7 @@ pub mod seconds;
 mod select;
 mod settings;
 mod size;
+mod sizing;
 mod snapshot;
 mod topic;
 mod user_settings;
@@ -96,6 +97,7 @@ pub use settings::{
     ResourceSettings, Selection, Settings, Shrink, VmEntry, VmSettings,
 };
 pub use size::Size;
+pub use sizing::sufficient_size;
 pub use snapshot::{
     Balloon, ClusterView, ContainerView, CpuSample, CpuUsage, CpuView, Hold, HostView, MemoryNeed,
     MemoryView, OtherNode, Pause, Power, RunningChange, Snapshot, Unselected, VmView,

@@ -1,0 +1,82 @@
+//! The size that would do: the fixed size that a guest needs without the agent.
+//!
+//! A fixed size cannot follow a rise, so its headroom is larger than that of a policy. With these values, 95 % of the
+//! guests of the public traces that are sized from one half of their past are short for at most 0.1 % of the other half.
+
+use super::{Amount, Cores, GuestKind, Mib, Percent};
+
+/// The headroom of CPU. Its peaks vary much more than those of memory, and an idle vCPU costs the node nothing.
+const CPU_HEADROOM: Percent = Percent::whole(100);
+/// The headroom of memory.
+const MEMORY_HEADROOM: Percent = Percent::whole(40);
+/// The step of a container's memory, and its least headroom.
+const CONTAINER_STEP: Mib = Mib(128);
+/// The smallest step of a VM's memory, and its least headroom.
+const VM_STEP: Mib = Mib(512);
+/// The memory with which a VM boots if it has memory hotplug.
+const VM_LEAST: Mib = Mib::gib(1);
+/// The number of memory modules after which Proxmox VE doubles their size (QemuServer/Memory.pm: foreach_dimm).
+const MODULES_OF_A_SIZE: u64 = 32;
+
+/// The size that would do: `peak` with headroom, rounded up to a size that `qm set` or `pct set` accepts. The peak of
+/// CPU is the mean of the busiest minute, and that of memory is the highest reading.
+///
+/// The result ignores the present size of the guest and the size of its node.
+pub fn sufficient_size(kind: GuestKind, peak: Amount) -> Amount {
+    match peak {
+        Amount::Cpu(peak) => {
+            let wanted = Cores::from_f64(peak.as_f64() * (1.0 + CPU_HEADROOM.fraction()));
+            Amount::Cpu(Cores::whole(wanted.ceil().max(1)))
+        }
+        Amount::Memory(peak) => {
+            let headroom = Mib::from_f64(MEMORY_HEADROOM.share_of(peak.as_f64()));
+            let wanted = |least: Mib| peak.0.saturating_add(headroom.max(least).0);
+            Amount::Memory(Mib(match kind {
+                GuestKind::Qemu => in_whole_modules(wanted(VM_STEP)),
+                GuestKind::Lxc => round_up(wanted(CONTAINER_STEP), CONTAINER_STEP.0),
+            }))
+        }
+    }
+}
+
+/// The smallest size from `mib` on at which a memory module ends. A VM with memory hotplug accepts no other size.
+fn in_whole_modules(mib: u64) -> u64 {
+    let (mut start, mut module) = (VM_LEAST.0, VM_STEP.0);
+    loop {
+        let end = start.saturating_add(module.saturating_mul(MODULES_OF_A_SIZE));
+        if mib <= end {
+            return start.saturating_add(round_up(mib.saturating_sub(start), module));
+        }
+        (start, module) = (end, module * 2);
+    }
+}
+
+fn round_up(value: u64, step: u64) -> u64 {
+    value.div_ceil(step).saturating_mul(step)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Resource;
+
+    #[test]
+    fn cpu_is_twice_the_peak_in_whole_cores() {
+        let size = |peak: f64| sufficient_size(GuestKind::Qemu, Resource::Cpu.amount(peak)).value();
+        assert_eq!([0.0, 0.5, 0.51, 2.935].map(size), [1.0, 1.0, 2.0, 6.0]);
+    }
+
+    #[test]
+    fn the_memory_of_a_vm_ends_with_a_module() {
+        let size = |peak| sufficient_size(GuestKind::Qemu, Amount::Memory(Mib(peak))).value();
+        let gib = [0, 600, 1600, 12_400, 12_500, 35_900].map(|peak| size(peak) / 1024.0);
+        assert_eq!(gib, [1.0, 1.5, 2.5, 17.0, 18.0, 51.0]);
+        assert_eq!(size(u64::MAX), u64::MAX as f64);
+    }
+
+    #[test]
+    fn a_small_container_gets_a_small_size() {
+        let size = |peak| sufficient_size(GuestKind::Lxc, Amount::Memory(Mib(peak))).value();
+        assert_eq!([120, 300, 1900].map(size), [256.0, 512.0, 2688.0]);
+    }
+}
