@@ -52,7 +52,7 @@ pub struct CheckConfig {
 }
 
 /// The result of the check.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum CheckResult {
     /// No fault and no warning.
@@ -64,8 +64,8 @@ pub enum CheckResult {
 }
 
 /// The output for programs.
-#[derive(Debug, Serialize)]
-struct Report<'a> {
+#[derive(Debug, Serialize, schemars::JsonSchema)]
+pub(super) struct Report<'a> {
     file: &'a Path,
     result: CheckResult,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -83,7 +83,7 @@ struct Report<'a> {
 }
 
 /// The settings of the cluster.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, schemars::JsonSchema)]
 struct ClusterFile<'a> {
     file: &'a Path,
     text: &'a str,

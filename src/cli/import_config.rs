@@ -46,8 +46,8 @@ impl Args {
 }
 
 /// The report, which is printed as text, JSON or YAML.
-#[derive(Debug, Serialize)]
-struct Report<'a> {
+#[derive(Debug, Serialize, schemars::JsonSchema)]
+pub(super) struct Report<'a> {
     old: &'a Path,
     output: Option<&'a Path>,
     secrets: Vec<&'a Path>,

@@ -16,8 +16,8 @@ use vm_autoscale_pve::node_name;
 use vm_autoscale_record::events::{self, EventWithText};
 
 /// The ledger, with the hints of its days if it is the ledger of one VM.
-#[derive(Serialize)]
-struct WithHints<'a> {
+#[derive(Serialize, schemars::JsonSchema)]
+pub(super) struct WithHints<'a> {
     #[serde(flatten)]
     ledger: &'a Ledger,
     #[serde(skip_serializing_if = "Vec::is_empty")]

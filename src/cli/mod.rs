@@ -26,6 +26,7 @@ mod release;
 mod rights;
 mod run;
 mod samples;
+pub mod schema;
 mod status;
 mod status_agent;
 mod status_cluster;

@@ -16,8 +16,8 @@ pub(super) struct Args {
 }
 
 /// The response of one channel.
-#[derive(Serialize)]
-struct ChannelResult {
+#[derive(Serialize, schemars::JsonSchema)]
+pub(super) struct ChannelResult {
     channel: String,
     #[serde(flatten)]
     answer: Answer,

@@ -9,7 +9,7 @@ use vm_autoscale_observe::{Inspection, inspect};
 use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs, set_command};
 
 /// The findings about one VM.
-#[derive(Serialize)]
+#[derive(Serialize, schemars::JsonSchema)]
 pub(crate) struct VmFindings {
     pub(crate) vmid: VmId,
     #[serde(skip)]
@@ -17,6 +17,7 @@ pub(crate) struct VmFindings {
     #[serde(skip)]
     pub(crate) name: VmName,
     #[serde(flatten, serialize_with = "with_unlock")]
+    #[schemars(with = "Option<WithUnlock<'static>>")]
     pub(crate) found: Option<Inspection>,
     /// Why the agent cannot manage the VM, one sentence each.
     pub(crate) faults: Vec<String>,
@@ -27,17 +28,18 @@ pub(crate) struct VmFindings {
     pub(super) has_problem: bool,
 }
 
+#[derive(Serialize, schemars::JsonSchema)]
+struct WithUnlock<'a> {
+    #[serde(flatten)]
+    found: &'a Inspection,
+    unlock: Vec<Setting>,
+}
+
 /// Adds the key `unlock` to an inspection: the advised options without their reasons.
 fn with_unlock<S: Serializer>(
     found: &Option<Inspection>,
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
-    #[derive(Serialize)]
-    struct WithUnlock<'a> {
-        #[serde(flatten)]
-        found: &'a Inspection,
-        unlock: Vec<Setting>,
-    }
     let found = found.as_ref().map(|found| WithUnlock {
         found,
         unlock: found.advice.settings(),

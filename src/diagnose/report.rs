@@ -18,7 +18,7 @@ use vm_autoscale_pve::{CommandLimits, Datacenter, Pvesh, pmxcfs};
 use vm_autoscale_record::State;
 
 /// All findings.
-#[derive(Serialize)]
+#[derive(Serialize, schemars::JsonSchema)]
 pub(crate) struct Report {
     pub(crate) node: Vec<Check>,
     /// Hints about the node, one sentence each.
@@ -30,7 +30,7 @@ pub(crate) struct Report {
 }
 
 /// The number of findings of each kind: checks of the node, faults and limits of VMs, and VMs without findings.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Serialize, schemars::JsonSchema)]
 pub(crate) struct Summary {
     pub(crate) pass: usize,
     pub(crate) warn: usize,

@@ -12,7 +12,7 @@ use vm_autoscale_model::{
 };
 
 /// The result of a command. The API sends it with status 200, and [`Answer::Waiting`] with 202.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, schemars::JsonSchema)]
 #[serde(untagged)]
 pub enum Answer {
     /// The agent is paused and changes no VM.
@@ -45,7 +45,7 @@ pub enum Answer {
 }
 
 /// The hints that are valid for a VM after the command.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Hinted {
     /// The VM.
     pub vmid: VmId,
@@ -54,7 +54,7 @@ pub struct Hinted {
 }
 
 /// The limits that users set for a VM, and the ranges in which they can.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct LimitsSet {
     /// The VM.
     pub vmid: VmId,
@@ -65,14 +65,14 @@ pub struct LimitsSet {
 }
 
 /// The pause that is active after the command.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Paused {
     /// The pause.
     pub pause: Pause,
 }
 
 /// The end of a pause.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Resumed {
     /// Whether there was a pause.
     pub was_paused: bool,
@@ -82,14 +82,14 @@ pub struct Resumed {
 }
 
 /// The present configuration.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Reloaded {
     /// The files of the configuration.
     pub origin: String,
 }
 
 /// A VM that opted in.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Managed {
     /// The VM.
     pub vmid: VmId,
@@ -103,7 +103,7 @@ pub struct Managed {
 }
 
 /// The settings with which a VM can get more resources.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Prepared {
     /// The VM.
     pub vmid: VmId,
@@ -130,7 +130,7 @@ pub struct Prepared {
 }
 
 /// A finished release.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Released {
     /// The VM.
     pub vmid: VmId,
@@ -161,7 +161,7 @@ impl Released {
 }
 
 /// A stored request to release a VM.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct ReleaseRequested {
     /// The VM.
     pub vmid: VmId,
@@ -170,7 +170,7 @@ pub struct ReleaseRequested {
 }
 
 /// A command that has not ended. The agent continues it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Waiting {
     /// The number of the command in the history.
     pub id: u64,
@@ -181,7 +181,7 @@ pub struct Waiting {
 }
 
 /// The stable name of a kind of problem, with its HTTP status.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum ProblemCode {
     /// 400: the request cannot be understood.
@@ -230,7 +230,9 @@ impl ProblemCode {
 }
 
 /// The reason why a request was not processed.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, thiserror::Error)]
+#[derive(
+    Debug, Clone, PartialEq, Serialize, Deserialize, thiserror::Error, schemars::JsonSchema,
+)]
 #[error("{message}")]
 pub struct ApiProblem {
     /// A sentence for the user.

@@ -25,7 +25,7 @@ pub(super) const CSV: &str = "text/csv; charset=utf-8";
 pub(super) const CSV_PATHS: &str = ".csv";
 
 /// Data from the samples of all nodes that answered.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct FromAllNodes<T> {
     /// The data.
     #[serde(flatten)]

@@ -92,7 +92,8 @@ struct ClusterVms {
 }
 
 /// A node whose agent did not answer.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, schemars::JsonSchema)]
+#[schemars(rename = "MissingNode")]
 pub struct Missing {
     pub(super) node: NodeName,
     pub(super) why: String,

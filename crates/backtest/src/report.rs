@@ -110,6 +110,21 @@ impl Serialize for Comparison {
     }
 }
 
+impl schemars::JsonSchema for Comparison {
+    fn schema_name() -> std::borrow::Cow<'static, str> {
+        "Comparison".into()
+    }
+
+    fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+        let examples =
+            [Resource::Cpu, Resource::Memory].map(|of| serde_json::json!(empty_comparison(of)));
+        let forms = examples
+            .each_ref()
+            .map(vm_autoscale_model::schema::shaped_like);
+        schemars::json_schema!({ "description": "The sums of each way of sizing.", "anyOf": forms })
+    }
+}
+
 /// The sums with the unit in the names of the JSON fields.
 struct Named<'a> {
     bill: &'a Bill,
@@ -132,7 +147,8 @@ impl Serialize for Named<'_> {
 }
 
 /// The totals of one VM or of all VMs.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, schemars::JsonSchema)]
+#[schemars(rename = "BacktestSummary")]
 pub struct Summary {
     /// The hours of history of all VMs.
     #[serde(serialize_with = "hours")]
@@ -148,7 +164,7 @@ pub struct Summary {
 }
 
 /// The results of one VM.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, schemars::JsonSchema)]
 pub struct VmReport {
     /// The name of the trace, or the number of the VM.
     pub trace: String,
@@ -159,9 +175,11 @@ pub struct VmReport {
     pub max_memory_mib: Option<f64>,
     /// The agent's allocations of CPU: the start in seconds, and the cores.
     #[serde(serialize_with = "seconds")]
+    #[schemars(with = "Vec<(f64, f64)>")]
     pub cpu: SizeHistory,
     /// The agent's allocations of memory in MiB; empty if the history has no memory.
     #[serde(serialize_with = "seconds")]
+    #[schemars(with = "Vec<(f64, f64)>")]
     pub memory: SizeHistory,
     /// The totals.
     pub summary: Summary,
@@ -174,7 +192,7 @@ pub struct VmReport {
 }
 
 /// All results.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, schemars::JsonSchema)]
 pub struct Report {
     /// The VMs, in the order of the arguments.
     pub vms: Vec<VmReport>,

@@ -49,7 +49,7 @@ pub enum FactsError {
 }
 
 /// The last change of a resource that took effect.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct LastChange {
     /// The time, by the clock of the node that made the change.
     pub at: Moment,

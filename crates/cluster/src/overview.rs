@@ -13,7 +13,7 @@ use super::pause;
 use super::report::AgentReport;
 
 /// The cluster, as seen by one node.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, schemars::JsonSchema)]
 pub struct Overview {
     /// The time.
     pub at: Moment,
@@ -26,7 +26,7 @@ pub struct Overview {
 }
 
 /// One node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, schemars::JsonSchema)]
 pub struct NodeOverview {
     /// Its name.
     pub node: NodeName,
@@ -39,7 +39,7 @@ pub struct NodeOverview {
 }
 
 /// One VM.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, schemars::JsonSchema)]
 pub struct VmOverview {
     /// Its number.
     pub vmid: VmId,

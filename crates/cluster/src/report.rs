@@ -14,7 +14,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(3600);
 const PROBLEM_MAX: usize = 300;
 
 /// The report of an agent.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct AgentReport {
     version: u32,
     /// The agent's version.
@@ -41,7 +41,7 @@ pub struct AgentReport {
 }
 
 /// The resource use of one guest on one node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct GuestSpent {
     /// The number of the guest.
     pub vmid: VmId,
@@ -56,7 +56,7 @@ pub struct GuestSpent {
 }
 
 /// All managed guests of a node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Load {
     /// The number of guests.
     pub guests: usize,
@@ -66,7 +66,7 @@ pub struct Load {
 }
 
 /// The sum of one resource.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct LoadSum {
     /// The need.
     pub need: Amount,

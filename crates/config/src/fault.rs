@@ -19,7 +19,7 @@ pub const SHOWN: usize = 50;
 const LINE_WIDTH: usize = 100;
 
 /// The layer of a file. The file of the node overrides the file of the cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum ConfigLayer {
     /// The settings of this node: /etc/vm-autoscale/config.yaml.
@@ -29,7 +29,7 @@ pub enum ConfigLayer {
 }
 
 /// A position in a file. Line and column start at 1; the column counts characters.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, schemars::JsonSchema)]
 pub struct Place {
     /// The file.
     #[serde(rename = "scope")]
@@ -41,7 +41,7 @@ pub struct Place {
 }
 
 /// A fault, or a warning about a setting that is probably not intended.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, schemars::JsonSchema)]
 pub struct Fault {
     /// The place.
     #[serde(flatten)]

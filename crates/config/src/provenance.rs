@@ -11,7 +11,7 @@ use super::windows::{self, WindowLayer};
 use vm_autoscale_model::{Moment, VmId, Window, Zone};
 
 /// The origin of a value.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Origin {
     /// The built-in default.
@@ -45,7 +45,7 @@ impl fmt::Display for Origin {
 }
 
 /// An effective value.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, schemars::JsonSchema)]
 pub struct Effective {
     /// The key: `cpu.max`, or the full path for settings of the node: `host.max_cpu`.
     pub key: String,
@@ -65,7 +65,7 @@ pub struct EffectiveVm {
 }
 
 /// A window of the schedule.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, schemars::JsonSchema)]
 pub struct EffectiveWindow {
     /// The window with its effective settings.
     #[serde(flatten)]

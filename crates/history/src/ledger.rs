@@ -21,15 +21,17 @@ use vm_autoscale_model::{
 };
 
 /// The resource use of the VMs of a node in a period.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, schemars::JsonSchema)]
 pub struct Ledger {
     /// The node. Each node has its own ledger, with the time during which a VM was on that node.
     pub node: NodeName,
     /// The month, such as `2026-12`; `None` if the period is not a month.
     pub month: Option<String>,
     /// The first day.
+    #[schemars(with = "vm_autoscale_model::schema::Date")]
     pub from: Date,
     /// The last day.
+    #[schemars(with = "vm_autoscale_model::schema::Date")]
     pub to: Date,
     /// The time zone of the days.
     pub zone: Zone,
@@ -42,7 +44,7 @@ pub struct Ledger {
 }
 
 /// The resource use of one VM under one plan.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Line {
     /// The node.
     pub node: NodeName,
@@ -58,8 +60,10 @@ pub struct Line {
     /// The plan: the profile of the VM.
     pub plan: String,
     /// The first day of the line.
+    #[schemars(with = "vm_autoscale_model::schema::Date")]
     pub from: Date,
     /// The last day of the line.
+    #[schemars(with = "vm_autoscale_model::schema::Date")]
     pub to: Date,
     /// The sums.
     #[serde(flatten)]
@@ -67,7 +71,7 @@ pub struct Line {
 }
 
 /// The sums of a line or of a ledger.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Total {
     /// The resource use.
     #[serde(flatten)]

@@ -19,7 +19,7 @@ const ENOUGH: i64 = 400;
 const MOST: i64 = 20_000;
 
 /// The samples of one VM. The value at index `i` is for the span that starts `i × step` seconds after `from`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Series {
     /// The number of the VM.
     pub vmid: VmId,
@@ -39,9 +39,10 @@ pub struct Series {
 }
 
 /// One resource, with a value for each span; `None` means unknown.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Columns {
     /// The unit: `cores` or `MiB`.
+    #[schemars(extend("enum" = ["cores", "MiB"]))]
     pub unit: String,
     /// The mean need.
     pub need: Vec<Option<f64>>,

@@ -24,7 +24,7 @@ const SIZE_DAYS: i64 = 35;
 const MONTH_DAYS: f64 = 365.25 / 12.0;
 
 /// The trends of one VM.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Trends {
     /// The number of the VM.
     pub vmid: VmId,
@@ -39,9 +39,10 @@ pub struct Trends {
 }
 
 /// The trend of one resource. Amounts are in `unit`; `None` means that there are too few samples.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Trend {
     /// The unit: `cores` or `MiB`.
+    #[schemars(extend("enum" = ["cores", "MiB"]))]
     pub unit: String,
     /// The growth per month of the need of a busy day: the median slope between all pairs of the last 90 days.
     pub growth_per_month: Option<f64>,
@@ -56,7 +57,7 @@ pub struct Trend {
 
 /// Sufficient fixed sizes, from the busiest minute of each quarter of an hour in the last 35 days, with the reserve that the
 /// agent keeps.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct FixedSize {
     /// The number of measured days.
     pub days: f64,
@@ -73,7 +74,7 @@ pub struct FixedSize {
 }
 
 /// One month of a VM.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Month {
     /// The month, such as `2026-11`.
     pub month: String,
@@ -84,7 +85,7 @@ pub struct Month {
 }
 
 /// One resource in one month.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct ResourceMonth {
     /// The mean need.
     pub need: f64,

@@ -7,7 +7,7 @@ use strum::VariantArray;
 use vm_autoscale_config::{Fault, FaultKind};
 
 /// The result for a setting.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 #[derive(strum::Display, strum::VariantArray)]
 pub enum LineResult {
@@ -48,7 +48,8 @@ pub fn counts(lines: &[Line]) -> String {
 }
 
 /// A line of the report, without secrets.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, schemars::JsonSchema)]
+#[schemars(rename = "ImportLine", transform = vm_autoscale_model::schema::former_key("result", "fate"))]
 pub struct Line {
     /// The line in the old file; `None` if no single line is the source, as for a default of the old tool.
     pub line: Option<usize>,

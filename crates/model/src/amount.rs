@@ -7,7 +7,19 @@ use serde::{Deserialize, Serialize};
 use super::{Cores, Mib};
 
 /// A resource that the agent scales. CPU and memory are decided separately.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    schemars::JsonSchema,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum Resource {
     /// CPU time, in cores.
@@ -56,7 +68,7 @@ impl fmt::Display for Resource {
 }
 
 /// An amount of a resource.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Amount {
     /// Cores.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{Amount, Cores, Lever, Mib};
 
 /// The capability of one lever of one guest, from the state of the running guest.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(tag = "can", rename_all = "snake_case")]
 pub enum Capability {
     /// The lever moves while the guest runs.
@@ -37,7 +37,9 @@ pub enum Capability {
 }
 
 /// Whether a VM starts with the settings that it has.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, schemars::JsonSchema,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum Start {
     /// No rule prevents the start.
@@ -72,7 +74,7 @@ impl Capability {
 }
 
 /// An option of a VM and the value that it should have.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Setting {
     /// The option.
     pub option: String,
@@ -91,7 +93,7 @@ impl Setting {
 }
 
 /// The capabilities of all levers of one guest.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Capabilities {
     /// vCPUs, by hot-plug.
     pub vcpus: Capability,

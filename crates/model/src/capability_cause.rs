@@ -7,7 +7,7 @@ use crate::{Mib, VmId};
 /// The reason why a lever of a guest does not move.
 ///
 /// The JSON form is the sentence, which is read back as [`Self::Text`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(from = "String", into = "String")]
 pub enum CapabilityCause {
     /// The VM is not running.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Amount, CapabilityCause, Lever, Mib, Reason};
 
 /// The limit that cuts a growth short.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum GrowthLimit {
     /// The maximum of the admin.
@@ -22,7 +22,7 @@ pub enum GrowthLimit {
 }
 
 /// The way in which a policy program fails to answer.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum NoAnswer {
     /// The program has never answered.
@@ -38,7 +38,7 @@ pub enum NoAnswer {
 }
 
 /// The period of a cap on changes, or of a budget.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Per {
     /// An hour.
@@ -50,7 +50,7 @@ pub enum Per {
 }
 
 /// The unit of a budget.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum BudgetUnit {
     /// The unit for CPU.
     #[serde(rename = "core-hour")]
@@ -61,7 +61,7 @@ pub enum BudgetUnit {
 }
 
 /// A value that a decision needs and does not have. Each `String` is the error of the reader.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Missing {
     /// The last reading is too old.
@@ -93,7 +93,7 @@ pub enum Missing {
 }
 
 /// The obstacle that keeps a lever from moving.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LeverObstacle {
     /// The guest does not have this lever.
@@ -134,7 +134,7 @@ impl From<LeverObstacle> for Reason {
 }
 
 /// The setting that allows only one size.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum FixedBy {
     /// `cpu.method` is off.
@@ -149,7 +149,7 @@ pub enum FixedBy {
 }
 
 /// The missing part of the handover of a guest to this agent.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum HandOverGap {
     /// The agent has not read the shared data of the guest.

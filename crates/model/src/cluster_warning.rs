@@ -5,8 +5,9 @@ use serde::Serialize;
 use crate::NodeName;
 
 /// A condition of a node or a guest that needs the attention of an admin. The JSON form is the text.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, schemars::JsonSchema)]
 #[serde(into = "String")]
+#[schemars(with = "String")]
 pub enum ClusterWarning {
     /// pmxcfs cannot reach the node.
     NodeOffline,

@@ -11,7 +11,7 @@ use super::{Amount, Cores, Mib, Moment, RequestedLimits, Resource, VmId, sanitiz
 pub const REASON_MAX: usize = 200;
 
 /// The user or program that sent a command.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(from = "String", into = "String")]
 pub enum Actor {
     /// The agent itself.
@@ -56,7 +56,7 @@ impl fmt::Display for Actor {
 }
 
 /// The scope of a pause.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[derive(strum::Display)]
 #[strum(serialize_all = "lowercase")]
@@ -68,7 +68,7 @@ pub enum PauseScope {
 }
 
 /// A recommendation as the caller of `apply` has read it.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct ExpectedChange {
     /// The allocation before the change.
     pub from: Amount,
@@ -77,7 +77,7 @@ pub struct ExpectedChange {
 }
 
 /// A command to the agent.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(tag = "command", rename_all = "snake_case")]
 pub enum Command {
     /// Change no VM until `resume`.
@@ -148,6 +148,7 @@ pub enum Command {
         at_least: Vec<Amount>,
         /// The duration.
         #[serde(with = "crate::seconds")]
+        #[schemars(with = "crate::schema::Seconds")]
         lasts: Duration,
         /// The expected event; may be empty.
         reason: String,
@@ -234,7 +235,7 @@ impl Command {
 }
 
 /// The result of a command.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[derive(strum::IntoStaticStr)]
 #[strum(serialize_all = "lowercase")]
@@ -257,7 +258,7 @@ impl CommandOutcome {
 }
 
 /// A command and its result, for the journal and the history.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct CommandRecord {
     /// The command's number, unique on the node.
     pub id: u64,

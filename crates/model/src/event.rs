@@ -11,7 +11,19 @@ use crate::{
 };
 
 /// The severity of an event, in the terms of Proxmox VE's notification system.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    schemars::JsonSchema,
+)]
 #[serde(rename_all = "lowercase")]
 #[derive(strum::Display, strum::IntoStaticStr, strum::VariantArray)]
 #[strum(serialize_all = "lowercase")]
@@ -27,7 +39,7 @@ pub enum Severity {
 }
 
 /// The guest that an event is about.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct VmRef {
     /// The number of the guest.
     pub id: VmId,
@@ -42,7 +54,7 @@ pub struct VmRef {
 }
 
 /// An event.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Event {
     /// The time.
     pub at: Moment,
@@ -56,7 +68,7 @@ pub struct Event {
 }
 
 /// The kinds of events. [`EventKind::Recovered`] ends the problem with the same `what`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum EventKind {
     /// The agent tried a change. Its outcome contains the result that was read back.
@@ -111,6 +123,7 @@ pub enum EventKind {
         to: SizeValue,
         /// The time for which the agent keeps the new value.
         #[serde(with = "crate::seconds")]
+        #[schemars(with = "crate::schema::Seconds")]
         hold: Duration,
         /// Whether the agent itself had set the new value lately, so that it is not the owner's setting.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -151,6 +164,7 @@ pub enum EventKind {
         what: Problem,
         /// The duration of the problem.
         #[serde(with = "crate::seconds")]
+        #[schemars(with = "crate::schema::Seconds")]
         after: Duration,
         /// The reason why the problem ended, if it was not solved: the VM was stopped, moved or released.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -173,7 +187,7 @@ pub enum EventKind {
 }
 
 /// The summary of a day for the whole cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Day {
     /// The number of nodes in the cluster, including nodes that only have a report.
     pub nodes: usize,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Mib, Moment};
 
 /// The statistics of the agent. `status --agent` shows them.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Figures {
     /// The durations of the ticks.
     pub ticks: TickTimes,
@@ -26,6 +26,7 @@ pub struct Figures {
     pub history_samples_lost: u64,
     /// The CPU time that the agent has used, without its `qm` processes.
     #[serde(with = "crate::seconds")]
+    #[schemars(with = "crate::schema::Seconds")]
     pub cpu: Duration,
     /// The memory that the agent occupies.
     pub resident: Mib,
@@ -42,7 +43,9 @@ pub const TICK_LIMITS: [Duration; 6] = [
 ];
 
 /// The durations of the ticks: reading, deciding, and handing over changes and records.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema,
+)]
 pub struct TickTimes {
     /// The number of ticks since the start.
     pub count: u64,
@@ -50,12 +53,15 @@ pub struct TickTimes {
     pub missed: u64,
     /// The duration of the last tick.
     #[serde(with = "crate::seconds")]
+    #[schemars(with = "crate::schema::Seconds")]
     pub last: Duration,
     /// The mean duration in the last ten minutes.
     #[serde(with = "crate::seconds")]
+    #[schemars(with = "crate::schema::Seconds")]
     pub mean: Duration,
     /// The longest duration in the last ten minutes.
     #[serde(with = "crate::seconds")]
+    #[schemars(with = "crate::schema::Seconds")]
     pub longest: Duration,
     /// The sum of the durations since the start. Only for the metrics.
     #[serde(skip)]
@@ -67,7 +73,9 @@ pub struct TickTimes {
 }
 
 /// The slots for `qm`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema,
+)]
 pub struct Slots {
     /// The number of slots.
     pub all: usize,
@@ -78,18 +86,24 @@ pub struct Slots {
 }
 
 /// The ages of readings; `None` if no guest has such a reading.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema,
+)]
 pub struct Ages {
     /// The age of the CPU usage.
     #[serde(with = "crate::seconds::optional")]
+    #[schemars(with = "Option<crate::schema::Seconds>")]
     pub cpu: Option<Duration>,
     /// The age of the memory need.
     #[serde(with = "crate::seconds::optional")]
+    #[schemars(with = "Option<crate::schema::Seconds>")]
     pub memory: Option<Duration>,
 }
 
 /// The parts that do not answer now.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema,
+)]
 pub struct UnresponsiveParts {
     /// The number of guests whose files in /proc or in their control group hang.
     pub processes: usize,
@@ -100,7 +114,7 @@ pub struct UnresponsiveParts {
 }
 
 /// The failures of one part since the agent started.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Failures {
     /// The number of failures.
     pub count: u64,
@@ -111,7 +125,19 @@ pub struct Failures {
 }
 
 /// A part outside of the agent that can fail or hang. The agent counts the failures of each.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    schemars::JsonSchema,
+)]
 #[serde(rename_all = "snake_case")]
 #[derive(strum::IntoStaticStr, strum::VariantArray)]
 #[strum(serialize_all = "snake_case")]

@@ -18,8 +18,21 @@ pub struct InvalidId {
 }
 
 /// The number of a guest, 100 to 999,999,999 (`PVE::JSONSchema`, format `pve-vmid`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    schemars::JsonSchema,
+)]
 #[serde(try_from = "u32", into = "u32")]
+#[schemars(extend("minimum" = 100, "maximum" = 999_999_999))]
 pub struct VmId(u32);
 
 impl VmId {
@@ -74,7 +87,9 @@ impl fmt::Display for VmId {
 }
 
 /// A node's name: one DNS label, as pmxcfs uses it for `/etc/pve/nodes/<name>`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema,
+)]
 #[serde(try_from = "String", into = "String")]
 pub struct NodeName(String);
 
@@ -127,7 +142,19 @@ impl fmt::Display for NodeName {
 /// The name of a guest for display: one line, printable, at most 63 characters.
 ///
 /// The owner of the guest chooses the name. It is sanitised so that it cannot forge log lines or control a terminal.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[derive(
+    Debug,
+    Clone,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Default,
+    Serialize,
+    Deserialize,
+    schemars::JsonSchema,
+)]
 #[serde(from = "String")]
 pub struct VmName(String);
 

@@ -10,7 +10,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::{BudgetUnit, Moment, Per, Reason, Resource};
 
 /// The resource use of a VM: allocation × time, as integers.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema,
+)]
 pub struct Consumption {
     /// Core-milliseconds.
     #[serde(
@@ -18,6 +20,7 @@ pub struct Consumption {
         serialize_with = "in_seconds",
         deserialize_with = "from_seconds"
     )]
+    #[schemars(with = "f64", description = "Core-seconds.")]
     pub core_ms: i64,
     /// MiB-seconds.
     #[serde(rename = "mib_seconds")]
@@ -41,7 +44,7 @@ impl AddAssign for Consumption {
 }
 
 /// The resource use of a VM since the start of a day or a month.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct PeriodConsumption {
     /// The end of the day or the month.
     pub until: Moment,
@@ -50,7 +53,7 @@ pub struct PeriodConsumption {
 }
 
 /// The resource use of a VM in the current day and month.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct BudgetUse {
     /// The current day.
     pub day: PeriodConsumption,

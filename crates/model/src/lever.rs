@@ -11,7 +11,19 @@ use super::{Cores, GuestKind, Mib, OwnerSettings, Resource, Size};
 pub const QEMU_THREADS: Cores = Cores::milli(200);
 
 /// A way to change one resource of a running guest. VMs have the first four, containers the others.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    schemars::JsonSchema,
+)]
 #[serde(rename_all = "lowercase")]
 #[derive(strum::Display)]
 #[strum(serialize_all = "lowercase")]

@@ -13,6 +13,7 @@ mod cluster_warning;
 mod command;
 mod event;
 mod figures;
+mod finding;
 mod format;
 mod guest_kind;
 mod hint;
@@ -39,6 +40,7 @@ mod reading;
 mod reason;
 mod release_warning;
 mod schedule;
+pub mod schema;
 pub mod seconds;
 mod select;
 mod settings;
@@ -63,6 +65,7 @@ pub use event::{Day, Event, EventKind, Severity, VmRef};
 pub use figures::{
     Ages, Boundary, Failures, Figures, Slots, TICK_LIMITS, TickTimes, UnresponsiveParts,
 };
+pub use finding::{Finding, Subject, Viewer};
 pub use format::{DecodeError, Format, Stored, UnknownFormat};
 pub use guest_kind::GuestKind;
 pub use hint::{Hint, LONGEST_HINT, REMEMBERED, RequestKey};

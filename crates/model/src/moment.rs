@@ -6,7 +6,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 /// Milliseconds since 1970-01-01 UTC. It is wall-clock time, because cool-downs continue after a restart.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, schemars::JsonSchema,
+)]
+#[schemars(with = "String", description = "A time (RFC 3339).", extend("format" = "date-time"))]
 pub struct Moment(i64);
 
 /// `span` in milliseconds, at most [`i64::MAX`].

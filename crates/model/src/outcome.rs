@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Amount, Change, Moment, OutcomeCause, Reading};
 
 /// The outcome of a change. It depends on the value that was read back, not on the exit code of `qm set`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "lowercase")]
@@ -43,7 +43,7 @@ impl Outcome {
 }
 
 /// A change that was tried, and its result.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct ChangeResult {
     /// The requested change.
     pub change: Change,
@@ -56,5 +56,6 @@ pub struct ChangeResult {
     pub at: Moment,
     /// The time from the start of the command to the read-back.
     #[serde(with = "crate::seconds")]
+    #[schemars(with = "crate::schema::Seconds")]
     pub took: Duration,
 }

@@ -9,7 +9,7 @@ use crate::{Amount, GuestKind, Mib, NodeName, SizeOption, VmId};
 /// The reason why a change was not applied as requested. Each `String` quotes an error of a program or of another crate.
 ///
 /// The JSON form is the sentence, which is read back as [`Self::Text`]. So two causes with the same sentence are equal.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(from = "String", into = "String")]
 pub enum OutcomeCause {
     /// A person or another program set a size of the guest before the change had finished.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Amount, Moment};
 
 /// The conditions of the next growth and the next shrink.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Outlook {
     /// The usage at which the guest grows. `None` if the maximum, a hold, the budget or the lever forbids a growth, and if a
     /// policy program decides.
@@ -15,6 +15,7 @@ pub struct Outlook {
     pub grows_at: Option<Amount>,
     /// The time for which this usage must last; zero means at once.
     #[serde(with = "crate::seconds")]
+    #[schemars(with = "crate::schema::Seconds")]
     pub grows_after: Duration,
     /// The usage below which the guest shrinks. `None` at its minimum, and if the policy has no such threshold.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -23,10 +24,12 @@ pub struct Outlook {
     /// policies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(with = "crate::seconds::optional")]
+    #[schemars(with = "Option<crate::schema::Seconds>")]
     pub window: Option<Duration>,
     /// The setting `patience` of the policy `adaptive`. `None` for other policies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(with = "crate::seconds::optional")]
+    #[schemars(with = "Option<crate::schema::Seconds>")]
     pub patience: Option<Duration>,
     /// The next shrink if the usage does not change; `None` if the size fits the usage.
     pub shrink: Option<NextShrink>,
@@ -41,7 +44,7 @@ pub struct Outlook {
 }
 
 /// An expected shrink.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct NextShrink {
     /// The new size.
     pub to: Amount,

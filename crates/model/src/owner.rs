@@ -8,7 +8,19 @@ use serde::{Deserialize, Serialize, Serializer};
 use super::{Cores, GuestKind, Lever, Mib};
 
 /// An option of a guest's configuration that the agent can set and `release` restores.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    schemars::JsonSchema,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum SizeOption {
     /// The number of plugged vCPUs.
@@ -110,7 +122,8 @@ impl SizeOption {
 }
 
 /// The owner's configuration of a guest, before the agent changed it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, schemars::JsonSchema)]
+#[schemars(extend("required" = ["kind", "cpulimit", "memory"]))]
 pub struct OwnerSettings {
     /// VM or container.
     #[serde(default)]

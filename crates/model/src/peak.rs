@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::Amount;
 
 /// A time of the day at which a guest usually starts to need more.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct KnownPeak {
     /// The time of the day in the node's time zone, rounded to a quarter of an hour: `09:00`.
     pub at: String,

@@ -90,7 +90,7 @@ pub struct HeldByHand {
 }
 
 /// One change of one resource of one VM.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Change {
     /// The guest.
     pub vm: VmId,
@@ -158,7 +158,7 @@ pub struct Verdict {
 }
 
 /// An open window of a guest's schedule.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct OpenWindow {
     /// The name of the window in the configuration.
     pub name: String,

@@ -8,7 +8,9 @@ use super::{Resource, VmId};
 
 /// A problem with a beginning and an end, each reported by one event. The `Display` form is its name in the history and
 /// in the JSON form of events.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema,
+)]
 #[serde(from = "String", into = "String")]
 pub enum Problem {
     /// The cluster has no quorum, or its file system cannot be read.
@@ -48,7 +50,7 @@ pub enum Problem {
 }
 
 /// The reason why a problem ended, if it was not solved as its name says. The JSON form is the sentence, which is read back as [`Self::Text`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(from = "String", into = "String")]
 pub enum ProblemEnd {
     /// The VM was released or deleted.

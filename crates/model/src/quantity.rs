@@ -18,7 +18,10 @@ pub struct QuantityError {
 }
 
 /// CPU capacity in cores, stored in thousandths so that equal amounts compare equal. Never negative.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, schemars::JsonSchema,
+)]
+#[schemars(with = "f64", description = "A number of cores.")]
 pub struct Cores(u32);
 
 impl Cores {
@@ -103,7 +106,18 @@ impl<'de> Deserialize<'de> for Cores {
 
 /// Memory in mebibytes.
 #[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Default,
+    Serialize,
+    Deserialize,
+    schemars::JsonSchema,
 )]
 #[serde(transparent)]
 pub struct Mib(pub u64);
@@ -170,7 +184,10 @@ impl fmt::Display for Mib {
 }
 
 /// A percentage from 0 % to 100 %, stored in hundredths of a percent.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, schemars::JsonSchema,
+)]
+#[schemars(with = "String", description = "A percentage, such as `12.5%`.")]
 pub struct Percent(u32);
 
 impl Percent {

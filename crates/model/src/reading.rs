@@ -13,7 +13,19 @@ use super::Moment;
 pub const LONGEST_GAP: Duration = Duration::from_secs(300);
 
 /// The source of a reading.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    schemars::JsonSchema,
+)]
 #[serde(rename_all = "kebab-case")]
 #[derive(strum::Display)]
 #[strum(serialize_all = "kebab-case")]
@@ -43,8 +55,9 @@ pub enum Source {
 /// A value, or the reason why it could not be read.
 ///
 /// An unknown value can prevent a change but never causes one.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[schemars(rename = "Reading_{T}")]
 pub enum Reading<T> {
     /// The value was read.
     Known {

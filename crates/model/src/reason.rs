@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// The reason for a change, or for no change.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(tag = "code", rename_all = "snake_case")]
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "snake_case")]
@@ -389,7 +389,7 @@ pub enum Reason {
 }
 
 /// The need of a guest, now and in the window of its policy.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct RecentNeed {
     /// The present need.
     pub need: Amount,
@@ -397,6 +397,7 @@ pub struct RecentNeed {
     pub peak: Amount,
     /// The length of the window.
     #[serde(with = "crate::seconds")]
+    #[schemars(with = "crate::schema::Seconds")]
     pub within: Duration,
 }
 

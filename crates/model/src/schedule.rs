@@ -18,7 +18,8 @@ use crate::{Cores, Mib, Moment, Resource};
 const DAY: u16 = 24 * 60;
 
 /// A time zone. The default is UTC.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, schemars::JsonSchema)]
+#[schemars(with = "String")]
 pub struct Zone(TimeZone);
 
 impl Default for Zone {
@@ -102,7 +103,8 @@ impl Serialize for Zone {
 }
 
 /// A time of the day to the minute, up to `24:00`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, schemars::JsonSchema)]
+#[schemars(with = "String")]
 pub struct TimeOfDay(u16);
 
 impl TimeOfDay {
@@ -126,7 +128,8 @@ impl Serialize for TimeOfDay {
 }
 
 /// Some days of the week.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, schemars::JsonSchema)]
+#[schemars(with = "String")]
 pub struct Days(u8);
 
 /// The names in the configuration, from Monday on.
@@ -185,7 +188,7 @@ impl Serialize for Days {
 }
 
 /// A part of the week with its own settings.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, schemars::JsonSchema)]
 pub struct Window {
     /// The name in the configuration.
     pub name: String,
@@ -200,7 +203,7 @@ pub struct Window {
 }
 
 /// The settings of a window. `None` keeps the value of the profile.
-#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, schemars::JsonSchema)]
 pub struct Overrides {
     /// The effect of decisions.
     #[serde(skip_serializing_if = "Option::is_none")]

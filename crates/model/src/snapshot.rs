@@ -63,7 +63,7 @@ pub struct OtherNode {
 }
 
 /// A pause: the agent changes nothing until an admin resumes it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Pause {
     /// The user, or the node if the user is unknown.
     pub by: String,

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::{Actor, Amount, Cores, Hint, Mib, Moment, REMEMBERED, RequestKey, VmSettings};
 
 /// A range of sizes. Both ends belong to it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[schemars(rename = "Span_{T}")]
 pub struct Span<T> {
     /// The smallest size.
     pub least: T,
@@ -17,7 +18,8 @@ pub struct Span<T> {
 }
 
 /// The ranges in which users can set the limits of one resource; `None` permits no value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[schemars(rename = "AllowedLimits_{T}")]
 pub struct AllowedLimits<T> {
     /// For the minimum.
     pub min: Option<Span<T>>,
@@ -35,7 +37,9 @@ impl<T> Default for AllowedLimits<T> {
 }
 
 /// The ranges in which users can set limits for a guest.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema,
+)]
 pub struct Allow {
     /// In cores.
     pub cpu: AllowedLimits<Cores>,
@@ -51,8 +55,9 @@ impl Allow {
 }
 
 /// The limits that a user requests; `None` keeps the limit of the configuration.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "RequestedLimits_{T}")]
 pub struct RequestedLimits<T> {
     /// The minimum.
     pub min: Option<T>,
@@ -61,7 +66,8 @@ pub struct RequestedLimits<T> {
 }
 
 /// The limits that a user set for one resource of a guest.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[schemars(rename = "UserLimit_{T}")]
 pub struct UserLimit<T> {
     /// The minimum; `None` means the minimum of the configuration.
     pub min: Option<T>,
@@ -74,7 +80,7 @@ pub struct UserLimit<T> {
 }
 
 /// The limits that users set for a guest.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct UserLimits {
     /// In cores.
     #[serde(default, skip_serializing_if = "Option::is_none")]

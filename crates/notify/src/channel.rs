@@ -21,7 +21,7 @@ use vm_autoscale_model::present::span;
 const SERVICE_CREDENTIALS: &str = "run/credentials/vm-autoscale.service";
 
 /// The result of one attempt. Every `why` follows the channel's name and a colon, and has no secrets.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, schemars::JsonSchema)]
 #[serde(tag = "answer", rename_all = "lowercase")]
 pub enum Answer {
     /// The server has accepted the message.
@@ -32,6 +32,7 @@ pub enum Answer {
         why: String,
         /// The wait that the server requests.
         #[serde(serialize_with = "vm_autoscale_model::seconds::optional::serialize")]
+        #[schemars(with = "Option<vm_autoscale_model::schema::Seconds>")]
         after: Option<Duration>,
         /// Whether the message may have arrived nevertheless.
         unsure: bool,

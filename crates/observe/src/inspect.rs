@@ -32,7 +32,7 @@ pub const AUTO_BALLOONING: &str =
     "Proxmox VE also changes the balloon (shares is not 0), until the agent changes it";
 
 /// The result of an inspection.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, schemars::JsonSchema)]
 pub struct Inspection {
     /// The number of the guest. The output contains it already.
     #[serde(skip)]

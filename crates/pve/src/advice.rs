@@ -71,7 +71,7 @@ fn on_node(obstacle: Obstacle, name: Option<&str>) -> Obstacle {
 }
 
 /// One advised option.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, schemars::JsonSchema)]
 pub struct AdvisedOption {
     /// The option and its value.
     #[serde(flatten)]
@@ -81,7 +81,7 @@ pub struct AdvisedOption {
 }
 
 /// The advised options, and the reasons for those that are not advised.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, schemars::JsonSchema)]
 pub struct Advice {
     /// The advised options, each at most once.
     pub lines: Vec<AdvisedOption>,

@@ -18,7 +18,8 @@ use vm_autoscale_model::sanitize;
 const OLDEST: u32 = 8;
 
 /// The result of one check.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, schemars::JsonSchema)]
+#[schemars(transform = vm_autoscale_model::schema::former_key("message", "told"))]
 pub struct Check {
     /// Whether the check found no problem.
     pub ok: bool,

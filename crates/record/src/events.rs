@@ -157,7 +157,7 @@ pub fn last_changes(directory: &Path) -> io::Result<BTreeMap<(VmId, Resource), C
 pub const CHANGES: usize = 5;
 
 /// An event with its sentence, for programs that show events to people.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, schemars::JsonSchema)]
 pub struct EventWithText<'a> {
     #[serde(flatten)]
     event: &'a Event,
@@ -174,7 +174,7 @@ pub fn with_texts(events: &[Event]) -> Vec<EventWithText<'_>> {
 }
 
 /// One VM with its last changes, as `explain` shows it.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, schemars::JsonSchema)]
 pub struct VmWithChanges<'a> {
     /// The VM.
     #[serde(flatten)]

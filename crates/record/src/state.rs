@@ -28,7 +28,7 @@ pub use recommendation::Recommendation;
 pub const STATE_VERSION: u32 = Format::State.version();
 
 /// The present state of the agent, the node and its VMs.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct State {
     /// The [`STATE_VERSION`] of the daemon that wrote the file.
     pub version: u32,
@@ -55,7 +55,7 @@ pub struct State {
 }
 
 /// A problem that was reported and has not ended.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct LastingProblem {
     /// The name of the problem, which joins the events of its beginning and its end.
     pub what: String,
@@ -71,7 +71,7 @@ pub struct LastingProblem {
 }
 
 /// A release that is not finished.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct OpenRelease {
     /// The VM.
     pub vmid: VmId,
@@ -87,7 +87,7 @@ pub struct OpenRelease {
 }
 
 /// The agent that wrote the state.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct AgentState {
     /// The version of the agent.
     pub version: String,
@@ -97,6 +97,7 @@ pub struct AgentState {
     pub since: Moment,
     /// The time between two decisions.
     #[serde(with = "vm_autoscale_model::seconds")]
+    #[schemars(with = "vm_autoscale_model::schema::Seconds")]
     pub check_interval: Duration,
     /// The reason why the agent does not use the present configuration file, if it was rejected.
     pub config_rejected: Option<String>,
@@ -112,7 +113,7 @@ pub struct AgentState {
 }
 
 /// The resources of the node.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct HostState {
     /// Logical CPUs. An efficiency core of a hybrid CPU counts for its share of a performance core.
     pub cpus: Cores,
@@ -128,7 +129,7 @@ pub struct HostState {
 }
 
 /// One managed VM.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct VmState {
     /// The number of the VM.
     pub vmid: VmId,
@@ -174,7 +175,7 @@ pub struct VmState {
 
 /// One resource of one VM. In the file, amounts are numbers or null, in the unit of the field `unit`, so that a query
 /// such as `jq '.vms[].cpu.allocation'` is sufficient.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(from = "json::ResourceJson", into = "json::ResourceJson")]
 pub struct ResourceState {
     /// The resource.

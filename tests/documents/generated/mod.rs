@@ -92,6 +92,12 @@ fn the_schema_of_the_configuration_is_up_to_date() {
 }
 
 #[test]
+fn the_schema_of_the_output_is_up_to_date() {
+    let schema = vm_autoscale::cli::schema::document();
+    holds("docs/output.schema.json", &format!("{schema:#}\n"));
+}
+
+#[test]
 fn the_copyright_file_names_every_crate_in_the_binary() {
     holds("debian/copyright", &copyright::text());
 }

@@ -6,7 +6,8 @@ use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// An amount of money, in hundredths of the currency's unit.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, schemars::JsonSchema)]
+#[schemars(with = "String", description = "An amount of money.", extend("pattern" = r"^[0-9]+\.[0-9]{2}$"))]
 pub struct Money(pub i64);
 
 impl fmt::Display for Money {

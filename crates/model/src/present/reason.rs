@@ -9,7 +9,7 @@ use super::text::{remaining, span};
 use crate::{Amount, Moment, NoAnswer, Reason, RecentNeed};
 
 /// The urgency of a text, which decides its colour.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Tone {
     /// No change is necessary.

@@ -9,8 +9,9 @@ use vm_autoscale_model::{
 };
 
 /// The fields of a [`ResourceState`] in the state file.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, schemars::JsonSchema)]
 pub(super) struct ResourceJson {
+    #[schemars(extend("enum" = ["cores", "MiB"]))]
     unit: String,
     need: Option<f64>,
     allocation: Option<f64>,
@@ -37,7 +38,7 @@ pub(super) struct ResourceJson {
 }
 
 /// The sources and ages of the numbers, or the reasons why they are unknown.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, schemars::JsonSchema)]
 struct Readings {
     need: Reading<Amount>,
     allocation: Reading<Amount>,

@@ -6,7 +6,7 @@ use super::{ResourceState, VmState};
 use vm_autoscale_model::{Amount, Change, GuestKind};
 
 /// A change that an admin must apply.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Recommendation {
     /// VM or container.
     #[serde(default)]
