@@ -288,6 +288,7 @@ pub(crate) fn view(
             configured: config.memory,
             ceiling: Reading::unknown(unknown),
             balloon: Balloon {
+                deflates_on_oom: false,
                 device: false,
                 configured: None,
                 most: None,

@@ -159,6 +159,64 @@ fn a_program_that_is_killed_between_two_readings_is_found_in_the_peak_of_the_nod
 
 #[test]
 #[ignore = "needs QEMU, busybox, cpio and a kernel in target/guest"]
+fn a_guest_that_deflates_its_balloon_loses_no_program_and_keeps_the_memory() {
+    let turn = turn();
+    let vm = Vm::new(101).cores(1).vcpus(1).without("hotplug");
+    let vm = vm.memory(3072).balloon(1024).set("shares", 0);
+    let vm = vm.set("args", "-global virtio-balloon-pci.deflate-on-oom=on");
+    let (node, mut guest) = booted(vm.real(&turn));
+    eventually("the guest is small", || actual(&node) == 1024);
+    assert!(guest.meminfo("MemTotal") > 2800, "the total does not fall");
+    node.write_config("");
+    let daemon = node.daemon();
+    eventually("the balloon is no need", || {
+        need(&daemon).is_some_and(|need| (150.0..500.0).contains(&need))
+    });
+    println!("idle: need {:?} of {} MiB", need(&daemon), actual(&node));
+
+    // An emulated guest fills up so slowly that the agent would be first. A backup's lock lets the agent only watch.
+    node.set_conf(101, "lock", Some("backup"));
+    guest.run("hog 1500 100000 > /tmp/hog &");
+    eventually("the guest deflates its balloon", || actual(&node) > 1200);
+    node.set_conf(101, "lock", None);
+    eventually("the hog has all it wants", || {
+        assert_eq!(guest.oom_kills(), 0, "{}", daemon.log());
+        guest.run("cat /tmp/hog") == "has 1500 MiB"
+    });
+    eventually("the agent adds room above the deflation", || {
+        let is_read = need(&daemon).is_some_and(|need| (1600.0..2100.0).contains(&need));
+        is_read && guest.meminfo("MemAvailable") > 200
+    });
+    println!("full: need {:?} of {} MiB", need(&daemon), actual(&node));
+    assert!(!node.conf(101).contains("balloon: 1024\n"));
+    assert_eq!(guest.oom_kills(), 0);
+    println!("{}", daemon.log());
+    daemon.stop();
+}
+
+#[test]
+#[ignore = "needs QEMU, busybox, cpio and a kernel in target/guest"]
+fn room_above_the_balloon_costs_the_guest_only_its_page_structures() {
+    let turn = turn();
+    let [plain, prepared] = [4096, 6144].map(|memory| {
+        let vm = Vm::new(101).cores(1).vcpus(1).without("hotplug");
+        let vm = vm.memory(memory).balloon(4096).set("shares", 0);
+        let (node, mut guest) = booted(vm.real(&turn));
+        eventually("the guest has its size", || actual(&node) == 4096);
+        let total = guest.meminfo("MemTotal");
+        let scope = |file| node.read(&format!("sys/fs/cgroup/qemu.slice/101.scope/{file}"));
+        let (peak, cpu) = (scope("memory.peak"), scope("cpu.stat"));
+        println!("memory {memory}: MemTotal {total} MiB, peak in bytes {peak}{cpu}");
+        total
+    });
+    assert!(
+        (16..64).contains(&(plain - prepared)),
+        "{plain}, {prepared}"
+    );
+}
+
+#[test]
+#[ignore = "needs QEMU, busybox, cpio and a kernel in target/guest"]
 fn vcpus_that_a_real_guest_ignores_are_found_out() {
     let turn = turn();
     let (node, mut guest) = booted(

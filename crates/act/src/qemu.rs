@@ -122,6 +122,15 @@ impl Actuator for Qemu {
                 }
                 _ => Ok(()),
             },
+            // A guest that has deflated its balloon since the decision needs that memory.
+            Lever::Balloon if config.deflate_on_oom == Some(true) && !change.grows() => {
+                match read().await.get() {
+                    Some(has) if has.value() > change.from.value() => {
+                        Err(Outcome::Skipped(OutcomeCause::MovedMeanwhile(has)))
+                    }
+                    _ => Ok(()),
+                }
+            }
             Lever::Dimm => match read().await {
                 Reading::Known {
                     value: Amount::Memory(has),

@@ -371,6 +371,9 @@ pub struct Balloon {
     pub shares: Option<u32>,
     /// The memory that the guest can use now, as QEMU reports it.
     pub actual: Reading<Mib>,
+    /// Whether the running guest takes memory out of the balloon before it kills a program (QEMU's `deflate-on-oom`).
+    /// `actual` then rises above `configured` without a change.
+    pub deflates_on_oom: bool,
 }
 
 impl Balloon {

@@ -27,16 +27,19 @@ pub(super) enum GuestSystem {
     /// Linux, or a system that reports like it.
     #[default]
     Linux,
+    /// Linux with `deflate-on-oom`. Its total includes the balloon (drivers/virtio/virtio_balloon.c: fill_balloon).
+    DeflatingLinux,
     /// Windows (virtio-win: Balloon/app/memstat.cpp). Its total includes the balloon, its free memory includes the file
     /// cache, and its swap-in and major faults include the reads of files.
     Windows,
 }
 
 impl GuestSystem {
-    /// The system according to `ostype`.
-    pub(super) fn of(config: &VmConfig) -> Self {
+    /// The system according to `ostype`. `deflates` is whether the running QEMU offers `deflate-on-oom`.
+    pub(super) fn of(config: &VmConfig, deflates: bool) -> Self {
         match config.is_windows() {
             true => Self::Windows,
+            false if deflates && config.is_linux() && config.has_balloon() => Self::DeflatingLinux,
             false => Self::Linux,
         }
     }
@@ -44,7 +47,7 @@ impl GuestSystem {
     /// The earliest time at which the guest can have collected statistics with the stamp `at`.
     fn collected(self, at: Moment) -> Moment {
         match self {
-            Self::Linux => at,
+            Self::Linux | Self::DeflatingLinux => at,
             Self::Windows => at - WINDOWS_DELAY,
         }
     }
@@ -52,7 +55,7 @@ impl GuestSystem {
     /// The reason for missing statistics. `of_driver` is the reason where the driver itself sends them.
     fn silence(self, of_driver: impl Into<String>) -> Reading<MemoryNeed> {
         match self {
-            Self::Linux => Reading::unknown(of_driver),
+            Self::Linux | Self::DeflatingLinux => Reading::unknown(of_driver),
             Self::Windows => Reading::unknown(CapabilityCause::NoBalloonService),
         }
     }
@@ -174,7 +177,8 @@ impl StatsTracker {
         if is_newer {
             self.counts_balloon = total > has;
         }
-        let counts_balloon = self.counts_balloon || self.system == GuestSystem::Windows;
+        let counts_balloon = self.counts_balloon || self.system != GuestSystem::Linux;
+        let deflates = self.system == GuestSystem::DeflatingLinux;
         let is_first = self.least_uncounted.is_none();
 
         let mut offline = Some(Mib::ZERO);
@@ -184,9 +188,11 @@ impl StatsTracker {
                 return Err("the guest has not reported its memory with this balloon yet");
             }
             // Of its boot memory, Linux reserves a 64th (`struct page`). Windows counts its own structures as used.
+            let pages = Mib(modules.base.0 / 64);
             let (expected, reserved) = match counts_balloon {
+                true if deflates => (modules.total(), pages),
                 true => (modules.total(), Mib::ZERO),
-                false => (has, Mib(modules.base.0 / 64)),
+                false => (has, pages),
             };
             self.compare_total(expected.saturating_sub(total), reserved, modules, is_newer);
             offline = self.offline(modules);
@@ -197,6 +203,11 @@ impl StatsTracker {
 
         if counts_balloon {
             let size = has.saturating_sub(offline.unwrap_or_default());
+            if deflates {
+                // The memory that the guest has taken out of its balloon since the statistics is in use.
+                let need = self.sizes.need(size, now, available, at);
+                return Ok((need, available.min(size.saturating_sub(need))));
+            }
             let need = self.sizes.need(size, now, available, at - WINDOWS_DELAY);
             return Ok((need, size.saturating_sub(need)));
         }
@@ -266,7 +277,7 @@ impl StatsTracker {
         };
         self.kills = self.kills.saturating_add(kills);
         let swaps = match self.system {
-            GuestSystem::Linux => {
+            GuestSystem::Linux | GuestSystem::DeflatingLinux => {
                 rise(stats.swap_in, before.swap_in) > SWAPPED_BYTES
                     || (seconds > 0.0 && faults / seconds > MAJOR_FAULTS_PER_S)
             }

@@ -84,6 +84,7 @@ pub async fn inspect(
     let Files {
         config,
         runs,
+        deflates,
         vcpus,
         places,
     } = read_files(layout, node, vm, as_vm).await?;
@@ -111,7 +112,7 @@ pub async fn inspect(
     let can = capabilities(&config, running, wish);
     let answers = answers.unwrap_or_else(|| Err(CapabilityCause::NotRunning.into()));
     let automatic = runs && config.is_auto_ballooned() && can.balloon.obstacle().is_none();
-    let system = GuestSystem::of(&config);
+    let system = GuestSystem::of(&config, deflates);
     Ok(Inspection {
         vmid: vm,
         kind: config.kind(),
@@ -135,7 +136,8 @@ fn balloon_size(answers: &Answers) -> Option<Mib> {
 fn balloon_remarks(answers: Option<&Answers>, system: GuestSystem, automatic: bool) -> Vec<String> {
     let stats = answers.and_then(|answers| answers.guest_stats.as_ref().ok()?.as_ref());
     let automatic = automatic.then(|| AUTO_BALLOONING.to_owned());
-    // Windows reports only the part of its file cache that is in use at the moment.
+    // Windows reports only the part of its file cache that is in use at the moment. The total of a deflating guest
+    // includes its balloon.
     let cache = stats
         .filter(|_| system == GuestSystem::Linux)
         .and_then(own_cache);
@@ -191,6 +193,8 @@ fn start_nodes(
 struct Files {
     config: VmConfig,
     runs: bool,
+    /// Whether the running QEMU offers `deflate-on-oom`.
+    deflates: bool,
     /// The number of vCPU threads of QEMU, if it reports them.
     vcpus: Option<u32>,
     places: StartNodes,
@@ -226,6 +230,7 @@ impl Files {
         let cpus = cpus.map(|times| times.cpus().floor());
         Ok(Self {
             runs: process.is_some(),
+            deflates: process.as_ref().is_some_and(QemuProcess::deflates_on_oom),
             vcpus: (threads.and_then(Result::ok)).map(|threads| threads.len() as u32),
             places: start_nodes(layout, cpus, limits, fails_over)?,
             config,

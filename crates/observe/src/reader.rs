@@ -92,6 +92,7 @@ pub(super) struct Numbers {
 pub(super) struct ProcessNumbers {
     pub(super) pid: u32,
     pub(super) resumed: bool,
+    pub(super) deflates_on_oom: bool,
     pub(super) uptime: Result<Duration, String>,
     pub(super) threads: Vec<VcpuThread>,
     /// The total time in which any thread waited for a CPU. Read only if the threads do not report it themselves.
@@ -160,6 +161,7 @@ impl Reader {
         let numbers = ProcessNumbers {
             pid: listing.process.pid(),
             resumed: listing.process.is_resumed(),
+            deflates_on_oom: listing.process.deflates_on_oom(),
             uptime: (listing.uptime.clone()).map(|then| then + at.saturating_sub(listing.at)),
             threads,
             stalled: if has_thread_waits { None } else { stalled() },

@@ -241,7 +241,7 @@ impl VmTracker {
         if self.pid.replace(process.pid) != Some(process.pid) {
             *self = Self {
                 pid: self.pid,
-                tracker: StatsTracker::new(GuestSystem::of(config)),
+                tracker: StatsTracker::new(GuestSystem::of(config, process.deflates_on_oom)),
                 answers: self.answers.take(),
                 stamp_time: self.stamp_time,
                 ..Self::default()
@@ -250,6 +250,7 @@ impl VmTracker {
         self.sample(time);
         let mut view = unmeasured_view(vm, owner, config, self.power());
         view.resumed = process.resumed;
+        view.memory.balloon.deflates_on_oom = self.tracker.system() == GuestSystem::DeflatingLinux;
         view.uptime = match &process.uptime {
             Ok(uptime) => {
                 let since = point.at.saturating_sub(time.at);
@@ -377,6 +378,7 @@ pub(super) fn unmeasured_view(
             configured: config.memory,
             ceiling: Reading::unknown(unknown),
             balloon: Balloon {
+                deflates_on_oom: false,
                 device: config.has_balloon(),
                 configured: config.balloon,
                 most: config.pending_memory,

@@ -135,6 +135,8 @@ pub struct VmConfig {
     pub vhost: bool,
     /// Whether `args` lock or preallocate the VM's memory, or place it in huge pages.
     pub keeps_memory: bool,
+    /// The value that `args` give to the balloon's `deflate-on-oom`, if any.
+    pub deflate_on_oom: Option<bool>,
     /// The address bits of the VM's CPU.
     pub address_bits: AddressBits,
     /// Whether the guest agent is enabled.
@@ -201,6 +203,7 @@ impl Default for VmConfig {
             pci_devices: 0,
             vhost: false,
             keeps_memory: false,
+            deflate_on_oom: None,
             address_bits: AddressBits::Common,
             agent: false,
             tags: Vec::new(),

@@ -19,6 +19,8 @@ pub struct Launch {
     /// Whether the guest continued instead of booting: after a live migration, a hibernation or a rollback with its memory
     /// (`QemuServer/StateFile.pm: statefile_cmdline_option`).
     pub resumed: bool,
+    /// Whether the balloon device offers `deflate-on-oom` to the guest.
+    pub deflates_on_oom: bool,
 }
 
 impl Launch {
@@ -54,8 +56,34 @@ impl Launch {
             launch.pinned |= passed_through || keeps_memory(option, value);
         }
         launch.memory = launch.memory.map(|boot| boot + modules);
+        launch.deflates_on_oom = deflate_on_oom(&words) == Some(true);
         launch
     }
+}
+
+/// The value that the arguments `words` of QEMU give to the balloon's property `deflate-on-oom`, if any. A property of the
+/// device overrides a `-global`, and a later argument an earlier one.
+pub(super) fn deflate_on_oom(words: &[impl AsRef<str>]) -> Option<bool> {
+    const NAME: &str = "deflate-on-oom";
+    const DRIVERS: [&str; 2] = ["virtio-balloon-pci", "virtio-balloon-device"];
+    let (mut global, mut of_device) = (None, None);
+    for pair in words.windows(2) {
+        let (option, value) = (pair[0].as_ref(), pair[1].as_ref());
+        let of = |owner: &str| property(value.strip_prefix(owner)?.strip_prefix('.')?, NAME);
+        match option.strip_prefix("--").or(option.strip_prefix('-')) {
+            Some("global") => {
+                let is_long_form = property(value, "property") == Some(NAME)
+                    && property(value, "driver").is_some_and(|name| DRIVERS.contains(&name));
+                let long = property(value, "value").filter(|_| is_long_form);
+                global = DRIVERS.into_iter().find_map(of).or(long).or(global);
+            }
+            Some("set") => of_device = of("device.balloon0").or(of_device),
+            Some("device") => of_device = property(value, NAME).or(of_device),
+            _ => {}
+        }
+    }
+    let value = of_device.or(global)?;
+    Some(matches!(value, "on" | "yes" | "true" | "y"))
 }
 
 /// Whether a `-device` argument passes a device of the node through. VFIO then pins all of the guest's memory.
@@ -139,6 +167,28 @@ mod tests {
             assert!(launch(words).pinned, "{words}");
         }
         assert!(!launch("kvm -m 1024 -name vfio-pci -overcommit mem-lock=off").pinned);
+    }
+
+    #[test]
+    fn deflate_on_oom_is_found_in_each_spelling() {
+        let global = "-global virtio-balloon-pci.deflate-on-oom=on";
+        for words in [
+            global,
+            "--global virtio-balloon-device.deflate-on-oom=true",
+            "-global driver=virtio-balloon-pci,property=deflate-on-oom,value=on",
+            "-set device.balloon0.deflate-on-oom=on",
+            "-device virtio-balloon-pci,id=balloon0,deflate-on-oom=on",
+        ] {
+            assert!(launch(words).deflates_on_oom, "{words}");
+        }
+        for words in [
+            "-name virtio-balloon-pci.deflate-on-oom=on",
+            "-global virtio-balloon-ccw.deflate-on-oom=on",
+            &format!("{global} -global virtio-balloon-pci.deflate-on-oom=off"),
+            &format!("-set device.balloon0.deflate-on-oom=off {global}"),
+        ] {
+            assert!(!launch(words).deflates_on_oom, "{words}");
+        }
     }
 
     #[test]

@@ -18,7 +18,7 @@ pub struct QemuProcess {
     proc: PathBuf,
     pid: u32,
     started: u64,
-    resumed: bool,
+    launch: Launch,
 }
 
 /// The thread of a vCPU and its CPU time.
@@ -95,7 +95,7 @@ impl QemuProcess {
             proc,
             pid,
             started: stat.started,
-            resumed: Launch::parse(&cmdline).resumed,
+            launch: Launch::parse(&cmdline),
         }))
     }
 
@@ -106,7 +106,12 @@ impl QemuProcess {
 
     /// See [`Launch::resumed`].
     pub fn is_resumed(&self) -> bool {
-        self.resumed
+        self.launch.resumed
+    }
+
+    /// See [`Launch::deflates_on_oom`].
+    pub fn deflates_on_oom(&self) -> bool {
+        self.launch.deflates_on_oom
     }
 
     /// Reads the options with which the process was started.

@@ -46,9 +46,11 @@ pub(crate) fn appear(layout: &Layout, vm: &Vm, config: &Config, options: &[&str]
         fs::create_dir_all(dir).with_context(|| format!("making {}", dir.display()))?;
     }
     let pidfile = layout.runtime(vm.id, "pid");
+    let mut words: Vec<&str> = super::start::extra_arguments(config).collect();
+    words.extend(options);
     layout.replace_at(
         &process.join("cmdline"),
-        &command_line(vm, &pidfile, options),
+        &command_line(vm, &pidfile, &words),
     )?;
     layout.replace_at(&process.join("comm"), "kvm\n")?;
     layout.replace_at(

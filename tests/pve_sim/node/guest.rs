@@ -185,6 +185,8 @@ impl Guest {
         let room = self.room(machine);
         let missing = self.anonymous + self.shared - room;
         self.swap(missing.max(0.0), dt);
+        self.deflate(machine, missing - self.swapped);
+        let room = self.room(machine);
         let deficit = self.anonymous + self.shared - self.swapped - room;
         if deficit > 0.5 {
             self.short_s += dt;
@@ -211,6 +213,22 @@ impl Guest {
         }
         self.count(evicted, (self.anonymous - before).max(0.0), left, dt);
         self.peak = self.peak.max(self.memory(machine).resident);
+    }
+
+    /// With `deflate-on-oom`, Linux takes `missing` MiB out of the balloon before it kills a program
+    /// (`virtio_balloon.c: virtio_balloon_oom_notify`).
+    fn deflate(&self, machine: &mut Machine, missing: f64) {
+        if let Some(balloon) = machine.balloon.as_mut()
+            && balloon.deflates_on_oom
+            && !self.is_windows
+        {
+            // A driver that has reached its target rests until the next one. Any other keeps trying.
+            let rests = balloon.wanted <= balloon.inflated;
+            balloon.inflated = balloon.inflated.saturating_sub(bytes(missing.ceil()));
+            if rests {
+                balloon.wanted = balloon.wanted.min(balloon.inflated);
+            }
+        }
     }
 
     /// Swaps out until `missing` MiB are in swap, or swaps in.
@@ -333,9 +351,11 @@ impl Guest {
             memory.free = memory.free.min(memory.available);
         }
         let counters = self.counters;
+        // With `deflate-on-oom`, the pages of the balloon stay in MemTotal.
+        let counted = machine.balloon.as_ref().filter(|it| it.deflates_on_oom);
         let linux = GuestStatistics {
             at: 0,
-            total: bytes(memory.total),
+            total: bytes(memory.total) + counted.map_or(0, |balloon| balloon.inflated),
             free: bytes(memory.free),
             available: bytes(memory.available),
             caches: bytes(self.cache + self.shared),

@@ -60,6 +60,8 @@ pub(crate) struct Balloon {
     pub(crate) wanted: u64,
     /// The memory that the guest has returned, in bytes.
     pub(crate) inflated: u64,
+    /// Whether the device offers `deflate-on-oom`.
+    pub(crate) deflates_on_oom: bool,
     /// The interval of statistics in seconds; 0 means off. Proxmox VE sets 2 at every start.
     pub(crate) polling_s: u64,
     /// The last statistics of the guest.

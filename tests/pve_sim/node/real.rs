@@ -378,6 +378,7 @@ fn arguments(
         let balloon = "virtio-balloon-pci,id=balloon0,free-page-reporting=on";
         add("-device", balloon.to_owned());
     }
+    words.extend(super::start::extra_arguments(config).map(str::to_owned));
     words
 }
 

@@ -41,6 +41,14 @@ pub(crate) fn memory_mib(config: &Config) -> u64 {
     text.parse().unwrap_or(512)
 }
 
+/// The words of `args`, which end the command line of QEMU. Quotes are not interpreted.
+pub(crate) fn extra_arguments(config: &Config) -> impl Iterator<Item = &str> {
+    config
+        .get("args")
+        .map_or("", String::as_str)
+        .split_whitespace()
+}
+
 /// Whether `hotplug` contains `feature`. `1` means the default, which contains neither CPU nor memory.
 fn hotplugs(config: &Config, feature: &str) -> bool {
     config.get("hotplug").is_some_and(|list| {
@@ -151,6 +159,8 @@ impl Machine {
         self.balloon = Some(Balloon {
             wanted,
             polling_s: 2,
+            deflates_on_oom: extra_arguments(config)
+                .any(|word| word == "virtio-balloon-pci.deflate-on-oom=on"),
             ..Balloon::default()
         });
     }

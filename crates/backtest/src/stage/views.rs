@@ -83,6 +83,7 @@ pub(super) fn memory(
         configured: top,
         ceiling: trace_reading(if by_modules { start } else { top }, now),
         balloon: Balloon {
+            deflates_on_oom: false,
             device: !by_modules,
             configured: (!by_modules).then_some(start),
             most: None,

@@ -190,6 +190,32 @@ fn the_balloon_of_windows_is_no_need_at_the_first_reading_or_while_it_moves() {
 }
 
 #[test]
+fn the_balloon_of_a_deflating_guest_is_no_need_and_a_deflation_is_not_available() {
+    let mut tracker = StatsTracker::new(GuestSystem::DeflatingLinux);
+    // The second, the balloon, the stamp, the reported available memory, and the need.
+    for (second, has, stamp, available, expected) in [
+        (0, 1024, 0, 724, 300),
+        (2, 1024, 2, 0, 1024),
+        (3, 1765, 2, 0, 1024),
+        (4, 1765, 4, 0, 1765),
+        // A growth by the agent.
+        (5, 2304, 4, 0, 1765),
+        (6, 2304, 6, 539, 1765),
+    ] {
+        let stats = GuestStats {
+            total: Some(Mib(2922)),
+            available: Some(Mib(available)),
+            ..stats(stamp)
+        };
+        let now = NOW + Duration::from_secs(second);
+        let seen = need((Mib(has), None), &stats, now, &mut tracker);
+        let seen = seen.value().unwrap();
+        let expected = (Mib(expected), Some(Mib(available)));
+        assert_eq!((seen.need, seen.available), expected, "at {second} s");
+    }
+}
+
+#[test]
 fn a_module_that_windows_does_not_use_is_found_beside_a_balloon() {
     let mut tracker = StatsTracker::new(GuestSystem::Windows);
     let mut seen = |second, plugged, total, available| {

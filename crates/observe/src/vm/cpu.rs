@@ -180,6 +180,7 @@ mod tests {
             let process = ProcessNumbers {
                 pid: 1,
                 resumed: false,
+                deflates_on_oom: false,
                 uptime: Ok(at),
                 threads: vec![thread],
                 stalled: (!has_schedstat).then_some(at / 2),

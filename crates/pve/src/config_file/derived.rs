@@ -71,6 +71,11 @@ impl VmConfig {
         self.ostype.starts_with('w')
     }
 
+    /// Whether the guest is Linux 2.6 or later (`ostype: l26`).
+    pub fn is_linux(&self) -> bool {
+        self.ostype == "l26"
+    }
+
     /// The CPU allocation according to the configuration: the vCPUs, or the CPU limit if it is lower.
     pub fn cores_given(&self) -> Cores {
         let vcpus = Cores::whole(self.plugged_vcpus());
@@ -134,7 +139,8 @@ impl VmConfig {
         self.balloon != Some(Mib::ZERO)
     }
 
-    /// Notes whether raw QEMU arguments pass a device through, add a vhost device, or keep the VM's memory allocated.
+    /// Notes whether raw QEMU arguments pass a device through, add a vhost device, keep the VM's memory allocated, or
+    /// let the balloon deflate.
     pub(super) fn take_args(&mut self) {
         let args = self.args.as_deref().unwrap_or_default();
         let args = args.split_whitespace();
@@ -149,6 +155,7 @@ impl VmConfig {
         self.vhost |= args.iter().flat_map(|word| word.split(',')).any(is_vhost);
         self.passthrough |= passed_through;
         self.keeps_memory = keeps_memory;
+        self.deflate_on_oom = launch::deflate_on_oom(&args);
     }
 
     /// The configuration with which the guest starts next time.

@@ -200,7 +200,7 @@ fn threads_of_a_process_that_ended_are_missing() {
 fn the_kernel_counts_the_threads_of_a_process_in_the_links_of_a_directory() {
     let mut cat = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
     let process = QemuProcess {
-        resumed: false,
+        launch: Launch::default(),
         proc: "/proc".into(),
         pid: cat.id(),
         started: 0,
