@@ -125,7 +125,7 @@ fn layout(words: &[OsString]) -> Layout {
 }
 
 /// The commands that also accept VMs that are not managed.
-const OF_ALL_VMS: [&str; 3] = ["doctor", "manage", "prepare"];
+const OF_ALL_VMS: [&str; 4] = ["doctor", "manage", "prepare", "report"];
 
 /// The longest time that a Tab waits for /etc/pve.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -169,11 +169,11 @@ fn with_values(command: clap::Command, layout: Layout, state: State) -> clap::Co
     command.mut_subcommands(|sub| {
         let name = sub.get_name().to_owned();
         sub.mut_args(|arg| match value_name(&arg) {
-            Some("VMID") if OF_ALL_VMS.contains(&name.as_str()) => {
+            Some("VMID" | "GUEST") if OF_ALL_VMS.contains(&name.as_str()) => {
                 let node = Arc::clone(&node);
                 offer(arg, move || guest_candidates(&node.0, &node.1))
             }
-            Some("VMID") => offer_all(arg, &vms),
+            Some("VMID" | "GUEST") => offer_all(arg, &vms),
             Some("PROFILE") => offer_all(arg, &profiles),
             Some("CHANNEL") => offer_all(arg, &channels),
             Some("SPAN") if arg.get_id() == "step" => offer_all(arg, &steps),

@@ -6,8 +6,8 @@ use std::time::Duration;
 use hyper::Method;
 use serde_json::json;
 
-use super::history::span_from;
 use super::output::OutputFormat;
+use super::times::span_from;
 use super::{CommandResult, agent, show};
 use vm_autoscale_api::Hinted;
 use vm_autoscale_config::Scalar;

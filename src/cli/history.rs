@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use super::output::OutputFormat;
+use super::times::{TimeRange, When, span_from};
 use super::{CommandResult, agent, etc_pve, print_stderr, samples, show};
 use vm_autoscale_api::MOST_EVENTS;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::present::counted;
-use vm_autoscale_model::{Event, Moment, VmId};
+use vm_autoscale_model::{Event, VmId, Zone};
 use vm_autoscale_record::events;
 
 #[derive(Debug, clap::Args)]
@@ -20,9 +21,15 @@ pub(super) struct Args {
     #[arg(long, short = 'n', value_name = "COUNT", default_value_t = 50)]
     last: usize,
     /// Only events of this time span before now: 90s, 15m, 2h, 7d
-    #[arg(long, value_name = "SPAN", value_parser = span_from)]
-    since: Option<Duration>,
-    /// Show the need and the allocation of the VM instead of events: of the last day, or of --since
+    #[arg(long, value_name = "SPAN", value_parser = read_since, conflicts_with = "from")]
+    since: Option<When>,
+    /// Only events from this time on: 03:00, 2026-12-30, "2026-12-30 03:00"
+    #[arg(long, value_name = "TIME", value_parser = When::read)]
+    from: Option<When>,
+    /// Only events up to this time
+    #[arg(long, value_name = "TIME", value_parser = When::read)]
+    to: Option<When>,
+    /// Show the need and the allocation of the VM instead of events: of one day, or from --since or --from on
     #[arg(long, requires = "vm", conflicts_with = "last")]
     samples: bool,
     /// The time span of one sample: 1m, 15m, 1h, 1d
@@ -30,18 +37,26 @@ pub(super) struct Args {
     step: Option<Duration>,
 }
 
-/// Without --since, the samples of this time span are shown.
+/// `--since` also takes a time, unless the text is a span.
+fn read_since(text: &str) -> Result<When, String> {
+    (span_from(text).map(When::Ago)).or_else(|why| When::read(text).map_err(|_| why))
+}
+
+/// Without a start, the samples of this time span are shown.
 const DAY: Duration = Duration::from_secs(86_400);
 
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
+    // Times are read in the zone in which they are printed.
+    let (now, zone) = (clock::now(), Zone::from(jiff::tz::TimeZone::system()));
+    let range = TimeRange::new(args.from.or(args.since), args.to, now, &zone)?;
     if let (true, Some(vm)) = (args.samples, args.vm) {
-        let span = args.since.unwrap_or(DAY);
-        return samples::show_samples(vm, span, args.step, layout, format);
+        let to = range.to.map_or(now, |to| to.min(now));
+        let from = range.from.unwrap_or(to - DAY);
+        return samples::show_samples(vm, from..to, args.step, layout, format);
     }
-    let from = args.since.map(|span| clock::now() - span);
-    let mut events = match from_agent(args, from, layout) {
+    let mut events = match from_agent(args, range, layout) {
         Some(events) => events,
-        None => from_files(args, from, layout)?,
+        None => from_files(args, range, layout)?,
     };
     if let Some(why) = args
         .vm
@@ -63,13 +78,13 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
 }
 
 /// The wanted events from the daemon, and one more if there are earlier ones.
-fn from_agent(args: &Args, from: Option<Moment>, layout: &Layout) -> Option<Vec<Event>> {
+fn from_agent(args: &Args, range: TimeRange, layout: &Layout) -> Option<Vec<Event>> {
     let last = u64::try_from(args.last)
         .ok()
         .filter(|last| *last < MOST_EVENTS)?;
     let mut route = format!("events?last={}", last + 1);
-    if let Some(from) = from {
-        route += &format!("&from={}", from.rfc3339());
+    for (name, end) in [("from", range.from), ("to", range.to)] {
+        route.extend(end.map(|end| format!("&{name}={}", end.rfc3339())));
     }
     match args.vm {
         Some(vm) => agent::read(layout, &agent::path(layout, vm, &route)),
@@ -78,7 +93,7 @@ fn from_agent(args: &Args, from: Option<Moment>, layout: &Layout) -> Option<Vec<
 }
 
 /// The wanted events and all earlier ones, from the files.
-fn from_files(args: &Args, from: Option<Moment>, layout: &Layout) -> Result<Vec<Event>, String> {
+fn from_files(args: &Args, range: TimeRange, layout: &Layout) -> Result<Vec<Event>, String> {
     let directory = layout.data_dir();
     let unreadable = |e| format!("the history in {} cannot be read: {e}", directory.display());
     let (mut events, skipped) = events::read(&directory).map_err(unreadable)?;
@@ -95,7 +110,7 @@ fn from_files(args: &Args, from: Option<Moment>, layout: &Layout) -> Result<Vec<
     events.retain(|event| {
         args.vm
             .is_none_or(|vm| event.vm.as_ref().is_some_and(|of| of.id == vm))
-            && from.is_none_or(|from| event.at >= from)
+            && range.contains(event.at)
     });
     Ok(events)
 }
@@ -108,38 +123,4 @@ fn text(events: &[Event]) -> String {
         .iter()
         .map(|event| format!("{}  {:<7}  {event}\n", event.at, event.severity()))
         .collect()
-}
-
-/// Parses `90s`, `15m`, `2h` or `7d`. jiff parses all units but days, which have 24 hours here.
-pub(super) fn span_from(text: &str) -> Result<Duration, String> {
-    let days = text
-        .strip_suffix('d')
-        .and_then(|days| days.parse::<u64>().ok());
-    if let Some(days) = days {
-        return days
-            .checked_mul(86_400)
-            .map(Duration::from_secs)
-            .ok_or_else(|| "too long".to_owned());
-    }
-    let expected = || "expected a time span such as 90s, 30m or 2h".to_owned();
-    let span: jiff::SignedDuration = text.parse().map_err(|_| expected())?;
-    Duration::try_from(span).map_err(|_| "a span cannot be negative".to_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_span_without_a_unit_is_refused_with_examples() {
-        assert_eq!(span_from("2h"), Ok(Duration::from_secs(7200)));
-        assert_eq!(span_from("7d"), Ok(7 * DAY));
-        for wrong in ["2", "yesterday", ""] {
-            let why = span_from(wrong).unwrap_err();
-            assert_eq!(
-                why, "expected a time span such as 90s, 30m or 2h",
-                "{wrong:?}"
-            );
-        }
-    }
 }

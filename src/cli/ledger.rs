@@ -1,17 +1,20 @@
-//! `vm-autoscale ledger [VMID]`: the resource use of each VM in a month or on some days, and its cost. For one VM also
+//! `vm-autoscale ledger [GUEST…]`: the resource use of each VM in a month or on some days, and its cost. For one VM also
 //! the hints.
 
 use jiff::civil::Date;
 use serde::Serialize;
 
 use super::output::OutputFormat;
+use super::selection::Selection;
 use super::table::{Table, terminal_width};
-use super::{CommandResult, etc_pve, print, read_active_settings, show};
-use vm_autoscale_history::{LEDGER_FILE, Ledger, Reader, Total, ledger_csv};
+use super::{
+    CommandResult, Exit, Failure, etc_pve, print, print_stderr, read_active_settings, show,
+};
+use vm_autoscale_history::{LEDGER_FILE, Ledger, Line, Reader, Total, ledger_csv};
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::present::span;
-use vm_autoscale_model::{Command, CommandOutcome, Event, EventKind, Period, VmId};
+use vm_autoscale_model::{Candidate, Command, CommandOutcome, Event, EventKind, Period, VmPattern};
 use vm_autoscale_pve::node_name;
 use vm_autoscale_record::events::{self, EventWithText};
 
@@ -26,9 +29,8 @@ pub(super) struct WithHints<'a> {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// Only this VM, day by day
-    #[arg(value_name = "VMID")]
-    vm: Option<VmId>,
+    #[command(flatten)]
+    selection: Selection,
     /// The month, such as 2026-12; the present one by default
     #[arg(long, value_name = "MONTH", value_parser = Period::month_from)]
     month: Option<Period>,
@@ -48,7 +50,7 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
     let settings = read_active_settings(layout)?;
-    let now = clock::now();
+    let (now, vm) = (clock::now(), args.selection.single());
     // The default period is the current month in the node's time zone.
     let today = settings
         .zone
@@ -60,21 +62,33 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         (None, None) => Period::month_of(today)?,
     };
     let reader = Reader::open(&layout.data_dir().join(LEDGER_FILE))?;
-    let ledger = reader.ledger(node_name(layout)?, &settings, period, args.vm, now)?;
+    let mut ledger = reader.ledger(node_name(layout)?, &settings, period, vm, now)?;
     // A deleted VM can still have lines. Without lines, an unknown number is probably a typing error.
     let unknown = |vm| etc_pve::no_such_vm(layout, vm);
     if ledger.lines.is_empty()
         && !args.any_vmid
-        && let Some(why) = args.vm.and_then(unknown)
+        && let Some(why) = vm.and_then(unknown)
     {
         return Err(why.into());
     }
+    let missing = match vm.is_some() || args.selection.is_whole_node() {
+        true => Vec::new(),
+        false => keep_selected(&mut ledger, &args.selection, layout)?,
+    };
+    missing.iter().for_each(print_stderr);
+    let exit = |shown| {
+        if missing.is_empty() {
+            shown
+        } else {
+            Exit::Failed
+        }
+    };
     if args.csv {
         let currency = ledger.currency.as_deref();
-        return Ok(print(&ledger_csv(&ledger.lines, currency)));
+        return Ok(exit(print(&ledger_csv(&ledger.lines, currency))));
     }
     // The hints of the period show who asked for a larger size.
-    let mut events = match args.vm {
+    let mut events = match vm {
         Some(vm) => events::vm_events(&layout.data_dir(), vm, is_hint, usize::MAX)?,
         None => Vec::new(),
     };
@@ -84,9 +98,36 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         ledger: &ledger,
         hints: events::with_texts(&events),
     };
-    Ok(show(format, &shown, || {
-        text(&ledger, args.vm.is_some()) + &hints(&events)
-    }))
+    Ok(exit(show(format, &shown, || {
+        text(&ledger, vm.is_some()) + &hints(&events)
+    })))
+}
+
+/// Drops the lines of guests that are not selected. Returns a message for each part of the selection that this ledger
+/// does not cover.
+fn keep_selected(
+    ledger: &mut Ledger,
+    selection: &Selection,
+    layout: &Layout,
+) -> Result<Vec<String>, Failure> {
+    // A deleted guest is known only by the VMID and the name of its lines.
+    let names = |pattern: &VmPattern, line: &Line| {
+        pattern.matches(&Candidate {
+            name: &line.name,
+            ..Candidate::new(line.vmid, &[])
+        })
+    };
+    let mut selected = selection.resolve(layout)?;
+    ledger.lines.retain(|line| {
+        let mut present = selected.here.iter().chain(&selected.elsewhere);
+        present.any(|guest| guest.id == line.vmid && guest.uuid == line.uuid)
+            || selection.patterns().any(|pattern| names(pattern, line))
+    });
+    ledger.total = Total::of(&ledger.lines);
+    selected
+        .unmatched
+        .retain(|pattern| !ledger.lines.iter().any(|line| names(pattern, line)));
+    Ok(selected.not_here())
 }
 
 /// Whether the event is a hint that the agent accepted.

@@ -1,31 +1,88 @@
-//! `vm-autoscale manage VMID`: the daemon opts a VM in by a tag. The VM keeps its other tags.
+//! `vm-autoscale manage GUEST…`: the daemon opts guests in by a tag. They keep their other tags.
 
 use hyper::Method;
+use serde::Serialize;
 use serde_json::json;
 
 use super::output::OutputFormat;
-use super::{CommandResult, agent, etc_pve, read_active_settings, show};
+use super::selection::{SelectedGuest, Selection};
+use super::{
+    CommandResult, Exit, Failure, agent, etc_pve, print_stderr, print_wrapped,
+    read_active_settings, show,
+};
 use crate::diagnose::unknown_profile;
 use vm_autoscale_api::Managed;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::VmId;
+use vm_autoscale_model::present::counted;
 use vm_autoscale_pve::{VmConfig, VmList, pmxcfs};
 
 #[derive(Debug, clap::Args)]
+#[group(skip)]
+#[command(group = Selection::required())]
 pub(super) struct Args {
-    /// The VM's number
-    #[arg(value_name = "VMID")]
-    pub(super) vm: VmId,
-    /// The VM's profile; without this option, `default`
+    #[command(flatten)]
+    pub(super) selection: Selection,
+    /// The profile of the guests; without this option, `default`
     #[arg(long, value_name = "PROFILE")]
     profile: Option<String>,
 }
 
+/// The result of `manage` for a selection other than one VMID.
+#[derive(Debug, Serialize)]
+pub(super) struct ManagedGuests {
+    /// The selected guests that are managed.
+    guests: Vec<Managed>,
+    /// One message for each guest or argument that failed.
+    failures: Vec<String>,
+}
+
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
-    let path = agent::path(layout, args.vm, "manage");
+    let selected = args.selection.resolve(layout)?;
+    let failures = selected.not_here();
+    if args.selection.single().is_some() {
+        let guest = selected.here.first().ok_or_else(|| failures.concat())?;
+        let managed = opt_in(args, layout, guest)?;
+        return Ok(show(format, &managed, || text(&managed)));
+    }
+    if agent::is_absent(layout) {
+        return Err(
+            "the agent does not run, so no guest was opted in: `systemctl start vm-autoscale`"
+                .into(),
+        );
+    }
+
+    let mut result = ManagedGuests {
+        guests: Vec::new(),
+        failures,
+    };
+    for guest in &selected.here {
+        match opt_in(args, layout, guest) {
+            Ok(managed) => {
+                // Each `qm set` takes about a second, so the lines show the progress.
+                if format == OutputFormat::Text {
+                    print_wrapped(&line(guest, &managed));
+                }
+                result.guests.push(managed);
+            }
+            Err(failure) => result
+                .failures
+                .push(format!("{guest}: {}", failure.message)),
+        }
+    }
+    result.failures.iter().for_each(print_stderr);
+    let shown = show(format, &result, || summary(&result));
+    Ok(if result.failures.is_empty() {
+        shown
+    } else {
+        Exit::Failed
+    })
+}
+
+fn opt_in(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<Managed, Failure> {
+    let path = format!("guests/{}/{}/manage", guest.kind.key(), guest.id);
     let fields = json!({ "profile": args.profile });
-    let managed: Managed = agent::send_command(layout, Method::POST, &path, fields)?;
-    Ok(show(format, &managed, || text(&managed)))
+    agent::send_command(layout, Method::POST, &path, fields)
 }
 
 /// The message about a tag of `vm` that names an unknown profile; `None` without such a tag or a readable configuration.
@@ -53,4 +110,33 @@ fn text(managed: &Managed) -> String {
              changes.\n"
         ),
     }
+}
+
+fn line(guest: &SelectedGuest, managed: &Managed) -> String {
+    match managed.command {
+        Some(_) => format!("{guest} is now managed.\n"),
+        None => format!("{guest} was already managed.\n"),
+    }
+}
+
+fn summary(result: &ManagedGuests) -> String {
+    let new = result
+        .guests
+        .iter()
+        .filter(|guest| guest.command.is_some())
+        .count();
+    let mut text = format!("\n{} opted in", counted(new, "guest"));
+    for (count, state) in [
+        (result.guests.len() - new, "already managed"),
+        (result.failures.len(), "failed"),
+    ] {
+        if count > 0 {
+            text += &format!(", {count} {state}");
+        }
+    }
+    text += ".\n";
+    if new > 0 {
+        text += "Watch with `vm-autoscale status`; undo with `vm-autoscale release --all`.\n";
+    }
+    text
 }

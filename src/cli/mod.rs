@@ -27,10 +27,12 @@ mod rights;
 mod run;
 mod samples;
 pub mod schema;
+mod selection;
 mod status;
 mod status_agent;
 mod status_cluster;
 mod table;
+mod times;
 mod top;
 mod usage;
 mod web;
@@ -179,14 +181,14 @@ enum Command {
     History(history::Args),
     /// Show how the need of a VM grows, when it reaches the maximum, and which fixed size would be enough
     Trends(samples::TrendsArgs),
-    /// Show the core-hours and GiB-hours of each VM in a month, and their cost
+    /// Show the core-hours and GiB-hours of each guest in a month, and their cost; for one VMID, day by day
     Ledger(ledger::Args),
     /// Print the metrics for Prometheus
     Metrics,
     Backtest(backtest::Args),
     /// Check what works live for each VM, and what one power cycle would add
     Doctor(doctor::Args),
-    /// Opt a VM in: add its tag, and leave its other tags alone
+    /// Opt guests in: add the tag, and leave their other tags alone
     Manage(manage::Args),
     /// Enable CPU and memory hotplug and NUMA for a VM, and raise its ceiling
     Prepare(prepare::Args),
@@ -260,7 +262,7 @@ impl Command {
     fn needs_vm(&self) -> Option<VmId> {
         match self {
             Self::Explain(args) => Some(args.vm),
-            Self::Manage(args) => Some(args.vm),
+            Self::Manage(args) => args.selection.single(),
             Self::Prepare(args) => Some(args.vm),
             Self::Hint(args) => Some(args.vm),
             Self::Limits(args) => Some(args.vm),

@@ -28,25 +28,24 @@ pub(super) struct TrendsArgs {
     vm: VmId,
 }
 
-/// Shows the samples of the last `span`.
+/// Shows the samples of `time`.
 pub(super) fn show_samples(
     vm: VmId,
-    span: Duration,
+    time: std::ops::Range<Moment>,
     step: Option<Duration>,
     layout: &Layout,
     format: OutputFormat,
 ) -> CommandResult {
-    let now = clock::now();
     let mut route = format!(
         "history?from={}&to={}",
-        (now - span).rfc3339(),
-        now.rfc3339()
+        time.start.rfc3339(),
+        time.end.rfc3339()
     );
     if let Some(step) = step {
         route += &format!("&step={}", step.as_secs());
     }
     let series = fetch_or_read(layout, vm, &route, |reader| {
-        reader.series(vm, now - span, now, step)
+        reader.series(vm, time.start, time.end, step)
     })?;
     let text = || match first_known(&series.data) {
         Some(first) => table(&series.data, first).render(terminal_width()),

@@ -34,6 +34,14 @@ impl Node {
         Self::shaped(|_| {}, vms)
     }
 
+    /// Starts the ordinary node of tests/data/fleet.yaml, on which no guest has opted in.
+    pub(crate) fn fleet() -> Self {
+        let shape = |scenario: &mut Scenario| {
+            *scenario = serde_yaml::from_str(include_str!("../data/fleet.yaml")).unwrap();
+        };
+        Self::shaped(shape, [])
+    }
+
     /// Starts a node with these VMs. `shape` sets its hardware and the other nodes.
     pub(crate) fn shaped(
         shape: impl FnOnce(&mut Scenario),

@@ -264,11 +264,7 @@ impl Lines<'_> {
         let lines: Vec<Line> = (self.sums.into_values())
             .filter_map(|(line, sums)| sums.close(line))
             .collect();
-        let mut total = Total {
-            cost: Some(Money(0)),
-            ..Total::default()
-        };
-        lines.iter().for_each(|line| total.add(&line.total));
+        let total = Total::of(&lines);
         (lines, total)
     }
 }
@@ -380,6 +376,16 @@ fn rounded(cost: i128) -> Money {
 }
 
 impl Total {
+    /// The sum of `lines`.
+    pub fn of(lines: &[Line]) -> Self {
+        let mut total = Self {
+            cost: Some(Money(0)),
+            ..Self::default()
+        };
+        lines.iter().for_each(|line| total.add(&line.total));
+        total
+    }
+
     fn add(&mut self, other: &Self) {
         self.used += other.used;
         self.seconds += other.seconds;

@@ -91,6 +91,19 @@ impl VmPattern {
         matches!(self, Self::Ids(first, last) if (*first..=*last).contains(&id))
     }
 
+    /// The VMID, if the entry names exactly one.
+    pub fn single_id(&self) -> Option<VmId> {
+        match self {
+            Self::Ids(first, last) if first == last => Some(*first),
+            _ => None,
+        }
+    }
+
+    /// Whether the entry selects `vm`, with all of its tags.
+    pub fn matches(&self, vm: &Candidate<'_>) -> bool {
+        self.selects(vm, vm.tags)
+    }
+
     /// Whether the entry selects `vm`. Only `tags` count.
     fn selects(&self, vm: &Candidate<'_>, tags: &[String]) -> bool {
         match self {
@@ -124,7 +137,7 @@ impl fmt::Display for VmPattern {
 impl Select {
     /// The entry of `exclude` that applies to `vm`. Every tag counts here, because anyone may exclude a guest.
     pub fn excluded(&self, vm: &Candidate<'_>) -> Option<&VmPattern> {
-        self.exclude.iter().find(|entry| entry.selects(vm, vm.tags))
+        self.exclude.iter().find(|entry| entry.matches(vm))
     }
 
     /// The entry of `vms` that applies to `vm`.

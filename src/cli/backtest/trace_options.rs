@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser};
 use jiff::tz::TimeZone;
 
-use crate::cli::history::span_from;
+use crate::cli::times::span_from;
 use vm_autoscale_backtest::trace::{DateOrder, DecimalMark, Options, TimeUnit, Unit};
 use vm_autoscale_config::{CORES, MEMORY, Scalar};
 use vm_autoscale_model::{Cores, Mib, Resource};
