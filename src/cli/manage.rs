@@ -29,7 +29,7 @@ pub(super) struct Args {
 }
 
 /// The result of `manage` for a selection other than one VMID.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, schemars::JsonSchema)]
 pub(super) struct ManagedGuests {
     /// The selected guests that are managed.
     guests: Vec<Managed>,

@@ -49,6 +49,7 @@ pub fn definitions() -> Definitions {
     all.add::<FromAllNodes<super::ledger::WithHints>>("ledger");
     all.add::<api::LimitsSet>("limits");
     all.add::<api::Managed>("manage");
+    all.add::<super::manage::ManagedGuests>("manage-selection");
     all.add::<Vec<super::notify_test::ChannelResult>>("notify-test");
     all.add::<api::Paused>("paused");
     all.add::<api::Prepared>("prepare");
