@@ -4,7 +4,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-cargo build --release --quiet --bin pve-sim
+cargo build --quiet --bin pve-sim
 trap 'tmux -L screens kill-server 2>/dev/null' EXIT
 
 terminal() { # terminal NAME LINES COMMAND
@@ -30,8 +30,8 @@ console.save_svg(f"docs/images/{name}.svg", title=title)
   sed -i '/@font-face {/,/}/d' "docs/images/$1.svg"
 }
 
-terminal rise 100 "target/release/pve-sim demo"
-terminal play 24 "target/release/pve-sim play"
+terminal rise 100 "target/debug/pve-sim demo"
+terminal play 24 "target/debug/pve-sim play"
 sleep 8
 type_in play "load 102 cpu 2.5; load 102 memory 3GiB; load 103 cpu 0.5"
 # The sparklines of `top` show ten minutes.

@@ -5,7 +5,7 @@
 //! are models too, so that a run is a function of its schedule and seed. A run that fails prints both, made as short
 //! as possible.
 //!
-//! `three_agents` has the same as real processes, on a cluster file system that is really mounted.
+//! `tests/three_agents` has the same as real processes, on a cluster file system that is really mounted.
 
 #![allow(
     clippy::unwrap_used,
@@ -15,8 +15,8 @@
 
 #[path = "../pve_sim/cluster_fs/mod.rs"]
 mod cluster_fs;
-#[path = "../support/mod.rs"]
-mod support;
+#[path = "../support/seed.rs"]
+mod seed;
 
 mod agent;
 mod checks;
@@ -29,5 +29,4 @@ mod month;
 mod overtaken;
 mod schedule;
 mod simulation;
-mod three_agents;
 mod world;

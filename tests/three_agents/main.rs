@@ -2,10 +2,10 @@
 //! mounted on each of them: do they keep out of each other's way, whatever happens to nodes, network and VMs?
 //!
 //! /etc/pve is a real FUSE mount of the model `cluster_fs`, with pmxcfs's own rules: attributes are a second old on
-//! other nodes, changes come late, nothing is changed without a quorum, and any request can hang. The rest of
+//! other nodes, changes come late, nothing is changed without a quorum, and any request can hang.
 //! `tests/cluster` tests the same modules with many more schedules, in one process and in simulated time.
 //!
-//! Ignored unless asked for (`cargo test --features tls --test cluster -- --ignored`): they need FUSE and the right to
+//! Ignored unless asked for (`cargo test --features tls --test three_agents -- --ignored`): they need FUSE and the right to
 //! mount, and fail without. Each story mounts in a namespace of its own, so that nothing stays mounted however it ends.
 
 #![allow(
@@ -13,6 +13,12 @@
     clippy::expect_used,
     reason = "what fails here fails the test"
 )]
+
+#[path = "../pve_sim/cluster_fs/mod.rs"]
+#[allow(dead_code, reason = "tests/cluster uses the rest")]
+mod cluster_fs;
+#[path = "../support/mod.rs"]
+mod support;
 
 mod anything;
 mod containers;

@@ -11,7 +11,7 @@ use super::stage::{Stage, busy};
 use crate::cluster_fs::address;
 use crate::support::{Daemon, eventually};
 
-#[path = "../../pve_sim/certificate.rs"]
+#[path = "../pve_sim/certificate.rs"]
 mod certificate;
 
 /// The ticket of root@pam in the recordings.

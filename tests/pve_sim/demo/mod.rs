@@ -31,7 +31,7 @@ const REDRAW: Duration = Duration::from_millis(100);
 
 const NEXT_STEPS: &str = "\
 Go on
-  cargo run --release --bin pve-sim -- play   a simulated node to try things on
+  cargo run --bin pve-sim -- play   a simulated node to try things on
   vm-autoscale backtest --vm 101              the same bill for a VM of your own
   README.md                                   how to install the agent
 ";
