@@ -1,11 +1,7 @@
 //! Makes the changes: several VMs in parallel, one change per VM at a time. After each change the real value is read
 //! back.
 
-mod catch_up;
 mod decision;
-mod leftovers;
-mod restore;
-mod unrecorded;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,7 +29,6 @@ use super::qemu::Qemu;
 use super::setter::{SetError, Setter};
 use super::slots::{QmSlots, Slot};
 use decision::Decision;
-pub use restore::RestoreError;
 
 /// A report of the executor to the daemon.
 #[derive(Debug, Clone, PartialEq)]
@@ -52,15 +47,15 @@ pub enum Report {
 /// Makes changes on this node.
 #[derive(Debug, Clone)]
 pub struct Executor {
-    layout: Layout,
-    node: NodeName,
-    setter: Setter,
-    qemu: Qemu,
+    pub(super) layout: Layout,
+    pub(super) node: NodeName,
+    pub(super) setter: Setter,
+    pub(super) qemu: Qemu,
     /// The setter for containers, which uses `pct`.
-    pct: Setter,
-    lxc: Lxc,
-    files: Mounted,
-    slots: QmSlots,
+    pub(super) pct: Setter,
+    pub(super) lxc: Lxc,
+    pub(super) files: Mounted,
+    pub(super) slots: QmSlots,
     /// Set in all earlier clones by [`Self::drop_decisions`].
     is_outdated: Arc<AtomicBool>,
 }
@@ -107,7 +102,7 @@ impl Executor {
         self.pct.record_in_notes(is_wanted);
     }
 
-    fn setter(&self, kind: GuestKind) -> &Setter {
+    pub(super) fn setter(&self, kind: GuestKind) -> &Setter {
         match kind {
             GuestKind::Qemu => &self.setter,
             GuestKind::Lxc => &self.pct,
@@ -291,7 +286,7 @@ impl Executor {
 
     /// Checks the conditions of the change again: owner, lock, quorum and pause. Stores the owner's settings before the
     /// first change.
-    async fn prepare(
+    pub(super) async fn prepare(
         &self,
         change: &Change,
         reports: &mpsc::UnboundedSender<Report>,

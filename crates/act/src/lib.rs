@@ -11,10 +11,13 @@ mod judge;
 mod levers;
 mod lxc;
 mod qemu;
+mod repair;
+mod restore;
 mod setter;
 mod slots;
 
-pub use executor::{Executor, Report, RestoreError};
+pub use executor::{Executor, Report};
 pub use levers::unplug_time;
+pub use restore::RestoreError;
 pub use setter::SetError;
 pub use slots::Slot;

@@ -2,16 +2,13 @@
 //!
 //! A round runs once per tick. A round without events only reads.
 
-mod adopt;
-mod departure;
-
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use vm_autoscale_model::{
-    ChangeResult, HandOverGap, Hold, LearnedState, Moment, NodeName, OutcomeCause, Pause, Resource,
-    VmId, VmPresence,
+    ChangeResult, HandOverGap, Hold, LearnedState, Moment, NodeName, OutcomeCause, OwnerSettings,
+    Pause, Resource, VmId, VmPresence,
 };
 use vm_autoscale_pve::VmConfig;
 
@@ -22,7 +19,7 @@ use super::files::{FilesError, SharedFiles};
 use super::ha::HaStatus;
 use super::janitor::{Clock, Janitor};
 use super::report::{AgentReport, Reporter};
-use super::round::{AppliedChange, Round, View};
+use super::round::{AppliedChange, Arrival, Round, View};
 use super::{pause, release_requests};
 
 /// The time between two readings of the shared data of an own VM. A delayed write of the previous owner can overwrite
@@ -339,6 +336,131 @@ impl Member {
         view.cleared = cleaned.removed;
         view.day = cleaned.day.transpose()?;
         Ok(())
+    }
+
+    /// Reads the shared data of a VM on this node, and takes the VM over if another agent owns it.
+    fn adopt(
+        &mut self,
+        files: &impl SharedFiles,
+        vm: VmId,
+        clock: Clock,
+        view: &mut View,
+    ) -> Result<Option<Arrival>, Denied> {
+        let was_own = self.read_at(vm).is_some();
+        let known = self.own.remove(&vm);
+        let is_new = known.is_none();
+        let (known, edits) = known.map(|own| (own.facts, own.edits)).unwrap_or_default();
+        let (read, was_rolled_back) = self.read_facts(files, vm, view)?;
+
+        let (facts, arrival) = match read {
+            None => (None, None),
+            // This node is the owner. Restore the changes that a delayed write of the previous owner has overwritten.
+            Some(mut facts) if facts.owner == self.node => {
+                let regained = known.is_some_and(|known| facts.merge_lost_changes(&known));
+                if regained || was_rolled_back {
+                    facts.write(files, vm)?;
+                }
+                let arrival = (!was_own).then(|| Arrival::from_facts(vm, &facts));
+                (Some(facts), arrival)
+            }
+            // Another node is the owner: take the VM over.
+            Some(mut facts) => {
+                let arrival = Arrival::from_facts(vm, &facts);
+                if let Some(known) = known {
+                    facts.merge_lost_changes(&known);
+                }
+                let facts = facts.with_owner(self.node.clone(), clock.now);
+                // The list of VMs can be slightly outdated, so the configuration is checked.
+                unlocked_config(files, &self.node, vm)?;
+                facts.write(files, vm)?;
+                (Some(facts), Some(arrival))
+            }
+        };
+
+        // If this agent did not track the VM before, an open intent marks an interrupted change. After a crash, the
+        // agent's own disk can also lack its last changes.
+        if let (true, Some(facts)) = (is_new, &facts) {
+            let open = facts.baseline.unfinished_intents();
+            let open = open.map(|(option, intent)| (vm, option.lever().resource(), intent.at));
+            let made = facts.changes.iter().filter(|(_, it)| it.node == self.node);
+            let made = made.map(|(resource, change)| (vm, *resource, change.at));
+            view.cool_downs.extend(open.chain(made));
+        }
+        self.own.insert(
+            vm,
+            OwnedVm {
+                facts,
+                read: Some(clock.at),
+                edits,
+            },
+        );
+        Ok(arrival)
+    }
+
+    /// Reads the shared data of `vm`, and removes those of an earlier VM. Also returns whether `vm` was rolled back.
+    fn read_facts(
+        &mut self,
+        files: &impl SharedFiles,
+        vm: VmId,
+        view: &mut View,
+    ) -> Result<(Option<VmFacts>, bool), Denied> {
+        let mut read = VmFacts::read(files, vm)?;
+        let mut was_rolled_back = false;
+
+        // Without a `uuid`, a VM cannot be distinguished from an earlier one with the same number: the data are kept.
+        if let Some(facts) = read.as_mut().filter(|facts| facts.has_uuid()) {
+            let config = unlocked_config(files, &self.node, vm)?;
+            if facts.matches_config(&config) {
+                was_rolled_back = facts.recognise_rollback(&config);
+            } else {
+                VmFacts::remove(files, vm)?;
+                self.unstored.remove(&vm);
+                view.replaced.push(vm);
+                read = None;
+            }
+        }
+        Ok((read, was_rolled_back))
+    }
+
+    /// Forgets the VMs that are not among the `selected` VMs of this node, and fills in [`View::deselected`].
+    fn forget_departed(
+        &mut self,
+        files: &impl SharedFiles,
+        selected: &BTreeMap<VmId, VmPresence>,
+        now: Moment,
+        view: &mut View,
+    ) {
+        for &vm in self.own.keys().filter(|vm| !selected.contains_key(vm)) {
+            match self.unrestored_settings(files, vm, now) {
+                Ok(original) => view.deselected.extend(original.map(|own| (vm, own))),
+                // The VM was deleted, or has a fault that `doctor` reports.
+                Err(why) => tracing::debug!("VM {vm} is no longer selected: {why}"),
+            }
+        }
+        let is_here = |seen: &VmPresence| seen.owner == self.node;
+        self.own
+            .retain(|vm, _| selected.get(vm).is_some_and(is_here));
+    }
+
+    /// The owner's settings of `vm`, if the VM keeps a value of the agent even after a power cycle.
+    fn unrestored_settings(
+        &self,
+        files: &impl SharedFiles,
+        vm: VmId,
+        now: Moment,
+    ) -> Result<Option<OwnerSettings>, Denied> {
+        let text = read_config_text(files, &self.node, vm)?;
+        let config = VmConfig::parse(&text);
+        let facts = VmFacts::read(files, vm)?;
+        let Some(mut facts) = facts.filter(|facts| facts.matches_config(&config)) else {
+            return Ok(None);
+        };
+        // An admin can have set sizes together with the tags.
+        facts.accept(&text, now);
+        let next = config.next().owner_settings();
+        let stays = |(option, value)| next.get(option) == value;
+        let keeps_sizes = facts.baseline.agent_values().any(stays);
+        Ok(keeps_sizes.then_some(facts.baseline.own))
     }
 }
 

@@ -1,15 +1,14 @@
-//! The work of the executor for commands such as `release`: it restores settings, reverts pending values, and reads and
-//! removes the shared data of a guest.
+//! The work of the executor for commands such as `release`: it restores settings, and reads and removes the
+//! shared data of a guest.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::Executor;
 use crate::blocking::blocking;
+use crate::executor::Executor;
 use crate::guest::POLL_INTERVAL;
 use crate::judge::CommandResult;
-use crate::levers;
 use crate::lxc::Group;
 use vm_autoscale_cluster::restore::Step;
 use vm_autoscale_cluster::{
@@ -17,10 +16,7 @@ use vm_autoscale_cluster::{
     restore_command_from_notes, unknown_line,
 };
 use vm_autoscale_host::clock;
-use vm_autoscale_model::{
-    Change, GuestKind, Mib, Outcome, OutcomeCause, OwnerSettings, PendingOption, ReleaseWarning,
-    VmId,
-};
+use vm_autoscale_model::{GuestKind, Mib, OutcomeCause, OwnerSettings, ReleaseWarning, VmId};
 use vm_autoscale_pve::{VmConfig, pmxcfs};
 
 /// The time limit for reading settings back.
@@ -79,40 +75,6 @@ impl Executor {
             }
         };
         slot.hold_during(work).await
-    }
-
-    /// Reverts a value that waits for a power cycle, because the change was meant to take effect now.
-    pub(super) async fn revert(&self, change: &Change, outcome: &mut Outcome) {
-        let (kind, vm) = (change.lever.guest(), change.vm);
-        let option = levers::size_option(change.lever);
-        let ready = async { Ok((self.slots.next_slot().await?, self.config(vm).await?)) };
-        let reverted = match ready.await {
-            // An admin can have replaced the pending value during the wait.
-            Ok((_, config)) if !levers::is_configured(change, config.next()) => return,
-            Ok((slot, config)) => {
-                slot.hold_during(self.record_and_revert(vm, option, &config))
-                    .await
-            }
-            Err(why) => {
-                let option = option.name();
-                OutcomeCause::RevertNotStarted(PendingOption { kind, vm, option }, Box::new(why))
-            }
-        };
-        match outcome {
-            Outcome::Pending(why)
-            | Outcome::Partial(why)
-            | Outcome::Refused(why)
-            | Outcome::Unknown(why) => {
-                *why = why.clone().followed_by(reverted);
-            }
-            Outcome::Applied | Outcome::Undone(_) | Outcome::Skipped(_) => {
-                tracing::info!(
-                    VMID = vm.get(),
-                    "{kind} {vm}: {}: {reverted}",
-                    option.name()
-                );
-            }
-        }
     }
 
     /// Makes `steps` in order. Each step uses a slot of its own.

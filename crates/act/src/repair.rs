@@ -1,0 +1,446 @@
+//! Repairs what an interrupted or failed change leaves: a pending value, or a size that only the running guest has.
+//!
+//! `qm` plugs or unplugs one vCPU or module, and then writes the new size to the configuration (QemuServer.pm:
+//! qemu_cpu_hotplug; Memory.pm: qemu_memory_hotplug). A lost quorum or a kill can prevent that write. Further plugs and live
+//! migrations then fail, and no command of Proxmox VE corrects the size. So this is the one place where the agent itself
+//! writes a size to the configuration of a VM. The balloon and the CPU quota have the same gap, which another `qm set` closes.
+//!
+//! After a failed `pct set`, a running container already has its new memory limit, and would lose it at the next start.
+
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+
+use crate::actuator::Actuator;
+use crate::blocking::blocking;
+use crate::executor::{Executor, Report};
+use crate::guest::{POLL_INTERVAL, read_process};
+use crate::guest_lock::{LOCK_TIMEOUT, lock_guest};
+use crate::judge::{CommandResult, QUOTA_TOLERANCE};
+use crate::levers;
+use crate::lxc::Group;
+use vm_autoscale_cluster::restore::Step;
+use vm_autoscale_cluster::{self as cluster, VmFacts, read_config_text};
+use vm_autoscale_host::file::unless_missing;
+use vm_autoscale_model::{
+    Amount, Change, Cores, GuestKind, Lever, Mib, Outcome, OutcomeCause, PendingOption, SizeOption,
+    SizeValue, VmId,
+};
+use vm_autoscale_pve::cgroup::Cgroup;
+use vm_autoscale_pve::{ContainerCgroup, Hotplug, VmConfig};
+
+/// The time for which `qm` waits for a busy monitor (QMPClient.pm).
+const MONITOR_TIMEOUT: Duration = Duration::from_secs(3);
+/// The pause before the first attempt to write a container's memory, and the longest pause. An attempt that
+/// finds a lock starts no process.
+const PAUSE: Duration = Duration::from_secs(5);
+const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+
+impl Executor {
+    /// Reverts a value that waits for a power cycle, because the change was meant to take effect now.
+    pub(super) async fn revert(&self, change: &Change, outcome: &mut Outcome) {
+        let (kind, vm) = (change.lever.guest(), change.vm);
+        let option = levers::size_option(change.lever);
+        let ready = async { Ok((self.slots.next_slot().await?, self.config(vm).await?)) };
+        let reverted = match ready.await {
+            // An admin can have replaced the pending value during the wait.
+            Ok((_, config)) if !levers::is_configured(change, config.next()) => return,
+            Ok((slot, config)) => {
+                slot.hold_during(self.record_and_revert(vm, option, &config))
+                    .await
+            }
+            Err(why) => {
+                let option = option.name();
+                OutcomeCause::RevertNotStarted(PendingOption { kind, vm, option }, Box::new(why))
+            }
+        };
+        match outcome {
+            Outcome::Pending(why)
+            | Outcome::Partial(why)
+            | Outcome::Refused(why)
+            | Outcome::Unknown(why) => {
+                *why = why.clone().followed_by(reverted);
+            }
+            Outcome::Applied | Outcome::Undone(_) | Outcome::Skipped(_) => {
+                tracing::info!(
+                    VMID = vm.get(),
+                    "{kind} {vm}: {}: {reverted}",
+                    option.name()
+                );
+            }
+        }
+    }
+
+    /// Reverts the values of interrupted changes of `vm` that wait for a power cycle. Returns a sentence about each
+    /// result; an empty text if there is no such value.
+    ///
+    /// # Errors
+    /// The configuration or the shared data of the VM cannot be read, or a value is still pending.
+    pub async fn revert_interrupted(&self, vm: VmId) -> Result<String, String> {
+        let (_, left) = self.left_pending(vm).await?;
+        let mut results = Vec::new();
+        for option in &left {
+            let result = match self.slots.next_slot().await {
+                Ok(slot) => match self.left_pending(vm).await? {
+                    (config, left) if left.contains(option) => {
+                        slot.hold_during(self.record_and_revert(vm, *option, &config))
+                            .await
+                    }
+                    // An admin has replaced the pending value during the wait.
+                    _ => OutcomeCause::Edited,
+                },
+                Err(why) => why,
+            };
+            results.push(format!("{}: {result}", option.name()));
+        }
+        let config = self.config(vm).await?;
+        match left.iter().any(|option| config.is_pending(option.name())) {
+            true => Err(results.join("; ")),
+            false => Ok(results.join("; ")),
+        }
+    }
+
+    /// The configuration of `vm`, and its options whose pending values are the agent's.
+    async fn left_pending(&self, vm: VmId) -> Result<(VmConfig, Vec<SizeOption>), OutcomeCause> {
+        let (files, node) = (self.files.clone(), self.node.clone());
+        let read = blocking(move || {
+            let text = read_config_text(&files, &node, vm).map_err(OutcomeCause::from_error)?;
+            let facts = VmFacts::read(&files, vm).map_err(OutcomeCause::from_error)?;
+            let left = facts.map(|facts| facts.left_pending(&text));
+            Ok((VmConfig::parse(&text), left.unwrap_or_default()))
+        });
+        read.await
+    }
+
+    /// Writes the real CPU sizes of a running guest into its configuration, where changes of the agent left a difference.
+    /// Proxmox VE applies only values that differ from the configuration, so a release could not restore these sizes.
+    ///
+    /// # Errors
+    /// The configuration or the shared data cannot be read, or a command failed.
+    pub async fn record_real_cpu(&self, vm: VmId) -> Result<(), String> {
+        let Some(VmFacts { baseline, .. }) = self.facts(vm).await? else {
+            return Ok(());
+        };
+        let config = self.config(vm).await?;
+        let is_agents = |option| baseline.was_set(option) && !config.is_pending(option.name());
+        let mut steps = Vec::new();
+        // A guest can give a vCPU up after `qm` has stopped waiting. `qm` can correct only a difference of one.
+        if is_agents(SizeOption::Vcpus)
+            && config.hotplug.contains(&Hotplug::Cpu)
+            && let Some(Amount::Cpu(has)) = self.qemu.read(vm, Lever::Vcpus).await.get()
+            && has.floor() + 1 == config.plugged_vcpus()
+        {
+            steps.push(Step::for_option(
+                SizeOption::Vcpus,
+                Some(has.floor().into()),
+            ));
+        }
+        // The kernel gets a quota before the configuration does.
+        if is_agents(SizeOption::Cpulimit)
+            && config.cpulimit == baseline.own.cpulimit
+            && let Some(has) = self.real_quota(config.kind(), vm).await
+            && !is_same_quota(has, config.cpulimit)
+            && let has = has.map(|quota| quota.as_milli().into())
+            && baseline.may_have_set(SizeOption::Cpulimit, has)
+        {
+            steps.push(Step::for_option(SizeOption::Cpulimit, has));
+        }
+        for refused in self.run_restore_steps(config.kind(), vm, &steps).await? {
+            tracing::warn!(VMID = vm.get(), "{refused}");
+        }
+        // A step that failed must not take effect at the next start.
+        self.revert_interrupted(vm).await.map(drop)
+    }
+
+    /// The quota in the control group, if it has one. `None` if the guest is stopped or the group cannot be read.
+    async fn real_quota(&self, kind: GuestKind, vm: VmId) -> Option<Option<Cores>> {
+        let group = match kind {
+            GuestKind::Qemu => Cgroup::new(&self.layout, vm),
+            GuestKind::Lxc => ContainerCgroup::new(&self.layout, vm).common,
+        };
+        let read = move || unless_missing(group.cpu_limit()).map_err(OutcomeCause::from_error);
+        read_process(vm, read).await.unwrap_or_else(|why| {
+            tracing::warn!(
+                VMID = vm.get(),
+                "{kind} {vm}: the release cannot check the CPU quota in the kernel: {why}"
+            );
+            None
+        })
+    }
+
+    /// The memory of the VM `vm` in QEMU, with all modules; `None` if QEMU does not answer.
+    pub async fn plugged_memory(&self, vm: VmId) -> Option<Mib> {
+        let memory = self.qemu.read(vm, Lever::Dimm).await.get()?;
+        Some(Mib::from_f64(memory.value()))
+    }
+
+    /// Reverts the agent's pending value of `option` in `config`, after the configuration has got the size that QEMU reached.
+    ///
+    /// Only the pending value distinguishes an interrupted change from an admin's edit of the file. So the value stays
+    /// until a later attempt if the size cannot be written.
+    async fn record_and_revert(
+        &self,
+        vm: VmId,
+        option: SizeOption,
+        config: &VmConfig,
+    ) -> OutcomeCause {
+        let kind = config.kind();
+        let setting = self.unrecorded_setting(vm, option, config).await;
+        let plugged = match self.record_plugged(vm, option, config).await {
+            Ok(plugged) => plugged.map(|size| OutcomeCause::Recorded(option, size)),
+            Err(why) => return OutcomeCause::NotRecorded(Box::new(why)),
+        };
+
+        // An admin can have replaced the pending value while the agent waited for QEMU.
+        let pending = |config: &VmConfig| config.next().owner_settings().get(option);
+        let now = self.config(vm).await;
+        let result = if now.is_ok_and(|now| pending(&now) != pending(config)) {
+            OutcomeCause::Edited
+        } else if let Some(value) = setting {
+            self.replace_pending(vm, option, value).await
+        } else {
+            self.setter(kind).revert(kind, vm, option.name()).await
+        };
+        match plugged {
+            Some(recorded) => recorded.followed_by(result),
+            None => result,
+        }
+    }
+
+    /// Replaces the pending value of `option` by the active `value`. Reverts the pending value if Proxmox VE does not apply `value`.
+    async fn replace_pending(
+        &self,
+        vm: VmId,
+        option: SizeOption,
+        value: SizeValue,
+    ) -> OutcomeCause {
+        const KIND: GuestKind = GuestKind::Qemu;
+        let step = Step::for_option(option, value);
+        let set = self.setter.set(vm, &step.qm_options()).await;
+        let is_active = self.setter.has_options(vm, &step.qm_options()).await == Ok(true);
+        match set {
+            Ok(()) if is_active => return OutcomeCause::RecordedBy(step.command(KIND, vm)),
+            Ok(()) => {}
+            Err(error) if error.is_declined() => {
+                return OutcomeCause::NotRecorded(Box::new(OutcomeCause::from_error(error)));
+            }
+            Err(error) => tracing::warn!(VMID = vm.get(), "{error}"),
+        }
+        self.setter.revert(KIND, vm, option.name()).await
+    }
+
+    /// Writes the size that only QEMU has after a failed `step` of a release, which began with the configuration `before`.
+    ///
+    /// # Errors
+    /// There was such a size, so the release needs new steps; or the configuration cannot be read or written.
+    pub(super) async fn record_failed_step(
+        &self,
+        vm: VmId,
+        before: &VmConfig,
+        step: &Step,
+    ) -> Result<(), OutcomeCause> {
+        for option in [SizeOption::Vcpus, SizeOption::Memory] {
+            if !step.options().contains(&option.name()) || before.is_pending(option.name()) {
+                continue;
+            }
+            let config = self.config(vm).await?;
+            let recorded = self.record_plugged(vm, option, &config).await;
+            if let Some(size) = recorded.map_err(|why| OutcomeCause::NotRecorded(Box::new(why)))? {
+                let (kind, recorded) = (config.kind(), OutcomeCause::Recorded(option, size));
+                tracing::info!(VMID = vm.get(), "{kind} {vm}: {recorded}");
+                return Err(recorded);
+            }
+        }
+        Ok(())
+    }
+
+    /// The balloon size or the CPU quota that only the running VM has. Proxmox VE applies only values that differ from the
+    /// configuration, so neither a change nor a release could restore the configured value.
+    async fn unrecorded_setting(
+        &self,
+        vm: VmId,
+        option: SizeOption,
+        config: &VmConfig,
+    ) -> Option<SizeValue> {
+        match (config.kind(), option) {
+            (GuestKind::Qemu, SizeOption::Balloon) if config.shares == Some(0) => {
+                let real = self.size_in_qemu(vm, option).await?;
+                let size = |config: &VmConfig| config.balloon.unwrap_or(config.memory).0;
+                // The guest reports this size, so only the range of the change counts.
+                is_progress(real, size(config), size(config.next())).then_some(Some(real))
+            }
+            (GuestKind::Qemu, SizeOption::Cpulimit) => {
+                let (real, next) = (self.real_quota(GuestKind::Qemu, vm).await?, config.next());
+                is_same_quota(real, next.cpulimit).then(|| next.owner_settings().get(option))
+            }
+            _ => None,
+        }
+    }
+
+    /// Writes the vCPUs or the memory that only QEMU has, if there is such a size, and returns it. The pending value of
+    /// `option` in `config` must be the agent's.
+    async fn record_plugged(
+        &self,
+        vm: VmId,
+        option: SizeOption,
+        config: &VmConfig,
+    ) -> Result<Option<u64>, OutcomeCause> {
+        if self.unrecorded_size(vm, option, config).await.is_none() {
+            return Ok(None);
+        }
+        let lock = lock_guest(&self.layout, GuestKind::Qemu, vm, LOCK_TIMEOUT).await?;
+        // Another command can have changed QEMU before the agent got the lock.
+        let Some(size) = self.unrecorded_size(vm, option, config).await else {
+            return Err(OutcomeCause::SizeUnconfirmed);
+        };
+        let (files, node, config) = (self.files.clone(), self.node.clone(), config.clone());
+        let write = blocking(move || {
+            // The lock also covers a write that outlasts the time limit.
+            let _lock = lock;
+            cluster::write_size(&files, (&node, vm), &config, option, size)
+                .map_err(OutcomeCause::from_error)
+        });
+        Ok(write.await?.then_some(size))
+    }
+
+    /// The vCPUs or MiB in QEMU, if they have moved from the active value of `option` towards the pending value. `None` also
+    /// if QEMU does not answer: a value that stays pending would take effect at the next start.
+    async fn unrecorded_size(
+        &self,
+        vm: VmId,
+        option: SizeOption,
+        config: &VmConfig,
+    ) -> Option<u64> {
+        let size = |config: &VmConfig| match (config.kind(), option) {
+            (GuestKind::Qemu, SizeOption::Vcpus) => Some(config.plugged_vcpus().into()),
+            (GuestKind::Qemu, SizeOption::Memory) => Some(config.memory.0),
+            _ => None,
+        };
+        let (active, pending) = (size(config)?, size(config.next())?);
+        let real = self.size_in_qemu(vm, option).await?;
+        is_progress(real, active, pending).then_some(real)
+    }
+
+    /// The vCPUs or MiB that QEMU has for `option`; `None` if the monitor stays busy.
+    async fn size_in_qemu(&self, vm: VmId, option: SizeOption) -> Option<u64> {
+        let deadline = Instant::now() + MONITOR_TIMEOUT;
+        loop {
+            match self.qemu.read(vm, option.lever()).await.get() {
+                Some(real) => return Some(real.value().round() as u64),
+                None if Instant::now() >= deadline => return None,
+                None => sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    /// The containers whose memory the agent is setting, also after the end of their change. Their intents must stay open:
+    /// the late value would otherwise count as an admin's, and replace the owner's memory in the baseline.
+    pub fn setting_memory(&self) -> Vec<VmId> {
+        self.lxc.turns.containers()
+    }
+
+    /// Starts the attempts if only the kernel may have the memory limit that `change` left: the new one, or the previous
+    /// one after a shrink that was undone or failed. `configured` is the memory in the configuration before the change.
+    pub(super) fn catch_up(
+        &self,
+        change: &Change,
+        configured: Mib,
+        outcome: &Outcome,
+        reports: &mpsc::UnboundedSender<Report>,
+    ) {
+        let limit = match outcome {
+            Outcome::Partial(_) => change.to,
+            // An admin wrote the new size to the file.
+            _ if change.to == Amount::Memory(configured) => return,
+            Outcome::Undone(_) | Outcome::Refused(_) if !change.grows() => change.from,
+            _ => return,
+        };
+        if let (Lever::Limit, Amount::Memory(size)) = (change.lever, limit) {
+            let (executor, change, reports) = (self.clone(), change.clone(), reports.clone());
+            tokio::spawn(async move { executor.write_memory(&change, size, &reports).await });
+        }
+    }
+
+    /// Retries until the configuration has the memory `size`, or the container has another limit.
+    async fn write_memory(
+        &self,
+        change: &Change,
+        size: Mib,
+        reports: &mpsc::UnboundedSender<Report>,
+    ) {
+        let (vm, group) = (change.vm, Group::new(&self.layout, change.vm));
+        // An undo replaces only the value of its shrink. Any other value is an admin's.
+        let is_undo = change.from == Amount::Memory(size);
+        let is_outdated =
+            |memory| memory != size && (!is_undo || change.to == Amount::Memory(memory));
+        let mut pause = PAUSE;
+        loop {
+            sleep(pause).await;
+            pause = (pause * 2).min(LONGEST_PAUSE);
+
+            // Stop if the write is no longer needed.
+            if !group.has_limit(size).await {
+                return;
+            }
+            // The container was released.
+            if let Ok(None) = self.facts(vm).await {
+                return;
+            }
+            match self.config(vm).await {
+                Ok(config) if !is_outdated(config.memory) => return,
+                Ok(config) if config.lock.is_none() => {}
+                _ => continue,
+            }
+
+            // The next pass reads the configuration again and ends the loop if this write succeeded.
+            let Ok(slot) = self.slots.next_slot().await else {
+                continue;
+            };
+            let Ok(_turn) = self.lxc.turns.wait(vm).await else {
+                continue;
+            };
+            // A change or a release can have set another limit during these waits.
+            if !group.has_limit(size).await {
+                continue;
+            }
+            let config = self.prepare(change, reports).await;
+            if !config.is_ok_and(|config| is_outdated(config.memory)) {
+                continue;
+            }
+            let set = slot.hold_during(self.lxc.set_memory(vm, size)).await;
+            if set != CommandResult::Returned {
+                tracing::debug!("CT {vm}: pct did not store the new memory size: {set:?}");
+            }
+        }
+    }
+}
+
+fn is_same_quota(one: Option<Cores>, other: Option<Cores>) -> bool {
+    match one.zip(other) {
+        Some((one, other)) => {
+            one.as_milli().abs_diff(other.as_milli()) <= QUOTA_TOLERANCE.as_milli()
+        }
+        None => one == other,
+    }
+}
+
+/// Whether the `real` size has left the `active` value towards the `pending` value, and has not passed it.
+fn is_progress(real: u64, active: u64, pending: u64) -> bool {
+    real != active && (active.min(pending)..=active.max(pending)).contains(&real)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_progress;
+
+    #[test]
+    fn a_size_outside_of_the_change_is_never_recorded() {
+        let recorded = |active, pending| {
+            Vec::from_iter((0..9).filter(|real| is_progress(*real, active, pending)))
+        };
+        assert_eq!(recorded(2, 4), [3, 4]);
+        assert_eq!(recorded(4, 2), [2, 3]);
+        assert!(recorded(2, 2).is_empty());
+    }
+}
