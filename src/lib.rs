@@ -10,8 +10,12 @@
 //!                                         pve: qm set …, read back
 //! ```
 //!
-//! This crate has the daemon, which runs that loop, and the command line. ARCHITECTURE.md lists the other crates.
+//! This crate has the daemon, which runs that loop, the commands, and the command line. ARCHITECTURE.md lists the other
+//! crates.
 
 pub mod cli;
+mod commands;
 pub mod daemon;
 mod diagnose;
+#[cfg(test)]
+mod fixture;

@@ -14,8 +14,8 @@ use clap_complete::aot;
 use clap_complete::engine::{ArgValueCandidates, CompletionCandidate, complete};
 
 use super::{Exit, print};
-use vm_autoscale_host::Threads;
 use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::pools;
 use vm_autoscale_pve::{VmList, probe};
 use vm_autoscale_record::State;
 
@@ -137,10 +137,9 @@ type Words = Vec<(String, Option<String>)>;
 
 /// The VMs and containers of the node of `state`, managed or not; none if /etc/pve hangs.
 fn guest_candidates(layout: &Layout, state: &State) -> Words {
-    static THREAD: Threads = Threads::new(1, PATIENCE);
     let answers = probe::answers_within(layout, PATIENCE);
     let layout = layout.clone();
-    let read = || super::block_on(THREAD.run(move || VmList::read(&layout)));
+    let read = || super::block_on(pools::COMPLETION.run(move || VmList::read(&layout)));
     let Some(Ok(Ok(Ok(list)))) = answers.then(read) else {
         return Vec::new();
     };

@@ -7,7 +7,7 @@ use super::status::read_state;
 use super::{block_on, print_stderr, sleep};
 use vm_autoscale_history::Guest;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_host::{Threads, hanging_read, watch_reads};
+use vm_autoscale_host::{hanging_read, pools, watch_reads};
 use vm_autoscale_model::present::unknown_guest;
 use vm_autoscale_model::{GuestKind, VmId};
 use vm_autoscale_pve::probe::answers_within;
@@ -75,8 +75,7 @@ fn no_answer(path: &Path, limit: Duration) -> String {
 pub(super) fn with_deadline<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, String> {
-    static THREADS: Threads = Threads::new(16, AT_WORK);
-    block_on(THREADS.run(work))?.map_err(|e| e.to_string())
+    block_on(pools::COMMAND_LINE.run(work))?.map_err(|e| e.to_string())
 }
 
 /// The message if the cluster has no guest `vm`. `None` if it has one, or if that cannot be read.

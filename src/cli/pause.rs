@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::output::OutputFormat;
 use super::{CommandResult, agent, block_on, show};
-use crate::daemon::offline;
+use crate::commands::offline;
 use vm_autoscale_api::{Paused, Resumed};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{Pause, PauseScope};

@@ -11,7 +11,7 @@ use super::output::OutputFormat;
 use super::{
     CommandResult, Exit, Failure, agent, block_on, etc_pve, print_stderr, print_wrapped, show,
 };
-use crate::daemon::offline::{self, NodeLock};
+use crate::commands::{NodeLock, offline};
 use vm_autoscale_api::{ReleaseRequested, Released, Reply};
 use vm_autoscale_host::NodeMemory;
 use vm_autoscale_host::paths::Layout;
@@ -94,9 +94,9 @@ fn release_all(
 ) -> CommandResult {
     let node = vm_autoscale_pve::node_name(layout)?;
     let mut guests = offline::managed_or_changed(layout)?;
-    guests.retain(|(_, owner)| args.cluster || *owner == node);
+    guests.retain(|(.., owner)| args.cluster || *owner == node);
     let (mut results, mut exits) = (Vec::new(), Vec::new());
-    for (vm, owner) in &guests {
+    for (vm, _, owner) in &guests {
         // The owner of a VM releases it, so a VM of another node needs a request.
         let result = match *owner == node {
             true => release(*vm, offline, layout),
@@ -171,21 +171,17 @@ fn request_remote_release(
         let fields = json!({ "vmid": vm });
         agent::send_command(layout, Method::POST, "cluster/releases", fields)?
     };
-    let owner = &request.node;
-    // The request is stored nevertheless, because the other node can have other settings.
-    if let Some(why) = offline::refusal(layout, owner, vm) {
-        return Err(Failure::attention(format!(
-            "{kind} {vm}: the agent of node {owner} will refuse the release if that node has the same settings as \
-             this node: {why}"
-        )));
-    }
     Ok(GuestResult::Requested { kind, request })
 }
 
 fn release(vm: VmId, offline: Option<&NodeLock>, layout: &Layout) -> Result<GuestResult, Failure> {
     let released: Released = if let Some(lock) = offline {
-        let released = block_on(offline::release(lock, layout, vm))?;
-        released.map_err(|why| etc_pve::kind(layout, vm).reword_about(vm, &why.to_string()))?
+        block_on(offline::release(
+            lock,
+            layout,
+            vm,
+            etc_pve::kind(layout, vm),
+        ))??
     } else {
         match agent::send(
             layout,

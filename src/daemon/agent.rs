@@ -1,98 +1,73 @@
-//! The agent: its state between ticks, and a single tick.
+//! The agent: its parts, and the order in which a start, a tick and a stop use them.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
-use super::certificates::Certificates;
 use super::changes::Changes;
-use super::cluster::ClusterWorker;
-use super::commands::{self, Commands};
+use super::cluster::learn_from_cluster;
 use super::configuration::Configuration;
-use super::figures::{FailureLog, TickMeter};
-use super::past_peaks::PastPeaks;
-use super::peers::WebPeers;
-use super::programs::Programs;
-use super::publish::StatePublisher;
-use super::releases::Releases;
-use super::reports::reports;
-use super::runtimes::run_in_runtime;
-use super::sinks::EventSinks;
-use super::spent::{LedgerSums, RemoteBudgetUse, read_ledger};
+use super::inputs::Inputs;
+use super::learning::Learning;
+use super::records::Records;
+use super::services::Services;
 use super::startup::{from_disk, name_of_node};
-use super::store::Store;
-use super::users::Users;
 use super::{DaemonError, Options};
+use crate::commands::{self, Activity, Daemon, Queue};
 use vm_autoscale_act::{Executor, Report};
-use vm_autoscale_api::access::{Access, PveDaemon};
-use vm_autoscale_api::{Server, Sources};
-use vm_autoscale_cluster::GuestSpent;
-use vm_autoscale_decide::{self as decide, Learned};
-use vm_autoscale_history::{self as history, LastRead, Recorder};
+use vm_autoscale_cluster::{AgentReport, AppliedChange};
+use vm_autoscale_decide as decide;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_metrics::Exporter;
-use vm_autoscale_model::{ChangeResult, Event, EventKind, Moment, NodeName, Resource, VmId};
-use vm_autoscale_observe::Observer;
+use vm_autoscale_model::{
+    Change, ChangeResult, ClusterFindings, EventKind, Moment, NodeName, Outcome, Plan, Snapshot,
+    VmId,
+};
+use vm_autoscale_observe::Readings;
 use vm_autoscale_pve::{CommandLimits, Qm};
-use vm_autoscale_record::{self as record, ProblemTracker};
+use vm_autoscale_record::State;
+
+/// The number of seconds for which a single decision waits for the policy programs: longer than a program may take to
+/// start.
+const ANSWERS_WITHIN: u32 = 15;
 
 /// The events that the loop processes between ticks.
-#[derive(Debug)]
 pub(super) enum Input {
     /// A report about a change: its VM was taken over, or the change ended.
     Report(Report),
-    /// A command, or the result of work that a command started.
-    Command(Box<commands::Event>),
+    /// A new command, or the end of work that a command started.
+    Command(commands::Step),
+}
+
+/// The facts that do not change while the agent runs.
+pub(super) struct Process {
+    pub(super) layout: Layout,
+    pub(super) node: NodeName,
+    pub(super) options: Options,
+    pub(super) started: Moment,
+    /// The start time by the monotonic clock.
+    pub(super) began: Instant,
+}
+
+impl Process {
+    /// Whether the agent may change guests and files.
+    pub(super) fn writes(&self) -> bool {
+        !self.options.dry_run
+    }
 }
 
 /// The state that the agent keeps between ticks.
 pub(super) struct Agent {
-    pub(super) layout: Layout,
-    pub(super) options: Options,
-    /// The runtime for the timers and the readings of the ticks.
-    pub(super) tick_runtime: Handle,
-    pub(super) node: NodeName,
+    pub(super) process: Process,
     pub(super) config: Configuration,
-    pub(super) started: Moment,
-    /// The start time by the monotonic clock.
-    pub(super) began: Instant,
-    /// The time of the last readings, since `began`.
-    pub(super) observed: Duration,
-    pub(super) observer: Observer,
-    pub(super) learned: Learned,
-    pub(super) store: Store,
-    pub(super) executor: Executor,
+    pub(super) inputs: Inputs,
+    pub(super) learning: Learning,
     pub(super) changes: Changes,
-    /// The last change of each resource.
-    pub(super) last: BTreeMap<(VmId, Resource), ChangeResult>,
-    pub(super) watch: ProblemTracker,
-    pub(super) cluster: ClusterWorker,
-    pub(super) sinks: EventSinks,
-    /// `None` for a single decision or a dry run.
-    pub(super) samples: Option<Recorder>,
-    /// The sums of the ledger. They are read only while `samples` is `None`.
-    pub(super) ledger: LedgerSums,
-    /// The reason why pvedaemon does not answer permission requests for the API, if it does not.
-    pub(super) pve_silence: Option<watch::Receiver<Option<String>>>,
-    exporter: Exporter,
-    pub(super) past_peaks: PastPeaks,
-    pub(super) programs: Programs,
-    pub(super) shown: StatePublisher,
-    pub(super) commands: Commands,
-    pub(super) ticks: TickMeter,
-    pub(super) failures: FailureLog,
-    pub(super) users: Users,
-    pub(super) spent_on_other_nodes: RemoteBudgetUse,
-    /// The resource use of the VMs with a budget on this node, for the report to the other nodes.
-    pub(super) spent_here: Vec<GuestSpent>,
-    /// `None` for a single decision or a dry run, which accept no commands.
-    server: Option<Server>,
-    certificates: Option<Certificates>,
+    pub(super) commands: Queue,
+    pub(super) records: Records,
+    services: Services,
 }
 
 impl Agent {
@@ -105,255 +80,349 @@ impl Agent {
         let writes = !options.dry_run;
         let config = Configuration::open(&layout, writes).await?;
         let node = name_of_node(&layout).await?;
-        // Load the state of the previous process, so that cool-downs and releases survive a restart.
-        let failures = FailureLog::default();
-        let log = failures.clone();
+        let name = node.clone();
         let read = move |layout: &Layout| {
-            let last = last_changes(layout);
-            let releases = Releases::open(layout.releases_dir(), writes);
-            (Store::open(layout, writes, &log), last, releases)
+            let records = Records::open(layout, name, writes);
+            let learning = Learning::open(layout, writes, &records.failures);
+            (records, learning, commands::stored_releases(layout, writes))
         };
-        let ((store, learned), last, releases) =
-            from_disk(&layout.data_dir(), &layout, read).await?;
+        let (records, learning, releases) = from_disk(&layout.data_dir(), &layout, read).await?;
         // A `qm` of an earlier process can still run; its VM is held until it ends.
         let qm = Qm::new(&layout, CommandLimits::default());
-        let still_running = qm.still_running();
+        let activity = Activity::new(releases, qm.still_running());
         if writes {
             qm.clean_up();
         }
         let executor = Executor::new(layout.clone(), node.clone(), qm);
         executor.record_in_notes(config.settings.record_in_notes);
-        let users = Users::new(&layout, &node);
-        let spent = RemoteBudgetUse::new(&layout, &node);
-        Ok(Self {
-            observer: Observer::new(layout.clone(), node.clone()),
-            executor,
-            changes: Changes::default(),
-            last,
-            watch: ProblemTracker::default(),
-            cluster: ClusterWorker::new(&layout, &node, users.clone(), spent.clone(), writes),
-            sinks: EventSinks::new(&layout, options.dry_run, &failures),
-            samples: None,
-            ledger: LedgerSums::default(),
-            pve_silence: None,
-            exporter: Exporter::new(layout.clone()),
-            past_peaks: PastPeaks::new(&layout),
-            programs: Programs::default(),
-            shown: StatePublisher::new(writes.then(|| layout.state_file()), &failures),
-            commands: Commands::new(releases, still_running),
-            ticks: TickMeter::default(),
-            failures,
-            users,
-            spent_on_other_nodes: spent,
-            spent_here: Vec::new(),
-            server: None,
-            certificates: None,
+        let process = Process {
+            layout,
+            node,
+            options,
             started: clock::now(),
             began: Instant::now(),
-            observed: Duration::ZERO,
+        };
+        Ok(Self {
+            inputs: Inputs::open(&process, &config.settings, tick_runtime).await?,
+            changes: Changes::new(executor, activity),
+            commands: Queue::default(),
+            services: Services::new(&process.layout),
+            process,
             config,
-            layout,
-            options,
-            tick_runtime,
-            node,
-            learned,
-            store,
+            learning,
+            records,
         })
-    }
-
-    /// Reads the sums for budgets, which the daemon gets from the recorder of its samples.
-    pub(super) async fn load_spent(&mut self) -> Result<(), DaemonError> {
-        let zone = self.config.settings.zone.clone();
-        let read = move |layout: &Layout| read_ledger(layout, &zone);
-        let read = from_disk(&self.layout.data_dir(), &self.layout, read).await?;
-        self.ledger.update(read);
-        Ok(())
-    }
-
-    /// The interval between two decisions.
-    pub(super) fn check_interval(&self) -> Duration {
-        self.config.settings.check_interval
     }
 
     /// Reads the node and its VMs for the first time, and opens the sockets.
     pub(super) async fn start(&mut self) -> Result<(), DaemonError> {
         self.recover().await;
-        if !self.options.dry_run {
-            let notify = &self.config.notify;
-            self.sinks.open(notify, &self.layout, &self.node).await?;
+        if self.process.writes() {
+            let Process { layout, node, .. } = &self.process;
+            let events = &mut self.records.events;
+            events.open(&self.config.notify, layout, node).await?;
         }
-        let readings = self.observe().await;
-        let presence = readings.presence();
-        let managed = presence.values().filter(|vm| vm.owner == self.node).count();
-        let version = env!("CARGO_PKG_VERSION").to_owned();
-        self.record_event(None, EventKind::Started { version, managed });
-        if let Some(why) = self.config.rejected.clone() {
-            self.record_event(None, EventKind::ConfigRejected { why });
+        let presence = self.observe().await.presence();
+        let (process, records) = (&self.process, &mut self.records);
+        let managed = presence.values().filter(|vm| vm.owner == process.node);
+        records.record_start(managed.count(), &self.config);
+        if process.writes() {
+            records.start_samples(&process.layout);
+            self.services
+                .open(process, &self.config, records, &mut self.commands);
         }
-        let next = match managed {
-            0 => "no VM is managed; opt one in: `vm-autoscale manage VMID`",
-            _ => "`vm-autoscale status` shows the need and the next step of each VM",
-        };
-        tracing::info!("node {}: {next}", self.node);
-        if !self.options.dry_run {
-            match Recorder::start(self.layout.data_dir().join(history::FILE)) {
-                Ok(recorder) => self.samples = Some(recorder),
-                Err(e) => tracing::warn!("the history records no samples: {e}"),
-            }
-        }
-        self.open_socket();
-        self.open_certificates();
         Ok(())
     }
 
-    /// Starts the service that sends the node's certificate to the process of the web page.
-    fn open_certificates(&mut self) {
-        if !self.options.dry_run {
-            match Certificates::open(&self.layout) {
-                Ok(certificates) => self.certificates = Some(certificates),
-                Err(e) => tracing::warn!("the web page gets no certificate: {e}"),
-            }
+    /// Reads the configuration again if the settings of the cluster were changed on another node.
+    pub(super) async fn follow_cluster(&mut self) {
+        if self.config.has_changed().await {
+            commands::reload(self, None);
         }
     }
 
-    /// Starts to accept commands. Without a socket the agent still scales.
-    fn open_socket(&mut self) {
-        if self.options.dry_run {
-            return;
-        }
-        let path = self.layout.api_socket();
-        let access = Access::new(PveDaemon::new(self.layout.pvedaemon_socket()));
-        self.pve_silence = Some(access.watch_outage());
-        let sources = Sources {
-            node: self.node.clone(),
-            access,
-            data: self.layout.data_dir(),
-            last_read: (self.samples.as_ref()).map_or_else(LastRead::default, Recorder::last_read),
-            hooks: self.config.hooks(),
-            peers: Arc::new(WebPeers::new(&self.layout)),
-            report: reports(&self.layout),
-        };
-        match Server::open(&path, sources, self.shown.feed()) {
-            Ok((server, requests)) => {
-                self.server = Some(server);
-                self.commands.listen(requests);
-            }
-            Err(e) => tracing::warn!(
-                "cannot listen on {}: {e}; commands such as `pause` do not reach the agent",
-                path.display()
-            ),
-        }
-    }
-
-    /// Notified when a container waits for memory.
-    pub(super) fn alarm(&self) -> Arc<Notify> {
-        self.observer.alarm()
-    }
-
-    /// Samples the counters that rise between ticks. Returns true if a guest is so short of memory that the agent must
-    /// decide before the next regular tick.
-    pub(super) async fn sample(&mut self) -> bool {
-        run_in_runtime(&self.tick_runtime, self.observer.sample()).await;
-        let needs = self.observer.tight_memory().await;
-        needs.iter().any(decide::is_tight) || self.observer.has_short_container()
+    /// Whether the next tick must not wait for the check interval.
+    pub(super) fn needs_tick(&self) -> bool {
+        self.changes.need_tick() || self.commands.awaits_decision()
     }
 
     /// Runs one tick, which was due at `due`: observes, decides, starts the changes, and publishes the result.
     pub(super) async fn tick(&mut self, due: Instant) {
         let began = Instant::now();
         let (snapshot, mut plan) = self.decide().await;
-        if !self.options.dry_run {
-            self.begin_all(&mut plan);
+        if self.process.writes() {
+            self.changes.begin_all(&mut plan, &self.inputs.observer);
         }
         self.publish(&snapshot, &plan);
-        self.changes.need_tick = false;
-        if self.server.is_some() {
-            let state = self.shown.feed().borrow().clone();
-            let settings = &self.config.settings.metrics;
-            self.exporter.export(state, settings).await;
-        }
-        self.commands.record_decision(plan.recommended);
-        self.send_held_answers();
-        self.ticks.record_tick(due, began, self.check_interval());
+        commands::decided(self, plan.recommended);
+        let (settings, records) = (&self.config.settings, &mut self.records);
+        self.services.export_metrics(records, &settings.metrics);
+        records
+            .ticks
+            .record_tick(due, began, settings.check_interval);
     }
 
-    /// Waits for the next report of a change, or for the next command.
+    /// Gathers all inputs into a snapshot, and computes its plan.
+    async fn decide(&mut self) -> (Snapshot, Plan) {
+        let mut readings = self.observe().await;
+        let findings = self.cluster_round(&readings).await;
+        let (settings, samples) = (&self.config.settings, self.records.samples.as_ref());
+        self.inputs
+            .complete(&mut readings, &self.process.layout, settings, samples);
+        let snapshot = readings.assemble(findings);
+        let mut plan = self.learning.plan(&snapshot, settings);
+        if samples.is_some() {
+            self.learning.load_daily_peaks(&snapshot, &settings.zone);
+        }
+        let oldest = snapshot.at - decide::oldest_reading(settings);
+        let questions = std::mem::take(&mut plan.questions);
+        self.inputs.programs.send_questions(questions, oldest);
+        (snapshot, plan)
+    }
+
+    async fn observe(&mut self) -> Readings {
+        let (settings, activity) = (&self.config.settings, &mut self.changes.activity);
+        let readings = self.inputs.read(settings, activity).await;
+        let observer = &mut self.inputs.observer;
+        let advance = observer.take_clock_advance();
+        if !advance.is_zero() {
+            self.learning.postpone(advance);
+            self.records.problems.postpone(advance);
+        }
+        self.records.record_readings(observer);
+        activity.refresh(&self.changes.executor, |vm| {
+            let guest = observer.candidate(vm);
+            guest.is_some_and(|guest| settings.select.manages_by_list(&guest))
+        });
+        readings
+    }
+
+    /// Runs a round of the cluster, and starts the repairs and releases that it finds. Returns the holds, pauses and edits
+    /// by hand for the decision.
+    async fn cluster_round(&mut self, readings: &Readings) -> ClusterFindings {
+        let busy = self.changes.activity.unsettled(&self.changes.executor);
+        let report = self.own_report();
+        let (mut view, mut findings) = self.inputs.round(readings, &busy, report).await;
+        let learned = &mut self.learning.learned;
+        learn_from_cluster(learned, &view, &self.process.node, readings.at);
+        if self.process.writes() {
+            for vm in &view.left_pending {
+                commands::repair(self, *vm);
+            }
+            commands::accept_requests(self, &view.release_requests);
+            // A release also deselects its guest, and reports its own result. Its last step deletes the learned state.
+            view.deselected.retain(|(vm, _)| {
+                !self.activity().is_reserved(*vm) && self.learning.learned.vm_state(*vm).is_some()
+            });
+            self.records.record_round(view, &self.inputs.observer);
+        }
+        findings.by_hand.extend(self.changes.executor.take_edits());
+        findings.pause = findings.pause.or_else(|| self.config.hold.clone());
+        findings.holds.extend(self.changes.activity.holds());
+        findings
+    }
+
+    fn own_report(&self) -> AgentReport {
+        self.inputs
+            .own_report(&self.process, &self.config, self.state())
+    }
+
+    /// Records and publishes a decision.
+    fn publish(&mut self, snapshot: &Snapshot, plan: &Plan) {
+        for held in &plan.by_hand {
+            self.share_holds(held.change.vm);
+        }
+        self.services.note_pve_silence(&mut self.records);
+        let (settings, guests) = (&self.config.settings, &self.inputs.observer);
+        self.records
+            .record_decision(snapshot, plan, settings, guests);
+        if !self.process.writes() {
+            for change in &plan.changes {
+                tracing::info!(
+                    "{} {} ({}): would change {change}: {}",
+                    change.lever.guest(),
+                    change.vm,
+                    change.name,
+                    change.reason
+                );
+            }
+            return;
+        }
+        let state = self.state_after(snapshot, plan);
+        self.records.state.replace(state);
+        // Forget deleted VMs, but only if /etc/pve has answered: otherwise the list of guests can be outdated.
+        if snapshot.cluster.quorate.value().is_some() {
+            let exists = |vm| guests.exists(vm);
+            self.records.retain_vms(exists);
+            self.changes.executor.forget_checks(exists);
+            self.inputs.programs.retain_vms(exists);
+            self.learning.write_due(exists);
+        }
+        // The heartbeat stops without this report.
+        self.records.events.healthy();
+    }
+
+    fn state_after(&self, snapshot: &Snapshot, plan: &Plan) -> State {
+        let (records, slots) = (&self.records, self.changes.executor.slots_in_use());
+        let figures = records.figures(snapshot, slots, self.inputs.silent());
+        State {
+            releases: self.activity().open_releases(|vm| self.kind_of(vm)),
+            ..records.state_after(&self.process, &self.config, figures, snapshot, plan)
+        }
+    }
+
+    /// Stores the learned state of `vm` in the cluster, so that a hold without a change also applies after a migration.
+    fn share_holds(&mut self, vm: VmId) {
+        if let Some(learned) = self.learning.packed(vm) {
+            self.inputs.cluster.note_hold(vm, learned);
+        }
+    }
+
+    /// Waits for the next report of a change, or for the next step of a command.
     pub(super) async fn next_input(&mut self) -> Input {
         tokio::select! {
             biased;
             Some(report) = self.changes.next_report() => Input::Report(report),
-            event = self.commands.next() => Input::Command(Box::new(event)),
+            step = self.commands.next_step() => Input::Command(step),
         }
     }
 
-    /// Processes a report of a change, or an event of the command queue.
     pub(super) fn process_input(&mut self, input: Input) {
         match input {
-            Input::Report(report) => self.take_report(report),
-            Input::Command(event) => self.take_command(*event),
+            Input::Report(Report::BaselineStored { vm, baseline }) => {
+                let what = baseline.to_string();
+                self.record_event(Some(vm), EventKind::BaselineStored { what });
+            }
+            Input::Report(Report::Done(done)) => self.finish_change(*done),
+            Input::Command(step) => step(self),
         }
         self.begin_waiting();
     }
 
+    /// Starts the commands and releases that need not wait any longer. A dry run reads the stored releases only to hold
+    /// their guests.
+    pub(super) fn begin_waiting(&mut self) {
+        if self.process.writes() {
+            commands::start_waiting(self);
+        }
+    }
+
+    fn finish_change(&mut self, done: ChangeResult) {
+        let vm = done.change.vm;
+        self.changes.end(&done);
+        self.drop_readings(vm);
+        let backoff_until = self.learning.record_outcome(&done);
+        if done.outcome.moved() {
+            let (done, learned) = (done.clone(), self.learning.packed(vm));
+            self.inputs
+                .cluster
+                .queue_change(AppliedChange { done, learned });
+        } else if let Outcome::Undone(_) = done.outcome {
+            self.share_holds(vm);
+        }
+        let guest = self.guests().vm_ref(vm);
+        self.records.record_change(guest, &done, backoff_until);
+        commands::change_ended(self, done);
+    }
+
+    /// Makes one decision and waits until its changes have ended. Changes without a free slot are decided again when a
+    /// slot is free. Returns the resulting state; in a dry run, the state with the changes that would be made.
+    pub(super) async fn run_once(&mut self) -> State {
+        self.recover().await;
+        self.observe().await;
+        let mut tried = BTreeSet::new();
+        loop {
+            // CPU usage is the difference between two samples, and a VM gets more cores only after two consecutive
+            // samples of full usage.
+            for _ in 0..2 {
+                tokio::time::sleep(super::SAMPLE_EVERY).await;
+                self.inputs.sample_counters().await;
+            }
+            let (mut snapshot, mut plan) = self.decide().await;
+            if self.inputs.programs.any_in_use() {
+                // The next decision uses the answers of the programs. The first answer can take as long as the start of
+                // a program.
+                for _ in 0..ANSWERS_WITHIN {
+                    tokio::time::sleep(super::SAMPLE_EVERY).await;
+                    if !self.inputs.programs.are_busy() {
+                        break;
+                    }
+                }
+                (snapshot, plan) = self.decide().await;
+            }
+
+            // Each resource of a VM is changed at most once in this run.
+            let resource = |change: &Change| (change.vm, change.lever.resource());
+            plan.changes
+                .retain(|change| !tried.contains(&resource(change)));
+            let decided = self.state_after(&snapshot, &plan);
+            if !self.process.writes() {
+                self.inputs.programs.stop().await;
+                return decided;
+            }
+
+            self.changes.begin_all(&mut plan, &self.inputs.observer);
+            self.publish(&snapshot, &plan);
+            self.records.state.write_due();
+            let begun = self.changes.resources();
+            tried.extend(begun.iter().copied());
+            self.finish(super::LONGEST_CHANGE).await;
+            if begun.is_empty() || !self.changes.are_postponed() {
+                let state = self.records.state.get().cloned().unwrap_or(decided);
+                self.inputs.programs.stop().await;
+                self.close().await;
+                return state;
+            }
+        }
+    }
+
     /// Waits for the changes that are in progress, unless they hang. Then writes and sends the remaining data.
     pub(super) async fn stop(&mut self, why: &str) {
-        self.close_commands();
-        self.server = None;
-        self.certificates = None;
+        commands::close(self);
+        self.services.close();
         self.finish(super::STOP_WITHIN).await;
-        if let Some(mut samples) = self.samples.take() {
-            let settings = &self.config.settings;
-            let most = settings.history.max_size;
-            samples.stop(clock::now(), most, &settings.zone).await;
-        }
-        if !self.options.dry_run {
+        self.records.stop_samples(&self.config.settings).await;
+        if self.process.writes() {
             let report = self.own_report();
-            self.cluster.stop(report).await;
+            self.inputs.cluster.stop(report).await;
         }
         let why = why.to_owned();
         self.record_event(None, EventKind::Stopped { why });
         self.close().await;
-        self.recover().await;
         // This comes last, because a program can be stuck in the kernel.
-        self.programs.stop().await;
+        self.inputs.programs.stop().await;
+    }
+
+    /// Processes reports until no change and no command is in progress. A change or a command that started more than
+    /// `time_limit` ago counts as hanging, and is not awaited. The time to unplug devices is added.
+    async fn finish(&mut self, time_limit: Duration) {
+        let commands = |agent: &Self| Some(agent.commands.latest_start()? + time_limit);
+        while let Some(until) = self.changes.awaited_until(time_limit).max(commands(self)) {
+            match timeout_at(until, self.next_input()).await {
+                Ok(input) => self.process_input(input),
+                Err(_) => break,
+            }
+        }
+        for vm in self.activity().changes().keys() {
+            let kind = self.kind_of(*vm);
+            tracing::warn!(
+                VMID = vm.get(),
+                "{kind} {vm}: `{}` has not ended; the agent reads the outcome of the change at its next start",
+                kind.program()
+            );
+        }
+    }
+
+    /// Writes and sends the queued data, and leaves no container with a lowered limit.
+    async fn close(&mut self) {
+        tokio::join!(self.learning.close(), self.records.close());
+        self.recover().await;
     }
 
     /// Gives each container whose shrink was interrupted its previous soft limit back.
-    pub(super) async fn recover(&self) {
-        if !self.options.dry_run {
-            self.executor.recover().await;
+    async fn recover(&self) {
+        if self.process.writes() {
+            self.changes.executor.recover().await;
         }
     }
-
-    /// Writes and sends the queued data.
-    pub(super) async fn close(&mut self) {
-        tokio::join!(
-            self.store.close(&self.learned),
-            self.shown.close(),
-            self.sinks.close()
-        );
-    }
-
-    /// Records an event about a VM, or about the agent.
-    pub(super) fn record_event(&mut self, vm: Option<VmId>, kind: EventKind) {
-        self.sinks.dispatch_event(&self.event(vm, kind));
-    }
-
-    /// An event with the present time.
-    pub(super) fn event(&self, vm: Option<VmId>, kind: EventKind) -> Event {
-        Event {
-            at: clock::now(),
-            node: self.node.clone(),
-            vm: vm.map(|id| self.observer.vm_ref(id)),
-            kind,
-        }
-    }
-}
-
-/// The last changes of each guest in the history. An unreadable history gives a warning and no changes.
-fn last_changes(layout: &Layout) -> BTreeMap<(VmId, Resource), ChangeResult> {
-    record::events::last_changes(&layout.data_dir()).unwrap_or_else(|e| {
-        tracing::warn!("the history cannot be read: {e}; `status` shows no earlier changes");
-        BTreeMap::new()
-    })
 }

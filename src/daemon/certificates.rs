@@ -11,11 +11,11 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use vm_autoscale_api::{self as api, WEB_USER};
-use vm_autoscale_host::Threads;
 use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::pools;
 use vm_autoscale_pve::page_certificate;
 
-/// The time limit for reading the certificate, and for sending it.
+/// The time limit for sending the certificate.
 const WITHIN: Duration = Duration::from_secs(5);
 
 /// The listening socket. A permitted peer gets the certificate, or `!` and the reason why there is none. Then the
@@ -50,7 +50,6 @@ impl Drop for Certificates {
 }
 
 async fn hand_over(listener: UnixListener, layout: Layout) {
-    static THREAD: Threads = Threads::new(1, WITHIN);
     loop {
         let Ok((mut stream, _)) = listener.accept().await else {
             tokio::time::sleep(WITHIN).await;
@@ -60,7 +59,10 @@ async fn hand_over(listener: UnixListener, layout: Layout) {
             continue;
         }
         let layout = layout.clone();
-        let text = match THREAD.run(move || page_certificate(&layout)).await {
+        let text = match pools::WEB_CERTIFICATE
+            .run(move || page_certificate(&layout))
+            .await
+        {
             Ok(Ok(certificate)) => certificate,
             Ok(Err(e)) => format!("! {e}"),
             Err(_) => "! /etc/pve does not answer".to_owned(),

@@ -1,11 +1,11 @@
-//! Runs the rounds of the room `cluster` in a thread that may block. A tick waits for a round only for a limited time.
+//! Runs the rounds of the crate `cluster` in a thread that may block. A tick waits for a round only for a limited time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use super::spent::RemoteBudgetUse;
-use super::users::Users;
+use crate::commands::Users;
 use vm_autoscale_cluster::{
     AgentReport, AppliedChange, DryRunChanges, FilesError, Load, LoadSum, Member, Mounted,
     ReadOnly, Round, View, pause,
@@ -92,7 +92,7 @@ impl LastRound {
     }
 }
 
-/// The interface between the daemon and the room `cluster`.
+/// The interface between the daemon and the crate `cluster`.
 #[derive(Debug)]
 pub(super) struct ClusterWorker {
     worker: BlockingWorker<Worker, RoundResult>,

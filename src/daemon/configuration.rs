@@ -2,6 +2,7 @@
 //! module watches the cluster's file.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
@@ -9,7 +10,8 @@ use tokio::task::spawn_blocking;
 
 use super::DaemonError;
 use super::startup::from_disk;
-use vm_autoscale_cluster::{self as cluster, ActiveSettings, FilesError, Mounted, SharedSettings};
+use crate::commands::Reread;
+use vm_autoscale_cluster::{self as cluster, FilesError, Mounted, SharedSettings};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::present::detail;
 use vm_autoscale_model::{Hook, Pause, Settings};
@@ -24,14 +26,11 @@ const FIRST_READ_LIMIT: Duration = Duration::from_secs(2);
 /// The time for which a later check may delay the daemon. The result of a slower check is used the next time.
 const GLANCE: Duration = Duration::from_millis(20);
 
-/// The configuration that was read, or the reason why it is rejected.
-pub(super) type Reread = Result<ActiveSettings<notify::Settings>, String>;
-
 /// The active settings, and the errors of the present files.
 #[derive(Debug)]
 pub(super) struct Configuration {
     layout: Layout,
-    pub(super) settings: Settings,
+    pub(super) settings: Arc<Settings>,
     /// The digest of `settings`, for the report to the other nodes.
     pub(super) digest: String,
     /// The notification channels.
@@ -68,7 +67,7 @@ impl Configuration {
         let active = from_disk(&layout.config_file(), layout, read).await??;
         let mut configuration = Self {
             layout: layout.clone(),
-            settings: Settings::default(),
+            settings: Arc::default(),
             digest: String::new(),
             notify: notify::Settings::default(),
             rejected: None,
@@ -140,7 +139,7 @@ impl Configuration {
                 for warning in &active.loaded.warnings {
                     tracing::warn!("{warning}");
                 }
-                self.settings = active.loaded.settings;
+                self.settings = Arc::new(active.loaded.settings);
                 self.digest = cluster::digest(&self.settings);
                 self.hooks.send_replace(self.settings.hooks.clone());
                 self.notify = active.loaded.notify;

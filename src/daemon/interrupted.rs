@@ -1,5 +1,5 @@
 //! Notes on disk about the commands that are making a change. If the agent is killed, its next start records these
-//! commands as failed, so that the history names the author of each change.
+//! commands as failed, so that the events name the author of each change.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,7 +13,7 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{self as host, LoadResult, OnDamage};
 use vm_autoscale_model::{Event, Format, Stored};
 
-/// The history entry that each running command gets if it never ends, by the number of the command.
+/// The event that each running command gets if it never ends, by the number of the command.
 pub(super) struct RunningCommands {
     file: PathBuf,
     entries: Entries,

@@ -1,42 +1,30 @@
 //! The daemon's loop: timers, signals, reload, watchdog, shutdown.
 //!
-//! All other work is done by other crates.
+//! [`Agent`] runs a tick through its parts: [`inputs`] reads, [`learning`] decides, [`changes`] acts and [`records`]
+//! records. [`services`] has the sockets. The other modules belong to one of these parts.
 
 mod agent;
-mod apply;
 mod certificates;
 mod changes;
 mod cluster;
 mod commands;
 mod configuration;
-mod configure;
-mod decision;
+mod events;
 mod figures;
-#[cfg(test)]
-mod fixture;
-mod instance;
+mod inputs;
 mod interrupted;
-mod manage;
-pub mod offline;
-mod once;
+mod learning;
 mod past_peaks;
-mod pausing;
 mod peers;
-mod prepare;
 mod programs;
 mod publish;
-mod release;
-mod release_requests;
-mod releases;
+mod records;
 mod reports;
 mod runtimes;
-mod sinks;
+mod services;
 mod spent;
 mod startup;
 mod store;
-mod tag_rights;
-mod user_commands;
-mod users;
 
 use std::time::Duration;
 
@@ -50,6 +38,7 @@ use vm_autoscale_host::notify_systemd;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_record::State;
 
+use crate::commands::{NodeLock, reload};
 use agent::Agent;
 
 pub use cluster::learn_from_cluster;
@@ -79,9 +68,6 @@ pub enum DaemonError {
     /// The configuration is unusable.
     #[error("{0}")]
     Config(#[from] config::LoadError),
-    /// Another instance runs.
-    #[error("another vm-autoscale runs on this node ({0}); two would work against each other")]
-    AnotherInstance(String),
     /// A condition of the node without which the daemon cannot work, such as an unknown node name.
     #[error("{0}")]
     Node(String),
@@ -112,12 +98,9 @@ async fn work(
     let _lock = if options.dry_run {
         None
     } else {
-        Some(instance::lock(&layout)?)
+        Some(NodeLock::take(&layout).map_err(|e| DaemonError::Node(e.to_string()))?)
     };
     let mut agent = Agent::new(layout, options, tick_runtime).await?;
-    if options.once || options.dry_run {
-        agent.load_spent().await?;
-    }
     if options.once {
         return Ok(Some(agent.run_once().await));
     }
@@ -153,45 +136,40 @@ impl Signals {
 async fn serve(agent: &mut Agent, signals: &mut Signals) -> &'static str {
     let began = Instant::now();
     let mut beat = {
-        let _entered = agent.tick_runtime.enter();
+        let _entered = agent.inputs.tick_runtime.enter();
         interval_at(began, SAMPLE_EVERY)
     };
     beat.set_missed_tick_behavior(MissedTickBehavior::Skip);
     // The first decision needs two samples.
     let mut next_tick = began + SAMPLE_EVERY;
     // Between two samples, at most one alarm starts a tick.
-    let alarm = agent.alarm();
+    let alarm = agent.inputs.observer.alarm();
     let mut answer_at = None;
     loop {
         tokio::select! {
             biased;
             _ = signals.terminate.recv() => return "SIGTERM",
             _ = signals.interrupt.recv() => return "SIGINT",
-            _ = signals.reload.recv() => agent.reload(None),
+            _ = signals.reload.recv() => reload(agent, None),
             at = beat.tick() => {
                 agent.follow_cluster().await;
                 answer_at = Some(at + SHORTEST_SAMPLE);
-                let is_awaited = agent.has_slot_again()
-                    || agent.commands.hold_answers()
-                    || agent.commands.need_decision
-                    || agent.changes.need_tick;
-                if at >= next_tick || is_awaited || agent.sample().await {
+                if at >= next_tick || agent.needs_tick() || agent.inputs.sample().await {
                     agent.tick(next_tick).await;
-                    agent.begin_waiting();
-                    next_tick = at + agent.check_interval();
+                    next_tick = at + agent.config.settings.check_interval;
                 }
-                agent.try_releases();
-                agent.shown.write_due();
+                agent.begin_waiting();
+                agent.records.state.write_due();
                 // The watchdog gets its message after the work, and not from a separate timer, so it detects a loop
                 // that hangs.
-                agent.report_progress();
+                agent.records.report_progress();
                 if at.elapsed() >= SAMPLE_EVERY {
                     take_waiting_input(agent).await;
                 }
             }
             () = wait_for_alarm(&alarm, answer_at) => {
                 answer_at = None;
-                agent.sample().await;
+                agent.inputs.sample().await;
                 agent.tick(Instant::now()).await;
                 agent.begin_waiting();
             }

@@ -1,15 +1,13 @@
-//! Reads daily peaks from the history for policies that have none, because the learned state was lost or could not be
+//! Reads daily peaks from the samples for policies that have none, because the learned state was lost or could not be
 //! read.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use tokio::task::{JoinHandle, spawn_blocking};
-
 use vm_autoscale_decide::Learned;
 use vm_autoscale_history::{FILE, Guest, Reader};
-use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::{Job, clock};
 use vm_autoscale_model::{Moment, Resource, Size, Snapshot, VmId, Zone};
 
 /// The number of resources that are read at a time, which limits the memory.
@@ -22,9 +20,9 @@ type Peaks = (VmId, Resource, Vec<(Moment, f64)>);
 #[derive(Debug)]
 pub(super) struct PastPeaks {
     database: PathBuf,
-    /// The resources whose history was read. Each is read once.
+    /// The resources whose samples were read. Each is read once.
     read: BTreeSet<(VmId, Resource)>,
-    reading: Option<JoinHandle<Vec<Peaks>>>,
+    reading: Job<Vec<Peaks>>,
 }
 
 impl PastPeaks {
@@ -32,7 +30,7 @@ impl PastPeaks {
         Self {
             database: layout.data_dir().join(FILE),
             read: BTreeSet::new(),
-            reading: None,
+            reading: Job::default(),
         }
     }
 
@@ -41,24 +39,22 @@ impl PastPeaks {
         self.read.retain(|(vm, _)| exists(*vm));
     }
 
-    /// Passes the peaks that were read to the policies, and starts to read the history for other policies without
+    /// Passes the peaks that were read to the policies, and starts to read the samples for other policies without
     /// peaks. Does not wait for the disk.
-    pub(super) async fn load_daily_peaks(
+    pub(super) fn load_daily_peaks(
         &mut self,
         learned: &mut Learned,
         snapshot: &Snapshot,
         zone: &Zone,
     ) {
-        if let Some(reading) = self.reading.take_if(|reading| reading.is_finished()) {
-            for (vm, resource, peaks) in reading.await.unwrap_or_default() {
-                let peaks = peaks.into_iter();
-                let peaks = peaks.map(|(at, peak)| (zone.second_of_week(at), Size(peak)));
-                learned.learn_peaks(vm, resource, peaks);
-            }
+        for (vm, resource, peaks) in self.reading.take_result().unwrap_or_default() {
+            let peaks = peaks.into_iter();
+            let peaks = peaks.map(|(at, peak)| (zone.second_of_week(at), Size(peak)));
+            learned.learn_peaks(vm, resource, peaks);
         }
 
         // One read runs at a time, and each resource of a VM is read only once.
-        if self.reading.is_some() {
+        if !self.reading.is_idle() {
             return;
         }
         // A policy that has its peaks loses them when the clock is set back. Then they are read again.
@@ -77,8 +73,8 @@ impl PastPeaks {
             .extend(new.iter().map(|(vm, resource, _)| (*vm, *resource)));
 
         let database = self.database.clone();
-        self.reading = Some(spawn_blocking(move || {
-            // Without a history, the policies learn the peaks again.
+        self.reading.start_blocking(move || {
+            // Without samples, the policies learn the peaks again.
             let Ok(reader) = Reader::open(&database) else {
                 return Vec::new();
             };
@@ -87,6 +83,6 @@ impl PastPeaks {
                 Some((vm, resource, peaks))
             });
             peaks.collect()
-        }));
+        });
     }
 }

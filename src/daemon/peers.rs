@@ -6,6 +6,7 @@
 #[cfg(feature = "tls")]
 mod connection;
 
+#[cfg(feature = "tls")]
 use std::time::Duration;
 
 use hyper::StatusCode;
@@ -14,12 +15,13 @@ use hyper::body::Bytes;
 use tokio::time::timeout;
 
 use vm_autoscale_api::{PeerRequest, Peers, Pending};
-use vm_autoscale_host::Threads;
 use vm_autoscale_host::paths::{Layout, WEB_PORT};
+use vm_autoscale_host::pools;
 use vm_autoscale_model::NodeName;
 use vm_autoscale_pve::{Members, certificates_of};
 
-/// The time limit for reading /etc/pve, and for a connection with its TLS handshake.
+/// The time limit for a connection with its TLS handshake.
+#[cfg(feature = "tls")]
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 
 /// The web services of the other nodes.
@@ -51,8 +53,7 @@ impl WebPeers {
         self,
         read: impl FnOnce(&Layout) -> Result<T, String> + Send + 'static,
     ) -> Result<T, String> {
-        static THREAD: Threads = Threads::new(1, CONNECT_WITHIN);
-        let done = THREAD.run(move || read(&self.layout)).await;
+        let done = pools::PEERS.run(move || read(&self.layout)).await;
         done.map_err(|_| "/etc/pve does not answer".to_owned())?
     }
 }

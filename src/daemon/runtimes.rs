@@ -9,14 +9,15 @@ use std::pin::pin;
 
 use tokio::runtime::{Builder, Handle};
 
+use vm_autoscale_host::pools;
 use vm_autoscale_observe::HANGING_READINGS;
 
 /// The threads for readings. A reading that hangs keeps its thread: up to [`HANGING_READINGS`] each of managed VMs,
 /// managed containers and other guests, and two of /etc/pve.
 const READING_THREADS: usize = 3 * HANGING_READINGS + 2;
-/// The threads for other work that can hang: those of all [`vm_autoscale_host::Threads`], and at least 30 more for the writers
-/// and the notification channels. `tests/documents/threads.rs` checks the sum.
-const BACKGROUND_THREADS: usize = 210;
+/// The threads for other work that can hang: those of all pools, and 34 for the writers, the jobs and the notification
+/// channels.
+const BACKGROUND_THREADS: usize = pools::DAEMON_THREADS + 34;
 
 /// Runs the future of `start` in this thread, with the background runtime as its context. `start` gets the runtime of the
 /// ticks.

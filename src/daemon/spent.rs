@@ -6,12 +6,10 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use tokio::task::{JoinHandle, spawn_blocking};
-
 use vm_autoscale_cluster::{AgentReport, GuestSpent, Mounted};
 use vm_autoscale_history::{HistoryError, LEDGER_FILE, LocalBudgetUse, Reader};
-use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::{Job, clock};
 use vm_autoscale_model::{Budgets, NodeName, Selection, Settings, VmView, Zone, lock};
 use vm_autoscale_observe::Readings;
 use vm_autoscale_record::HourlyWarnings;
@@ -87,7 +85,7 @@ pub(super) struct LedgerSums {
     pub(super) sums: LocalBudgetUse,
     /// The start of the last read.
     began: Option<Instant>,
-    reading: Option<JoinHandle<Result<LocalBudgetUse, HistoryError>>>,
+    reading: Job<Result<LocalBudgetUse, HistoryError>>,
     warnings: HourlyWarnings,
 }
 
@@ -105,17 +103,16 @@ impl LedgerSums {
     }
 
     /// Reads the sums again if they are old. Does not wait for the disk.
-    pub(super) async fn refresh(&mut self, layout: &Layout, zone: &Zone) {
-        if let Some(reading) = self.reading.take_if(|reading| reading.is_finished())
-            && let Ok(read) = reading.await
-        {
+    pub(super) fn refresh(&mut self, layout: &Layout, zone: &Zone) {
+        if let Some(read) = self.reading.take_result() {
             self.update(read);
         }
         let began = self.began.get_or_insert_with(Instant::now);
-        if self.reading.is_none() && began.elapsed() >= READ_EVERY {
+        if self.reading.is_idle() && began.elapsed() >= READ_EVERY {
             *began = Instant::now();
             let (layout, zone) = (layout.clone(), zone.clone());
-            self.reading = Some(spawn_blocking(move || read_ledger(&layout, &zone)));
+            self.reading
+                .start_blocking(move || read_ledger(&layout, &zone));
         }
     }
 }
@@ -167,7 +164,7 @@ mod tests {
 
     #[test]
     fn the_use_on_other_nodes_counts_for_the_same_vm_only() {
-        let mut readings = crate::daemon::fixture::readings_with([101, 102, 103, 104].map(vm));
+        let mut readings = crate::fixture::readings_with([101, 102, 103, 104].map(vm));
         for vm in readings.vms.values_mut() {
             vm.uuid = Some("a".to_owned());
         }
@@ -198,7 +195,7 @@ mod tests {
 
     #[test]
     fn only_vms_with_a_budget_are_reported() {
-        let mut readings = crate::daemon::fixture::readings_with([vm(101)]);
+        let mut readings = crate::fixture::readings_with([vm(101)]);
         readings.added.spent.insert(id(101), spent(10));
         let mut settings = Settings::default();
         assert!(report(&readings, &settings).is_empty());

@@ -4,35 +4,35 @@
 //! would later replace it, and lose its content.
 
 use std::path::Path;
-use std::time::Duration;
 
 use super::DaemonError;
-use vm_autoscale_host::Threads;
 use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::pools;
 use vm_autoscale_model::NodeName;
 use vm_autoscale_pve::node_name;
 
-/// Runs `read`, which reads files in `place`. The time limit is a third of `TimeoutStartSec=` of the unit.
+/// Runs `read`, which reads files in `place`.
 pub(super) async fn from_disk<T: Send + 'static>(
     place: &Path,
     layout: &Layout,
     read: impl FnOnce(&Layout) -> T + Send + 'static,
 ) -> Result<T, DaemonError> {
-    static THREAD: Threads = Threads::new(1, Duration::from_secs(30));
     let layout = layout.clone();
-    THREAD.run(move || read(&layout)).await.map_err(|why| {
-        let place = place.display();
-        DaemonError::Node(format!(
-            "cannot read {place}: {why}; `dmesg` shows faults of the disk"
-        ))
-    })
+    pools::STARTUP
+        .run(move || read(&layout))
+        .await
+        .map_err(|why| {
+            let place = place.display();
+            DaemonError::Node(format!(
+                "cannot read {place}: {why}; `dmesg` shows faults of the disk"
+            ))
+        })
 }
 
 /// The name of this node, from /etc/pve.
 pub(super) async fn name_of_node(layout: &Layout) -> Result<NodeName, DaemonError> {
-    static THREAD: Threads = Threads::new(1, Duration::from_secs(10));
     let layout = layout.clone();
-    match THREAD.run(move || node_name(&layout)).await {
+    match pools::NODE_NAME.run(move || node_name(&layout)).await {
         Ok(name) => name.map_err(|e| DaemonError::Node(e.to_string())),
         Err(why) => Err(DaemonError::Node(format!("cannot read /etc/pve: {why}"))),
     }

@@ -14,15 +14,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
-use tokio::task::{JoinHandle, spawn_blocking};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::figures::FailureLog;
 use vm_autoscale_decide::{Learned, VmLearned};
 use vm_autoscale_host::file::read_lines;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_host::{self as host, LoadResult, OnDamage};
+use vm_autoscale_host::{self as host, LoadResult, OnDamage, Writer};
 use vm_autoscale_model::{Boundary, Format, Moment, Stored, VmId};
 use vm_autoscale_record::HourlyWarnings;
 
@@ -38,10 +36,8 @@ const WRITE_WITHIN: Duration = Duration::from_secs(3);
 /// Writes the learned values to disk.
 #[derive(Debug)]
 pub(super) struct Store {
-    /// The queue for one task, besides the one in progress. No further tasks are queued while the disk does not
-    /// respond.
-    tasks: Option<mpsc::Sender<SaveTask>>,
-    writing: JoinHandle<()>,
+    /// `None` if the store changes no file.
+    writer: Option<Writer<SaveTask>>,
     /// VMs whose last change is not yet on disk.
     changed: BTreeSet<VmId>,
     all_written: Instant,
@@ -100,10 +96,8 @@ impl Store {
         };
         let writes = files.have_known_formats() && writes;
         let learned = files.read_all(OnDamage::for_writer(writes));
-        let (tasks, queue) = mpsc::channel(1);
         let store = Self {
-            tasks: writes.then_some(tasks),
-            writing: tokio::spawn(write(queue, files, failures.clone())),
+            writer: writes.then(|| files.writer(failures.clone())),
             changed: BTreeSet::new(),
             all_written: Instant::now(),
             all_decided: learned.decided(),
@@ -128,9 +122,8 @@ impl Store {
     /// Writes the values that are due. `exists` returns whether a VM exists in the cluster. The values of a VM that was
     /// missing for 15 minutes are deleted.
     pub(super) fn write_due(&mut self, learned: &mut Learned, exists: impl Fn(VmId) -> bool) {
-        let Some(tasks) = &self.tasks else { return };
         // The queue is full while the disk is slow. The values then stay due for a later call.
-        let Ok(place) = tasks.try_reserve() else {
+        let Some(place) = self.writer.as_ref().and_then(Writer::reserve) else {
             return;
         };
         if self.all_appended.elapsed() >= APPEND_ALL_EVERY {
@@ -159,17 +152,11 @@ impl Store {
 
     /// Writes all values, with a time limit, and stops the writer.
     pub(super) async fn close(&mut self, learned: &Learned) {
-        let Some(tasks) = self.tasks.take() else {
+        let Some(writer) = self.writer.take() else {
             return;
         };
-        let written = timeout(WRITE_WITHIN, async {
-            let all = SaveTask::All(Box::new(learned.clone()));
-            // The writer ends only after this sender is dropped.
-            let _ = tasks.send(all).await;
-            drop(tasks);
-            let _ = (&mut self.writing).await;
-        });
-        if written.await.is_err() {
+        let all = SaveTask::All(Box::new(learned.clone()));
+        if writer.close(Some(all), WRITE_WITHIN).await.is_err() {
             tracing::warn!(
                 "the disk does not respond: the learned values of the last minutes are lost"
             );
@@ -177,26 +164,25 @@ impl Store {
     }
 }
 
-async fn write(mut queue: mpsc::Receiver<SaveTask>, files: Files, failures: FailureLog) {
-    let mut warnings = HourlyWarnings::default();
-    while let Some(task) = queue.recv().await {
-        let on = files.clone();
-        let written = spawn_blocking(move || match task {
-            SaveTask::All(learned) => on.replace_all(&learned),
-            SaveTask::Changes(lines) => on.add(&lines),
-        });
-        let written = written.await.unwrap_or_else(|e| Err(io::Error::other(e)));
-        if let Err(e) = &written {
-            let path = files.all.display();
-            failures.count(Boundary::Disk, &format!("{path}: {e}"));
-            warnings.warn(&format!(
-                "cannot write {path}: {e}; cool-downs and learned values are lost at a restart"
-            ));
-        }
-    }
-}
-
 impl Files {
+    /// A writer for which one task can wait.
+    fn writer(self, failures: FailureLog) -> Writer<SaveTask> {
+        let mut warnings = HourlyWarnings::default();
+        Writer::start(1, move |task| {
+            let written = match task {
+                SaveTask::All(learned) => self.replace_all(&learned),
+                SaveTask::Changes(lines) => self.add(&lines),
+            };
+            if let Err(e) = written {
+                let path = self.all.display();
+                failures.count(Boundary::Disk, &format!("{path}: {e}"));
+                warnings.warn(&format!(
+                    "cannot write {path}: {e}; cool-downs and learned values are lost at a restart"
+                ));
+            }
+        })
+    }
+
     /// Logs each file that has an unknown format.
     fn have_known_formats(&self) -> bool {
         let mut are_known = true;
@@ -338,15 +324,22 @@ mod tests {
     async fn a_thousand_changes_in_ten_seconds_are_written_in_two_steps() {
         let root = tempfile::tempdir().unwrap();
         let (mut store, mut learned) = open(&Layout::new(root.path()), false);
-        let (tasks, mut written) = mpsc::channel(1000);
-        store.tasks = Some(tasks);
+        let (disk, written) = std::sync::mpsc::channel();
+        store.writer = Some(Writer::start(1000, move |task| disk.send(task).unwrap()));
         for _ in 0..1000 {
             store.note_change(vm(101));
             store.write_due(&mut learned, |_| true);
             tokio::time::advance(Duration::from_millis(10)).await;
         }
+        store
+            .writer
+            .unwrap()
+            .close(None, WRITE_WITHIN)
+            .await
+            .unwrap();
+        let written = Vec::from_iter(written);
         assert_eq!(written.len(), 2);
-        assert!(matches!(written.recv().await, Some(SaveTask::Changes(lines)) if lines.len() == 1));
+        assert!(matches!(&written[0], SaveTask::Changes(lines) if lines.len() == 1));
     }
 
     /// An agent's learned state for a hundred busy VMs after three weeks.

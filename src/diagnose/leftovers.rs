@@ -1,8 +1,6 @@
 //! VMs with sizes that an agent set, and that no agent restores: VMs that are not managed, and copies without the notes
 //! of their source.
 
-use std::time::Duration;
-
 use super::guest::VmFindings;
 use super::unknown_profile;
 use vm_autoscale_cluster::restore::{command, steps, steps_of_stopped};
@@ -10,7 +8,7 @@ use vm_autoscale_cluster::{
     CloneOrigin, Mounted, Sources, VmFacts, restore_command_from_notes, unknown_line,
 };
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_host::{Threads, clock};
+use vm_autoscale_host::{clock, pools};
 use vm_autoscale_model::{GuestKind, NodeName, OwnerSettings, Settings, VmId};
 use vm_autoscale_pve::container::ContainerRunState;
 use vm_autoscale_pve::{ContainerCgroup, QemuProcess, VmConfig, VmList, pmxcfs};
@@ -144,7 +142,6 @@ fn merge(findings: &mut Vec<VmFindings>, new: VmFindings) {
 
 /// Whether `vm` runs. A VM of which this is unknown counts as running.
 async fn is_running(layout: &Layout, vm: VmId, kind: GuestKind) -> bool {
-    static THREADS: Threads = Threads::new(256, Duration::from_secs(2));
     let layout = layout.clone();
     let is_stopped = move || match kind {
         GuestKind::Qemu => matches!(QemuProcess::find(&layout, vm), Ok(None)),
@@ -153,7 +150,7 @@ async fn is_running(layout: &Layout, vm: VmId, kind: GuestKind) -> bool {
             Ok(ContainerRunState::Stopped)
         ),
     };
-    THREADS.run(is_stopped).await != Ok(true)
+    pools::POWER_CHECKS.run(is_stopped).await != Ok(true)
 }
 
 /// The commands that restore the owner's settings of `vm`. The second one, `line`, could take memory that a running guest

@@ -12,5 +12,4 @@ mod fuzz;
 mod generated;
 mod import;
 mod links;
-mod threads;
 mod unit;

@@ -86,15 +86,10 @@ fn pools_names_ranges_and_tags_select_and_exclude() {
     eventually("the agent manages those", || {
         managed(&daemon) == [101, 102, 201]
     });
-    // Removing a tag does not release a VM that the file selects.
-    let refused = node.agent(["release", "102"]);
-    assert_eq!(refused.code, Some(1));
-    assert!(
-        refused
-            .stderr
-            .contains("remove the name web-* from select.vms"),
-        "{refused:?}"
-    );
+    node.agent(["release", "102"]).succeeded();
+    eventually("the released VM is left alone", || {
+        managed(&daemon) == [101, 201]
+    });
     let excluded = node.agent(["manage", "203"]);
     assert!(excluded.stderr.contains("select.exclude"), "{excluded:?}");
 }

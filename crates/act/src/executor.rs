@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use vm_autoscale_cluster::{self as cluster, Baseline, Mounted, pause};
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_host::{Threads, clock};
+use vm_autoscale_host::{clock, pools};
 use vm_autoscale_model::{
     Amount, ByHand, Change, ChangeResult, GuestKind, NodeName, Outcome, OutcomeCause, Reading,
     Slots, VmId,
@@ -20,7 +20,7 @@ use vm_autoscale_model::{
 use vm_autoscale_pve::{CommandLimits, Qm, VmConfig, pmxcfs};
 
 use super::actuator::Actuator;
-use super::blocking::{FILES_LIMIT, blocking};
+use super::blocking::blocking;
 use super::guest::{self, GuestReaction, POLL_INTERVAL};
 use super::judge::{CommandResult, check_direction, judge, unrecorded_modules};
 use super::levers;
@@ -177,9 +177,8 @@ impl Executor {
 
     /// Restores the soft memory limits of containers whose shrink was interrupted.
     pub async fn recover(&self) {
-        static THREADS: Threads = Threads::new(2, FILES_LIMIT);
         let lxc = self.lxc.clone();
-        if let Err(why) = THREADS.run(move || lxc.recover()).await {
+        if let Err(why) = pools::LOWERED_RECOVERY.run(move || lxc.recover()).await {
             tracing::warn!(
                 "cannot read {}: {why}; a container can keep a lowered soft limit until the next start of the agent",
                 self.layout.lowered_dir().display()

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use vm_autoscale_host::Threads;
 use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::pools;
 use vm_autoscale_model::{Amount, Change, Lever, Mib, Moment, OutcomeCause, VmId, VmView};
 use vm_autoscale_pve::process::QemuProcess;
 use vm_autoscale_pve::qmp;
@@ -91,8 +91,7 @@ pub(super) async fn read_process<T: Send + 'static>(
     vm: VmId,
     read: impl FnOnce() -> Result<T, OutcomeCause> + Send + 'static,
 ) -> Result<T, OutcomeCause> {
-    static THREADS: Threads = Threads::new(48, Duration::from_secs(2));
-    let read = THREADS.run_for(vm, read).await;
+    let read = pools::CHANGE_PROCESSES.run_for(vm, read).await;
     read.map_err(|_| OutcomeCause::ProcessFilesSilent)?
 }
 

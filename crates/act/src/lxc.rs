@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_host::{Threads, clock};
+use vm_autoscale_host::{clock, pools};
 use vm_autoscale_levers::SHRINK_SHARE;
 use vm_autoscale_model::{
     Amount, Change, Cores, Lever, Mib, Outcome, OutcomeCause, Reading, Source, VmId,
@@ -24,7 +24,6 @@ use vm_autoscale_pve::container::{ContainerMemory, USED_CACHE};
 use vm_autoscale_pve::{ContainerCgroup, ReadError, VmConfig};
 
 use super::actuator::Actuator;
-use super::blocking::FILES_LIMIT;
 use super::guest::GuestReaction;
 use super::judge::CommandResult;
 use super::levers;
@@ -47,9 +46,6 @@ const LEAST_ROOM: Mib = Mib(8);
 
 /// The time in which pvestatd moves a container to its CPUs: twice its interval of 10 s.
 const REBALANCED: Duration = Duration::from_secs(20);
-
-/// One thread writes and removes the notes about lowered limits, so that they keep their order.
-static NOTES: Threads = Threads::new(1, FILES_LIMIT);
 
 /// Changes the levers of containers.
 #[derive(Debug, Clone)]
@@ -128,7 +124,7 @@ impl Lxc {
         };
         let lxc = self.clone();
         // A shrink that waited for a hanging disk would be outdated.
-        let noted = NOTES
+        let noted = pools::LOWERED_NOTES
             .run(move || lxc.note_lowered(vm, had_soft_limit))
             .await;
         if let Err(e) = noted.map_err(io::Error::other).flatten() {
@@ -145,7 +141,9 @@ impl Lxc {
             Ok(()) => {
                 let lxc = self.clone();
                 // A note that stays does no harm.
-                let _ = NOTES.run(move || lxc.forget_lowered(vm)).await;
+                let _ = pools::LOWERED_NOTES
+                    .run(move || lxc.forget_lowered(vm))
+                    .await;
             }
             Err(e) => {
                 tracing::warn!("CT {vm}: the agent cannot restore the soft memory limit: {e}")

@@ -12,7 +12,7 @@ use crate::judge::CommandResult;
 use crate::lxc::Group;
 use vm_autoscale_cluster::restore::Step;
 use vm_autoscale_cluster::{
-    UnknownLine, VmFacts, end_release, is_only_record, read_config_text, remove_user_settings,
+    UnknownLine, VmFacts, is_only_record, mark_released, read_config_text, remove_user_settings,
     restore_command_from_notes, unknown_line,
 };
 use vm_autoscale_host::clock;
@@ -290,8 +290,18 @@ impl Executor {
         .await
     }
 
-    /// Removes the line in the notes of `vm`, the hints and limits that users set, a request to release it, and its shared
-    /// data: they must not apply if the VM opts in again.
+    /// Sets or removes the mark that keeps `vm` released although `select.vms` has the guest.
+    ///
+    /// # Errors
+    /// /etc/pve has not taken the change.
+    pub async fn mark_released(&self, vm: VmId, is_released: bool) -> Result<(), OutcomeCause> {
+        let files = self.files.clone();
+        blocking(move || mark_released(&files, vm, is_released).map_err(OutcomeCause::from_error))
+            .await
+    }
+
+    /// Removes the line in the notes of `vm`, the hints and limits that users set, and its shared data: they must not
+    /// apply if the VM opts in again.
     ///
     /// If the guest keeps a size of the agent, a later release needs the owner's value. The line then stays, or else the
     /// shared data.
@@ -303,7 +313,6 @@ impl Executor {
         let (files, node) = (self.files.clone(), self.node.clone());
         blocking(move || {
             let _lock = files.lock_shared_data();
-            end_release(&files, vm).map_err(OutcomeCause::from_error)?;
             remove_user_settings(&files, vm).map_err(OutcomeCause::from_error)?;
             if is_only_record(&files, &node, vm, clock::now()).map_err(OutcomeCause::from_error)? {
                 return Ok(());

@@ -142,6 +142,9 @@ pub struct Released {
     /// The tags that were removed, because each of them opts the guest in.
     #[serde(default)]
     pub removed_tags: Vec<String>,
+    /// Whether `select.vms` has the guest. It stays released all the same, until `manage`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub listed: bool,
     /// The settings that are not restored, or that wait for a power cycle, one sentence each.
     pub attention: Vec<String>,
 }

@@ -19,6 +19,7 @@ use super::files::{
 };
 use super::lock::Lock;
 use super::release_requests;
+use super::released::{RELEASED, mark_released};
 use super::report::AgentReport;
 use super::user_settings::remove_user_settings;
 
@@ -53,7 +54,7 @@ pub(super) struct Janitor {
 struct Leftover {
     /// VMs with shared data but without a configuration on any node.
     vms: BTreeSet<VmId>,
-    /// VMs with settings of users or a request to release them, but without a configuration on any node.
+    /// VMs with settings of users, a release request or the mark of a release, but without a configuration on any node.
     users: BTreeSet<VmId>,
     /// Temporary files of interrupted writers.
     litter: BTreeSet<String>,
@@ -110,6 +111,7 @@ impl Janitor {
         for vm in &leftover.users {
             remove_user_settings(files, *vm)?;
             release_requests::end_release(files, *vm)?;
+            mark_released(files, *vm, false)?;
         }
         let mut removed = remove(files, &leftover.vms, |owner| owner == node)?;
 
@@ -136,6 +138,7 @@ impl Leftover {
             vms: ids.filter(|vm| !vms.has(*vm)).collect(),
             users: (files.guests(USERS)?.into_iter())
                 .chain(files.guests(&release_requests::directory())?)
+                .chain(files.guests(RELEASED)?)
                 .filter(|vm| !vms.has(*vm))
                 .collect(),
             litter: BTreeSet::new(),
@@ -143,7 +146,14 @@ impl Leftover {
         // Temporary files of writers, and files that libfuse hides if they were open when they were replaced. A writer
         // needs them for milliseconds, so a file that two comparisons find is unused.
         let is_litter = |name: &String| name.contains(".tmp.") || name.starts_with(".fuse_hidden");
-        for directory in [SHARED, VMS, NODES, USERS, &release_requests::directory()] {
+        for directory in [
+            SHARED,
+            VMS,
+            NODES,
+            USERS,
+            RELEASED,
+            &release_requests::directory(),
+        ] {
             let names = files.list(directory)?.into_iter().filter(is_litter);
             leftover
                 .litter

@@ -20,6 +20,7 @@ mod overview;
 pub mod pause;
 mod read_only;
 mod release_requests;
+mod released;
 mod report;
 pub mod restore;
 mod round;
@@ -45,6 +46,7 @@ pub use notes::{
 pub use overview::{NodeOverview, Overview, VmOverview};
 pub use read_only::{DryRunChanges, ReadOnly};
 pub use release_requests::{ReleaseRequest, end_release, request_release};
+pub use released::{mark_released, released_path};
 pub use report::{AgentReport, GuestSpent, Load, LoadSum, digest};
 pub use round::{AppliedChange, Arrival, Round, View};
 pub use settings::{

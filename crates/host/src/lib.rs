@@ -7,18 +7,22 @@ pub mod clock;
 mod counter_file;
 mod cpu;
 pub mod file;
+mod job;
 mod memory;
 pub mod nodes;
 mod open_reads;
 pub mod paths;
+pub mod pools;
 mod pressure;
 mod replace;
 mod systemd;
 mod threads;
+mod writer;
 
 pub use counter_file::CounterFile;
 pub use cpu::{CpuTimes, in_fast_cpus, numbers};
 pub use file::ReadError;
+pub use job::Job;
 pub use memory::NodeMemory;
 pub use open_reads::{hanging_read, watch_reads};
 pub use pressure::time_stalled;
@@ -28,3 +32,4 @@ pub use replace::{
 };
 pub use systemd::notify_systemd;
 pub use threads::{NoAnswer, Threads};
+pub use writer::Writer;

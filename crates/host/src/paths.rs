@@ -67,6 +67,11 @@ impl Layout {
         self.below_root("etc/pve/user.cfg")
     }
 
+    /// The marks of the released guests of `select.vms`, one file `<vmid>.json` each.
+    pub fn released_dir(&self) -> PathBuf {
+        self.below_root("etc/pve/vm-autoscale/released")
+    }
+
     /// The datacenter options, which include the registered tags.
     pub fn datacenter_config(&self) -> PathBuf {
         self.below_root("etc/pve/datacenter.cfg")

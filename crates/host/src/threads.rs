@@ -1,7 +1,6 @@
 //! Threads for work that can hang on `/etc/pve`, on a disk or on the files of a process.
 //!
-//! A thread that hangs cannot be ended. So each kind of work has a fixed number of threads, and one kind cannot take the
-//! threads of the others.
+//! [`pools`](crate::pools) has one pool for each kind of work.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Mutex;
@@ -45,12 +44,17 @@ struct RunningWork {
 
 impl Threads {
     /// At most `count` threads. The time `limit` includes the wait for a free thread.
-    pub const fn new(count: usize, limit: Duration) -> Self {
+    pub(crate) const fn new(count: usize, limit: Duration) -> Self {
         Self {
             free: Semaphore::const_new(count),
             limit,
             started: Mutex::new(Vec::new()),
         }
+    }
+
+    /// The time limit for one piece of work.
+    pub fn limit(&self) -> Duration {
+        self.limit
     }
 
     /// Runs `work` in one of the threads.

@@ -6,12 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::task::JoinHandle;
-
 use super::{Counts, open_metrics, servers, to_prometheus_text};
 use vm_autoscale_host::file::{ReadError, read_text, unless_missing};
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_host::{WriteOptions, write_atomic};
+use vm_autoscale_host::{Job, WriteOptions, write_atomic};
 use vm_autoscale_model::MetricsSettings;
 use vm_autoscale_record::{HourlyWarnings, State};
 
@@ -23,7 +21,7 @@ pub struct Exporter {
     layout: Layout,
     began: Option<Instant>,
     /// The last export. No other export starts while it hangs. It returns the counts, and the errors in words.
-    turn: Option<JoinHandle<(Counts, Vec<String>)>>,
+    turn: Job<(Counts, Vec<String>)>,
     counts: Counts,
     /// Whether the text file can exist. An earlier process of the agent may have left it.
     has_file: bool,
@@ -35,7 +33,7 @@ impl Exporter {
     pub fn new(layout: Layout) -> Self {
         Self {
             began: None,
-            turn: None,
+            turn: Job::default(),
             counts: Counts::from_now(&layout.data_dir()),
             has_file: true,
             layout,
@@ -45,7 +43,7 @@ impl Exporter {
 
     /// Exports `state` to the targets in `settings`, if the last export started at least a minute ago. Does not wait
     /// for its end.
-    pub async fn export(&mut self, state: Option<Arc<State>>, settings: &MetricsSettings) {
+    pub fn export(&mut self, state: Option<Arc<State>>, settings: &MetricsSettings) {
         let is_due = self.began.is_none_or(|began| began.elapsed() >= EVERY);
         let (true, Some(state)) = (is_due, state) else {
             return;
@@ -55,18 +53,12 @@ impl Exporter {
         }
 
         // One export runs at a time. Collect the result of the previous one first.
-        match self.turn.take() {
-            Some(turn) if !turn.is_finished() => {
-                self.turn = Some(turn);
-                return;
-            }
-            Some(turn) => {
-                if let Ok((counts, failures)) = turn.await {
-                    self.counts = counts;
-                    failures.iter().for_each(|why| self.warnings.warn(why));
-                }
-            }
-            None => {}
+        if let Some((counts, failures)) = self.turn.take_result() {
+            self.counts = counts;
+            failures.iter().for_each(|why| self.warnings.warn(why));
+        }
+        if !self.turn.is_idle() {
+            return;
         }
 
         // The task owns the counts while it runs, and returns them with its failures.
@@ -74,7 +66,7 @@ impl Exporter {
         let had_file = std::mem::replace(&mut self.has_file, settings.textfile);
         let (layout, settings) = (self.layout.clone(), settings.clone());
         let mut counts = std::mem::take(&mut self.counts);
-        self.turn = Some(tokio::spawn(async move {
+        self.turn.start(async move {
             let mut failures = Vec::new();
             if settings.textfile {
                 let (state, layout) = (Arc::clone(&state), layout.clone());
@@ -102,7 +94,7 @@ impl Exporter {
                 failures.extend(push(&layout, &state).await);
             }
             (counts, failures)
-        }));
+        });
     }
 }
 

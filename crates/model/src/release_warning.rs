@@ -76,8 +76,6 @@ pub enum ReleaseWarning {
     LargerInNotes(String),
     /// The notes of the guest have a line of a later version, with the error of its reader.
     UnknownLine(String),
-    /// This entry of `select.vms` still selects the guest.
-    StillSelected(String),
     /// This configuration file is faulty, so its opt-in tags are unknown.
     FaultyConfiguration(PathBuf),
 }

@@ -45,13 +45,16 @@ pub enum VmPattern {
     Tag(String),
 }
 
-/// The pool and the registered tags of one guest.
+/// What only administrators can set for one guest, outside of its configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Membership {
     /// The resource pool of the guest.
     pub pool: Option<String>,
     /// The registered tags of the guest, in lower case.
     pub registered_tags: Vec<String>,
+    /// Whether a release has taken the guest out of `select.vms`. A tag can still opt it in.
+    #[serde(skip)]
+    pub is_released: bool,
 }
 
 /// The properties by which a guest is selected.
@@ -140,10 +143,18 @@ impl Select {
         self.exclude.iter().find(|entry| entry.matches(vm))
     }
 
-    /// The entry of `vms` that applies to `vm`.
+    /// The entry of `vms` that applies to `vm`. None applies to a released guest.
     pub fn listed(&self, vm: &Candidate<'_>) -> Option<&VmPattern> {
+        if vm.member.is_released {
+            return None;
+        }
         let tags = self.trusted(vm);
         self.vms.iter().find(|entry| entry.selects(vm, tags))
+    }
+
+    /// Whether `vm` is managed even without an opt-in tag.
+    pub fn manages_by_list(&self, vm: &Candidate<'_>) -> bool {
+        self.listed(vm).is_some() && self.excluded(vm).is_none()
     }
 
     /// Whether pools or registered tags decide which guests are managed.
@@ -206,6 +217,7 @@ mod tests {
             member: Membership {
                 pool: Some("prod/web".to_owned()),
                 registered_tags: registered.iter().map(ToString::to_string).collect(),
+                is_released: false,
             },
         }
     }

@@ -2,12 +2,9 @@
 //! access can hang.
 
 use std::path::Path;
-use std::time::Duration;
 
 use super::channel::Answer;
-use vm_autoscale_host::Threads;
-
-static THREADS: Threads = Threads::new(8, Duration::from_secs(5));
+use vm_autoscale_host::pools;
 
 /// Runs `work` with `file` in a thread that may block. A file that hangs occupies one thread.
 ///
@@ -18,13 +15,14 @@ pub(super) async fn access<T: Send + 'static>(
     work: impl FnOnce(&Path) -> T + Send + 'static,
 ) -> Result<T, Answer> {
     let path = file.to_owned();
-    let answer = THREADS.run_for(file, move || work(&path)).await;
+    let answer = pools::NOTIFY_FILES.run_for(file, move || work(&path)).await;
     answer.map_err(|why| Answer::retry(format!("cannot read {}: {why}", file.display()), false))
 }
 
 #[cfg(all(test, feature = "tls"))]
 mod tests {
     use std::fs::File;
+    use std::time::Duration;
 
     use nix::sys::stat::Mode;
     use nix::unistd::mkfifo;

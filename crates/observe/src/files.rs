@@ -24,6 +24,8 @@ pub(super) struct OptionalFiles {
     pub(super) other_nodes: bool,
     /// The pools and registered tags.
     pub(super) membership: bool,
+    /// The marks of released guests. Each tick reads them, because a release must hold at once.
+    pub(super) released: bool,
 }
 
 /// The result of one reading of /etc/pve.
@@ -90,13 +92,19 @@ impl Files {
 
     /// Reads everything that is `needed`. Blocks while /etc/pve blocks.
     pub(super) fn read_listing(&mut self, needed: OptionalFiles) -> Listing {
-        let vms = match self.refresh_datacenter() {
+        let mut vms = match self.refresh_datacenter() {
             Err(why) if needed.membership => Err(why),
             _ => self.vms(),
         };
         let datacenter = self.datacenter.as_ref().map(|(_, last)| last.clone());
+        let mut datacenter = datacenter.unwrap_or_default();
+        if needed.released
+            && let Err(e) = datacenter.refresh_released(&self.layout)
+        {
+            vms = vms.and(Err(e.to_string()));
+        }
         Listing {
-            datacenter: datacenter.unwrap_or_default(),
+            datacenter,
             others: if needed.other_nodes {
                 self.others.read_nodes(&self.layout)
             } else {

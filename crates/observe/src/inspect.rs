@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_host::{CpuTimes, Threads, clock};
+use vm_autoscale_host::{CpuTimes, clock, pools};
 use vm_autoscale_model::{
     Capabilities, CapabilityCause, CpuMethod, GuestKind, Limits, MemoryMethod, Mib, Moment,
     NodeName, Reading, VmId, VmName, VmSettings,
@@ -207,9 +207,10 @@ async fn read_files<T: Send + 'static>(
     vm: VmId,
     read: impl FnOnce(&Layout, &NodeName) -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
-    static THREADS: Threads = Threads::new(48, Duration::from_secs(10));
     let (layout, node) = (layout.clone(), node.clone());
-    let read = THREADS.run_for(vm, move || read(&layout, &node)).await;
+    let read = pools::INSPECTION
+        .run_for(vm, move || read(&layout, &node))
+        .await;
     read.map_err(|why| format!("cannot read the files of VM {vm}: {why}"))?
 }
 

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
-use tokio::task::JoinHandle;
 
+use vm_autoscale_host::Job;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
     Boundary, Candidate, Cores, FailoverFit, HostView, Limits, MemoryNeed, Mib, NodeName,
@@ -68,7 +68,7 @@ pub struct Observer {
     /// The runtime for work that continues between the calls.
     background: Handle,
     pvesh: Pvesh,
-    fallback: Option<JoinHandle<Result<Vec<GuestResources>, String>>>,
+    fallback: Job<Result<Vec<GuestResources>, String>>,
     fallback_started_at: Option<Instant>,
 }
 
@@ -96,7 +96,7 @@ impl Observer {
             host: Node::default(),
             background: Handle::current(),
             pvesh: Pvesh::new(&layout, CommandLimits::default()),
-            fallback: None,
+            fallback: Job::default(),
             fallback_started_at: None,
             layout: Arc::new(layout),
             node,
@@ -286,7 +286,7 @@ impl Observer {
         self.undelivered.retain(|vm| own.contains_key(vm));
         let numbers = self.read_numbers(vms, Depth::Usual).await;
         self.ask_all(&numbers).await;
-        self.take_fallback().await;
+        self.take_fallback();
         numbers
     }
 
@@ -348,6 +348,7 @@ fn needed(settings: &Settings) -> OptionalFiles {
     OptionalFiles {
         other_nodes: settings.host.failover_fit != FailoverFit::Off,
         membership: settings.select.uses_membership(),
+        released: !settings.select.vms.is_empty(),
     }
 }
 

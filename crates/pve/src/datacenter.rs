@@ -1,13 +1,17 @@
-//! Reads the datacenter's information about VMs: their resource pools (`user.cfg`) and the registered tags
-//! (`datacenter.cfg`). Only users with permissions on the datacenter can change these files.
+//! Reads the datacenter's information about VMs: their resource pools (`user.cfg`), the registered tags
+//! (`datacenter.cfg`) and the marks of released guests. Only users with permissions on the datacenter can change these
+//! files.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use super::config_file::VmConfig;
 use super::pmxcfs::{self, PmxcfsError};
+use vm_autoscale_host::ReadError;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{Candidate, Membership, VmId};
+use vm_autoscale_model::{Candidate, Membership, Select, VmId};
 
 /// The resource pools of VMs, and the rules for tags.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -17,6 +21,7 @@ pub struct Datacenter {
     /// this spelling.
     registered_tags: BTreeSet<String>,
     user_tags: UserTags,
+    released: BTreeSet<VmId>,
 }
 
 /// The tags that users without `Sys.Modify` on `/` can add and remove, unless they are registered.
@@ -30,7 +35,7 @@ enum UserTags {
 }
 
 impl Datacenter {
-    /// Reads both files. If a file does not exist, the defaults of Proxmox VE apply. Blocks while /etc/pve blocks.
+    /// Reads all files. If a file does not exist, the defaults of Proxmox VE apply. Blocks while /etc/pve blocks.
     ///
     /// # Errors
     /// When a file exists but cannot be read, or /etc/pve is not mounted.
@@ -41,7 +46,32 @@ impl Datacenter {
             pools: pools(&text(&layout.user_config())?),
             registered_tags: registered_tags(&options),
             user_tags: user_tags(&options),
+            released: released(layout)?,
         })
+    }
+
+    /// Reads only the files that the rules of `select` need, so that the others may be unreadable.
+    ///
+    /// # Errors
+    /// As for [`Self::read`].
+    pub fn read_for(layout: &Layout, select: &Select) -> Result<Self, PmxcfsError> {
+        if select.uses_membership() {
+            return Self::read(layout);
+        }
+        let mut datacenter = Self::default();
+        if !select.vms.is_empty() {
+            datacenter.refresh_released(layout)?;
+        }
+        Ok(datacenter)
+    }
+
+    /// Reads the marks of released guests again.
+    ///
+    /// # Errors
+    /// Their directory exists but cannot be read.
+    pub fn refresh_released(&mut self, layout: &Layout) -> Result<(), PmxcfsError> {
+        self.released = released(layout)?;
+        Ok(())
     }
 
     /// The pool and the registered tags of `vm`, which has the configuration `config`.
@@ -49,6 +79,7 @@ impl Datacenter {
         let tags = config.tags_as_written.iter();
         let registered = tags.filter(|tag| self.registered_tags.contains(*tag));
         Membership {
+            is_released: self.released.contains(&vm),
             pool: self.pools.get(&vm).cloned(),
             registered_tags: registered.map(|tag| tag.to_ascii_lowercase()).collect(),
         }
@@ -113,6 +144,22 @@ impl Datacenter {
             "pvesh set /cluster/options --registered-tags '{}'",
             all.join(";")
         )
+    }
+}
+
+/// The guests that have the mark of a release.
+fn released(layout: &Layout) -> Result<BTreeSet<VmId>, ReadError> {
+    let path = layout.released_dir();
+    let guest = |file: &fs::DirEntry| -> Option<VmId> {
+        let name = file.file_name();
+        name.to_str()?.strip_suffix(".json")?.parse().ok()
+    };
+    match fs::read_dir(&path).and_then(|files| files.collect::<io::Result<Vec<_>>>()) {
+        Ok(files) => Ok(files.iter().filter_map(guest).collect()),
+        Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            Ok(BTreeSet::new())
+        }
+        Err(error) => Err(ReadError::Io { path, error }),
     }
 }
 

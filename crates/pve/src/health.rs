@@ -3,14 +3,13 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::time::Duration;
 
 use serde::ser::{Serialize, SerializeStruct, Serializer};
 
 use super::{Pvesh, pmxcfs};
-use vm_autoscale_host::Threads;
 use vm_autoscale_host::file::read_bytes;
 use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::pools;
 use vm_autoscale_model::sanitize;
 
 /// The oldest supported version. Since 8.0, the `memory` option has its present form, and control groups have version 2
@@ -135,9 +134,10 @@ const OTHERS: [&str; 2] = ["autoscale.py", "lxc_autoscale.py"];
 
 /// Searches for another autoscaler, with a time limit: the command line of a process that is stuck in the kernel hangs.
 async fn search_processes(layout: &Layout) -> Result<String, String> {
-    static THREADS: Threads = Threads::new(4, Duration::from_secs(10));
     let layout = layout.clone();
-    let found = THREADS.run(move || other_autoscaler(&layout)).await;
+    let found = pools::PROCESS_SEARCH
+        .run(move || other_autoscaler(&layout))
+        .await;
     found.map_err(|why| {
         format!(
             "it is unknown whether another autoscaler runs: cannot read the command line of a process ({why}); \

@@ -55,7 +55,7 @@ fn only_the_answers_of_a_vms_own_program_count() {
         workers,
         ..Programs::default()
     };
-    let mut readings = crate::daemon::fixture::readings_with([vm(101), vm(102), vm(103)]);
+    let mut readings = crate::fixture::readings_with([vm(101), vm(102), vm(103)]);
     programs.fill_in(&mut readings, &settings);
     let answers = readings.vms.values().map(|vm| {
         let answer = vm.answers.get(&Resource::Cpu);
@@ -77,7 +77,7 @@ fn a_program_without_a_thread_counts_as_failed() {
         without_thread: [(script(""), failure.clone())].into(),
         ..Programs::default()
     };
-    let mut readings = crate::daemon::fixture::readings_with([vm(101)]);
+    let mut readings = crate::fixture::readings_with([vm(101)]);
     programs.fill_in(&mut readings, &settings);
     assert_eq!(readings.vms[&id(101)].answers[&Resource::Cpu], failure);
 }

@@ -2,22 +2,13 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_host::{NoAnswer, Threads};
+use vm_autoscale_host::{NoAnswer, pools};
 use vm_autoscale_model::{Mib, VmId};
 use vm_autoscale_pve::container::ContainerMemory;
 use vm_autoscale_pve::{ContainerCgroup, ReadError};
-
-/// The time limit of each access. It is long, because a shrink is reverted if a read fails, and because the kernel
-/// reclaims the memory above a lower limit before the write returns.
-const WITHIN: Duration = Duration::from_secs(10);
-
-static READS: Threads = Threads::new(16, WITHIN);
-// Two kinds of writes, so that a limit can be raised while the write that lowers it hangs.
-static LOWERS: Threads = Threads::new(8, WITHIN);
-static RAISES: Threads = Threads::new(8, WITHIN);
 
 /// The control group of a container.
 #[derive(Debug, Clone)]
@@ -43,7 +34,9 @@ impl Group {
         read: fn(&ContainerCgroup) -> Result<T, ReadError>,
     ) -> Result<T, ReadError> {
         let files = self.files.clone();
-        let answer = READS.run_for(self.vm, move || read(&files)).await;
+        let answer = pools::CGROUP_READS
+            .run_for(self.vm, move || read(&files))
+            .await;
         answer.map_err(|why| ReadError::Io {
             path: self.path.clone(),
             error: io::Error::other(why),
@@ -57,7 +50,8 @@ impl Group {
         write: impl FnOnce(&ContainerCgroup) -> io::Result<()> + Send + 'static,
         undo: impl FnOnce(&ContainerCgroup) -> io::Result<()> + Send + 'static,
     ) -> io::Result<()> {
-        let (vm, files, deadline) = (self.vm, self.files.clone(), Instant::now() + WITHIN);
+        let limit = pools::CGROUP_LOWERS.limit();
+        let (vm, files, deadline) = (self.vm, self.files.clone(), Instant::now() + limit);
         let work = move || {
             let written = write(&files);
             if Instant::now() < deadline {
@@ -66,9 +60,12 @@ impl Group {
             if let Err(e) = undo(&files) {
                 tracing::warn!("CT {vm}: the agent cannot restore its memory limit: {e}");
             }
-            Err(io::Error::other(NoAnswer::Late(WITHIN)))
+            Err(io::Error::other(NoAnswer::Late(limit)))
         };
-        LOWERS.run_for(vm, work).await.map_err(io::Error::other)?
+        pools::CGROUP_LOWERS
+            .run_for(vm, work)
+            .await
+            .map_err(io::Error::other)?
     }
 
     /// Runs `write`, which raises or restores a limit, with a time limit.
@@ -77,7 +74,9 @@ impl Group {
         write: impl FnOnce(&ContainerCgroup) -> io::Result<()> + Send + 'static,
     ) -> io::Result<()> {
         let files = self.files.clone();
-        let answer = RAISES.run_for(self.vm, move || write(&files)).await;
+        let answer = pools::CGROUP_RAISES
+            .run_for(self.vm, move || write(&files))
+            .await;
         answer.map_err(io::Error::other)?
     }
 

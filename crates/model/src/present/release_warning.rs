@@ -22,8 +22,7 @@ impl fmt::Display for ReleaseWarning {
             Self::Pending(vm, option) => write!(f, "{option} waits for a power cycle (qm reboot {vm}; a reboot inside the guest is not enough)"),
             Self::LargerInNotes(command) => write!(f, "the notes of the guest record larger original sizes; if they are right, run `{command}`"),
             Self::UnknownLine(why) => f.write_str(why),
-            Self::StillSelected(entry) => write!(f, "the agent will manage the guest again when the service starts, because select.vms has {entry}: remove that entry, or add the guest to select.exclude"),
-            Self::FaultyConfiguration(file) => write!(f, "{} cannot be used (see `vm-autoscale check-config`): the release does not remove a tag that only this file selects", file.display()),
+            Self::FaultyConfiguration(file) => write!(f, "{} cannot be used (see `vm-autoscale check-config`): the release does not remove a tag that only this file selects, and its select.vms can opt the guest in again", file.display()),
         }
     }
 }

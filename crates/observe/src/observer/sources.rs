@@ -245,28 +245,27 @@ impl Observer {
             .fallback_started_at
             .is_none_or(|at| at.elapsed() >= FALLBACK_EVERY);
         let watched_for_long = self.clock.elapsed() >= FALLBACK_EVERY;
-        if self.fallback.is_none() && is_due && watched_for_long && vms.any(blind) {
+        if self.fallback.is_idle() && is_due && watched_for_long && vms.any(blind) {
             let pvesh = self.pvesh.clone();
             self.fallback_started_at = Some(Instant::now());
             let ask = async move { pvesh.cluster_resources().await.map_err(|e| e.to_string()) };
-            self.fallback = Some(self.background.spawn(ask));
+            let _entered = self.background.enter();
+            self.fallback.start(ask);
         }
     }
 
     /// Stores the report of `pvesh` when it has arrived. Drops an old report, so that `pvesh` is asked again if needed.
-    pub(super) async fn take_fallback(&mut self) {
+    pub(super) fn take_fallback(&mut self) {
         let at = self.clock.now().own;
         for watched in self.watched.values_mut() {
             watched
                 .reported
                 .take_if(|(then, _)| at.since(*then) >= FALLBACK_EVERY);
         }
-        let Some(asked) = self.fallback.take_if(|asked| asked.is_finished()) else {
-            return;
-        };
-        let guests = match asked.await.map_err(|e| e.to_string()).flatten() {
-            Ok(guests) => guests,
-            Err(why) => return self.failures.push((Boundary::Pvesh, why)),
+        let guests = match self.fallback.take_result() {
+            Some(Ok(guests)) => guests,
+            Some(Err(why)) => return self.failures.push((Boundary::Pvesh, why)),
+            None => return,
         };
         for guest in guests {
             if let Some(watched) = self.watched.get_mut(&guest.vmid) {

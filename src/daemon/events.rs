@@ -1,4 +1,4 @@
-//! Passes events on to the journal, the history and the notification channels.
+//! Passes events on to the journal, the event log and the notification channels.
 //!
 //! The journal has a queue of its own. One task in a thread that may block writes everything else, so a disk that does
 //! not respond does not delay a tick.
@@ -6,14 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::mpsc;
-use tokio::task::{JoinHandle, spawn_blocking};
-use tokio::time::timeout;
-
 use super::DaemonError;
 use super::figures::FailureLog;
 use super::interrupted::RunningCommands;
 use super::startup::from_disk;
+use vm_autoscale_host::Writer;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::present::counted;
 use vm_autoscale_model::{Boundary, Event, EventKind, NodeName};
@@ -39,20 +36,19 @@ enum WriterTask {
     Reload(notify::Settings),
 }
 
-/// Writes events to the history and passes them to the notifier.
-struct Writer {
-    history: EventLog,
+/// Writes events to the event log and passes them to the notifier.
+struct Recipients {
+    events: EventLog,
     commands: RunningCommands,
     /// `None` for a single decision, whose user sees the result directly.
     notifier: Option<Arc<Notifier>>,
     failures: FailureLog,
 }
 
-/// All recipients of events.
+/// The journal, and the queue for the other recipients of events.
 pub(super) struct EventSinks {
     /// `None` in a dry run, which writes nothing, and after [`Self::close`].
-    tasks: Option<mpsc::Sender<WriterTask>>,
-    writing: Option<JoinHandle<()>>,
+    writer: Option<Writer<WriterTask>>,
     notifier: Option<Arc<Notifier>>,
     /// The number of events that were dropped because the queue was full, since the last message about this.
     lost: usize,
@@ -61,11 +57,10 @@ pub(super) struct EventSinks {
 }
 
 impl EventSinks {
-    /// Creates the sinks with the journal, and with the history unless this is a dry run.
+    /// Creates the sinks with the journal, and with the event log unless this is a dry run.
     pub(super) fn new(layout: &Layout, dry_run: bool, failures: &FailureLog) -> Self {
         let mut sinks = Self {
-            tasks: None,
-            writing: None,
+            writer: None,
             notifier: None,
             lost: 0,
             warnings: HourlyWarnings::default(),
@@ -100,15 +95,15 @@ impl EventSinks {
     }
 
     fn write_with(&mut self, layout: &Layout, notifier: Option<Arc<Notifier>>) {
-        let writer = Writer {
-            history: EventLog::new(&layout.data_dir()),
+        let mut recipients = Recipients {
+            events: EventLog::new(&layout.data_dir()),
             commands: RunningCommands::new(layout),
             notifier,
             failures: self.failures.clone(),
         };
-        let (tasks, queue) = mpsc::channel(WAITING);
-        self.tasks = Some(tasks);
-        self.writing = Some(tokio::spawn(write(queue, writer)));
+        self.writer = Some(Writer::start(WAITING, move |task| {
+            recipients.carry_out(task)
+        }));
     }
 
     /// Passes an event to all recipients. Does not wait.
@@ -128,17 +123,17 @@ impl EventSinks {
     }
 
     fn enqueue(&mut self, task: WriterTask) {
-        let Some(tasks) = &self.tasks else { return };
-        match tasks.try_send(task) {
-            Ok(()) if self.lost > 0 && self.warnings.is_new("the disk responds again") => {
+        let Some(writer) = &self.writer else { return };
+        match writer.reserve().map(|place| place.send(task)) {
+            Some(()) if self.lost > 0 && self.warnings.is_new("the disk responds again") => {
                 let lost = std::mem::take(&mut self.lost);
                 tracing::warn!(
                     "the disk responds again; {} are missing in the history and are only in the journal",
                     counted(lost, "event")
                 );
             }
-            Ok(()) => {}
-            Err(_) => {
+            Some(()) => {}
+            None => {
                 self.failures
                     .count(Boundary::Disk, "the disk does not answer");
                 self.lost = self.lost.saturating_add(1);
@@ -164,9 +159,8 @@ impl EventSinks {
 
     /// Writes and sends the queued events, with a time limit.
     pub(super) async fn close(&mut self) {
-        self.tasks = None;
-        if let Some(writing) = self.writing.take()
-            && timeout(WRITE_WITHIN, writing).await.is_err()
+        if let Some(writer) = self.writer.take()
+            && writer.close(None, WRITE_WITHIN).await.is_err()
         {
             tracing::warn!("the disk does not answer: the history lacks the last events");
         }
@@ -176,27 +170,7 @@ impl EventSinks {
     }
 }
 
-/// Executes the queued tasks in batches, until the queue is closed.
-async fn write(mut queue: mpsc::Receiver<WriterTask>, mut writer: Writer) {
-    loop {
-        let mut tasks = Vec::new();
-        if queue.recv_many(&mut tasks, WAITING).await == 0 {
-            return;
-        }
-        let work = spawn_blocking(move || {
-            for task in tasks {
-                writer.carry_out(task);
-            }
-            writer
-        });
-        match work.await {
-            Ok(back) => writer = back,
-            Err(e) => return tracing::error!("the agent has stopped writing the history: {e}"),
-        }
-    }
-}
-
-impl Writer {
+impl Recipients {
     fn record_interrupted(&mut self) {
         let entries = self.commands.read_interrupted().unwrap_or_else(|e| {
             tracing::warn!("the list of interrupted commands cannot be read ({e}): the history can lack such a command");
@@ -217,7 +191,7 @@ impl Writer {
     fn carry_out(&mut self, task: WriterTask) {
         match task {
             WriterTask::Record(event) => {
-                if let Err(why) = self.history.add(&event) {
+                if let Err(why) = self.events.add(&event) {
                     self.failures.count(Boundary::Disk, &why.to_string());
                 }
                 if let Some(notifier) = &self.notifier {

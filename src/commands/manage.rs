@@ -1,28 +1,59 @@
-//! Opts a VM in: adds the tag that the configuration selects, and keeps the VM's other tags.
+//! Opts a VM in: adds the tag that the configuration selects, and keeps the VM's other tags. A released guest of
+//! `select.vms` needs no tag: it only loses its mark.
 
 use super::release::without_opt_in;
-use super::tag_rights;
-use vm_autoscale_act::Executor;
-use vm_autoscale_api::{ApiProblem, CallerRights, Managed, ProblemCode};
+use super::{Context, Daemon, queue, records, tag_rights};
+use vm_autoscale_api::{Answer, ApiProblem, CallerRights, Managed, ProblemCode, Request};
+use vm_autoscale_cluster::released_path;
 use vm_autoscale_cluster::restore::Step;
-use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{Candidate, Selection, Settings, VmId};
+use vm_autoscale_model::{Candidate, OutcomeCause, Selection, Settings, VmId};
 use vm_autoscale_pve::Datacenter;
+
+pub(super) fn start(daemon: &mut dyn Daemon, request: Request, vm: VmId, profile: Option<String>) {
+    let Some(request) = queue::when_free(daemon, request, vm) else {
+        return;
+    };
+    records::record_start(daemon, &request);
+    let (context, rights) = (daemon.context(), request.rights.clone());
+    let work = async move { manage(&context, &rights, vm, profile.as_deref()).await };
+    queue::spawn_setting_options(daemon, vm, work, move |daemon, result| {
+        if result.is_ok() {
+            daemon.activity_mut().note_managed(vm);
+        }
+        queue::finish_after_decision(daemon, request, result.map(Answer::Managed), is_shown);
+    });
+}
+
+/// Whether the last decision knew the opt-in. A decision can have used old tags if /etc/pve was slow.
+fn is_shown(daemon: &dyn Daemon, answer: &Answer) -> bool {
+    let Answer::Managed(managed) = answer else {
+        return true;
+    };
+    let settings = daemon.context().settings;
+    let guest = daemon.guests().candidate(managed.vmid);
+    let selection = guest.map(|guest| settings.selection(&guest));
+    matches!(selection, Some(Selection::Managed(own)) if own.profile == managed.profile)
+}
 
 /// Opts `vm` in, with `profile` if it is set. Changes nothing if the VM is already managed with this profile.
 ///
 /// # Errors
 /// The caller may not change these tags, the configuration would not manage the VM with them or would select another
 /// profile, or `qm` failed. Nothing was changed.
-pub(super) async fn manage(
-    executor: &Executor,
-    layout: &Layout,
-    settings: &Settings,
+async fn manage(
+    context: &Context,
     rights: &CallerRights,
     vm: VmId,
     profile: Option<&str>,
 ) -> Result<Managed, ApiProblem> {
+    let Context {
+        executor,
+        layout,
+        settings,
+        ..
+    } = context;
     let refused = |why: String| ApiProblem::new(ProblemCode::Conflict, why);
+    let failed = |why: OutcomeCause| ApiProblem::new(ProblemCode::Failed, why.to_string());
     let config = executor.config(vm).await;
     let config = config.map_err(|why| refused(why.into()))?;
     if let Some(fault) = config.fault(vm) {
@@ -39,6 +70,22 @@ pub(super) async fn manage(
             kind: config.kind(),
             profile: own.profile.clone(),
             command: None,
+        });
+    }
+
+    let mut unmarked = now.clone();
+    unmarked.member.is_released = false;
+    if *rights == CallerRights::Admin
+        && let Selection::Managed(own) = settings.selection(&unmarked)
+        && profile.is_none_or(|profile| profile == own.profile)
+    {
+        let removed = executor.mark_released(vm, false).await;
+        removed.map_err(failed)?;
+        return Ok(Managed {
+            vmid: vm,
+            kind: config.kind(),
+            profile: own.profile.clone(),
+            command: Some(format!("rm /etc/pve/{}", released_path(vm))),
         });
     }
 
@@ -62,7 +109,7 @@ pub(super) async fn manage(
         CallerRights::Admin => refused(why),
         // The reason quotes the configuration and the registered tags.
         CallerRights::User { .. } => refused(format!(
-            "the agent's configuration does not let the tag {tag} opt VM {vm} in; ask an administrator"
+            "the agent's configuration does not let the tag {tag} opt {} {vm} in; ask an administrator", config.kind()
         )),
     })?;
 
@@ -71,7 +118,11 @@ pub(super) async fn manage(
     let set = executor
         .set_owner_options(vm, &config, &step.qm_options())
         .await;
-    set.map_err(|e| ApiProblem::new(ProblemCode::Failed, e.to_string()))?;
+    set.map_err(failed)?;
+    if *rights == CallerRights::Admin && then.member.is_released {
+        let removed = executor.mark_released(vm, false).await;
+        removed.map_err(failed)?;
+    }
     Ok(Managed {
         vmid: vm,
         kind: config.kind(),
@@ -83,7 +134,7 @@ pub(super) async fn manage(
 /// The tag that selects `profile`.
 fn tag(settings: &Settings, profile: Option<&str>) -> Result<String, ApiProblem> {
     let Some(tag) = settings.select.tags.first() else {
-        let why = "select.tags in the configuration is empty: add the VM to select.vms";
+        let why = "select.tags in the configuration is empty: add the guest to select.vms";
         return Err(ApiProblem::new(ProblemCode::Conflict, why));
     };
     match profile {

@@ -1,28 +1,50 @@
 //! Permits only one agent per node, because two would revert each other's changes.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
-use std::io::{Read, Seek, Write};
+use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::path::PathBuf;
 
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 
-use super::DaemonError;
 use vm_autoscale_host::paths::Layout;
 
-/// Takes the lock of the node. The kernel releases it when this process ends, also after a crash.
-pub(super) fn lock(layout: &Layout) -> Result<Flock<File>, DaemonError> {
+/// The lock of the node. While this value exists, this process is the only writer.
+#[derive(Debug)]
+pub(crate) struct NodeLock {
+    _held: Flock<File>,
+}
+
+/// The reason why the lock was not taken.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LockError {
+    #[error("another vm-autoscale runs on this node ({0}); two would work against each other")]
+    AnotherInstance(String),
+    #[error("cannot lock {}: {error}", path.display())]
+    Io { path: PathBuf, error: io::Error },
+}
+
+impl NodeLock {
+    /// Takes the lock. The kernel releases it when this process ends, also after a crash.
+    pub(crate) fn take(layout: &Layout) -> Result<Self, LockError> {
+        lock(layout).map(|_held| Self { _held })
+    }
+}
+
+fn lock(layout: &Layout) -> Result<Flock<File>, LockError> {
     let directory = layout.run_dir();
     let path = directory.join("lock");
-    let fail = |e: &dyn std::fmt::Display| {
-        DaemonError::Node(format!("cannot lock {}: {e}", path.display()))
+    let fail = |error| LockError::Io {
+        path: path.clone(),
+        error,
     };
     // A user who can open the file could hold the lock and prevent the start of the agent.
     let created = DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(&directory);
-    created.map_err(|e| fail(&e))?;
+    created.map_err(fail)?;
     let file = OpenOptions::new()
         .read(true)
         .write(true)
@@ -34,15 +56,15 @@ pub(super) fn lock(layout: &Layout) -> Result<Flock<File>, DaemonError> {
             file.set_permissions(Permissions::from_mode(0o600))?;
             Ok(file)
         });
-    match Flock::lock(file.map_err(|e| fail(&e))?, FlockArg::LockExclusiveNonblock) {
+    match Flock::lock(file.map_err(fail)?, FlockArg::LockExclusiveNonblock) {
         Ok(mut lock) => {
             // Only the holder of the lock sets the mode: a running agent has opened the directory for the web service.
-            fs::set_permissions(&directory, Permissions::from_mode(0o700)).map_err(|e| fail(&e))?;
+            fs::set_permissions(&directory, Permissions::from_mode(0o700)).map_err(fail)?;
             // The process ID is information for people. Only the lock has an effect.
             let written = lock.set_len(0).and_then(|()| lock.rewind());
             written
                 .and_then(|()| writeln!(lock, "{}", std::process::id()))
-                .map_err(|e| fail(&e))?;
+                .map_err(fail)?;
             Ok(lock)
         }
         Err((mut held, Errno::EWOULDBLOCK)) => {
@@ -54,9 +76,9 @@ pub(super) fn lock(layout: &Layout) -> Result<Flock<File>, DaemonError> {
             } else {
                 "unknown process".to_owned()
             };
-            Err(DaemonError::AnotherInstance(holder))
+            Err(LockError::AnotherInstance(holder))
         }
-        Err((_, errno)) => Err(fail(&errno)),
+        Err((_, errno)) => Err(fail(errno.into())),
     }
 }
 

@@ -2,17 +2,13 @@
 //! apply its rules for tags to them.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use super::release::without_opt_in;
 use vm_autoscale_api::{ApiProblem, CallerRights, ProblemCode};
-use vm_autoscale_host::Threads;
 use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::pools;
 use vm_autoscale_model::{Settings, VmId};
 use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs};
-
-/// The threads that read /etc/pve.
-static THREADS: Threads = Threads::new(2, Duration::from_secs(10));
 
 /// The present rules for tags. The copy of the ticks is some seconds old, and empty if the file was never readable.
 ///
@@ -23,10 +19,10 @@ pub(super) async fn read_datacenter(layout: &Layout) -> Result<Datacenter, ApiPr
     read(move || Datacenter::read(&layout).map_err(|e| e.to_string())).await
 }
 
-/// Checks that the caller may remove the tags by which `vm` opted in.
+/// Checks that a user may remove the tags by which `vm` opted in, and that no administrator has listed the guest.
 ///
 /// # Errors
-/// As for [`check_change`].
+/// `select.vms` has the guest, or as for [`check_change`].
 pub(super) async fn check_opt_out(
     layout: &Layout,
     settings: &Settings,
@@ -36,6 +32,16 @@ pub(super) async fn check_opt_out(
     let datacenter = read_datacenter(layout).await?;
     // A release follows its guest to another node, so the tags count wherever the guest is.
     for config in read_configs(layout, BTreeSet::from([vm])).await? {
+        if settings
+            .select
+            .manages_by_list(&datacenter.candidate(vm, &config))
+        {
+            let why = format!(
+                "the configuration file manages {} {vm}, whatever its tags: its release needs Sys.Modify on /",
+                config.kind()
+            );
+            return Err(ApiProblem::new(ProblemCode::Conflict, why));
+        }
         let kept = without_opt_in(&config, settings);
         check_change(layout, &datacenter, rights, &config, &kept).await?;
     }
@@ -96,7 +102,7 @@ async fn read_configs(layout: &Layout, vms: BTreeSet<VmId>) -> Result<Vec<VmConf
 async fn read<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, ApiProblem> {
-    let read = THREADS.run(work).await.map_err(|e| e.to_string());
+    let read = pools::SELECTION.run(work).await.map_err(|e| e.to_string());
     read.flatten().map_err(|why| {
         let why = format!("the tags cannot be checked, and nothing was changed: {why}");
         ApiProblem::new(ProblemCode::Unavailable, why)

@@ -5,7 +5,7 @@ use std::time::Duration;
 use vm_autoscale_api::{ApiProblem, ProblemCode};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    Allow, AllowedLimits, Amount, Cores, LONGEST_HINT, Mib, Moment, NodeName, Reason,
+    Allow, AllowedLimits, Amount, Cores, GuestKind, LONGEST_HINT, Mib, Moment, NodeName, Reason,
     RequestedLimits, Resource, Span, VmId,
 };
 use vm_autoscale_pve::VmList;
@@ -17,12 +17,12 @@ const TOO_MANY_CORES: Cores = Cores::whole(100_000);
 /// The problem that `vm` is on another node than `node`, if it is. Blocks.
 pub(super) fn on_other_node(layout: &Layout, node: &NodeName, vm: VmId) -> Option<ApiProblem> {
     let list = VmList::read(layout).ok()?;
-    let there = &list.get(vm)?.node;
-    (there != node).then(|| is_on(there, vm))
+    let guest = list.get(vm)?;
+    (guest.node != *node).then(|| is_on(&guest.node, guest.kind.unwrap_or_default(), vm))
 }
 
-fn is_on(node: &NodeName, vm: VmId) -> ApiProblem {
-    let why = format!("VM {vm} is on node {node}: run the command there");
+fn is_on(node: &NodeName, kind: GuestKind, vm: VmId) -> ApiProblem {
+    let why = format!("{kind} {vm} is on node {node}: run the command there");
     ApiProblem::new(ProblemCode::Conflict, why)
 }
 
@@ -33,24 +33,25 @@ fn refused<T>(code: ProblemCode, why: String) -> Result<T, ApiProblem> {
 /// Checks that `vm` is not known to be on another node.
 pub(super) fn check_here(vm: VmId, state: Option<&State>) -> Result<(), ApiProblem> {
     match state.and_then(|state| state.vm(vm).filter(|known| known.node != state.node)) {
-        Some(known) => Err(is_on(&known.node, vm)),
+        Some(known) => Err(is_on(&known.node, known.kind, vm)),
         None => Ok(()),
     }
 }
 
 /// The state of `vm`, if the agent of this node manages it.
-fn managed(vm: VmId, state: Option<&State>) -> Result<&VmState, ApiProblem> {
-    let why = format!("VM {vm} is not managed; opt it in: `vm-autoscale manage {vm}`");
+fn managed(kind: GuestKind, vm: VmId, state: Option<&State>) -> Result<&VmState, ApiProblem> {
+    let why = format!("{kind} {vm} is not managed; opt it in: `vm-autoscale manage {vm}`");
     let state = state.ok_or_else(ApiProblem::no_state_yet)?;
     match state.vm(vm) {
         Some(known) if known.node == state.node => Ok(known),
-        Some(known) => Err(is_on(&known.node, vm)),
+        Some(known) => Err(is_on(&known.node, known.kind, vm)),
         None => refused(ProblemCode::NotFound, why),
     }
 }
 
 /// Checks a hint of the size `at_least` for `vm`.
 pub(super) fn check_hint(
+    kind: GuestKind,
     vm: VmId,
     at_least: Amount,
     lasts: Duration,
@@ -74,8 +75,7 @@ pub(super) fn check_hint(
         return refused(ProblemCode::BadRequest, why);
     }
     // A hint that the VM cannot follow is refused, so that the user learns it at once.
-    let known = managed(vm, state)?;
-    let kind = known.kind;
+    let known = managed(kind, vm, state)?;
     let resource = known.resource(at_least.resource());
     if resource.reason == Reason::NotRunning {
         return refused(ProblemCode::Conflict, format!("{kind} {vm} does not run"));
@@ -91,6 +91,7 @@ pub(super) fn check_hint(
 
 /// Checks limits for `vm` against the ranges that its profile allows.
 pub(super) fn check_limits(
+    kind: GuestKind,
     vm: VmId,
     (cpu, memory): (Option<RequestedLimits<Cores>>, Option<RequestedLimits<Mib>>),
     until: Option<Moment>,
@@ -104,14 +105,17 @@ pub(super) fn check_limits(
     let Allow {
         cpu: of_cpu,
         memory: of_memory,
-    } = managed(vm, state)?.allow;
-    cpu.map_or(Ok(()), |asked| check(vm, asked, of_cpu, Resource::Cpu))?;
+    } = managed(kind, vm, state)?.allow;
+    cpu.map_or(Ok(()), |asked| {
+        check(kind, vm, asked, of_cpu, Resource::Cpu)
+    })?;
     memory.map_or(Ok(()), |asked| {
-        check(vm, asked, of_memory, Resource::Memory)
+        check(kind, vm, asked, of_memory, Resource::Memory)
     })
 }
 
 fn check<T: Copy + Ord + Into<Amount>>(
+    kind: GuestKind,
     vm: VmId,
     asked: RequestedLimits<T>,
     allowed: AllowedLimits<T>,
@@ -137,7 +141,7 @@ fn check<T: Copy + Ord + Into<Amount>>(
         let Some(size) = size else { continue };
         let Some(Span { least, most }) = range else {
             let why = format!(
-                "the profile of VM {vm} does not allow users to set {key}.{word}: an administrator can add \
+                "the profile of {kind} {vm} does not allow users to set {key}.{word}: an administrator can add \
                  allow.{key}.{word} to the configuration, or set vms.{vm}.{key}.{word} there"
             );
             return refused(ProblemCode::Forbidden, why);

@@ -13,7 +13,7 @@ use vm_autoscale_record::HourlyWarnings;
 
 /// The settings of the users, as last read or written.
 #[derive(Debug, Clone)]
-pub(super) struct Users {
+pub(crate) struct Users {
     files: Mounted,
     node: NodeName,
     known: Arc<Mutex<SettingsByGuest>>,
@@ -24,7 +24,7 @@ pub(super) struct Users {
 type SettingsByGuest = BTreeMap<VmId, Result<UserSettings, FilesError>>;
 
 impl Users {
-    pub(super) fn new(layout: &Layout, node: &NodeName) -> Self {
+    pub(crate) fn new(layout: &Layout, node: &NodeName) -> Self {
         Self {
             files: Mounted::new(layout.clone()),
             node: node.clone(),
@@ -35,7 +35,7 @@ impl Users {
 
     /// Reads the settings for the guests that `is_here` selects. After an error, the previous ones stay valid. Blocks;
     /// the caller must hold the lock of the shared data.
-    pub(super) fn refresh(&self, is_here: impl Fn(VmId) -> bool) {
+    pub(crate) fn refresh(&self, is_here: impl Fn(VmId) -> bool) {
         match read_user_settings(&self.files, is_here) {
             Ok(read) => *lock(&self.known) = read,
             // These are reported as problems of the cluster, and no guest changes meanwhile.
@@ -48,7 +48,7 @@ impl Users {
 
     /// Adds the valid settings to `readings`, without those for an earlier guest with the same number. A guest with
     /// unknown limits is not changed.
-    pub(super) fn fill_in(&self, readings: &mut Readings) {
+    pub(crate) fn fill_in(&self, readings: &mut Readings) {
         for (id, settings) in lock(&self.known).iter() {
             let Some(vm) = readings.vms.get_mut(id) else {
                 continue;
@@ -135,7 +135,7 @@ mod tests {
         std::fs::write(folder.join("102.json"), "{}").unwrap();
         let users = Users::new(&layout, &"pve1".parse().unwrap());
         users.refresh(|_| true);
-        let mut readings = crate::daemon::fixture::readings_with([vm(101), vm(102), vm(103)]);
+        let mut readings = crate::fixture::readings_with([vm(101), vm(102), vm(103)]);
         users.fill_in(&mut readings);
         let unreadable: Vec<_> = (readings.vms.values())
             .map(|vm| vm.unreadable.clone().unwrap_or_default())

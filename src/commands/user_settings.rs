@@ -4,12 +4,10 @@ mod checks;
 
 use std::mem::discriminant;
 
-use super::agent::Agent;
-use super::commands::TaskResult;
-use super::pausing::{WITHIN, blocking};
+use super::{Context, Daemon, queue, records};
 use checks::{check_here, check_hint, check_limits, on_other_node};
 use vm_autoscale_api::{Answer, ApiProblem, CallerRights, Hinted, LimitsSet, ProblemCode, Request};
-use vm_autoscale_host::{Threads, clock};
+use vm_autoscale_host::{clock, pools};
 use vm_autoscale_model::{
     Actor, Amount, Command, Hint, Moment, REASON_MAX, RequestKey, RequestedLimits, Resource,
     UserLimit, UserLimits, UserSettings, VmId, sanitize,
@@ -19,124 +17,119 @@ use vm_autoscale_model::{
 const HINTS: usize = 8;
 /// The largest number of remembered requests for one VM. They are in a small file in /etc/pve.
 const REQUESTS: usize = 200;
-/// One command at a time, so that a blocked /etc/pve occupies one thread.
-static TURN: Threads = Threads::new(1, WITHIN);
 
-impl Agent {
-    /// Stores or removes hints or limits. The next decision follows them.
-    pub(super) fn change_users(&mut self, vm: VmId, request: Request) {
-        let now = clock::now();
-        if let Err(problem) = self.check_command(vm, &request, now) {
-            return self.refuse_command(vm, request, problem);
-        }
-        self.note_command_start(&request);
-        let users = self.users.clone();
-        let (command, by) = (request.command.clone(), request.by.clone());
-        let (key, rights) = (request.key.clone(), request.rights.clone());
-        self.commands.spawn(async move {
-            let change = move || {
-                let mut is_copy = false;
-                let changed = users.change(vm, now, |settings| {
-                    // A client can repeat a request with the same Idempotency-Key. The agent applies the request once.
-                    is_copy = is_known(settings, key.as_ref())?;
-                    if !is_copy {
-                        apply_user_command(settings, command, &by, &rights, now)?;
-                        remember(settings, key, now);
-                    }
-                    Ok(())
-                });
-                Ok(changed.map(|()| is_copy))
-            };
-            let unavailable = |why| {
-                let why = format!(
-                    "/etc/pve has not confirmed the command, which can still take effect: {why}"
-                );
-                ApiProblem::new(ProblemCode::Unavailable, why)
-            };
-            let changed = blocking(&TURN, change).await.map_err(unavailable).flatten();
-            TaskResult::UserSettings(vm, request, changed)
-        });
+/// Stores or removes hints or limits. The next decision follows them.
+pub(super) fn start(daemon: &mut dyn Daemon, request: Request, vm: VmId) {
+    let now = clock::now();
+    if let Err(problem) = check_command(daemon, &request.command, vm, now) {
+        return refuse(daemon, request, vm, problem);
     }
-
-    /// Shows the settings that are valid now, and answers with them. `changed` is `Ok(true)` if the request was a copy
-    /// of an earlier one and so changed nothing.
-    pub(super) fn users_changed(
-        &mut self,
-        vm: VmId,
-        request: Request,
-        changed: Result<bool, ApiProblem>,
-    ) {
-        let UserSettings { hints, limits, .. } = self.users.settings_of(vm, clock::now());
-        self.shown.change(|state| {
-            for shown in state.vms.iter_mut().filter(|shown| shown.vmid == vm) {
-                shown.hints.clone_from(&hints);
-                shown.limits = limits.allowed(&shown.allow);
+    records::record_start(daemon, &request);
+    let users = daemon.users().clone();
+    let (command, by) = (request.command.clone(), request.by.clone());
+    let (key, rights) = (request.key.clone(), request.rights.clone());
+    let work = pools::USER_SETTINGS.run(move || {
+        let mut is_copy = false;
+        let changed = users.change(vm, now, |settings| {
+            // A client can repeat a request with the same Idempotency-Key. The agent applies the request once.
+            is_copy = is_known(settings, key.as_ref())?;
+            if !is_copy {
+                apply_user_command(settings, command, &by, &rights, now)?;
+                remember(settings, key, now);
             }
+            Ok(())
         });
-        let answer = match request.command {
-            Command::Limit { .. } | Command::Unlimit { .. } => {
-                let known = self.shown.state().and_then(|state| state.vm(vm));
-                let allow = known.map(|vm| vm.allow).unwrap_or_default();
-                let limits = limits.allowed(&allow);
-                Answer::Limited(Box::new(LimitsSet {
-                    vmid: vm,
-                    limits,
-                    allow,
-                }))
-            }
-            _ => Answer::Hinted(Hinted { vmid: vm, hints }),
-        };
-        self.commands.need_decision |= changed.is_ok();
-        match changed {
-            Ok(true) => {
-                // The history already has the first request.
-                self.sinks.discard_command(request.id);
-                // The caller may have disconnected.
-                let _ = request.reply.send(Ok(answer));
-            }
-            changed => self.command_ended(request, changed.map(|_| answer)),
-        }
-    }
-
-    /// Whether the agent can follow the command.
-    fn check_command(&self, vm: VmId, request: &Request, now: Moment) -> Result<(), ApiProblem> {
-        let is_removal = matches!(
-            request.command,
-            Command::Withdraw { .. } | Command::Unlimit { .. }
-        );
-        if self.commands.releases.contains(vm) && !is_removal {
+        changed.map(|()| is_copy)
+    });
+    queue::spawn(daemon, work, move |daemon, changed| {
+        let unavailable = |why| {
             let why = format!(
-                "VM {vm} is being released: `vm-autoscale release {vm} --cancel` cancels the release"
+                "/etc/pve has not confirmed the command, which can still take effect: {why}"
             );
-            return Err(ApiProblem::new(ProblemCode::Conflict, why));
-        }
-        let state = self.shown.state();
-        match &request.command {
-            Command::Hint {
-                at_least, lasts, ..
-            } => {
-                let mut sizes = at_least.iter();
-                sizes.try_for_each(|size| check_hint(vm, *size, *lasts, state))
-            }
-            Command::Limit {
-                cpu, memory, until, ..
-            } => check_limits(vm, (*cpu, *memory), *until, state, now),
-            _ => check_here(vm, state),
-        }
-    }
+            ApiProblem::new(ProblemCode::Unavailable, why)
+        };
+        finish(daemon, request, vm, changed.map_err(unavailable).flatten());
+    });
+}
 
-    /// Answers a command that the agent cannot follow. A VM that it does not know can be on another node.
-    fn refuse_command(&mut self, vm: VmId, request: Request, problem: ApiProblem) {
-        if problem.code != ProblemCode::NotFound {
-            return self.command_ended(request, Err(problem));
+/// Shows the settings that are valid now, and answers with them. `changed` is `Ok(true)` if the request was a copy of an
+/// earlier one and so changed nothing.
+fn finish(daemon: &mut dyn Daemon, request: Request, vm: VmId, changed: Result<bool, ApiProblem>) {
+    let UserSettings { hints, limits, .. } = daemon.users().settings_of(vm, clock::now());
+    daemon.change_state(&|state| {
+        for shown in state.vms.iter_mut().filter(|shown| shown.vmid == vm) {
+            shown.hints.clone_from(&hints);
+            shown.limits = limits.allowed(&shown.allow);
         }
-        let (layout, node) = (self.layout.clone(), self.node.clone());
-        self.commands.spawn(async move {
-            let other_node = TURN.run(move || on_other_node(&layout, &node, vm)).await;
-            let problem = other_node.ok().flatten().unwrap_or(problem);
-            TaskResult::Command(request, Err(problem))
-        });
+    });
+    let answer = match request.command {
+        Command::Limit { .. } | Command::Unlimit { .. } => {
+            let known = daemon.state().and_then(|state| state.vm(vm));
+            let allow = known.map(|vm| vm.allow).unwrap_or_default();
+            let limits = limits.allowed(&allow);
+            Answer::Limited(Box::new(LimitsSet {
+                vmid: vm,
+                limits,
+                allow,
+            }))
+        }
+        _ => Answer::Hinted(Hinted { vmid: vm, hints }),
+    };
+    daemon.queue().needs_decision |= changed.is_ok();
+    match changed {
+        Ok(true) => {
+            // The events already have the first request.
+            daemon.discard_command(request.id);
+            queue::answer(request.reply, Ok(answer));
+        }
+        Ok(false) if matches!(answer, Answer::Limited(_)) => {
+            queue::finish_after_decision(daemon, request, Ok(answer), |_, _| true);
+        }
+        // Hints are answered at once, because one request can have a hundred alerts.
+        changed => queue::finish(daemon, request, changed.map(|_| answer)),
     }
+}
+
+/// Checks that the agent can follow the command.
+fn check_command(
+    daemon: &dyn Daemon,
+    command: &Command,
+    vm: VmId,
+    now: Moment,
+) -> Result<(), ApiProblem> {
+    let (kind, state) = (daemon.kind_of(vm), daemon.state());
+    let is_removal = matches!(command, Command::Withdraw { .. } | Command::Unlimit { .. });
+    if daemon.activity().releases.contains(vm) && !is_removal {
+        let why = format!(
+            "{kind} {vm} is being released: `vm-autoscale release {vm} --cancel` cancels the release"
+        );
+        return Err(ApiProblem::new(ProblemCode::Conflict, why));
+    }
+    match command {
+        Command::Hint {
+            at_least, lasts, ..
+        } => {
+            let mut sizes = at_least.iter();
+            sizes.try_for_each(|size| check_hint(kind, vm, *size, *lasts, state))
+        }
+        Command::Limit {
+            cpu, memory, until, ..
+        } => check_limits(kind, vm, (*cpu, *memory), *until, state, now),
+        _ => check_here(vm, state),
+    }
+}
+
+/// Answers a command that the agent cannot follow. A guest that it does not know can be on another node.
+fn refuse(daemon: &mut dyn Daemon, request: Request, vm: VmId, problem: ApiProblem) {
+    if problem.code != ProblemCode::NotFound {
+        return queue::finish(daemon, request, Err(problem));
+    }
+    let Context { layout, node, .. } = daemon.context();
+    let work = pools::USER_SETTINGS.run(move || on_other_node(&layout, &node, vm));
+    queue::spawn(daemon, work, |daemon, other_node| {
+        let problem = other_node.ok().flatten().unwrap_or(problem);
+        queue::finish(daemon, request, Err(problem));
+    });
 }
 
 /// Whether the request with `key` was applied already.
@@ -208,7 +201,7 @@ fn apply_user_command(
             hints.extend(new);
             let is_alike = |hint: &&Hint| discriminant(&hint.by) == discriminant(by);
             if hints.iter().filter(is_alike).count() > HINTS {
-                let why = format!("VM {vmid} has {HINTS} hints already; withdraw one first");
+                let why = format!("guest {vmid} has {HINTS} hints already; withdraw one first");
                 return Err(ApiProblem::new(ProblemCode::Conflict, why));
             }
         }

@@ -1,15 +1,49 @@
 //! Prepares a VM for growth while it runs: hotplug, NUMA, and a higher maximum of cores with the same number of vCPUs.
 
-use std::time::Duration;
-
+use super::{Context, Daemon, queue, records};
 use vm_autoscale_act::Executor;
-use vm_autoscale_api::Prepared;
+use vm_autoscale_api::{Answer, ApiProblem, Prepared, ProblemCode, Request};
 use vm_autoscale_cluster::{self as cluster, Mounted};
-use vm_autoscale_host::Threads;
 use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::pools;
 use vm_autoscale_model::{NodeName, Settings, VmId, VmSettings};
 use vm_autoscale_observe::inspect;
 use vm_autoscale_pve::{Datacenter, VmConfig, pmxcfs, set_command};
+
+pub(super) fn start(daemon: &mut dyn Daemon, request: Request, vm: VmId, dry_run: bool) {
+    let Context {
+        layout,
+        node,
+        settings,
+        executor,
+    } = daemon.context();
+    let work = async move {
+        let executor = (!dry_run).then_some(&executor);
+        match prepare(executor, &layout, &node, &settings, vm).await {
+            Ok(prepared) => Ok(Answer::Prepared(prepared)),
+            Err(why) => Err(ApiProblem::new(ProblemCode::Failed, why)),
+        }
+    };
+    if dry_run {
+        return queue::spawn(daemon, work, |daemon, result| {
+            queue::finish(daemon, request, result)
+        });
+    }
+    let Some(request) = queue::when_free(daemon, request, vm) else {
+        return;
+    };
+    if let Some(why) = daemon.not_quorate() {
+        let problem = ApiProblem::new(ProblemCode::Unavailable, why);
+        return queue::finish(daemon, request, Err(problem));
+    }
+    records::record_start(daemon, &request);
+    queue::spawn_setting_options(daemon, vm, work, |daemon, result| match result {
+        Ok(Answer::Prepared(Prepared { done: true, .. })) => {
+            queue::finish_after_decision(daemon, request, result, |_, _| true)
+        }
+        _ => queue::finish(daemon, request, result),
+    });
+}
 
 /// Returns the settings that `vm` needs to grow while it runs. `executor` makes them; without an executor they are only
 /// shown.
@@ -65,9 +99,6 @@ pub(super) async fn prepare(
     Ok(prepared)
 }
 
-/// The threads that read /etc/pve.
-static THREADS: Threads = Threads::new(2, Duration::from_secs(10));
-
 /// The settings of `vm`, or those that it would have if it were managed, and whether high availability may start it on
 /// another node.
 async fn read_shared(
@@ -77,7 +108,7 @@ async fn read_shared(
     vm: VmId,
 ) -> Result<(VmSettings, bool), String> {
     let (layout, node) = (layout.clone(), node.clone());
-    let read = THREADS.run(move || {
+    let read = pools::PREPARE.run(move || {
         let text = pmxcfs::read_vm_config(&layout, &node, vm)?;
         let datacenter = Datacenter::read(&layout)?;
         let fails_over = cluster::may_fail_over(&Mounted::new(layout), vm);

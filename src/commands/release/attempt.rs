@@ -1,9 +1,10 @@
-//! One attempt to release a VM: restores the owner's settings, removes the opt-in tags, and then removes the shared
+//! One attempt to release a VM: restores the owner's settings, ends the opt-in, and then removes the shared
 //! data of the VM.
 //!
 //! Each attempt starts from the present state and makes only the steps that remain, because an earlier attempt can have
 //! been interrupted at any point.
 
+use crate::commands::Context;
 use vm_autoscale_act::{Executor, RestoreError};
 use vm_autoscale_api::Released;
 use vm_autoscale_cluster::restore::{
@@ -11,60 +12,53 @@ use vm_autoscale_cluster::restore::{
 };
 use vm_autoscale_decide::{least_memory, memory_margin};
 use vm_autoscale_host::file::unless_missing;
-use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::pools;
 use vm_autoscale_model::{
-    Candidate, GuestKind, NodeName, OutcomeCause, OwnerSettings, Power, ReleaseWarning, Settings,
-    SizeOption, VmId, VmSettings,
+    GuestKind, OutcomeCause, OwnerSettings, Power, ReleaseWarning, Settings, SizeOption, VmId,
+    VmSettings,
 };
 use vm_autoscale_observe::{container_power, inspect};
-use vm_autoscale_pve::{ContainerCgroup, ReadError, VmConfig};
+use vm_autoscale_pve::{ContainerCgroup, Datacenter, ReadError, VmConfig};
 
 /// A finished release.
 #[derive(Debug)]
-pub(super) struct ReleaseResult {
-    pub(super) released: Released,
+pub(crate) struct ReleaseResult {
+    pub(crate) released: Released,
     /// The settings that the VM has now, in words. `None` if the agent never changed the VM.
-    pub(super) settings: Option<String>,
+    pub(crate) settings: Option<String>,
 }
 
-/// The reason why `vm` cannot be released, if the configuration file manages it regardless of its tags.
-pub(super) fn refusal(settings: &Settings, vm: &Candidate<'_>) -> Option<String> {
-    let entry = settings.select.listed(vm)?;
-    let is_managed = settings.select.excluded(vm).is_none();
-    is_managed.then(|| {
-        format!(
-            "the configuration file manages VM {}, whatever its tags: remove {entry} from select.vms, or add the VM to \
-             select.exclude, reload the service, and release the VM then",
-            vm.id
-        )
-    })
+/// Whether `select.vms` manages the guest `vm` with this `config`, regardless of its tags.
+async fn is_listed(context: &Context, vm: VmId, config: &VmConfig) -> Result<bool, String> {
+    let (layout, select) = (context.layout.clone(), context.settings.select.clone());
+    if select.vms.is_empty() {
+        return Ok(false);
+    }
+    let config = config.clone();
+    let read = pools::SELECTION.run(move || -> Result<bool, String> {
+        let datacenter = Datacenter::read_for(&layout, &select).map_err(|e| e.to_string())?;
+        Ok(select.manages_by_list(&datacenter.candidate(vm, &config)))
+    });
+    read.await
+        .map_err(|e| format!("cannot read /etc/pve: {e}"))?
 }
 
-/// The warning that the configuration file manages `vm` again after its release, if it does.
-pub(super) fn managed_again(settings: &Settings, vm: &Candidate<'_>) -> Option<ReleaseWarning> {
-    refusal(settings, vm)?;
-    let entry = settings.select.listed(vm)?;
-    Some(ReleaseWarning::StillSelected(entry.to_string()))
-}
-
-/// The reason why there is nothing to release, if so: the VM is not on this node, or it did not opt in and no agent
-/// ever changed it.
+/// The reason why there is nothing to release, if the guest is not managed and no agent ever changed it.
 ///
 /// # Errors
 /// The settings cannot be read now.
-pub(super) async fn nothing_to_release(
-    executor: &Executor,
-    node: &NodeName,
-    settings: &Settings,
+pub(crate) async fn nothing_to_release(
+    context: &Context,
     vm: VmId,
 ) -> Result<Option<String>, String> {
-    if let Some(why) = absence_reason(executor, node, vm).await? {
-        return Ok(Some(why));
-    }
+    let executor = &context.executor;
     let config = executor.config(vm).await?;
     let facts = executor.facts(vm).await?;
-    let opted_in = |tag: &String| settings.profile_of_tag(tag).is_some();
-    if facts.is_some() || config.tags.iter().any(opted_in) {
+    let opted_in = |tag: &String| context.settings.profile_of_tag(tag).is_some();
+    if facts.is_some()
+        || config.tags.iter().any(opted_in)
+        || is_listed(context, vm, &config).await?
+    {
         return Ok(None);
     }
     let kind = config.kind();
@@ -82,14 +76,14 @@ pub(super) async fn nothing_to_release(
 ///
 /// # Errors
 /// The settings cannot be read now.
-pub(super) async fn absence_reason(
-    executor: &Executor,
-    node: &NodeName,
+pub(crate) async fn absence_reason(
+    context: &Context,
+    kind: GuestKind,
     vm: VmId,
 ) -> Result<Option<String>, String> {
-    let is_here = executor.is_here(vm).await?;
+    let (is_here, node) = (context.executor.is_here(vm).await?, &context.node);
     Ok((!is_here).then(|| {
-        format!("VM {vm} has no configuration on node {node}: run the release on the node that hosts the VM")
+        format!("{kind} {vm} has no configuration on node {node}: run the release on the node that hosts the guest")
     }))
 }
 
@@ -97,13 +91,8 @@ pub(super) async fn absence_reason(
 ///
 /// # Errors
 /// The condition that the release waits for. Completed steps are not reverted.
-pub(super) async fn attempt(
-    executor: &Executor,
-    layout: &Layout,
-    node: &NodeName,
-    settings: &Settings,
-    vm: VmId,
-) -> Result<ReleaseResult, String> {
+pub(crate) async fn attempt(context: &Context, vm: VmId) -> Result<ReleaseResult, String> {
+    let executor = &context.executor;
     let config = executor.config(vm).await?;
     if let Some(lock) = &config.lock {
         return Err(OutcomeCause::Locked(lock.clone()).to_string());
@@ -116,8 +105,8 @@ pub(super) async fn attempt(
     let larger = executor.restore_command_from_notes(vm).await?;
     let unknown = executor.unknown_line(vm).await?;
     let mut finished = match config.kind() {
-        GuestKind::Qemu => release_vm(executor, layout, node, settings, vm).await?,
-        GuestKind::Lxc => container(executor, layout, settings, vm).await?,
+        GuestKind::Qemu => release_vm(context, vm).await?,
+        GuestKind::Lxc => container(context, vm).await?,
     };
     let larger = larger.map(ReleaseWarning::LargerInNotes);
     finished.released.warn(larger);
@@ -127,20 +116,21 @@ pub(super) async fn attempt(
 }
 
 /// Tries to release the VM `vm`.
-async fn release_vm(
-    executor: &Executor,
-    layout: &Layout,
-    node: &NodeName,
-    settings: &Settings,
-    vm: VmId,
-) -> Result<ReleaseResult, String> {
+async fn release_vm(context: &Context, vm: VmId) -> Result<ReleaseResult, String> {
     const KIND: GuestKind = GuestKind::Qemu;
+    let Context {
+        executor,
+        layout,
+        node,
+        ..
+    } = context;
     let mut found = inspect(layout, node, vm, &VmSettings::default(), false).await?;
     let mut released = Released {
         vmid: vm,
         kind: KIND,
         commands: Vec::new(),
         removed_tags: Vec::new(),
+        listed: false,
         attention: Vec::new(),
     };
 
@@ -185,7 +175,7 @@ async fn release_vm(
         }
     }
 
-    finish(executor, settings, released, facts.is_some()).await
+    finish(context, released, facts.is_some()).await
 }
 
 /// The warning about a running VM that has more memory than in the settings `own` of its owner.
@@ -259,11 +249,13 @@ async fn plug_again(
 
 /// Ends a release whose settings are restored: removes the opt-in, and then the shared data, which a retry would need.
 async fn finish(
-    executor: &Executor,
-    settings: &Settings,
+    context: &Context,
     mut released: Released,
     was_changed: bool,
 ) -> Result<ReleaseResult, String> {
+    let Context {
+        executor, settings, ..
+    } = context;
     let Released { vmid, kind, .. } = released;
     // An admin can have edited the tags while the settings were restored.
     let config = executor.config(vmid).await?;
@@ -277,19 +269,21 @@ async fn finish(
         let removed = tags.filter(|tag| !kept.contains(&tag.as_str()));
         released.removed_tags = removed.cloned().collect();
     }
+    released.listed = is_listed(context, vmid, &config).await?;
+    if released.listed {
+        executor.mark_released(vmid, true).await?;
+    }
     executor.delete_vm_data(kind, vmid).await?;
     let settings = was_changed.then(|| config.owner_settings().to_string());
     Ok(ReleaseResult { released, settings })
 }
 
 /// Tries to release the container `vm`.
-async fn container(
-    executor: &Executor,
-    layout: &Layout,
-    settings: &Settings,
-    vm: VmId,
-) -> Result<ReleaseResult, String> {
+async fn container(context: &Context, vm: VmId) -> Result<ReleaseResult, String> {
     const KIND: GuestKind = GuestKind::Lxc;
+    let Context {
+        executor, layout, ..
+    } = context;
     let config = &executor.config(vm).await?;
 
     // Plan the steps that restore the owner's settings.
@@ -320,9 +314,10 @@ async fn container(
         kind: KIND,
         commands: back.iter().map(|step| step.command(KIND, vm)).collect(),
         removed_tags: Vec::new(),
+        listed: false,
         attention: attention.iter().map(ToString::to_string).collect(),
     };
-    finish(executor, settings, released, facts.is_some()).await
+    finish(context, released, facts.is_some()).await
 }
 
 /// A reading of a container's control group; `None` if the container does not run and so needs no memory. An error says
@@ -344,7 +339,7 @@ fn opt_out(config: &VmConfig, settings: &Settings) -> Option<Step> {
 }
 
 /// The tags of the VM that do not opt it in, as written in its configuration.
-pub(super) fn without_opt_in<'c>(config: &'c VmConfig, settings: &Settings) -> Vec<&'c str> {
+pub(crate) fn without_opt_in<'c>(config: &'c VmConfig, settings: &Settings) -> Vec<&'c str> {
     let stays = |tag: &&str| settings.profile_of_tag(&tag.to_ascii_lowercase()).is_none();
     let tags = config.tags_as_written.iter().map(String::as_str);
     tags.filter(stays).collect()
@@ -353,6 +348,7 @@ pub(super) fn without_opt_in<'c>(config: &'c VmConfig, settings: &Settings) -> V
 #[cfg(test)]
 mod tests {
     use super::*;
+    use vm_autoscale_host::paths::Layout;
 
     #[test]
     fn a_container_whose_memory_cannot_be_read_is_not_taken_for_a_stopped_one() {

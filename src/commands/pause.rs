@@ -1,26 +1,35 @@
 //! Starts, ends and reads the pause of this node or of the cluster. The file accesses run in a thread that may block.
 
-use std::time::Duration;
-
-use vm_autoscale_api::{ApiProblem, Paused, ProblemCode, Resumed};
+use super::{Daemon, queue, records};
+use vm_autoscale_api::{Answer, ApiProblem, Paused, ProblemCode, Request, Resumed};
 use vm_autoscale_cluster::{Mounted, pause};
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_host::{Threads, clock};
+use vm_autoscale_host::{clock, pools};
 use vm_autoscale_model::{Actor, NodeName, Pause, PauseScope};
 
-/// The time limit for a change in /etc/pve. A write blocks while the cluster synchronises, and fails with "busy" after
-/// 10 s (pve-cluster: dfsm.c: dfsm_send_message_full).
-pub(super) const WITHIN: Duration = Duration::from_secs(15);
+pub(super) fn pause(daemon: &mut dyn Daemon, request: Request, scope: PauseScope, reason: String) {
+    records::record_start(daemon, &request);
+    let (context, by) = (daemon.context(), request.by.clone());
+    let work = begin(context.layout, context.node, scope, reason, by);
+    queue::spawn(daemon, work, |daemon, result| {
+        if let Ok(paused) = &result {
+            daemon.change_state(&|state| state.pause = Some(paused.pause.clone()));
+        }
+        queue::finish(daemon, request, result.map(Answer::Paused));
+    });
+}
 
-/// One access to the pause of `scope` at a time, so that a blocked /etc/pve occupies one thread and not the whole thread
-/// pool. The pause of the node waits neither for that of the cluster, nor for hints and limits.
-fn threads_for(scope: PauseScope) -> &'static Threads {
-    static NODE: Threads = Threads::new(1, WITHIN);
-    static CLUSTER: Threads = Threads::new(1, WITHIN);
-    match scope {
-        PauseScope::Node => &NODE,
-        PauseScope::Cluster => &CLUSTER,
-    }
+pub(super) fn resume(daemon: &mut dyn Daemon, request: Request, scope: PauseScope) {
+    records::record_start(daemon, &request);
+    let work = end(daemon.context().layout, scope);
+    queue::spawn(daemon, work, |daemon, result| {
+        if let Ok(resumed) = &result {
+            let pause = resumed.still.clone().or(daemon.configuration_hold());
+            daemon.queue().needs_decision |= pause.is_none();
+            daemon.change_state(&|state| state.pause.clone_from(&pause));
+        }
+        queue::finish(daemon, request, result.map(Answer::Resumed));
+    });
 }
 
 /// Pauses `scope` and returns the pause that was read back.
@@ -52,7 +61,7 @@ pub(super) async fn begin(
         // Only a pause that can be read back is confirmed.
         active_pause(&layout, scope)?.ok_or_else(|| "another command ended the pause".to_owned())
     };
-    let paused = blocking(threads_for(scope), write).await;
+    let paused = blocking(scope, write).await;
     paused
         .map(|pause| Paused { pause })
         .map_err(|why| failed(format!("the pause of the {scope} is not confirmed: {why}")))
@@ -72,10 +81,8 @@ pub(super) async fn end(layout: Layout, scope: PauseScope) -> Result<Resumed, Ap
         }
     };
     let unknown = |why| failed(format!("the {scope} may still be paused: {why}"));
-    let was_paused = blocking(threads_for(scope), remove)
-        .await
-        .map_err(unknown)?;
-    let still = blocking(threads_for(other), move || active_pause(&layout, other)).await;
+    let was_paused = blocking(scope, remove).await.map_err(unknown)?;
+    let still = blocking(other, move || active_pause(&layout, other)).await;
     let still = still.map_err(|why| {
         failed(format!(
             "the {scope} has no pause now, but the {other} may have one: {why}"
@@ -100,10 +107,14 @@ fn failed(why: String) -> ApiProblem {
     ApiProblem::new(ProblemCode::Failed, why)
 }
 
-/// Runs `work`, which accesses /etc/pve, for a limited time, when it is its `turn`.
-pub(super) async fn blocking<T: Send + 'static>(
-    turn: &'static Threads,
+/// Runs `work`, which accesses the pause of `scope`, for a limited time.
+async fn blocking<T: Send + 'static>(
+    scope: PauseScope,
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
-    turn.run(work).await.map_err(|why| why.to_string())?
+    let pool = match scope {
+        PauseScope::Node => &pools::NODE_PAUSE,
+        PauseScope::Cluster => &pools::CLUSTER_PAUSE,
+    };
+    pool.run(work).await.map_err(|why| why.to_string())?
 }

@@ -1,0 +1,315 @@
+//! Commands that work without the daemon. Those that make changes hold the node's lock, so that only one process
+//! writes.
+
+use std::sync::Arc;
+
+use tokio::time::timeout;
+
+use super::records::{command_event, command_record};
+use super::release::{Place, attempt, requests};
+use super::{Context, LockError, NodeLock, pause, prepare};
+use vm_autoscale_act::Executor;
+use vm_autoscale_api::{
+    Answer, ApiProblem, Paused, Prepared, ProblemCode, ReleaseRequested, Released, Resumed,
+};
+use vm_autoscale_cluster::{self as cluster, Mounted, SharedSettings, Sources, VmFacts};
+use vm_autoscale_config::LoadError;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::{NoAnswer, clock, pools};
+use vm_autoscale_model::{
+    Actor, Command, Event, EventKind, GuestKind, NodeName, PauseScope, ReleaseWarning, Selection,
+    Settings, VmId, VmName, VmRef,
+};
+use vm_autoscale_notify as notify;
+use vm_autoscale_pve::{CommandLimits, Datacenter, Qm, VmConfig, VmList, pmxcfs};
+use vm_autoscale_record::{EventLog, journal};
+
+/// The reason why a command failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OfflineError {
+    #[error("{0}")]
+    Lock(#[from] LockError),
+    #[error("{0}")]
+    Config(#[from] LoadError),
+    #[error("{0}")]
+    Failed(String),
+}
+
+/// Pauses `scope`.
+///
+/// # Errors
+/// A daemon runs, or the pause cannot be written.
+pub(crate) async fn pause(
+    layout: &Layout,
+    scope: PauseScope,
+    reason: String,
+) -> Result<Paused, OfflineError> {
+    let _lock = NodeLock::take(layout)?;
+    let node = node(layout)?;
+    let order = Command::Pause {
+        scope,
+        reason: reason.clone(),
+    };
+    let paused = pause::begin(layout.clone(), node.clone(), scope, reason, Actor::Root).await;
+    record(
+        layout,
+        &node,
+        None,
+        order,
+        &paused.clone().map(Answer::Paused),
+    );
+    paused.map_err(|problem| OfflineError::Failed(problem.message))
+}
+
+/// Ends the pause of `scope`.
+///
+/// # Errors
+/// A daemon runs, or the pause cannot be removed.
+pub(crate) async fn resume(layout: &Layout, scope: PauseScope) -> Result<Resumed, OfflineError> {
+    let _lock = NodeLock::take(layout)?;
+    let node = node(layout)?;
+    let resumed = pause::end(layout.clone(), scope).await;
+    let order = Command::Resume { scope };
+    record(
+        layout,
+        &node,
+        None,
+        order,
+        &resumed.clone().map(Answer::Resumed),
+    );
+    resumed.map_err(|problem| OfflineError::Failed(problem.message))
+}
+
+/// The settings for a release. If the node's own file has faults, returns the settings without this file, and a
+/// warning.
+fn settings_for_release(layout: &Layout) -> Result<(Settings, Option<ReleaseWarning>), LoadError> {
+    if let Ok(loaded) = cluster::read_active_settings::<notify::Settings>(layout) {
+        return Ok((loaded.settings, None));
+    }
+    let (file, shared) = (layout.config_file(), SharedSettings::read_current(layout));
+    let rest = cluster::active_settings_with::<notify::Settings>(layout, b"", &file, &shared)?;
+    let why = ReleaseWarning::FaultyConfiguration(file);
+    Ok((rest.loaded.settings, Some(why)))
+}
+
+fn context(layout: &Layout, settings: Settings) -> Result<Context, OfflineError> {
+    let node = node(layout)?;
+    let qm = Qm::new(layout, CommandLimits::default());
+    let executor = Executor::new(layout.clone(), node.clone(), qm);
+    executor.record_in_notes(settings.record_in_notes);
+    Ok(Context {
+        layout: layout.clone(),
+        node,
+        settings: Arc::new(settings),
+        executor,
+    })
+}
+
+/// The guest in the form that events use. The command itself reports a configuration that cannot be read.
+async fn vm_ref(executor: &Executor, vm: VmId) -> VmRef {
+    let config = executor.config(vm).await.unwrap_or_default();
+    VmRef {
+        id: vm,
+        kind: config.kind(),
+        name: config.name,
+        tags: config.tags,
+    }
+}
+
+/// Releases the guest `vm` of this `kind`, in one attempt.
+///
+/// # Errors
+/// The guest is not managed, or the attempt failed.
+pub(crate) async fn release(
+    _lock: &NodeLock,
+    layout: &Layout,
+    vm: VmId,
+    kind: GuestKind,
+) -> Result<Released, OfflineError> {
+    let (settings, faulty) = settings_for_release(layout)?;
+    let context = context(layout, settings)?;
+    let about = VmRef {
+        kind,
+        ..vm_ref(&context.executor, vm).await
+    };
+    let released = match refusal(&context, kind, vm).await {
+        Ok(Some(why)) | Err(why) => Err(ApiProblem::new(ProblemCode::Conflict, why)),
+        Ok(None) => restore(&context, &about)
+            .await
+            .map_err(|why| ApiProblem::new(ProblemCode::Failed, why)),
+    };
+    let (order, answer) = (
+        Command::Release { vmid: vm },
+        released.clone().map(Answer::Released),
+    );
+    record(layout, &context.node, Some(about), order, &answer);
+    let mut released = released.map_err(|problem| OfflineError::Failed(problem.message))?;
+    released.warn(faulty);
+    Ok(released)
+}
+
+/// The reason why the release of `vm` does not begin, if there is one.
+async fn refusal(context: &Context, kind: GuestKind, vm: VmId) -> Result<Option<String>, String> {
+    // A daemon that was killed can have left a command running, or a container with a lowered soft limit.
+    if context.executor.still_running().contains(&vm) {
+        let why = format!("a change of {kind} {vm} is still in progress: try again in a moment");
+        return Ok(Some(why));
+    }
+    context.executor.recover().await;
+    match attempt::absence_reason(context, kind, vm).await? {
+        None => attempt::nothing_to_release(context, vm).await,
+        absent => Ok(absent),
+    }
+}
+
+async fn restore(context: &Context, guest: &VmRef) -> Result<Released, String> {
+    let Context { layout, node, .. } = context;
+    let finished = attempt::attempt(context, guest.id).await?;
+    if let Some(what) = finished.settings {
+        add(
+            layout,
+            node,
+            Some(guest.clone()),
+            EventKind::Released { what },
+        );
+    }
+    // Otherwise the daemon would repeat the release at its next start.
+    for place in [Place::Disk, Place::Cluster] {
+        let limit = pools::COMMAND_LINE.limit();
+        let removed = timeout(limit, requests::remove(layout, guest.id, place)).await;
+        let late = NoAnswer::Late(limit);
+        removed.map_err(|_| format!("the release request cannot be removed: {late}"))??;
+    }
+    Ok(finished.released)
+}
+
+/// Asks the agent of another node to release its guest `vm` of this `kind`.
+///
+/// # Errors
+/// The request cannot be written.
+pub(crate) async fn request_release(
+    _lock: &NodeLock,
+    layout: &Layout,
+    vm: VmId,
+    kind: GuestKind,
+) -> Result<ReleaseRequested, OfflineError> {
+    let node = node(layout)?;
+    let ordered = requests::send_to_owner(layout.clone(), vm, Actor::Root).await;
+    let about = VmRef {
+        id: vm,
+        name: VmName::default(),
+        tags: Vec::new(),
+        kind,
+    };
+    let order = Command::OrderRelease { vmid: vm };
+    let answer = ordered.clone().map(Answer::ReleaseRequested);
+    record(layout, &node, Some(about), order, &answer);
+    ordered.map_err(|problem| OfflineError::Failed(problem.message))
+}
+
+/// The VMs of the cluster that are managed, or that have sizes from an agent, each with the node that has it. Copies
+/// come before their sources, because the data of the source prove the origin of a copy.
+///
+/// # Errors
+/// The settings, the shared data or the list of VMs cannot be read. Unreadable files of a single VM are no error: its
+/// configuration then counts as empty, and its shared data count as a change by an agent.
+pub(crate) fn managed_or_changed(
+    layout: &Layout,
+) -> Result<Vec<(VmId, GuestKind, NodeName)>, String> {
+    let (settings, _) = settings_for_release(layout).map_err(|e| e.to_string())?;
+    let list = VmList::read(layout).map_err(|e| e.to_string())?;
+    let datacenter = Datacenter::read_for(layout, &settings.select).map_err(|e| e.to_string())?;
+    let files = Mounted::new(layout.clone()).for_one_pass();
+    let sources = Sources::read(&files).map_err(|e| e.to_string())?;
+    let (mut copies, mut others) = (Vec::new(), Vec::new());
+    for (vm, guest) in list.valid_guests() {
+        let (kind, node) = (guest.kind.unwrap_or_default(), &guest.node);
+        let text = pmxcfs::read_vm_config(layout, node, vm).ok().flatten();
+        let text = text.unwrap_or_default();
+        let config = VmConfig::parse(&text);
+        // Unreadable shared data also mean that an agent has changed the VM.
+        let was_changed = !matches!(VmFacts::find(&files, node, vm, &text), Ok(None));
+        let origin = sources.origin(vm, config.created, &config.owner_settings());
+        if !was_changed && origin.is_some_and(|copied| copied.is_certain) {
+            copies.push((vm, kind, node.clone()));
+        } else if was_changed
+            || settings.selection(&datacenter.candidate(vm, &config)) != Selection::No
+        {
+            others.push((vm, kind, node.clone()));
+        }
+    }
+    copies.extend(others);
+    Ok(copies)
+}
+
+/// The settings that `prepare` would make on `vm`. This only reads data, so it needs no lock.
+///
+/// # Errors
+/// The VM is not on this node, or cannot be read. The error is a sentence for the user.
+pub(crate) async fn show_preparation(layout: &Layout, vm: VmId) -> Result<Prepared, OfflineError> {
+    preparation(None, layout, &node(layout)?, vm).await
+}
+
+/// Makes the settings that [`show_preparation`] shows.
+///
+/// # Errors
+/// A daemon runs, the VM is not on this node or cannot be read, or `qm` failed.
+pub(crate) async fn prepare(layout: &Layout, vm: VmId) -> Result<Prepared, OfflineError> {
+    let _lock = NodeLock::take(layout)?;
+    let node = node(layout)?;
+    let qm = Qm::new(layout, CommandLimits::default());
+    let executor = Executor::new(layout.clone(), node.clone(), qm);
+    let about = vm_ref(&executor, vm).await;
+    let prepared = preparation(Some(&executor), layout, &node, vm).await;
+    let answer = match &prepared {
+        Ok(prepared) => Ok(Answer::Prepared(prepared.clone())),
+        Err(why) => Err(ApiProblem::new(ProblemCode::Failed, why.to_string())),
+    };
+    let order = Command::Prepare {
+        vmid: vm,
+        dry_run: false,
+    };
+    record(layout, &node, Some(about), order, &answer);
+    prepared
+}
+
+async fn preparation(
+    executor: Option<&Executor>,
+    layout: &Layout,
+    node: &NodeName,
+    vm: VmId,
+) -> Result<Prepared, OfflineError> {
+    let settings = cluster::read_active_settings::<notify::Settings>(layout)?.settings;
+    prepare::prepare(executor, layout, node, &settings, vm)
+        .await
+        .map_err(OfflineError::Failed)
+}
+
+fn node(layout: &Layout) -> Result<NodeName, OfflineError> {
+    vm_autoscale_pve::node_name(layout).map_err(|e| OfflineError::Failed(e.to_string()))
+}
+
+fn record(
+    layout: &Layout,
+    node: &NodeName,
+    vm: Option<VmRef>,
+    order: Command,
+    result: &Result<Answer, ApiProblem>,
+) {
+    let id = u64::try_from(clock::now().as_millis()).unwrap_or(0);
+    let record = command_record(id, Actor::Root, order, result);
+    add(layout, node, vm, command_event(record));
+}
+
+/// Adds an event to the journal, if the caller has set up logging to it, and to the event log.
+fn add(layout: &Layout, node: &NodeName, vm: Option<VmRef>, kind: EventKind) {
+    let event = Event {
+        at: clock::now(),
+        node: node.clone(),
+        vm,
+        kind,
+    };
+    journal::write(&event);
+    // The command has already ended, and an error is already logged.
+    let _ = EventLog::new(&layout.data_dir()).add(&event);
+}

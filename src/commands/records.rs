@@ -1,0 +1,118 @@
+//! The events that record commands.
+
+use super::Daemon;
+use vm_autoscale_api::{Answer, ApiProblem, ProblemCode, Request};
+use vm_autoscale_model::present::detail;
+use vm_autoscale_model::{
+    Actor, Command, CommandOutcome, CommandRecord, EventKind, Outcome, REASON_MAX, Resource,
+    sanitize,
+};
+
+/// The largest length of the recorded detail of a command, in characters.
+pub(super) const DETAIL_MAX: usize = 500;
+
+/// Notes that the command of `request` begins to take effect, so that the command is recorded even after a kill.
+pub(super) fn record_start(daemon: &mut dyn Daemon, request: &Request) {
+    let interrupted = Err(ApiProblem::new(ProblemCode::Failed, detail::INTERRUPTED));
+    let event = event_of(request, &interrupted);
+    daemon.record_if_interrupted(request.id, request.command.vm(), event);
+}
+
+/// Records the result of a command. A dry run changes nothing, so it is not recorded.
+pub(super) fn record_end(
+    daemon: &mut dyn Daemon,
+    request: &Request,
+    result: &Result<Answer, ApiProblem>,
+) {
+    if !matches!(request.command, Command::Prepare { dry_run: true, .. }) {
+        daemon.record_event(request.command.vm(), event_of(request, result));
+    }
+}
+
+fn event_of(request: &Request, result: &Result<Answer, ApiProblem>) -> EventKind {
+    let (by, command) = (request.by.clone(), request.command.clone());
+    command_event(command_record(request.id, by, command, result))
+}
+
+/// The record of the command `order` with the number `id`.
+pub(super) fn command_record(
+    id: u64,
+    by: Actor,
+    order: Command,
+    result: &Result<Answer, ApiProblem>,
+) -> CommandRecord {
+    let (outcome, detail) = outcome(result);
+    CommandRecord {
+        id,
+        by,
+        order,
+        outcome,
+        detail,
+    }
+}
+
+/// The event for `record`. Text from outside is reduced to one clean line.
+pub(super) fn command_event(mut record: CommandRecord) -> EventKind {
+    record.detail = sanitize(&record.detail, DETAIL_MAX);
+    let texts: Vec<&mut String> = match &mut record.order {
+        Command::Pause { reason, .. } => vec![reason],
+        Command::Hint { reason, name, .. } => vec![reason, name],
+        Command::Manage { profile, .. } => profile.iter_mut().collect(),
+        Command::Withdraw { name, by, .. } => {
+            *by = by
+                .take()
+                .map(|by| sanitize(&by.to_string(), REASON_MAX).into());
+            name.iter_mut().collect()
+        }
+        Command::Apply { expect, .. } => {
+            expect.truncate(Resource::ALL.len());
+            Vec::new()
+        }
+        _ => Vec::new(),
+    };
+    for text in texts {
+        *text = sanitize(text, REASON_MAX);
+    }
+    EventKind::Command(Box::new(record))
+}
+
+/// The outcome of a command, with a short detail.
+fn outcome(result: &Result<Answer, ApiProblem>) -> (CommandOutcome, String) {
+    let done = |detail: String| (CommandOutcome::Done, detail);
+    match result {
+        Ok(Answer::Applied(changes)) => {
+            let all = changes.iter().all(|done| done.outcome == Outcome::Applied);
+            let outcome = if all {
+                CommandOutcome::Done
+            } else {
+                CommandOutcome::Failed
+            };
+            (outcome, detail::applied(changes))
+        }
+        Ok(Answer::Waiting(waiting)) => (CommandOutcome::Waiting, waiting.why.clone()),
+        Ok(Answer::Managed(managed)) => done(match &managed.command {
+            Some(command) => command.clone(),
+            None => detail::ALREADY_MANAGED.to_owned(),
+        }),
+        Ok(Answer::Prepared(prepared)) => done(match &prepared.command {
+            Some(command) => command.clone(),
+            None => detail::NOTHING_TO_SET.to_owned(),
+        }),
+        Ok(Answer::Released(released)) => {
+            let mut lines = released.commands.clone();
+            lines.extend(released.tags_line());
+            done(lines.join("; "))
+        }
+        Ok(Answer::ReleaseRequested(order)) => done(detail::release_requested(&order.node)),
+        Ok(Answer::Hinted(hinted)) => done(detail::hints(&hinted.hints)),
+        Ok(Answer::Limited(limited)) => done(limited.limits.to_string()),
+        Ok(Answer::Resumed(resumed)) if !resumed.was_paused => done(detail::NOT_PAUSED.to_owned()),
+        Ok(_) => done(String::new()),
+        Err(problem) => match problem.code {
+            ProblemCode::Failed | ProblemCode::Unavailable => {
+                (CommandOutcome::Failed, problem.message.clone())
+            }
+            _ => (CommandOutcome::Refused, problem.message.clone()),
+        },
+    }
+}

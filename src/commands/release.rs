@@ -1,0 +1,189 @@
+//! `release`: restores the owner's settings of a guest, and stops managing it.
+//!
+//! [`machine`] decides what happens next, [`attempt`] changes the guest, and [`requests`] keeps the request. This file
+//! connects them to the daemon, which repeats a release until it succeeds or is cancelled, also after a restart.
+
+pub(super) mod attempt;
+mod machine;
+pub(super) mod requests;
+
+use tokio::time::Instant;
+
+use super::queue::{self, Reply};
+use super::{Context, Daemon, records, tag_rights};
+use machine::{Attempt, AttemptEnd, Effect, Input, Obstacle, Sender, Situation};
+use vm_autoscale_api::{Answer, CallerRights, Request};
+use vm_autoscale_cluster::ReleaseRequest;
+use vm_autoscale_host::clock;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{Command, EventKind, VmId};
+
+pub(super) use attempt::without_opt_in;
+pub(super) use machine::{Place, Releases, StoredRelease};
+pub(crate) use requests::stored_releases;
+
+/// Starts or cancels a release, if the sender may remove the tags of `vm`. A cancellation needs this right too, because
+/// it keeps the tags that an administrator wants to remove.
+pub(super) fn start(daemon: &mut dyn Daemon, request: Request, vm: VmId) {
+    if request.rights == CallerRights::Admin {
+        return accept(daemon, request, vm);
+    }
+    let (context, rights) = (daemon.context(), request.rights.clone());
+    let check = async move {
+        tag_rights::check_opt_out(&context.layout, &context.settings, &rights, vm).await
+    };
+    queue::spawn(daemon, check, move |daemon, checked| match checked {
+        Ok(()) => accept(daemon, request, vm),
+        Err(problem) => queue::finish(daemon, request, Err(problem)),
+    });
+}
+
+fn accept(daemon: &mut dyn Daemon, request: Request, vm: VmId) {
+    if daemon.queue().is_closed {
+        return queue::finish(daemon, request, Err(queue::not_started()));
+    }
+    let sender = Sender {
+        id: request.id,
+        by: request.by,
+        caller: Some(request.reply),
+    };
+    match request.command {
+        Command::CancelRelease { .. } => step(daemon, vm, Input::Cancel(sender)),
+        _ => step(daemon, vm, Input::Request(sender)),
+    }
+}
+
+/// Asks the agent of the guest's node to release `vm`.
+pub(super) fn order(daemon: &mut dyn Daemon, request: Request, vm: VmId) {
+    records::record_start(daemon, &request);
+    let work = requests::send_to_owner(daemon.context().layout, vm, request.by.clone());
+    queue::spawn(daemon, work, |daemon, result| {
+        queue::finish(daemon, request, result.map(Answer::ReleaseRequested));
+    });
+}
+
+/// Starts the releases that /etc/pve lists. The agent that stored a request has checked the rights of its sender.
+pub(crate) fn accept_requests(daemon: &mut dyn Daemon, requests: &[(VmId, ReleaseRequest)]) {
+    for (vm, request) in requests {
+        step(daemon, *vm, Input::Listed(request.clone()));
+        start_if_due(daemon, *vm);
+    }
+}
+
+/// Starts the attempts that are due. While the daemon stops, they only store their requests.
+pub(super) fn start_due(daemon: &mut dyn Daemon) {
+    let open = Vec::from_iter(daemon.activity().releases.open().map(|(vm, ..)| vm));
+    for vm in open {
+        start_if_due(daemon, vm);
+    }
+}
+
+fn start_if_due(daemon: &mut dyn Daemon, vm: VmId) {
+    let obstacle = if daemon.queue().is_closed {
+        Some(Obstacle::Stop)
+    } else if daemon.activity().is_changing(vm) {
+        Some(Obstacle::Change)
+    } else {
+        daemon.not_quorate().map(Obstacle::EtcPve)
+    };
+    step(daemon, vm, Input::Due(obstacle));
+}
+
+/// Passes `input` to the machine, and carries its effects out.
+fn step(daemon: &mut dyn Daemon, vm: VmId, input: Input<Reply>) {
+    let at = Situation {
+        vm,
+        kind: daemon.kind_of(vm),
+        is_here: daemon.guests().is_here(vm),
+        now: Instant::now(),
+        wall_clock: clock::now(),
+    };
+    let has_news = matches!(input, Input::Ended(_) | Input::Cancel(_));
+    let effects = daemon.activity_mut().releases.step(at, input);
+    if has_news {
+        show_releases(daemon);
+    }
+    for effect in effects {
+        match effect {
+            Effect::Attempt(attempt) => {
+                let work = run_attempt(daemon.context(), at, attempt);
+                queue::spawn(daemon, work, move |daemon, end| {
+                    daemon.drop_readings(vm);
+                    step(
+                        daemon,
+                        vm,
+                        Input::Ended(end.unwrap_or_else(AttemptEnd::Failed)),
+                    );
+                });
+            }
+            Effect::RemoveRequest(place) => {
+                tokio::spawn(remove_request(daemon.context().layout, at, place));
+            }
+            Effect::ForgetGuest(settings) => {
+                if let Some(what) = settings {
+                    daemon.record_event(Some(vm), EventKind::Released { what });
+                }
+                daemon.delete_learned(vm);
+                daemon.activity_mut().note_released(vm);
+                daemon.change_state(&|state| state.vms.retain(|state| state.vmid != vm));
+            }
+            Effect::Record(record) => daemon.record_event(Some(vm), records::command_event(record)),
+            Effect::Answer(reply, result) => queue::answer(reply, result),
+        }
+    }
+}
+
+fn show_releases(daemon: &mut dyn Daemon) {
+    let releases = daemon.activity().open_releases(|vm| daemon.kind_of(vm));
+    if daemon
+        .state()
+        .is_some_and(|state| state.releases != releases)
+    {
+        daemon.change_state(&|state| state.releases.clone_from(&releases));
+    }
+}
+
+/// Makes one attempt. An error is the condition that the release waits for.
+async fn run_attempt(
+    context: Context,
+    at: Situation,
+    attempt: Attempt,
+) -> Result<AttemptEnd, String> {
+    let (layout, vm) = (&context.layout, at.vm);
+    if let Some(why) = attempt.obstacle {
+        requests::store(layout, vm, attempt.request).await?;
+        return Err(why);
+    }
+    // If these checks cannot read the guest, the request is stored all the same.
+    match attempt::absence_reason(&context, at.kind, vm).await {
+        Ok(Some(why)) => {
+            if !attempt.is_first {
+                requests::hand_over(layout, vm, &attempt.request).await;
+            }
+            return Ok(AttemptEnd::NotHere(why));
+        }
+        Ok(None) if attempt.is_first => {
+            if let Ok(Some(why)) = attempt::nothing_to_release(&context, vm).await {
+                return Ok(AttemptEnd::NotManaged(why));
+            }
+        }
+        Ok(None) | Err(_) => {}
+    }
+    // A request of another node moves to the disk.
+    requests::store(layout, vm, attempt.request).await?;
+    remove_request(layout.clone(), at, Place::Cluster).await;
+    attempt::attempt(&context, vm)
+        .await
+        .map(AttemptEnd::Released)
+}
+
+async fn remove_request(layout: Layout, at: Situation, place: Place) {
+    let Situation { kind, vm, .. } = at;
+    if let Err(why) = requests::remove(&layout, vm, place).await {
+        match place {
+            Place::Disk => tracing::warn!("{why}; {kind} {vm} is released again at the next start"),
+            // The next round lists the request, and the removal is repeated.
+            Place::Cluster => tracing::debug!("{kind} {vm}: {why}"),
+        }
+    }
+}

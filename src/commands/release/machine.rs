@@ -1,0 +1,451 @@
+//! The state machine of the releases. It reads no clock and no file: [`Releases::step`] takes an [`Input`] and returns
+//! the [`Effect`]s.
+//!
+//! ```text
+//!  Request, Listed, restart            Due
+//! ─────────────────────────► Waiting ───────► Running ──► end: released, not managed, not here,
+//!                             │  ▲    Failed     │             or failed with a Cancel waiting
+//!                      Cancel │  └───────────────┘
+//!                             ▼
+//!                            end
+//! ```
+//!
+//! A sender gets one answer, after the next attempt. The release then goes on without the sender.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::attempt::ReleaseResult;
+use crate::commands::records::{DETAIL_MAX, command_record};
+use vm_autoscale_api::{Answer, ApiProblem, ProblemCode, Waiting};
+use vm_autoscale_cluster::ReleaseRequest;
+use vm_autoscale_model::present::detail;
+use vm_autoscale_model::{
+    Actor, Command, CommandOutcome, CommandRecord, Format, GuestKind, Moment, Stored, VmId,
+    sanitize,
+};
+use vm_autoscale_record::without_numbers;
+
+/// The pause before the second attempt. It doubles with each attempt, up to [`LONGEST_PAUSE`].
+const FIRST_PAUSE: Duration = Duration::from_secs(5);
+/// The longest pause. It is short because a lock or a lost quorum can end at any time, and an attempt that meets one
+/// starts no process.
+const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+/// The time within which a new release is stored. After 60 s, the API tells the caller that the agent continues.
+const STORE_WITHIN: Duration = Duration::from_secs(50);
+/// The time after which a request of another node counts as removed if no round has listed it.
+const UNLISTED: Duration = Duration::from_secs(30);
+/// The time for which the same reason of a failure is not recorded again.
+const QUIET: Duration = Duration::from_secs(3600);
+
+/// A requested release, as stored in its file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoredRelease {
+    /// The number of the command.
+    pub(crate) id: u64,
+    /// The sender of the command.
+    pub(crate) by: Actor,
+    /// The time of the request.
+    pub(crate) since: Moment,
+}
+
+impl Stored for StoredRelease {
+    const FORMAT: Format = Format::Release;
+}
+
+/// The guest of a step, and the present time.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Situation {
+    pub(super) vm: VmId,
+    pub(super) kind: GuestKind,
+    /// Whether the guest was on this node at the last tick.
+    pub(super) is_here: bool,
+    pub(super) now: Instant,
+    pub(super) wall_clock: Moment,
+}
+
+/// The sender of a command. `C` is the way to answer a caller.
+#[derive(Debug)]
+pub(super) struct Sender<C> {
+    pub(super) id: u64,
+    pub(super) by: Actor,
+    /// `None` if nobody on this node waits for the answer.
+    pub(super) caller: Option<C>,
+}
+
+#[derive(Debug)]
+pub(super) enum Input<C> {
+    Request(Sender<C>),
+    Cancel(Sender<C>),
+    /// /etc/pve has this request. Each round lists it until it is removed.
+    Listed(ReleaseRequest),
+    /// An attempt may start if its time has come.
+    Due(Option<Obstacle>),
+    Ended(AttemptEnd),
+}
+
+/// The reason why the settings cannot be restored now.
+#[derive(Debug, Clone)]
+pub(super) enum Obstacle {
+    /// A change of the guest is in progress.
+    Change,
+    /// /etc/pve is not reliable. If it hangs, an attempt would block a thread forever.
+    EtcPve(String),
+    /// The daemon is stopping.
+    Stop,
+}
+
+/// The result of an [`Attempt`]. Each text is the reason.
+#[derive(Debug)]
+pub(super) enum AttemptEnd {
+    Released(ReleaseResult),
+    Failed(String),
+    NotManaged(String),
+    NotHere(String),
+}
+
+#[derive(Debug)]
+pub(super) enum Effect<C> {
+    /// Make this attempt, and report [`Input::Ended`].
+    Attempt(Attempt),
+    RemoveRequest(Place),
+    /// The guest is no longer managed. The text has its settings, if the agent had changed them.
+    ForgetGuest(Option<String>),
+    Record(CommandRecord),
+    Answer(C, Result<Answer, ApiProblem>),
+}
+
+/// One attempt: store the request on the disk, then restore the guest.
+#[derive(Debug)]
+pub(super) struct Attempt {
+    pub(super) request: StoredRelease,
+    /// Only the first attempt refuses a guest that is not managed: an interrupted attempt can have completed all steps.
+    /// A later attempt hands the request over if the guest has left.
+    pub(super) is_first: bool,
+    /// Only store the request, and fail with this reason.
+    pub(super) obstacle: Option<String>,
+}
+
+/// A place that keeps requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Place {
+    Disk,
+    Cluster,
+}
+
+#[derive(Debug)]
+enum Phase<C> {
+    Waiting {
+        until: Instant,
+    },
+    /// An attempt cannot be interrupted, so cancellations wait for its end.
+    Running {
+        cancels: Vec<Sender<C>>,
+    },
+}
+
+#[derive(Debug)]
+struct Release<C> {
+    request: StoredRelease,
+    phase: Phase<C>,
+    /// The sender of the request, until an attempt has ended.
+    unanswered: Option<Sender<C>>,
+    /// Whether no process has made an attempt yet.
+    is_new: bool,
+    /// The reason why the last attempt failed.
+    failure: Option<String>,
+    /// The reasons that were recorded within [`QUIET`].
+    recorded: BTreeMap<String, Instant>,
+    /// The pause after the next attempt that fails.
+    pause: Duration,
+}
+
+/// The unfinished releases.
+#[derive(Debug)]
+pub(crate) struct Releases<C> {
+    open: BTreeMap<VmId, Release<C>>,
+    /// The accepted requests in /etc/pve, by guest and time of the request, with the time of their last listing.
+    accepted: BTreeMap<(VmId, Moment), Instant>,
+}
+
+impl<C> Releases<C> {
+    /// Continues the `stored` releases of an earlier process.
+    pub(crate) fn new(stored: BTreeMap<VmId, StoredRelease>, now: Instant) -> Self {
+        let resume = |(vm, request)| (vm, Release::new(request, None, now));
+        Self {
+            open: stored.into_iter().map(resume).collect(),
+            accepted: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn contains(&self, vm: VmId) -> bool {
+        self.open.contains_key(&vm)
+    }
+
+    /// The guests that are being released, each with its request and the condition that the release waits for.
+    pub(crate) fn open(&self) -> impl Iterator<Item = (VmId, &StoredRelease, &str)> {
+        self.open.iter().map(|(vm, release)| {
+            let why = release.failure.as_deref().unwrap_or(detail::RELEASE_RUNS);
+            (*vm, &release.request, why)
+        })
+    }
+
+    /// Processes `input`. The caller carries the effects out in their order.
+    pub(super) fn step(&mut self, at: Situation, input: Input<C>) -> Vec<Effect<C>> {
+        let mut step = Transition {
+            at,
+            accepted: &mut self.accepted,
+            effects: Vec::new(),
+        };
+        let next = match (self.open.remove(&at.vm), input) {
+            (open, Input::Request(sender)) => Some(step.request(open, sender)),
+            (open, Input::Listed(request)) => step.listed(open, request),
+            (open, Input::Cancel(sender)) => step.cancel(open, sender),
+            (Some(release), Input::Due(obstacle)) => Some(step.due(release, obstacle)),
+            (Some(release), Input::Ended(end)) => step.ended(release, end),
+            (None, Input::Due(_) | Input::Ended(_)) => None,
+        };
+        self.open.extend(next.map(|release| (at.vm, release)));
+        step.effects
+    }
+}
+
+impl<C> Release<C> {
+    fn new(request: StoredRelease, sender: Option<Sender<C>>, now: Instant) -> Self {
+        Self {
+            request,
+            phase: Phase::Waiting { until: now },
+            is_new: sender.is_some(),
+            unanswered: sender,
+            failure: None,
+            recorded: BTreeMap::new(),
+            pause: FIRST_PAUSE,
+        }
+    }
+
+    /// The sender of the request; with its caller only the first time.
+    fn take_sender(&mut self) -> Sender<C> {
+        self.unanswered.take().unwrap_or_else(|| Sender {
+            id: self.request.id,
+            by: self.request.by.clone(),
+            caller: None,
+        })
+    }
+
+    /// Stores the reason of a failure. Returns whether it differs from the last one and was not recorded lately.
+    fn note_failure(&mut self, why: String, now: Instant) -> bool {
+        let reason = without_numbers(&why);
+        let last = self.failure.replace(why);
+        self.recorded.retain(|_, at| now - *at < QUIET);
+        let is_news = last.is_none_or(|last| without_numbers(&last) != reason)
+            && !self.recorded.contains_key(&reason);
+        self.recorded.extend(is_news.then_some((reason, now)));
+        is_news
+    }
+}
+
+/// One step for one guest. Its methods take the guest's release, and return it unless it has ended.
+struct Transition<'a, C> {
+    at: Situation,
+    accepted: &'a mut BTreeMap<(VmId, Moment), Instant>,
+    effects: Vec<Effect<C>>,
+}
+
+impl<C> Transition<'_, C> {
+    fn request(&mut self, open: Option<Release<C>>, sender: Sender<C>) -> Release<C> {
+        let (id, by) = (sender.id, sender.by.clone());
+        let Some(mut release) = open else {
+            let since = self.at.wall_clock;
+            return Release::new(StoredRelease { id, by, since }, Some(sender), self.at.now);
+        };
+        // The next attempt starts at once, and the new sender gets its result.
+        let replaced = Waiting {
+            id: release.request.id,
+            why: detail::RELEASE_REPLACED.to_owned(),
+            next_try: None,
+        };
+        self.answer_request(release.take_sender(), Ok(Answer::Waiting(replaced)));
+        (release.request.id, release.request.by) = (id, by);
+        release.unanswered = Some(sender);
+        if let Phase::Waiting { until } = &mut release.phase {
+            *until = self.at.now.min(*until);
+        }
+        release
+    }
+
+    fn listed(&mut self, open: Option<Release<C>>, request: ReleaseRequest) -> Option<Release<C>> {
+        let Situation { vm, now, .. } = self.at;
+        self.accepted.retain(|_, listed| now - *listed < UNLISTED);
+        let was_accepted = self.accepted.insert((vm, request.since), now).is_some();
+        if open.is_some() {
+            return open;
+        }
+        if was_accepted {
+            // The release has ended, but its request could not be removed.
+            self.remove_shared_request();
+            return None;
+        }
+        let sender = Sender {
+            id: u64::try_from(request.since.as_millis()).unwrap_or(0),
+            by: request.by,
+            caller: None,
+        };
+        Some(self.request(None, sender))
+    }
+
+    fn cancel(&mut self, open: Option<Release<C>>, sender: Sender<C>) -> Option<Release<C>> {
+        let Some(mut release) = open else {
+            self.remove_shared_request();
+            let problem = self.problem(ProblemCode::NotFound, "is not being released");
+            self.answer_cancel(sender, Err(problem));
+            return None;
+        };
+        if let Phase::Running { cancels } = &mut release.phase {
+            cancels.push(sender);
+            return Some(release);
+        }
+        if let Some(requester) = release.unanswered {
+            let why = detail::release_cancelled(&sender.by);
+            self.answer_request(requester, Err(ApiProblem::new(ProblemCode::Conflict, why)));
+        }
+        self.end(vec![sender], Ok(()));
+        None
+    }
+
+    fn due(&mut self, mut release: Release<C>, obstacle: Option<Obstacle>) -> Release<C> {
+        let waited = match release.phase {
+            Phase::Waiting { until } if until <= self.at.now => self.at.now - until,
+            _ => return release,
+        };
+        let obstacle = match obstacle {
+            None => None,
+            Some(Obstacle::EtcPve(why)) => Some(why),
+            // A request whose sender has an answer is already stored.
+            Some(_) if release.unanswered.is_none() => return release,
+            Some(Obstacle::Change) if waited < STORE_WITHIN => return release,
+            Some(Obstacle::Change) => Some(detail::RELEASE_BEHIND_CHANGE.to_owned()),
+            Some(Obstacle::Stop) => Some(detail::RELEASE_POSTPONED.to_owned()),
+        };
+        self.effects.push(Effect::Attempt(Attempt {
+            request: release.request.clone(),
+            is_first: std::mem::take(&mut release.is_new),
+            obstacle,
+        }));
+        release.phase = Phase::Running {
+            cancels: Vec::new(),
+        };
+        release
+    }
+
+    fn ended(&mut self, mut release: Release<C>, end: AttemptEnd) -> Option<Release<C>> {
+        let cancels = match &mut release.phase {
+            Phase::Running { cancels } => std::mem::take(cancels),
+            Phase::Waiting { .. } => return Some(release),
+        };
+        let cancelled = match end {
+            AttemptEnd::Failed(why) if cancels.is_empty() => {
+                return Some(self.retry(release, &why));
+            }
+            AttemptEnd::Failed(why) => {
+                if let Some(sender) = release.unanswered {
+                    let problem = ApiProblem::new(ProblemCode::Failed, sanitize(&why, DETAIL_MAX));
+                    self.answer_request(sender, Err(problem));
+                }
+                Ok(())
+            }
+            AttemptEnd::Released(ReleaseResult { released, settings }) => {
+                self.effects.push(Effect::ForgetGuest(settings));
+                self.answer_request(release.take_sender(), Ok(Answer::Released(released)));
+                Err(self.problem(ProblemCode::Conflict, "is released already"))
+            }
+            AttemptEnd::NotManaged(why) => {
+                self.give_up(release, why);
+                Ok(())
+            }
+            AttemptEnd::NotHere(why) => {
+                self.at.is_here = false;
+                self.give_up(release, why);
+                let why = "has left this node: cancel the release on the node that hosts the guest";
+                Err(self.problem(ProblemCode::Conflict, why))
+            }
+        };
+        self.end(cancels, cancelled);
+        None
+    }
+
+    fn retry(&mut self, mut release: Release<C>, why: &str) -> Release<C> {
+        let (why, pause) = (sanitize(why, DETAIL_MAX), release.pause);
+        release.phase = Phase::Waiting {
+            until: self.at.now + pause,
+        };
+        release.pause = (pause * 2).min(LONGEST_PAUSE);
+        if release.note_failure(why.clone(), self.at.now) || release.unanswered.is_some() {
+            let waiting = Waiting {
+                id: release.request.id,
+                why,
+                next_try: Some(self.at.wall_clock + pause),
+            };
+            self.answer_request(release.take_sender(), Ok(Answer::Waiting(waiting)));
+        }
+        release
+    }
+
+    /// Refuses the request. If its sender already has an answer, records that the agent cancelled the release.
+    fn give_up(&mut self, release: Release<C>, why: String) {
+        match release.unanswered {
+            Some(sender) => {
+                self.answer_request(sender, Err(ApiProblem::new(ProblemCode::NotFound, why)))
+            }
+            None => self.effects.push(Effect::Record(CommandRecord {
+                id: release.request.id,
+                by: Actor::Agent,
+                order: Command::CancelRelease { vmid: self.at.vm },
+                outcome: CommandOutcome::Done,
+                detail: why,
+            })),
+        }
+    }
+
+    /// The end of every release: removes its request, and tells the senders of `cancels` whether it was `cancelled`.
+    fn end(&mut self, cancels: Vec<Sender<C>>, cancelled: Result<(), ApiProblem>) {
+        self.effects.push(Effect::RemoveRequest(Place::Disk));
+        self.remove_shared_request();
+        let result = cancelled.map(|()| Answer::ReleaseCancelled { vmid: self.at.vm });
+        for sender in cancels {
+            self.answer_cancel(sender, result.clone());
+        }
+    }
+
+    /// Only the guest's node removes a request in /etc/pve. If a guest returns with its request, the release starts again.
+    fn remove_shared_request(&mut self) {
+        match self.at.is_here {
+            true => self.effects.push(Effect::RemoveRequest(Place::Cluster)),
+            false => self.accepted.retain(|(vm, _), _| *vm != self.at.vm),
+        }
+    }
+
+    fn answer_request(&mut self, sender: Sender<C>, result: Result<Answer, ApiProblem>) {
+        self.answer(sender, Command::Release { vmid: self.at.vm }, result);
+    }
+
+    fn answer_cancel(&mut self, sender: Sender<C>, result: Result<Answer, ApiProblem>) {
+        self.answer(sender, Command::CancelRelease { vmid: self.at.vm }, result);
+    }
+
+    fn answer(&mut self, sender: Sender<C>, command: Command, result: Result<Answer, ApiProblem>) {
+        let record = command_record(sender.id, sender.by, command, &result);
+        self.effects.push(Effect::Record(record));
+        self.effects
+            .extend(sender.caller.map(|caller| Effect::Answer(caller, result)));
+    }
+
+    fn problem(&self, code: ProblemCode, predicate: &str) -> ApiProblem {
+        ApiProblem::new(code, format!("{} {} {predicate}", self.at.kind, self.at.vm))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,45 @@
+//! The command that the agent gives itself: reverts the pending values that an interrupted change left.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::{Daemon, queue};
+use vm_autoscale_model::VmId;
+use vm_autoscale_record::{HourlyWarnings, without_numbers};
+
+/// The pause between two repairs of a guest.
+const REPAIR_AGAIN: Duration = Duration::from_secs(60);
+
+/// The recent repairs.
+#[derive(Default)]
+pub(super) struct Repairs {
+    started: BTreeMap<VmId, Instant>,
+    results: HourlyWarnings,
+}
+
+/// Repairs `vm`, unless a command is working on the guest or its last repair is recent.
+pub(crate) fn repair(daemon: &mut dyn Daemon, vm: VmId) {
+    let is_reserved = daemon.activity().is_reserved(vm);
+    let started = &mut daemon.queue().repairs.started;
+    started.retain(|_, at| at.elapsed() < REPAIR_AGAIN);
+    if is_reserved || started.contains_key(&vm) {
+        return;
+    }
+    started.insert(vm, Instant::now());
+    let executor = daemon.context().executor;
+    // The executor reads the values again, because the finding can be some seconds old.
+    let work = async move { executor.revert_interrupted(vm).await };
+    queue::spawn_setting_options(daemon, vm, work, move |daemon, result| {
+        let (Ok(result) | Err(result)) = result;
+        let results = &mut daemon.queue().repairs.results;
+        if !result.is_empty() && results.is_new(&format!("{vm} {}", without_numbers(&result))) {
+            let kind = daemon.kind_of(vm);
+            tracing::info!(
+                VMID = vm.get(),
+                "{kind} {vm}: an interrupted change had left a pending value: {result}"
+            );
+        }
+    });
+}

@@ -1,0 +1,310 @@
+//! Everything that the daemon records: the events, the samples and the ledger, the state, and its own figures.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::agent::Process;
+use super::configuration::Configuration;
+use super::events::EventSinks;
+use super::figures::{self, FailureLog, TickMeter};
+use super::publish::StatePublisher;
+use vm_autoscale_cluster::View;
+use vm_autoscale_history::{self as history, Recorder};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::{clock, notify_systemd};
+use vm_autoscale_model::present::{counted, detail, outdated_shared_files};
+use vm_autoscale_model::{
+    Boundary, ChangeResult, Event, EventKind, Figures, HeldByHand, Moment, NodeName, Outcome, Plan,
+    Problem, Reading, Resource, Settings, Slots, Snapshot, UnresponsiveParts, VmId, VmRef,
+};
+use vm_autoscale_observe::Observer;
+use vm_autoscale_record::{self as record, AgentState, ProblemTracker, State};
+
+/// The records of the daemon. A dry run writes only to the journal.
+pub(super) struct Records {
+    node: NodeName,
+    pub(super) events: EventSinks,
+    /// The samples and the ledger; `None` for a single decision or a dry run.
+    pub(super) samples: Option<Recorder>,
+    pub(super) state: StatePublisher,
+    pub(super) problems: ProblemTracker,
+    pub(super) ticks: TickMeter,
+    pub(super) failures: FailureLog,
+    /// The last change of each resource.
+    last: BTreeMap<(VmId, Resource), ChangeResult>,
+    /// The origin of the ledger's times, by the monotonic clock.
+    began: Instant,
+    /// The time of the last readings, since `began`.
+    observed: Duration,
+}
+
+impl Records {
+    /// Reads what earlier processes have recorded. Blocks.
+    pub(super) fn open(layout: &Layout, node: NodeName, writes: bool) -> Self {
+        let failures = FailureLog::default();
+        let last = record::events::last_changes(&layout.data_dir()).unwrap_or_else(|e| {
+            tracing::warn!("the history cannot be read: {e}; `status` shows no earlier changes");
+            BTreeMap::new()
+        });
+        Self {
+            node,
+            events: EventSinks::new(layout, !writes, &failures),
+            samples: None,
+            state: StatePublisher::new(writes.then(|| layout.state_file()), &failures),
+            problems: ProblemTracker::default(),
+            ticks: TickMeter::default(),
+            failures,
+            last,
+            began: Instant::now(),
+            observed: Duration::ZERO,
+        }
+    }
+
+    pub(super) fn start_samples(&mut self, layout: &Layout) {
+        match Recorder::start(layout.data_dir().join(history::FILE)) {
+            Ok(recorder) => self.samples = Some(recorder),
+            Err(e) => tracing::warn!("the history records no samples: {e}"),
+        }
+    }
+
+    pub(super) async fn stop_samples(&mut self, settings: &Settings) {
+        if let Some(mut samples) = self.samples.take() {
+            let most = settings.history.max_size;
+            samples.stop(clock::now(), most, &settings.zone).await;
+        }
+    }
+
+    /// Writes and sends the queued state and events.
+    pub(super) async fn close(&mut self) {
+        tokio::join!(self.state.close(), self.events.close());
+    }
+
+    /// An event about a guest, or about the agent, with the present time.
+    pub(super) fn event(&self, vm: Option<VmRef>, kind: EventKind) -> Event {
+        Event {
+            at: clock::now(),
+            node: self.node.clone(),
+            vm,
+            kind,
+        }
+    }
+
+    pub(super) fn record_event(&mut self, vm: Option<VmRef>, kind: EventKind) {
+        self.events.dispatch_event(&self.event(vm, kind));
+    }
+
+    /// Records the start of the agent with `managed` guests.
+    pub(super) fn record_start(&mut self, managed: usize, config: &Configuration) {
+        let version = env!("CARGO_PKG_VERSION").to_owned();
+        self.record_event(None, EventKind::Started { version, managed });
+        if let Some(why) = config.rejected.clone() {
+            self.record_event(None, EventKind::ConfigRejected { why });
+        }
+        let next = match managed {
+            0 => "no VM is managed; opt one in: `vm-autoscale manage VMID`",
+            _ => "`vm-autoscale status` shows the need and the next step of each VM",
+        };
+        tracing::info!("node {}: {next}", self.node);
+    }
+
+    /// Notes the time and the failures of the readings that `observer` has just made.
+    pub(super) fn record_readings(&mut self, observer: &mut Observer) {
+        self.observed = self.began.elapsed();
+        for (boundary, why) in observer.take_failures() {
+            self.failures.count(boundary, &why);
+        }
+    }
+
+    /// Logs and records the findings of a round: VMs that arrived or were copied, deselected, replaced or deleted, the
+    /// daily summary, and problems with the shared files.
+    pub(super) fn record_round(&mut self, view: View, guests: &Observer) {
+        for arrival in view.arrivals.iter().filter(|a| a.from != self.node) {
+            tracing::info!(
+                VMID = arrival.vm.get(),
+                "{} {}: this node takes over from node {}; the cool-downs start again",
+                guests.vm_ref(arrival.vm).kind,
+                arrival.vm,
+                arrival.from
+            );
+        }
+        for (vm, copied) in view.copies {
+            let what = detail::cloned(&copied.own, copied.from);
+            self.record_event(Some(guests.vm_ref(vm)), EventKind::BaselineStored { what });
+        }
+        for (vm, original) in view.deselected {
+            self.record_event(Some(guests.vm_ref(vm)), EventKind::Deselected { original });
+        }
+        for vm in view.replaced {
+            // The last changes belong to the earlier VM.
+            self.last.retain(|(of, _), _| *of != vm);
+            let kind = guests.vm_ref(vm).kind;
+            tracing::info!(
+                VMID = vm.get(),
+                "{kind} {vm}: the VMID was reused; the agent removed the shared data of the earlier guest"
+            );
+        }
+        for vm in view.cleared {
+            tracing::info!(
+                VMID = vm.get(),
+                "no VM or container has the number {vm} any more; its shared data were removed"
+            );
+        }
+        if let Some(day) = view.day {
+            self.record_event(None, EventKind::Daily(day));
+        }
+        // `None` is passed on too, because it ends the problem.
+        let why = view.problem.map(outdated_shared_files);
+        if let Some(why) = &why {
+            self.failures.count(Boundary::EtcPve, why);
+        }
+        self.problems.set_problem(Problem::SharedFiles, why);
+    }
+
+    /// Records the edits by hand, the new and the ended problems, and the samples of a decision.
+    pub(super) fn record_decision(
+        &mut self,
+        snapshot: &Snapshot,
+        plan: &Plan,
+        settings: &Settings,
+        guests: &Observer,
+    ) {
+        for HeldByHand { change, hold } in &plan.by_hand {
+            let kind = EventKind::ByHand {
+                option: change.option,
+                from: change.from,
+                to: change.to,
+                hold: *hold,
+                was_agents: change.was_agents,
+            };
+            self.record_event(Some(guests.vm_ref(change.vm)), kind);
+        }
+        for event in self.problems.events(snapshot, plan, settings) {
+            self.events.dispatch_event(&event);
+        }
+        self.record_samples(snapshot, plan, settings);
+    }
+
+    /// Adds the tick to the samples and to the ledger, and notes whether they can be written.
+    fn record_samples(&mut self, snapshot: &Snapshot, plan: &Plan, settings: &Settings) {
+        if let Some(samples) = &mut self.samples {
+            let longest = settings.check_interval * 2 + Duration::from_secs(5);
+            let news = samples.record_decision(snapshot, plan, longest, settings.history.max_size);
+            samples.charge(snapshot, settings, self.observed, longest);
+            match news {
+                Some(Err(why)) => {
+                    self.failures.count(Boundary::Disk, &why);
+                    self.problems.set_problem(Problem::History, Some(why));
+                }
+                Some(Ok(())) => self.problems.set_problem(Problem::History, None),
+                None => {}
+            }
+        }
+    }
+
+    /// Reports progress to systemd. Each message contains the whole status, because a message can be lost.
+    pub(super) fn report_progress(&self) {
+        // The agent is ready with its first decision: `status` has nothing to show before.
+        let Some(state) = self.state.get() else {
+            return;
+        };
+        let watching = counted(state.vms.len(), "VM");
+        notify_systemd(&format!("READY=1\nWATCHDOG=1\nSTATUS=watching {watching}"));
+    }
+
+    /// Records the end of a change of `guest`, and the back-off that it starts.
+    pub(super) fn record_change(
+        &mut self,
+        guest: VmRef,
+        done: &ChangeResult,
+        backoff_until: Option<Moment>,
+    ) {
+        let (vm, lever) = (done.change.vm, done.change.lever);
+        if let Outcome::Refused(why) | Outcome::Unknown(why) = &done.outcome {
+            self.failures
+                .count(Boundary::Qm, &format!("{} {vm}: {why}", lever.guest()));
+        }
+        if done.outcome.moved()
+            && let Some(samples) = &mut self.samples
+        {
+            // The new value was read shortly before the report arrived.
+            let read_at = match &done.now {
+                Reading::Known { at, .. } => *at,
+                Reading::Unknown(_) => done.at,
+            };
+            let ago = clock::now().since(read_at);
+            let elapsed = self.began.elapsed().saturating_sub(ago);
+            samples.changed(vm, lever.resource(), elapsed);
+        }
+        if let Outcome::Skipped(why) = &done.outcome {
+            // This is expected while a VM moves, is locked or is paused, and the verdict of the next tick has the
+            // reason. It is reported as a problem only if it lasts.
+            let why = why.to_string();
+            self.problems
+                .note_skipped(vm, lever.resource(), &why, done.at);
+            tracing::debug!("{} {vm}: {} skipped: {why}", lever.guest(), done.change);
+            return;
+        }
+        self.state.change(|state| state.add_change(done));
+        self.last.insert((vm, lever.resource()), done.clone());
+        let why = done.outcome.to_string();
+        self.record_event(
+            Some(guest.clone()),
+            EventKind::Changed(Box::new(done.clone())),
+        );
+        if let Some(until) = backoff_until {
+            self.record_event(Some(guest), EventKind::BreakerOpened { lever, until, why });
+        }
+    }
+
+    /// Forgets the guests that do not exist.
+    pub(super) fn retain_vms(&mut self, exists: impl Fn(VmId) -> bool) {
+        self.last.retain(|(vm, _), _| exists(*vm));
+    }
+
+    /// The state after a decision, without the releases.
+    pub(super) fn state_after(
+        &self,
+        process: &Process,
+        config: &Configuration,
+        figures: Figures,
+        snapshot: &Snapshot,
+        plan: &Plan,
+    ) -> State {
+        let agent = AgentState {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            pid: std::process::id(),
+            since: process.started,
+            check_interval: config.settings.check_interval,
+            config_rejected: config.rejected.clone(),
+            profiles: config.settings.profiles.keys().cloned().collect(),
+            channels: config.notify.channels.keys().cloned().collect(),
+            figures,
+        };
+        let last = |vm, resource| self.last.get(&(vm, resource)).cloned();
+        State {
+            problems: self.problems.lasting_problems(),
+            ..State::new(agent, snapshot, plan, last)
+        }
+    }
+
+    pub(super) fn figures(
+        &self,
+        snapshot: &Snapshot,
+        slots: Slots,
+        silent: UnresponsiveParts,
+    ) -> Figures {
+        let (cpu, resident) = figures::own_use();
+        Figures {
+            ticks: self.ticks.times(),
+            slots,
+            oldest_reading: figures::oldest_readings(snapshot),
+            silent,
+            failures: self.failures.all(),
+            history_samples_lost: self.samples.as_ref().map_or(0, Recorder::dropped),
+            cpu,
+            resident,
+        }
+    }
+}
