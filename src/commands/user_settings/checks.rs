@@ -80,7 +80,24 @@ pub(super) fn check_hint(
     if resource.reason == Reason::NotRunning {
         return refused(ProblemCode::Conflict, format!("{kind} {vm} does not run"));
     }
+    // A resource without a lever has no maximum. With other reasons, its maximum is only unknown for a moment.
+    let cannot_grow = matches!(
+        resource.reason,
+        Reason::NoLever { .. }
+            | Reason::Fixed { .. }
+            | Reason::AtMax { .. }
+            | Reason::Template
+            | Reason::BadSettings { .. }
+    );
+    let has = resource.allocation.get();
     match resource.max {
+        None if cannot_grow && has.is_none_or(|has| at_least.value() > has.value()) => {
+            let has = has.map_or(String::new(), |has| format!(" has {has} and"));
+            let why = format!(
+                "{kind} {vm}{has} cannot grow to {at_least}; `vm-autoscale explain {vm}` shows why"
+            );
+            refused(ProblemCode::BadRequest, why)
+        }
         Some(max) if at_least.value() > max.value() => {
             let why = format!("{kind} {vm} can have at most {max}, not {at_least}");
             refused(ProblemCode::BadRequest, why)
