@@ -192,7 +192,7 @@ enum Command {
     Manage(manage::Args),
     /// Enable CPU and memory hotplug and NUMA for a VM, and raise its ceiling
     Prepare(prepare::Args),
-    /// Restore the VM's own settings, and stop managing the VM
+    /// Restore the guests' own settings, and stop managing them
     Release(release::Args),
     /// Give a VM at least a certain size for a time, within its limits
     Hint(hint::Args),
@@ -222,7 +222,7 @@ impl Command {
         match self {
             Self::Status(args) => args.cluster,
             Self::Prepare(args) => !args.yes || args.offline,
-            Self::Release(args) => args.offline || args.all,
+            Self::Release(args) => args.offline || args.single().is_none(),
             Self::Pause(args) => args.offline,
             Self::Resume(args) => args.offline,
             Self::Ledger(_)
@@ -253,7 +253,7 @@ impl Command {
             Self::Pause(args) => Some(&mut args.offline),
             Self::Resume(args) => Some(&mut args.offline),
             Self::Prepare(args) if args.yes => Some(&mut args.offline),
-            Self::Release(args) if !args.all && !args.cancel => Some(&mut args.offline),
+            Self::Release(args) if !args.selection.all && !args.cancel => Some(&mut args.offline),
             _ => None,
         }
     }
@@ -268,7 +268,7 @@ impl Command {
             Self::Limits(args) => Some(args.vm),
             Self::Apply(args) => args.vm,
             Self::Doctor(args) => args.vm,
-            Self::Release(args) => args.vm,
+            Self::Release(args) => args.single(),
             Self::CheckConfig(args) => args.vm,
             _ => None,
         }

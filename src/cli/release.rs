@@ -1,13 +1,15 @@
-//! `vm-autoscale release VMID`: the daemon restores the VM's own settings and stops managing the VM.
+//! `vm-autoscale release GUEST…`: the daemon restores the guests' own settings and stops managing them.
 //!
-//! The VM loses its opt-in tags, which every daemon of the cluster sees at its next tick. Adding a tag opts the VM in
-//! again.
+//! A guest loses its opt-in tags, and a guest of `select.vms` gets a mark in /etc/pve. Every daemon of the cluster sees
+//! that at its next tick. `manage` opts the guest in again.
 
 use hyper::Method;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::output::OutputFormat;
+use super::selection::{Selected, SelectedGuest, Selection};
+use super::status::read_state;
 use super::{
     CommandResult, Exit, Failure, agent, block_on, etc_pve, print_stderr, print_wrapped, show,
 };
@@ -15,23 +17,23 @@ use crate::commands::{NodeLock, offline};
 use vm_autoscale_api::{ReleaseRequested, Released, Reply};
 use vm_autoscale_host::NodeMemory;
 use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::present::counted;
 use vm_autoscale_model::{GuestKind, Mib, NodeName, VmId};
 use vm_autoscale_pve::{QemuProcess, VmConfig, VmList, pmxcfs};
 use vm_autoscale_record::logging;
 
+const AFTER_HELP: &str = "The emergency stop is `vm-autoscale pause`, then `vm-autoscale release --all`. A guest stays \
+    released until `vm-autoscale manage`, also if select.vms has it. The settings of `prepare` stay.";
+
 #[derive(Debug, clap::Args)]
 // Without this, clap creates a group for the struct that contains every argument.
 #[group(skip)]
-#[command(group = clap::ArgGroup::new("which").args(["vm", "all"]).required(true))]
+#[command(group = Selection::required(), after_help = AFTER_HELP)]
 pub(super) struct Args {
-    /// The VM's number
-    #[arg(value_name = "VMID")]
-    pub(super) vm: Option<VmId>,
-    /// Every VM of this node that is managed, or that an agent has changed
+    #[command(flatten)]
+    pub(super) selection: Selection,
+    /// Also the guests of the other nodes of the cluster
     #[arg(long, conflicts_with = "cancel")]
-    pub(super) all: bool,
-    /// With --all: the VMs of every node of the cluster
-    #[arg(long, requires = "all")]
     cluster: bool,
     /// Cancel a release that is not finished
     #[arg(long, conflicts_with = "offline")]
@@ -39,6 +41,13 @@ pub(super) struct Args {
     /// Run without the agent; the agent must be stopped
     #[arg(long)]
     pub(super) offline: bool,
+}
+
+impl Args {
+    /// The VMID, if the command is about just one guest of this node. The JSON output is then an object, not a list.
+    pub(super) fn single(&self) -> Option<VmId> {
+        self.selection.single().filter(|_| !self.cluster)
+    }
 }
 
 /// The result of the command for one guest.
@@ -56,9 +65,9 @@ enum GuestResult {
 }
 
 impl GuestResult {
-    fn text(&self) -> String {
+    fn text(&self, is_alone: bool) -> String {
         match self {
-            Self::Released(released) => text(released),
+            Self::Released(released) => text(released, is_alone),
             Self::Requested { kind, request } => format!(
                 "{kind} {}: the agent of node {} will release the guest as soon as that agent runs\n",
                 request.vmid, request.node
@@ -75,18 +84,97 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     let _log = args.offline.then(|| logging::to_journal(layout));
     let lock = args.offline.then(|| NodeLock::take(layout)).transpose()?;
     let offline = lock.as_ref();
-    match args.vm {
-        Some(vm) if args.cancel => cancel(vm, layout, format),
-        Some(vm) => {
-            let result = release(vm, offline, layout)?;
-            Ok(show(format, &result, || result.text()).or_attention(result.needs_attention()))
+    let Some(vm) = args.single() else {
+        return match args.cancel {
+            true => cancel_many(args, layout, format),
+            false => release_many(args, offline, layout, format),
+        };
+    };
+    let kind = match offline {
+        Some(_) => etc_pve::kind(layout, vm),
+        None => agent::kind(layout, vm),
+    };
+    if args.cancel {
+        let cancelled = cancel(vm, kind, layout)?;
+        return Ok(show(format, &cancelled, || cancelled_line(kind, vm)));
+    }
+    let result = release(vm, kind, offline, layout)?;
+    Ok(show(format, &result, || result.text(true)).or_attention(result.needs_attention()))
+}
+
+/// The outcomes of a release of many guests.
+#[derive(Default)]
+struct Summary {
+    results: Vec<GuestResult>,
+    /// The guests whose release the agent has not finished.
+    unfinished: Vec<VmId>,
+    failed: Vec<VmId>,
+    /// The number of selected guests that needed no release.
+    unmanaged: usize,
+    /// The number of arguments and guests that this node cannot serve.
+    not_here: usize,
+}
+
+impl Summary {
+    fn released(&self) -> impl Iterator<Item = &Released> {
+        self.results.iter().filter_map(|result| match result {
+            GuestResult::Released(released) => Some(released),
+            GuestResult::Requested { .. } => None,
+        })
+    }
+
+    fn text(&self) -> String {
+        let released = self.released().count();
+        let mut text = format!("\n{} released", counted(released, "guest"));
+        for (count, state) in [
+            (self.results.len() - released, "passed to other nodes"),
+            (self.unmanaged, "not managed"),
+            (self.not_here, "not found on this node"),
+        ] {
+            if count > 0 {
+                text += &format!(", {count} {state}");
+            }
         }
-        None => release_all(args, offline, layout, format),
+        text += ".\n";
+        let warned = self.released().filter(|it| !it.attention.is_empty());
+        for (state, guests) in [
+            (
+                "Released with a warning",
+                &Vec::from_iter(warned.map(|it| it.vmid)),
+            ),
+            ("Not released yet", &self.unfinished),
+            ("Failed", &self.failed),
+        ] {
+            if !guests.is_empty() {
+                let guests = Vec::from_iter(guests.iter().map(VmId::to_string));
+                text += &format!("{state}: {}\n", guests.join(", "));
+            }
+        }
+        if self.released().any(|it| it.listed) {
+            text += "The guests of select.vms stay released until `vm-autoscale manage`.\n";
+        }
+        text
+    }
+
+    /// The worst exit code of all guests, and of the output.
+    fn exit(&self, shown: Exit) -> Exit {
+        if self.not_here > 0 || !self.failed.is_empty() {
+            return Exit::Failed;
+        }
+        let has_warning = self.results.iter().any(GuestResult::needs_attention);
+        shown.or_attention(has_warning || !self.unfinished.is_empty())
     }
 }
 
-/// Releases each VM in turn. A VM that cannot be released does not stop the others; the exit code is the worst of all.
-fn release_all(
+/// Prints why this node cannot serve some parts of `selected`. Returns their number.
+fn report_not_here(selected: &Selected) -> usize {
+    let messages = selected.not_here();
+    messages.iter().for_each(print_stderr);
+    messages.len()
+}
+
+/// Releases each selected guest that is managed or was changed. A failure does not stop the others.
+fn release_many(
     args: &Args,
     offline: Option<&NodeLock>,
     layout: &Layout,
@@ -94,34 +182,64 @@ fn release_all(
 ) -> CommandResult {
     let node = vm_autoscale_pve::node_name(layout)?;
     let mut guests = offline::managed_or_changed(layout)?;
-    guests.retain(|(.., owner)| args.cluster || *owner == node);
-    let (mut results, mut exits) = (Vec::new(), Vec::new());
-    for (vm, _, owner) in &guests {
-        // The owner of a VM releases it, so a VM of another node needs a request.
-        let result = match *owner == node {
-            true => release(*vm, offline, layout),
-            false => request_remote_release(*vm, offline, layout),
-        };
-        // A person sees each result at once. A program gets one list at the end.
-        exits.push(Exit::from(result.map(|result| {
-            let shown = match format {
-                OutputFormat::Text => print_wrapped(&result.text()),
-                _ => Exit::Done,
-            };
-            let exit = shown.or_attention(result.needs_attention());
-            results.push(result);
-            exit
-        })));
+    let mut summary = Summary::default();
+    if !args.selection.all {
+        let mut selected = args.selection.resolve(layout)?;
+        let ids = Vec::from_iter(
+            selected
+                .here
+                .iter()
+                .chain(&selected.elsewhere)
+                .map(|guest| guest.id),
+        );
+        guests.retain(|(vm, ..)| ids.contains(vm));
+        summary.unmanaged = ids.len() - guests.len();
+        let is_left_out =
+            |guest: &SelectedGuest| !args.cluster && guests.iter().any(|(vm, ..)| *vm == guest.id);
+        selected.elsewhere.retain(is_left_out);
+        summary.not_here = report_not_here(&selected);
     }
-    if guests.is_empty() {
+    guests.retain(|(.., owner)| args.cluster || *owner == node);
+    if guests.is_empty() && args.selection.all {
         let place = match args.cluster {
             true => "the cluster",
             false => "this node",
         };
         let text = format!("no VM of {place} is managed, and no agent has changed one\n");
-        return Ok(show(format, &results, || text));
+        return Ok(show(format, &summary.results, || text));
     }
-    exits.push(show(format, &results, String::new));
+
+    for (vm, kind, owner) in guests {
+        // The owner of a guest releases it, so a guest of another node needs a request.
+        let result = match owner == node {
+            true => release(vm, kind, offline, layout),
+            false => request_remote_release(vm, kind, offline, layout),
+        };
+        match result {
+            Ok(result) => {
+                // A person sees each result at once. A program gets one list at the end.
+                if format == OutputFormat::Text {
+                    print_wrapped(&result.text(false));
+                }
+                summary.results.push(result);
+            }
+            Err(failure) if failure.exit == Exit::Attention => {
+                print_stderr(failure.message);
+                summary.unfinished.push(vm);
+            }
+            Err(failure) => {
+                // Without an agent, all guests fail for the same reason.
+                if summary.failed.is_empty() || offline.is_some() || !agent::is_absent(layout) {
+                    print_stderr(format_args!(
+                        "{kind} {vm} is not released: {}",
+                        failure.message
+                    ));
+                }
+                summary.failed.push(vm);
+            }
+        }
+    }
+    let shown = show(format, &summary.results, || summary.text());
 
     // The restored sizes together can exceed the memory of the node.
     let layout = layout.clone();
@@ -132,10 +250,7 @@ fn release_all(
             "WARN it is unknown whether the running VMs fit into the memory of this node: {why}"
         )),
     }
-    let mut worst = [Exit::Failed, Exit::Attention].into_iter();
-    Ok(worst
-        .find(|exit| exits.contains(exit))
-        .unwrap_or(Exit::Done))
+    Ok(summary.exit(shown))
 }
 
 /// The warning that the running VMs of the node can use more memory together than it has. Before their release, the
@@ -161,10 +276,10 @@ fn overfull(layout: &Layout, node: &NodeName) -> Option<String> {
 /// Requests the release of a VM from the agent of the VM's node.
 fn request_remote_release(
     vm: VmId,
+    kind: GuestKind,
     offline: Option<&NodeLock>,
     layout: &Layout,
 ) -> Result<GuestResult, Failure> {
-    let kind = etc_pve::kind(layout, vm);
     let request: ReleaseRequested = if let Some(lock) = offline {
         block_on(offline::request_release(lock, layout, vm, kind))??
     } else {
@@ -174,24 +289,18 @@ fn request_remote_release(
     Ok(GuestResult::Requested { kind, request })
 }
 
-fn release(vm: VmId, offline: Option<&NodeLock>, layout: &Layout) -> Result<GuestResult, Failure> {
+fn release(
+    vm: VmId,
+    kind: GuestKind,
+    offline: Option<&NodeLock>,
+    layout: &Layout,
+) -> Result<GuestResult, Failure> {
     let released: Released = if let Some(lock) = offline {
-        block_on(offline::release(
-            lock,
-            layout,
-            vm,
-            etc_pve::kind(layout, vm),
-        ))??
+        block_on(offline::release(lock, layout, vm, kind))??
     } else {
-        match agent::send(
-            layout,
-            Method::POST,
-            &agent::path(layout, vm, "release"),
-            json!({}),
-        )? {
+        match agent::send(layout, Method::POST, &path(kind, vm), json!({}))? {
             Reply::Done(released) => released,
             Reply::Waiting(waiting) => {
-                let kind = agent::kind(layout, vm);
                 let steps = match kind {
                     GuestKind::Lxc => " (memory is taken from a container in small steps)",
                     GuestKind::Qemu => "",
@@ -207,29 +316,59 @@ fn release(vm: VmId, offline: Option<&NodeLock>, layout: &Layout) -> Result<Gues
     Ok(GuestResult::Released(released))
 }
 
-fn cancel(vm: VmId, layout: &Layout, format: OutputFormat) -> CommandResult {
-    let cancelled: Value = agent::send_command(
-        layout,
-        Method::DELETE,
-        &agent::path(layout, vm, "release"),
-        json!({}),
-    )?;
-    let kind = agent::kind(layout, vm);
-    Ok(show(format, &cancelled, || {
-        format!("the release of {kind} {vm} is cancelled: the agent manages the guest again\n")
-    }))
+fn path(kind: GuestKind, vm: VmId) -> String {
+    format!("guests/{}/{vm}/release", kind.key())
 }
 
-fn text(released: &Released) -> String {
+fn cancel(vm: VmId, kind: GuestKind, layout: &Layout) -> Result<Value, Failure> {
+    agent::send_command(layout, Method::DELETE, &path(kind, vm), json!({}))
+}
+
+fn cancelled_line(kind: GuestKind, vm: VmId) -> String {
+    format!("the release of {kind} {vm} is cancelled: the agent manages the guest again\n")
+}
+
+/// Cancels the unfinished releases of the selected guests.
+fn cancel_many(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
+    let selected = args.selection.resolve(layout)?;
+    let mut open = read_state(layout)?.releases;
+    open.retain(|release| selected.here.iter().any(|guest| guest.id == release.vmid));
+    let mut failures = report_not_here(&selected);
+    let (mut cancelled, mut text) = (Vec::new(), String::new());
+    for release in open {
+        match cancel(release.vmid, release.kind, layout) {
+            Ok(answer) => {
+                cancelled.push(answer);
+                text += &cancelled_line(release.kind, release.vmid);
+            }
+            Err(failure) => {
+                print_stderr(failure.message);
+                failures += 1;
+            }
+        }
+    }
+    text += &format!("{} cancelled.\n", counted(cancelled.len(), "release"));
+    let shown = show(format, &cancelled, || text);
+    Ok(if failures > 0 { Exit::Failed } else { shown })
+}
+
+/// The lines about one guest. They explain the end of the opt-in only if the guest `is_alone` in the output.
+fn text(released: &Released, is_alone: bool) -> String {
     let mut text = format!(
         "{} {} is no longer managed.\n",
         released.kind, released.vmid
     );
     for command in &released.commands {
-        text += &format!("  {command}\n");
+        text += &format!("  ran: {command}\n");
     }
-    if let Some(line) = released.tags_line() {
+    if is_alone && let Some(line) = released.tags_line() {
         text += &format!("  {line}\n");
+    }
+    if is_alone && released.listed {
+        text += &format!(
+            "  select.vms has the guest; it stays released until `vm-autoscale manage {}`\n",
+            released.vmid
+        );
     }
     for warning in &released.attention {
         text += &format!("  WARN {warning}\n");
@@ -245,6 +384,6 @@ mod tests {
         let reported = crate::cli::command()
             .try_get_matches_from(words)
             .unwrap_err();
-        assert!(reported.to_string().contains("<VMID|--all>"), "{reported}");
+        assert!(reported.to_string().contains("|--all>"), "{reported}");
     }
 }

@@ -9,6 +9,7 @@
 mod concurrent_edits;
 mod doctor;
 mod prepare_and_release;
+mod release;
 mod selection;
 
 use crate::support;
