@@ -83,7 +83,6 @@ pub(crate) struct Set {
 }
 
 /// The sets in `folder`, by name.
-#[allow(dead_code, reason = "the tests read only the selection")]
 pub(crate) fn read_sets(folder: &Path) -> Result<Vec<Set>, String> {
     let folders = entries(folder)?.into_iter().filter(|path| path.is_dir());
     folders.map(|path| read_set(&path)).collect()

@@ -182,14 +182,18 @@ fn minute(at: Moment) -> String {
 }
 
 fn text(trends: &Trends) -> String {
-    let mut text = format!("{} {}\n", trends.kind, trends.vmid);
+    let (kind, id) = (trends.kind, trends.vmid);
+    if trends.months.is_empty() {
+        return format!("{kind} {id} has no samples yet. The agent stores one a minute.\n");
+    }
+    let mut text = format!("{kind} {id}\n");
     for (resource, trend) in [
         (Resource::Cpu, &trends.cpu),
         (Resource::Memory, &trends.memory),
     ] {
         text += &format!("\n{resource}\n");
         for (name, value) in lines(resource, trend) {
-            text += &format!("  {name:<11}{}\n", trends.kind.reword(&value));
+            text += &format!("  {name:<11}{value}\n");
         }
     }
     let mut table = Table::new(&[
@@ -216,14 +220,23 @@ fn text(trends: &Trends) -> String {
         row.extend(cells(Resource::Memory, memory));
         table.row(row.into_iter().map(Into::into).collect());
     }
-    format!("{text}\n{}", table.render(terminal_width()))
+    format!(
+        "{text}\nMeans in cores and GiB. Only one day in twenty is busier than a busy day.\n{}",
+        table.render(terminal_width())
+    )
 }
 
 /// The lines of one resource.
 fn lines(resource: Resource, trend: &Trend) -> Vec<(&'static str, String)> {
     let amount = |value: f64| resource.amount(value).to_string();
+    // A smaller growth a month adds less than a vCPU or a memory module in a year.
+    let noise = match resource {
+        Resource::Cpu => 0.05,
+        Resource::Memory => 32.0,
+    };
     let growth = match trend.growth_per_month {
         None => "unknown: two weeks of samples are required".to_owned(),
+        Some(growth) if growth.abs() < noise => "none: the need is steady".to_owned(),
         Some(growth) if growth < 0.0 => {
             format!("a busy day needs {} less each month", amount(-growth))
         }
@@ -244,19 +257,21 @@ fn lines(resource: Resource, trend: &Trend) -> Vec<(&'static str, String)> {
     }
     // The fixed size that would have been enough.
     if let Some(size) = &trend.fixed_size {
-        let more = match size.at_least {
-            true => "; the VM used its whole allocation at times, so it may have needed more",
-            false => "",
-        };
+        let would_do = amount(size.for_all);
         lines.push((
-            "fixed size",
-            format!(
-                "{} is enough for 95 % of the time, {} for 99 %, {} for 100 %{more}",
-                amount(size.for_95_percent),
-                amount(size.for_99_percent),
-                amount(size.for_all)
-            ),
+            "would do",
+            match size.at_least {
+                true => format!("{would_do} or more: the guest used all that it had at its peak"),
+                false => format!("{would_do} as a fixed size: the peak with headroom"),
+            },
         ));
+        if size.for_99_percent < size.for_all {
+            let smaller = amount(size.for_99_percent);
+            lines.push((
+                "",
+                format!("{smaller} if the busiest 1 % of the time may be short"),
+            ));
+        }
         let days = match size.days {
             days if days < 1.0 => "less than a day".to_owned(),
             days => counted(days, "day"),
@@ -270,6 +285,22 @@ fn lines(resource: Resource, trend: &Trend) -> Vec<(&'static str, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_growth_within_the_noise_is_called_steady() {
+        let growth = |per_month| {
+            let trend = Trend {
+                unit: "cores".into(),
+                growth_per_month: Some(per_month),
+                max: None,
+                reaches_max: None,
+                fixed_size: None,
+            };
+            lines(Resource::Cpu, &trend)[0].1.clone()
+        };
+        assert_eq!([0.0, -0.01].map(growth), ["none: the need is steady"; 2]);
+        assert_eq!(growth(0.5), "a busy day needs 0.5 cores more each month");
+    }
 
     #[test]
     fn without_a_known_growth_no_date_for_the_maximum_is_shown() {

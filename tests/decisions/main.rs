@@ -11,3 +11,4 @@ mod example;
 mod lab;
 mod policy_scores;
 mod predict;
+mod sizing;

@@ -9,9 +9,7 @@ use super::reader::{HistoryError, Reader, seconds};
 use super::series::in_units;
 use super::store::{DAY, Guest, LEVELS};
 use super::usage::{Row, Usage, percentile};
-use vm_autoscale_model::{
-    Amount, GuestKind, Mib, Moment, Resource, VmId, VmSettings, memory_margin,
-};
+use vm_autoscale_model::{Amount, GuestKind, Moment, Resource, VmId, sufficient_size};
 
 /// The number of days for the growth.
 const GROWTH_DAYS: i64 = 90;
@@ -55,17 +53,16 @@ pub struct Trend {
     pub fixed_size: Option<FixedSize>,
 }
 
-/// Sufficient fixed sizes, from the busiest minute of each quarter of an hour in the last 35 days, with the reserve that the
-/// agent keeps.
+/// Fixed sizes that would do and can be set, from the peak of each quarter of an hour in the last 35 days.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct FixedSize {
     /// The number of measured days.
     pub days: f64,
-    /// The size that is sufficient for 95 % of the time.
+    /// The size if the highest 5 % of the peaks are ignored.
     pub for_95_percent: f64,
-    /// The size that is sufficient for 99 % of the time.
+    /// The size if the highest 1 % of the peaks are ignored.
     pub for_99_percent: f64,
-    /// The size that is sufficient for every minute.
+    /// The size that would do: the highest peak with headroom.
     pub for_all: f64,
     /// Whether the VM used its whole allocation at such times, so that it may have needed more.
     pub at_least: bool,
@@ -164,7 +161,7 @@ impl TrendSamples {
                 days.iter().map(|(day, row)| (*day, usage(row))).collect();
             let parts: Vec<Usage> = self.quarters.iter().map(|(_, row)| usage(row)).collect();
             let max = max.map(|max| max.value());
-            trend(resource, &of_days, &parts, max, seconds(now))
+            trend(self.kind, resource, &of_days, &parts, max, seconds(now))
         };
         let mut months: BTreeMap<String, Vec<Row>> = BTreeMap::new();
         for (day, row) in &days {
@@ -244,6 +241,7 @@ fn month((month, days): (String, Vec<Row>)) -> Month {
 }
 
 fn trend(
+    kind: GuestKind,
     resource: Resource,
     days: &[(i64, Usage)],
     quarters: &[Usage],
@@ -272,7 +270,7 @@ fn trend(
         growth_per_month: line.map(|(slope, _)| (slope * MONTH_DAYS * 100.0).round() / 100.0),
         max,
         reaches_max,
-        fixed_size: fixed_size(resource, quarters),
+        fixed_size: fixed_size(kind, resource, quarters),
     }
 }
 
@@ -297,35 +295,27 @@ fn median(mut values: Vec<f64>) -> Option<f64> {
     values.get(values.len() / 2).copied()
 }
 
-/// `need` with the reserve of the agent: the built-in headroom, for memory at least the margin.
-fn with_reserve(resource: Resource, need: f64) -> f64 {
-    let built_in = VmSettings::default();
-    match resource {
-        Resource::Cpu => need * (1.0 + built_in.cpu.rule.headroom.fraction()),
-        Resource::Memory => {
-            let headroom = need * built_in.memory.rule.headroom.fraction();
-            need + headroom.max(memory_margin(Mib::from_f64(need)).as_f64())
-        }
-    }
-}
-
-fn fixed_size(resource: Resource, quarters: &[Usage]) -> Option<FixedSize> {
+fn fixed_size(kind: GuestKind, resource: Resource, quarters: &[Usage]) -> Option<FixedSize> {
     let known = quarters.iter().filter(|usage| usage.seconds > 0);
-    let mut busy: Vec<i64> = known.clone().map(|usage| usage.busy).collect();
+    // A lack of CPU for seconds only delays a program. A lack of memory kills it.
+    let peak = |usage: &Usage| match resource {
+        Resource::Cpu => usage.busy,
+        Resource::Memory => usage.peak,
+    };
+    let mut peaks: Vec<i64> = known.clone().map(peak).collect();
     let seconds: i64 = known.clone().map(|usage| usage.seconds).sum();
     let has: i64 = known.clone().map(|usage| usage.has).sum();
-    // The need of a few seconds can be above the busiest minute with its reserve.
-    let peak = known.clone().map(|usage| usage.peak).max()?;
     let full = known.filter(|usage| usage.is_full());
-    let full = full.map(|usage| usage.busy).max();
-    let mut enough = |share| percentile(&mut busy, share);
+    let full = full.map(peak).max();
+    let mut enough = |share| percentile(&mut peaks, share);
     let [for_95, for_99, for_all] = [enough(95)?, enough(99)?, enough(100)?];
-    let size = |busy: i64| in_units(resource, with_reserve(resource, busy as f64));
+    let size =
+        |peak: i64| sufficient_size(kind, resource.amount(in_units(resource, peak as f64))).value();
     Some(FixedSize {
         days: (seconds as f64 / DAY as f64 * 10.0).round() / 10.0,
         for_95_percent: size(for_95),
         for_99_percent: size(for_99),
-        for_all: size(for_all).max(in_units(resource, peak as f64)),
+        for_all: size(for_all),
         at_least: full >= Some(for_95),
         had: in_units(resource, has as f64 / seconds as f64),
     })

@@ -17,7 +17,14 @@ fn days(count: i64, need: impl Fn(i64) -> f64) -> Vec<(i64, Usage)> {
 }
 
 fn cpu(days: &[(i64, Usage)], max: f64) -> Trend {
-    trend(Resource::Cpu, days, &[], Some(max), 1000 * DAY)
+    trend(
+        GuestKind::Qemu,
+        Resource::Cpu,
+        days,
+        &[],
+        Some(max),
+        1000 * DAY,
+    )
 }
 
 #[test]
@@ -68,23 +75,30 @@ fn a_fixed_size_for_a_part_of_the_time_ignores_rare_peaks() {
         quarter(7500),
         Usage::default(),
     ]);
-    let size = fixed_size(Resource::Cpu, &quarters).unwrap();
+    let size = fixed_size(GuestKind::Qemu, Resource::Cpu, &quarters).unwrap();
     let sizes = (
         size.for_95_percent,
         size.for_99_percent,
         size.for_all,
         size.had,
     );
-    assert_eq!(sizes, (1.25, 3.75, 9.375, 2.0));
+    assert_eq!(sizes, (2.0, 6.0, 15.0, 2.0));
     assert!(!size.at_least);
     // The VM never had more than two cores, and used them.
     quarters.extend([quarter(1990); 10]);
-    assert!(fixed_size(Resource::Cpu, &quarters).unwrap().at_least);
-    assert_eq!(fixed_size(Resource::Cpu, &[Usage::default()]), None);
+    assert!(
+        fixed_size(GuestKind::Qemu, Resource::Cpu, &quarters)
+            .unwrap()
+            .at_least
+    );
+    assert_eq!(
+        fixed_size(GuestKind::Qemu, Resource::Cpu, &[Usage::default()]),
+        None
+    );
 }
 
 #[test]
-fn a_fixed_size_leaves_the_reserve_that_the_agent_keeps_and_covers_every_peak() {
+fn a_fixed_size_comes_from_the_highest_memory_and_the_busiest_minute_of_cpu() {
     let quarter = |busy: i64, peak: i64| Usage {
         seconds: 900,
         need: busy * 900,
@@ -92,8 +106,8 @@ fn a_fixed_size_leaves_the_reserve_that_the_agent_keeps_and_covers_every_peak() 
         peak,
         has: 2048 * 900,
     };
-    let memory = fixed_size(Resource::Memory, &[quarter(653, 660)]).unwrap();
-    assert_eq!((memory.for_95_percent, memory.for_all), (1165.0, 1165.0));
-    let cpu = fixed_size(Resource::Cpu, &[quarter(4800, 6060)]).unwrap();
-    assert_eq!((cpu.for_99_percent, cpu.for_all), (6.0, 6.06));
+    let memory = fixed_size(GuestKind::Qemu, Resource::Memory, &[quarter(653, 1200)]).unwrap();
+    assert_eq!((memory.for_95_percent, memory.for_all), (2048.0, 2048.0));
+    let cpu = fixed_size(GuestKind::Qemu, Resource::Cpu, &[quarter(4800, 6060)]).unwrap();
+    assert_eq!((cpu.for_99_percent, cpu.for_all), (10.0, 10.0));
 }

@@ -1,0 +1,95 @@
+//! The size that would do, on public traces: each guest is sized from the first half of its trace, and judged on the
+//! second half.
+
+use std::collections::BTreeMap;
+
+use vm_autoscale_backtest::trace::{Demand, Trace};
+use vm_autoscale_model::{GuestKind, Resource, sufficient_size};
+
+use crate::lab::sets;
+
+const HOUR_MS: i64 = 3_600_000;
+/// A size is good if the guest is short for at most this share of the time.
+const SHORT: f64 = 0.001;
+
+/// The results of some guests. The arrays are for CPU and memory.
+#[derive(Default)]
+struct Score {
+    guests: u32,
+    good: u32,
+    configured: [f64; 2],
+    /// The sizes if each oversized guest is reduced, and all others stay as they are.
+    reduced: [f64; 2],
+}
+
+impl Score {
+    fn of<'a>(traces: impl IntoIterator<Item = &'a Trace>) -> Self {
+        let mut score = Self::default();
+        for trace in traces {
+            let cpu = (Resource::Cpu, &trace.cpu, trace.max_cores.as_f64());
+            let memory = trace.memory.as_ref().zip(trace.max_memory);
+            let memory = memory.map(|(demand, max)| (Resource::Memory, demand, max.as_f64()));
+            let mut is_good = true;
+            for (resource, demand, configured) in [cpu].into_iter().chain(memory) {
+                let (size, short) = size_and_shortage(resource, demand);
+                is_good &= short <= SHORT;
+                score.configured[resource as usize] += configured;
+                score.reduced[resource as usize] += size.min(configured);
+            }
+            score.guests += 1;
+            score.good += u32::from(is_good);
+        }
+        score
+    }
+
+    fn print(&self, name: &str) {
+        let [cpu, memory] = [0, 1].map(|index| match self.configured[index] {
+            0.0 => "-".to_owned(),
+            all => format!("{:.0} %", 100.0 * (1.0 - self.reduced[index] / all)),
+        });
+        let Self { guests, good, .. } = self;
+        let share = 100.0 * f64::from(*good) / f64::from(*guests);
+        println!("{name:<26}{guests:>7}{good:>6}{share:>7.1} %{cpu:>13}{memory:>13}");
+    }
+}
+
+/// The size from the first half of `demand`, and the share of the second half in which that size is too small.
+fn size_and_shortage(resource: Resource, demand: &Demand) -> (f64, f64) {
+    let middle = demand.end() / 2;
+    let (first, second): (Vec<_>, Vec<_>) = demand.pieces().partition(|piece| piece.end <= middle);
+    // The records of a node have one value a minute.
+    let mut minutes: BTreeMap<i64, Vec<f64>> = BTreeMap::new();
+    for piece in first {
+        minutes
+            .entry(piece.start / 60_000)
+            .or_default()
+            .push(piece.value);
+    }
+    let mean = |values: &Vec<f64>| values.iter().sum::<f64>() / values.len() as f64;
+    let peak = minutes.values().map(mean).fold(0.0, f64::max);
+    let size = sufficient_size(GuestKind::Qemu, resource.amount(peak)).value();
+    let short = second.iter().filter(|piece| piece.value > size);
+    let short: i64 = short.map(|piece| piece.end - piece.start).sum();
+    (size, short as f64 / (demand.end() - middle) as f64)
+}
+
+#[test]
+#[ignore = "needs the public traces"]
+fn a_size_from_one_half_of_the_past_does_for_the_other_half() {
+    let sets = sets::read_sets(&sets::folder().unwrap()).unwrap();
+    println!("{:<26} guests  good    share  fewer vCPUs  less memory", "");
+    for set in &sets {
+        Score::of(&set.traces).print(&set.name);
+    }
+    let sized_from = |hours: i64| {
+        let all = sets.iter().flat_map(|set| &set.traces);
+        Score::of(all.filter(|trace| trace.cpu.end() / 2 >= hours * HOUR_MS))
+    };
+    sized_from(0).print("all");
+    sized_from(24).print("sized from a day or more");
+    // The shortest traces would be sized from half an hour, which says little about any guest.
+    let judged = sized_from(1);
+    judged.print("sized from an hour or more");
+    assert!(judged.guests > 200 && judged.good * 100 >= judged.guests * 95);
+    assert!(judged.reduced[1] <= 0.85 * judged.configured[1]);
+}
