@@ -13,22 +13,15 @@ use support::{Node, eventually};
 struct Kind {
     name: &'static str,
     shape: fn(Ct) -> Ct,
-    /// Why the agent takes no memory from it, if so.
-    keeps_memory: Option<&'static str>,
     /// Further remarks.
     note: &'static str,
 }
 
 const fn kind(name: &'static str, shape: fn(Ct) -> Ct, note: &'static str) -> Kind {
-    Kind {
-        name,
-        shape,
-        keeps_memory: None,
-        note,
-    }
+    Kind { name, shape, note }
 }
 
-const KINDS: [Kind; 7] = [
+const KINDS: [Kind; 8] = [
     kind("unprivileged, without `swap`, on LVM", |ct| ct, ""),
     kind("privileged", |ct| ct.without("unprivileged"), ""),
     kind(
@@ -48,21 +41,22 @@ const KINDS: [Kind; 7] = [
         |ct| ct.set("swap", 512),
         "",
     ),
-    Kind {
-        keeps_memory: Some("only grows"),
-        ..kind(
-            "with more `swap` than the node has",
-            |ct| ct.set("swap", 4096),
-            "",
-        )
-    },
+    kind(
+        "with more `swap` than the node has",
+        |ct| ct.set("swap", 4096),
+        "swap never counts as room",
+    ),
+    kind(
+        "with an outdated line `lxc.cgroup.devices.allow`",
+        |ct| ct.raw("lxc.cgroup.devices.allow: c 10:200 rwm"),
+        "",
+    ),
 ];
 
 fn table() -> String {
     let row = |kind: &Kind| {
-        let limit = kind.keeps_memory.unwrap_or("grows and shrinks");
         format!(
-            "| {} | {limit} | grows and shrinks | grows and shrinks | {} |\n",
+            "| {} | grows and shrinks | grows and shrinks | grows and shrinks | {} |\n",
             kind.name, kind.note
         )
     };
@@ -117,16 +111,16 @@ fn each_lever_moves_each_kind_of_container_in_both_directions() {
     let config = memory("{min: 3072MiB, max: 8GiB}");
     node.write_config(&format!("{config}vms:\n{}", cores.collect::<String>()));
     let daemon = node.daemon();
-    let least = |kind: &Kind| kind.keeps_memory.map_or(3072.0, |_| 3400.0);
-    eventually("memory is taken where that is possible", || {
-        by_quota().all(|(id, kind)| node.ct(id).memory_mib == least(kind))
+    let least = 3072.0;
+    eventually("memory is taken", || {
+        by_quota().all(|(id, _)| node.ct(id).memory_mib == least)
     });
     let load = |cpu: f64| {
-        for (id, kind) in by_quota().chain(by_cores()) {
+        for (id, _) in by_quota().chain(by_cores()) {
             node.load_ct(id, |load| {
                 load.cpu = Curve::Constant(cpu);
                 if id < 300 {
-                    load.memory_mib = Curve::Constant(least(kind) - 70.0);
+                    load.memory_mib = Curve::Constant(least - 70.0);
                 }
             });
         }
@@ -134,7 +128,7 @@ fn each_lever_moves_each_kind_of_container_in_both_directions() {
     load(3.0);
     eventually("all have more", || {
         let quota = |id| node.ct(id).cpu_limit.is_none_or(|limit| limit >= 3.0);
-        by_quota().all(|(id, kind)| quota(id) && node.ct(id).memory_mib > least(kind))
+        by_quota().all(|(id, _)| quota(id) && node.ct(id).memory_mib > least)
             && by_cores().all(|(id, _)| node.ct(id).cpus >= 3)
     });
     load(0.1);

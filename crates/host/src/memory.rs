@@ -44,16 +44,6 @@ impl NodeMemory {
         }
     }
 
-    /// The total swap space of the node; zero without swap.
-    ///
-    /// # Errors
-    /// When `meminfo` cannot be read or has no line `SwapTotal`.
-    pub fn swap(proc: &Path) -> Result<Mib, ReadError> {
-        let path = proc.join("meminfo");
-        kib(&read_text(&path)?, "SwapTotal")
-            .ok_or_else(|| ReadError::content(&path, "expected SwapTotal"))
-    }
-
     fn parse(meminfo: &str, arc_reclaimable: Mib) -> Result<Self, String> {
         let field = |name: &str| kib(meminfo, name).ok_or_else(|| format!("expected {name}"));
         Ok(Self {

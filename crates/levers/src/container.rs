@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::CPULIMIT_GRAIN;
 use vm_autoscale_model::{
-    Amount, Capability, CapabilityCause, Cores, Lever, LeverObstacle, LeverState, Mib, Moment,
-    Reading, Reason, Stops, VmView,
+    Amount, Capability, CapabilityCause, Cores, Lever, LeverState, Mib, Moment, Reading, Reason,
+    Stops, VmView,
 };
 
 /// The step of the memory limit. It is small, because containers are small.
@@ -91,11 +91,6 @@ pub(super) fn limit(vm: &VmView, now: Moment) -> LeverState {
 
 /// The reason why the container's memory must not shrink now, if there is one.
 fn no_shrink(vm: &VmView, now: Moment) -> Option<Reason> {
-    let container = vm.container.as_ref()?;
-    if let Some(why) = &container.keeps_memory {
-        let why = LeverObstacle::Incapable(why.clone());
-        return Some(Reason::NoLever { why });
-    }
-    let until = container.squeezed? + HOLD_AFTER_RECLAIM;
+    let until = vm.container.as_ref()?.squeezed? + HOLD_AFTER_RECLAIM;
     (until > now).then_some(Reason::MemoryInUse { until })
 }

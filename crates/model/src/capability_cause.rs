@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Mib, VmId};
+use crate::Mib;
 
 /// The reason why a lever of a guest does not move.
 ///
@@ -74,15 +74,6 @@ pub enum CapabilityCause {
     RawLimit {
         /// The key of the line.
         line: String,
-    },
-    /// The container may swap more than the node can.
-    TooMuchSwap {
-        /// The container.
-        vm: VmId,
-        /// Its option `swap`.
-        allowed: Mib,
-        /// The swap space of the node.
-        of_node: Mib,
     },
     /// The error of a reading, or a sentence that was read from JSON.
     Text(String),

@@ -4,8 +4,13 @@ use serde::Serialize;
 
 use super::{Cores, GuestKind, Mib, OwnerSettings, VmSettings, Window};
 
-/// The least memory of a guest without a configured minimum.
-const LEAST_MEMORY: Mib = Mib::gib(1);
+/// The least memory of a guest without a configured minimum. A container has no kernel of its own.
+const fn least_memory(kind: GuestKind) -> Mib {
+    match kind {
+        GuestKind::Qemu => Mib::gib(1),
+        GuestKind::Lxc => Mib(256),
+    }
+}
 /// The least CPU of a guest without a configured minimum.
 const LEAST_CPU: Cores = Cores::whole(1);
 /// A number of CPUs that no node exceeds.
@@ -28,7 +33,7 @@ impl Limits {
     /// The limits from `settings` for a guest with the owner's configuration `owner`.
     ///
     /// The default maximum is the guest's own configuration. The default minimum is one core, and a quarter of the
-    /// memory, but at least 1 GiB (all memory of a smaller guest) and at least the guest's own `balloon`.
+    /// memory, but at least 1 GiB (256 MiB for a container, all memory of a smaller guest) and at least the guest's own `balloon`.
     pub fn new(settings: &VmSettings, owner: &OwnerSettings) -> Self {
         let configured = match (owner.kind, owner.cores) {
             (GuestKind::Qemu, _) => Cores::whole(owner.max_vcpus),
@@ -39,7 +44,7 @@ impl Limits {
         let memory_max = settings.memory.max.unwrap_or(owner.memory);
         let quarter = Mib(owner.memory.0 / 4);
         let least = quarter
-            .max(LEAST_MEMORY.min(owner.memory))
+            .max(least_memory(owner.kind).min(owner.memory))
             .max(owner.balloon.unwrap_or_default());
         Self {
             cpu_min: settings.cpu.min.unwrap_or(LEAST_CPU).min(cpu_max),

@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Amount, BudgetUse, ByHand, Candidate, Capabilities, CapabilityCause, Cores, GuestKind,
-    HandOverGap, Hint, Lever, LeverState, Membership, Mib, Moment, NodeName, OwnerSettings,
-    Percent, ProgramAnswer, Reading, Resource, UserLimits, VmId, VmName,
+    Amount, BudgetUse, ByHand, Candidate, Capabilities, Cores, GuestKind, HandOverGap, Hint, Lever,
+    LeverState, Membership, Mib, Moment, NodeName, OwnerSettings, Percent, ProgramAnswer, Reading,
+    Resource, UserLimits, VmId, VmName,
 };
 
 /// The readings of one tick.
@@ -230,8 +230,6 @@ pub struct ContainerView {
     /// The last time at which the kernel had to reclaim memory that the container uses: reclaim at the limit, refaults
     /// of file pages, or processes that waited for memory.
     pub squeezed: Option<Moment>,
-    /// The reason why the memory of the container never shrinks, if there is one.
-    pub keeps_memory: Option<CapabilityCause>,
     /// The memory that is reserved on the node for sudden growth of the container. Its limit does not count as
     /// promised, because nodes usually promise containers more than they have.
     pub growth_room: Mib,

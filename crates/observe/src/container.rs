@@ -17,7 +17,7 @@ use vm_autoscale_model::{
 };
 use vm_autoscale_pve::container::{ContainerMemory, ContainerRunState, USED_CACHE, is_cgroup_v1};
 use vm_autoscale_pve::{
-    Advice, ContainerCgroup, PressureAlarm, VmConfig, container_capabilities, keeps_memory, pmxcfs,
+    Advice, ContainerCgroup, PressureAlarm, VmConfig, container_capabilities, pmxcfs,
 };
 
 use super::clock::TimePoint;
@@ -37,19 +37,15 @@ pub(super) struct HostSize {
     pub(super) alarm: Arc<Notify>,
     cpus: u32,
     memory: Mib,
-    /// The total swap space, or the reason why it is unknown.
-    swap: Result<Mib, String>,
 }
 
 impl HostSize {
     /// `cpus` are the logical CPUs. On a node with efficiency cores, they are more than the capacity in `host`.
-    pub(super) fn read(layout: &Layout, host: &HostView, cpus: u32, alarm: Arc<Notify>) -> Self {
-        let swap = NodeMemory::swap(&layout.proc());
+    pub(super) fn new(host: &HostView, cpus: u32, alarm: Arc<Notify>) -> Self {
         Self {
             alarm,
             cpus,
             memory: host.memory_total,
-            swap: swap.map_err(|e| e.to_string()),
         }
     }
 }
@@ -251,11 +247,6 @@ impl WatchedContainer {
         self.fill_memory(&mut view, &group, point);
         view.container = Some(ContainerView {
             squeezed: self.squeezed,
-            keeps_memory: match (&config.container, &host.swap) {
-                (Some(options), Ok(swap)) => keeps_memory(vm, options, *swap),
-                (_, Err(why)) => Some(why.as_str().into()),
-                (None, _) => None,
-            },
             growth_room: growth_room(&group, config.memory),
         });
         let size = (host.cpus, host.memory);
@@ -401,11 +392,6 @@ pub(super) fn inspect(
         let none = |can: &mut Capability| *can = Capability::blocked_by(why.clone());
         can.container.values_mut().for_each(none);
         disagreements = vec![why.clone()];
-    }
-    if let (Some(options), Ok(swap)) = (&config.container, NodeMemory::swap(&layout.proc())) {
-        let why = keeps_memory(vm, options, swap);
-        disagreements
-            .extend(why.map(|why| format!("the agent takes no memory from the container: {why}")));
     }
     can.disagreements = disagreements;
     let memory = group.memory().map_err(|error| error.to_string());

@@ -3,11 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use super::config_file::{ContainerOptions, VmConfig};
-use vm_autoscale_model::{Amount, Capability, CapabilityCause, Cores, Lever, Mib, VmId};
+use super::config_file::VmConfig;
+use vm_autoscale_model::{Amount, Capability, CapabilityCause, Cores, Lever, Mib};
 
 /// The smallest `memory` that Proxmox VE accepts (Config.pm: $confdesc).
 const LEAST_MEMORY: Mib = Mib(16);
+/// The raw lines with which pvestatd ignores `cores`. That of version 1 counts also on a node with version 2
+/// (pvestatd.pm: rebalance_lxc_containers).
+const CPU_SETS: [&str; 2] = ["lxc.cgroup2.cpuset.cpus", "lxc.cgroup.cpuset.cpus"];
 
 /// The capabilities of a running container's levers on a node with this number of CPUs and this memory. `cpus` is the
 /// number of CPUs on which the container runs, if known.
@@ -38,27 +41,16 @@ pub fn container_capabilities(
     let cores = moves(Amount::vcpus(1), Amount::vcpus(host_cpus));
     let memory = moves(Amount::Memory(LEAST_MEMORY), Amount::Memory(host_memory));
     BTreeMap::from([
-        (Lever::Quota, unless_raw(&["cpu.max"], quota)),
+        (Lever::Quota, unless_raw(&["lxc.cgroup2.cpu.max"], quota)),
         (
             Lever::Limit,
-            unless_raw(&["memory.max", "memory.high"], memory),
+            unless_raw(
+                &["lxc.cgroup2.memory.max", "lxc.cgroup2.memory.high"],
+                memory,
+            ),
         ),
-        (Lever::Cores, unless_raw(&["cpuset.cpus"], cores)),
+        (Lever::Cores, unless_raw(&CPU_SETS, cores)),
     ])
-}
-
-/// The reason why the memory of the container `vm` must not shrink, if there is one. `host_swap` is the swap space of
-/// the node.
-pub fn keeps_memory(
-    vm: VmId,
-    options: &ContainerOptions,
-    host_swap: Mib,
-) -> Option<CapabilityCause> {
-    (options.swap > host_swap).then_some(CapabilityCause::TooMuchSwap {
-        vm,
-        allowed: options.swap,
-        of_node: host_swap,
-    })
 }
 
 #[cfg(test)]
@@ -86,19 +78,16 @@ mod tests {
     }
 
     #[test]
-    fn swap_that_the_node_does_not_have_keeps_the_memory() {
-        let options = |text| {
-            VmConfig::parse(&format!("rootfs: x\n{text}"))
-                .container
-                .unwrap()
-        };
-        let vm = "200".parse().unwrap();
-        let why = keeps_memory(vm, &options("swap: 512\n"), Mib::ZERO)
-            .unwrap()
-            .to_string();
-        assert!(why.contains("pct set 200 --swap 0"), "{why}");
-        assert_eq!(keeps_memory(vm, &options("swap: 0\n"), Mib::ZERO), None);
-        assert_eq!(keeps_memory(vm, &options(""), Mib::ZERO), None);
-        assert_eq!(keeps_memory(vm, &options("swap: 512\n"), Mib(512)), None);
+    fn a_cpu_set_holds_the_cores_in_each_spelling_and_after_many_other_lines() {
+        let others = "lxc.cgroup2.io.max: 8:0 rbps=1\n".repeat(30);
+        for line in [
+            "lxc.cgroup.cpuset.cpus: 0-1",
+            "lxc.cgroup2.cpuset.cpus\t= 0",
+            "lxc.cgroup.cpuset.cpus=0",
+        ] {
+            let config = VmConfig::parse(&format!("rootfs: x\n{others}{line}\n"));
+            let can = container_capabilities(&config, Some(4), HOST);
+            assert!(can[&Lever::Cores].obstacle().is_some(), "{line}");
+        }
     }
 }

@@ -37,7 +37,7 @@ pub use certificate::{certificates_of, page_certificate};
 pub use cgroup::Cgroup;
 pub use config_file::{AddressBits, ContainerOptions, Hotplug, Hugepages, VmConfig};
 pub use container::ContainerCgroup;
-pub use container_capability::{container_capabilities, keeps_memory};
+pub use container_capability::container_capabilities;
 pub use datacenter::Datacenter;
 pub use error::{Cause, CommandError};
 pub use ladder::{Ladder, SMALLEST_MODULE};

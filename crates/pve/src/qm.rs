@@ -118,7 +118,16 @@ impl Qm {
         // QemuServer.pm: parse_vm_config; LXC/Config.pm: parse_pct_config.
         let complaint =
             |line: &str| Some(sanitize(line.strip_prefix(&format!("vm {vm} - "))?, 200));
-        Ok(done.stderr.lines().find_map(complaint))
+        // Proxmox VE warns of an outdated raw line, but keeps it (LXC/Config.pm: is_valid_lxc_conf_key).
+        let is_kept = |text: &str| {
+            text.starts_with("lxc.")
+                && (text.contains(" is deprecated") || text.contains(" was renamed to "))
+        };
+        Ok(done
+            .stderr
+            .lines()
+            .filter_map(complaint)
+            .find(|text| !is_kept(text)))
     }
 
     /// The guests on which a `qm` or `pct` of this or an earlier process still runs. These commands can outlast

@@ -124,7 +124,9 @@ fn a_raw_line_for_the_same_limit_is_refused_and_doctor_names_it() {
     let ct = Ct::new(200).uses(0.2, 300.0);
     let node = Node::with_containers([
         ct.raw("lxc.cgroup2.memory.max: 4G"),
-        Ct::new(201).set("swap", 512).uses(0.2, 300.0),
+        Ct::new(201)
+            .raw("lxc.cgroup.cpuset.cpus: 0-1")
+            .uses(0.2, 300.0),
     ]);
     node.write_config(QUICK);
     let daemon = node.daemon();
@@ -136,9 +138,23 @@ fn a_raw_line_for_the_same_limit_is_refused_and_doctor_names_it() {
         doctor.stdout.contains("lxc.cgroup2.memory.max"),
         "{doctor:?}"
     );
-    // The node has no swap: the container would be killed where it believes that it can swap.
     let doctor = node.agent(["doctor", "201"]);
-    assert!(doctor.stdout.contains("--swap 0"), "{doctor:?}");
+    assert!(
+        doctor.stdout.contains("lxc.cgroup.cpuset.cpus"),
+        "{doctor:?}"
+    );
+    daemon.stop();
+}
+
+#[test]
+fn a_small_container_with_the_default_swap_shrinks_on_a_node_without_swap() {
+    let ct = Ct::new(200).set("memory", 1024).set("swap", 512);
+    let node = Node::with_containers([ct.uses(0.2, 100.0)]);
+    node.write_config(&format!("{QUICK}{GIVES_BACK}"));
+    let daemon = node.daemon();
+    eventually("memory is taken", || node.ct(200).memory_mib < 1024.0);
+    assert_eq!(node.ct(200).oom_kills, 0);
+    assert!(node.ct_conf(200).contains("swap: 512\n"));
     daemon.stop();
 }
 

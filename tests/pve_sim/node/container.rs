@@ -219,6 +219,10 @@ impl Container {
 
     /// Applies `cores` as pvestatd does in each round (pvestatd.pm: rebalance_lxc_containers).
     pub(crate) fn rebalance(&self, layout: &Layout, config: &Config, host_cpus: u32) -> Result<()> {
+        let cpu_sets = ["lxc.cgroup.cpuset.cpus", "lxc.cgroup2.cpuset.cpus"];
+        if cpu_sets.iter().any(|key| config.contains_key(*key)) {
+            return Ok(());
+        }
         let file = group(layout, self.id).join("cpuset.cpus.effective");
         layout.replace_at(&file, &cpu_list(config, host_cpus))
     }

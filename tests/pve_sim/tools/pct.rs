@@ -144,7 +144,18 @@ fn load(session: &Session, vmid: u32) -> Done<(CtConf, String)> {
         code: EARLY,
     })?;
     let skip = |line: &str| session.warn(&format!("vm {vmid} - unable to parse config: {line}\n"));
-    Ok((CtConf::parse(&text, skip), store::digest(&text)))
+    let conf = CtConf::parse(&text, skip);
+    // Config.pm: is_valid_lxc_conf_key.
+    let keys = conf
+        .raw
+        .iter()
+        .filter_map(|line| line.split([':', '=', ' ']).next());
+    for key in keys.filter(|key| key.starts_with("lxc.cgroup.")) {
+        session.warn(&format!(
+            "vm {vmid} - {key} is deprecated, this will be a hard error in the future!\n"
+        ));
+    }
+    Ok((conf, store::digest(&text)))
 }
 
 /// The configuration of the container that `args` names.

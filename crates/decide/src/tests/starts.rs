@@ -91,7 +91,6 @@ fn container(at: Option<Moment>) -> VmView {
 fn squeezed(at: Option<Moment>) -> Option<ContainerView> {
     Some(ContainerView {
         squeezed: at,
-        keeps_memory: None,
         growth_room: Mib(64),
     })
 }

@@ -54,7 +54,6 @@ impl fmt::Display for CapabilityCause {
             Self::VcpusDiffer { configured, plugged } => write!(f, "vCPUs are {configured} in the configuration and {plugged} in QEMU: power cycle the VM, or write `vcpus: {plugged}` into its configuration file"),
             Self::MemoryDiffers { configured, plugged } => write!(f, "the configuration says {configured} of memory, QEMU has {plugged}: a power cycle makes them agree"),
             Self::RawLimit { line } => write!(f, "the line {line} in the container's configuration sets the same limit: remove that line"),
-            Self::TooMuchSwap { vm, allowed, of_node } => write!(f, "the container may swap {allowed}, and the node has {of_node} of swap: `pct set {vm} --swap {}`", of_node.0),
             Self::Text(text) => f.write_str(text),
         }
     }

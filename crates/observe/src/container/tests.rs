@@ -146,7 +146,6 @@ impl Container {
             alarm: Arc::default(),
             cpus: 8,
             memory: Mib::gib(64),
-            swap: Ok(Mib::ZERO),
         };
         let (layout, config) = (self.layout(), Arc::clone(&self.config));
         let guest = (self.vm, &"pve1".parse().unwrap());

@@ -46,7 +46,7 @@ impl Observer {
             return;
         }
         let (layout, node) = (Arc::clone(&self.layout), self.node.clone());
-        let host = HostSize::read(&layout, host, self.host.logical_cpus(), self.alarm());
+        let host = HostSize::new(host, self.host.logical_cpus(), self.alarm());
         let read = move |vm, watched: &mut WatchedContainer, config: Arc<VmConfig>| {
             let report = watched.report(&layout, point, (vm, &node), config, &host);
             ContainerReading::View(Box::new(report))

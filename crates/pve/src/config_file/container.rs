@@ -26,13 +26,12 @@ pub struct ContainerOptions {
 }
 
 impl ContainerOptions {
-    /// The raw line that sets one of these files of the control group, such as `memory.max`.
+    /// The first raw line with one of these keys.
     pub fn raw_line(&self, names: &[&str]) -> Option<&str> {
-        let sets = |key: &&String| {
-            let knob = key.strip_prefix("lxc.cgroup2.");
-            knob.is_some_and(|knob| names.contains(&knob))
-        };
-        self.raw.iter().find(sets).map(String::as_str)
+        self.raw
+            .iter()
+            .map(String::as_str)
+            .find(|key| names.contains(key))
     }
 }
 
@@ -83,8 +82,10 @@ impl VmConfig {
             let (key, text) = (key.trim_end(), text.trim());
             match section {
                 Section::Active if key.starts_with("lxc.cgroup") => {
-                    // Raw lines for devices limit neither CPU nor memory, and there can be many.
-                    if options.raw.len() < RAW_MAX && !key.contains(".devices.") {
+                    // There can be many raw lines for devices and for I/O.
+                    if options.raw.len() < RAW_MAX
+                        && (key.contains(".cpu") || key.contains(".memory."))
+                    {
                         options.raw.push(sanitize(key, 60));
                     }
                 }
@@ -180,7 +181,7 @@ mod tests {
         assert_eq!(config.uuid.as_deref(), Some("bc:24:11:5a:3b:01"));
         let options = config.container.unwrap();
         assert_eq!(options.swap, Mib::ZERO);
-        assert_eq!(options.raw_line(&["memory.max"]), None);
+        assert_eq!(options.raw_line(&["lxc.cgroup2.memory.max"]), None);
     }
 
     #[test]
@@ -191,9 +192,9 @@ mod tests {
             "lxc.cgroup2.memory.max=1G",
         ] {
             let options = VmConfig::parse_container(line).container.unwrap();
-            let found = options.raw_line(&["memory.max"]);
+            let found = options.raw_line(&["lxc.cgroup2.memory.max"]);
             assert_eq!(found, Some("lxc.cgroup2.memory.max"), "{line}");
-            assert_eq!(options.raw_line(&["cpu.max", "memory.high"]), None);
+            assert_eq!(options.raw_line(&["lxc.cgroup2.memory.high"]), None);
         }
     }
 

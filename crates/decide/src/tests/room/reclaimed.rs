@@ -87,7 +87,6 @@ fn container(id: u32, limit: u32, used: f64) -> VmView {
     .into();
     container.container = Some(ContainerView {
         squeezed: None,
-        keeps_memory: None,
         growth_room: Mib::ZERO,
     });
     container.cpu.vcpus = Reading::known(8, NOW, Source::Cgroup);
