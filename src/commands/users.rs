@@ -60,7 +60,7 @@ impl Users {
                     continue;
                 }
             };
-            if !settings.matches_uuid(vm.uuid.as_deref()) {
+            if !settings.identity().can_be(vm.identity()) {
                 continue;
             }
             let valid = settings.valid_at(readings.at);

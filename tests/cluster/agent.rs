@@ -252,6 +252,7 @@ pub(crate) fn view(
         id: vm,
         name: config.name.clone(),
         uuid: None,
+        uid: None,
         owner: owner.clone(),
         tags: config.tags.clone(),
         member: Membership::default(),

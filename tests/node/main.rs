@@ -23,6 +23,7 @@ mod gone;
 mod half_done;
 mod hand;
 mod history;
+mod identity;
 mod kills;
 mod ledger;
 mod levers;

@@ -94,6 +94,7 @@ impl SimulatedNode {
             id,
             name: VmName::new("history"),
             uuid: None,
+            uid: None,
             owner: node.clone(),
             tags: Vec::new(),
             member: Membership::default(),

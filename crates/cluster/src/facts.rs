@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use vm_autoscale_host::clock;
 use vm_autoscale_model::{
-    Amount, ChangeResult, DecodeError, Format, LearnedState, Lever, MOST_CHANGES, Moment, NodeName,
-    OwnerSettings, Resource, SizeOption, Stored, VmId, sanitize,
+    Amount, ChangeResult, DecodeError, Format, Identity, LearnedState, Lever, MOST_CHANGES, Moment,
+    NodeName, OwnerSettings, Resource, SizeOption, Stored, VmId, sanitize,
 };
 use vm_autoscale_pve::{VmConfig, read_notes};
 
@@ -78,6 +78,9 @@ pub struct VmFacts {
     /// or if an earlier version wrote the file.
     #[serde(default)]
     uuid: Option<String>,
+    /// The `uid` in `meta`, which Proxmox VE 9.3 gives to each guest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    uid: Option<String>,
     /// The `vmgenid` of the VM at the last comparison. A new value means that the VM was restored or rolled back.
     #[serde(default)]
     generation: Option<String>,
@@ -109,6 +112,7 @@ impl VmFacts {
             term: 1,
             written: now,
             uuid: config.uuid.clone(),
+            uid: config.uid.clone(),
             generation: config.generation.clone(),
             baseline: notes::baseline_of_copy(config, notes),
             changes: BTreeMap::new(),
@@ -183,9 +187,9 @@ impl VmFacts {
         left
     }
 
-    /// Whether the data can distinguish the VM from a later one with the same number.
-    pub(super) fn has_uuid(&self) -> bool {
-        self.uuid.is_some()
+    /// The identifiers that distinguish the VM from a later one with the same number.
+    pub(super) fn identity(&self) -> Identity<'_> {
+        Identity::new(&self.uuid, &self.uid)
     }
 
     /// Whether the data can belong to the VM with the configuration `config`, and not to an earlier one with the same
@@ -193,13 +197,10 @@ impl VmFacts {
     ///
     /// An admin can change the `uuid` of a VM, but the `vmgenid` then stays the same. A new VM has new values of both.
     pub fn matches_config(&self, config: &VmConfig) -> bool {
-        let is_same =
-            |known: &Option<String>, now: &Option<String>| known.is_some() && known == now;
-        self.uuid.is_none()
-            || config.uuid.is_none()
-            || is_same(&self.uuid, &config.uuid)
-            || is_same(&self.generation, &config.generation)
-            || self.has_size_set_by_agent(config)
+        let has_uids = self.uid.is_some() && config.uid.is_some();
+        self.identity().can_be(config.identity())
+            || (self.generation.is_some() && self.generation == config.generation)
+            || (!has_uids && self.has_size_set_by_agent(config))
     }
 
     /// Whether the VM was restored from a backup or rolled back to a snapshot since the last comparison. If so, the
@@ -235,7 +236,9 @@ impl VmFacts {
     /// Stores a new `vmgenid` or `uuid` if all sizes of the VM are known, as after a rollback that changed no size.
     /// Returns whether one of them is new.
     pub(super) fn recognise_rollback(&mut self, config: &VmConfig) -> bool {
-        let is_new = (self.generation != config.generation || self.uuid != config.uuid)
+        let is_new = (self.generation != config.generation
+            || self.uuid != config.uuid
+            || self.uid != config.uid)
             && self.baseline.is_settled(&config.owner_settings());
         if is_new {
             self.store_identity(config);
@@ -246,6 +249,7 @@ impl VmFacts {
     /// Stores the `uuid` and the `vmgenid` of the VM.
     pub(super) fn store_identity(&mut self, config: &VmConfig) {
         self.uuid.clone_from(&config.uuid);
+        self.uid.clone_from(&config.uid);
         self.generation.clone_from(&config.generation);
     }
 

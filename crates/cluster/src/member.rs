@@ -408,7 +408,7 @@ impl Member {
         let mut was_rolled_back = false;
 
         // Without a `uuid`, a VM cannot be distinguished from an earlier one with the same number: the data are kept.
-        if let Some(facts) = read.as_mut().filter(|facts| facts.has_uuid()) {
+        if let Some(facts) = read.as_mut().filter(|facts| facts.identity().is_known()) {
             let config = unlocked_config(files, &self.node, vm)?;
             if facts.matches_config(&config) {
                 was_rolled_back = facts.recognise_rollback(&config);

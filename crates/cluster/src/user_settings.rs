@@ -51,13 +51,13 @@ pub fn change_user_settings<E: From<Denied>>(
     vm: VmId,
     change: impl FnOnce(&mut UserSettings) -> Result<(), E>,
 ) -> Result<UserSettings, E> {
-    let uuid = VmConfig::parse(&read_config_text(files, node, vm)?).uuid;
+    let config = VmConfig::parse(&read_config_text(files, node, vm)?);
     let before = read(files, vm).map_err(Denied::from)?;
-    let mut settings = match before.matches_uuid(uuid.as_deref()) {
+    let mut settings = match before.identity().can_be(config.identity()) {
         true => before.clone(),
         false => UserSettings::default(),
     };
-    settings.uuid = uuid;
+    (settings.uuid, settings.uid) = (config.uuid, config.uid);
     change(&mut settings)?;
     if settings.is_empty() {
         remove_user_settings(files, vm).map_err(Denied::from)?;

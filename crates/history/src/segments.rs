@@ -106,9 +106,16 @@ impl Store {
 /// The row of `guest` to which its segments belong. A segment that is written again must get the same row, also if
 /// another VM has the VMID by now. Otherwise it is charged twice.
 fn ledger_guest_id(tx: &Transaction<'_>, guest: &Guest, now: i64) -> rusqlite::Result<i64> {
-    let known = "UPDATE guest SET name = ?3, kind = ?4 WHERE id = (SELECT min(id) FROM guest
-        WHERE vmid = ?1 AND uuid IS ?2 AND (uuid IS NOT NULL OR kind = ?4)) RETURNING id";
-    let values = params![guest.vmid.get(), guest.uuid, guest.name, guest.kind.key()];
+    let known = "UPDATE guest SET name = ?3, kind = ?4, uuid = ifnull(?2, uuid), uid = ?5 WHERE id = (SELECT id FROM guest
+        WHERE vmid = ?1 AND ifnull(uid = ?5, uuid IS ?2 AND (uuid IS NOT NULL OR kind = ?4))
+        ORDER BY uid = ?5 DESC, iif(uuid IS NULL, id, -id) LIMIT 1) RETURNING id";
+    let values = params![
+        guest.vmid.get(),
+        guest.uuid,
+        guest.name,
+        guest.kind.key(),
+        guest.uid
+    ];
     let known = tx.query_row(known, values, |row| row.get(0)).optional()?;
     known.map_or_else(|| guest_id(tx, guest, now), Ok)
 }
@@ -147,7 +154,7 @@ fn spent(db: &Connection, now: Moment, zone: &Zone) -> rusqlite::Result<LocalBud
     };
     // If several VMs had the same VMID, the newest is the last row and replaces the others in the map.
     let sums = "SELECT g.vmid, g.kind, g.uuid, g.name, sum(core_us), sum(mib_ms),
-          sum(iif(t >= ?3 AND t < ?4, core_us, 0)), sum(iif(t >= ?3 AND t < ?4, mib_ms, 0))
+          sum(iif(t >= ?3 AND t < ?4, core_us, 0)), sum(iif(t >= ?3 AND t < ?4, mib_ms, 0)), g.*
         FROM ledger CROSS JOIN guest g ON g.id = ledger.guest WHERE t >= ?1 AND t < ?2 GROUP BY g.id ORDER BY g.id";
     let since = |until, core_us: i64, mib_ms: i64| PeriodConsumption {
         until,
@@ -164,6 +171,7 @@ fn spent(db: &Connection, now: Moment, zone: &Zone) -> rusqlite::Result<LocalBud
             vmid: vmid.map_err(|_| rusqlite::Error::IntegralValueOutOfRange(0, 0))?,
             kind: kind(&row.get::<_, String>(1)?),
             uuid: row.get(2)?,
+            uid: super::store::stored_uid(row),
             name: row.get(3)?,
         };
         let spent = BudgetUse {

@@ -15,7 +15,7 @@ use super::usage::{Limits, Row};
 use file::check;
 pub(super) use file::set_aside;
 pub(super) use levels::{DAY, LEVELS, Level};
-use vm_autoscale_model::{GuestKind, Mib, VmId, VmName, VmView};
+use vm_autoscale_model::{GuestKind, Identity, Mib, VmId, VmName, VmView};
 
 /// The version of the tables (`PRAGMA user_version`).
 pub(super) const VERSION: i64 = 1;
@@ -59,12 +59,14 @@ pub struct Guest {
     pub(super) kind: GuestKind,
     /// The UUID of the firmware, or the hardware address of a container; `None` if there is none.
     pub(super) uuid: Option<String>,
+    /// The `uid` in `meta`, which Proxmox VE 9.3 gives to each guest.
+    pub(super) uid: Option<String>,
     pub(super) name: String,
 }
 
 impl From<&VmView> for Guest {
     fn from(vm: &VmView) -> Self {
-        Self::new(vm.id, vm.kind(), vm.uuid.clone(), &vm.name)
+        Self::new(vm.id, vm.kind(), vm.uuid.clone(), &vm.name).with_uid(vm.uid.clone())
     }
 }
 
@@ -76,8 +78,15 @@ impl Guest {
             vmid,
             kind,
             uuid,
+            uid: None,
             name,
         }
+    }
+
+    /// The same guest with its `uid`, which outlasts a change of the `uuid`.
+    #[must_use]
+    pub fn with_uid(self, uid: Option<String>) -> Self {
+        Self { uid, ..self }
     }
 
     /// The UUID of the firmware, or the hardware address of a container.
@@ -87,8 +96,8 @@ impl Guest {
 
     /// Whether this is the same VM as `other`. If one has no uuid, the number and the kind are compared.
     pub(super) fn is(&self, other: &Self) -> bool {
-        let uuids = self.uuid.as_ref().zip(other.uuid.as_ref());
-        let is_same = uuids.map_or(self.kind == other.kind, |(one, other)| one == other);
+        let [own, others] = [self, other].map(|of| Identity::new(&of.uuid, &of.uid));
+        let is_same = own.is_same(others).unwrap_or(self.kind == other.kind);
         self.vmid == other.vmid && is_same
     }
 }
@@ -243,14 +252,21 @@ pub(super) fn null_if_unmeasured(seconds: i64) -> impl Fn(i64) -> Option<i64> {
     move |value| (seconds > 0).then_some(value)
 }
 
+/// The `uid` in a row of `guest`. A reader can meet a database to which no writer has added the column yet.
+pub(super) fn stored_uid(row: &rusqlite::Row<'_>) -> Option<String> {
+    row.get("uid").unwrap_or_default()
+}
+
 /// The row ID in the table `guest` of the last VM with the number `vm`, and that VM.
 pub(super) fn last_guest(db: &Connection, vm: VmId) -> rusqlite::Result<Option<(i64, Guest)>> {
-    let query = "SELECT id, kind, uuid, name FROM guest WHERE vmid = ?1 ORDER BY id DESC LIMIT 1";
+    let query =
+        "SELECT id, kind, uuid, name, * FROM guest WHERE vmid = ?1 ORDER BY id DESC LIMIT 1";
     let guest = |row: &rusqlite::Row<'_>| {
         let guest = Guest {
             vmid: vm,
             kind: kind(&row.get::<_, String>(1)?),
             uuid: row.get(2)?,
+            uid: stored_uid(row),
             name: row.get(3)?,
         };
         Ok((row.get(0)?, guest))
@@ -264,20 +280,21 @@ pub(super) fn guest_id(tx: &Transaction<'_>, guest: &Guest, now: i64) -> rusqlit
         vmid,
         kind,
         uuid,
+        uid,
         name,
     } = guest;
     match last_guest(tx, *vmid)? {
         Some((id, known)) if known.is(guest) => {
             tx.execute(
-                "UPDATE guest SET name = ?2, uuid = ifnull(?3, uuid), kind = ?4 WHERE id = ?1",
-                params![id, name, uuid, kind.key()],
+                "UPDATE guest SET name = ?2, uuid = ifnull(?3, uuid), kind = ?4, uid = ?5 WHERE id = ?1",
+                params![id, name, uuid, kind.key(), uid],
             )?;
             Ok(id)
         }
         _ => {
             tx.execute(
-                "INSERT INTO guest (vmid, kind, uuid, name, since) VALUES (?1, ?2, ?3, ?4, ?5)",
-                params![vmid.get(), kind.key(), uuid, name, now],
+                "INSERT INTO guest (vmid, kind, uuid, name, since, uid) VALUES (?1, ?2, ?3, ?4, ?5, ?6)",
+                params![vmid.get(), kind.key(), uuid, name, now, uid],
             )?;
             Ok(tx.last_insert_rowid())
         }

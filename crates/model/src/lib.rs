@@ -18,6 +18,7 @@ mod format;
 mod guest_kind;
 mod hint;
 mod hook;
+mod identity;
 mod ids;
 mod learned_state;
 mod ledger;
@@ -70,6 +71,7 @@ pub use format::{DecodeError, Format, Stored, UnknownFormat};
 pub use guest_kind::GuestKind;
 pub use hint::{Hint, LONGEST_HINT, REMEMBERED, RequestKey};
 pub use hook::Hook;
+pub use identity::Identity;
 pub use ids::{InvalidId, NodeName, VmId, VmName, sanitize, with_causes};
 pub use learned_state::LearnedState;
 pub use ledger::{

@@ -164,6 +164,8 @@ pub struct VmView {
     /// The UUID of a VM's firmware in lower case, or the first MAC address of a container. It distinguishes the guest
     /// from a later one with the same number. `None` if the configuration has none.
     pub uuid: Option<String>,
+    /// The `uid` in `meta`, which Proxmox VE 9.3 gives to each guest.
+    pub uid: Option<String>,
     /// The node whose directory holds the guest's configuration.
     pub owner: NodeName,
     /// The tags of the guest, in lower case.

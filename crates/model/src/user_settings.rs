@@ -96,6 +96,9 @@ pub struct UserLimits {
 pub struct UserSettings {
     /// The UUID of the guest, which distinguishes it from a later one with the same number; `None` if it has none.
     pub uuid: Option<String>,
+    /// The `uid` in `meta`, which Proxmox VE 9.3 gives to each guest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uid: Option<String>,
     /// The hints. Some can have ended.
     #[serde(default)]
     pub hints: Vec<Hint>,
@@ -167,13 +170,6 @@ impl UserSettings {
     /// Whether there is nothing to store.
     pub fn is_empty(&self) -> bool {
         self.hints.is_empty() && self.limits.is_empty() && self.requests.is_empty()
-    }
-
-    /// Whether the settings can be those of the guest with the UUID `uuid`. Without a UUID, guests with the same number
-    /// cannot be distinguished.
-    pub fn matches_uuid(&self, uuid: Option<&str>) -> bool {
-        let both = self.uuid.as_deref().zip(uuid);
-        both.is_none_or(|(own, other)| own == other)
     }
 }
 
@@ -280,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_end_and_belong_to_one_guest() {
+    fn limits_end() {
         let mut limits = asked(None, Some(4));
         if let Some(limit) = &mut limits.cpu {
             limit.until = Some(NOW);
@@ -291,11 +287,5 @@ mod tests {
                 .valid_at(NOW - std::time::Duration::from_secs(1))
                 .is_empty()
         );
-        let settings = UserSettings {
-            uuid: Some("a".to_owned()),
-            ..UserSettings::default()
-        };
-        assert!(settings.matches_uuid(None) && settings.matches_uuid(Some("a")));
-        assert!(!settings.matches_uuid(Some("b")));
     }
 }

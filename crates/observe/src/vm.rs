@@ -355,6 +355,7 @@ pub(super) fn unmeasured_view(
         id: vm,
         name: config.name.clone(),
         uuid: config.uuid.clone(),
+        uid: config.uid.clone(),
         owner: owner.clone(),
         tags: config.tags.clone(),
         member: Membership::default(),

@@ -152,6 +152,8 @@ pub struct VmConfig {
     /// The UUID of the firmware (`smbios1: uuid=…`), in lower case. Proxmox VE gives each new VM its own UUID, which
     /// stays the same when the VM moves (qemu-server: API2/Qemu.pm: create_vm, clone_vm).
     pub uuid: Option<String>,
+    /// The `uid` in `meta`, which Proxmox VE 9.3 gives to each guest.
+    pub uid: Option<String>,
     /// The VM's generation ID (`vmgenid`). Proxmox VE creates a new one for each clone and each restored backup, and at
     /// each rollback to a snapshot (QemuConfig.pm: __snapshot_rollback_hook; QemuServer.pm:
     /// restore_update_config_line).
@@ -211,6 +213,7 @@ impl Default for VmConfig {
             lock: None,
             template: false,
             uuid: None,
+            uid: None,
             generation: None,
             created: None,
             pending: Vec::new(),
@@ -334,7 +337,7 @@ impl VmConfig {
             "lock" => self.lock = Some(value::word(text)?),
             "smbios1" => self.uuid = value::uuid(text),
             "vmgenid" => self.generation = value::well_formed_uuid(text),
-            "meta" => self.created = value::created(text),
+            "meta" => (self.created, self.uid) = (value::created(text), value::uid(text)),
             "template" => self.template = value::boolean(text)?,
             _ if numbered(key, "numa") => {
                 self.custom_numa = true;
@@ -402,7 +405,8 @@ fn note_pending(pending: &mut BTreeSet<String>, key: &str, value: &str) {
     if key == "delete" {
         let names = value::list(value).map(|name| name.trim_start_matches('!'));
         pending.extend(names.map(|name| sanitize(name, 60)));
-    } else {
+    } else if key != "meta" {
+        // No start applies the `meta` of an unfinished restore (GuestIdentity.pm: set_pending_uid).
         pending.insert(key.to_owned());
     }
 }

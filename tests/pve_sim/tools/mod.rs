@@ -11,6 +11,7 @@ mod copies;
 mod cpus;
 mod failure;
 mod hotplug;
+mod identity;
 mod lxcfs;
 mod memory;
 mod monitor;

@@ -324,6 +324,7 @@ fn set(session: &Session, args: &[String]) -> Done<u8> {
         });
         return Err(Failure::parameters(errors.collect(), code));
     }
+    super::identity::register(session, &path(session, vmid), &mut conf.options.active);
     store::replace(session, &path(session, vmid), &conf.text())?;
     Ok(0)
 }

@@ -62,11 +62,9 @@ pub(crate) fn digest(bytes: impl AsRef<[u8]>) -> String {
 /// Replaces the configuration: writes `<file>.tmp.<PID>` beside it and renames it, as Proxmox VE does for all files in
 /// /etc/pve.
 pub(crate) fn write(session: &Session, vmid: u32, config: &VmConfig) -> Done<()> {
-    replace(
-        session,
-        &config_path(session.node(), vmid),
-        &config.to_string(),
-    )
+    let (path, mut config) = (config_path(session.node(), vmid), config.clone());
+    super::identity::register(session, &path, &mut config.active);
+    replace(session, &path, &config.to_string())
 }
 
 /// Replaces the file at `path`, relative to /etc/pve, in the same way.

@@ -287,6 +287,9 @@ pub(crate) fn apply_pending_cold(session: &Session, vmid: u32, config: &mut VmCo
         config.active.remove(option);
     }
     config.pending.remove("delete");
+    // No write applies the identity of an unfinished restore (GuestIdentity.pm: set_pending_uid).
+    let identity = config.pending.remove_entry("meta");
     config.active.append(&mut config.pending);
+    config.pending.extend(identity);
     store::write(session, vmid, config)
 }

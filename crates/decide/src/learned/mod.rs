@@ -7,8 +7,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use vm_autoscale_model::{
-    Amount, ChangeResult, Format, LearnedState, Lever, Moment, Outcome, Resource, Size, Stored,
-    VmId, VmView,
+    Amount, ChangeResult, Format, Identity, LearnedState, Lever, Moment, Outcome, Resource, Size,
+    Stored, VmId, VmView,
 };
 
 mod backoff;
@@ -55,6 +55,9 @@ pub struct VmLearned {
     /// The UUID of the guest that was observed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     uuid: Option<String>,
+    /// The `uid` in `meta`, which Proxmox VE 9.3 gives to each guest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    uid: Option<String>,
     cpu: ResourceLearned,
     memory: ResourceLearned,
     /// The failed growths.
@@ -96,10 +99,12 @@ impl Learned {
     /// and cool-downs stay, because a person can also edit the UUID.
     pub(super) fn track_identity(&mut self, vm: &VmView) {
         let known = self.vms.entry(vm.id).or_default();
-        if vm.uuid.is_none() || known.uuid == vm.uuid {
-            return;
+        let is_other = !known.identity().can_be(vm.identity());
+        if vm.identity().is_known() {
+            known.uuid.clone_from(&vm.uuid);
+            known.uid.clone_from(&vm.uid);
         }
-        if std::mem::replace(&mut known.uuid, vm.uuid.clone()).is_some() {
+        if is_other {
             known.cpu.forget_measurements();
             known.memory.forget_measurements();
         }
@@ -238,7 +243,7 @@ impl Learned {
     /// Restores the cool-downs and failures of `vm` from `later`, which was stored after the rest. The policies keep
     /// their state, unless it is that of another guest.
     pub fn resume(&mut self, vm: VmId, mut later: VmLearned) {
-        let is_same = |known: &VmLearned| known.uuid.is_none() || known.uuid == later.uuid;
+        let is_same = |known: &VmLearned| known.identity().can_be(later.identity());
         let known = self.vms.remove(&vm).filter(is_same).unwrap_or_default();
         later.cpu.take_policies(known.cpu);
         later.memory.take_policies(known.memory);
@@ -320,6 +325,10 @@ pub(super) fn position(vm: &VmView, lever: Lever) -> Option<Amount> {
 }
 
 impl VmLearned {
+    fn identity(&self) -> Identity<'_> {
+        Identity::new(&self.uuid, &self.uid)
+    }
+
     fn state_mut(&mut self, resource: Resource) -> &mut ResourceLearned {
         match resource {
             Resource::Cpu => &mut self.cpu,
@@ -336,6 +345,7 @@ impl VmLearned {
         };
         Self {
             uuid: self.uuid.clone(),
+            uid: self.uid.clone(),
             cpu: without(&self.cpu),
             memory: without(&self.memory),
             levers: self.levers.clone(),

@@ -66,6 +66,7 @@ impl World {
                 vmid: vm(),
                 kind: GuestKind::Qemu,
                 uuid: None,
+                uid: None,
                 name: "web".to_owned(),
             },
             plan: "default".to_owned(),
@@ -236,6 +237,7 @@ fn the_last_segment_of_a_replaced_vm_is_charged_once() {
         vmid: vm(),
         kind: GuestKind::Qemu,
         uuid: Some(uuid.to_owned()),
+        uid: None,
         name: "web".to_owned(),
     };
     let segment = |uuid, steady, ms, open| Segment {
@@ -280,6 +282,7 @@ fn a_container_without_a_uuid_does_not_continue_the_ledger_of_a_vm() {
             vmid: vm(),
             kind,
             uuid: None,
+            uid: None,
             name: "web".to_owned(),
         },
         plan: "default".to_owned(),

@@ -59,6 +59,7 @@ impl Sample {
                 vmid,
                 kind: GuestKind::Qemu,
                 uuid: None,
+                uid: None,
                 name: String::new(),
             },
             cpu: cpu.map(|cores| whole(cores, 1000.0)),

@@ -213,6 +213,7 @@ fn another_vm_with_the_same_number_has_its_own_history() {
         vmid: id(101),
         kind: GuestKind::Qemu,
         uuid: uuid.map(str::to_owned),
+        uid: None,
         name: "web".to_owned(),
     };
     let mut minute = 0;
@@ -250,6 +251,7 @@ fn a_minute_from_a_clock_that_was_ahead_does_not_change_the_others() {
         vmid: id(101),
         kind: GuestKind::Qemu,
         uuid: None,
+        uid: None,
         name: String::new(),
     };
     let a_year_ahead = now + 365 * 86_400;
@@ -298,6 +300,7 @@ fn the_limits_of_each_time_are_known_and_an_older_file_gets_them_from_now_on() {
         vmid: id(101),
         kind: GuestKind::Qemu,
         uuid: None,
+        uid: None,
         name: String::new(),
     };
     let add = |store: &mut Store, t: i64, limits| {
@@ -345,7 +348,7 @@ proptest! {
         let mut model: BTreeMap<(u32, i64), Vec<Row>> = BTreeMap::new();
         let begin = 20_000 * 86_400;
         let mut add = |t: i64, need: i64, vmid: u32| {
-            let guest = Guest { vmid: id(vmid), kind: GuestKind::Qemu, uuid: None, name: String::new() };
+            let guest = Guest { vmid: id(vmid), kind: GuestKind::Qemu, uuid: None, uid: None, name: String::new() };
             store.add(&[Batch { t, rows: vec![(guest, usage(need))] }], MOST).unwrap();
             model.entry((vmid, t)).or_default().push(usage(need));
         };

@@ -106,6 +106,10 @@ impl Store {
                 }
             }
         }
+        // Earlier releases ignore this column, so it needs no new version.
+        if !db.column_exists(None, "guest", "uid")? {
+            db.execute_batch("ALTER TABLE guest ADD COLUMN uid TEXT")?;
+        }
         Ok(Self {
             db,
             inode,

@@ -122,6 +122,7 @@ impl VmConfig {
             "swap" => options.swap = value::mib(text)?,
             "cores" => self.cores = value::count(text)?,
             "cpulimit" => self.cpulimit = cpulimit(text)?,
+            "meta" => self.uid = value::uid(text),
             "tags" => self.take_tags(text)?,
             "lock" => self.lock = Some(value::word(text)?),
             "template" => self.template = value::boolean(text)?,

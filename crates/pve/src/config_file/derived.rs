@@ -5,9 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::value::{list, well_formed_tags};
 use super::{Section, VmConfig, header, key_value, note_pending};
 use crate::launch;
-use vm_autoscale_model::{CapabilityCause, Cores, GuestKind, Mib, OwnerSettings, VmId};
+use vm_autoscale_model::{CapabilityCause, Cores, GuestKind, Identity, Mib, OwnerSettings, VmId};
 
 impl VmConfig {
+    /// The identifiers of the guest.
+    pub fn identity(&self) -> Identity<'_> {
+        Identity::new(&self.uuid, &self.uid)
+    }
+
     /// VM or container.
     pub fn kind(&self) -> GuestKind {
         match self.container {
@@ -190,7 +195,9 @@ impl VmConfig {
         active.retain(|line| {
             key_value(line.trim_end()).is_none_or(|(key, _)| !replaced.contains(key))
         });
-        let set = pending.iter().filter(|((key, _), _)| *key != "delete");
+        let set = pending
+            .iter()
+            .filter(|((key, _), _)| !matches!(*key, "delete" | "meta"));
         active.extend(set.map(|(_, line)| *line));
         Self::parse(&active.join("\n"))
     }

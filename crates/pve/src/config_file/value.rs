@@ -195,6 +195,17 @@ pub(super) fn well_formed_uuid(text: &str) -> Option<String> {
     well_formed.then(|| uuid.to_ascii_lowercase())
 }
 
+/// The `uid` in `meta`: 20 characters of base 32. It is invalid if it is given twice (GuestIdentity.pm: parse_identity).
+pub(super) fn uid(text: &str) -> Option<String> {
+    let mut uids = text
+        .split(',')
+        .filter_map(|part| part.trim().strip_prefix("uid="));
+    let uid = uids.next().filter(|_| uids.next().is_none())?;
+    let well_formed =
+        uid.len() == 20 && uid.bytes().all(|b| matches!(b, b'a'..=b'z' | b'2'..=b'7'));
+    well_formed.then(|| uid.to_owned())
+}
+
 /// The creation time in `meta`: `creation-qemu=10.2.2,ctime=1795499580` (QemuServer/MetaInfo.pm).
 pub(super) fn created(text: &str) -> Option<u64> {
     let mut parts = text.split(',').map(str::trim);

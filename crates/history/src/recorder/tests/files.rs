@@ -14,6 +14,7 @@ fn guest(number: u32) -> Guest {
         vmid: id(number),
         kind: GuestKind::Qemu,
         uuid: Some(format!("4c4c4544-0000-2010-8020-{number:012}")),
+        uid: None,
         name: format!("server-{number}"),
     }
 }
