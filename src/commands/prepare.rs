@@ -7,7 +7,7 @@ use vm_autoscale_cluster::{self as cluster, Mounted};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
 use vm_autoscale_model::{NodeName, Settings, VmId, VmSettings};
-use vm_autoscale_observe::inspect;
+use vm_autoscale_observe::{inspect, inspect_for_owner};
 use vm_autoscale_pve::{Datacenter, VmConfig, pmxcfs, set_command};
 
 pub(super) fn start(daemon: &mut dyn Daemon, request: Request, vm: VmId, dry_run: bool) {
@@ -57,8 +57,8 @@ pub(super) async fn prepare(
     settings: &Settings,
     vm: VmId,
 ) -> Result<Prepared, String> {
-    let (own, fails_over) = read_shared(layout, node, settings, vm).await?;
-    let found = inspect(layout, node, vm, &own, fails_over).await?;
+    let (own, guest, fails_over) = read_shared(layout, node, settings, vm).await?;
+    let found = inspect_for_owner(layout, node, vm, &own, Some(guest.owner), fails_over).await?;
     if found.config.container.is_some() {
         return Err(format!(
             "CT {vm} is a container; its limits can change without preparation"
@@ -82,13 +82,7 @@ pub(super) async fn prepare(
     if let Some(executor) = executor
         && !prepared.set.is_empty()
     {
-        let options = prepared.set.iter();
-        let options: Vec<_> = options
-            .map(|s| (s.option.as_str(), s.value.clone()))
-            .collect();
-        let set = executor
-            .set_owner_options(vm, &found.config, &options)
-            .await;
+        let set = executor.stage(vm, guest, &prepared.set, false).await;
         set.map_err(|e| e.to_string())?;
         prepared.done = true;
         let ran = set_command(vm, &prepared.set);
@@ -106,19 +100,20 @@ async fn read_shared(
     node: &NodeName,
     settings: &Settings,
     vm: VmId,
-) -> Result<(VmSettings, bool), String> {
+) -> Result<(VmSettings, cluster::OwnedConfig, bool), String> {
     let (layout, node) = (layout.clone(), node.clone());
     let read = pools::PREPARE.run(move || {
         let text = pmxcfs::read_vm_config(&layout, &node, vm)?;
         let datacenter = Datacenter::read(&layout)?;
+        let guest = cluster::OwnedConfig::read(&Mounted::new(layout.clone()), &node, vm);
         let fails_over = cluster::may_fail_over(&Mounted::new(layout), vm);
-        Ok::<_, pmxcfs::PmxcfsError>((text, datacenter, fails_over))
+        Ok::<_, pmxcfs::PmxcfsError>((text, guest, datacenter, fails_over))
     });
     let read = read
         .await
         .map_err(|e| format!("cannot read /etc/pve: {e}"))?;
-    let (text, datacenter, fails_over) = read.map_err(|e| e.to_string())?;
+    let (text, guest, datacenter, fails_over) = read.map_err(|e| e.to_string())?;
     let config = text.map(|text| VmConfig::parse(&text)).unwrap_or_default();
     let own = settings.after_opt_in(&datacenter.candidate(vm, &config))?;
-    Ok((own.clone(), fails_over))
+    Ok((own.clone(), guest.map_err(|e| e.to_string())?, fails_over))
 }

@@ -22,7 +22,8 @@ const ON_THE_NODE: [(&str, Format); 10] = [
 ];
 
 /// The same in `/etc/pve/vm-autoscale`.
-const SHARED: [(&str, Format); 6] = [
+const SHARED: [(&str, Format); 7] = [
+    ("prepared", Format::Preparation),
     ("vms", Format::Facts),
     ("nodes", Format::Report),
     ("users", Format::UserSettings),

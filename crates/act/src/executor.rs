@@ -2,6 +2,7 @@
 //! back.
 
 mod decision;
+mod preparation;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -117,7 +117,8 @@ pub fn record_intent(
     }
     let is = config.owner_settings();
     facts.baseline.forget_old_values(now);
-    let edits = facts.accept(&text, now);
+    let mut edits = facts.accept(&text, now);
+    edits.retain(|edit| !super::preparation::is_prepared(files, vm, edit));
     let next = config.next().owner_settings();
     facts.baseline.adopt_pending(&is, &next, options);
     facts.baseline.record_intent(&is, options, now);

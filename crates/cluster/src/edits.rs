@@ -14,6 +14,7 @@ use super::facts::VmFacts;
 use super::files::SharedFiles;
 use super::janitor::Clock;
 use super::member::OwnedVm;
+use super::preparation::is_prepared;
 use super::round::View;
 
 /// The time after which a value counts as final. Proxmox VE writes each vCPU and each memory module of a change to the
@@ -106,7 +107,7 @@ impl OwnedVm {
         clock: Clock,
         view: &mut View,
     ) -> Result<(), Denied> {
-        self.report_earlier_edit(vm, view);
+        self.report_earlier_edit(files, vm, view);
         let known = match &self.facts {
             Some(facts) => &facts.baseline,
             None => self
@@ -156,7 +157,9 @@ impl OwnedVm {
             }
             self.edits.changing = None;
         }
-        let edits = edits.into_iter();
+        let edits = edits
+            .into_iter()
+            .filter(|edit| !is_prepared(files, vm, edit));
         let edits = edits.filter_map(|edit| edit.by_hand(vm, settled));
         view.by_hand.extend(edits);
         Ok(())
@@ -183,13 +186,14 @@ impl OwnedVm {
 
 impl OwnedVm {
     /// Reports an edit that was not final when the agent took the VM over. It is already part of the baseline.
-    fn report_earlier_edit(&mut self, vm: VmId, view: &mut View) {
+    fn report_earlier_edit(&mut self, files: &impl SharedFiles, vm: VmId, view: &mut View) {
         let (Some(facts), Some(last_settings)) = (&self.facts, &self.edits.last_settings) else {
             return;
         };
         if let Some((edited, _)) = self.edits.changing.take() {
             let own = &facts.baseline.own;
-            let is_it = |edit: &Edit| own.get(edit.option) == edit.to;
+            let is_it =
+                |edit: &Edit| own.get(edit.option) == edit.to && !is_prepared(files, vm, edit);
             let edits = last_settings
                 .edits(&edited, false)
                 .into_iter()

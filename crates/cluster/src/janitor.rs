@@ -18,6 +18,7 @@ use super::files::{
     report_path,
 };
 use super::lock::Lock;
+use super::preparation::{PREPARED, remove_record};
 use super::release_requests;
 use super::released::{RELEASED, mark_released};
 use super::report::AgentReport;
@@ -54,7 +55,7 @@ pub(super) struct Janitor {
 struct Leftover {
     /// VMs with shared data but without a configuration on any node.
     vms: BTreeSet<VmId>,
-    /// VMs with settings of users, a release request or the mark of a release, but without a configuration on any node.
+    /// VMs with files of users, of `prepare` or of a release, but without a configuration on any node.
     users: BTreeSet<VmId>,
     /// Temporary files of interrupted writers.
     litter: BTreeSet<String>,
@@ -110,6 +111,7 @@ impl Janitor {
         self.seen = found;
         for vm in &leftover.users {
             remove_user_settings(files, *vm)?;
+            remove_record(files, *vm)?;
             release_requests::end_release(files, *vm)?;
             mark_released(files, *vm, false)?;
         }
@@ -137,6 +139,7 @@ impl Leftover {
             // A VM with an unreadable entry still exists.
             vms: ids.filter(|vm| !vms.has(*vm)).collect(),
             users: (files.guests(USERS)?.into_iter())
+                .chain(files.guests(PREPARED)?)
                 .chain(files.guests(&release_requests::directory())?)
                 .chain(files.guests(RELEASED)?)
                 .filter(|vm| !vms.has(*vm))
@@ -152,6 +155,7 @@ impl Leftover {
             NODES,
             USERS,
             RELEASED,
+            PREPARED,
             &release_requests::directory(),
         ] {
             let names = files.list(directory)?.into_iter().filter(is_litter);

@@ -14,6 +14,7 @@ use vm_autoscale_pve::{VmConfig, read_notes};
 
 use super::baseline::{Baseline, is_between};
 use super::restore::{Step, command};
+pub(super) use placement::with_line;
 pub use rewrite::{Occasion, Rewrite, is_only_record};
 
 /// The beginning of the line in each version.

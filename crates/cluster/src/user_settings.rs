@@ -15,7 +15,7 @@ fn path(vm: VmId) -> String {
     format!("{USERS}/{vm}.json")
 }
 
-fn read(files: &impl SharedFiles, vm: VmId) -> Result<UserSettings, FilesError> {
+pub(super) fn read(files: &impl SharedFiles, vm: VmId) -> Result<UserSettings, FilesError> {
     let path = path(vm);
     let Some(text) = files.read(&path)? else {
         return Ok(UserSettings::default());

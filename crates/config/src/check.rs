@@ -43,11 +43,17 @@ const BELOW: [&str; 2] = ["is not below", "is not above"];
 pub(super) fn conflicts(resolved: &Resolved) -> Vec<Conflict> {
     let settings = &resolved.settings;
     let (cpu, memory) = (&settings.cpu, &settings.memory);
+    let shares = settings.relative;
     let pairs = [
-        (ordered(cpu.min, cpu.max), "cpu.min", "cpu.max", AT_MOST),
+        (
+            ordered(cpu.min, cpu.max) && ordered(shares.cpu_min, shares.cpu_max),
+            "cpu.min",
+            "cpu.max",
+            AT_MOST,
+        ),
         (cpu.rule.low < cpu.rule.high, "cpu.low", "cpu.high", BELOW),
         (
-            ordered(memory.min, memory.max),
+            ordered(memory.min, memory.max) && ordered(shares.memory_min, shares.memory_max),
             "memory.min",
             "memory.max",
             AT_MOST,

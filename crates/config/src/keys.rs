@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::section::{Section, Spanned};
 use super::units::Scalar;
-use vm_autoscale_model::{Cores, Mib, Percent, PolicyKind, Settings, VmSettings};
+use vm_autoscale_model::{Bound, Cores, Mib, Percent, PolicyKind, Settings, VmSettings};
 
 /// Usage is sampled every second, so shorter intervals are useless.
 const INTERVAL: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(3600);
@@ -124,9 +124,9 @@ impl<S: Default + 'static> Key<S> {
         name: &'static str,
         range: RangeInclusive<T>,
         built_in: &str,
-        set: fn(&mut S, T),
+        set: fn(&mut S, Bound<T>),
     ) -> Self {
-        let read = move |section: &mut Section<'_>, key| section.ranged(key, range.clone());
+        let read = move |section: &mut Section<'_>, key| section.bound(key, range.clone());
         Self::new(name, built_in.to_owned(), read, set)
     }
 
@@ -157,8 +157,8 @@ macro_rules! field {
 
 /// The function to set the optional limit at a path.
 macro_rules! limit {
-    ($($path:ident).+) => {
-        |settings, value| settings.$($path).+ = Some(value)
+    ($($path:ident).+, $share:ident) => {
+        |settings, value| (settings.$($path).+, settings.relative.$share) = value.split()
     };
 }
 
@@ -169,16 +169,28 @@ pub(super) static VM: LazyLock<Vec<Key<VmSettings>>> = LazyLock::new(|| {
     vec![
         Vm::any("mode", field!(mode)).also_in_windows(),
         super::policy::key().also_in_windows(),
-        Vm::limit("cpu.min", CORES, "1", limit!(cpu.min)).also_in_windows(),
-        Vm::limit("cpu.max", CORES, CONFIGURED, limit!(cpu.max)).also_in_windows(),
+        Vm::limit("cpu.min", CORES, "1", limit!(cpu.min, cpu_min)).also_in_windows(),
+        Vm::limit("cpu.max", CORES, CONFIGURED, limit!(cpu.max, cpu_max)).also_in_windows(),
         Vm::with_range("cpu.headroom", SHARE, field!(cpu.rule.headroom)),
         Vm::with_range("cpu.high", SHARE, field!(cpu.rule.high)).only_for(Threshold),
         Vm::with_range("cpu.low", SHARE, field!(cpu.rule.low)).only_for(Threshold),
         Vm::with_range("cpu.patience", PATIENCE, field!(cpu.rule.patience)).only_for(Adaptive),
         Vm::any("cpu.predict", field!(cpu.rule.predict)).only_for(Adaptive),
         Vm::any("cpu.method", field!(cpu.method)),
-        Vm::limit("memory.min", MEMORY, QUARTER, limit!(memory.min)).also_in_windows(),
-        Vm::limit("memory.max", MEMORY, CONFIGURED, limit!(memory.max)).also_in_windows(),
+        Vm::limit(
+            "memory.min",
+            MEMORY,
+            QUARTER,
+            limit!(memory.min, memory_min),
+        )
+        .also_in_windows(),
+        Vm::limit(
+            "memory.max",
+            MEMORY,
+            CONFIGURED,
+            limit!(memory.max, memory_max),
+        )
+        .also_in_windows(),
         Vm::with_range("memory.headroom", SHARE, field!(memory.rule.headroom)),
         Vm::with_range("memory.high", SHARE, field!(memory.rule.high)).only_for(Threshold),
         Vm::with_range("memory.low", SHARE, field!(memory.rule.low)).only_for(Threshold),

@@ -24,7 +24,7 @@ use super::form::{Form, KeySpec};
 use super::parse::{Entry, Node, Value};
 use super::report::{QUOTE, Report, Unknown, path_of};
 use super::units::Scalar;
-use vm_autoscale_model::sanitize;
+use vm_autoscale_model::{Bound, sanitize};
 
 /// The keys that had another name in an earlier release: section, key and former name. A file can use either name.
 const FORMER_NAMES: [(&str, &str, &str); 1] = [("host", "failover_fit", "fit_elsewhere")];
@@ -85,11 +85,32 @@ impl<'a> Section<'a> {
         key: &'static str,
         range: RangeInclusive<T>,
     ) -> Option<Spanned<T>> {
+        self.within(key, &range, |value| range.contains(value))
+    }
+
+    /// The value of `key`: a share, or a size within `range`.
+    pub(super) fn bound<T: Scalar + PartialOrd>(
+        &mut self,
+        key: &'static str,
+        range: RangeInclusive<T>,
+    ) -> Option<Spanned<Bound<T>>> {
+        self.within(key, &range, |bound| match bound {
+            Bound::Size(size) => range.contains(size),
+            Bound::Share(_) => true,
+        })
+    }
+
+    fn within<T: Scalar>(
+        &mut self,
+        key: &'static str,
+        range: &RangeInclusive<impl Scalar>,
+        fits: impl Fn(&T) -> bool,
+    ) -> Option<Spanned<T>> {
         let limits = || format!("{} to {}", range.start().show(), range.end().show());
         let expected = || format!("{}, {}", T::expected(), limits());
         let node = self.lookup_key(key, expected, || Form::Value(T::form()))?;
         let written: Spanned<T> = self.scalar(node, self.key_path(key), &expected())?;
-        if range.contains(&written.value) {
+        if fits(&written.value) {
             return Some(written);
         }
         let shown = written.value.show();

@@ -11,7 +11,7 @@ use super::report::Report;
 use super::resolve;
 use super::section::{Section, Spanned, SpannedList};
 use super::units::{self, Scalar};
-use vm_autoscale_model::{Days, Moment, Overrides, TimeOfDay, Window, Zone};
+use vm_autoscale_model::{Bound, Days, Moment, Overrides, RelativeLimits, TimeOfDay, Window, Zone};
 
 /// The maximum number of windows in a section.
 const WINDOWS: usize = 32;
@@ -150,6 +150,12 @@ pub(super) fn in_effect<'a>(profile: &str, layers: &[&'a Layer]) -> Vec<(&'a Win
             cpu_max: from_it("cpu.max").then_some(own.cpu.max).flatten(),
             memory_min: from_it("memory.min").then_some(own.memory.min).flatten(),
             memory_max: from_it("memory.max").then_some(own.memory.max).flatten(),
+            relative: RelativeLimits {
+                cpu_min: own.relative.cpu_min.filter(|_| from_it("cpu.min")),
+                cpu_max: own.relative.cpu_max.filter(|_| from_it("cpu.max")),
+                memory_min: own.relative.memory_min.filter(|_| from_it("memory.min")),
+                memory_max: own.relative.memory_max.filter(|_| from_it("memory.max")),
+            },
         };
         (sets != Overrides::default()).then(|| (window, window.window(sets)))
     };
@@ -318,10 +324,16 @@ pub fn overrides_text(sets: &Overrides) -> String {
     let sets = [
         key_value_text("mode", sets.mode),
         key_value_text("policy", sets.policy),
-        key_value_text("cpu.min", sets.cpu_min),
-        key_value_text("cpu.max", sets.cpu_max),
-        key_value_text("memory.min", sets.memory_min),
-        key_value_text("memory.max", sets.memory_max),
+        key_value_text("cpu.min", Bound::join(sets.cpu_min, sets.relative.cpu_min)),
+        key_value_text("cpu.max", Bound::join(sets.cpu_max, sets.relative.cpu_max)),
+        key_value_text(
+            "memory.min",
+            Bound::join(sets.memory_min, sets.relative.memory_min),
+        ),
+        key_value_text(
+            "memory.max",
+            Bound::join(sets.memory_max, sets.relative.memory_max),
+        ),
     ];
     let sets: Vec<String> = sets.into_iter().flatten().collect();
     sets.join(", ")

@@ -74,6 +74,7 @@ fn learn_and_judge(
             Selection::Managed(own) => {
                 let users = snapshot.limits.get(&vm.id);
                 let own = users.map_or(Cow::Borrowed(own), |users| own.with_limits(users));
+                let own = own.for_guest(&vm.owner_settings);
                 let evaluation = Evaluation {
                     snapshot,
                     own: &own,

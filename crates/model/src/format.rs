@@ -43,6 +43,8 @@ pub enum Format {
     Release,
     /// The note about a lowered soft limit.
     Lowered,
+    /// The options that `prepare` changed in a VM.
+    Preparation,
 }
 
 impl Format {

@@ -5,6 +5,7 @@
 //! know the commands of Proxmox VE, imports no other crate and has no I/O.
 
 mod amount;
+mod bound;
 mod capability;
 mod capability_cause;
 mod cause;
@@ -33,6 +34,7 @@ mod outlook;
 mod owner;
 mod peak;
 mod plan;
+mod preparation;
 pub mod present;
 mod problem;
 mod program;
@@ -52,6 +54,7 @@ mod topic;
 mod user_settings;
 
 pub use amount::{Amount, Resource, memory_margin};
+pub use bound::{AdminLimits, Bound, RelativeLimits, Share};
 pub use capability::{Capabilities, Capability, Setting, Start};
 pub use capability_cause::CapabilityCause;
 pub use cause::{
@@ -88,6 +91,7 @@ pub use outlook::{NextShrink, Outlook};
 pub use owner::{OwnerSettings, SizeOption, SizeValue};
 pub use peak::KnownPeak;
 pub use plan::{ByHand, Change, HeldByHand, OpenWindow, Plan, Verdict};
+pub use preparation::{DeflateOnOom, GrowthRange, TerraformLines, Undone};
 pub use problem::{Problem, ProblemEnd};
 pub use program::{Argv, ProgramAnswer, ProgramQuestion, command_line};
 pub use quantity::{Cores, Mib, Percent, QuantityError, Ratio};

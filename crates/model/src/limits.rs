@@ -35,6 +35,8 @@ impl Limits {
     /// The default maximum is the guest's own configuration. The default minimum is one core, and a quarter of the
     /// memory, but at least 1 GiB (256 MiB for a container, all memory of a smaller guest) and at least the guest's own `balloon`.
     pub fn new(settings: &VmSettings, owner: &OwnerSettings) -> Self {
+        let settings = &*settings.for_guest(owner);
+        let owner = &without_room(*owner, settings);
         let configured = match (owner.kind, owner.cores) {
             (GuestKind::Qemu, _) => Cores::whole(owner.max_vcpus),
             (GuestKind::Lxc, Some(cores)) => Cores::whole(cores),
@@ -54,8 +56,19 @@ impl Limits {
         }
     }
 
+    /// These limits without the built-in minimum of a quarter of the memory, for a guest that its balloon cannot kill.
+    #[must_use]
+    pub fn without_quarter(mut self, settings: &VmSettings, owner: &OwnerSettings) -> Self {
+        if settings.memory.min.is_none() && settings.relative.memory_min.is_none() {
+            let balloon = without_room(*owner, settings).balloon.unwrap_or_default();
+            self.memory_min = self.memory_min.min(least_memory(owner.kind).max(balloon));
+        }
+        self
+    }
+
     /// The lowest minimum and the highest maximum of all schedule windows.
     pub fn widest(settings: &VmSettings, owner: &OwnerSettings) -> Self {
+        let settings = &*settings.for_guest(owner);
         let mut widest = Self::new(settings, owner);
         for Window { sets, .. } in &settings.schedule {
             let mut within = settings.clone();
@@ -68,6 +81,14 @@ impl Limits {
         }
         widest
     }
+}
+
+/// The `owner` as before `prepare`. Where the maximum is a share, a fixed balloon is the VM's size and not its minimum.
+fn without_room(mut owner: OwnerSettings, settings: &VmSettings) -> OwnerSettings {
+    if settings.relative.memory_max.is_some() && owner.shares == Some(0) {
+        (owner.memory, owner.balloon) = (owner.most_memory(), None);
+    }
+    owner
 }
 
 #[cfg(test)]

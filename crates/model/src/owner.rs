@@ -153,6 +153,14 @@ impl OwnerSettings {
             .filter(|least| Mib::ZERO < *least && *least < self.memory)
     }
 
+    /// The CPUs with which the guest starts, or the quota of a container without `cores`; `None` if it has neither.
+    pub fn cpu_size(&self) -> Option<Cores> {
+        match self.kind {
+            GuestKind::Qemu => Some(Cores::whole(self.vcpus.unwrap_or(self.max_vcpus))),
+            GuestKind::Lxc => self.cores.map(Cores::whole).or(self.cpulimit),
+        }
+    }
+
     /// The most memory that the guest gets without the agent. With `shares: 0`, Proxmox VE never raises the balloon;
     /// `balloon: 0` means that the VM has none.
     pub fn most_memory(&self) -> Mib {

@@ -5,7 +5,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Actor, Amount, Cores, Hint, Mib, Moment, REMEMBERED, RequestKey, VmSettings};
+use super::{
+    Actor, AdminLimits, Amount, Cores, Hint, Mib, Moment, REMEMBERED, RequestKey, VmSettings,
+};
 
 /// A range of sizes. Both ends belong to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
@@ -88,6 +90,9 @@ pub struct UserLimits {
     /// In MiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<UserLimit<Mib>>,
+    /// The limits from `manage`. They need no permission in the profile, and the two above override them.
+    #[serde(default, skip_serializing_if = "AdminLimits::is_empty")]
+    pub admin: AdminLimits,
 }
 
 /// All settings that users made for one guest. They survive a restart of the agent and move with the guest to another
@@ -134,12 +139,13 @@ impl<T: Ord + Copy> UserLimit<T> {
 impl UserLimits {
     /// Whether no user set a limit.
     pub fn is_empty(&self) -> bool {
-        self.cpu.is_none() && self.memory.is_none()
+        self.cpu.is_none() && self.memory.is_none() && self.admin.is_empty()
     }
 
     /// The limits that apply with the ranges `allow`.
     pub fn allowed(&self, allow: &Allow) -> Self {
         Self {
+            admin: self.admin,
             cpu: self.cpu.as_ref().and_then(|cpu| cpu.allowed(&allow.cpu)),
             memory: self
                 .memory
@@ -151,6 +157,7 @@ impl UserLimits {
     /// The limits that are valid at `now`.
     pub fn valid_at(&self, now: Moment) -> Self {
         Self {
+            admin: self.admin,
             cpu: self.cpu.clone().filter(|limit| !limit.has_ended(now)),
             memory: self.memory.clone().filter(|limit| !limit.has_ended(now)),
         }
@@ -178,7 +185,10 @@ impl VmSettings {
     /// schedule still has precedence.
     pub fn with_limits(&self, users: &UserLimits) -> Cow<'_, Self> {
         let mut settings = Cow::Borrowed(self);
-        let UserLimits { cpu, memory } = users.allowed(&self.allow);
+        let UserLimits { cpu, memory, admin } = users.allowed(&self.allow);
+        if !admin.is_empty() {
+            admin.apply(settings.to_mut());
+        }
         if let Some(limit) = cpu {
             let cpu = &mut settings.to_mut().cpu;
             (cpu.min, cpu.max) = (limit.min.or(cpu.min), limit.max.or(cpu.max));
@@ -209,7 +219,8 @@ impl fmt::Display for UserLimits {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let cpu = self.cpu.as_ref().map(ToString::to_string);
         let memory = self.memory.as_ref().map(ToString::to_string);
-        let all: Vec<String> = cpu.into_iter().chain(memory).collect();
+        let admin = (!self.admin.is_empty()).then(|| self.admin.to_string());
+        let all: Vec<String> = admin.into_iter().chain(cpu).chain(memory).collect();
         match all.is_empty() {
             true => f.write_str("the limits of the configuration"),
             false => f.write_str(&all.join("; ")),
@@ -254,7 +265,7 @@ mod tests {
                 until: None,
                 by: Actor::Root,
             }),
-            memory: None,
+            ..UserLimits::default()
         }
     }
 

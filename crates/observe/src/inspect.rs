@@ -6,11 +6,12 @@ use std::time::Duration;
 use serde::Serialize;
 
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_host::{CpuTimes, clock, pools};
+use vm_autoscale_host::{CpuTimes, NodeMemory, clock, pools};
 use vm_autoscale_model::{
-    Capabilities, CapabilityCause, CpuMethod, GuestKind, Limits, MemoryMethod, Mib, Moment,
-    NodeName, Reading, VmId, VmName, VmSettings,
+    Capabilities, Capability, CapabilityCause, CpuMethod, GuestKind, Limits, MemoryMethod, Mib,
+    Moment, NodeName, OwnerSettings, Reading, VmId, VmName, VmSettings,
 };
+use vm_autoscale_pve::advice::growth_range;
 use vm_autoscale_pve::ladder::ModuleLimits;
 use vm_autoscale_pve::process::QemuProcess;
 use vm_autoscale_pve::qmp::{self, Answers, GuestStats};
@@ -76,6 +77,21 @@ pub async fn inspect(
     own: &VmSettings,
     fails_over: bool,
 ) -> Result<Inspection, String> {
+    inspect_for_owner(layout, node, vm, own, None, fails_over).await
+}
+
+/// As [`inspect`], with advice for the sizes of the `owner`, where the agent has replaced them.
+///
+/// # Errors
+/// As [`inspect`].
+pub async fn inspect_for_owner(
+    layout: &Layout,
+    node: &NodeName,
+    vm: VmId,
+    own: &VmSettings,
+    owner: Option<OwnerSettings>,
+    fails_over: bool,
+) -> Result<Inspection, String> {
     let as_container = move |layout: &_, node: &_| container::inspect(layout, node, vm);
     if let Some(container) = read_files(layout, node, vm, as_container).await? {
         return Ok(container);
@@ -102,7 +118,8 @@ pub async fn inspect(
         now,
         module_limits: places.here.limits,
     });
-    let limits = Limits::widest(own, &config.owner_settings());
+    let next = config.next_of_owner(&owner.unwrap_or(config.owner_settings()));
+    let limits = Limits::widest(own, &next.owner_settings());
     let wish = TargetSize {
         cpu: limits.cpu_max,
         memory: limits.memory_max,
@@ -113,19 +130,55 @@ pub async fn inspect(
     let answers = answers.unwrap_or_else(|| Err(CapabilityCause::NotRunning.into()));
     let automatic = runs && config.is_auto_ballooned() && can.balloon.obstacle().is_none();
     let system = GuestSystem::of(&config, deflates);
+    let has_device = runs && config.has_balloon() && config.pinned_because().is_none();
+    let advice = advice(
+        &next,
+        &places,
+        wish,
+        levers(own),
+        has_device.then_some(&can.balloon),
+    );
     Ok(Inspection {
         vmid: vm,
         kind: config.kind(),
         name: config.name.clone(),
         running: runs,
         can,
-        advice: advise(config.next(), &places, wish, levers(own)),
+        advice,
         pending: config.pending.clone(),
         hints: balloon_remarks(answers.as_ref().ok(), system, automatic),
         balloon: answers.as_ref().ok().and_then(balloon_size),
         need: answers.and_then(|answers| need(answers, system, now)),
         config,
     })
+}
+
+/// The advice for a VM that starts with `next`. `balloon` tells whether its driver answers, if that can be seen.
+fn advice(
+    next: &VmConfig,
+    places: &StartNodes,
+    wish: TargetSize,
+    mut levers: Levers,
+    balloon: Option<&Capability>,
+) -> Advice {
+    let silence = balloon.and_then(Capability::obstacle);
+    let silence = silence.filter(|_| levers.ceiling && wish.memory > next.memory);
+    if silence.is_some() {
+        (levers.ceiling, levers.modules) = (false, false);
+    }
+    let mut advice = advise(next, places, wish, levers);
+    advice
+        .not_advised
+        .extend(silence.map(|why| format!("more memory: {why}")));
+    let prepared = advice.applied_to(next);
+    if balloon.is_none()
+        && prepared.memory > next.memory.max(prepared.owner_settings().most_memory())
+    {
+        let why = "whether the guest has the driver virtio_balloon; without it, the guest keeps all of the higher memory";
+        advice.not_known.push(why.to_owned());
+    }
+    advice.growth = growth_range(&prepared, places, wish, levers);
+    advice
 }
 
 fn balloon_size(answers: &Answers) -> Option<Mib> {
@@ -166,6 +219,10 @@ fn levers(own: &VmSettings) -> Levers {
         modules: matches!(own.memory.method, MemoryMethod::Auto | MemoryMethod::Dimm),
         // The balloon device also reports how much memory the guest needs, whichever lever moves.
         balloon: own.memory.method != MemoryMethod::Off,
+        ceiling: matches!(
+            own.memory.method,
+            MemoryMethod::Auto | MemoryMethod::Balloon
+        ),
     }
 }
 
@@ -177,13 +234,22 @@ fn start_nodes(
     fails_over: bool,
 ) -> Result<StartNodes, String> {
     let others = match fails_over {
-        true => nodes::cpus_of_others(layout).map_err(|e| e.to_string())?,
+        true => nodes::all_other_nodes(layout).map_err(|e| e.to_string())?,
         false => BTreeMap::new(),
     };
     // Other nodes report their CPUs but not their limits of modules, so those of this node are assumed.
-    let other =
-        |(name, cpus): (NodeName, Option<u32>)| (name.to_string(), StartNode { cpus, limits });
+    let other = |(name, status): (NodeName, Option<nodes::NodeStatus>)| {
+        let cpus = status.map(|status| status.cpus);
+        (name.to_string(), StartNode { cpus, limits })
+    };
+    let here = NodeMemory::read(&layout.proc())
+        .ok()
+        .map(|memory| memory.total);
+    let memory = others
+        .values()
+        .map(|status| status.map(|status| status.memory_total));
     Ok(StartNodes {
+        memory: memory.fold(here, Ord::min),
         here: StartNode { cpus, limits },
         others: others.into_iter().map(other).collect(),
     })

@@ -25,7 +25,7 @@ mod workers;
 pub use assemble::{DaemonInputs, Readings};
 pub use blocking_worker::BlockingWorker;
 pub use container::container_power;
-pub use inspect::{AUTO_BALLOONING, Inspection, inspect};
+pub use inspect::{AUTO_BALLOONING, Inspection, inspect, inspect_for_owner};
 pub use observer::Observer;
 pub use unreadable_items::unreadable_items;
 pub use workers::HANGING_READINGS;

@@ -4,13 +4,19 @@
 //! The module applies each step to a copy of the configuration that the VM has at its next start. It advises the step
 //! only if [`obstacles`] finds no obstacle on any node where the VM may start. The functions have no side effects.
 
+mod ceiling;
+pub mod deflation;
+pub mod terraform;
+
+use std::collections::BTreeSet;
+
 use serde::Serialize;
 
 use super::capability::TargetSize;
 use super::config_file::{Hotplug, VmConfig};
 use super::ladder::{Ladder, ModuleLimits};
 use super::start_rules::{Obstacle, StartNode, obstacles};
-use vm_autoscale_model::{CapabilityCause, Setting, Start};
+use vm_autoscale_model::{CapabilityCause, Cores, GrowthRange, Mib, Setting, Span, Start};
 
 /// The nodes on which a VM may start.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,6 +25,8 @@ pub struct StartNodes {
     pub here: StartNode,
     /// The other nodes on which high availability may start the VM, by name; empty if it starts on this node only.
     pub others: Vec<(String, StartNode)>,
+    /// The memory of the smallest of these nodes; `None` if it is unknown for any.
+    pub memory: Option<Mib>,
 }
 
 impl StartNodes {
@@ -31,6 +39,7 @@ impl StartNodes {
         Self {
             here,
             others: Vec::new(),
+            memory: None,
         }
     }
 
@@ -91,12 +100,26 @@ pub struct Advice {
     pub not_known: Vec<String>,
     /// Whether the VM starts without the advised options.
     pub start: Start,
+    /// How far the VM can grow with the advised options, if the caller has added it: see [`growth_range`].
+    #[serde(skip)]
+    pub growth: GrowthRange,
 }
 
 impl Advice {
     /// The options and values without the reasons.
     pub fn settings(&self) -> Vec<Setting> {
         self.lines.iter().map(|line| line.setting.clone()).collect()
+    }
+
+    /// `config` with the advised options.
+    pub fn applied_to(&self, config: &VmConfig) -> VmConfig {
+        config.with(
+            &self
+                .lines
+                .iter()
+                .map(|line| &line.setting)
+                .collect::<Vec<_>>(),
+        )
     }
 
     fn add_step(&mut self, step: Vec<AdvisedOption>) {
@@ -124,8 +147,10 @@ pub struct Levers {
     pub vcpus: bool,
     /// Memory modules.
     pub modules: bool,
-    /// The balloon.
+    /// The balloon device.
     pub balloon: bool,
+    /// Memory above the balloon, which is preferred to modules.
+    pub ceiling: bool,
 }
 
 impl Levers {
@@ -134,18 +159,21 @@ impl Levers {
         vcpus: true,
         modules: false,
         balloon: false,
+        ceiling: false,
     };
     /// Only memory modules.
     pub(super) const MODULES: Self = Self {
         vcpus: false,
         modules: true,
         balloon: false,
+        ceiling: false,
     };
     /// Only the balloon.
     pub(super) const BALLOON: Self = Self {
         vcpus: false,
         modules: false,
         balloon: true,
+        ceiling: false,
     };
 }
 
@@ -189,7 +217,16 @@ pub fn advise(config: &VmConfig, places: &StartNodes, wish: TargetSize, levers: 
         let step = vcpu_step(&config, places, wish);
         attempt(&mut advice, &mut config, places, ("vCPU hotplug", step));
     }
-    if levers.modules {
+    let mut needs_modules = levers.modules;
+    if levers.ceiling {
+        let step = ceiling::ceiling_step(&config, places, wish);
+        needs_modules &=
+            config.hotplug.contains(&Hotplug::Memory) || step.is_err() && config.is_linux();
+        if !needs_modules {
+            attempt(&mut advice, &mut config, places, ("more memory", step));
+        }
+    }
+    if needs_modules {
         let step = module_step(&config, places, wish);
         attempt(&mut advice, &mut config, places, ("memory hotplug", step));
         if advice.lines.iter().any(|line| line.why.contains("modules")) {
@@ -210,6 +247,37 @@ pub fn advise(config: &VmConfig, places: &StartNodes, wish: TargetSize, levers: 
         attempt(&mut advice, &mut config, places, ("a balloon", step));
     }
     advice
+}
+
+/// How far `levers` let a running VM with `config` grow towards `wish`.
+pub fn growth_range(
+    config: &VmConfig,
+    places: &StartNodes,
+    wish: TargetSize,
+    levers: Levers,
+) -> GrowthRange {
+    let vcpus = config.plugged_vcpus();
+    let most_vcpus = match levers.vcpus && config.hotplug.contains(&Hotplug::Cpu) {
+        true => config.useful_vcpus().min(wish.cpu.floor()).max(vcpus),
+        false => vcpus,
+    };
+    let size = config.owner_settings().most_memory();
+    let by_modules = (levers.modules && config.hotplug.contains(&Hotplug::Memory)).then(|| {
+        let sizes = Ladder::on_node(config, places.here.limits).shared_sizes();
+        sizes.iter().copied().rfind(|size| *size <= wish.memory)
+    });
+    let by_balloon = levers.ceiling.then_some(config.memory.min(wish.memory));
+    let most = by_modules
+        .flatten()
+        .max(by_balloon)
+        .map_or(size, |most| most.max(size));
+    GrowthRange {
+        cpu: Some(Span {
+            least: Cores::whole(vcpus),
+            most: Cores::whole(most_vcpus),
+        }),
+        memory: Some(Span { least: size, most }),
+    }
 }
 
 /// Says where vhost ends the growth by modules before `wish`, on this node or possibly on another one.
@@ -309,7 +377,12 @@ fn repair(advice: &mut Advice, config: &mut VmConfig, places: &StartNodes) {
 fn vcpu_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> Step {
     let mut step = Vec::new();
     if config.is_windows() {
-        return Ok(step);
+        return match config.hotplug.contains(&Hotplug::Cpu) {
+            true => Ok(step),
+            false => {
+                Err("Proxmox VE supports it only for Linux, so Windows keeps its vCPUs".to_owned())
+            }
+        };
     }
     if !config.is_x86() {
         return Err(CapabilityCause::VcpusNeedX86.to_string());
@@ -355,7 +428,7 @@ fn module_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> Step
         return Ok(Vec::new());
     }
     // With memory hotplug, all memory above the first GiB is in modules, from the start of the VM.
-    if config.ostype != "l26" {
+    if !config.is_linux() {
         let why = "only a Linux guest (ostype: l26) is known to use memory modules";
         return Err(why.to_owned());
     }
@@ -408,17 +481,17 @@ fn balloon_step(config: &VmConfig) -> Step {
             config.memory.0,
             "a balloon device, even at full size, reports how much memory the guest needs",
         ),
-        line(
-            "shares",
-            0,
-            "pvestatd leaves the balloon alone; the agent reduces it only if you set memory.min",
-        ),
+        line("shares", 0, "pvestatd leaves the balloon alone"),
     ])
 }
 
 fn hotplug_with(config: &VmConfig, more: Hotplug) -> String {
     let mut features = config.hotplug.clone();
     features.insert(more);
+    hotplug_words(&features)
+}
+
+fn hotplug_words(features: &BTreeSet<Hotplug>) -> String {
     let words = features.iter().map(Hotplug::to_string);
     words.collect::<Vec<_>>().join(",")
 }

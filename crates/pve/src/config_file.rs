@@ -8,12 +8,14 @@
 
 mod container;
 mod derived;
+mod lines;
 mod value;
 
 use std::collections::BTreeSet;
 use strum::{Display, EnumString};
 
 pub use container::ContainerOptions;
+pub use lines::ConfigLines;
 pub(super) use value::cpu_count;
 
 use vm_autoscale_model::{Cores, Mib, Setting, VmName, sanitize};

@@ -60,15 +60,15 @@ fn other_nodes(
     Ok(nodes)
 }
 
-/// The number of logical CPUs of every other node of the cluster, online or not; `None` if a node reported no status.
+/// The status of every other node of the cluster, online or not; `None` if a node reported no status.
 /// Empty on a standalone node.
 ///
 /// # Errors
 /// As [`other_online_nodes`].
-pub fn cpus_of_others(layout: &Layout) -> Result<BTreeMap<NodeName, Option<u32>>, ReadError> {
-    let nodes = other_nodes(layout, |_| true)?.into_iter();
-    let cpus = nodes.map(|(name, status)| (name, status.map(|status| status.cpus)));
-    Ok(cpus.collect())
+pub fn all_other_nodes(
+    layout: &Layout,
+) -> Result<BTreeMap<NodeName, Option<NodeStatus>>, ReadError> {
+    other_nodes(layout, |_| true)
 }
 
 /// Parses a node's line of `.rrd`. The key is `pve-node-9.0/NAME`, before Proxmox VE 9 `pve2-node/NAME`. Later versions

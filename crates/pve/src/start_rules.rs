@@ -183,6 +183,21 @@ fn memory_args(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
         .and_then(unknown)
 }
 
+/// Whether neither the CPU nor `args` can prevent a start with `memory` in place of the configured size. QEMU refuses memory
+/// beyond the address bits of the CPU (hw/i386/pc.c: pc_memory_init); the usual 40 bits hold 512 GiB and the PCI range.
+pub(super) fn can_start_larger(config: &VmConfig, memory: Mib) -> bool {
+    let args = config.args.as_deref().unwrap_or_default();
+    let is_narrow = config.custom_cpu
+        || matches!(config.address_bits, crate::AddressBits::Exactly(..40))
+        || config
+            .cpu_model
+            .as_deref()
+            .is_some_and(|model| MODELS_OF_32_BITS.contains(&model));
+    let sets_memory = args.contains("memory-backend")
+        || options(args, &["m", "cpu", "machine", "M", "numa", "readconfig"]).is_some();
+    config.is_x86() && memory <= Mib::gib(512) && !is_narrow && !sets_memory
+}
+
 /// The first of `names` that `args` sets. Text in quotes counts, too, so the check may find too many options.
 fn options<'a>(args: &str, names: &[&'a str]) -> Option<&'a str> {
     let words: Vec<&str> = args

@@ -14,7 +14,7 @@ use vm_autoscale_pve::read_notes;
 const LONGEST: usize = 8192;
 
 /// The configuration `text` with `line` as the only line of the agent, or without one if the notes have no place for it.
-pub(super) fn with_line(text: &str, line: Option<&str>) -> String {
+pub(crate) fn with_line(text: &str, line: Option<&str>) -> String {
     let owners = without_line(text);
     let added = line.and_then(|line| add_line(&owners, line));
     added.unwrap_or(owners)

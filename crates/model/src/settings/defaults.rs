@@ -74,6 +74,7 @@ impl Default for VmSettings {
                 },
             },
             shrink: Shrink::Auto,
+            relative: crate::RelativeLimits::default(),
             watch_first: Duration::from_secs(3600),
             hand_hold: Duration::from_secs(3600),
             cooldown: Cooldown {

@@ -9,6 +9,7 @@ const ALL: Levers = Levers {
     vcpus: true,
     modules: true,
     balloon: true,
+    ceiling: true,
 };
 
 fn wish(cpus: u32) -> TargetSize {
@@ -33,6 +34,7 @@ fn places(cpus: u32, others: &[(&str, Option<u32>)]) -> StartNodes {
     StartNodes {
         here: node(Some(cpus)),
         others: others.collect(),
+        memory: Some(Mib::gib(128)),
     }
 }
 
@@ -121,12 +123,40 @@ fn each_kind_of_vm_gets_the_expected_advice() {
 
 #[test]
 fn a_guest_that_could_have_a_single_gibibyte_after_the_power_cycle_is_warned_of() {
-    let advice = advice("ostype: l26\nmemory: 16384\n", &places(6, &[]));
+    let advice = advice("ostype: l26\nmemory: 8192\n", &places(6, &[]));
     let unknown = advice.not_known.join(" ");
     assert!(
         unknown.contains("only 1 GiB after the power cycle"),
         "{unknown}"
     );
+}
+
+#[test]
+fn the_balloon_makes_room_where_it_can_and_modules_elsewhere() {
+    let mut here = places(6, &[]);
+    let plain = "ostype: l26\ncores: 6\nhotplug: cpu\nmemory: 33792\n";
+    let (balloon, modules) = (
+        "memory=65536 balloon=33792 shares=0",
+        "hotplug=cpu,memory numa=1",
+    );
+    for (more, set) in [
+        ("", balloon),
+        ("balloon: 0", balloon),
+        ("balloon: 20000\nshares: 0", "memory=65536"),
+        ("balloon: 20000", modules),
+        ("memory: 8192", modules),
+        ("hostpci0: 01:00.0", modules),
+        ("ostype: win11", ""),
+        ("cpu: kvm32", ""),
+    ] {
+        assert_eq!(
+            words(&advice(&format!("{plain}{more}\n"), &here)),
+            set,
+            "{more}"
+        );
+    }
+    here.memory = Some(Mib(40_000));
+    assert!(words(&advice(plain, &here)).starts_with("memory=40000 "));
 }
 
 #[test]

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::value::{list, well_formed_tags};
 use super::{Section, VmConfig, header, key_value, note_pending};
 use crate::launch;
-use vm_autoscale_model::{CapabilityCause, Cores, GuestKind, Identity, Mib, OwnerSettings, VmId};
+use vm_autoscale_model::{
+    CapabilityCause, Cores, GuestKind, Identity, Mib, OwnerSettings, SizeOption, VmId,
+};
 
 impl VmConfig {
     /// The identifiers of the guest.
@@ -54,6 +56,31 @@ impl VmConfig {
             balloon: self.balloon.filter(|_| !is_container),
             shares: self.shares,
         }
+    }
+
+    /// The options that have another value than the `owner` gave them, and no pending one.
+    pub fn differing_from(&self, owner: &OwnerSettings) -> impl Iterator<Item = SizeOption> {
+        let differs = |option: &SizeOption| {
+            self.owner_settings().get(*option) != owner.get(*option)
+                && !self.is_pending(option.name())
+        };
+        SizeOption::ALL.into_iter().filter(differs)
+    }
+
+    /// The configuration of a VM at its next start, with the sizes of the `owner` in place of those of the agent.
+    pub fn next_of_owner(&self, owner: &OwnerSettings) -> Self {
+        let mut next = self.next().clone();
+        for option in self.differing_from(owner) {
+            match option {
+                SizeOption::Vcpus => next.vcpus = owner.vcpus,
+                SizeOption::Cpulimit => next.cpulimit = owner.cpulimit,
+                SizeOption::Memory => next.memory = owner.memory,
+                SizeOption::Balloon => next.balloon = owner.balloon,
+                SizeOption::Shares => next.shares = owner.shares,
+                SizeOption::Cores => {}
+            }
+        }
+        next
     }
 
     /// The largest number of vCPUs of the running VM: sockets × cores.

@@ -1,5 +1,5 @@
 profiles:
   default:
     cpu:
-      min: 50%
+      min: 0.5%
       max: 8 cores

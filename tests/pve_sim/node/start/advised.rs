@@ -11,6 +11,7 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use vm_autoscale_model::{Cores, Mib};
+use vm_autoscale_pve::advice::deflation;
 use vm_autoscale_pve::ladder::ModuleLimits;
 use vm_autoscale_pve::{Levers, StartNode, StartNodes, TargetSize, VmConfig, advise};
 
@@ -118,16 +119,22 @@ fn followed(text: &str) -> Option<(Config, usize)> {
     let places = StartNodes {
         here: node,
         others: Vec::new(),
+        memory: Some(Mib::gib(128)),
     };
     let wish = TargetSize {
         cpu: Cores::whole(16),
-        memory: Mib::gib(96),
+        // Half of the VMs get a maximum that the balloon can serve.
+        memory: match text.len() % 2 {
+            0 => Mib::gib(96),
+            _ => Mib(memory_mib(&options(text)) * 3 / 2),
+        },
         host_cpus: CPUS,
     };
     let all = Levers {
         vcpus: true,
         modules: true,
         balloon: true,
+        ceiling: true,
     };
     let lines = options(text)
         .into_iter()
@@ -141,6 +148,10 @@ fn followed(text: &str) -> Option<(Config, usize)> {
     let mut config = options(text);
     for line in &advice.lines {
         config.insert(line.setting.option.clone(), line.setting.value.clone());
+    }
+    if deflation::obstacle(&advice.applied_to(&VmConfig::parse(text))).is_none() {
+        let args = deflation::added_to(config.get("args").map(String::as_str));
+        config.insert("args".to_owned(), args);
     }
     (!advice.lines.is_empty()).then_some((config, advice.lines.len()))
 }
@@ -240,8 +251,10 @@ fn arguments(config: &Config, machine: &Machine) -> Vec<String> {
             ),
         );
     }
-    let args = config.get("args").map_or("", String::as_str);
-    all.extend(args.split_whitespace().map(str::to_owned));
+    if machine.balloon.is_some() {
+        push("-device", "virtio-balloon-pci,id=balloon0".to_owned());
+    }
+    all.extend(extra_arguments(config).map(str::to_owned));
     all
 }
 
@@ -288,7 +301,9 @@ fn the_advised_configurations_start_in_a_real_qemu() {
             "numa0",
         ];
         if !not_here.iter().any(|word| text.contains(word)) {
-            generated.extend(followed(&text));
+            // QEMU maps the boot memory in one piece, which must fit the machine that runs the test.
+            let fits = |config: &Config| hotplugs(config, "memory") || memory_mib(config) <= 8192;
+            generated.extend(followed(&text).filter(|(config, _)| fits(config)));
         }
     }
     let recorded = recorded();

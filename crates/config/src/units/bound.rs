@@ -1,0 +1,32 @@
+//! Limits that are a size or a share of the guest's own size.
+
+use super::{Scalar, ValueForm};
+use vm_autoscale_model::{Bound, Share};
+
+impl<T: Scalar> Scalar for Bound<T> {
+    fn expected() -> String {
+        format!("a share such as 150%, or {}", T::expected())
+    }
+
+    fn form() -> ValueForm {
+        match T::form() {
+            ValueForm::Number => ValueForm::NumberOrPattern(r"^[0-9]+ ?%$"),
+            _ => ValueForm::Pattern(r"^[0-9]+(\.[0-9]+)? ?([KkMmGgTt][Ii][Bb]|%)$"),
+        }
+    }
+
+    fn read(text: &str) -> Result<Self, Option<String>> {
+        if !text.ends_with('%') {
+            return T::read(text).map(Self::Size);
+        }
+        let share = Share::try_from(text.to_owned());
+        share.map(Self::Share).map_err(|why| Some(why.to_owned()))
+    }
+
+    fn show(&self) -> String {
+        match self {
+            Self::Size(size) => size.show(),
+            Self::Share(share) => (*share).into(),
+        }
+    }
+}

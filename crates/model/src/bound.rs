@@ -1,0 +1,285 @@
+//! Limits as shares of a guest's own size, so that one setting fits guests of all sizes.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{Amount, Cores, Mib, Overrides, OwnerSettings, RequestedLimits, VmSettings};
+
+/// A share of the size that the owner gave a guest, in whole percent: `150%`.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(try_from = "String", into = "String")]
+pub struct Share(u32);
+
+impl Share {
+    /// The share of `size`. Above a whole number of cores it is rounded up to whole cores, since vCPUs have no fractions.
+    fn of_cpu(self, size: Cores) -> Cores {
+        let share = Cores::from_f64(size.as_f64() * f64::from(self.0) / 100.0);
+        match share > size && size.floor() == size.ceil() {
+            true => Cores::whole(share.ceil()),
+            false => share.max(Cores::milli(100)),
+        }
+    }
+
+    fn of_memory(self, size: Mib) -> Mib {
+        Mib(size.0.saturating_mul(self.0.into()) / 100).max(Mib(16))
+    }
+}
+
+impl TryFrom<String> for Share {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        let number = text
+            .strip_suffix('%')
+            .map(|number| number.strip_suffix(' ').unwrap_or(number));
+        let digits = number.filter(|number| number.bytes().all(|b| b.is_ascii_digit()));
+        match digits.map(str::parse) {
+            Some(Ok(percent @ 1..=10_000)) => Ok(Self(percent)),
+            _ => Err("a share is a whole percentage, 1% to 10000%"),
+        }
+    }
+}
+
+impl From<Share> for String {
+    fn from(share: Share) -> Self {
+        format!("{}%", share.0)
+    }
+}
+
+/// A minimum or a maximum as an admin writes it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(untagged, expecting = "expected a number, or a share such as \"150%\"")]
+#[schemars(inline)]
+pub enum Bound<T> {
+    /// Cores or MiB.
+    Size(T),
+    /// A share of the guest's own size.
+    Share(Share),
+}
+
+impl<T: Copy + PartialOrd> Bound<T> {
+    /// The limit that the two fields of the settings stand for.
+    pub fn join(size: Option<T>, share: Option<Share>) -> Option<Self> {
+        size.map(Self::Size).or(share.map(Self::Share))
+    }
+
+    /// The values of the two fields of the settings.
+    pub fn split(self) -> (Option<T>, Option<Share>) {
+        match self {
+            Self::Size(size) => (Some(size), None),
+            Self::Share(share) => (None, Some(share)),
+        }
+    }
+
+    /// Whether this limit is above `other` for every guest.
+    pub fn is_above(self, other: Self) -> bool {
+        match (self, other) {
+            (Self::Size(one), Self::Size(other)) => one > other,
+            (Self::Share(one), Self::Share(other)) => one > other,
+            _ => false,
+        }
+    }
+}
+
+impl<T: Copy + Into<Amount>> fmt::Display for Bound<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::Size(size) => write!(f, "{}", size.into()),
+            Self::Share(share) => f.write_str(&String::from(share)),
+        }
+    }
+}
+
+/// The limits of a profile or a window that are shares. [`VmSettings::for_guest`] turns them into sizes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct RelativeLimits {
+    /// The least CPU.
+    pub cpu_min: Option<Share>,
+    /// The most CPU.
+    pub cpu_max: Option<Share>,
+    /// The least memory.
+    pub memory_min: Option<Share>,
+    /// The most memory.
+    pub memory_max: Option<Share>,
+}
+
+impl RelativeLimits {
+    /// Whether no limit is a share.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Fills the minimums and maximums that have no size yet.
+    fn fill(
+        self,
+        owner: &OwnerSettings,
+        cpu: [&mut Option<Cores>; 2],
+        memory: [&mut Option<Mib>; 2],
+    ) {
+        for (limit, share) in cpu.into_iter().zip([self.cpu_min, self.cpu_max]) {
+            *limit = limit.or_else(|| Some(share?.of_cpu(owner.cpu_size()?)));
+        }
+        for (limit, share) in memory.into_iter().zip([self.memory_min, self.memory_max]) {
+            *limit = limit.or_else(|| Some(share?.of_memory(owner.most_memory())));
+        }
+    }
+}
+
+/// The limits that an admin gave one guest with `manage`. They replace those of the configuration.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct AdminLimits {
+    /// In cores, or as shares.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpu: Option<RequestedLimits<Bound<Cores>>>,
+    /// In MiB, or as shares.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory: Option<RequestedLimits<Bound<Mib>>>,
+}
+
+impl AdminLimits {
+    /// Whether no resource is named.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Replaces the limits of the resources that `new` names. A range without ends removes them.
+    pub fn update(&mut self, new: Self) {
+        self.cpu = new
+            .cpu
+            .or(self.cpu)
+            .filter(|it| it.min.or(it.max).is_some());
+        self.memory = new
+            .memory
+            .or(self.memory)
+            .filter(|it| it.min.or(it.max).is_some());
+    }
+
+    pub(super) fn apply(&self, own: &mut VmSettings) {
+        if let Some(min) = self.cpu.and_then(|cpu| cpu.min) {
+            (own.cpu.min, own.relative.cpu_min) = min.split();
+        }
+        if let Some(max) = self.cpu.and_then(|cpu| cpu.max) {
+            (own.cpu.max, own.relative.cpu_max) = max.split();
+        }
+        if let Some(min) = self.memory.and_then(|memory| memory.min) {
+            (own.memory.min, own.relative.memory_min) = min.split();
+        }
+        if let Some(max) = self.memory.and_then(|memory| memory.max) {
+            (own.memory.max, own.relative.memory_max) = max.split();
+        }
+    }
+}
+
+impl fmt::Display for AdminLimits {
+    /// `cpu.min 2 cores, cpu.max 200%`
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let parts = [
+            self.cpu
+                .and_then(|cpu| Some(format!("cpu.min {}", cpu.min?))),
+            self.cpu
+                .and_then(|cpu| Some(format!("cpu.max {}", cpu.max?))),
+            self.memory
+                .and_then(|memory| Some(format!("memory.min {}", memory.min?))),
+            self.memory
+                .and_then(|memory| Some(format!("memory.max {}", memory.max?))),
+        ];
+        f.write_str(&parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
+    }
+}
+
+impl VmSettings {
+    /// These settings with a size for each share, also in the windows. `prepare` keeps the size of the `owner`, so a share
+    /// never compounds.
+    pub fn for_guest(&self, owner: &OwnerSettings) -> Cow<'_, Self> {
+        let mut windows = self.schedule.iter();
+        if self.relative.is_empty() && windows.all(|window| window.sets.relative.is_empty()) {
+            return Cow::Borrowed(self);
+        }
+        let mut own = self.clone();
+        let (cpu, memory) = (&mut own.cpu, &mut own.memory);
+        own.relative.fill(
+            owner,
+            [&mut cpu.min, &mut cpu.max],
+            [&mut memory.min, &mut memory.max],
+        );
+        for window in &mut own.schedule {
+            let Overrides {
+                cpu_min,
+                cpu_max,
+                memory_min,
+                memory_max,
+                relative,
+                ..
+            } = &mut window.sets;
+            relative.fill(owner, [cpu_min, cpu_max], [memory_min, memory_max]);
+        }
+        Cow::Owned(own)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{GuestKind, Limits};
+
+    fn limits(json: &str, owner: OwnerSettings) -> Limits {
+        let mut own = VmSettings::default();
+        serde_json::from_str::<AdminLimits>(json)
+            .unwrap()
+            .apply(&mut own);
+        Limits::new(&own, &owner)
+    }
+
+    #[test]
+    fn a_prepared_vm_has_the_limits_that_it_had_before() {
+        let shares = r#"{"cpu": {"min": 2, "max": "150%"}, "memory": {"max": "150%"}}"#;
+        let plain = OwnerSettings {
+            max_vcpus: 3,
+            memory: Mib::gib(8),
+            ..OwnerSettings::default()
+        };
+        let prepared = OwnerSettings {
+            max_vcpus: 5,
+            vcpus: Some(3),
+            memory: Mib::gib(12),
+            balloon: Some(Mib::gib(8)),
+            shares: Some(0),
+            ..plain
+        };
+        let before = limits(shares, plain);
+        assert_eq!(
+            (before.cpu_min, before.cpu_max),
+            (Cores::whole(2), Cores::whole(5))
+        );
+        assert_eq!(
+            (before.memory_min, before.memory_max),
+            (Mib::gib(2), Mib::gib(12))
+        );
+        assert_eq!(limits(shares, prepared), before);
+    }
+
+    #[test]
+    fn a_container_with_all_cpus_has_no_size_for_a_share() {
+        let all = OwnerSettings {
+            kind: GuestKind::Lxc,
+            memory: Mib(512),
+            ..OwnerSettings::default()
+        };
+        assert_eq!(
+            limits(r#"{"cpu": {"min": "50%", "max": "200%"}}"#, all),
+            limits("{}", all)
+        );
+    }
+
+    #[test]
+    fn a_share_is_a_whole_percentage() {
+        for wrong in ["0%", "+5%", "1.5%", "10001%", "%", "150", "99999999999%"] {
+            assert!(Share::try_from(wrong.to_owned()).is_err(), "{wrong}");
+        }
+    }
+}

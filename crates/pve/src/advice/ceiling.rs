@@ -1,0 +1,65 @@
+//! Room to grow without memory modules: a higher `memory`, with the balloon at the owner's size. Proxmox VE sets the
+//! balloon at each cold start (QemuServer.pm: vm_start_nolock), so the guest needs nothing but its balloon driver.
+
+use super::{StartNodes, Step, line};
+use crate::start_rules::can_start_larger;
+use crate::{Hotplug, TargetSize, VmConfig};
+use vm_autoscale_model::Mib;
+
+/// The largest `memory` as a multiple of the owner's size. Linux keeps 64 bytes for each page in the balloon, which is
+/// 4.7 % of the guest's memory at this multiple.
+const MOST_TIMES: u64 = 4;
+
+/// Raises `memory` to the wish. An error says why the balloon cannot serve this VM.
+pub(super) fn ceiling_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> Step {
+    // With memory hotplug, `qm set` would plug the new memory at once.
+    if config.hotplug.contains(&Hotplug::Memory) || wish.memory <= config.memory {
+        return Ok(Vec::new());
+    }
+    let size = config.owner_settings().most_memory();
+    if let Some(why) = obstacle(config, size, wish.memory) {
+        return Err(why);
+    }
+    // Linux refuses a mapping above the node's memory and swap (mm/util.c: __vm_enough_memory).
+    let most = places
+        .memory
+        .ok_or("the VM may start on a node whose memory is not known")?;
+    // With NUMA, each socket gets an equal part.
+    let memory = wish.memory.min(most).0;
+    let memory = Mib(memory - memory % u64::from(config.sockets.max(1)));
+    if memory <= config.memory {
+        return Ok(Vec::new());
+    }
+    let why = "the most that the balloon can give without another power cycle";
+    let mut step = vec![line("memory", memory.0, why)];
+    if config.balloon != Some(size) {
+        step.push(line(
+            "balloon",
+            size.0,
+            "the VM starts with its present size, not with all memory",
+        ));
+    }
+    if config.shares != Some(0) {
+        step.push(line("shares", 0, "pvestatd leaves the balloon alone"));
+    }
+    Ok(step)
+}
+
+fn obstacle(config: &VmConfig, size: Mib, wish: Mib) -> Option<String> {
+    let why = if config.is_windows() {
+        "Windows touches all memory at boot, before the balloon can hold any back"
+    } else if !config.is_linux() {
+        "only a Linux guest (ostype: l26) is known to have a balloon driver"
+    } else if let Some(pinned) = config.pinned_because() {
+        return Some(pinned.into());
+    } else if config.is_auto_ballooned() {
+        "auto-ballooning would give the VM all of a higher memory"
+    } else if wish.0 > size.0.saturating_mul(MOST_TIMES) {
+        "the maximum is more than 4 times the VM's size, and the guest pays 1.6 % of its balloon"
+    } else if !can_start_larger(config, wish) {
+        "it is unknown whether the VM starts with more memory, given its cpu and args"
+    } else {
+        return None;
+    };
+    Some(why.to_owned())
+}
