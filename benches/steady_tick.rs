@@ -7,6 +7,8 @@
 //! `history::recorder::tests::files` measures them. Exported metrics and an open event stream
 //! may add 0.05 ms for each VM. A flood of requests must not make ticks longer.
 //!
+//! With the word `unmanaged`, it compares the cost of an unmanaged VM with that of a managed one. The goal is a tenth.
+//!
 //! With the word `hour`, the benchmark instead runs busy VMs for an hour. Every five minutes it prints the memory of the
 //! daemon, which must stay flat, and the bytes that the kernel has to write to the disk for the daemon.
 
@@ -34,11 +36,8 @@ use support::scenario::{Curve, Scenario, Square};
 use support::{Daemon, Node, Vm, eventually_within, pause};
 
 /// The number of ticks before the measurement. In these, everything is read for the first time, and the memory for this
-/// is freed again.
-const WARM_UP: u64 = 10;
-/// The same for guests with little memory. The agent reports each shortage once, after a minute; the events of that minute
-/// would count 1,440 times in the writes of a day.
-const TIGHT_WARM_UP: u64 = 80;
+/// is freed again. The first minute also has the hourly report, and one event for each guest with little memory.
+const WARM_UP: u64 = 80;
 /// The number of measured ticks, one a second: a minute, which contains each task that runs once a minute.
 const TICKS: u64 = 60;
 /// The number of clients that send requests without a pause.
@@ -53,6 +52,8 @@ enum Guests {
     Calm,
     /// Little, so the agent queries their QEMUs whenever there are new statistics.
     Tight,
+    /// Enough, and the guests have not opted in, so the agent samples them once a minute.
+    Unmanaged,
 }
 
 /// The additional load on the agent.
@@ -90,6 +91,12 @@ fn main() {
         "MB a day",
         "processes"
     );
+    if std::env::args().any(|word| word == "unmanaged") {
+        return counts
+            .into_iter()
+            .filter(|count| *count > 0)
+            .for_each(compare_unmanaged);
+    }
     for count in counts {
         let quiet = measure(count, Guests::Calm, Beside::Nothing);
         if count == 0 {
@@ -101,6 +108,17 @@ fn main() {
         measure(count, Guests::Calm, Beside::Flood);
         measure(count, Guests::Tight, Beside::Nothing);
     }
+}
+
+/// Prints what `count` unmanaged VMs add to an empty node, as a share of what managed ones add.
+fn compare_unmanaged(count: u32) {
+    let empty = measure(0, Guests::Calm, Beside::Nothing);
+    let [managed, unmanaged] = [Guests::Calm, Guests::Unmanaged]
+        .map(|guests| measure(count, guests, Beside::Nothing).saturating_sub(empty));
+    println!(
+        "an unmanaged VM costs {:.1} % of a managed one",
+        unmanaged.div_duration_f64(managed) * 100.0
+    );
 }
 
 /// Runs the daemon on a node with `count` busy VMs for an hour, and prints its memory and its writes.
@@ -168,7 +186,7 @@ fn roomy(count: u32) -> impl FnOnce(&mut Scenario) {
 /// A node with `count` VMs whose sizes fit their needs.
 fn node_with(count: u32, guests: Guests) -> Node {
     let used = match guests {
-        Guests::Calm => 1500.0,
+        Guests::Calm | Guests::Unmanaged => 1500.0,
         Guests::Tight => 3600.0,
     };
     // The counters of the simulated node rise in steps, so one sample can contain two of them, and more if the simulator is
@@ -176,6 +194,11 @@ fn node_with(count: u32, guests: Guests) -> Node {
     let cores = if count > 1000 { 0.2 } else { 0.9 };
     let vms = (0..count).map(|i| {
         let vm = Vm::new(1000 + i).cores(4).vcpus(2).memory(4096);
+        let vm = if guests == Guests::Unmanaged {
+            vm.without("tags")
+        } else {
+            vm
+        };
         // With a balloon below its memory, the VM would start small and grow.
         vm.balloon(4096).cpu(cores).uses_memory(used)
     });
@@ -205,10 +228,7 @@ fn measure(count: u32, guests: Guests, beside: Beside) -> Duration {
             ticks() >= tick
         });
     };
-    wait_for(match guests {
-        Guests::Calm => WARM_UP,
-        Guests::Tight => TIGHT_WARM_UP,
-    });
+    wait_for(WARM_UP);
     let socket = node.path("run/vm-autoscale/api.sock");
     if beside == Beside::Flood {
         node.write("var/lib/pve-sim/pvedaemon", "silent");
@@ -248,7 +268,7 @@ fn measure(count: u32, guests: Guests, beside: Beside) -> Duration {
         .iter()
         .filter(is_measured)
         .count();
-    if judged < count as usize || state["problems"].is_array() {
+    if (judged < count as usize && guests != Guests::Unmanaged) || state["problems"].is_array() {
         println!(
             "{judged} of {count} VMs are measured; first problem: {}",
             state["problems"][0]["why"]
@@ -270,6 +290,7 @@ fn measure(count: u32, guests: Guests, beside: Beside) -> Duration {
         match guests {
             Guests::Calm => "calm",
             Guests::Tight => "tight",
+            Guests::Unmanaged => "other",
         },
         match beside {
             Beside::Nothing => "-",

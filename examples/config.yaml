@@ -255,6 +255,9 @@ history:
   # The maximum size of /var/lib/vm-autoscale/history.db, 32MiB to 64GiB; the oldest samples are deleted first. A VM
   # needs 0.7 MiB in its first year.
   max_size: 512MiB
+  # Whether the agent also reads the guests that it does not manage, once a minute, for `vm-autoscale report` and its
+  # metrics. It does not change them.
+  all_guests: true
 
 # The cost of VMs: `vm-autoscale ledger`. Default: no prices.
 ledger:

@@ -22,7 +22,9 @@ pub mod output;
 mod pause;
 mod prepare;
 mod printing;
+mod progress;
 mod release;
+mod report;
 mod rights;
 mod run;
 mod samples;
@@ -169,6 +171,7 @@ struct Cli {
 enum Command {
     /// Run the agent, which scales the VMs of this node (used by the service)
     Run(run::Args),
+    Report(report::Args),
     /// Show every managed VM: need, allocation, last change, and why
     Status(status::Args),
     /// Show every managed VM live on a full screen, with sparklines of the need; without a terminal, print `status`
@@ -226,6 +229,7 @@ impl Command {
             Self::Pause(args) => args.offline,
             Self::Resume(args) => args.offline,
             Self::Ledger(_)
+            | Self::Report(_)
             | Self::Doctor(_)
             | Self::Backtest(_)
             | Self::NotifyTest(_)
@@ -310,6 +314,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let exit = match cli.command {
         Command::Run(args) => run::run(args, layout, cli.output_format),
         Command::Status(args) => status::run(&args, &layout, cli.output_format).into(),
+        Command::Report(args) => report::run(&args, &layout, cli.output_format).into(),
         Command::Top => top::run(&layout, cli.output_format).into(),
         Command::Explain(args) => explain::run(&args, &layout, cli.output_format).into(),
         Command::Apply(args) => apply::run(&args, &layout, cli.output_format).into(),

@@ -55,6 +55,7 @@ pub fn definitions() -> Definitions {
     all.add::<api::Prepared>("prepare");
     all.add::<Vec<record::Recommendation>>("recommendations");
     all.add::<api::Released>("released");
+    all.add::<model::report::NeedReport>("report");
     all.add::<api::Resumed>("resumed");
     all.add::<FromAllNodes<history::Series>>("samples");
     all.add::<record::State>("status");

@@ -21,6 +21,7 @@ use vm_autoscale_model::{
 };
 use vm_autoscale_observe::Observer;
 use vm_autoscale_record::{self as record, AgentState, ProblemTracker, State};
+use vm_autoscale_report::Sampler;
 
 /// The records of the daemon. A dry run writes only to the journal.
 pub(super) struct Records {
@@ -28,6 +29,7 @@ pub(super) struct Records {
     pub(super) events: EventSinks,
     /// The samples and the ledger; `None` for a single decision or a dry run.
     pub(super) samples: Option<Recorder>,
+    sampler: Sampler,
     pub(super) state: StatePublisher,
     pub(super) problems: ProblemTracker,
     pub(super) ticks: TickMeter,
@@ -52,6 +54,7 @@ impl Records {
             node,
             events: EventSinks::new(layout, !writes, &failures),
             samples: None,
+            sampler: Sampler::new(layout.clone()),
             state: StatePublisher::new(writes.then(|| layout.state_file()), &failures),
             problems: ProblemTracker::default(),
             ticks: TickMeter::default(),
@@ -184,6 +187,9 @@ impl Records {
             self.events.dispatch_event(&event);
         }
         self.record_samples(snapshot, plan, settings);
+        if let Some(samples) = &mut self.samples {
+            self.sampler.tick(snapshot, settings, guests, samples);
+        }
     }
 
     /// Adds the tick to the samples and to the ledger, and notes whether they can be written.
@@ -285,6 +291,7 @@ impl Records {
         let last = |vm, resource| self.last.get(&(vm, resource)).cloned();
         State {
             problems: self.problems.lasting_problems(),
+            report: self.sampler.report(),
             ..State::new(agent, snapshot, plan, last)
         }
     }

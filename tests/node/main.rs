@@ -36,6 +36,7 @@ mod output;
 mod page;
 mod prometheus;
 mod random;
+mod report;
 mod server;
 mod sessions;
 mod shared;

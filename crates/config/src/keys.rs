@@ -257,6 +257,7 @@ pub(super) static NODE: LazyLock<Vec<Key<Settings>>> = LazyLock::new(|| {
         Node::any("host.memory_overcommit", field!(host.memory_overcommit)),
         Node::any("host.failover_fit", field!(host.failover_fit)),
         Node::with_range("history.max_size", HISTORY, field!(history.max_size)),
+        Node::any("history.all_guests", field!(history.all_guests)),
         Node::any("metrics.textfile", field!(metrics.textfile)),
         Node::any("metrics.pve_servers", field!(metrics.pve_servers)),
     ]

@@ -1,7 +1,7 @@
 //! The ledger of a month or of other days: the resource use of each VM on this node, its cost, and the time that the
 //! agent did not see.
 
-mod csv;
+pub(super) mod csv;
 mod money;
 
 use std::collections::BTreeMap;

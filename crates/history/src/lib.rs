@@ -6,6 +6,7 @@
 
 mod ledger;
 mod meter;
+mod needs;
 mod reader;
 mod recorder;
 mod rollup;
@@ -15,7 +16,9 @@ mod store;
 mod trends;
 mod usage;
 
+pub use ledger::csv::quoted as csv_cell;
 pub use ledger::{Ledger, Line, Money, Total, ledger_csv};
+pub use needs::NeedSpan;
 pub use reader::{HistoryError, Reader};
 pub use recorder::{LastRead, Recorder, Sample};
 pub use segments::LocalBudgetUse;

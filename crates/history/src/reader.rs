@@ -30,7 +30,7 @@ pub enum HistoryError {
     },
     /// The database has no samples of the VM.
     #[error(
-        "there are no samples of guest {0} on this node: the agent stores the first sample after it has managed the guest for a minute"
+        "there are no samples of guest {0} on this node: the agent samples a running guest within two minutes, unless the guest is unmanaged and history.all_guests is off"
     )]
     NoSamples(VmId),
     /// The query is not valid. The text is the reason.

@@ -151,6 +151,19 @@ impl Recorder {
         }
     }
 
+    /// Adds a sample that covers the last `span` to the minute of the last decision. It is for a guest that is read
+    /// once a minute, and does not enter the ledger.
+    pub fn record_span(&mut self, sample: &Sample, span: Duration) {
+        if self.noted.is_some() {
+            let new = || (sample.guest.clone(), Sums::default());
+            let (_, sums) = self.sums.entry(sample.guest.vmid).or_insert_with(new);
+            sums.add(
+                sample,
+                milliseconds(span).min(MINUTE_MS - sums.known_ms()).max(0),
+            );
+        }
+    }
+
     /// Adds the allocation of each VM of this node to the ledger. `elapsed` is the time since the start of the agent by
     /// the monotonic clock. If the last call is longer ago than `longest`, the time since then is not charged.
     pub fn charge(

@@ -102,7 +102,7 @@ impl Guest {
     }
 }
 
-/// The samples of all managed VMs in one minute.
+/// The samples of all guests in one minute.
 #[derive(Debug, Clone)]
 pub(super) struct Batch {
     /// The start of the minute, in seconds since 1970.

@@ -148,6 +148,21 @@ impl Layout {
         self.below_root("etc/default/pveproxy")
     }
 
+    /// The socket of rrdcached, which has the records of all guests (pve-cluster: RRD.pm).
+    pub fn rrdcached_socket(&self) -> PathBuf {
+        self.below_root("run/rrdcached.sock")
+    }
+
+    /// The SSH client, with which root reaches the other nodes.
+    pub fn ssh(&self) -> PathBuf {
+        self.below_root("usr/bin/ssh")
+    }
+
+    /// The SSH host key of `node` (pve-cluster: SSHInfo.pm).
+    pub fn ssh_known_hosts(&self, node: &NodeName) -> PathBuf {
+        self.node_dir(node).join("ssh_known_hosts")
+    }
+
     /// The command that changes a VM.
     pub fn qm(&self) -> PathBuf {
         self.below_root("usr/sbin/qm")

@@ -48,6 +48,11 @@ pools! {
         /// Restores the lowered limits after an interrupted shrink.
         LOWERED_RECOVERY: 2, 5;
 
+        /// Reads the process and the control group of a guest for its sample or a report.
+        SURVEY: 32, 5;
+        /// Reads the history and /etc/pve for a report.
+        NEEDS: 4, 10;
+
         /// Inspects a guest for a command.
         INSPECTION: 48, 10;
         /// Reads the tags and pools that select a guest, and the rules for tags.

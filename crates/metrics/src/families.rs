@@ -12,6 +12,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use strum::{VariantArray, VariantNames};
 
 use super::Changes;
+use vm_autoscale_model::report::{GuestNeed, NeedReport, ResourceNeed};
 use vm_autoscale_model::{
     Amount, Boundary, Figures, GuestKind, Moment, Outcome, Reading, Resource, TICK_LIMITS,
     TickTimes, VmId,
@@ -52,7 +53,11 @@ impl Collector for Families {
                 }
             }
         }
-        guests(state, out)
+        guests(state, out)?;
+        state
+            .report
+            .iter()
+            .try_for_each(|report| needs(report, out))
     }
 }
 
@@ -290,6 +295,63 @@ fn amounts(
         "Minimum and maximum allocation of the VM",
         bounds,
     )
+}
+
+/// The results of `vm-autoscale report` for all guests of the node.
+fn needs(report: &NeedReport, out: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
+    let help = "When the agent compared the guests with their needs";
+    let at = report.at.as_millis() as f64 / 1000.0;
+    gauge(
+        out,
+        "report_timestamp_seconds",
+        help,
+        [(Labels::new(), Some(at))],
+    )?;
+    let verdicts = report.guests.iter().map(|guest| {
+        let verdict = ("verdict", guest.verdict.to_string());
+        (vec![id(guest.kind, guest.vmid), verdict], Some(1.0))
+    });
+    gauge(
+        out,
+        "report_verdict",
+        "How the size of the guest compares with its need",
+        verdicts,
+    )?;
+
+    let mut family = |name: &str, help: &str, value: &dyn Fn(&GuestNeed) -> Option<f64>| {
+        let values =
+            (report.guests.iter()).map(|guest| (vec![id(guest.kind, guest.vmid)], value(guest)));
+        gauge(out, &format!("report_{name}"), help, values)
+    };
+    let help = "Memory that the node would get back at the size that would do";
+    family("freeable_bytes", help, &|guest| {
+        Some(guest.freed_mib.bytes() as f64)
+    })?;
+    let help = "Memory that the node would get back without a power cycle";
+    family("freeable_live_bytes", help, &|guest| {
+        Some(guest.freed_live_mib.bytes() as f64)
+    })?;
+    for (resource, unit) in [(Resource::Cpu, "cores"), (Resource::Memory, "bytes")] {
+        let key = resource.key();
+        let mut amount = |what: &str, help: &str, value: fn(&ResourceNeed) -> Option<f64>| {
+            family(&format!("{key}_{what}_{unit}"), help, &|guest| {
+                Some(base(resource.amount(value(guest.resource(resource))?)))
+            })
+        };
+        amount("allocation", "Present size of the guest", |need| need.has)?;
+        amount(
+            "peak",
+            "Need of the busiest minute of up to 30 days",
+            |need| need.peak,
+        )?;
+        amount("sufficient", "Size that would do", |need| need.size)?;
+        family(
+            &format!("{key}_evidence_seconds"),
+            "Time that the peak covers",
+            &|guest| Some((guest.resource(resource).days * 86_400.0).round()),
+        )?;
+    }
+    Ok(())
 }
 
 /// The label `id` of the guest, as in prometheus-pve-exporter.

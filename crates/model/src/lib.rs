@@ -42,6 +42,7 @@ mod quantity;
 mod reading;
 mod reason;
 mod release_warning;
+pub mod report;
 mod schedule;
 pub mod schema;
 pub mod seconds;

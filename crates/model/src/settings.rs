@@ -59,6 +59,9 @@ pub struct MetricsSettings {
 pub struct HistoryLimits {
     /// The largest size of the database. The oldest samples are deleted first.
     pub max_size: Mib,
+    /// Whether unmanaged guests are sampled too. The default is not serialised, as with [`Settings::record_in_notes`].
+    #[serde(skip_serializing_if = "Clone::clone")]
+    pub all_guests: bool,
 }
 
 /// The section of a single guest, combined with each profile that it can use.

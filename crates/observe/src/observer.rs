@@ -29,6 +29,7 @@ use super::monitors::{Monitors, Question};
 use super::node::Node;
 use super::other_guests::OtherGuest;
 use super::reader::{Depth, Numbers, Reader};
+use super::survey::LocalGuest;
 use super::vm::{NodeFacts, Subject, VmTracker};
 use super::workers::Workers;
 
@@ -179,6 +180,17 @@ impl Observer {
     /// Whether `vm` is on this node, according to the last readable list.
     pub fn is_here(&self, vm: VmId) -> bool {
         self.listed.get(&vm).is_some_and(|vm| vm.owner == self.node)
+    }
+
+    /// All guests of this node but templates, according to the last readable list.
+    pub fn local_guests(&self) -> impl Iterator<Item = LocalGuest> {
+        let here = self.listed.iter().filter(|(_, it)| it.owner == self.node);
+        here.filter(|(_, it)| it.last_config().is_none_or(|config| !config.template))
+            .map(|(id, it)| LocalGuest {
+                id: *id,
+                kind: it.kind,
+                config: it.config.clone(),
+            })
     }
 
     /// The parts that do not answer now.

@@ -36,7 +36,7 @@ const REGIONS_OF_FIRMWARE: u32 = 7;
 const REGIONS_OF_DEVICE: u32 = 8;
 
 /// The properties of a node that limit the memory modules of its VMs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ModuleLimits {
     /// The address bits of the CPUs, if known.
     pub address_bits: Option<u32>,

@@ -27,6 +27,7 @@ pub mod pvesh;
 pub mod qm;
 pub mod qmp;
 pub mod rrd;
+pub mod ssh;
 pub mod start_rules;
 mod trusted;
 pub mod vmlist;

@@ -1,7 +1,13 @@
 //! Reads the history that Proxmox VE recorded of a VM or a container: `pvesh get /nodes/NODE/qemu/VMID/rrddata`, or
 //! `lxc`.
 
+mod cached;
+mod cpu;
+
 use serde::Deserialize;
+
+pub use cached::{RrdcachedError, cpu_records};
+pub use cpu::{CpuRecord, RECORDED};
 
 use super::error::CommandError;
 use super::pvesh::{Pvesh, fraction};
@@ -30,6 +36,14 @@ impl Timeframe {
             Self::Year => "year",
         }
     }
+}
+
+/// The way in which a point sums up its minutes.
+#[derive(Debug, Clone, Copy, strum::Display)]
+#[strum(serialize_all = "UPPERCASE")]
+enum Consolidation {
+    Average,
+    Max,
 }
 
 /// One point of the record. Values are missing if pvestatd or the VM did not run.
@@ -71,8 +85,19 @@ impl Pvesh {
     pub async fn rrddata(
         &self,
         node: &NodeName,
+        guest: (GuestKind, VmId),
+        timeframe: Timeframe,
+    ) -> Result<Vec<RrdPoint>, CommandError> {
+        self.points(node, guest, timeframe, Consolidation::Average)
+            .await
+    }
+
+    async fn points(
+        &self,
+        node: &NodeName,
         (kind, vm): (GuestKind, VmId),
         timeframe: Timeframe,
+        consolidation: Consolidation,
     ) -> Result<Vec<RrdPoint>, CommandError> {
         let path = format!("/nodes/{node}/{}/{vm}/rrddata", kind.key());
         let args = [
@@ -81,7 +106,7 @@ impl Pvesh {
             "--timeframe",
             timeframe.word(),
             "--cf",
-            "AVERAGE",
+            &consolidation.to_string(),
             "--output-format",
             "json",
         ];

@@ -52,6 +52,9 @@ pub struct State {
     pub problems: Vec<LastingProblem>,
     /// The managed VMs, by number.
     pub vms: Vec<VmState>,
+    /// The last report about all guests, for the metrics. Only the daemon has it.
+    #[serde(skip)]
+    pub report: Option<std::sync::Arc<vm_autoscale_model::report::NeedReport>>,
 }
 
 /// A problem that was reported and has not ended.
@@ -276,6 +279,7 @@ impl State {
             node: snapshot.node.clone(),
             agent,
             releases: Vec::new(),
+            report: None,
             problems: Vec::new(),
             quorate: snapshot.cluster.quorate.clone(),
             pause: snapshot.cluster.pause.clone(),

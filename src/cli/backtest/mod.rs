@@ -1,11 +1,11 @@
 //! `vm-autoscale backtest`: simulates the agent on recorded histories.
 
-mod progress;
 mod trace_options;
 
 use std::path::{Path, PathBuf};
 
 use super::output::OutputFormat;
+use super::progress;
 use super::table::terminal_width;
 use super::{CommandResult, block_on, print_stderr, show};
 use vm_autoscale_backtest::report::{Report, page, text};

@@ -205,7 +205,7 @@ impl VmMethod {
                 let (config, digest) = store::load(session, vmid)?;
                 Ok(pending(session, &config, &digest))
             }
-            Self::RrdData => rrd::data(session, vmid, parsed.take("timeframe")),
+            Self::RrdData => rrd::data(session, vmid, parsed.take("timeframe"), parsed.take("cf")),
             Self::Update => {
                 let mut update = Update::new(vmid, parsed)?;
                 update.check(session)?;

@@ -18,9 +18,23 @@ const TIMEFRAMES: [(&str, u64, u64); 5] = [
     ("year", 21_600, 1460),
 ];
 
-/// The means for a timeframe. Real nodes store a binary file. The simulated node stores a file with the same name and
+/// The means or maxima for a timeframe. Real nodes store a binary file. The simulated node stores a file with the same name and
 /// one JSON object in each line, each with its `time`. A point without data has only its `time`.
-pub(super) fn data(session: &Session, vmid: u32, timeframe: Option<String>) -> Done<Value> {
+pub(super) fn data(
+    session: &Session,
+    vmid: u32,
+    timeframe: Option<String>,
+    cf: Option<String>,
+) -> Done<Value> {
+    let consolidate: fn(&[f64]) -> f64 = match cf.as_deref() {
+        None | Some("AVERAGE") => |values| values.iter().sum::<f64>() / values.len() as f64,
+        Some("MAX") => |values| values.iter().copied().fold(0.0, f64::max),
+        Some(other) => {
+            let why =
+                format!("value '{other}' does not have a value in the enumeration 'AVERAGE, MAX'");
+            return Err(Failure::parameters(vec![("cf".to_owned(), why)], EARLY));
+        }
+    };
     let refused =
         |why: &str| Failure::parameters(vec![("timeframe".to_owned(), why.to_owned())], EARLY);
     let Some(timeframe) = timeframe else {
@@ -56,21 +70,26 @@ pub(super) fn data(session: &Session, vmid: u32, timeframe: Option<String>) -> D
         let at = time(point).map(|at| at / step * step);
         within.entry(at.unwrap_or(0)).or_default().push(point);
     }
-    let at = |time| means(time, within.get(&time).map_or(&[], Vec::as_slice));
+    let at = |time| {
+        joined(
+            time,
+            within.get(&time).map_or(&[], Vec::as_slice),
+            consolidate,
+        )
+    };
     Ok((0..count).map(|index| at(start + index * step)).collect())
 }
 
-/// The mean of each number that the points contain.
-fn means(time: u64, points: &[&Map<String, Value>]) -> Value {
-    let mut sums: BTreeMap<&str, (f64, f64)> = BTreeMap::new();
+/// One point with each number that `points` contain.
+fn joined(time: u64, points: &[&Map<String, Value>], consolidate: fn(&[f64]) -> f64) -> Value {
+    let mut numbers: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
     for (name, value) in points.iter().flat_map(|point| point.iter()) {
         if let Some(value) = value.as_f64() {
-            let (sum, count) = sums.entry(name).or_default();
-            (*sum, *count) = (*sum + value, *count + 1.0);
+            numbers.entry(name).or_default().push(value);
         }
     }
-    let mean = |(name, (sum, count)): (&str, (f64, f64))| (name.to_owned(), json!(sum / count));
-    let mut entry: Map<String, Value> = sums.into_iter().map(mean).collect();
+    let field = |(name, values): (&str, Vec<f64>)| (name.to_owned(), json!(consolidate(&values)));
+    let mut entry: Map<String, Value> = numbers.into_iter().map(field).collect();
     entry.insert("time".to_owned(), json!(time));
     Value::Object(entry)
 }

@@ -45,7 +45,7 @@ fn hours(amount: i64, hour: i64) -> String {
 }
 
 /// A cell, quoted if necessary. A spreadsheet must not run the name of a VM as a formula.
-fn quoted(cell: &str) -> String {
+pub fn quoted(cell: &str) -> String {
     let cell = match cell.starts_with(['=', '+', '-', '@', '\t', '\r']) {
         true => format!("'{cell}"),
         false => cell.to_owned(),

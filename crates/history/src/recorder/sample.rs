@@ -33,6 +33,11 @@ impl Sums {
         self.limits = with_known(sample.limits, self.limits);
     }
 
+    /// The milliseconds for which a resource is known.
+    pub(super) fn known_ms(&self) -> i64 {
+        self.cpu.seconds.max(self.memory.seconds)
+    }
+
     pub(super) fn row(&self) -> Row {
         Row {
             cpu: self.cpu.in_seconds(),
@@ -44,6 +49,12 @@ impl Sums {
 }
 
 impl Sample {
+    /// A sample of `guest`. `cpu` and `memory` are need and allocation in cores and MiB.
+    pub fn for_guest(guest: Guest, cpu: Option<[f64; 2]>, memory: Option<[f64; 2]>) -> Self {
+        let amounts = Self::from_amounts(guest.vmid, cpu, memory, 0.0);
+        Self { guest, ..amounts }
+    }
+
     /// A sample of the VM `vmid`. `cpu` and `memory` are need and allocation in cores and MiB. `throttled` is the share
     /// of the time in which the quota limited the VM.
     pub fn from_amounts(
@@ -74,11 +85,17 @@ impl Sample {
             let known = verdict.need.get().zip(verdict.allocation.get());
             known.map(|(need, has)| [need.value(), has.value()])
         };
+        // A need with page cache would give a wrong size.
+        let has_cache = vm
+            .memory
+            .need
+            .value()
+            .is_some_and(|need| need.includes_cache);
         let throttled = vm.cpu.usage.value().and_then(|usage| usage.throttled);
         let mut sample = Self::from_amounts(
             vm.id,
             both(cpu),
-            both(memory),
+            both(memory).filter(|_| !has_cache),
             throttled.map_or(0.0, Percent::fraction),
         );
         sample.guest = Guest::from(vm);

@@ -34,7 +34,10 @@ impl Default for Settings {
                 memory_overcommit: Some(Ratio::hundredths(100)),
                 failover_fit: FailoverFit::Ha,
             },
-            history: HistoryLimits { max_size: Mib(512) },
+            history: HistoryLimits {
+                max_size: Mib(512),
+                all_guests: true,
+            },
             metrics: MetricsSettings::default(),
             ledger: LedgerSettings::default(),
             hooks: BTreeMap::new(),

@@ -1,0 +1,253 @@
+//! The result of `vm-autoscale report`: the need of every guest, compared with its present size.
+
+use std::cmp::Reverse;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{GuestKind, Mib, Moment, NodeName, Resource, VmId, VmName};
+
+/// The needs of the guests of one or more nodes.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct NeedReport {
+    /// The time of the report.
+    pub at: Moment,
+    /// The nodes whose guests are listed.
+    pub nodes: Vec<NodeName>,
+    /// The nodes that were asked and gave no report.
+    pub unanswered: Vec<UnansweredNode>,
+    /// The sums of the listed guests.
+    pub totals: NeedTotals,
+    /// The guests, the most urgent first.
+    pub guests: Vec<GuestNeed>,
+    /// Remarks about the evidence, as sentences. They name no guest.
+    pub notes: Vec<String>,
+}
+
+/// A node that gave no report.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct UnansweredNode {
+    /// The node.
+    pub node: NodeName,
+    /// The reason.
+    pub why: String,
+}
+
+/// The sums of a report.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NeedTotals {
+    /// The number of guests.
+    pub guests: usize,
+    /// The number of starved guests.
+    pub starved: usize,
+    /// The memory of the guests that are not stopped.
+    pub memory_mib: Mib,
+    /// The memory that oversized guests have above the sizes that would do.
+    pub excess_mib: Mib,
+    /// The part of `excess_mib` that the guests occupy, which their nodes would get back.
+    pub freed_mib: Mib,
+    /// The part of `freed_mib` that needs no power cycle.
+    pub freed_live_mib: Mib,
+}
+
+/// How a size compares with the need, the most urgent first.
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    strum::Display,
+    strum::VariantArray,
+)]
+#[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
+pub enum SizeVerdict {
+    /// The guest often uses all that it has.
+    Starved,
+    /// A much smaller size would do.
+    Oversized,
+    /// The guest uses almost no CPU.
+    Idle,
+    /// The need cannot be measured.
+    #[default]
+    Unknown,
+    /// The size suits the need.
+    Fits,
+    /// The guest does not run.
+    Stopped,
+}
+
+/// The need of one guest.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct GuestNeed {
+    /// The number of the guest.
+    pub vmid: VmId,
+    /// VM or container.
+    pub kind: GuestKind,
+    /// The name of the guest.
+    pub name: VmName,
+    /// The node of the guest.
+    pub node: NodeName,
+    /// The resource pool of the guest.
+    pub pool: Option<String>,
+    /// The tags of the guest.
+    pub tags: Vec<String>,
+    /// Whether the guest has opted in.
+    pub managed: bool,
+    /// The verdict about the whole guest.
+    pub verdict: SizeVerdict,
+    /// The CPU, in cores.
+    pub cpu: ResourceNeed,
+    /// The memory, in MiB. The need excludes page cache.
+    pub memory: ResourceNeed,
+    /// The memory that the node would get back at the size that would do.
+    pub freed_mib: Mib,
+    /// The part of `freed_mib` that needs no power cycle.
+    pub freed_live_mib: Mib,
+    /// The options of the size that wait for a power cycle.
+    pub pending: Vec<String>,
+    /// The commands that an admin can run next on the node of the guest. They are alternatives.
+    pub next: Vec<NextCommand>,
+}
+
+/// The need of one resource, in cores or MiB. An unknown value is null.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ResourceNeed {
+    /// The verdict about this resource.
+    pub verdict: SizeVerdict,
+    /// The present size.
+    pub has: Option<f64>,
+    /// The size that the owner set. It differs from `has` only if the agent has changed the guest.
+    pub configured: Option<f64>,
+    /// The present need.
+    pub now: Option<f64>,
+    /// The need of the busiest minute.
+    pub peak: Option<f64>,
+    /// The size that would do. A guest that fits keeps its present size.
+    pub size: Option<f64>,
+    /// The source of `peak`.
+    pub evidence: Option<Evidence>,
+    /// The time that the evidence covers, in days.
+    pub days: f64,
+    /// Whether the verdict rests on less than a day.
+    pub provisional: bool,
+    /// The time in which the guest used nearly all that it had, in hours.
+    pub full_hours: f64,
+    /// The sources that could not be read, as sentences.
+    pub missing: Vec<String>,
+    /// The start of `chart`.
+    pub from: Option<Moment>,
+    /// The peaks of equal spans, from `from` to the time of the report.
+    pub chart: Vec<Option<f64>>,
+}
+
+/// The source of a peak.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
+#[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
+pub enum Evidence {
+    /// The records of Proxmox VE.
+    Records,
+    /// The samples of the agent.
+    Samples,
+    /// Only the present reading.
+    Now,
+}
+
+/// A command that a report suggests.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NextCommand {
+    /// The command line.
+    pub command: String,
+    /// The effect of the command.
+    pub effect: String,
+}
+
+impl NeedReport {
+    /// The report of `node` about `guests`.
+    pub fn new(at: Moment, node: NodeName, guests: Vec<GuestNeed>) -> Self {
+        let mut report = Self {
+            at,
+            nodes: vec![node],
+            unanswered: Vec::new(),
+            totals: NeedTotals::default(),
+            guests,
+            notes: Vec::new(),
+        };
+        report.sort_and_sum();
+        report
+    }
+
+    /// Keeps the guests for which `keep` is true. The totals then cover only these.
+    pub fn retain(&mut self, keep: impl FnMut(&GuestNeed) -> bool) {
+        self.guests.retain(keep);
+        self.sort_and_sum();
+    }
+
+    /// Adds the report of other nodes.
+    pub fn add(&mut self, other: Self) {
+        self.nodes.extend(other.nodes);
+        self.nodes.sort();
+        self.unanswered.extend(other.unanswered);
+        self.guests.extend(other.guests);
+        self.notes.extend(other.notes);
+        self.sort_and_sum();
+    }
+
+    /// The number of guests with `verdict`.
+    pub fn count(&self, verdict: SizeVerdict) -> usize {
+        self.guests.iter().filter(|g| g.verdict == verdict).count()
+    }
+
+    fn sort_and_sum(&mut self) {
+        self.guests.sort_by_key(|guest| {
+            // The gain alone orders the guests that have too much.
+            let urgency = match guest.verdict {
+                SizeVerdict::Idle => SizeVerdict::Oversized,
+                other => other,
+            };
+            (
+                urgency,
+                Reverse((guest.freed_mib, guest.excess())),
+                guest.vmid,
+            )
+        });
+        let running = || (self.guests.iter()).filter(|g| g.verdict != SizeVerdict::Stopped);
+        self.totals = NeedTotals {
+            guests: self.guests.len(),
+            starved: self.count(SizeVerdict::Starved),
+            memory_mib: running()
+                .filter_map(|g| g.memory.has)
+                .map(Mib::from_f64)
+                .sum(),
+            excess_mib: running().map(GuestNeed::excess).sum(),
+            freed_mib: running().map(|g| g.freed_mib).sum(),
+            freed_live_mib: running().map(|g| g.freed_live_mib).sum(),
+        };
+    }
+}
+
+impl GuestNeed {
+    /// The need of `resource`.
+    pub fn resource(&self, resource: Resource) -> &ResourceNeed {
+        match resource {
+            Resource::Cpu => &self.cpu,
+            Resource::Memory => &self.memory,
+        }
+    }
+
+    /// The memory above the size that would do.
+    pub fn excess(&self) -> Mib {
+        let both = self.memory.has.zip(self.memory.size);
+        both.map_or(Mib::ZERO, |(has, size)| {
+            Mib::from_f64((has - size).max(0.0))
+        })
+    }
+}

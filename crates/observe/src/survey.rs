@@ -1,0 +1,265 @@
+//! Reads the size and the need of any guest of the node, whether it is managed or not. A survey costs a few reads of
+//! files and one visit to QEMU's monitor for each guest.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::task::JoinSet;
+
+use super::container::container_power;
+use super::guest::{self, GuestSystem, StatsTracker};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::{clock, pools};
+use vm_autoscale_model::{
+    CapabilityCause, Cores, GuestKind, Mib, NodeName, Power, Reading, VmId, VmView,
+};
+use vm_autoscale_pve::{Cgroup, ContainerCgroup, QemuProcess, VmConfig, pmxcfs, qmp};
+
+/// The number of guests that are read at the same time.
+const AT_A_TIME: usize = 8;
+
+/// A guest of this node.
+#[derive(Debug, Clone)]
+pub struct LocalGuest {
+    /// The number of the guest.
+    pub id: VmId,
+    /// VM or container.
+    pub kind: GuestKind,
+    /// The configuration, or the reason why it cannot be read.
+    pub config: Result<Arc<VmConfig>, String>,
+}
+
+impl LocalGuest {
+    /// Reads the configuration of a guest of `node`. Blocks.
+    pub fn read(layout: &Layout, node: &NodeName, id: VmId, kind: GuestKind) -> Self {
+        let config = match pmxcfs::read_vm_config(layout, node, id) {
+            Ok(Some(text)) => Ok(Arc::new(VmConfig::parse(&text))),
+            Ok(None) => Err(format!("the guest has left node {node}")),
+            Err(e) => Err(e.to_string()),
+        };
+        Self { id, kind, config }
+    }
+
+    /// The configuration, if it tells the size of the guest.
+    ///
+    /// # Errors
+    /// The reason why it does not.
+    pub fn valid_config(&self) -> Result<&Arc<VmConfig>, String> {
+        let config = self.config.as_ref().map_err(String::clone)?;
+        match &config.size_problem {
+            Some(why) => Err(format!("the guest's configuration is invalid: {why}")),
+            None => Ok(config),
+        }
+    }
+}
+
+/// The present state of a guest.
+#[derive(Debug, Clone)]
+pub struct GuestReading {
+    /// The guest.
+    pub guest: LocalGuest,
+    /// Whether the guest runs.
+    pub power: Power,
+    /// The CPU that the guest has.
+    pub cores: Option<Cores>,
+    /// The mean CPU usage during `span`.
+    pub cpu_need: Option<Cores>,
+    /// The time since the previous reading of the running guest; zero if there is none.
+    pub span: Duration,
+    /// The memory that the guest can use now.
+    pub memory: Option<Mib>,
+    /// The need without page cache, or the reason why it is unknown.
+    pub memory_need: Result<Mib, String>,
+    /// The memory of the node that the guest occupies, without huge pages.
+    pub occupied: Option<Mib>,
+}
+
+impl GuestReading {
+    /// A guest of which only the configuration is known.
+    pub fn unmeasured(guest: LocalGuest, power: Power) -> Self {
+        let config = guest.valid_config().ok();
+        Self {
+            // A container without `cores` can use all CPUs of the node.
+            cores: config.and_then(|config| match config.cores {
+                0 => config.cpulimit,
+                _ => Some(config.cores_given()),
+            }),
+            memory: config.map(|config| config.memory),
+            cpu_need: None,
+            span: Duration::ZERO,
+            memory_need: Err(match &power {
+                Power::Unknown(why) => why.clone(),
+                _ => "the guest does not run".to_owned(),
+            }),
+            occupied: None,
+            guest,
+            power,
+        }
+    }
+
+    /// The state of a managed guest, which the observer has read already.
+    pub fn of_view(guest: LocalGuest, view: &VmView) -> Self {
+        let configured = Self::unmeasured(guest, view.power.clone());
+        Self {
+            cores: configured.cores.or(view.cpu.vcpus.get().map(Cores::whole)),
+            cpu_need: view.cpu.usage.value().map(|usage| usage.mean),
+            memory: view.memory.balloon.actual.get().or(configured.memory),
+            memory_need: match &view.memory.need {
+                Reading::Known { value, .. } if !value.includes_cache => Ok(value.need),
+                Reading::Known { .. } => Err(CapabilityCause::NoMemoryStatistics.into()),
+                Reading::Unknown(why) => Err(why.clone()),
+            },
+            occupied: view.memory.resident.get(),
+            ..configured
+        }
+    }
+}
+
+/// The counters of the previous reading of each guest.
+#[derive(Debug, Default)]
+pub struct Survey(BTreeMap<VmId, Counters>);
+
+#[derive(Debug)]
+struct Counters {
+    at: Instant,
+    cpu_time: Option<Duration>,
+    /// The process of a VM.
+    pid: Option<u32>,
+    statistics: StatsTracker,
+}
+
+impl Survey {
+    /// Reads `guests`, and forgets all others. The CPU usage of a guest is known from its second reading on.
+    pub async fn read(&mut self, layout: &Layout, guests: Vec<LocalGuest>) -> Vec<GuestReading> {
+        let mut before = std::mem::take(&mut self.0);
+        let (mut waiting, mut running) = (guests.into_iter(), JoinSet::new());
+        let mut readings = Vec::new();
+        loop {
+            for guest in waiting.by_ref().take(AT_A_TIME - running.len()) {
+                let before = before.remove(&guest.id);
+                running.spawn(read_guest(layout.clone(), guest, before));
+            }
+            let Some(ended) = running.join_next().await else {
+                return readings;
+            };
+            if let Ok((reading, counters)) = ended {
+                self.0
+                    .extend(counters.map(|counters| (reading.guest.id, counters)));
+                readings.push(reading);
+            }
+        }
+    }
+}
+
+async fn read_guest(
+    layout: Layout,
+    guest: LocalGuest,
+    before: Option<Counters>,
+) -> (GuestReading, Option<Counters>) {
+    let (place, subject) = (layout.clone(), guest.clone());
+    let read = pools::SURVEY
+        .run_for(guest.id, move || read_kernel(&place, subject))
+        .await;
+    let late = |why| {
+        Power::Unknown(format!(
+            "the guest's files under /proc and /sys/fs/cgroup: {why}"
+        ))
+    };
+    let (mut reading, mut counters) = match read.map_err(late).flatten() {
+        Ok(read) => read,
+        Err(power) => return (GuestReading::unmeasured(guest, power), None),
+    };
+    if let Some(before) = before.filter(|before| before.pid == counters.pid) {
+        reading.span = counters.at.duration_since(before.at);
+        // The counter of a container that was started again begins at zero.
+        let used = counters
+            .cpu_time
+            .and_then(|now| now.checked_sub(before.cpu_time?));
+        // A backup or a migration runs in QEMU, and is no need of the guest.
+        let is_locked = guest
+            .config
+            .as_ref()
+            .is_ok_and(|config| config.lock.is_some());
+        let used = used.filter(|_| !is_locked || guest.kind == GuestKind::Lxc);
+        reading.cpu_need = used.map(|used| Cores::from_f64(used.div_duration_f64(reading.span)));
+        counters.statistics = before.statistics;
+    }
+    if guest.kind == GuestKind::Qemu {
+        reading.memory_need = read_monitor(&layout, &mut reading, &mut counters.statistics).await;
+    }
+    (reading, Some(counters))
+}
+
+/// Reads the process and the control group. Blocks. The error is the state of a guest that is not seen running.
+fn read_kernel(layout: &Layout, guest: LocalGuest) -> Result<(GuestReading, Counters), Power> {
+    let (id, config) = (
+        guest.id,
+        Arc::clone(guest.valid_config().map_err(Power::Unknown)?),
+    );
+    let mut reading = GuestReading::unmeasured(guest, Power::Running);
+    let (group, process) = match reading.guest.kind {
+        GuestKind::Qemu => {
+            let process =
+                QemuProcess::find(layout, id).map_err(|e| Power::Unknown(e.to_string()))?;
+            let process = process.ok_or(Power::Stopped)?;
+            let group = Cgroup::new(layout, id);
+            reading.occupied = group.memory().ok().map(|memory| memory.occupied(&config));
+            (group, Some(process))
+        }
+        GuestKind::Lxc => {
+            let group = ContainerCgroup::new(layout, id);
+            let power = container_power(layout, id, &group);
+            if power != Power::Running {
+                return Err(power);
+            }
+            let memory = group.memory().map_err(|e| e.to_string());
+            reading.cores = reading
+                .cores
+                .or_else(|| group.cpus().ok().map(Cores::whole));
+            reading.occupied = memory.as_ref().ok().map(|memory| memory.occupied());
+            reading.memory_need = memory.map(|memory| memory.need());
+            (group.common, None)
+        }
+    };
+    let deflates = process.as_ref().is_some_and(QemuProcess::deflates_on_oom);
+    let counters = Counters {
+        cpu_time: group.cpu_stat().ok().map(|stat| stat.usage),
+        at: Instant::now(),
+        pid: process.as_ref().map(QemuProcess::pid),
+        statistics: StatsTracker::new(GuestSystem::of(&config, deflates)),
+    };
+    Ok((reading, counters))
+}
+
+/// Adds the run state and the balloon of a VM to `reading`. Returns its memory need.
+async fn read_monitor(
+    layout: &Layout,
+    reading: &mut GuestReading,
+    statistics: &mut StatsTracker,
+) -> Result<Mib, String> {
+    if !reading.guest.valid_config()?.has_balloon() {
+        return Err(CapabilityCause::BalloonOff.into());
+    }
+    let socket = layout.qmp_socket(reading.guest.id);
+    let answers = Box::pin(qmp::query_guest_memory(&socket))
+        .await
+        .map_err(|e| e.to_string())?;
+    if let Some(status) = answers.status.ok().filter(|status| !status.running) {
+        let why = format!("the VM has the state {}", status.word);
+        (reading.power, reading.cpu_need) = (Power::Suspended(status.word), None);
+        return Err(why);
+    }
+    let both = answers.balloon?.zip(answers.guest_stats?);
+    let (balloon, stats) = both.ok_or(CapabilityCause::NoBalloonDevice)?;
+    reading.memory = Some(balloon.actual);
+    match guest::need(
+        (balloon.actual, answers.memory.ok()),
+        &stats,
+        clock::now(),
+        statistics,
+    ) {
+        Reading::Known { value, .. } => Ok(value.need),
+        Reading::Unknown(why) => Err(why),
+    }
+}

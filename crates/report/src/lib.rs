@@ -1,0 +1,23 @@
+//! Compares the size of every guest with its need, whether the guest is managed or not.
+//!
+//! The evidence is a present reading, the CPU records of Proxmox VE, and the samples that [`Sampler`] adds to the
+//! history. This crate changes no guest and writes nothing to /etc/pve.
+
+mod assess;
+mod csv;
+mod judge;
+mod local;
+mod node;
+mod page;
+mod past;
+mod resize;
+mod sampler;
+pub mod words;
+
+pub use csv::csv;
+pub use local::this_node;
+pub use page::page;
+pub use sampler::Sampler;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,84 @@
+//! Makes the report of this node.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::assess::Assessor;
+use super::node::NodeFacts;
+use super::past::Sources;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::{clock, pools};
+use vm_autoscale_model::report::NeedReport;
+use vm_autoscale_model::{NodeName, Power, VmId};
+use vm_autoscale_observe::{GuestReading, LocalGuest, Survey};
+use vm_autoscale_pve::{CommandLimits, Pvesh};
+
+/// The time over which the present CPU usage is measured.
+const PRESENT: Duration = Duration::from_secs(2);
+/// The number of guests whose past a command reads at the same time. Each can need a `pvesh` process.
+const AT_A_TIME: usize = 8;
+
+/// Reads `guests` and their past. It needs no daemon. `progress` gets the number of finished guests.
+pub async fn this_node(
+    layout: &Layout,
+    node: &NodeName,
+    guests: Vec<LocalGuest>,
+    managed: &BTreeSet<VmId>,
+    progress: impl Fn(usize),
+) -> NeedReport {
+    let mut survey = Survey::default();
+    let mut readings = survey.read(layout, guests.clone()).await;
+    if readings
+        .iter()
+        .any(|reading| reading.power == Power::Running)
+    {
+        sleep(PRESENT).await;
+        readings = survey.read(layout, guests).await;
+    }
+    let pvesh = Pvesh::new(layout, CommandLimits::default());
+    let sources = Sources::new(layout.clone(), node.clone(), clock::now(), Some(pvesh));
+    from_readings(sources, readings, managed, AT_A_TIME, progress).await
+}
+
+/// Adds the past to `readings`, for `at_a_time` guests at once.
+pub(crate) async fn from_readings(
+    sources: Sources,
+    readings: Vec<GuestReading>,
+    managed: &BTreeSet<VmId>,
+    at_a_time: usize,
+    progress: impl Fn(usize),
+) -> NeedReport {
+    let (layout, ids) = (sources.layout.clone(), managed.clone());
+    let assessor = Assessor {
+        at: sources.now,
+        node: sources.node.clone(),
+        facts: pools::NEEDS
+            .run(move || NodeFacts::read(&layout, &ids))
+            .await
+            .unwrap_or_default(),
+    };
+    let sources = Arc::new(sources);
+    let (mut waiting, mut running) = (readings.into_iter(), JoinSet::new());
+    let mut guests = Vec::new();
+    loop {
+        for reading in waiting.by_ref().take(at_a_time - running.len()) {
+            let sources = Arc::clone(&sources);
+            running.spawn(async move { (sources.read(&reading).await, reading) });
+        }
+        let Some(ended) = running.join_next().await else {
+            break;
+        };
+        if let Ok((past, reading)) = ended {
+            guests.push(assessor.assess(&reading, managed.contains(&reading.guest.id), past));
+            progress(guests.len());
+        }
+    }
+    NeedReport {
+        notes: sources.note().into_iter().collect(),
+        ..NeedReport::new(assessor.at, assessor.node, guests)
+    }
+}

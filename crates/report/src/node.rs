@@ -1,0 +1,70 @@
+//! What a report reads once for all guests: the size of the node, the pools, and the sizes of the owners.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use vm_autoscale_cluster::{HaStatus, Mounted, SharedFiles, VmFacts, facts_path};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::{CpuTimes, NodeMemory};
+use vm_autoscale_model::{Mib, OwnerSettings, VmId};
+use vm_autoscale_pve::ladder::ModuleLimits;
+use vm_autoscale_pve::{Datacenter, StartNode, nodes};
+
+/// A value that cannot be read is `None` or empty.
+#[derive(Debug, Default)]
+pub(crate) struct NodeFacts {
+    pub(crate) cpus: Option<u32>,
+    pub(crate) memory: Option<Mib>,
+    pub(crate) modules: ModuleLimits,
+    /// The CPUs of the smallest node of the cluster.
+    pub(crate) fewest_cpus: Option<u32>,
+    pub(crate) ha: Option<HaStatus>,
+    pub(crate) datacenter: Datacenter,
+    /// The settings of the owners, for the managed guests that an agent has taken over.
+    pub(crate) baselines: BTreeMap<VmId, OwnerSettings>,
+}
+
+impl NodeFacts {
+    /// Blocks.
+    pub(crate) fn read(layout: &Layout, managed: &BTreeSet<VmId>) -> Self {
+        let files = Mounted::new(layout.clone());
+        let baseline = |vm: &VmId| {
+            // `VmFacts::read` would wait for each missing file.
+            files.read(&facts_path(*vm)).ok()??;
+            Some((*vm, VmFacts::read(&files, *vm).ok()??.baseline.own))
+        };
+        let cpus = CpuTimes::read(&layout.proc())
+            .ok()
+            .map(|times| times.cpus().floor());
+        let others = nodes::all_other_nodes(layout).ok();
+        Self {
+            cpus,
+            memory: NodeMemory::read(&layout.proc())
+                .ok()
+                .map(|memory| memory.total),
+            modules: ModuleLimits::read(layout),
+            fewest_cpus: others.and_then(|others| {
+                others
+                    .into_values()
+                    .map(|status| Some(status?.cpus))
+                    .chain([cpus])
+                    .min()?
+            }),
+            ha: HaStatus::read(&files).ok(),
+            datacenter: Datacenter::read(layout).unwrap_or_default(),
+            baselines: managed.iter().filter_map(baseline).collect(),
+        }
+    }
+
+    /// The smallest node on which `vm` must be able to start.
+    pub(crate) fn for_start_of(&self, vm: VmId) -> StartNode {
+        let fails_over = self.ha.as_ref().is_none_or(|ha| ha.manages(vm));
+        StartNode {
+            cpus: if fails_over {
+                self.fewest_cpus
+            } else {
+                self.cpus
+            },
+            limits: self.modules,
+        }
+    }
+}

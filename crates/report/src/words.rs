@@ -1,0 +1,198 @@
+//! The sentences of a report, which the terminal and the page share.
+
+use strum::VariantArray;
+
+use super::judge::IDLE_CORES;
+use vm_autoscale_model::present::counted;
+use vm_autoscale_model::report::{Evidence, GuestNeed, NeedReport, ResourceNeed, SizeVerdict};
+use vm_autoscale_model::{Mib, NodeName, Resource};
+
+/// The most starved guests that the summary names.
+const NAMED: usize = 3;
+
+/// `VM 105 (nextcloud)`, or `CT 200` without a name.
+pub fn title(guest: &GuestNeed) -> String {
+    match guest.name.as_str() {
+        "" => format!("{} {}", guest.kind, guest.vmid),
+        name => format!("{} {} ({name})", guest.kind, guest.vmid),
+    }
+}
+
+/// `19 guests on pve1`.
+pub fn subject(report: &NeedReport) -> String {
+    let nodes: Vec<&str> = report.nodes.iter().map(NodeName::as_str).collect();
+    format!(
+        "{} on {}",
+        counted(report.guests.len(), "guest"),
+        nodes.join(", ")
+    )
+}
+
+/// `1 starved, 9 oversized, 6 fit`.
+pub fn counts(report: &NeedReport) -> String {
+    let count = |verdict: &SizeVerdict| match (report.count(*verdict), verdict) {
+        (0, _) => None,
+        (count @ 2.., SizeVerdict::Fits) => Some(format!("{count} fit")),
+        (count, _) => Some(format!("{count} {verdict}")),
+    };
+    Vec::from_iter(SizeVerdict::VARIANTS.iter().filter_map(count)).join(", ")
+}
+
+/// The result against the present sizes.
+pub fn summary(report: &NeedReport) -> Vec<String> {
+    let totals = &report.totals;
+    let starved = report
+        .guests
+        .iter()
+        .filter(|guest| guest.verdict == SizeVerdict::Starved);
+    let mut lines = Vec::from_iter(starved.take(NAMED).map(|guest| {
+        let short = Resource::ALL
+            .into_iter()
+            .filter(|r| guest.resource(*r).verdict == SizeVerdict::Starved);
+        let short = Vec::from_iter(short.map(|resource| resource.to_string()));
+        format!("{} is starved of {}.", title(guest), short.join(" and "))
+    }));
+    if totals.starved > NAMED {
+        lines = vec![format!("{} guests are starved.", totals.starved)];
+    }
+    if totals.excess_mib > Mib::ZERO {
+        let is_estimate = report
+            .guests
+            .iter()
+            .any(|g| g.memory.provisional && g.excess() > Mib::ZERO);
+        lines.push(format!(
+            "Oversized guests could give up {} of today's {}{}.",
+            gib(totals.excess_mib),
+            gib(totals.memory_mib),
+            if is_estimate {
+                " (a first estimate)"
+            } else {
+                ""
+            }
+        ));
+        lines.push(gain(totals.freed_mib, totals.freed_live_mib));
+    }
+    lines
+}
+
+/// What a smaller size would really free.
+pub fn gain(freed: Mib, live: Mib) -> String {
+    let how = match live {
+        _ if freed == Mib::ZERO => {
+            return "That frees 0 GiB today: none of that memory is occupied yet.".to_owned();
+        }
+        Mib::ZERO => "after a power cycle".to_owned(),
+        _ if live == freed => "all of it live".to_owned(),
+        _ => format!("{} of it live", gib(live)),
+    };
+    format!("That frees {} of occupied memory, {how}.", gib(freed))
+}
+
+/// `12.5 GiB`.
+pub fn gib(size: Mib) -> String {
+    format!("{} GiB", number(Resource::Memory, size.as_f64()))
+}
+
+/// Cores or GiB, with two decimals below 1, and one from there on.
+pub fn number(resource: Resource, value: f64) -> String {
+    let value = if resource == Resource::Memory {
+        value / 1024.0
+    } else {
+        value
+    };
+    let scale = if value < 1.0 { 100.0 } else { 10.0 };
+    ((value * scale).round() / scale).to_string()
+}
+
+/// The reasons for the verdict about one resource.
+pub fn reasons(resource: Resource, need: &ResourceNeed) -> Vec<String> {
+    let amount = |value: f64| resource.amount(value);
+    let mut lines = Vec::new();
+    match (need.has, need.peak, need.size) {
+        (Some(has), Some(peak), Some(size)) => {
+            lines.push(format!(
+                "has {}; {}",
+                amount(has),
+                peak_and_evidence(resource, peak, need)
+            ));
+            if need.full_hours > 0.0 {
+                lines.push(format!(
+                    "used nearly all of it for {}",
+                    time(need.full_hours / 24.0)
+                ));
+            }
+            if need.verdict == SizeVerdict::Idle {
+                lines.push(format!("nearly always below {IDLE_CORES} cores"));
+            }
+            lines.extend(match need.verdict {
+                SizeVerdict::Starved if size > has => Some(format!(
+                    "try {}: a full guest hides how much more it needs",
+                    amount(size)
+                )),
+                SizeVerdict::Starved => Some("the node has no room for a larger size".to_owned()),
+                _ if size < has && resource == Resource::Cpu => Some(format!(
+                    "{} would do; idle cores cost the node nothing",
+                    amount(size)
+                )),
+                _ if size != has => Some(format!(
+                    "{} would do as a fixed size, with headroom",
+                    amount(size)
+                )),
+                _ if peak > has * 0.8 => Some("little headroom is left at the peak".to_owned()),
+                _ => None,
+            });
+            if need.provisional {
+                lines.push("a first estimate: less than a day can miss the peak".to_owned());
+            }
+        }
+        (has, ..) => lines.extend(has.map(|has| format!("has {}", amount(has)))),
+    }
+    lines.extend(need.missing.iter().cloned());
+    lines
+}
+
+fn peak_and_evidence(resource: Resource, peak: f64, need: &ResourceNeed) -> String {
+    let (peak, time) = (resource.amount(peak), time(need.days));
+    let cache = if resource == Resource::Memory {
+        " without page cache"
+    } else {
+        ""
+    };
+    match need.evidence {
+        Some(Evidence::Records) => format!("peak {peak} in {time} of Proxmox VE's records"),
+        Some(Evidence::Samples) => format!("peak {peak}{cache} in {time} of samples"),
+        Some(Evidence::Now) | None => format!("needs {peak}{cache} now"),
+    }
+}
+
+pub(crate) fn time(days: f64) -> String {
+    match days * 24.0 {
+        ..1.0 => format!("{:.0} min", days * 1440.0),
+        hours @ ..48.0 => format!("{hours:.0} h"),
+        _ => format!("{days:.0} days"),
+    }
+}
+
+/// What the node would gain from one guest, and what waits for its power cycle.
+pub fn remarks(guest: &GuestNeed) -> Vec<String> {
+    let mut lines = Vec::new();
+    if guest.excess() > Mib::ZERO {
+        lines.push(format!("The guest could give up {}.", gib(guest.excess())));
+        lines.push(gain(guest.freed_mib, guest.freed_live_mib));
+    }
+    if !guest.pending.is_empty() {
+        lines.push(format!(
+            "Staged for the next power cycle: {}. A crash applies that too.",
+            guest.pending.join(", ")
+        ));
+    }
+    lines
+}
+
+/// The nodes and the evidence that the report lacks.
+pub fn gaps(report: &NeedReport) -> Vec<String> {
+    let silent = report.unanswered.iter();
+    let silent =
+        silent.map(|silent| format!("Node {} did not answer: {}.", silent.node, silent.why));
+    silent.chain(report.notes.iter().cloned()).collect()
+}

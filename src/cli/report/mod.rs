@@ -1,0 +1,161 @@
+//! `vm-autoscale report`: compares the size of every guest with its need.
+
+mod text;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use super::output::OutputFormat;
+use super::progress::Progress;
+use super::selection::{Selected, Selection};
+use super::{
+    CommandResult, Exit, Failure, agent, block_on, print, print_stderr, read_active_settings, show,
+    table,
+};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::report::{NeedReport, UnansweredNode};
+use vm_autoscale_model::{self as model, NodeName, Settings, VmId};
+use vm_autoscale_observe::LocalGuest;
+use vm_autoscale_pve::{Datacenter, Members, node_name, ssh};
+use vm_autoscale_report::{csv, page, this_node, words};
+
+/// Show which guests are starved or oversized, and the sizes that would do
+///
+/// Covers all VMs and containers of the node, managed or not, and changes nothing. With one guest, it gives the reasons
+/// and the next command. CPU comes from up to 30 days of the records of Proxmox VE. Memory, without page cache, comes from
+/// the samples of the agent, or else from a present reading. The exit code is 3 if a guest is starved or a node does not
+/// answer.
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    #[command(flatten)]
+    selection: Selection,
+    /// Include the other nodes, through the SSH access that Proxmox VE sets up between them
+    #[arg(long)]
+    cluster: bool,
+    /// Print comma-separated values
+    #[arg(long)]
+    csv: bool,
+    /// Also write the report to FILE as one HTML page, with charts
+    #[arg(long, value_name = "FILE")]
+    html: Option<PathBuf>,
+}
+
+pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
+    if args.csv && format != OutputFormat::Text {
+        return Err("--csv and --output-format name two formats; give only one of them".into());
+    }
+    let mut selected = args.selection.resolve(layout)?;
+    let report = make(args, layout, &selected)?;
+    if args.cluster {
+        selected.elsewhere.clear();
+    }
+    let left_out = selected.not_here();
+    left_out.iter().for_each(print_stderr);
+    if !left_out.is_empty() && report.guests.is_empty() && report.unanswered.is_empty() {
+        return Ok(Exit::Failed);
+    }
+
+    let exit = if args.csv {
+        words::gaps(&report).iter().for_each(print_stderr);
+        print(&csv(&report))
+    } else {
+        show(format, &report, || match report.guests.as_slice() {
+            [guest] if !args.selection.is_whole_node() => text::one_guest(&report, guest),
+            _ => text::all_guests(&report, table::terminal_width()),
+        })
+    };
+    if let Some(file) = &args.html {
+        std::fs::write(file, page(&report)?)
+            .map_err(|e| format!("the page cannot be written to {file:?}: {e}"))?;
+    }
+    Ok(match left_out.is_empty() {
+        true => exit.or_attention(report.totals.starved > 0 || !report.unanswered.is_empty()),
+        false => Exit::Failed,
+    })
+}
+
+fn make(args: &Args, layout: &Layout, selected: &Selected) -> Result<NeedReport, Failure> {
+    let (node, is_all) = (node_name(layout)?, args.selection.is_whole_node());
+    let mut others = match args.cluster {
+        true => Vec::from_iter(Members::read(layout)?.nodes),
+        false => Vec::new(),
+    };
+    others.retain(|(name, _)| {
+        *name != node && (is_all || selected.elsewhere.iter().any(|guest| guest.node == *name))
+    });
+    let guests = selected
+        .here
+        .iter()
+        .map(|guest| LocalGuest::read(layout, &node, guest.id, guest.kind));
+    let guests: Vec<LocalGuest> = guests.collect();
+    let settings = read_active_settings(layout).ok();
+    let managed = settings
+        .as_ref()
+        .map(|settings| managed(layout, settings, &guests))
+        .unwrap_or_default();
+
+    let progress = Progress::new(guests.len(), "guest");
+    let here = this_node(layout, &node, guests, &managed, |done| progress.show(done));
+    let (mut report, answers) = block_on(async {
+        tokio::join!(
+            here,
+            ssh::ask_nodes::<NeedReport>(layout, others, &["report"])
+        )
+    })?;
+    progress.end();
+    report
+        .notes
+        .extend(sampling_note(layout, &node, settings.as_ref(), &report));
+    for (node, answer) in answers {
+        match answer {
+            Ok(mut other) => {
+                other.retain(|guest| {
+                    is_all || selected.elsewhere.iter().any(|it| it.id == guest.vmid)
+                });
+                report.add(other);
+            }
+            Err(why) => report.unanswered.push(UnansweredNode { node, why }),
+        }
+    }
+    Ok(report)
+}
+
+/// Those of `guests` that have opted in.
+fn managed(layout: &Layout, settings: &Settings, guests: &[LocalGuest]) -> BTreeSet<VmId> {
+    let datacenter = Datacenter::read(layout).unwrap_or_default();
+    let has_opted_in = |guest: &&LocalGuest| {
+        let candidate = guest
+            .config
+            .as_ref()
+            .map(|config| datacenter.candidate(guest.id, config));
+        candidate.is_ok_and(|it| settings.selection(&it) != model::Selection::No)
+    };
+    guests
+        .iter()
+        .filter(has_opted_in)
+        .map(|guest| guest.id)
+        .collect()
+}
+
+/// The remedy, if the evidence about memory is thin and will not grow by itself.
+fn sampling_note(
+    layout: &Layout,
+    node: &NodeName,
+    settings: Option<&Settings>,
+    report: &NeedReport,
+) -> Option<String> {
+    let is_thin = report.guests.iter().any(|guest| guest.memory.provisional);
+    Some(match settings {
+        None => format!(
+            "The settings of {node} are invalid, so no guest is marked as managed: see `vm-autoscale check-config`."
+        ),
+        Some(_) if !is_thin => return None,
+        Some(settings) if !settings.history.all_guests => {
+            format!("{node} samples only managed guests, because history.all_guests is off.")
+        }
+        Some(_) if agent::is_absent(layout) => {
+            format!("{node} collects no memory samples until `systemctl start vm-autoscale`.")
+        }
+        Some(_) => return None,
+    })
+}

@@ -1,0 +1,295 @@
+//! `vm-autoscale report`, and the samples of unmanaged guests.
+
+mod records;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::UnixListener;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::support::scenario::{OtherSpec, Scenario};
+use crate::support::{Node, Run, Vm, eventually_within, pause};
+use records::{DAY, PVE_9};
+
+fn report(node: &Node, arguments: &[&str]) -> Run {
+    let mut process = node.agent_process([&["report"], arguments].concat());
+    process.env("COLUMNS", "80");
+    Run::execute(process, "report")
+}
+
+fn guests(node: &Node) -> BTreeMap<u64, Value> {
+    let report = report(node, &["--output-format", "json"]).json();
+    let guests = report["guests"].as_array().unwrap().iter();
+    guests
+        .map(|guest| (guest["vmid"].as_u64().unwrap(), guest.clone()))
+        .collect()
+}
+
+fn unmanaged(id: u32) -> Vm {
+    Vm::new(id)
+        .without("tags")
+        .cores(4)
+        .vcpus(4)
+        .memory(4096)
+        .cpu(0.5)
+        .uses_memory(1000.0)
+}
+
+/// All files below `path`, except the status files that pmxcfs generates.
+fn files(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut found = BTreeMap::from([(path.to_owned(), fs::read(path).unwrap_or_default())]);
+    for entry in fs::read_dir(path).into_iter().flatten().flatten() {
+        if !entry.file_name().to_string_lossy().starts_with('.') {
+            found.extend(files(&entry.path()));
+        }
+    }
+    found
+}
+
+#[test]
+fn the_first_report_of_an_ordinary_node_fits_a_screen_and_changes_nothing() {
+    let node = Node::fleet();
+    let fleet: serde_yaml::Value =
+        serde_yaml::from_str(include_str!("../../data/fleet.yaml")).unwrap();
+    for (id, guest) in ["vms", "containers"]
+        .iter()
+        .flat_map(|kind| fleet[kind].as_mapping().unwrap())
+    {
+        let config = vm_autoscale_pve::VmConfig::parse(guest["config"].as_str().unwrap());
+        if let Some(cores) = guest["load"]["cpu"].as_f64() {
+            records::simulate(
+                &node,
+                id.as_u64().unwrap() as u32,
+                config.cores.into(),
+                cores,
+                14,
+            );
+        }
+    }
+    let before = files(&node.path("etc/pve"));
+
+    let page = node.path("report.html");
+    let all = report(&node, &["--html", page.to_str().unwrap()]);
+    let [starved, idle] = ["117", "old-ci"].map(|guest| report(&node, &[guest]));
+    assert_eq!(
+        [all.code, starved.code, idle.code],
+        [Some(3), Some(3), Some(0)],
+        "{all:?}"
+    );
+    let screens = [all.stdout, starved.stdout, idle.stdout].join("\n────────\n");
+    assert!(
+        screens.lines().all(|line| line.chars().count() <= 80),
+        "{screens}"
+    );
+    insta::assert_snapshot!("fleet", screens);
+    assert_eq!(node.read("report.html").matches("<details").count(), 19);
+    assert_eq!(files(&node.path("etc/pve")), before);
+    assert!(node.commands().iter().all(|argv| argv[1] == "get"));
+
+    let line = screens
+        .lines()
+        .find(|line| line.starts_with("  qm set 117"))
+        .unwrap();
+    node.qm(line.split_whitespace().skip(1)).succeeded();
+    let staged = report(&node, &["117"]).stdout;
+    assert!(
+        staged.contains("Staged for the next power cycle: cores") && !staged.contains("qm set"),
+        "{staged}"
+    );
+}
+
+#[test]
+fn one_failing_source_or_guest_does_not_hide_the_others() {
+    let node = Node::with([101, 102, 103].map(unmanaged));
+    records::simulate(&node, 101, 4.0, 1.0, 2);
+    let _never_answers = UnixListener::bind(node.path("run/rrdcached.sock")).unwrap();
+    node.faults("- {command: pvesh, args: /nodes/pve1/qemu/102/rrddata, do: fail, text: RRD error, code: 2}");
+    node.set_conf(103, "memory", Some("much"));
+    node.write(
+        "var/lib/vm-autoscale/history.db",
+        &"no database".repeat(100),
+    );
+
+    let guests = guests(&node);
+    assert_eq!(guests[&101]["cpu"]["evidence"], "records");
+    assert_eq!(guests[&102]["cpu"]["evidence"], "now");
+    assert!(
+        guests[&102]["cpu"]["missing"]
+            .to_string()
+            .contains("RRD error"),
+        "{guests:?}"
+    );
+    assert_eq!(guests[&103]["verdict"], "unknown");
+
+    fs::remove_file(node.path("run/rrdcached.sock")).unwrap();
+    let run = report(&node, &["101", "999", "--csv"]);
+    assert_eq!(
+        (run.code, run.stdout.lines().count()),
+        (Some(1), 2),
+        "{run:?}"
+    );
+    assert!(
+        run.stderr.contains("999") && run.stderr.contains("history.db"),
+        "{run:?}"
+    );
+}
+
+#[test]
+fn the_report_of_a_cluster_names_the_nodes_that_do_not_answer() {
+    let other = Node::shaped(
+        |it| it.node.name = "pve2".into(),
+        [unmanaged(201).name("customer-with-a-long-name-db")],
+    );
+    let shape = |scenario: &mut Scenario| {
+        scenario.node.cluster = Some("lab".into());
+        for (name, online) in [("pve2", true), ("pve3", true), ("pve4", false)] {
+            scenario.others.insert(
+                name.into(),
+                OtherSpec {
+                    online,
+                    ..OtherSpec::default()
+                },
+            );
+            scenario.elsewhere.entry(name.into()).or_default();
+        }
+        scenario
+            .elsewhere
+            .insert("pve2".into(), [(201, unmanaged(201).config())].into());
+    };
+    let node = Node::shaped(shape, [unmanaged(101)]);
+    // The stand-in for ssh runs the command on the second simulated node, and finds no program on any other.
+    let ssh = format!(
+        "#!/bin/sh\ncase \"$*\" in *HostKeyAlias=pve2*) ;; *) exit 127;; esac\n\
+         until [ \"$1\" = /usr/bin/vm-autoscale ]; do shift; done; shift\necho Welcome\nexec {:?} --root {:?} \"$@\"\n",
+        env!("CARGO_BIN_EXE_vm-autoscale"),
+        other.root()
+    );
+    node.write("usr/bin/ssh", &ssh);
+    fs::set_permissions(node.path("usr/bin/ssh"), fs::Permissions::from_mode(0o755)).unwrap();
+
+    let run = report(&node, &["--cluster"]);
+    assert_eq!(run.code, Some(3), "{run:?}");
+    for part in [
+        "2 guests on pve1, pve2",
+        "VM 201 pve2 cust",
+        "-db oversized",
+        "Node pve3 did not answer: vm-autoscale is not installed there.",
+        "Node pve4 did not answer: the node is offline.",
+    ] {
+        assert!(run.stdout.contains(part), "{part}: {}", run.stdout);
+    }
+    let one = report(&node, &["201", "--cluster"]).succeeded();
+    assert!(one.stdout.contains("on pve2: oversized"), "{one:?}");
+    let refused = report(&node, &["201"]);
+    assert!(
+        refused.code == Some(1) && refused.stderr.contains("is on node pve2"),
+        "{refused:?}"
+    );
+}
+
+#[test]
+fn the_agent_samples_unmanaged_guests_without_billing_them_unless_that_is_off() {
+    let [off, on] = [(); 2].map(|()| Node::with([unmanaged(101), unmanaged(102).stopped()]));
+    off.write_config("history: {all_guests: false}\n");
+    let config = on.conf(101);
+    // The first sample covers the time up to second 50 of a minute, which must be long enough for a measurement.
+    while (40..52).contains(&(vm_autoscale_host::clock::now().as_millis() / 1000 % 60)) {
+        pause(Duration::from_millis(500));
+    }
+    let daemons = [off.daemon(), on.daemon()];
+    eventually_within(
+        Duration::from_secs(150),
+        "the metrics have the report",
+        || {
+            pause(Duration::from_secs(1));
+            on.agent(["metrics"])
+                .stdout
+                .contains("vm_autoscale_report_verdict{id=\"qemu/101\",verdict=\"oversized\"} 1")
+        },
+    );
+    assert!(
+        !off.agent(["metrics"])
+            .succeeded()
+            .stdout
+            .contains("vm_autoscale_report_")
+    );
+    assert!(daemons.into_iter().all(|daemon| daemon.stop().success()));
+
+    let samples = |node: &Node, vm| {
+        node.agent([
+            "history",
+            "--samples",
+            vm,
+            "--since",
+            "1h",
+            "--output-format",
+            "json",
+        ])
+    };
+    let series = samples(&on, "101").succeeded().json();
+    let need = |resource: &str| {
+        series[resource]["need"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find_map(Value::as_f64)
+            .unwrap()
+    };
+    assert!(
+        (0.3..0.7).contains(&need("cpu")) && (1000.0..1400.0).contains(&need("memory")),
+        "{series}"
+    );
+    on.agent(["trends", "101"]).succeeded();
+    assert_eq!(
+        [samples(&on, "102").code, samples(&off, "101").code],
+        [Some(1); 2]
+    );
+    assert_eq!(
+        on.agent(["ledger", "--csv"])
+            .succeeded()
+            .stdout
+            .lines()
+            .count(),
+        1
+    );
+    assert_eq!((on.conf(101), on.commands().len()), (config, 0));
+}
+
+#[test]
+#[ignore = "needs Debian's rrdcached and rrdtool"]
+fn rrdcached_gives_the_busiest_minute_of_both_formats_without_pvesh() {
+    const PVE_8: records::Format = ("pve2-vm", &[1, 30, 180, 720, 10_080], 70);
+    let node = Node::with([101, 102, 103, 104].map(unmanaged));
+    let spike = |at: i64| move |ago| if ago == at { 3.0 } else { 0.2 };
+    records::create(&node, 101, PVE_9, 0..20 * DAY, spike(15 * DAY));
+    records::create(&node, 102, PVE_8, 0..20 * DAY, spike(15 * DAY));
+    // This guest has seen an upgrade.
+    records::create(&node, 103, PVE_8, 5 * DAY..20 * DAY, spike(15 * DAY));
+    records::create(&node, 103, PVE_9, 0..5 * DAY, |_| 0.2);
+    records::create(&node, 104, PVE_9, 0..20 * DAY, spike(2));
+    let _rrdcached = records::rrdcached(&node);
+
+    let guests = guests(&node);
+    assert_eq!(guests.len(), 4);
+    for guest in guests.values() {
+        let cpu = &guest["cpu"];
+        assert_eq!(
+            [&cpu["peak"], &cpu["evidence"]],
+            [&json!(3.0), &json!("records")],
+            "{guest}"
+        );
+        assert!(
+            (cpu["days"].as_f64().unwrap() - 20.0).abs() < 0.4,
+            "{guest}"
+        );
+        assert_eq!(
+            guest["memory"]["verdict"], "oversized",
+            "`mem` of the records is not the need"
+        );
+    }
+    assert!(node.commands().is_empty());
+}
