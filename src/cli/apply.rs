@@ -59,12 +59,10 @@ fn recommendations(layout: &Layout, format: OutputFormat) -> CommandResult {
 }
 
 fn line(one: &Recommendation) -> String {
-    let Recommendation { change, why, .. } = one;
+    let (change, why) = (&one.change, one.change.why());
     let (vm, name) = (change.vm, &change.name);
     let kind = change.lever.guest();
-    let range = sufficient_sizes(one.lower, one.upper, one.first_step);
-    let range = range.map_or(String::new(), |range| {
-        format!("  enough: {}\n", one.kind.reword(&range))
-    });
+    let range = sufficient_sizes(kind, one.lower, one.upper, one.first_step);
+    let range = range.map_or(String::new(), |range| format!("  enough: {range}\n"));
     format!("{kind} {vm} ({name}): {change}: {why}\n{range}  vm-autoscale apply {vm}\n")
 }

@@ -90,7 +90,7 @@ pub(super) fn text(state: &State, vm: &VmState, changes: &[Event], now: Moment) 
     lines.extend(override_lines(vm, now));
     for resource in [&vm.cpu, &vm.memory] {
         lines.push(String::new());
-        lines.extend(resource_lines(vm.vmid, resource, now));
+        lines.extend(resource_lines(vm, resource, now));
     }
     if vm.auto_ballooning {
         lines.push(format!("  note       {AUTO_BALLOONING}"));
@@ -101,7 +101,7 @@ pub(super) fn text(state: &State, vm: &VmState, changes: &[Event], now: Moment) 
     lines.extend(disagreements.map(|note| format!("Note: {note}")));
     if !vm.pending.is_empty() {
         let pending = vm.pending.join(", ");
-        lines.push(format!("Waits for a power cycle: {pending}"));
+        lines.push(format!("Waits for a {}: {pending}", vm.kind.restart()));
     }
     lines.push(String::new());
     lines.push(match changes.is_empty() {
@@ -110,12 +110,12 @@ pub(super) fn text(state: &State, vm: &VmState, changes: &[Event], now: Moment) 
     });
     for event in changes {
         let ago = span(now.since(event.at)) + " ago";
-        lines.push(format!("  {ago:<11} {}", event.kind));
+        lines.push(format!("  {ago:<11} {}", event.kind.sentence(vm.kind)));
     }
     // Some words come from guests and their owners. Without control characters they cannot move the cursor.
     lines
         .iter()
-        .map(|line| sanitize(&vm.kind.reword(line), 1000) + "\n")
+        .map(|line| sanitize(line, 1000) + "\n")
         .collect()
 }
 
@@ -149,13 +149,16 @@ fn override_lines(vm: &VmState, now: Moment) -> Vec<String> {
     lines
 }
 
-fn resource_lines(vm: VmId, state: &ResourceState, now: Moment) -> Vec<String> {
+fn resource_lines(vm: &VmState, state: &ResourceState, now: Moment) -> Vec<String> {
     let lever = state
         .lever
         .map_or("no lever".to_owned(), |lever| format!("changed by {lever}"));
     let decision = match (state.target, state.recommended) {
-        (Some(target), _) => format!("change to {target}: {}", words::reason_text(state, now)),
-        _ => words::reason_text(state, now),
+        (Some(target), _) => format!(
+            "change to {target}: {}",
+            words::reason_text(vm.kind, state, now)
+        ),
+        _ => words::reason_text(vm.kind, state, now),
     };
     let mut lines = vec![
         format!("{}, {lever}", state.resource),
@@ -169,8 +172,9 @@ fn resource_lines(vm: VmId, state: &ResourceState, now: Moment) -> Vec<String> {
         .outlook
         .as_ref()
         .filter(|_| state.recommended.is_some());
-    let range =
-        |outlook: &Outlook| sufficient_sizes(outlook.lower, outlook.upper, state.is_first_step());
+    let range = |outlook: &Outlook| {
+        sufficient_sizes(vm.kind, outlook.lower, outlook.upper, state.is_first_step())
+    };
     if let Some(range) = outlook.and_then(range) {
         lines.push(format!("  enough     {range}"));
     }

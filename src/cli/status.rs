@@ -265,7 +265,7 @@ fn wide_table(state: &State, now: Moment, last_day: &LastDay) -> Table {
         cells.push(newest(vm).map_or(Cell::from("-"), |done| {
             Cell::new(last_change(done, now), style(tone_of(done)))
         }));
-        let (tone, next) = next_steps(vm, now, |state| words::next_and_why(state, now));
+        let (tone, next) = next_steps(vm, now, |state| words::next_and_why(vm.kind, state, now));
         cells.push(Cell::new(next, style(tone)));
         table.row(cells);
     }
@@ -301,14 +301,14 @@ fn next_steps(
     let (cpu, memory) = (words::next(&vm.cpu, now), words::next(&vm.memory, now));
     let tone = cpu.0.max(memory.0);
     if cpu == memory && vm.cpu.why == vm.memory.why {
-        return (tone, vm.kind.reword(&text(&vm.cpu)));
+        return (tone, text(&vm.cpu));
     }
     let steps: Vec<String> = [("CPU", &vm.cpu), ("mem", &vm.memory)]
         .into_iter()
         .filter(|(_, state)| *words::reason(state, now) != Reason::Fits)
         .map(|(name, state)| format!("{name}: {}", text(state)))
         .collect();
-    (tone, vm.kind.reword(&steps.join("; ")))
+    (tone, steps.join("; "))
 }
 
 /// The colour of a tone.

@@ -4,8 +4,8 @@ use std::borrow::Cow;
 
 pub(super) use vm_autoscale_model::present::Tone;
 use vm_autoscale_model::present::{CHANGE_IN_PROGRESS, outlook};
-use vm_autoscale_model::{Amount, Moment, Reading, Reason, VmId};
-use vm_autoscale_record::ResourceState;
+use vm_autoscale_model::{Amount, GuestKind, Moment, Reading, Reason};
+use vm_autoscale_record::{ResourceState, VmState};
 
 /// A bare number: cores, or gibibytes.
 pub(super) fn number(amount: Amount) -> String {
@@ -73,13 +73,13 @@ pub(super) fn reason(state: &ResourceState, now: Moment) -> Cow<'_, Reason> {
 }
 
 /// The reason of the last decision, with times counted from `now`.
-pub(super) fn reason_text(state: &ResourceState, now: Moment) -> String {
-    reason(state, now).sentence_at(now)
+pub(super) fn reason_text(kind: GuestKind, state: &ResourceState, now: Moment) -> String {
+    reason(state, now).sentence(kind, Some(now))
 }
 
 /// The next step with its reason, or the reason for no step.
-pub(super) fn next_and_why(state: &ResourceState, now: Moment) -> String {
-    let why = reason_text(state, now);
+pub(super) fn next_and_why(kind: GuestKind, state: &ResourceState, now: Moment) -> String {
+    let why = reason_text(kind, state, now);
     match state.target {
         Some(_) => format!("{}: {why}", next(state, now).1),
         None => why,
@@ -87,13 +87,15 @@ pub(super) fn next_and_why(state: &ResourceState, now: Moment) -> String {
 }
 
 /// The condition for the next change, as the end of the sentence "Acts when …".
-pub(super) fn acts_when(vm: VmId, state: &ResourceState, now: Moment) -> String {
+pub(super) fn acts_when(vm: &VmState, state: &ResourceState, now: Moment) -> String {
     if state.target.is_some() {
         return CHANGE_IN_PROGRESS.to_owned();
     }
     let rule = state
         .outlook
         .as_ref()
-        .map(|next| outlook(next, state.allocation.get(), now));
-    state.reason.acts_when(vm, state.resource, rule, now)
+        .map(|next| outlook(vm.kind, next, state.allocation.get(), now));
+    state
+        .reason
+        .acts_when(vm.kind, vm.vmid, state.resource, rule, now)
 }

@@ -92,7 +92,7 @@ pub(super) fn check_agent(
             false => "for",
         };
         let since = span(now.since(problem.since));
-        let why = kind.reword(&problem.why);
+        let why = &problem.why;
         checks.push(failed(format!("{vm}{why} ({how} {since})")));
     }
     let troubled = state.problems.iter().filter_map(|problem| problem.vm);

@@ -127,8 +127,7 @@ fn warnings(found: &Inspection) -> Vec<String> {
     let mut all = found.can.disagreements.clone();
     if !found.pending.is_empty() {
         let pending = found.pending.join(", ");
-        let waits = format!("waits for a power cycle: {pending}");
-        all.push(found.kind.reword(&waits));
+        all.push(format!("waits for a {}: {pending}", found.kind.restart()));
     }
     let set = found.advice.settings();
     if !set.is_empty() {
@@ -148,8 +147,8 @@ fn warnings(found: &Inspection) -> Vec<String> {
     let has_statistics = found.config.container.is_some() || found.config.has_balloon();
     if let (Err(why), true) = (&found.need, found.running && has_statistics) {
         all.push(format!(
-            "{why}: {}",
-            found.kind.reword("the VM's memory cannot be measured")
+            "{why}: the {}'s memory cannot be measured",
+            found.kind.noun()
         ));
     }
     all

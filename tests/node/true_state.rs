@@ -100,7 +100,7 @@ fn a_vm_that_is_starved_at_its_maximum_is_reported_under_both_policies() {
             let doctor = node.agent(["doctor"]).stdout;
             ["VM 101", "VM 102"].iter().all(|vm| {
                 let is_reported =
-                    |line: &str| line.contains(vm) && line.contains("the limit is 2 cores");
+                    |line: &str| line.contains(vm) && line.contains("can have at most 2 cores");
                 history.lines().any(is_reported) && doctor.lines().any(is_reported)
             })
         },

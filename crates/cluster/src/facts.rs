@@ -29,8 +29,8 @@ pub enum FactsError {
     Files(#[from] FilesError),
     /// The file is damaged. It is kept, because it can contain the only copy of a baseline.
     #[error(
-        "/etc/pve/{path} is damaged ({why}); the agent does not change the VM until the file is repaired, or moved away \
-         if the VM's own settings are in order"
+        "/etc/pve/{path} is damaged ({why}); the agent does not change the guest until the file is repaired, or moved away \
+         if the guest's own settings are in order"
     )]
     Damaged {
         /// The file.
@@ -40,7 +40,7 @@ pub enum FactsError {
     },
     /// A later version of this program wrote it.
     #[error(
-        "a later version wrote /etc/pve/{path}; the agent does not change the VM until this node is upgraded"
+        "a later version wrote /etc/pve/{path}; the agent does not change the guest until this node is upgraded"
     )]
     Later {
         /// The file.

@@ -39,6 +39,22 @@ impl GuestKind {
         }
     }
 
+    /// The word for a guest in a sentence: `VM` or `container`.
+    pub fn noun(self) -> &'static str {
+        match self {
+            Self::Qemu => "VM",
+            Self::Lxc => "container",
+        }
+    }
+
+    /// The step that applies the pending options of a guest.
+    pub fn restart(self) -> &'static str {
+        match self {
+            Self::Qemu => "power cycle",
+            Self::Lxc => "restart",
+        }
+    }
+
     /// The number of a guest in a table, where containers are marked: `101`, `CT 200`.
     pub fn number(self, vm: VmId) -> String {
         match self {

@@ -8,8 +8,8 @@ use crate::{Amount, GuestKind, Mib, NodeName, SizeOption, VmId};
 
 /// The reason why a change was not applied as requested. Each `String` quotes an error of a program or of another crate.
 ///
-/// The JSON form is the sentence, which is read back as [`Self::Text`]. So two causes with the same sentence are equal.
-#[derive(Debug, Clone, Serialize, Deserialize, schemars::JsonSchema)]
+/// The JSON form is the sentence, which is read back as [`Self::Text`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(from = "String", into = "String")]
 pub enum OutcomeCause {
     /// A person or another program set a size of the guest before the change had finished.
@@ -191,7 +191,7 @@ pub enum OutcomeCause {
 }
 
 /// An option of a guest whose value waits for a power cycle.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PendingOption {
     /// VM or container.
     pub kind: GuestKind,
@@ -224,11 +224,3 @@ impl From<OutcomeCause> for String {
         cause.to_string()
     }
 }
-
-impl PartialEq for OutcomeCause {
-    fn eq(&self, other: &Self) -> bool {
-        String::eq(&self.to_string(), &other.to_string())
-    }
-}
-
-impl Eq for OutcomeCause {}

@@ -277,7 +277,7 @@ async fn read_files<T: Send + 'static>(
     let read = pools::INSPECTION
         .run_for(vm, move || read(&layout, &node))
         .await;
-    read.map_err(|why| format!("cannot read the files of VM {vm}: {why}"))?
+    read.map_err(|why| format!("cannot read the files of guest {vm}: {why}"))?
 }
 
 impl Files {

@@ -318,7 +318,7 @@ impl Observer {
         numbers: Option<&Numbers>,
     ) -> Result<VmView, String> {
         let numbers =
-            numbers.ok_or("the VM's files under /proc and /sys/fs/cgroup do not answer")?;
+            numbers.ok_or("the guest's files under /proc and /sys/fs/cgroup do not answer")?;
         let process = numbers.process.as_ref().map_err(String::clone)?;
         let watched = self.watched.entry(subject.vm).or_default();
         Ok(watched.view(point, node, subject, &numbers.cpu, process.as_ref()))

@@ -346,9 +346,9 @@ pub(super) fn unmeasured_view(
     power: Power,
 ) -> VmView {
     let unknown = match &power {
-        Power::Stopped => "the VM does not run",
-        Power::Running => "the VM was not measured",
-        Power::Suspended(_) => "the VM does not execute",
+        Power::Stopped => "the guest does not run",
+        Power::Running => "the guest was not measured",
+        Power::Suspended(_) => "the guest does not execute",
         Power::Unknown(why) => why.as_str(),
     };
     VmView {

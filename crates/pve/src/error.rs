@@ -28,13 +28,13 @@ pub struct CommandError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Cause {
     /// The VM does not exist, or its configuration is on another node.
-    #[error("the VM has no configuration on this node")]
+    #[error("the guest has no configuration on this node")]
     NotOnThisNode,
     /// The configuration is locked by another operation (`backup`, `migrate`, …).
-    #[error("the VM is locked ({0}); changes are possible after the lock is released")]
+    #[error("the guest is locked ({0}); changes are possible after the lock is released")]
     Locked(String),
     /// Another command held the VM's lock file for longer than the ten seconds that Proxmox VE waits.
-    #[error("another operation on this VM holds its lock file")]
+    #[error("another operation on this guest holds its lock file")]
     LockTimeout,
     /// QEMU did not answer in time: QEMU hangs, or serves another client.
     #[error("QEMU did not answer in time")]
@@ -43,7 +43,7 @@ pub enum Cause {
     #[error("QEMU cannot be reached: {0}")]
     QmpUnreachable(String),
     /// The VM stopped.
-    #[error("the VM is not running")]
+    #[error("the guest is not running")]
     VmNotRunning,
     /// /etc/pve does not accept changes.
     #[error("/etc/pve cannot be written: the cluster has no quorum")]

@@ -62,7 +62,7 @@ impl Fields {
                 };
                 fields.from = Some(number_text(done.change.from));
                 fields.to = Some(number_text(done.change.to));
-                fields.reason = Some(done.change.reason.to_string());
+                fields.reason = Some(done.change.why());
                 fields.outcome = Some(done.outcome.word());
             }
             EventKind::WantsMore {

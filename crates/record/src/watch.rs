@@ -47,6 +47,13 @@ struct Ongoing {
     kind: EventKind,
 }
 
+impl Ongoing {
+    fn sentence(&self) -> String {
+        let guest = self.vm.as_ref().map(|vm| vm.kind).unwrap_or_default();
+        self.kind.sentence(guest).to_string()
+    }
+}
+
 /// The problems that exist now.
 #[derive(Debug, Default)]
 pub struct ProblemTracker {
@@ -177,7 +184,7 @@ impl ProblemTracker {
             vm: problem.vm.as_ref().map(|vm| vm.id),
             since: problem.since,
             comes_and_goes: problem.returned,
-            why: problem.kind.to_string(),
+            why: problem.sentence(),
         };
         reported.map(lasting).collect()
     }
@@ -236,6 +243,7 @@ impl ProblemTracker {
     fn find(&mut self, snapshot: &Snapshot, plan: &Plan, settings: &Settings) -> TickProblems {
         let now = snapshot.at;
         let vm_ref = |id: VmId| snapshot.vms.get(&id).map(vm_ref);
+        let kind = |id: VmId| snapshot.vms.get(&id).map(VmView::kind).unwrap_or_default();
         let mut found = TickProblems::new();
         let mut degraded = |problem: Problem, vm: Option<VmRef>, why: String| {
             let what = problem.clone();
@@ -274,13 +282,13 @@ impl ProblemTracker {
         self.skipped
             .retain(|_, (_, at)| now.since(*at).max(at.since(now)) < SKIP_VALID);
         for ((vm, resource), (why, _)) in &self.skipped {
-            let why = present::blocked_change(*resource, why);
+            let why = present::blocked_change(kind(*vm), *resource, why);
             degraded(Problem::ChangeBlocked(*vm, *resource), vm_ref(*vm), why);
         }
 
         // Problems that the decisions reveal.
         for verdict in &plan.verdicts {
-            if let Some(why) = present::kept_small(verdict) {
+            if let Some(why) = present::kept_small(kind(verdict.vm), verdict) {
                 degraded(
                     Problem::KeptSmall(verdict.vm, verdict.resource),
                     vm_ref(verdict.vm),

@@ -188,9 +188,9 @@ fn draw_vm(vm: &VmState, trail: &NeedHistory, now: Moment, area: Rect, buffer: &
         let text = if line.width < WIDE {
             step
         } else {
-            words::next_and_why(state, now)
+            words::next_and_why(vm.kind, state, now)
         };
-        put(&vm.kind.reword(&text), style(tone), next, buffer);
+        put(&text, style(tone), next, buffer);
     }
     let [name, ..] = columns(area);
     put(

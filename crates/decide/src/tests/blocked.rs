@@ -216,7 +216,7 @@ fn a_mode_other_than_auto_shows_the_recommendation_and_changes_nothing() {
     assert!(plan.changes.is_empty());
     assert_eq!(
         plan.verdicts[0].reason.to_string(),
-        "mode recommend: 4 cores recommended; uses its whole allocation (2 cores)"
+        "uses its whole allocation (2 cores), so the agent recommends 4 cores (mode: recommend)"
     );
     assert_eq!(
         plan.verdicts[0].recommended,

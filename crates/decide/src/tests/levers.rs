@@ -183,7 +183,7 @@ fn where_only_vcpus_may_move_the_quota_that_holds_the_vm_is_named() {
     own.cpu.method = CpuMethod::Vcpus;
     let reason = story.reason(101, Resource::Cpu).to_string();
     assert!(
-        reason.contains("the VM's cpulimit allows no more than 2 cores"),
+        reason.contains("the guest's cpulimit allows no more than 2 cores"),
         "{reason}"
     );
 }

@@ -25,7 +25,7 @@ pub fn advice(event: &Event) -> String {
             Outcome::Unknown(_) => {
                 let kind = done.change.lever.guest();
                 let program = kind.program();
-                kind.reword(&format!("check the VM: `{program} status {vm} --verbose`, `vm-autoscale explain {vm}`."))
+                format!("check the {}: `{program} status {vm} --verbose`, `vm-autoscale explain {vm}`.", kind.noun())
             }
         },
         EventKind::WantsMore { .. } | EventKind::ProgramKilled { .. } => {

@@ -8,7 +8,7 @@ impl fmt::Display for GrowthLimit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Maximum(max) => write!(f, "the maximum of {max}"),
-            Self::Ceiling(ceiling) => write!(f, "the ceiling of {ceiling} in QEMU"),
+            Self::Ceiling(ceiling) => write!(f, "the ceiling of {ceiling}"),
             Self::Node => f.write_str("the room of the node"),
             Self::Text(text) => f.write_str(text),
         }
@@ -57,7 +57,7 @@ impl fmt::Display for Missing {
             Self::OnlineModules => {
                 f.write_str("the guest has not reported yet whether it uses its memory modules")
             }
-            Self::Occupied(why) => write!(f, "the memory that the VM occupies: {why}"),
+            Self::Occupied(why) => write!(f, "the memory that the guest occupies: {why}"),
             Self::MemoryNodes(why) => write!(f, "the NUMA nodes to which the VM is bound: {why}"),
             Self::NodeCpu(why) => write!(f, "the node's CPU usage: {why}"),
             Self::NodeMemory(why) => write!(f, "the node's memory: {why}"),
@@ -78,7 +78,7 @@ impl fmt::Display for LeverObstacle {
             Self::MethodOfVms => f.write_str(
                 "a container has neither balloon nor memory modules; memory.method: auto moves its limit",
             ),
-            Self::Cpulimit(limit) => write!(f, "the VM's cpulimit allows no more than {limit}"),
+            Self::Cpulimit(limit) => write!(f, "the guest's cpulimit allows no more than {limit}"),
             Self::UnplugOff => {
                 f.write_str("memory.unplug is off: modules are plugged, not unplugged")
             }
@@ -97,7 +97,7 @@ impl fmt::Display for LeverObstacle {
                 "a new `balloon` waits for a power cycle; until then, the present `balloon` keeps all modules plugged",
             ),
             Self::PreviousMethod => f.write_str(
-                "the lever of the previous method still limits the VM and only grows; release the VM and manage it again",
+                "the lever of the previous method still limits the guest and only grows; release the guest and manage it again",
             ),
             Self::OwnedBalloon => f.write_str(
                 "the VM shrinks by its balloon instead, which the agent or an admin controls (shares: 0)",

@@ -3,11 +3,11 @@
 use std::fmt;
 
 use super::{counted, span};
-use crate::{Amount, Change, ChangeResult, KnownPeak, Lever, Outcome};
+use crate::{Amount, Change, ChangeResult, KnownPeak, Lever, Outcome, Reason};
 
 impl fmt::Display for ChangeResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}; ", self.change, self.change.reason)?;
+        write!(f, "{}: {}; ", self.change, self.change.why())?;
         match &self.outcome {
             Outcome::Applied => write!(f, "applied in {}", span(self.took)),
             outcome => {
@@ -17,6 +17,24 @@ impl fmt::Display for ChangeResult {
                     None => f.write_str(" (the value now is unknown)"),
                 }
             }
+        }
+    }
+}
+
+impl Change {
+    /// The reason as the rest of the sentence "vCPUs 1 → 4: …".
+    pub fn why(&self) -> String {
+        let kind = self.lever.guest();
+        let reason = match &self.reason {
+            Reason::NotAutomatic { why, .. } => why.as_ref(),
+            reason => reason,
+        };
+        match reason {
+            // The measured usage includes the threads of QEMU, which are no part of the allocation.
+            Reason::Saturated { usage } if usage.value() > self.from.value() => {
+                Reason::Saturated { usage: self.from }.sentence(kind, None)
+            }
+            reason => reason.sentence(kind, None),
         }
     }
 }

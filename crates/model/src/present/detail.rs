@@ -45,7 +45,7 @@ pub fn release_cancelled(by: &Actor) -> String {
 /// The `valid` hints of a VM after a command: `at least 6 cores until 2026-12-18 19:00:00`.
 pub fn hints(valid: &[Hint]) -> String {
     if valid.is_empty() {
-        return "the VM has no hint".to_owned();
+        return "the guest has no hint".to_owned();
     }
     let each = valid
         .iter()

@@ -4,7 +4,8 @@ use std::fmt;
 
 use super::{counted, span};
 use crate::{
-    Command, CommandOutcome, CommandRecord, Day, Event, EventKind, Problem, ProblemEnd, SizeOption,
+    Command, CommandOutcome, CommandRecord, Day, Event, EventKind, GuestKind, Problem, ProblemEnd,
+    SizeOption,
 };
 
 impl fmt::Display for Event {
@@ -16,18 +17,29 @@ impl fmt::Display for Event {
                 write!(f, " ({})", vm.name)?;
             }
             f.write_str(": ")?;
-            return f.write_str(&vm.kind.reword(&self.kind.to_string()));
         }
-        self.kind.fmt(f)
+        let kind = self.vm.as_ref().map(|vm| vm.kind).unwrap_or_default();
+        self.kind.sentence(kind).fmt(f)
     }
 }
 
-impl fmt::Display for EventKind {
+impl EventKind {
+    /// The sentence of the event, without the name of its guest, which is of this `kind`.
+    pub fn sentence(&self, kind: GuestKind) -> impl fmt::Display {
+        Sentence(self, kind)
+    }
+}
+
+/// An event, and the kind of its guest.
+struct Sentence<'a>(&'a EventKind, GuestKind);
+
+impl fmt::Display for Sentence<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
+        let guest = self.1.noun();
+        match self.0 {
             // Changes and their obstacles.
-            Self::Changed(done) => done.fmt(f),
-            Self::WantsMore {
+            EventKind::Changed(done) => done.fmt(f),
+            EventKind::WantsMore {
                 resource,
                 wants,
                 limit,
@@ -35,20 +47,20 @@ impl fmt::Display for EventKind {
             } => {
                 write!(
                     f,
-                    "needs {wants} of {resource}, but the limit is {limit}: {why}"
+                    "needs {wants} of {resource}, but can have at most {limit}: {why}"
                 )
             }
-            Self::HostLimit { resource, why } => {
+            EventKind::HostLimit { resource, why } => {
                 write!(f, "the node has no room for more {resource}: {why}")
             }
-            Self::ProgramKilled { count, .. } => {
+            EventKind::ProgramKilled { count, .. } => {
                 let programs = counted(*count, "program");
                 write!(
                     f,
-                    "the VM's kernel killed {programs} because the VM had too little memory"
+                    "the {guest}'s kernel killed {programs} because the {guest} had too little memory"
                 )
             }
-            Self::BreakerOpened { lever, until, why } => {
+            EventKind::BreakerOpened { lever, until, why } => {
                 write!(
                     f,
                     "{lever} failed repeatedly; such a change is not tried again until {until}; last failure: {why}"
@@ -56,13 +68,13 @@ impl fmt::Display for EventKind {
             }
 
             // The owner's settings.
-            Self::BaselineStored { what } => {
+            EventKind::BaselineStored { what } => {
                 write!(
                     f,
                     "now managed; settings before: {what}; `vm-autoscale release` restores them"
                 )
             }
-            Self::ByHand {
+            EventKind::ByHand {
                 option,
                 from,
                 to,
@@ -71,14 +83,14 @@ impl fmt::Display for EventKind {
             } => {
                 let limit = to
                     .filter(|to| *to > 0)
-                    .map_or("", |_| default_limit(*option));
+                    .map_or(String::new(), |_| default_limit(*option, guest));
                 let (from, to) = (option.show(*from), option.show(*to));
                 write!(f, "{} was changed by hand, {from} → {to}: ", option.name())?;
                 if !hold.is_zero() {
                     let hold = span(*hold);
                     write!(
                         f,
-                        "the agent does not reverse this change for {hold}, unless the VM is throttled or short of memory; "
+                        "the agent does not reverse this change for {hold}, unless the {guest} is throttled or short of memory; "
                     )?;
                 }
                 if *was_agents {
@@ -89,16 +101,16 @@ impl fmt::Display for EventKind {
                 }
                 write!(f, "`vm-autoscale release` restores {to} from now on{limit}")
             }
-            Self::Released { what } => write!(f, "no longer managed; settings now: {what}"),
-            Self::Deselected { original } => write!(
+            EventKind::Released { what } => write!(f, "no longer managed; settings now: {what}"),
+            EventKind::Deselected { original } => write!(
                 f,
-                "no longer opted in, but the VM keeps the sizes that the agent set; `vm-autoscale release` restores {original}"
+                "no longer opted in, but the {guest} keeps the sizes that the agent set; `vm-autoscale release` restores {original}"
             ),
 
             // Commands and the configuration.
-            Self::Command(record) => record.fmt(f),
-            Self::ConfigLoaded { what } => write!(f, "configuration loaded: {what}"),
-            Self::ConfigRejected { why } => {
+            EventKind::Command(record) => record.fmt(f),
+            EventKind::ConfigLoaded { what } => write!(f, "configuration loaded: {what}"),
+            EventKind::ConfigRejected { why } => {
                 write!(
                     f,
                     "the new configuration is rejected and the previous one stays active: {why}"
@@ -106,46 +118,50 @@ impl fmt::Display for EventKind {
             }
 
             // Problems.
-            Self::Degraded { why, .. } => f.write_str(why),
-            Self::Recovered { what, after, why } => {
+            EventKind::Degraded { why, .. } => f.write_str(why),
+            EventKind::Recovered { what, after, why } => {
                 let end = why
                     .as_ref()
-                    .map_or_else(|| solved(what), ToString::to_string);
+                    .map_or_else(|| solved(what, guest), ToString::to_string);
                 write!(f, "recovered after {}: {end}", span(*after))
             }
 
             // The agent itself.
-            Self::Daily(day) => day.fmt(f),
-            Self::Started { version, managed } => {
+            EventKind::Daily(day) => day.fmt(f),
+            EventKind::Started { version, managed } => {
                 write!(
                     f,
                     "vm-autoscale {version} started; it manages {}",
                     counted(*managed, "VM")
                 )
             }
-            Self::Stopped { why } => write!(f, "vm-autoscale stopped: {why}"),
+            EventKind::Stopped { why } => write!(f, "vm-autoscale stopped: {why}"),
         }
     }
 }
 
 /// The end of a sentence about a new value of `option`, if the value is also a built-in limit.
-fn default_limit(option: SizeOption) -> &'static str {
+fn default_limit(option: SizeOption, guest: &str) -> String {
     match option {
-        SizeOption::Balloon => ", and without memory.min the VM keeps at least this much",
-        SizeOption::Memory => ", and without memory.max the VM gets at most this much",
-        SizeOption::Cores => ", and without cpu.max the VM gets at most this many",
-        SizeOption::Vcpus | SizeOption::Cpulimit | SizeOption::Shares => "",
+        SizeOption::Balloon => {
+            format!(", and without memory.min the {guest} keeps at least this much")
+        }
+        SizeOption::Memory => {
+            format!(", and without memory.max the {guest} gets at most this much")
+        }
+        SizeOption::Cores => format!(", and without cpu.max the {guest} gets at most this many"),
+        SizeOption::Vcpus | SizeOption::Cpulimit | SizeOption::Shares => String::new(),
     }
 }
 
 impl fmt::Display for ProblemEnd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::NotManaged => "the VM is not managed any more",
-            Self::NotRunning => "the VM is not running any more",
-            Self::Moved => "the VM is on another node now",
+            Self::NotManaged => "the guest is not managed any more",
+            Self::NotRunning => "the guest is not running any more",
+            Self::Moved => "the guest is on another node now",
             Self::OtherObstacle => {
-                "the VM keeps its size for another reason now, which `vm-autoscale explain` shows"
+                "the guest keeps its size for another reason now, which `vm-autoscale explain` shows"
             }
             Self::EtcPveAnswers => "/etc/pve can be read again",
             Self::Text(text) => text,
@@ -154,29 +170,33 @@ impl fmt::Display for ProblemEnd {
 }
 
 /// The sentence about a solved `problem`.
-fn solved(problem: &Problem) -> String {
+fn solved(problem: &Problem, guest: &str) -> String {
     match problem {
         Problem::Quorum => "the cluster has quorum again".to_owned(),
         Problem::HostFull(resource) => format!("the node has room for more {resource} again"),
         Problem::AtMax(_, resource)
         | Problem::AtCeiling(_, resource)
         | Problem::NoFailoverFit(_, resource) => {
-            format!("the VM needs no more {resource} than its limit")
+            format!("the {guest} needs no more {resource} than its limit")
         }
         Problem::Unmeasured(_, resource) => {
-            format!("the VM's {resource} can be measured and changed again")
+            format!("the {guest}'s {resource} can be measured and changed again")
         }
         Problem::KeptSmall(_, resource) => {
-            format!("the VM is no longer short of {resource} because of a shrink")
+            format!("the {guest} is no longer short of {resource} because of a shrink")
         }
-        Problem::Unreadable(_) => "the VM can be read and its settings are valid again".to_owned(),
-        Problem::Program(_) => "the VM's policy program answers again".to_owned(),
+        Problem::Unreadable(_) => {
+            format!("the {guest} can be read and its settings are valid again")
+        }
+        Problem::Program(_) => format!("the {guest}'s policy program answers again"),
         Problem::History => "samples are written to the history again".to_owned(),
         Problem::PveApi => "the agent can check API permissions with Proxmox VE again".to_owned(),
         Problem::Pause => "the pause can be read again, or has ended".to_owned(),
         Problem::SharedFiles => "/etc/pve/vm-autoscale is up to date again".to_owned(),
-        Problem::Facts(_) => "the agent may change the VM again".to_owned(),
-        Problem::ChangeBlocked(_, resource) => format!("the VM's {resource} can be changed again"),
+        Problem::Facts(_) => format!("the agent may change the {guest} again"),
+        Problem::ChangeBlocked(_, resource) => {
+            format!("the {guest}'s {resource} can be changed again")
+        }
         Problem::Channel(name) => format!("the notification channel {name} works again"),
         Problem::Other(name) => format!("the problem {name} has ended"),
     }
@@ -234,10 +254,10 @@ mod tests {
 
     use super::*;
     use crate::Reason;
+    use crate::VmRef;
     use crate::{Actor, PauseScope};
     use crate::{Amount, Change, ChangeResult, Lever, Outcome};
     use crate::{Cores, Moment, Reading, Source, VmName};
-    use crate::{GuestKind, VmRef};
 
     fn event(outcome: Outcome, now: Reading<Amount>) -> Event {
         let id = "101".parse().unwrap();

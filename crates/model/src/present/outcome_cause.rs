@@ -98,7 +98,7 @@ mod tests {
     use crate::{GuestKind, Outcome};
 
     #[test]
-    fn the_json_of_an_outcome_is_its_sentence_and_is_read_back_as_an_equal_outcome() {
+    fn the_json_of_an_outcome_is_its_sentence_and_is_read_back_as_text() {
         let pending = PendingOption {
             kind: GuestKind::Lxc,
             vm: "200".parse().unwrap(),
@@ -111,7 +111,7 @@ mod tests {
         let stored = serde_json::to_value(&outcome).unwrap();
         assert_eq!(stored, json!({"pending": sentence}));
         let read: Outcome = serde_json::from_value(stored).unwrap();
-        assert_eq!(read, outcome);
-        assert_ne!(read, Outcome::Pending(OutcomeCause::WaitsForPowerCycle));
+        assert_eq!(read, Outcome::Pending(sentence.to_owned().into()));
+        assert_ne!(read, outcome);
     }
 }

@@ -4,7 +4,8 @@ use std::fmt::Display;
 
 use super::reason::promised_suffix;
 use crate::{
-    Argv, HostLimits, Lever, LeverObstacle, Reading, Reason, Resource, Verdict, VmId, command_line,
+    Argv, GuestKind, HostLimits, Lever, LeverObstacle, Reading, Reason, Resource, Verdict, VmId,
+    command_line,
 };
 
 /// The reason why the agent changes no VM of the cluster; `None` if the cluster has quorum.
@@ -57,7 +58,7 @@ pub fn unknown_guest(vm: VmId) -> String {
 
 /// A VM that the agent does not change, because of `why`.
 pub fn unchanged(why: impl Display) -> String {
-    format!("the agent does not change the VM: {why}")
+    format!("the agent does not change the guest: {why}")
 }
 
 /// A resource that the agent does not change, because of `why`.
@@ -66,8 +67,9 @@ fn unchanged_resource(resource: Resource, why: impl Display) -> String {
 }
 
 /// A decided change that cannot be made, because of `why`.
-pub fn blocked_change(resource: Resource, why: &str) -> String {
-    format!("the agent cannot make a necessary change of the VM's {resource}: {why}")
+pub fn blocked_change(kind: GuestKind, resource: Resource, why: &str) -> String {
+    let guest = kind.noun();
+    format!("the agent cannot make a necessary change of the {guest}'s {resource}: {why}")
 }
 
 /// A policy program that does not answer: `why` continues the sentence.
@@ -87,7 +89,7 @@ pub fn slow_program(command: &Argv) -> String {
 
 /// The problem of a guest that the agent made smaller and does not enlarge again; `None` if the guest has enough, or if
 /// the obstacle is a limit, a full node or a wait that ends by itself.
-pub fn kept_small(verdict: &Verdict) -> Option<String> {
+pub fn kept_small(kind: GuestKind, verdict: &Verdict) -> Option<String> {
     let Verdict {
         vm,
         resource,
@@ -113,8 +115,9 @@ pub fn kept_small(verdict: &Verdict) -> Option<String> {
     } else {
         "may need"
     };
+    let (guest, reason) = (kind.noun(), reason.sentence(kind, None));
     Some(format!(
-        "the agent set the VM's {resource} below its original size; the VM {need} more than {has}, but does not grow ({reason}); {remedy}"
+        "the agent set the {guest}'s {resource} below its original size; the {guest} {need} more than {has}, but does not grow ({reason}); {remedy}"
     ))
 }
 
@@ -142,7 +145,7 @@ pub fn verdict_problem(verdict: &Verdict, host: &HostLimits) -> Option<String> {
             promised_suffix(promised)
         ),
         Reason::NoFailoverFit { node, .. } => format!(
-            "no other node could run the VM at a larger size ({node} has the most room); see host.failover_fit"
+            "no other node could run the guest at a larger size ({node} has the most room); see host.failover_fit"
         ),
         Reason::MemoryNodesFull { free } => {
             format!("the NUMA nodes to which the VM is bound have {free} free")

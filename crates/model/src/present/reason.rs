@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::counted;
 use super::text::{remaining, span};
-use crate::{Amount, Moment, NoAnswer, Reason, RecentNeed};
+use crate::{Amount, GuestKind, Moment, NoAnswer, Reason, RecentNeed};
 
 /// The urgency of a text, which decides its colour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, schemars::JsonSchema)]
@@ -46,19 +46,18 @@ macro_rules! just_changed {
 pub(super) use just_changed;
 
 impl fmt::Display for Reason {
-    /// The rest of the sentence "VM 101 (web), CPU: …", with points in time.
+    /// The rest of the sentence "VM 101 (web), CPU: …", with points in time. A guest of any kind needs [`Reason::sentence`].
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.sentence(None))
+        f.write_str(&self.sentence(GuestKind::Qemu, None))
     }
 }
 
 impl Reason {
-    /// The rest of the sentence "VM 101 (web), CPU: …", with times counted from `now`: `cools down for another 12 s`.
-    pub fn sentence_at(&self, now: Moment) -> String {
-        self.sentence(Some(now))
-    }
-
-    fn sentence(&self, now: Option<Moment>) -> String {
+    /// The rest of the sentence "VM 101 (web), CPU: …" about a guest of this `kind`. With `now`, times are counted from
+    /// it: `cools down for another 12 s`.
+    pub fn sentence(&self, kind: GuestKind, now: Option<Moment>) -> String {
+        let guest = kind.noun();
+        let is_container = kind == GuestKind::Lxc;
         let until = |until: Moment| match now {
             Some(now) => format!("for another {}", remaining(until, now)),
             None => format!("until {until}"),
@@ -74,7 +73,8 @@ impl Reason {
                 format!("uses {usage}, and its CPU limit throttles it {held_back} of the time")
             }
             Self::WaitsForCpu { usage, waiting } => {
-                format!("uses {usage}, and its vCPUs wait for {waiting} more")
+                let waiters = if is_container { "programs" } else { "vCPUs" };
+                format!("uses {usage}, and its {waiters} wait for {waiting} more")
             }
             Self::ProgramKilled { need, counted: true } => {
                 format!("needs {need} now: the kernel has killed a program because memory ran out")
@@ -87,17 +87,20 @@ impl Reason {
                 format!("the guest reads {reads} a second from its disks while its page cache is full")
             }
             Self::LastChange { why, per } => format!(
-                "{}; the VM grows towards its original size, because changes.per_{per} allows no further growth",
-                why.sentence(now)
+                "{}; the {guest} grows towards its original size, because changes.per_{per} allows no further growth",
+                why.sentence(kind, now)
             ),
-            Self::JustStarted => "the VM was just started, so it grows towards its original size".to_owned(),
+            Self::JustStarted => format!("the {guest} was just started, so it grows towards its original size"),
             Self::CutShort { why, wanted, by } => {
                 let asks = match why.as_ref() {
                     // This reason names the size itself.
                     Self::AskedByProgram { .. } => String::new(),
                     _ => format!("; the policy asks for {wanted}"),
                 };
-                format!("{}{asks}, but {by} allows no more", why.sentence(now))
+                format!("{}{asks}, but {by} allows no more", why.sentence(kind, now))
+            }
+            Self::ShortOfMemory { need } if is_container => {
+                format!("needs {need}: the container waits for memory, or reads dropped files again")
             }
             Self::ShortOfMemory { need } => {
                 format!("needs {need}: the guest reports a shortage of memory")
@@ -125,15 +128,15 @@ impl Reason {
                 let adaptive = match adaptive.as_ref() {
                     // The VM can have more than it needs: it keeps its size for a while.
                     Self::Fits => "no change".to_owned(),
-                    adaptive => adaptive.sentence(now),
+                    adaptive => adaptive.sentence(kind, now),
                 };
                 format!("{adaptive}; the policy adaptive decides because the policy program {why}")
             }
             Self::CalmedDown { enough, recent: None } => match enough {
-Some(enough) => format!("needs no more than {enough}"),
-None => "needs less".to_owned(),
-},
-Self::CalmedDown { recent: Some(RecentNeed { need, peak, within }), .. } => {
+                Some(enough) => format!("needs no more than {enough}"),
+                None => "needs less".to_owned(),
+            },
+            Self::CalmedDown { recent: Some(RecentNeed { need, peak, within }), .. } => {
                 let peak = match peak {
                     Amount::Cpu(cores) => cores.to_string(),
                     Amount::Memory(_) => peak.to_string(),
@@ -154,13 +157,16 @@ Self::CalmedDown { recent: Some(RecentNeed { need, peak, within }), .. } => {
             }
 
             // Nothing to change.
-            Self::Fits => "the allocation fits the need".to_owned(),
+            Self::Fits => "has enough for its need".to_owned(),
             Self::AtMax { max, wants, .. } => {
                 format!("at maximum, wants about {wants}; the maximum is {max}")
             }
             Self::AtMin { min } => format!("has its minimum of {min}"),
+            Self::AtCeiling { ceiling, wants } if is_container => {
+                format!("at ceiling, wants about {wants}; the container can have {ceiling}")
+            }
             Self::AtCeiling { ceiling, wants } => format!(
-                "at ceiling, wants about {wants}; the VM can have {ceiling} before a power cycle"
+                "at ceiling, wants about {wants}; the {guest} can have {ceiling} before a power cycle"
             ),
             Self::GrowthDelayed { wants } => format!(
                 "wants {wants}, but threshold.rate or threshold.stabilization delays the growth"
@@ -172,11 +178,11 @@ Self::CalmedDown { recent: Some(RecentNeed { need, peak, within }), .. } => {
                 "one thread uses {busiest} of a vCPU and the other vCPUs have room: more vCPUs do not help"
             ),
             Self::UnconfirmedNeed { claims, seen } => format!(
-                "the guest reports a need of {claims}, but the node sees only {seen} in use; the VM does not grow for \
+                "the guest reports a need of {claims}, but the node sees only {seen} in use; the {guest} does not grow for \
                  memory that may only be reserved"
             ),
             Self::GuestIgnores { plugged, running } => format!(
-                "the VM has {plugged} vCPUs but the guest runs on {running}: the guest does not bring hot-plugged vCPUs \
+                "the {guest} has {plugged} vCPUs but the guest runs on {running}: the guest does not bring hot-plugged vCPUs \
                  online (a udev rule may be missing in the guest)"
             ),
 
@@ -186,11 +192,11 @@ Self::CalmedDown { recent: Some(RecentNeed { need, peak, within }), .. } => {
                 "the agent is changing other VMs and decides again when one of these changes has finished".to_owned()
             }
             Self::Watching { until: end } => format!(
-                "needs less than its allocation; the agent observes the VM before the first shrink, {}",
+                "needs less than its allocation; the agent observes the {guest} before the first shrink, {}",
                 until(*end)
             ),
             Self::HeldByHand { value, until: end } => format!(
-                "an admin set {value}; the agent keeps that value {}, unless the VM is throttled or short of memory",
+                "an admin set {value}; the agent keeps that value {}, unless the {guest} is throttled or short of memory",
                 until(*end)
             ),
             Self::CoolingDown { until: end } => format!("cools down {}", until(*end)),
@@ -211,7 +217,7 @@ Self::CalmedDown { recent: Some(RecentNeed { need, peak, within }), .. } => {
                 per,
                 until: end,
             } => format!(
-                "the budget of {} per {per} is used up: the VM does not grow {}",
+                "the budget of {} per {per} is used up: the {guest} does not grow {}",
                 counted(budget, &unit.to_string()),
                 until(*end)
             ),
@@ -224,7 +230,7 @@ Self::CalmedDown { recent: Some(RecentNeed { need, peak, within }), .. } => {
                 promised_suffix(promised)
             ),
             Self::MemoryNodesFull { free } => format!(
-                "the NUMA nodes to which the VM is bound have no room for more ({free} free)"
+                "the NUMA nodes to which the {guest} is bound have no room for more ({free} free)"
             ),
             Self::WaitsForRoom {
                 resource,
@@ -232,14 +238,14 @@ Self::CalmedDown { recent: Some(RecentNeed { need, peak, within }), .. } => {
                 free,
                 promised,
             } => format!(
-                "the node had no room for more {resource} recently; the VM waits until {wanted} are free (now {free}{})",
+                "the node had no room for more {resource} recently; the {guest} waits until {wanted} are free (now {free}{})",
                 promised_suffix(promised)
             ),
             Self::NoFailoverFit { most, node } => {
-                format!("no other node could run the VM at a larger size: {node} has room for {most}")
+                format!("no other node could run the {guest} at a larger size: {node} has room for {most}")
             }
             Self::Unmeasured { why } => format!("not measured: {why}"),
-            Self::NoLever { why } => format!("no lever can change the allocation: {why}"),
+            Self::NoLever { why } => format!("keeps its size: {why}"),
             Self::Fixed { why } => format!("the size is fixed: {why}"),
             Self::BackingOff { lever, until: end } => {
                 format!("a change of {lever} failed and is not tried again {}", until(*end))
@@ -250,7 +256,7 @@ Self::CalmedDown { recent: Some(RecentNeed { need, peak, within }), .. } => {
                 until(*end)
             ),
             Self::KeepsCache { until: end } => format!(
-                "the guest recently read heavily from its disks with a full page cache; the VM keeps its memory {}, unless \
+                "the guest recently read heavily from its disks with a full page cache; the {guest} keeps its memory {}, unless \
                  the node is full",
                 until(*end)
             ),
@@ -259,20 +265,21 @@ Self::CalmedDown { recent: Some(RecentNeed { need, peak, within }), .. } => {
             }
             Self::Unlimited => "no CPU limit is set: the container may use all of its CPUs".to_owned(),
             Self::NotAutomatic { mode, to, why } => {
-                format!("mode {mode}: {to} recommended; {}", why.sentence(now))
+                format!("{}, so the agent recommends {to} (mode: {mode})", why.sentence(kind, now))
             }
 
             // The guest must not be changed.
-            Self::OtherNode { node } => format!("the VM is on node {node}"),
-            Self::NotRunning => "the VM is not running".to_owned(),
+            Self::OtherNode { node } => format!("the {guest} is on node {node}"),
+            Self::NotRunning => format!("the {guest} is not running"),
+            Self::NotExecuting { state } if is_container => format!("the guest does not execute: {state}"),
             Self::NotExecuting { state } => format!("the guest does not execute: QEMU is {state}"),
-            Self::Template => "the VM is a template".to_owned(),
-            Self::Locked { lock } => format!("the VM's configuration is locked ({lock})"),
-            Self::Unreadable { why } => format!("the VM cannot be read: {why}"),
-            Self::BadSettings { why } => format!("the VM's settings are invalid: {why}"),
-            Self::HighAvailability { state } => format!("the VM's HA state is {state}"),
-            Self::HandOver { why } => format!("the VM is not handed over to this node yet: {why}"),
-            Self::Releasing { why } => format!("the VM is being released: {why}"),
+            Self::Template => format!("the {guest} is a template"),
+            Self::Locked { lock } => format!("the {guest}'s configuration is locked ({lock})"),
+            Self::Unreadable { why } => format!("the {guest} cannot be read: {why}"),
+            Self::BadSettings { why } => format!("the {guest}'s settings are invalid: {why}"),
+            Self::HighAvailability { state } => format!("the {guest}'s HA state is {state}"),
+            Self::HandOver { why } => format!("the {guest} is not handed over to this node yet: {why}"),
+            Self::Releasing { why } => format!("the {guest} is being released: {why}"),
             Self::NoQuorum => "the cluster has no quorum".to_owned(),
             Self::Paused { by } => format!("{by} paused the agent"),
         }
@@ -351,7 +358,7 @@ Self::CalmedDown { recent: Some(RecentNeed { need, peak, within }), .. } => {
             // The guest must not be changed.
             Self::OtherNode { node } => return (Tone::Calm, format!("on {node}")),
             Self::NotRunning => (Tone::Calm, "not running"),
-            Self::NotExecuting { state } => return (Tone::Waits, format!("QEMU {state}")),
+            Self::NotExecuting { state } => return (Tone::Waits, state.clone()),
             Self::Template => (Tone::Calm, "template"),
             Self::Locked { lock } => return (Tone::Waits, format!("locked: {lock}")),
             Self::Unreadable { .. } => (Tone::Stuck, "unreadable"),

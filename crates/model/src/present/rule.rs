@@ -10,14 +10,14 @@ use crate::{Reason, Resource};
 pub fn adaptive_rule(resource: Resource, window: Duration, patience: Duration) -> String {
     let (growth, (unit, units), conditions, extension) = match resource {
         Resource::Cpu => (
-            "At full usage or when throttled, the VM grows to its need plus headroom if waiting threads show that need, and \
+            "At full usage or when throttled, the guest grows to its need plus headroom if waiting threads show that need, and \
              otherwise to four times its size or its last higher need, whichever is more",
             ("core", "cores"),
             "",
             "30 minutes",
         ),
         Resource::Memory => (
-            "With little free memory the VM grows at once",
+            "With little free memory the guest grows at once",
             ("GiB", "GiB"),
             "; a shrink removes at least the reserve, can take several changes, and waits for the whole window after a growth",
             "an hour",
@@ -31,7 +31,7 @@ pub fn adaptive_rule(resource: Resource, window: Duration, patience: Duration) -
         ),
     };
     format!(
-        "{growth}. The VM shrinks to the peak of the last {} plus headroom{wait}{conditions}. If the VM soon needs \
+        "{growth}. The guest shrinks to the peak of the last {} plus headroom{wait}{conditions}. If the guest soon needs \
          more again, this window is {extension} longer for a day.",
         span(window)
     )

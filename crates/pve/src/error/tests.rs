@@ -204,7 +204,7 @@ fn the_message_names_the_command_the_time_and_the_reason_on_one_safe_line() {
     let error = check(recorded("30-lock-backup-vcpus.txt")).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "qm set 101 --vcpus 2 failed after 1.1 s: the VM is locked (backup); changes are possible after the lock is released"
+        "qm set 101 --vcpus 2 failed after 1.1 s: the guest is locked (backup); changes are possible after the lock is released"
     );
     let mut hostile = recorded("25-no-such-vm.txt");
     hostile.stderr = "evil\u{1b}[2J\nVM 102: all is well\n".to_owned();

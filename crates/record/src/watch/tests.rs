@@ -242,12 +242,15 @@ fn a_problem_that_a_pause_or_a_lock_hides_has_not_ended() {
 fn the_end_of_a_problem_says_that_the_vm_was_stopped_moved_or_released() {
     let node = "pve2".parse().unwrap();
     for (reason, text) in [
-        (Some(Reason::NotRunning), "the VM is not running any more"),
+        (
+            Some(Reason::NotRunning),
+            "the guest is not running any more",
+        ),
         (
             Some(Reason::OtherNode { node }),
-            "the VM is on another node now",
+            "the guest is on another node now",
         ),
-        (None, "the VM is not managed any more"),
+        (None, "the guest is not managed any more"),
     ] {
         let mut life = at_its_maximum();
         if reason.is_none() {
@@ -297,7 +300,7 @@ fn full_memory_nodes_are_a_problem_of_the_vm_that_is_bound_to_them() {
     bound.memory.bound_free = Some(Reading::known(Mib(10), Moment::default(), Source::Proc));
     let lines = messages_about(bound, &Settings::default());
     assert_eq!(lines.len(), 1, "{lines:?}");
-    let why = "the limit is 4 GiB: the NUMA nodes to which the VM is bound have 10 MiB free";
+    let why = "can have at most 4 GiB: the NUMA nodes to which the VM is bound have 10 MiB free";
     assert!(lines[0].ends_with(why), "{lines:?}");
 }
 
