@@ -30,8 +30,8 @@ notify:
 
       # The severities to send. info: a change succeeded. notice: a VM is changed for the first time, or a problem has
       # ended. warning: a change failed or was incomplete. error: an admin should act. The end of a problem is always sent to the channels
-      # that reported its start.
-      severities: [notice, warning, error]
+      # that reported its start. Your own commands are notices. Without this key, a channel with "events" also gets notices.
+      severities: [warning, error]
       # The topics to send; without this key all of them: scaled_up, scaled_down, partial, pending, refused, unknown,
       # wants_more, host_limit, program_killed, breaker_opened, taken_over, released, command, config_loaded,
       # config_rejected, degraded, recovered, daily, started, stopped.

@@ -1,11 +1,18 @@
 //! `vm-autoscale doctor [VMID]`: checks the node and its VMs, and shows which settings would allow more live changes.
 
+use std::collections::BTreeMap;
+
 use super::output::OutputFormat;
+use super::prospect::Prospect;
 use super::status::read_state;
-use super::{CommandResult, block_on, print_stderr, rights, show};
-use crate::diagnose::{Report, Summary};
+use super::{CommandResult, block_on, print_stderr, rights, show, words};
+use crate::diagnose::{Gain, Report, Scaling, Summary, VmFindings};
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{NodeName, VmId};
+use vm_autoscale_model::present::counted;
+use vm_autoscale_model::{Amount, Capability, Lever, NodeName, VmId};
+
+/// The largest number of guests whose levers are listed. More of them would bury the findings.
+const IN_DETAIL: usize = 4;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -23,7 +30,8 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     if let (Some(_), [vm]) = (args.vm, report.vms.as_slice())
         && vm.found.is_none()
     {
-        return Err(vm.faults.join("; ").into());
+        let faults: Vec<&str> = vm.faults.iter().map(|fault| fault.text.as_str()).collect();
+        return Err(faults.join("; ").into());
     }
     let mut checks = report.node.iter();
     if let Some(remedy) = checks.find_map(|check| rights::remedy(&check.message)) {
@@ -50,35 +58,12 @@ fn text(report: &Report, node: &NodeName) -> String {
     for warning in &report.attention {
         text += &format!("  WARN {warning}\n");
     }
-    if report.vms.iter().any(|vm| vm.found.is_some()) {
-        text += "\nWhat Proxmox VE can change live. The agent stays within the limits of each VM: vm-autoscale explain VMID\n";
+    if report.vms.len() <= IN_DETAIL {
+        text.extend(report.vms.iter().map(in_detail));
+    } else {
+        text += &in_brief(&report.vms);
     }
-
-    // Each VM gets one block: its levers, then its findings.
-    for vm in &report.vms {
-        text += &format!("\n{} {}", vm.kind, vm.vmid);
-        text += &match vm.name.as_str() {
-            "" => "\n".to_owned(),
-            name => format!(" ({name})\n"),
-        };
-        if let Some(found) = &vm.found {
-            for (lever, can) in found.can.levers() {
-                text += &format!("  {lever:<9} {can}\n");
-            }
-        }
-        for fault in &vm.faults {
-            text += &format!("  FAIL {fault}\n");
-        }
-        for hint in vm.found.iter().flat_map(|found| &found.hints) {
-            text += &format!("  note {hint}\n");
-        }
-        for warning in &vm.attention {
-            text += &format!("  WARN {warning}\n");
-        }
-        if vm.is_clean() {
-            text += "  PASS no fault found\n";
-        }
-    }
+    text += &offers(&report.vms);
 
     // A report without VMs says how to get one.
     if report.vms.is_empty() {
@@ -87,4 +72,132 @@ fn text(report: &Report, node: &NodeName) -> String {
     let Summary { pass, warn, fail } = report.summary;
     text += &format!("\nPASS {pass}, WARN {warn}, FAIL {fail}\n");
     text
+}
+
+fn heading(vm: &VmFindings) -> String {
+    match vm.name.as_str() {
+        "" => format!("\n{} {}\n", vm.kind, vm.vmid),
+        name => format!("\n{} {} ({name})\n", vm.kind, vm.vmid),
+    }
+}
+
+fn findings(vm: &VmFindings) -> String {
+    let faults = vm.faults.iter().map(|fault| format!("  FAIL {fault}\n"));
+    let warnings = vm.attention.iter().map(|why| format!("  WARN {why}\n"));
+    faults.chain(warnings).collect()
+}
+
+/// The changes that a guest can expect, its levers, and its findings.
+fn in_detail(vm: &VmFindings) -> String {
+    let mut text = heading(vm);
+    text.extend(Prospect::of(vm).map(|prospect| prospect.lines()));
+    if let (Some(found), Some(scaling)) = (&vm.found, &vm.scaling) {
+        text += "  What Proxmox VE can change while the guest runs:\n";
+        for (lever, can) in found.can.levers() {
+            text += &format!(
+                "    {:<12}  {}\n",
+                words::lever(lever),
+                capability(lever, can, scaling)
+            );
+        }
+        text.extend(found.hints.iter().map(|hint| format!("  note {hint}\n")));
+    }
+    text += &findings(vm);
+    if vm.is_clean() {
+        text += "  PASS no fault found\n";
+    }
+    text
+}
+
+/// The capability of a lever on this node and with these settings.
+fn capability(lever: Lever, can: &Capability, scaling: &Scaling) -> String {
+    if can.obstacle().is_none() && !scaling.uses(lever) {
+        return format!(
+            "possible, but {}.method does not choose it",
+            lever.resource().key()
+        );
+    }
+    let mut can = can.clone();
+    if let (
+        Capability::Now {
+            most: Amount::Memory(most),
+            ..
+        },
+        Some(all),
+    ) = (&mut can, scaling.node_memory)
+    {
+        *most = all.min(*most);
+    }
+    can.to_string()
+}
+
+/// The guests with findings, and then the others together. Each note appears once.
+fn in_brief(vms: &[VmFindings]) -> String {
+    let mut text = String::new();
+    for vm in vms {
+        let findings = findings(vm);
+        if !findings.is_empty() {
+            text += &(heading(vm) + &findings);
+        }
+    }
+    text += "\nGuests (details: vm-autoscale doctor VMID)\n";
+    let clean = vms.iter().filter(|vm| vm.is_clean()).count();
+    if clean > 0 {
+        text += &format!(
+            "  PASS no fault found in {clean} of {}\n",
+            counted(vms.len(), "guest")
+        );
+    }
+    for (hint, guests) in grouped(vms, |vm| vm.found.iter().flat_map(|found| &found.hints)) {
+        text += &format!("  note {}: {hint}\n", ranges(&guests));
+    }
+    text
+}
+
+/// What guests could gain, with one command for each gain.
+fn offers(vms: &[VmFindings]) -> String {
+    let offer = |(gain, guests): (&Gain, Vec<VmId>)| {
+        let gain = match gain {
+            Gain::Vcpus => "CPU hotplug, to change vCPUs live",
+            Gain::Modules => "memory hotplug, to grow above the configured memory",
+            Gain::Balloon => "a balloon device, to measure the need of memory",
+        };
+        format!(
+            "  {} could get {gain}:\n    vm-autoscale prepare {}\n",
+            counted(guests.len(), "VM"),
+            ranges(&guests)
+        )
+    };
+    let offers: String = grouped(vms, |vm| vm.gains.iter())
+        .into_iter()
+        .map(offer)
+        .collect();
+    match offers.is_empty() {
+        true => offers,
+        false => format!("\nOptional, with one power cycle\n{offers}"),
+    }
+}
+
+/// The guests that have each of the `keys`.
+fn grouped<'a, K: Ord, I: Iterator<Item = K>>(
+    vms: &'a [VmFindings],
+    keys: impl Fn(&'a VmFindings) -> I,
+) -> BTreeMap<K, Vec<VmId>> {
+    let mut groups = BTreeMap::<K, Vec<VmId>>::new();
+    for vm in vms {
+        for key in keys(vm) {
+            groups.entry(key).or_default().push(vm.vmid);
+        }
+    }
+    groups
+}
+
+/// Ascending VMIDs as arguments of a command: `105 109-113`.
+fn ranges(guests: &[VmId]) -> String {
+    let runs = guests.chunk_by(|a, b| a.get() + 1 == b.get());
+    let runs = runs.map(|run| match run {
+        [first, .., last] => format!("{first}-{last}"),
+        single => single.iter().map(VmId::to_string).collect(),
+    });
+    Vec::from_iter(runs).join(" ")
 }

@@ -3,23 +3,32 @@
 use std::io;
 
 use super::output::OutputFormat;
-use super::status::{is_at_limit, notices, read_state, warn_if_inactive};
+use super::status::{agent_warnings, is_at_limit, read_state, unmet_need, warn_if_inactive};
+use super::table::wrapped;
 use super::{CommandResult, Failure, agent, etc_pve, manage, print_stderr, show, words};
 use crate::diagnose::inactivity_reason;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::present::{adaptive_rule, cache_rule, span, sufficient_sizes};
+use vm_autoscale_model::present::{
+    adaptive_rule, cache_rule, quorum_problem, span, sufficient_sizes,
+};
 use vm_autoscale_model::{
-    Actor, Amount, Event, EventKind, Moment, Outlook, Reading, Reason, VmId, sanitize,
+    Actor, Amount, Event, EventKind, Moment, Outlook, Problem, Reading, VmId, sanitize,
 };
 use vm_autoscale_observe::AUTO_BALLOONING;
 use vm_autoscale_record::{ResourceState, State, VmState, events};
+
+/// The columns and lines of a small terminal, without the line of the prompt.
+const SCREEN: (usize, usize) = (80, 23);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     /// The VM's number
     #[arg(value_name = "VMID")]
     pub(super) vm: VmId,
+    /// Also print the general rule by which the guest grows and shrinks
+    #[arg(long)]
+    rule: bool,
 }
 
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
@@ -48,7 +57,13 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     let changes = changes.as_deref().ok();
     let explanation = events::VmWithChanges::new(vm, changes);
     let shown = show(format, &explanation, || {
-        text(&state, vm, changes.unwrap_or_default(), now)
+        let more = match args.rule {
+            true => rules(vm),
+            false => {
+                format!("More: `vm-autoscale explain {id} --rule`, `vm-autoscale history {id}`\n")
+            }
+        };
+        text(&state, vm, changes.unwrap_or_default(), now) + &more
     });
     // Scripts learn from the exit code whether an admin should look at the VM.
     let needs_attention = inactivity_reason(&state, now).is_some()
@@ -77,15 +92,23 @@ pub(super) fn changes_of(layout: &Layout, vm: &VmState) -> io::Result<Vec<Event>
     events::vm_events(&layout.data_dir(), vm.vmid, is_change, events::CHANGES)
 }
 
-/// The explanation as text.
+/// The explanation as text. It lists as many of the `changes` as fit on the screen, and at least the last one.
 pub(super) fn text(state: &State, vm: &VmState, changes: &[Event], now: Moment) -> String {
     let age = span(now.since(state.at));
-    let mut lines = notices(state, now);
+    let mut lines = agent_warnings(state, now);
+    lines.extend(quorum_problem(&state.quorate));
     lines.push(format!(
         "{} {} ({}) on {}, decided {age} ago",
         vm.kind, vm.vmid, vm.name, vm.node
     ));
     let own = state.problems.iter().filter(|p| p.vm == Some(vm.vmid));
+    // The lines of a resource at its limit say the same as its problem.
+    let own = own.filter(|problem| match Problem::from(problem.what.clone()) {
+        Problem::AtMax(_, resource) | Problem::AtCeiling(_, resource) => {
+            unmet_need(vm.resource(resource)).is_none()
+        }
+        _ => true,
+    });
     lines.extend(own.map(|problem| format!("Problem: {}", problem.why)));
     lines.extend(override_lines(vm, now));
     for resource in [&vm.cpu, &vm.memory] {
@@ -95,8 +118,6 @@ pub(super) fn text(state: &State, vm: &VmState, changes: &[Event], now: Moment) 
     if vm.auto_ballooning {
         lines.push(format!("  note       {AUTO_BALLOONING}"));
     }
-    lines.push(String::new());
-    lines.push(gates(state));
     let disagreements = vm.can.disagreements.iter();
     lines.extend(disagreements.map(|note| format!("Note: {note}")));
     if !vm.pending.is_empty() {
@@ -104,13 +125,18 @@ pub(super) fn text(state: &State, vm: &VmState, changes: &[Event], now: Moment) 
         lines.push(format!("Waits for a {}: {pending}", vm.kind.restart()));
     }
     lines.push(String::new());
-    lines.push(match changes.is_empty() {
-        true => "No change so far.".to_owned(),
-        false => "Last changes".to_owned(),
-    });
+    if changes.is_empty() {
+        lines.push("No change so far.".to_owned());
+    }
+    let first_change = lines.len();
     for event in changes {
         let ago = span(now.since(event.at)) + " ago";
-        lines.push(format!("  {ago:<11} {}", event.kind.sentence(vm.kind)));
+        lines.push(format!("{ago:<11}  {}", event.kind.sentence(vm.kind)));
+    }
+    let height = |lines: &[String]| wrapped(&lines.join("\n"), SCREEN.0).lines().count();
+    // The last line of the screen names further commands.
+    while lines.len() > first_change + 1 && height(&lines) >= SCREEN.1 {
+        lines.remove(first_change);
     }
     // Some words come from guests and their owners. Without control characters they cannot move the cursor.
     lines
@@ -150,9 +176,15 @@ fn override_lines(vm: &VmState, now: Moment) -> Vec<String> {
 }
 
 fn resource_lines(vm: &VmState, state: &ResourceState, now: Moment) -> Vec<String> {
-    let lever = state
-        .lever
-        .map_or("no lever".to_owned(), |lever| format!("changed by {lever}"));
+    let mut title = state.resource.to_string();
+    if let Some(lever) = state.lever {
+        title += &format!(", changed by {}", words::lever(lever));
+    }
+    match state.min.zip(state.max) {
+        Some((min, max)) if min == max => title += &format!("; minimum and maximum are {max}"),
+        Some((min, max)) => title += &format!(" between {min} and {max}"),
+        None => {}
+    }
     let decision = match (state.target, state.recommended) {
         (Some(target), _) => format!(
             "change to {target}: {}",
@@ -161,11 +193,16 @@ fn resource_lines(vm: &VmState, state: &ResourceState, now: Moment) -> Vec<Strin
         _ => words::reason_text(vm.kind, state, now),
     };
     let mut lines = vec![
-        format!("{}, {lever}", state.resource),
+        title,
         format!("  needs      {}", reading(&state.need, now)),
         format!("  has        {}", reading(&state.allocation, now)),
     ];
-    if let Some(wanted) = state.wanted {
+    // A size that another line names is not repeated.
+    let named = [state.allocation.get(), state.target, state.recommended];
+    if let Some(wanted) = state.wanted
+        && !named.contains(&state.wanted)
+        && unmet_need(state).is_none()
+    {
         lines.push(format!("  policy     asks for {wanted}"));
     }
     let outlook = state
@@ -178,49 +215,35 @@ fn resource_lines(vm: &VmState, state: &ResourceState, now: Moment) -> Vec<Strin
     if let Some(range) = outlook.and_then(range) {
         lines.push(format!("  enough     {range}"));
     }
-    if let (Some(min), Some(max)) = (state.min, state.max) {
-        lines.push(format!("  limits     {}", limits(state.wanted, min, max)));
-    }
     for peak in &state.peaks {
         lines.push(format!("  peak       {peak}"));
     }
     lines.push(format!("  decision   {decision}"));
     lines.push(format!("  acts when  {}", words::acts_when(vm, state, now)));
-    let outlook = state.outlook.as_ref();
-    if let Some(rule) = cache_rule(&state.reason) {
-        lines.push(format!("  rule       {rule}"));
-    } else if let Some((window, patience)) = outlook.and_then(|next| next.window.zip(next.patience))
-    {
-        let rule = adaptive_rule(state.resource, window, patience);
-        lines.push(format!("  rule       {rule}"));
-    }
     lines
 }
 
-/// The limits, and how they cut the size that the policy wants.
-fn limits(wanted: Option<Amount>, min: Amount, max: Amount) -> String {
-    let cut = match wanted {
-        Some(wanted) if wanted.value() > max.value() => {
-            format!("; the maximum reduces it to {max}")
-        }
-        Some(wanted) if wanted.value() < min.value() => format!("; the minimum raises it to {min}"),
-        _ => String::new(),
+/// The general rule for each resource.
+fn rules(vm: &VmState) -> String {
+    let paragraph = |state: &ResourceState| {
+        let adaptive = state
+            .outlook
+            .as_ref()
+            .and_then(|next| next.window.zip(next.patience));
+        let rule = match (cache_rule(&state.reason), adaptive) {
+            (Some(rule), _) => rule.to_owned(),
+            (None, Some((window, patience))) => adaptive_rule(state.resource, window, patience),
+            (None, None) if state.wanted.is_none() => {
+                "No policy runs, for the reason in the decision above.".to_owned()
+            }
+            (None, None) => format!(
+                "The thresholds or the program of the policy decide: `vm-autoscale check-config --vm {}` shows them.",
+                vm.vmid
+            ),
+        };
+        format!("\nThe rule for {}\n  {rule}\n", state.resource)
     };
-    format!("{min} to {max}{cut}")
-}
-
-/// The conditions for changes of all VMs of the node.
-fn gates(state: &State) -> String {
-    let quorum = match &state.quorate {
-        Reading::Known { value: true, .. } => "the cluster is quorate".to_owned(),
-        Reading::Known { value: false, .. } => Reason::NoQuorum.to_string(),
-        Reading::Unknown(why) => format!("quorum unknown ({why})"),
-    };
-    let pause = match &state.pause {
-        Some(pause) => format!("paused by {}", pause.by),
-        None => "not paused".to_owned(),
-    };
-    format!("Gates: {quorum}; {pause}")
+    [&vm.cpu, &vm.memory].map(paragraph).concat()
 }
 
 fn reading(reading: &Reading<Amount>, now: Moment) -> String {

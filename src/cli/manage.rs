@@ -5,6 +5,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::output::OutputFormat;
+use super::prospect;
 use super::selection::{SelectedGuest, Selection};
 use super::{
     CommandResult, Exit, Failure, agent, etc_pve, print_stderr, print_wrapped,
@@ -43,7 +44,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     if args.selection.single().is_some() {
         let guest = selected.here.first().ok_or_else(|| failures.concat())?;
         let managed = opt_in(args, layout, guest)?;
-        return Ok(show(format, &managed, || text(&managed)));
+        return Ok(show(format, &managed, || text(layout, &managed)));
     }
     if agent::is_absent(layout) {
         return Err(
@@ -61,7 +62,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
             Ok(managed) => {
                 // Each `qm set` takes about a second, so the lines show the progress.
                 if format == OutputFormat::Text {
-                    print_wrapped(&line(guest, &managed));
+                    print_wrapped(&line(layout, guest, &managed));
                 }
                 result.guests.push(managed);
             }
@@ -100,22 +101,25 @@ pub(super) fn unknown_profile_of(layout: &Layout, vm: VmId) -> Option<String> {
     etc_pve::with_deadline(read).ok()?
 }
 
-fn text(managed: &Managed) -> String {
+fn text(layout: &Layout, managed: &Managed) -> String {
+    let gets = prospect::describe(layout, managed.vmid, |gets| gets.lines()).unwrap_or_default();
     let (kind, vm, profile) = (managed.kind, managed.vmid, &managed.profile);
     match &managed.command {
-        None => format!("{kind} {vm} was already managed with the profile {profile}.\n"),
+        None => format!("{kind} {vm} was already managed with the profile {profile}.\n{gets}"),
         Some(command) => format!(
-            "{kind} {vm} is now managed with the profile {profile}.\n  {command}\n\
+            "{kind} {vm} is now managed with the profile {profile}.\n{gets}The agent ran:\n  {command}\n\
              `vm-autoscale explain {vm}` shows what the agent does and why; `vm-autoscale release {vm}` undoes the \
              changes.\n"
         ),
     }
 }
 
-fn line(guest: &SelectedGuest, managed: &Managed) -> String {
+fn line(layout: &Layout, guest: &SelectedGuest, managed: &Managed) -> String {
+    let gets = prospect::describe(layout, guest.id, |gets| format!(": {}", gets.sizes()))
+        .unwrap_or_default();
     match managed.command {
-        Some(_) => format!("{guest} is now managed.\n"),
-        None => format!("{guest} was already managed.\n"),
+        Some(_) => format!("{guest} is now managed{gets}.\n"),
+        None => format!("{guest} was already managed{gets}.\n"),
     }
 }
 

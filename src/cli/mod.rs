@@ -23,6 +23,7 @@ mod pause;
 mod prepare;
 mod printing;
 mod progress;
+mod prospect;
 mod release;
 mod report;
 mod rights;

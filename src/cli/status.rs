@@ -1,5 +1,7 @@
 //! `vm-autoscale status`: every managed VM on one screen.
 
+mod next_step;
+
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
 
@@ -17,11 +19,17 @@ use vm_autoscale_cluster::pause;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::present::{counted, span};
-use vm_autoscale_model::{ChangeResult, GuestKind, Mib, Moment, Reason, VmId};
-use vm_autoscale_record::{ResourceState, State, VmState};
+use vm_autoscale_model::{ChangeResult, GuestKind, Mib, Moment, VmId};
+use vm_autoscale_record::{State, VmState};
+
+pub(super) use next_step::unmet_need;
 
 /// From this number of columns on, limits and levers have columns of their own and reasons are whole sentences.
 const WIDE: usize = 140;
+/// From this number of columns on, the limits and the last change leave room for the next step.
+const MEDIUM: usize = 110;
+/// The longest name in a table that is not wide.
+const NAME: usize = 16;
 
 /// The CPU and memory that each VM needed in the last day, as sparklines.
 type LastDay = BTreeMap<VmId, [String; 2]>;
@@ -121,13 +129,22 @@ pub(super) fn warn_if_inactive(state: &State, format: OutputFormat) {
 
 /// Whether a VM needs more than its maximum, or more than QEMU can give it before a power cycle.
 pub(super) fn is_at_limit(vm: &VmState) -> bool {
-    let at_limit =
-        |reason: &Reason| matches!(reason, Reason::AtMax { .. } | Reason::AtCeiling { .. });
-    at_limit(&vm.cpu.reason) || at_limit(&vm.memory.reason)
+    unmet_need(&vm.cpu).or(unmet_need(&vm.memory)).is_some()
 }
 
 /// The node in one line. The VMs of other nodes are not counted.
 pub(super) fn summary(state: &State) -> String {
+    format!("{}, {}", guests_and_cpu(state), available_memory(state))
+}
+
+fn available_memory(state: &State) -> String {
+    format!(
+        "{} of {} available",
+        state.host.memory_available, state.host.memory_total
+    )
+}
+
+fn guests_and_cpu(state: &State) -> String {
     let host = &state.host;
     let own = state.vms.iter().filter(|vm| vm.node == state.node);
     let (containers, vms): (Vec<_>, Vec<_>) = own.partition(|vm| vm.kind == GuestKind::Lxc);
@@ -140,13 +157,9 @@ pub(super) fn summary(state: &State) -> String {
             counted(containers, "container")
         ),
     };
-    let promised = match host.memory_promised {
-        Mib::ZERO => String::new(),
-        promised => format!(" ({promised} promised to VMs)"),
-    };
     format!(
-        "{}: {managed} managed, {} of {} cores used, {} of {} available{promised}",
-        state.node, host.cpu_used, host.cpus, host.memory_available, host.memory_total,
+        "{}: {managed} managed, {} of {} cores used",
+        state.node, host.cpu_used, host.cpus
     )
 }
 
@@ -159,19 +172,25 @@ pub(super) fn notices(state: &State, now: Moment) -> Vec<String> {
     lines
 }
 
-/// The conditions of the agent that need attention, one line each.
+/// The conditions that need attention, one line each.
 fn warnings(state: &State, now: Moment) -> Vec<String> {
+    let mut lines = agent_warnings(state, now);
+    if !state.problems.is_empty() {
+        let problems = counted(state.problems.len(), "problem");
+        lines.push(format!("{problems}: see `vm-autoscale doctor`"));
+    }
+    lines
+}
+
+/// The conditions that hold the agent back, one line each.
+pub(super) fn agent_warnings(state: &State, now: Moment) -> Vec<String> {
     let mut lines = Vec::new();
     lines.extend(inactivity_reason(state, now));
-    lines.extend(holds(state, now));
+    lines.extend(holds(state, now).into_iter().map(String::from));
     if let Some(why) = &state.agent.config_rejected {
         lines.push(format!(
             "The configuration file is faulty; the previous one stays active: {why}"
         ));
-    }
-    if !state.problems.is_empty() {
-        let problems = counted(state.problems.len(), "problem");
-        lines.push(format!("{problems}: see `vm-autoscale doctor`"));
     }
     lines
 }
@@ -183,13 +202,24 @@ fn screen(state: &State, now: Moment, width: usize, last_day: &LastDay) -> Strin
     let mut text: String = notices
         .map(|notice| format!("{warning}{notice}{warning:#}\n"))
         .collect();
-    text += &(summary(state) + "\n");
+    text += &format!(
+        "{}\nMemory: {}",
+        guests_and_cpu(state),
+        available_memory(state)
+    );
+    text += &match state.host.memory_promised {
+        Mib::ZERO => "\n".to_owned(),
+        promised => format!("; guests may still fill {promised}\n"),
+    };
     if state.vms.is_empty() {
         return text;
     }
-    let (table, legend) = if width < WIDE {
-        let legend = "need/has (min–max), in cores and GiB. More: vm-autoscale explain VMID";
+    let (table, legend) = if width < MEDIUM {
+        let legend = "need/has, in cores and GiB. More: vm-autoscale explain VMID";
         (narrow_table(state, now), legend)
+    } else if width < WIDE {
+        let legend = "need/has (min–max), in cores and GiB. More: vm-autoscale explain VMID";
+        (medium_table(state, now), legend)
     } else {
         let legend = "CPU in cores, memory in GiB. More: vm-autoscale explain VMID";
         (wide_table(state, now, last_day), legend)
@@ -200,14 +230,48 @@ fn screen(state: &State, now: Moment, width: usize, last_day: &LastDay) -> Strin
 
 fn narrow_table(state: &State, now: Moment) -> Table {
     let mut table = Table::new(&[
+        ("VMID", 12),
+        ("NAME", NAME),
+        ("CPU", 11),
+        ("MEMORY", 15),
+        ("NEXT STEP", usize::MAX),
+    ]);
+    for vm in &state.vms {
+        let (tone, next) = next_step::short(state, vm, now);
+        table.row(vec![
+            vm.kind.number(vm.vmid).into(),
+            shortened(vm.name.as_str(), NAME).into(),
+            words::need_and_has(&vm.cpu).into(),
+            words::need_and_has(&vm.memory).into(),
+            Cell::new(next, style(tone)),
+        ]);
+    }
+    table
+}
+
+/// `name` in at most `most` characters. Long names often differ only at the end, so the middle is left out.
+fn shortened(name: &str, most: usize) -> String {
+    let length = name.chars().count();
+    if length <= most {
+        return name.to_owned();
+    }
+    let end = name.chars().skip(length - most / 2);
+    name.chars()
+        .take((most - 1) / 2)
+        .chain(['…'])
+        .chain(end)
+        .collect()
+}
+
+fn medium_table(state: &State, now: Moment) -> Table {
+    let mut table = Table::new(&[
         ("VMID", 9),
-        ("NAME", 12),
+        ("NAME", NAME),
         ("CPU", 14),
         ("MEMORY", 18),
         ("CHANGED", 16),
         ("NEXT STEP", 60),
-    ])
-    .keep_last();
+    ]);
     for vm in &state.vms {
         let size = |r| format!("{} ({})", words::need_and_has(r), words::limits(r));
         let changed = newest(vm).map_or(Cell::from("-"), |done| {
@@ -218,10 +282,10 @@ fn narrow_table(state: &State, now: Moment) -> Table {
             };
             Cell::new(text, style(tone_of(done)))
         });
-        let (tone, next) = next_steps(vm, now, |state| words::next(state, now).1);
+        let (tone, next) = next_step::short(state, vm, now);
         table.row(vec![
             vm.kind.number(vm.vmid).into(),
-            (&vm.name).into(),
+            shortened(vm.name.as_str(), NAME).into(),
             size(&vm.cpu).into(),
             size(&vm.memory).into(),
             changed,
@@ -248,15 +312,18 @@ fn wide_table(state: &State, now: Moment, last_day: &LastDay) -> Table {
         ("MEMORY need/has", 16),
         day,
         ("LIMITS", 12),
-        ("LEVER", 8),
+        ("LEVER", 12),
         ("LAST CHANGE", 44),
         ("NEXT STEP", usize::MAX),
     ]);
     for vm in &state.vms {
-        let mut cells: Vec<Cell> = vec![vm.kind.number(vm.vmid).into(), (&vm.name).into()];
+        let mut cells: Vec<Cell> = vec![
+            vm.kind.number(vm.vmid).into(),
+            shortened(vm.name.as_str(), 24).into(),
+        ];
         let needed = last_day.get(&vm.vmid).cloned().unwrap_or_default();
         for (resource, needed) in [&vm.cpu, &vm.memory].into_iter().zip(needed) {
-            let lever = resource.lever.map_or("-".to_owned(), |l| l.to_string());
+            let lever = resource.lever.map_or("-".to_owned(), words::lever);
             cells.push(words::need_and_has(resource).into());
             cells.push(needed.into());
             cells.push(words::limits(resource).into());
@@ -265,7 +332,7 @@ fn wide_table(state: &State, now: Moment, last_day: &LastDay) -> Table {
         cells.push(newest(vm).map_or(Cell::from("-"), |done| {
             Cell::new(last_change(done, now), style(tone_of(done)))
         }));
-        let (tone, next) = next_steps(vm, now, |state| words::next_and_why(vm.kind, state, now));
+        let (tone, next) = next_step::long(state, vm, now);
         cells.push(Cell::new(next, style(tone)));
         table.row(cells);
     }
@@ -290,25 +357,6 @@ pub(super) fn tone_of(done: &ChangeResult) -> Tone {
         "partial" | "pending" => Tone::Waits,
         _ => Tone::Stuck,
     }
-}
-
-/// The next step of each resource whose allocation does not fit, in the tone of the more urgent one.
-fn next_steps(
-    vm: &VmState,
-    now: Moment,
-    text: impl Fn(&ResourceState) -> String,
-) -> (Tone, String) {
-    let (cpu, memory) = (words::next(&vm.cpu, now), words::next(&vm.memory, now));
-    let tone = cpu.0.max(memory.0);
-    if cpu == memory && vm.cpu.why == vm.memory.why {
-        return (tone, text(&vm.cpu));
-    }
-    let steps: Vec<String> = [("CPU", &vm.cpu), ("mem", &vm.memory)]
-        .into_iter()
-        .filter(|(_, state)| *words::reason(state, now) != Reason::Fits)
-        .map(|(name, state)| format!("{name}: {}", text(state)))
-        .collect();
-    (tone, steps.join("; "))
 }
 
 /// The colour of a tone.

@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 
 pub(super) use vm_autoscale_model::present::Tone;
-use vm_autoscale_model::present::{CHANGE_IN_PROGRESS, outlook};
-use vm_autoscale_model::{Amount, GuestKind, Moment, Reading, Reason};
+use vm_autoscale_model::present::{CHANGE_IN_PROGRESS, outlook, span};
+use vm_autoscale_model::{Amount, GuestKind, Lever, Moment, NextShrink, Reading, Reason};
 use vm_autoscale_record::{ResourceState, VmState};
 
 /// A bare number: cores, or gibibytes.
@@ -51,9 +51,24 @@ pub(super) fn share(state: &ResourceState) -> Option<f64> {
     (has > 0.0).then_some(state.need.get()?.value() / has)
 }
 
+/// The name of a lever. Those of a container are named after their options.
+pub(super) fn lever(lever: Lever) -> String {
+    match lever {
+        Lever::Quota => "cpulimit".to_owned(),
+        Lever::Limit => "memory limit".to_owned(),
+        other => other.to_string(),
+    }
+}
+
+/// The shrink that comes if the usage stays as it is, for a resource that only waits for it.
+pub(super) fn next_shrink(state: &ResourceState) -> Option<&NextShrink> {
+    let waits = matches!(state.reason, Reason::Fits | Reason::Watching { .. });
+    state.outlook.as_ref()?.shrink.as_ref().filter(|_| waits)
+}
+
 /// The next step, or a few words about why there is no step.
 pub(super) fn next(state: &ResourceState, now: Moment) -> (Tone, String) {
-    let lever = state.lever.map_or(String::new(), |l| format!("{l} "));
+    let lever = state.lever.map_or(String::new(), |l| lever(l) + " ");
     match (state.target, state.recommended) {
         (Some(target), _) => (Tone::Acts, format!("{lever}→ {}", number(target))),
         (None, Some(to)) => (Tone::Waits, format!("apply? → {}", number(to))),
@@ -80,9 +95,16 @@ pub(super) fn reason_text(kind: GuestKind, state: &ResourceState, now: Moment) -
 /// The next step with its reason, or the reason for no step.
 pub(super) fn next_and_why(kind: GuestKind, state: &ResourceState, now: Moment) -> String {
     let why = reason_text(kind, state, now);
-    match state.target {
-        Some(_) => format!("{}: {why}", next(state, now).1),
-        None => why,
+    match (state.target, next_shrink(state)) {
+        (Some(_), _) => format!("{}: {why}", next(state, now).1),
+        (None, Some(shrink)) if !shrink.watch_first && shrink.not_before > now => {
+            format!(
+                "shrinks to {} in {} at the earliest",
+                shrink.to,
+                span(shrink.not_before.since(now))
+            )
+        }
+        (None, _) => why,
     }
 }
 

@@ -3,7 +3,7 @@
 use super::failed;
 use vm_autoscale_host::clock;
 use vm_autoscale_model::present::span;
-use vm_autoscale_model::{GuestKind, Moment, VmId};
+use vm_autoscale_model::{Finding, GuestKind, Moment, Problem, Subject, VmId};
 use vm_autoscale_pve::health::Check;
 use vm_autoscale_record::State;
 
@@ -29,7 +29,7 @@ pub(crate) fn inactivity_reason(state: &State, now: Moment) -> Option<String> {
 }
 
 /// The pause, and the releases that are not finished: the agent does not change these VMs.
-pub(crate) fn holds(state: &State, now: Moment) -> Vec<String> {
+pub(crate) fn holds(state: &State, now: Moment) -> Vec<Finding> {
     let mut lines = Vec::new();
     if let Some(pause) = &state.pause {
         let ago = match pause.is_in_doubt() {
@@ -37,15 +37,18 @@ pub(crate) fn holds(state: &State, now: Moment) -> Vec<String> {
             false => format!(" {} ago", span(now.since(pause.since))),
         };
         let line = format!("Paused by {}{ago}: {}", pause.by, pause.reason);
-        lines.push(line.trim_end_matches([':', ' ']).to_owned());
+        lines.push(Finding::new(
+            Subject::Pause,
+            line.trim_end_matches([':', ' ']),
+        ));
     }
     for release in &state.releases {
         let (vm, by, why) = (release.vmid, &release.by, &release.why);
         let kind = release.kind;
-        lines.push(format!(
+        lines.push(Finding::new(Subject::guest(vm), format!(
             "{kind} {vm} is being released by {by}; not finished yet: {why}; `vm-autoscale release {vm} --cancel` \
              cancels the release"
-        ));
+        )));
     }
     lines
 }
@@ -55,23 +58,25 @@ pub(crate) fn holds(state: &State, now: Moment) -> Vec<String> {
 pub(super) fn check_agent(
     state: Result<State, String>,
     only: Option<VmId>,
-) -> (Vec<Check>, Vec<String>, Vec<VmId>) {
+) -> (Vec<Check>, Vec<Finding>, Vec<VmId>) {
     let now = clock::now();
     let mut state = match state {
         Ok(state) => state,
-        Err(why) => return (vec![failed(why)], Vec::new(), Vec::new()),
+        Err(why) => return (vec![failed(Subject::Agent, why)], Vec::new(), Vec::new()),
     };
     let concerns = |vm: VmId| only.is_none_or(|only| only == vm);
     state.releases.retain(|release| concerns(release.vmid));
     let attention = holds(&state, now);
     let works = match (inactivity_reason(&state, now), &state.agent.config_rejected) {
-        (Some(why), _) => failed(why),
+        (Some(why), _) => failed(Subject::Agent, why),
         // The faults of the file are findings of their own.
-        (None, Some(_)) => {
-            failed("the agent rejected the configuration file and uses the previous one".to_owned())
-        }
+        (None, Some(_)) => failed(
+            Subject::Agent,
+            "the agent rejected the configuration file and uses the previous one".to_owned(),
+        ),
         (None, None) => Check {
             ok: true,
+            about: Subject::Agent,
             message: format!("the agent decided {} ago", span(now.since(state.at))),
         },
     };
@@ -93,7 +98,14 @@ pub(super) fn check_agent(
         };
         let since = span(now.since(problem.since));
         let why = &problem.why;
-        checks.push(failed(format!("{vm}{why} ({how} {since})")));
+        let about = match (problem.vm, Problem::from(problem.what.clone())) {
+            (Some(vm), _) => Subject::guest(vm),
+            (None, Problem::Quorum | Problem::Pause | Problem::History | Problem::PveApi) => {
+                Subject::Node
+            }
+            (None, _) => Subject::Unknown,
+        };
+        checks.push(failed(about, format!("{vm}{why} ({how} {since})")));
     }
     let troubled = state.problems.iter().filter_map(|problem| problem.vm);
     (checks, attention, troubled.collect())

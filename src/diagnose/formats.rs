@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use vm_autoscale_host::check_format;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::Format;
+use vm_autoscale_model::{Finding, Format, Subject};
 
 /// The files, and the directories of files, in the data directory of the node.
 const ON_THE_NODE: [(&str, Format); 10] = [
@@ -33,7 +33,7 @@ const SHARED: [(&str, Format); 7] = [
 ];
 
 /// One sentence for each file that has an unknown format.
-pub(super) fn unknown_formats(layout: &Layout) -> Vec<String> {
+pub(super) fn unknown_formats(layout: &Layout) -> Vec<Finding> {
     let own = ON_THE_NODE.map(|(name, format)| (layout.data_dir().join(name), format));
     let shared =
         SHARED.map(|(name, format)| (layout.pve().join("vm-autoscale").join(name), format));
@@ -41,7 +41,12 @@ pub(super) fn unknown_formats(layout: &Layout) -> Vec<String> {
     for (place, format) in own.into_iter().chain(shared) {
         for file in files(place) {
             if let Err(unknown) = check_format(&file, format) {
-                found.push(format!("{} cannot be used: {unknown}", file.display()));
+                // The file of a guest is named after its number.
+                let vm = file
+                    .file_stem()
+                    .and_then(|name| name.to_str()?.parse().ok());
+                let text = format!("{} cannot be used: {unknown}", file.display());
+                found.push(Finding::new(vm.map_or(Subject::Node, Subject::guest), text));
             }
         }
     }

@@ -1,10 +1,17 @@
 //! The checks of one guest: its settings, its levers, and its pending options.
 
+use std::collections::BTreeSet;
+
 use serde::{Serialize, Serializer};
 
-use vm_autoscale_cluster::{self as cluster, Mounted};
+use super::{Gain, Scaling};
+use vm_autoscale_cluster::{self as cluster, Mounted, VmFacts};
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{GuestKind, NodeName, Selection, Setting, Settings, Start, VmId, VmName};
+use vm_autoscale_model::{
+    Finding, GuestKind, NodeName, Resource, Selection, Setting, Settings, Start, Subject, VmId,
+    VmName,
+};
+use vm_autoscale_notify as notify;
 use vm_autoscale_observe::{Inspection, inspect};
 use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs, set_command};
 
@@ -20,9 +27,14 @@ pub(crate) struct VmFindings {
     #[schemars(with = "Option<WithUnlock<'static>>")]
     pub(crate) found: Option<Inspection>,
     /// Why the agent cannot manage the VM, one sentence each.
-    pub(crate) faults: Vec<String>,
+    pub(crate) faults: Vec<Finding>,
     /// The conditions that limit the agent, one sentence each.
-    pub(crate) attention: Vec<String>,
+    pub(crate) attention: Vec<Finding>,
+    /// What `prepare` would add, although no setting asks for it. This is no fault.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) gains: BTreeSet<Gain>,
+    #[serde(skip)]
+    pub(crate) scaling: Option<Scaling>,
     /// Whether the checks of the agent name a problem of the VM.
     #[serde(skip)]
     pub(super) has_problem: bool,
@@ -48,6 +60,21 @@ fn with_unlock<S: Serializer>(
 }
 
 impl VmFindings {
+    /// A guest without findings.
+    pub(super) fn new(vmid: VmId, config: &VmConfig) -> Self {
+        Self {
+            vmid,
+            kind: config.kind(),
+            name: config.name.clone(),
+            found: None,
+            faults: Vec::new(),
+            attention: Vec::new(),
+            gains: BTreeSet::new(),
+            scaling: None,
+            has_problem: false,
+        }
+    }
+
     /// Whether no check found anything about the VM.
     pub(crate) fn is_clean(&self) -> bool {
         self.faults.is_empty() && self.attention.is_empty() && !self.has_problem
@@ -81,6 +108,14 @@ pub(super) fn managed_vms(
     own.map(|(vm, _)| vm).filter(opted_in).collect()
 }
 
+/// Inspects `vm` with the active settings; `None` if they cannot be read.
+pub(crate) async fn examine_guest(layout: &Layout, vm: VmId) -> Option<VmFindings> {
+    let node = vm_autoscale_pve::node_name(layout).ok()?;
+    let loaded = cluster::read_active_settings::<notify::Settings>(layout).ok()?;
+    let datacenter = Datacenter::read(layout).ok()?;
+    Some(examine(layout, &node, &loaded.settings, &datacenter, vm).await)
+}
+
 /// Inspects `vm` with the settings that it has, or would have after an opt-in.
 pub(super) async fn examine(
     layout: &Layout,
@@ -90,61 +125,66 @@ pub(super) async fn examine(
     vm: VmId,
 ) -> VmFindings {
     let fallback = vm_autoscale_model::VmSettings::default();
-    let mut faults = Vec::new();
+    let of_guest = |text: String| Finding::new(Subject::guest(vm), text);
     // A VM with unusable settings is still examined, with the built-in ones.
     let text = pmxcfs::read_vm_config(layout, node, vm).ok().flatten();
-    let config = text.map(|text| VmConfig::parse(&text)).unwrap_or_default();
+    let config = text.as_deref().map(VmConfig::parse).unwrap_or_default();
+    let mut findings = VmFindings::new(vm, &config);
     let own = settings.after_opt_in(&datacenter.candidate(vm, &config));
     let own = own.unwrap_or_else(|why| {
-        faults.push(why);
+        findings.faults.push(of_guest(why));
         &fallback
     });
     // A failed inspection is a finding about this VM and does not end the command.
-    let fails_over = cluster::may_fail_over(&Mounted::new(layout.clone()), vm);
-    let (found, attention) = match inspect(layout, node, vm, own, fails_over).await {
-        Ok(found) => {
-            let attention = warnings(&found);
-            (Some(found), attention)
-        }
+    let files = Mounted::new(layout.clone());
+    let found = match inspect(layout, node, vm, own, cluster::may_fail_over(&files, vm)).await {
+        Ok(found) => found,
         Err(why) => {
-            faults.push(why);
-            (None, Vec::new())
+            findings.faults.push(of_guest(why));
+            return findings;
         }
     };
+    let facts = text.and_then(|text| VmFacts::find(&files, node, vm, &text).ok()?);
+    let owner = facts.map_or_else(|| config.owner_settings(), |facts| facts.baseline.own);
+    let scaling = Scaling::new(layout, own, &settings.ledger, owner);
+    let gains = Gain::of(&found);
+    let needs_advice = found.advice.start == Start::NeedsRepair
+        || gains.iter().any(|gain| scaling.demands(gain.resource()));
+    let attention = warnings(&found, &scaling, needs_advice);
     VmFindings {
-        vmid: vm,
-        kind: config.kind(),
-        name: config.name,
-        found,
-        faults,
-        attention,
-        has_problem: false,
+        attention: attention.into_iter().map(of_guest).collect(),
+        gains: if needs_advice { BTreeSet::new() } else { gains },
+        found: Some(found),
+        scaling: Some(scaling),
+        ..findings
     }
 }
 
-/// The conditions that limit the agent with this VM, one sentence each.
-fn warnings(found: &Inspection) -> Vec<String> {
+/// The conditions on which somebody should act, one sentence each. With `needs_advice`, the advised options are one.
+fn warnings(found: &Inspection, scaling: &Scaling, needs_advice: bool) -> Vec<String> {
     let mut all = found.can.disagreements.clone();
     if !found.pending.is_empty() {
         let pending = found.pending.join(", ");
         all.push(format!("waits for a {}: {pending}", found.kind.restart()));
     }
-    let set = found.advice.settings();
-    if !set.is_empty() {
-        let command = set_command(found.vmid, &set);
+    if needs_advice {
+        let command = set_command(found.vmid, &found.advice.settings());
         let unknown = found.advice.not_known.iter();
         let unknown: String = unknown.map(|what| format!("; unknown: {what}")).collect();
         let purpose = match found.advice.start {
             Start::NeedsRepair => "the VM does not start with its current settings; to repair them",
-            _ => "one power cycle would allow more live changes",
+            _ => "the settings ask for live changes that need these options and one power cycle",
         };
         all.push(format!("{purpose}: `{command}`{unknown}"));
     }
     if matches!(found.advice.start, Start::Refused | Start::Unknown) {
         all.extend(found.advice.not_advised.iter().cloned());
     }
+    // Windows without its balloon service is ordinary, as long as QEMU answers.
+    let may_be_silent = found.config.is_windows() && found.balloon.is_some();
     // Without a configured balloon, the lever already names the obstacle.
-    let has_statistics = found.config.container.is_some() || found.config.has_balloon();
+    let has_statistics = (found.config.container.is_some() || found.config.has_balloon())
+        && (!may_be_silent || scaling.demands(Resource::Memory));
     if let (Err(why), true) = (&found.need, found.running && has_statistics) {
         all.push(format!(
             "{why}: the {}'s memory cannot be measured",

@@ -2,14 +2,14 @@
 //! of their source.
 
 use super::guest::VmFindings;
-use super::unknown_profile;
+use super::opt_in::{profiles, tag_without_profile};
 use vm_autoscale_cluster::restore::{command, steps, steps_of_stopped};
 use vm_autoscale_cluster::{
     CloneOrigin, Mounted, Sources, VmFacts, restore_command_from_notes, unknown_line,
 };
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{clock, pools};
-use vm_autoscale_model::{GuestKind, NodeName, OwnerSettings, Settings, VmId};
+use vm_autoscale_model::{Finding, GuestKind, NodeName, OwnerSettings, Settings, Subject, VmId};
 use vm_autoscale_pve::container::ContainerRunState;
 use vm_autoscale_pve::{ContainerCgroup, QemuProcess, VmConfig, VmList, pmxcfs};
 
@@ -21,7 +21,7 @@ pub(super) async fn add(
     node: &NodeName,
     settings: &Settings,
     (managed, only): (&[VmId], Option<VmId>),
-) -> Vec<String> {
+) -> Vec<Finding> {
     let mut notes = Vec::new();
     let files = Mounted::new(layout.clone()).for_one_pass();
     // The checks of the node report the faults of these files.
@@ -35,8 +35,10 @@ pub(super) async fn add(
         };
         let (config, is_managed) = (VmConfig::parse(&text), managed.contains(&vm));
         let runs = is_running(layout, vm, config.kind()).await;
-        if !is_managed && let Some(why) = unknown_profile(settings, &config.tags) {
-            notes.push(format!("{} {vm}: {why}", config.kind()));
+        let of_guest = |text: String| Finding::new(Subject::guest(vm), text);
+        if !is_managed && let Some(why) = tag_without_profile(settings, &config.tags) {
+            notes.push(of_guest(format!("{} {vm}: {why}", config.kind())));
+            notes.push(Finding::new(Subject::Node, profiles(settings)));
         }
 
         let guest = Guest {
@@ -48,18 +50,22 @@ pub(super) async fn add(
         };
         let mut found = guest.compare_with_owner(&files, node, &sources, &mut notes);
         let unknown = unknown_line(&text).map(|line| line.to_string());
-        found.attention.extend(unknown);
+        found.attention.extend(unknown.map(of_guest));
 
         // With shared data, the notes only repeat them.
         if let Ok(None) = VmFacts::read(&files, vm) {
             let larger = restore_command_from_notes(vm, &text);
-            notes.extend(larger.map(|command| {
-                let kind = config.kind();
-                format!(
-                    "{kind} {vm}: its notes record larger original sizes; if they \
+            notes.extend(
+                larger
+                    .map(|command| {
+                        let kind = config.kind();
+                        format!(
+                            "{kind} {vm}: its notes record larger original sizes; if they \
                          are right, this command restores them: `{command}`"
-                )
-            }));
+                        )
+                    })
+                    .map(of_guest),
+            );
         }
         merge(findings, found);
     }
@@ -84,7 +90,7 @@ impl Guest<'_> {
         files: &Mounted,
         node: &NodeName,
         sources: &Sources,
-        notes: &mut Vec<String>,
+        notes: &mut Vec<Finding>,
     ) -> VmFindings {
         let Self {
             vm,
@@ -114,18 +120,15 @@ impl Guest<'_> {
             },
             // The agent reports this fault of a managed VM.
             Err(_) if is_managed => {}
-            Err(e) => faults.push(format!(
-                "an agent may have changed the guest's sizes, but the check failed: {e}"
+            Err(e) => faults.push(Finding::new(
+                Subject::Unknown,
+                format!("an agent may have changed the guest's sizes, but the check failed: {e}"),
             )),
         }
         VmFindings {
-            vmid: vm,
-            kind: config.kind(),
-            name: config.name.clone(),
-            found: None,
             faults,
             attention,
-            has_problem: false,
+            ..VmFindings::new(vm, config)
         }
     }
 }
@@ -168,10 +171,11 @@ fn abandoned_warning(
     runs: bool,
     config: &VmConfig,
     own: &OwnerSettings,
-) -> Option<String> {
+) -> Option<Finding> {
     let remedy = remedy(vm, runs, &restore_command(vm, config, own)?);
-    Some(format!(
-        "is not managed but still has sizes that an agent set: {remedy}"
+    Some(Finding::new(
+        Subject::guest(vm),
+        format!("is not managed but still has sizes that an agent set: {remedy}"),
     ))
 }
 
@@ -205,22 +209,25 @@ fn copy(
 }
 
 impl ClonedGuest {
-    fn warning(&self, runs: bool) -> String {
+    fn warning(&self, runs: bool) -> Finding {
         let Self { vm, from, line, .. } = self;
         let remedy = remedy(*vm, runs, line);
-        format!("is a copy of VM {from} and has the sizes that an agent set there: {remedy}")
+        let text =
+            format!("is a copy of VM {from} and has the sizes that an agent set there: {remedy}");
+        Finding::new(Subject::Guests([*vm, *from].into()), text)
     }
 
-    fn possible_copy_note(self, runs: bool) -> String {
+    fn possible_copy_note(self, runs: bool) -> Finding {
         let Self { vm, from, line, .. } = self;
         let when = match runs {
             true => " after a shutdown",
             false => "",
         };
-        format!(
+        let text = format!(
             "VM {vm} may be a copy of VM {from} with sizes that an agent set there; if so, this command restores \
              the owner's settings{when}: `{line}`"
-        )
+        );
+        Finding::new(Subject::Guests([vm, from].into()), text)
     }
 }
 

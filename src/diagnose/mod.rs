@@ -9,20 +9,32 @@ mod leftovers;
 mod maximums;
 mod opt_in;
 mod report;
+mod scaling;
 mod secrets;
 mod tagged;
 mod unused;
 
 pub(crate) use agent::{holds, inactivity_reason};
+pub(crate) use guest::{VmFindings, examine_guest};
 pub(crate) use maximums::exceeded_maximums;
 pub(crate) use opt_in::unknown_profile;
 pub(crate) use report::{Report, Summary};
+pub(crate) use scaling::{Gain, Scaling};
 pub(crate) use secrets::missing_secrets;
 pub(crate) use tagged::TaggedGuest;
 pub(crate) use unused::unused_vmids;
 
+use vm_autoscale_model::{Finding, Subject};
 use vm_autoscale_pve::health::Check;
 
-fn failed(message: String) -> Check {
-    Check { ok: false, message }
+fn failed(about: Subject, message: String) -> Check {
+    Check {
+        ok: false,
+        about,
+        message,
+    }
+}
+
+fn failure(finding: Finding) -> Check {
+    failed(finding.about, finding.text)
 }

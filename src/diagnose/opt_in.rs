@@ -63,6 +63,21 @@ pub(super) fn name_opt_in_hint(settings: &Settings) -> Option<String> {
 
 /// The sentence about a tag that begins like an opt-in tag but names no profile, if one of `tags` does: it opts no VM in.
 pub(crate) fn unknown_profile(settings: &Settings, tags: &[String]) -> Option<String> {
+    Some(format!(
+        "{}; {}",
+        tag_without_profile(settings, tags)?,
+        profiles(settings)
+    ))
+}
+
+/// The names of all profiles.
+pub(super) fn profiles(settings: &Settings) -> String {
+    let names: Vec<&str> = settings.profiles.keys().map(String::as_str).collect();
+    format!("profiles: {}", names.join(", "))
+}
+
+/// The part of [`unknown_profile`] that reveals nothing of the configuration.
+pub(super) fn tag_without_profile(settings: &Settings, tags: &[String]) -> Option<String> {
     let begins = |tag: &String| {
         let mut own = settings.select.tags.iter();
         own.any(|own| {
@@ -72,10 +87,8 @@ pub(crate) fn unknown_profile(settings: &Settings, tags: &[String]) -> Option<St
     };
     let is_unknown = |tag: &&String| begins(tag) && settings.profile_of_tag(tag).is_none();
     let tag = tags.iter().find(is_unknown)?;
-    let profiles: Vec<&str> = settings.profiles.keys().map(String::as_str).collect();
     Some(format!(
-        "the tag {tag} names no profile and does not opt in; profiles: {}",
-        profiles.join(", ")
+        "the tag {tag} names no profile and does not opt in"
     ))
 }
 

@@ -6,11 +6,11 @@ use super::agent::check_agent;
 use super::formats::unknown_formats;
 use super::guest::{VmFindings, examine, managed_vms};
 use super::opt_in::{name_opt_in_hint, tag_opt_in_hint};
-use super::{failed, leftovers};
+use super::{failed, failure, leftovers};
 use vm_autoscale_cluster::{self as cluster, HaStatus, Mounted};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_metrics::skipped_servers;
-use vm_autoscale_model::{NodeName, Settings, VmId};
+use vm_autoscale_model::{Finding, NodeName, Settings, Subject, VmId};
 use vm_autoscale_notify as notify;
 use vm_autoscale_observe::unreadable_items;
 use vm_autoscale_pve::health::{self, Check};
@@ -22,9 +22,9 @@ use vm_autoscale_record::State;
 pub(crate) struct Report {
     pub(crate) node: Vec<Check>,
     /// Hints about the node, one sentence each.
-    pub(crate) notes: Vec<String>,
+    pub(crate) notes: Vec<Finding>,
     /// The pause and the unfinished releases, one sentence each.
-    pub(crate) attention: Vec<String>,
+    pub(crate) attention: Vec<Finding>,
     pub(crate) vms: Vec<VmFindings>,
     pub(crate) summary: Summary,
 }
@@ -38,7 +38,7 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    fn count(node: &[Check], attention: &[String], vms: &[VmFindings]) -> Self {
+    pub(super) fn count(node: &[Check], attention: &[Finding], vms: &[VmFindings]) -> Self {
         let passed = node.iter().filter(|check| check.ok).count();
         let clean = vms.iter().filter(|vm| vm.is_clean()).count();
         Self {
@@ -75,7 +75,7 @@ impl Report {
 
         // Check the agent, then the node (unless one VM was requested), then each VM.
         let (mut checks, attention, troubled) = check_agent(state, only);
-        checks.extend(unread.into_iter().map(failed));
+        checks.extend(unread.into_iter().map(|why| failed(Subject::Unknown, why)));
         let mut notes = Vec::new();
         if only.is_none() {
             checks.extend(check_node(layout, node, &vms).await);
@@ -105,11 +105,11 @@ async fn check_node(layout: &Layout, node: &NodeName, vms: &[VmId]) -> Vec<Check
     let pvesh = Pvesh::new(layout, CommandLimits::default());
     let mut checks = health::checks(layout, &pvesh).await;
     let unreadable = unreadable_items(layout, node, |vm| vms.contains(&vm));
-    checks.extend(unreadable.into_iter().map(failed));
-    checks.extend(unknown_formats(layout).into_iter().map(failed));
+    checks.extend(unreadable.into_iter().map(failure));
+    checks.extend(unknown_formats(layout).into_iter().map(failure));
     let ha = HaStatus::read(&Mounted::new(layout.clone()));
     let ha = ha.map_or_else(|e| Some(e.to_string()), |ha| ha.problem());
-    checks.extend(ha.map(failed));
+    checks.extend(ha.map(|why| failed(Subject::Unknown, why)));
     checks
 }
 
@@ -119,17 +119,22 @@ fn check_settings(
     settings: &Settings,
     datacenter: &Datacenter,
     checks: &mut Vec<Check>,
-    notes: &mut Vec<String>,
+    notes: &mut Vec<Finding>,
 ) {
+    let of_node = |text: String| Finding::new(Subject::Node, text);
     if settings.metrics.pve_servers {
         match pmxcfs::read_settled(layout, &layout.pve().join("status.cfg")) {
-            Ok(servers) => notes.extend(skipped_servers(&servers.unwrap_or_default())),
-            Err(e) => checks.push(failed(e.to_string())),
+            Ok(servers) => notes.extend(
+                skipped_servers(&servers.unwrap_or_default())
+                    .into_iter()
+                    .map(of_node),
+            ),
+            Err(e) => checks.push(failed(Subject::Node, e.to_string())),
         }
     }
     match tag_opt_in_hint(settings, datacenter) {
-        Ok(note) => notes.extend(note),
-        Err(why) => checks.push(failed(why)),
+        Ok(note) => notes.extend(note.map(of_node)),
+        Err(why) => checks.push(failed(Subject::Node, why)),
     }
-    notes.extend(name_opt_in_hint(settings));
+    notes.extend(name_opt_in_hint(settings).map(|text| Finding::new(Subject::Unknown, text)));
 }

@@ -19,6 +19,7 @@ mod containers;
 mod demo;
 mod failover;
 mod first_hour;
+mod fleet;
 mod gone;
 mod half_done;
 mod hand;

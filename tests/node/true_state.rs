@@ -181,9 +181,8 @@ fn memory_that_is_available_and_promised_is_reported_with_both_numbers() {
         vm["memory"]["reason"]["code"] == "host_full" && vm["cpu"]["need"].is_number()
     });
     let screen = node.agent(["status"]).stdout;
-    let first = screen.lines().next().unwrap();
     assert!(
-        first.contains("available (") && first.contains("promised to VMs)"),
+        screen.contains("available; guests may still fill"),
         "{screen}"
     );
     assert!(screen.contains("free; "), "{screen}");

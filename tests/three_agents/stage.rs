@@ -199,8 +199,7 @@ impl Stage {
     /// Whether the agent of `node` finds that `vm` has enough, and has not changed the VM for longer than a cool-down.
     pub(crate) fn has_settled(&self, node: usize, vm: u32) -> bool {
         let last = self.sets(vm).last().map_or(0, |set| set.at_ms);
-        self.why(node, vm) == "has enough for its need"
-            && now_ms() > last + COOLDOWN_MS + 1_000
+        self.why(node, vm) == "has enough for its need" && now_ms() > last + COOLDOWN_MS + 1_000
     }
 
     /// Whether the agents agree on everything, and find nothing amiss.

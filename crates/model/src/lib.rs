@@ -28,6 +28,7 @@ mod lever_state;
 mod limits;
 mod moment;
 mod mutex;
+mod ordinary;
 mod outcome;
 mod outcome_cause;
 mod outlook;

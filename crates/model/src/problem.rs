@@ -63,6 +63,8 @@ pub enum ProblemEnd {
     OtherObstacle,
     /// /etc/pve answers again. The agent has seen no loss of quorum.
     EtcPveAnswers,
+    /// The previous process reported this problem, and the present one does not find it.
+    NotFoundAgain(Problem),
     /// A sentence that was read from JSON.
     Text(String),
 }

@@ -12,7 +12,7 @@ use serde_json::json;
 use super::queue::{Batch, Item};
 use super::settings::Templates;
 use super::template::{TemplateError, TemplateFormat, render};
-use super::wording::{headline, line, sentence, time};
+use super::wording::{headline, line, sentence, time, title};
 use vm_autoscale_model::present::{advice, counted};
 use vm_autoscale_model::{
     Event, EventKind, GuestKind, Moment, NodeName, Resource, Severity, Topic, VmId, VmName, VmRef,
@@ -162,7 +162,7 @@ impl Message {
 
     fn built_in_subject(&self) -> String {
         let subject = match self.events.as_slice() {
-            [entry] if self.dropped.is_empty() => entry.headline.clone(),
+            [entry] if self.dropped.is_empty() => title(&entry.event),
             events => {
                 let mut counts = self.dropped.clone();
                 for entry in events {
@@ -181,7 +181,7 @@ impl Message {
             && self.dropped.is_empty()
         {
             let sentence = sentence(&entry.event);
-            // The headline is in the subject.
+            // A short sentence is in the subject.
             lines.extend((sentence != entry.headline).then_some(sentence));
             lines.push(format!("When: {}", time(entry.event.at, zone)));
             lines.push(format!("Node: {}", entry.event.node));
@@ -275,7 +275,7 @@ impl Message {
         let single = self.events.len() == 1 && self.dropped.is_empty();
         let row = |entry: &MessageEvent| {
             json!({
-                "headline": &entry.headline,
+                "headline": if single { title(&entry.event) } else { entry.headline.clone() },
                 "sentence": sentence(&entry.event),
                 "advice": &entry.advice,
                 "at": time(entry.event.at, zone),

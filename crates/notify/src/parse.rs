@@ -20,6 +20,7 @@ use super::webhook::Method;
 use vm_autoscale_config::{
     ConfigLayer, NotifySection, Scalar, Section, Tag, ValueOrSection, choices,
 };
+use vm_autoscale_model::Severity;
 
 /// The maximum number of channels.
 const CHANNELS: usize = 32;
@@ -86,10 +87,14 @@ fn channel(mut section: Section<'_>) -> Option<ChannelSettings> {
     }
     let channel_type = section.required("type")?;
     let kind = Kind::read(channel_type, &mut section);
-    let built_in = Route::default();
+    let severities = section.items("severities");
+    let events = section.items("events");
+    let mut built_in = Route::default().severities;
+    // A channel that names its topics also wants their notices, such as those of `command`.
+    built_in.extend(events.is_some().then_some(Severity::Notice));
     let route = Route {
-        severities: section.items("severities").unwrap_or(built_in.severities),
-        events: section.items("events").unwrap_or_default(),
+        severities: severities.unwrap_or(built_in),
+        events: events.unwrap_or_default(),
         tags: section
             .items::<Tag, Vec<_>>("tags")
             .into_iter()

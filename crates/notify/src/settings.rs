@@ -80,10 +80,10 @@ pub struct Route {
 }
 
 impl Default for Route {
-    /// All severities except `info`, which is normal operation.
+    /// The events that need a person.
     fn default() -> Self {
         Self {
-            severities: BTreeSet::from([Severity::Notice, Severity::Warning, Severity::Error]),
+            severities: BTreeSet::from([Severity::Warning, Severity::Error]),
             events: BTreeSet::new(),
             tags: BTreeSet::new(),
             vms: BTreeSet::new(),

@@ -24,6 +24,16 @@ pub(super) fn headline(event: &Event) -> String {
     line(&event.to_string(), HEADLINE)
 }
 
+/// The heading of a message about one event: its sentence, or a few other words if the sentence is too long for that.
+pub(super) fn title(event: &Event) -> String {
+    let sentence = sentence(event);
+    if sentence.chars().count() <= HEADLINE {
+        return sentence;
+    }
+    let guest = event.vm.as_ref().map(|vm| format!("{vm}: "));
+    line(&(guest.unwrap_or_default() + &event.kind.title()), HEADLINE)
+}
+
 /// `text` as one line of at most `max` characters, without control characters: it cannot add a header or a line.
 pub(super) fn line(text: &str, max: usize) -> String {
     // The text can have a megabyte, so only its beginning is processed.
@@ -67,6 +77,15 @@ pub(super) fn bounded(event: &Event) -> Event {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::refused;
+
+    #[test]
+    fn a_title_is_the_whole_sentence_or_none_of_it() {
+        let short = refused(101, "no");
+        assert_eq!(title(&short), sentence(&short));
+        let long = refused(101, &"no ".repeat(50));
+        assert_eq!(title(&long), "VM 101 (web): change of CPU refused");
+    }
 
     #[test]
     fn text_from_outside_becomes_one_clean_line_of_limited_length() {

@@ -3,7 +3,7 @@
 
 use vm_autoscale_host::NodeMemory;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{NodeName, VmId};
+use vm_autoscale_model::{Finding, NodeName, Subject, VmId};
 use vm_autoscale_pve::{Members, VmConfig, VmList, ladder, pmxcfs};
 
 /// One sentence for each item. VMs for which `examined` is true are omitted, because `doctor` reports them separately.
@@ -12,20 +12,25 @@ pub fn unreadable_items(
     layout: &Layout,
     node: &NodeName,
     examined: impl Fn(VmId) -> bool,
-) -> Vec<String> {
+) -> Vec<Finding> {
     let mut all = Vec::new();
+    let of_node = |text: String| Finding::new(Subject::Node, text);
+    let of_any_guest = |text: String| Finding::new(Subject::Unknown, text);
     // Guests: entries of the list, and configurations on this node.
     match VmList::read(layout) {
         Ok(list) => {
             let left_out = |(key, why): (&String, &String)| {
                 format!("/etc/pve/.vmlist: the entry {key:?} is ignored: {why}")
             };
-            all.extend(list.unreadable.iter().map(left_out));
+            all.extend(list.unreadable.iter().map(left_out).map(of_any_guest));
             let own = list.vms().filter(|(_, guest)| guest.node == *node);
             let others = own.map(|(vm, _)| vm).filter(|vm| !examined(*vm));
-            all.extend(others.filter_map(|vm| unreadable_config(layout, node, vm)));
+            all.extend(others.filter_map(|vm| {
+                let why = unreadable_config(layout, node, vm)?;
+                Some(Finding::new(Subject::guest(vm), why))
+            }));
         }
-        Err(e) => all.push(e.to_string()),
+        Err(e) => all.push(of_any_guest(e.to_string())),
     }
     // Other nodes of the cluster.
     match Members::read(layout) {
@@ -35,18 +40,18 @@ pub fn unreadable_items(
                     "/etc/pve/.members: the node {key:?} is ignored, and so is its free capacity: {why}"
                 )
             };
-            all.extend(members.unreadable.iter().map(left_out));
+            all.extend(members.unreadable.iter().map(left_out).map(of_node));
         }
-        Err(e) => all.push(e.to_string()),
+        Err(e) => all.push(of_node(e.to_string())),
     }
     // Values of this node for which the agent uses a cautious substitute.
     if let Err(e) = ladder::host_address_bits(layout) {
-        all.push(format!(
+        all.push(of_node(format!(
             "the address bits of the node's CPUs are unknown, so 36 bits are assumed, which limits memory modules to 32 GiB: {e}"
-        ));
+        )));
     }
     if let Err(e) = NodeMemory::arc_reclaimable(&layout.proc()) {
-        all.push(format!("the ZFS cache counts as used memory: {e}"));
+        all.push(of_node(format!("the ZFS cache counts as used memory: {e}")));
     }
     all
 }
@@ -111,7 +116,7 @@ mod tests {
             "pve2",
             "address bits",
         ]) {
-            assert!(item.contains(part), "{item}");
+            assert!(item.text.contains(part), "{item}");
         }
         assert_eq!(items.len(), 4, "{items:#?}");
     }

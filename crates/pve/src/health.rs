@@ -10,7 +10,7 @@ use super::{Pvesh, pmxcfs};
 use vm_autoscale_host::file::read_bytes;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
-use vm_autoscale_model::sanitize;
+use vm_autoscale_model::{Subject, sanitize};
 
 /// The oldest supported version. Since 8.0, the `memory` option has its present form, and control groups have version 2
 /// by default.
@@ -22,6 +22,9 @@ const OLDEST: u32 = 8;
 pub struct Check {
     /// Whether the check found no problem.
     pub ok: bool,
+    /// What the message reveals.
+    #[schemars(skip)]
+    pub about: Subject,
     /// The finding, with the remedy if there is a problem.
     pub message: String,
 }
@@ -40,8 +43,16 @@ impl Serialize for Check {
 impl Check {
     fn from_result(result: Result<String, String>) -> Self {
         match result {
-            Ok(message) => Self { ok: true, message },
-            Err(message) => Self { ok: false, message },
+            Ok(message) => Self {
+                ok: true,
+                about: Subject::Node,
+                message,
+            },
+            Err(message) => Self {
+                ok: false,
+                about: Subject::Node,
+                message,
+            },
         }
     }
 }

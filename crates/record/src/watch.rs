@@ -1,6 +1,8 @@
 //! Turns verdicts into events: a problem is reported once when it has lasted, and once when it ends.
 
 mod absence;
+mod earlier;
+mod ordinary;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,6 +15,8 @@ use vm_autoscale_model::{
 
 use super::state::LastingProblem;
 use absence::{Absence, absence};
+use earlier::EarlierProblems;
+use ordinary::{is_ordinary, is_short};
 
 /// The shortest time between two events about killed programs of a guest. The guest itself reports their number.
 const KILLS_EVERY: Duration = Duration::from_secs(60);
@@ -58,6 +62,7 @@ impl Ongoing {
 #[derive(Debug, Default)]
 pub struct ProblemTracker {
     problems: BTreeMap<Problem, Ongoing>,
+    earlier: EarlierProblems,
     /// The end times of problems that were reported.
     ended: BTreeMap<Problem, Moment>,
     /// The changes that were decided but not made: the reason, and the last time.
@@ -73,6 +78,14 @@ pub struct ProblemTracker {
 }
 
 impl ProblemTracker {
+    /// A tracker that does not repeat the problems that are open at the end of `events`.
+    pub fn resume(events: &[Event]) -> Self {
+        Self {
+            earlier: EarlierProblems::in_events(events),
+            ..Self::default()
+        }
+    }
+
     /// Stores that a change of `resource` of `vm` was not made at `at`, because of `why`.
     pub fn note_skipped(&mut self, vm: VmId, resource: Resource, why: &str, at: Moment) {
         self.skipped.insert((vm, resource), (why.to_owned(), at));
@@ -99,7 +112,8 @@ impl ProblemTracker {
             kind,
         };
         let ended = self.ended(&found, snapshot, plan).into_iter();
-        let ended = ended.chain(self.kills(snapshot));
+        let earlier = self.earlier.ended(self.problems.keys(), snapshot, plan);
+        let ended = ended.chain(earlier).chain(self.kills(snapshot));
         let mut events: Vec<Event> = ended.map(|(vm, kind)| event(vm, kind)).collect();
 
         // Report each problem once, after it has lasted long enough.
@@ -109,19 +123,25 @@ impl ProblemTracker {
                 false => report_delay(&what),
             };
             let returned = self.ended.contains_key(&what);
-            let problem = self.problems.entry(what).or_insert_with(|| Ongoing {
-                vm,
-                since: now,
-                last_found: now,
-                gone: None,
-                reported: false,
-                returned,
-                kind: kind.clone(),
-            });
+            let problem = self
+                .problems
+                .entry(what.clone())
+                .or_insert_with(|| Ongoing {
+                    vm,
+                    since: now,
+                    last_found: now,
+                    gone: None,
+                    reported: false,
+                    returned,
+                    kind: kind.clone(),
+                });
             (problem.kind, problem.last_found, problem.gone) = (kind, now, None);
             if !problem.reported && now.since(problem.since) >= delay {
                 problem.reported = true;
-                events.push(event(problem.vm.clone(), problem.kind.clone()));
+                match self.earlier.confirm(&what) {
+                    Some(reported) => problem.since = problem.since.min(reported),
+                    None => events.push(event(problem.vm.clone(), problem.kind.clone())),
+                }
             }
         }
         events
@@ -145,7 +165,10 @@ impl ProblemTracker {
                 .chain(&mut p.gone)
         });
         let skipped = self.skipped.values_mut().map(|(_, at)| at);
-        ongoing.chain(skipped).chain(self.ended.values_mut())
+        ongoing
+            .chain(skipped)
+            .chain(self.ended.values_mut())
+            .chain(&mut self.earlier.started)
     }
 
     /// The programs that the kernels of the guests have killed, in at most one event a minute for each guest.
@@ -297,7 +320,13 @@ impl ProblemTracker {
             }
         }
         for verdict in &plan.verdicts {
-            if let Some((what, kind)) = problem(verdict, settings) {
+            let problem = match snapshot.vms.get(&verdict.vm) {
+                Some(vm) if is_ordinary(verdict, vm, settings) => {
+                    is_short(verdict, vm).then(|| shortage(verdict))
+                }
+                _ => problem(verdict, settings),
+            };
+            if let Some((what, kind)) = problem {
                 found.insert(what, (vm_ref(verdict.vm), kind));
             }
         }
@@ -347,6 +376,13 @@ fn program_problem(vm: &VmView, settings: &Settings) -> Option<String> {
         return None;
     };
     Some(present::failed_program(&own.command, why))
+}
+
+/// The problem of a VM that is short and has no lever, with the event.
+fn shortage(verdict: &Verdict) -> (Problem, EventKind) {
+    let what = Problem::AtMax(verdict.vm, verdict.resource);
+    let why = present::short_without_lever(verdict);
+    (what.clone(), EventKind::Degraded { what, why })
 }
 
 /// The problem that a verdict reports, if any, with the event.

@@ -26,6 +26,8 @@ fn a_growing_vm_is_explained_with_its_figures() {
         }),
         kind: EventKind::Changed(Box::new(done(vm, Outcome::Applied, 300))),
     };
+    let many = wrapped(&explanation(102, &vec![change.clone(); 20]), 80);
+    assert_eq!(many.lines().count(), 22, "{many}");
     insta::assert_snapshot!("growing", explanation(102, &[change]));
 }
 
@@ -142,8 +144,8 @@ fn the_next_growth_and_the_next_shrink_are_explained() {
         ),
         "{text}"
     );
-    let rule = text.lines().find(|line| line.starts_with("  rule "));
-    assert!(rule.unwrap().contains("last 90 min"), "{text}");
+    assert!(!text.contains("last 90 min"), "{text}");
+    assert!(rules(&state.vms[0]).contains("last 90 min"));
 }
 
 #[test]
@@ -157,9 +159,6 @@ fn a_growth_for_the_page_cache_is_explained_by_its_rule_also_at_a_limit() {
         wanted: Resource::Memory.amount(6144.0),
         by: vm_autoscale_model::GrowthLimit::Maximum(most),
     };
-    let text = text(&state, &state.vms[1], &[], NOW);
-    assert!(
-        text.contains("rule       If the guest keeps reading"),
-        "{text}"
-    );
+    let text = rules(&state.vms[1]);
+    assert!(text.contains("If the guest keeps reading"), "{text}");
 }

@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::cli::fixture::{NOW, state};
-use vm_autoscale_model::{Missing, NextShrink, Outlook, Pause, Resource};
+use vm_autoscale_model::{Missing, NextShrink, Outlook, Pause, Reason, Resource, VmName};
 
 fn plain(state: &State, width: usize) -> String {
     anstream::adapter::strip_str(&screen(state, NOW, width, &LastDay::new())).to_string()
@@ -68,9 +68,7 @@ fn no_line_of_the_table_is_longer_than_the_terminal_is_wide() {
         let text = plain(&state, width);
         let (_, below) = text.split_once("\n\n").unwrap();
         let (table, legend) = below.split_once("\n\n").unwrap();
-        // A next step that does not fit is printed on indented lines below its VM.
-        let rows = table.lines().filter(|line| !line.starts_with("      "));
-        assert_eq!(rows.count(), 7);
+        assert_eq!(table.lines().count(), 7);
         assert!(width < 80 || legend.trim_end().chars().count() <= width);
         for line in table.lines() {
             assert!(line.chars().count() <= width, "{width}: {line:?}");
@@ -99,7 +97,7 @@ fn a_calm_vm_in_its_first_hour_says_until_when_nothing_is_taken_from_it() {
     });
     let text = plain(&state, 100);
     let line = text.lines().find(|line| line.contains("web")).unwrap();
-    assert!(line.ends_with("CPU: watches 60 min"), "{text}");
+    assert!(line.ends_with("CPU: → 1 in 60 min"), "{text}");
 }
 
 #[test]
@@ -148,4 +146,16 @@ fn with_no_vm_it_says_how_to_begin() {
     state.vms.clear();
     let text = plain(&state, 80);
     assert!(text.contains("vm-autoscale manage VMID\n"), "{text}");
+}
+
+#[test]
+fn long_names_keep_the_end_that_tells_them_apart() {
+    let mut state = state();
+    state.vms[0].name = VmName::new("customer-example-web");
+    state.vms[1].name = VmName::new("customer-example-db");
+    let text = plain(&state, 80);
+    assert!(
+        text.contains("custome…mple-web") && text.contains("custome…ample-db"),
+        "{text}"
+    );
 }

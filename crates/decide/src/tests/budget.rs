@@ -68,7 +68,9 @@ fn a_vm_whose_budget_is_used_up_does_not_grow_before_the_next_day() {
 #[test]
 fn the_memory_of_a_short_guest_grows_although_its_budget_is_used_up() {
     let mut story = with_budget(per_day(1));
-    let promise = story.tick().verdicts[1].acts_when(vm_autoscale_model::GuestKind::Qemu, NOW).unwrap();
+    let promise = story.tick().verdicts[1]
+        .acts_when(vm_autoscale_model::GuestKind::Qemu, NOW)
+        .unwrap();
     assert!(promise.contains("short of memory"), "{promise}");
     story.vm(101).memory.need = memory_need(3900).map(|mut need| {
         (need.pressure, need.available) = (true, Some(Mib(96)));

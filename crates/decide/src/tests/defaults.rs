@@ -296,7 +296,9 @@ fn a_vm_at_its_maximum_needs_a_power_cycle_only_if_all_its_vcpus_are_plugged() {
         story.vm(101).cpu.usage = cpu_usage(max.into());
         let verdict = story.tick().verdicts.remove(0);
         assert!(matches!(verdict.reason, Reason::AtMax { .. }));
-        let acts_when = verdict.acts_when(vm_autoscale_model::GuestKind::Qemu, NOW).unwrap();
+        let acts_when = verdict
+            .acts_when(vm_autoscale_model::GuestKind::Qemu, NOW)
+            .unwrap();
         assert_eq!(acts_when.contains("power cycled"), expected, "{acts_when}");
     }
 }

@@ -5,18 +5,25 @@ use std::fmt;
 use super::{counted, span};
 use crate::{
     Command, CommandOutcome, CommandRecord, Day, Event, EventKind, GuestKind, Problem, ProblemEnd,
-    SizeOption,
+    SizeOption, VmRef,
 };
+
+impl fmt::Display for VmRef {
+    /// `VM 101 (web)`
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.kind, self.id)?;
+        match self.name.as_str() {
+            "" => Ok(()),
+            name => write!(f, " ({name})"),
+        }
+    }
+}
 
 impl fmt::Display for Event {
     /// `VM 101 (web): vCPUs 1 → 4: needs 3.6 cores; applied in 1.2 s`
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(vm) = &self.vm {
-            write!(f, "{} {}", vm.kind, vm.id)?;
-            if !vm.name.as_str().is_empty() {
-                write!(f, " ({})", vm.name)?;
-            }
-            f.write_str(": ")?;
+            write!(f, "{vm}: ")?;
         }
         let kind = self.vm.as_ref().map(|vm| vm.kind).unwrap_or_default();
         self.kind.sentence(kind).fmt(f)
@@ -24,6 +31,37 @@ impl fmt::Display for Event {
 }
 
 impl EventKind {
+    /// The event in a few words, as a heading above a long sentence.
+    pub fn title(&self) -> String {
+        match self {
+            Self::Changed(done) => format!(
+                "change of {} {}",
+                done.change.lever.resource(),
+                done.outcome.word()
+            ),
+            Self::WantsMore { resource, .. } => format!("short of {resource}"),
+            Self::HostLimit { resource, .. } => format!("the node is short of {resource}"),
+            Self::ProgramKilled { .. } => "out of memory".to_owned(),
+            Self::BreakerOpened { lever, .. } => {
+                format!("changes of {} keep failing", lever.resource())
+            }
+            Self::BaselineStored { .. } => "original settings stored".to_owned(),
+            Self::ByHand { .. } => "size changed by hand".to_owned(),
+            Self::Released { .. } => "released".to_owned(),
+            Self::Deselected { .. } => "opted out, but not released".to_owned(),
+            Self::Command(record) => {
+                format!("command {}: {}", record.order.name(), record.outcome.word())
+            }
+            Self::ConfigLoaded { .. } => "new configuration".to_owned(),
+            Self::ConfigRejected { .. } => "faulty configuration".to_owned(),
+            Self::Degraded { what, .. } => format!("new problem ({what})"),
+            Self::Recovered { what, .. } => format!("end of a problem ({what})"),
+            Self::Daily(day) => format!("daily report, {}", counted(day.faults, "problem")),
+            Self::Started { .. } => "agent started".to_owned(),
+            Self::Stopped { .. } => "agent stopped".to_owned(),
+        }
+    }
+
     /// The sentence of the event, without the name of its guest, which is of this `kind`.
     pub fn sentence(&self, kind: GuestKind) -> impl fmt::Display {
         Sentence(self, kind)
@@ -164,6 +202,9 @@ impl fmt::Display for ProblemEnd {
                 "the guest keeps its size for another reason now, which `vm-autoscale explain` shows"
             }
             Self::EtcPveAnswers => "/etc/pve can be read again",
+            Self::NotFoundAgain(what) => {
+ return write!(f, "the agent has not found the problem {what} since its restart");
+}
             Self::Text(text) => text,
         })
     }
@@ -254,7 +295,6 @@ mod tests {
 
     use super::*;
     use crate::Reason;
-    use crate::VmRef;
     use crate::{Actor, PauseScope};
     use crate::{Amount, Change, ChangeResult, Lever, Outcome};
     use crate::{Cores, Moment, Reading, Source, VmName};

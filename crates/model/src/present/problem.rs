@@ -121,6 +121,14 @@ pub fn kept_small(kind: GuestKind, verdict: &Verdict) -> Option<String> {
     ))
 }
 
+/// The problem of a VM that is short of a resource for which it has no lever.
+pub fn short_without_lever(verdict: &Verdict) -> String {
+    let (resource, reason) = (verdict.resource, &verdict.reason);
+    format!(
+        "uses all of its {resource}, but {reason}; give the VM more {resource} in Proxmox VE, then stop and start it"
+    )
+}
+
 /// The problem in a verdict, with the settings that can solve it; `None` if the verdict is no problem.
 pub fn verdict_problem(verdict: &Verdict, host: &HostLimits) -> Option<String> {
     Some(match &verdict.reason {
@@ -158,6 +166,14 @@ pub fn verdict_problem(verdict: &Verdict, host: &HostLimits) -> Option<String> {
                 | LeverObstacle::BalloonMinimum(_)
                 | LeverObstacle::PreviousMethod,
         } => return None,
+        Reason::NoLever {
+            why: LeverObstacle::Incapable(why),
+        } if why.is_ordinary() => format!(
+            "{}; `vm-autoscale prepare {}` shows whether other options help, and `{}: {{method: off}}` accepts the present size",
+            unchanged_resource(verdict.resource, why),
+            verdict.vm,
+            verdict.resource.key()
+        ),
         Reason::NoLever { why } => unchanged_resource(verdict.resource, why),
         Reason::Unreadable { why } | Reason::BadSettings { why } => unchanged(why),
         _ => return None,
@@ -172,6 +188,7 @@ fn raises_max_and_ceiling(verdict: &Verdict) -> String {
             format!("to allow more, raise {key}.max and run `pct set {vm} --cores N`")
         }
         Some(Lever::Cores | Lever::Limit) => raises_ceiling(vm, verdict.lever),
+        None => "give the guest more cores in Proxmox VE, then stop and start it".to_owned(),
         _ => format!(
             "to allow more, raise {key}.max, run `vm-autoscale prepare {vm}` and power cycle the VM"
         ),

@@ -343,7 +343,8 @@ impl Reason {
             Self::WaitsForRoom { .. } => (Tone::Waits, "node was full"),
             Self::NoFailoverFit { .. } => (Tone::Waits, "fits only here"),
             Self::Unmeasured { .. } => (Tone::Stuck, "not measured"),
-            Self::NoLever { .. } => (Tone::Stuck, "no lever"),
+            // A missing lever is ordinary. Where it matters, the guest has a problem.
+            Self::NoLever { .. } => (Tone::Calm, "keeps its size"),
             Self::Fixed { .. } => (Tone::Calm, "fixed"),
             Self::BackingOff { until, .. } => {
                 return (Tone::Stuck, format!("back-off {}", remaining(*until, now)));

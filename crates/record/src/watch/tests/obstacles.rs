@@ -2,7 +2,7 @@
 
 use super::*;
 use vm_autoscale_fixture::{NOW, cpu_usage};
-use vm_autoscale_model::{Capability, Lever, Mode, VmSettings};
+use vm_autoscale_model::{Capability, CapabilityCause, Lever, Mode, VmSettings};
 
 /// A change of the VM or its profile.
 type Obstacle = fn(&mut VmView, &mut VmSettings);
@@ -13,6 +13,7 @@ struct Node {
     settings: Settings,
     learned: Learned,
     tracker: ProblemTracker,
+    log: Vec<Event>,
 }
 
 impl Node {
@@ -27,6 +28,7 @@ impl Node {
             settings: Settings::default(),
             learned: Learned::default(),
             tracker: ProblemTracker::default(),
+            log: Vec::new(),
         }
     }
 
@@ -45,6 +47,7 @@ impl Node {
             );
             events.extend(self.tracker.events(&self.snapshot, &plan, &self.settings));
         }
+        self.log.extend(events.iter().cloned());
         let texts = events.iter().map(ToString::to_string);
         texts.filter(|text| text.contains(words)).collect()
     }
@@ -125,5 +128,88 @@ fn a_previous_lever_that_does_not_shrink_is_no_problem() {
     assert_eq!(
         Node::with_usage(0.1).events_after(previous, 240, "CPU"),
         [""; 0]
+    );
+}
+
+/// A VM with 2 cores and 4 GiB that the agent has never changed, without CPU hotplug and with a passed-through device.
+fn ordinary_node() -> Node {
+    let mut node = Node::with_usage(0.5);
+    let shape: Obstacle = |vm, _| {
+        vm.set_by_agent.clear();
+        (vm.owner_settings.max_vcpus, vm.owner_settings.memory) = (2, Mib::gib(4));
+        vm.can.vcpus = Capability::blocked_by(CapabilityCause::NoCpuHotplug);
+        vm.can.balloon = Capability::blocked_by(CapabilityCause::Passthrough);
+    };
+    node.events_after(shape, 0, "");
+    node
+}
+
+const NOTHING: Obstacle = |_, _| {};
+const BUSY: Obstacle = |vm, _| vm.cpu.usage = cpu_usage(2.0);
+
+#[test]
+fn an_ordinary_vm_is_no_problem() {
+    let cases: [Obstacle; 5] = [
+        NOTHING,
+        |vm, _| vm.can.balloon = Capability::blocked_by(CapabilityCause::BalloonOff),
+        |vm, _| vm.can.balloon = Capability::blocked_by(CapabilityCause::NoBalloonService),
+        |_, profile| profile.cpu.min = Some(Cores::whole(1)),
+        |_, profile| profile.cpu.max = Some(Cores::whole(2)),
+    ];
+    for case in cases {
+        assert_eq!(ordinary_node().events_after(case, 30, ""), [""; 0]);
+    }
+}
+
+#[test]
+fn an_ordinary_vm_is_a_problem_if_it_is_short_or_its_settings_ask_for_a_lever() {
+    let cases: [(Obstacle, &str); 6] = [
+        (BUSY, "can have at most 2 cores"),
+        (
+            |vm, _| vm.memory.need = memory_need(4090),
+            "uses all of its memory",
+        ),
+        (
+            |_, profile| profile.cpu.max = Some(Cores::whole(4)),
+            "`cpu: {method: off}`",
+        ),
+        (
+            |_, profile| profile.cpu.min = Some(Cores::whole(3)),
+            "without CPU hotplug",
+        ),
+        (
+            |_, profile| profile.cpu.method = CpuMethod::Vcpus,
+            "without CPU hotplug",
+        ),
+        (
+            |_, profile| profile.memory.max = Some(Mib::gib(2)),
+            "passed through",
+        ),
+    ];
+    for (case, words) in cases {
+        let events = ordinary_node().events_after(case, 30, "");
+        assert!(
+            events.len() == 1 && events[0].contains(words),
+            "{words}: {events:?}"
+        );
+    }
+}
+
+#[test]
+fn a_restart_repeats_no_problem_and_loses_no_end() {
+    let mut node = ordinary_node();
+    assert_eq!(node.events_after(BUSY, 2, "").len(), 1);
+    node.tracker = ProblemTracker::resume(&node.log);
+    assert_eq!(node.events_after(NOTHING, 30, ""), [""; 0]);
+    assert_eq!(node.tracker.lasting_problems()[0].since, node.log[0].at);
+
+    node.tracker = ProblemTracker::resume(&node.log);
+    let calm: Obstacle = |vm, _| vm.cpu.usage = cpu_usage(0.5);
+    assert_eq!(node.events_after(calm, 30, "since its restart").len(), 1);
+    node.tracker = ProblemTracker::resume(&node.log);
+    assert_eq!(
+        node.events_after(BUSY, 2, "").len(),
+        1,
+        "a new shortage is reported"
     );
 }

@@ -1,0 +1,79 @@
+//! Separates the ways in which guests are commonly configured from faults.
+
+use crate::{
+    Amount, CapabilityCause, CpuMethod, MemoryMethod, OwnerSettings, Resource, VmSettings,
+};
+
+impl CapabilityCause {
+    /// Whether the cause is a common configuration of a working VM. It is a problem only if the VM is short, or if
+    /// [`VmSettings::demands_lever`].
+    pub fn is_ordinary(&self) -> bool {
+        match self {
+            Self::VcpusNeedX86
+            | Self::NoCpuHotplug
+            | Self::OneCore
+            | Self::BalloonOff
+            | Self::NoBalloonService
+            | Self::HugePages
+            | Self::Passthrough
+            | Self::PinnedByArgs
+            | Self::Encrypted
+            | Self::Virtiofs
+            | Self::CustomNuma
+            | Self::ModulesNeedX86
+            | Self::NoMemoryHotplug => true,
+            Self::NotRunning
+            | Self::NotRead
+            | Self::OnlyForVms
+            | Self::NoBalloonDevice
+            | Self::NoDriver
+            | Self::NoMemoryStatistics
+            | Self::StartedWithoutSlots
+            | Self::DriverSilent { .. }
+            | Self::VcpusDiffer { .. }
+            | Self::MemoryDiffers { .. }
+            | Self::RawLimit { .. }
+            | Self::Text(_) => false,
+        }
+    }
+
+    /// Whether a working VM reports no memory statistics because of this cause.
+    pub fn hides_memory_need(&self) -> bool {
+        matches!(self, Self::BalloonOff | Self::NoBalloonService)
+    }
+}
+
+impl VmSettings {
+    /// Whether the settings ask for a change of `resource` of a VM that its owner configured as `owner`: they name a
+    /// method, a maximum other than the VM's size, or a minimum above it. A lower minimum only permits a change.
+    pub fn demands_lever(&self, resource: Resource, owner: &OwnerSettings) -> bool {
+        let size = match resource {
+            Resource::Cpu => match self.cpu.method {
+                CpuMethod::Auto => Amount::vcpus(owner.vcpus.unwrap_or(owner.max_vcpus)),
+                method => return method != CpuMethod::Off,
+            },
+            Resource::Memory => match self.memory.method {
+                MemoryMethod::Auto => Amount::Memory(owner.memory),
+                method => return method != MemoryMethod::Off,
+            },
+        };
+        let always = (
+            [self.cpu.min, self.cpu.max],
+            [self.memory.min, self.memory.max],
+        );
+        let windows = self.schedule.iter().map(|window| {
+            let sets = &window.sets;
+            (
+                [sets.cpu_min, sets.cpu_max],
+                [sets.memory_min, sets.memory_max],
+            )
+        });
+        windows.chain([always]).any(|(cpu, memory)| {
+            let [min, max] = match resource {
+                Resource::Cpu => cpu.map(|limit| limit.map(Amount::Cpu)),
+                Resource::Memory => memory.map(|limit| limit.map(Amount::Memory)),
+            };
+            min.is_some_and(|min| min.value() > size.value()) || max.is_some_and(|max| max != size)
+        })
+    }
+}

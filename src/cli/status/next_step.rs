@@ -1,0 +1,105 @@
+//! The column NEXT STEP: what the agent does next with a guest, or what prevents it.
+
+use crate::cli::words::{self, Tone};
+use vm_autoscale_model::present::span;
+use vm_autoscale_model::{Amount, Moment, Problem, Reason, Resource};
+use vm_autoscale_record::{ResourceState, State, VmState};
+
+/// The next step of `vm` in a few words, the more urgent resource first.
+pub(super) fn short(state: &State, vm: &VmState, now: Moment) -> (Tone, String) {
+    let resources = [&vm.cpu, &vm.memory];
+    let wants = resources.into_iter().filter_map(unmet_need);
+    let wants: Vec<String> = wants.map(|size| size.to_string()).collect();
+    if !wants.is_empty() {
+        return (Tone::Stuck, format!("starved: wants {}", wants.join(", ")));
+    }
+    let [cpu, memory] =
+        resources.map(|resource| step(resource, has_problem(state, vm, resource.resource), now));
+    if cpu == memory
+        && vm.cpu.reason == vm.memory.reason
+        && let Some(both) = cpu
+    {
+        return both;
+    }
+    let named = [("CPU", cpu), ("mem", memory)].into_iter();
+    let mut steps: Vec<_> = named
+        .filter_map(|(name, step)| step.map(|(tone, text)| (tone, format!("{name}: {text}"))))
+        .collect();
+    steps.sort_by_key(|(tone, _)| std::cmp::Reverse(*tone));
+    match steps.as_slice() {
+        [] => (Tone::Calm, at_rest(vm).to_owned()),
+        [(tone, first), (_, second)] => (*tone, format!("{first}; {second}")),
+        [only, ..] => only.clone(),
+    }
+}
+
+/// The next step of `vm` with the reason of each resource.
+pub(super) fn long(state: &State, vm: &VmState, now: Moment) -> (Tone, String) {
+    let (tone, _) = short(state, vm, now);
+    let [cpu, memory] =
+        [&vm.cpu, &vm.memory].map(|resource| words::next_and_why(vm.kind, resource, now));
+    if cpu == memory {
+        return (tone, cpu);
+    }
+    let named = [("CPU", &vm.cpu, cpu), ("mem", &vm.memory, memory)].into_iter();
+    let steps: Vec<String> = named
+        .filter(|(_, resource, _)| {
+            resource.reason != Reason::Fits || words::next_shrink(resource).is_some()
+        })
+        .map(|(name, _, text)| format!("{name}: {text}"))
+        .collect();
+    (tone, steps.join("; "))
+}
+
+/// The size that a resource at its maximum or its ceiling needs.
+pub(in crate::cli) fn unmet_need(resource: &ResourceState) -> Option<Amount> {
+    match resource.reason {
+        Reason::AtMax { wants, .. } | Reason::AtCeiling { wants, .. } => Some(wants),
+        _ => None,
+    }
+}
+
+fn has_problem(state: &State, vm: &VmState, resource: Resource) -> bool {
+    let mut own = state
+        .problems
+        .iter()
+        .filter(|problem| problem.vm == Some(vm.vmid));
+    own.any(|problem| Problem::from(problem.what.clone()).resource() == Some(resource))
+}
+
+/// The next step of one resource; `None` if it keeps its size and nobody has to act.
+fn step(resource: &ResourceState, has_problem: bool, now: Moment) -> Option<(Tone, String)> {
+    if let Some(shrink) = words::next_shrink(resource) {
+        let (to, wait) = (words::number(shrink.to), shrink.not_before.since(now));
+        let when = match wait.as_secs() {
+            0 => "soon".to_owned(),
+            _ => format!("in {}", span(wait)),
+        };
+        return Some((Tone::Calm, format!("→ {to} {when}")));
+    }
+    match &resource.reason {
+        _ if resource.target.is_some() => Some(words::next(resource, now)),
+        Reason::NoLever { .. } if has_problem => Some((Tone::Stuck, "cannot change".to_owned())),
+        Reason::Fits
+        | Reason::NoLever { .. }
+        | Reason::Fixed { .. }
+        | Reason::Unlimited
+        | Reason::AtMin { .. } => None,
+        _ => Some(words::next(resource, now)),
+    }
+}
+
+/// The words for a guest for which no change is due.
+fn at_rest(vm: &VmState) -> &'static str {
+    let can_grow = |resource: &ResourceState| {
+        let both = resource.max.zip(resource.allocation.get());
+        both.is_some_and(|(max, has)| max.value() > has.value())
+    };
+    if can_grow(&vm.cpu) || can_grow(&vm.memory) {
+        "grows when it needs more"
+    } else if vm.cpu.lever.or(vm.memory.lever).is_none() {
+        "fixed size"
+    } else {
+        "keeps its size"
+    }
+}

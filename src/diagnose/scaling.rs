@@ -1,0 +1,100 @@
+//! Compares the settings of a guest with its levers: which levers the agent uses, and what `prepare` would add.
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+
+use vm_autoscale_host::NodeMemory;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{
+    CpuMethod, LedgerSettings, Lever, MemoryMethod, Mib, OwnerSettings, Resource, VmSettings,
+};
+use vm_autoscale_observe::Inspection;
+use vm_autoscale_pve::Hotplug;
+
+/// The conditions under which the agent scales one guest.
+pub(crate) struct Scaling {
+    pub(crate) settings: VmSettings,
+    /// The guest as its owner configured it.
+    pub(crate) owner: OwnerSettings,
+    /// The resources that shrink also on a node with room.
+    pub(crate) shrinks_always: Vec<Resource>,
+    /// All memory of the node, if it is known.
+    pub(crate) node_memory: Option<Mib>,
+}
+
+impl Scaling {
+    pub(super) fn new(
+        layout: &Layout,
+        settings: &VmSettings,
+        ledger: &LedgerSettings,
+        owner: OwnerSettings,
+    ) -> Self {
+        let resources = Resource::ALL.into_iter();
+        Self {
+            settings: settings.clone(),
+            owner,
+            shrinks_always: resources
+                .filter(|resource| settings.shrinks_always(*resource, ledger))
+                .collect(),
+            node_memory: NodeMemory::read(&layout.proc())
+                .ok()
+                .map(|memory| memory.total),
+        }
+    }
+
+    /// Whether the methods in the settings let the agent use `lever`.
+    pub(crate) fn uses(&self, lever: Lever) -> bool {
+        let (cpu, memory) = (self.settings.cpu.method, self.settings.memory.method);
+        match lever {
+            Lever::Vcpus => matches!(cpu, CpuMethod::Auto | CpuMethod::Vcpus),
+            Lever::Cores => cpu == CpuMethod::Vcpus,
+            Lever::Cpulimit | Lever::Quota => {
+                cpu == CpuMethod::Cpulimit
+                    || (cpu == CpuMethod::Auto && self.owner.cpulimit.is_some())
+            }
+            Lever::Balloon => matches!(memory, MemoryMethod::Auto | MemoryMethod::Balloon),
+            Lever::Dimm => matches!(memory, MemoryMethod::Auto | MemoryMethod::Dimm),
+            Lever::Limit => memory == MemoryMethod::Auto,
+        }
+    }
+
+    /// Whether the settings ask for a change of `resource`.
+    pub(super) fn demands(&self, resource: Resource) -> bool {
+        self.settings.demands_lever(resource, &self.owner)
+    }
+}
+
+/// What a VM gains from `prepare` and one power cycle.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, schemars::JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Gain {
+    /// CPU hotplug, or more vCPUs to plug.
+    Vcpus,
+    /// Memory hotplug.
+    Modules,
+    /// A balloon device.
+    Balloon,
+}
+
+impl Gain {
+    /// The gains of the advised options.
+    pub(super) fn of(found: &Inspection) -> BTreeSet<Self> {
+        let (before, advised) = (found.config.next(), found.advice.settings());
+        let after = before.with(&Vec::from_iter(&advised));
+        let adds = |feature| after.hotplug.contains(&feature) && !before.hotplug.contains(&feature);
+        let gains = [
+            (adds(Hotplug::Cpu) || after.max_vcpus() > before.max_vcpus()).then_some(Self::Vcpus),
+            adds(Hotplug::Memory).then_some(Self::Modules),
+            (after.has_balloon() && !before.has_balloon()).then_some(Self::Balloon),
+        ];
+        gains.into_iter().flatten().collect()
+    }
+
+    pub(super) fn resource(self) -> Resource {
+        match self {
+            Self::Vcpus => Resource::Cpu,
+            Self::Modules | Self::Balloon => Resource::Memory,
+        }
+    }
+}

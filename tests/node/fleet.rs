@@ -1,0 +1,100 @@
+//! The screens of an ordinary node at 80 columns. VM 117 is starved, and nothing else is a fault.
+
+use std::time::Duration;
+
+use crate::support::{Node, Run, Vm, eventually_within};
+
+/// Runs a command in a terminal of 80 columns, and checks its exit code.
+#[track_caller]
+fn screen(node: &Node, command: &str, code: i32) -> String {
+    let mut process = node.agent_process(command.split(' '));
+    process.env("COLUMNS", "80");
+    let run = Run::execute(process, "vm-autoscale");
+    assert_eq!(
+        run.code,
+        Some(code),
+        "{command}: {}{}",
+        run.stdout,
+        run.stderr
+    );
+    println!("$ vm-autoscale {command}\n{}", run.stdout);
+    // A command stays on one line, so that it can be copied.
+    let is_command = |line: &str| line.trim_start().starts_with('`');
+    for line in run.stdout.lines().filter(|line| !is_command(line)) {
+        assert!(line.chars().count() <= 80, "{command}: {line}");
+    }
+    run.stdout
+}
+
+/// The table of `status` without the measured figures.
+fn next_steps(status: &str) -> String {
+    let table = status.split("\n\n").nth(1).unwrap();
+    let (figures, step) = (table.find("CPU").unwrap(), table.find("NEXT STEP").unwrap());
+    let row = |line: &str| {
+        let words = line[step..]
+            .split(|c: char| c.is_ascii_digit())
+            .next()
+            .unwrap();
+        format!("{}{}\n", &line[..figures], words.trim_end())
+    };
+    table.lines().map(row).collect()
+}
+
+#[test]
+fn only_the_starved_vm_of_an_ordinary_node_needs_attention() {
+    let node = Node::fleet();
+    let daemon = node.daemon();
+    daemon.eventually("the agent has decided", |state| state["vms"].is_array());
+    insta::assert_snapshot!("manage_all", screen(&node, "manage --all", 0));
+
+    // A shortage is reported after a minute, and a missing lever would be reported before that.
+    eventually_within(Duration::from_secs(300), "the shortage is reported", || {
+        daemon.log().contains("VM 117 (erp): needs 3 cores of CPU")
+    });
+    daemon.eventually("the problem is shown", |state| state["problems"].is_array());
+    insta::assert_snapshot!("status", next_steps(&screen(&node, "status", 3)));
+    let doctor = screen(&node, "doctor", 3);
+    let findings = doctor
+        .lines()
+        .filter(|line| line.starts_with("  FAIL") || line.starts_with("  WARN"));
+    let findings = Vec::from_iter(findings);
+    assert!(
+        !findings.is_empty()
+            && findings
+                .iter()
+                .all(|line| line.starts_with("  FAIL VM 117: ")),
+        "{doctor}"
+    );
+    let guests = &doctor[doctor.find("Guests").unwrap()..doctor.rfind("PASS").unwrap()];
+    insta::assert_snapshot!("doctor", guests);
+
+    for vm in [101, 105, 107, 109, 110, 117, 124, 200, 204] {
+        let code = if vm == 117 { 3 } else { 0 };
+        let explanation = screen(&node, &format!("explain {vm}"), code);
+        assert!(explanation.lines().count() < 24, "{explanation}");
+        screen(&node, &format!("doctor {vm}"), code);
+    }
+    assert!(screen(&node, "explain 101 --rule", 0).contains("The rule for memory"));
+    insta::assert_snapshot!("release_all", screen(&node, "release --all", 0));
+}
+
+#[test]
+fn manage_says_what_the_guest_gets_and_when() {
+    let vm = |id| Vm::new(id).tags("").cores(4).memory(8192);
+    let node = Node::with([
+        vm(101).without_hotplug(),
+        vm(102).vcpus(2),
+        vm(103),
+        vm(104),
+        vm(105).without_hotplug().set("balloon", 0),
+    ]);
+    node.write_config(
+        "vms:\n  102: {memory: {max: 16GiB}}\n  103: {cpu: {min: 2}}\n  104: {mode: recommend}\n",
+    );
+    let daemon = node.daemon();
+    daemon.eventually("the agent has decided", |state| state["vms"].is_array());
+    let screens: String = (101..=105)
+        .map(|vm| screen(&node, &format!("manage {vm}"), 0))
+        .collect();
+    insta::assert_snapshot!("manage_one", screens);
+}
