@@ -46,9 +46,9 @@ impl Records {
     /// Reads what earlier processes have recorded. Blocks.
     pub(super) fn open(layout: &Layout, node: NodeName, writes: bool) -> Self {
         let failures = FailureLog::default();
-        let last = record::events::last_changes(&layout.data_dir()).unwrap_or_else(|e| {
+        let resumed = record::events::resume(&layout.data_dir()).unwrap_or_else(|e| {
             tracing::warn!("the history cannot be read: {e}; `status` shows no earlier changes");
-            BTreeMap::new()
+            record::events::Resumed::default()
         });
         Self {
             node,
@@ -56,10 +56,10 @@ impl Records {
             samples: None,
             sampler: Sampler::new(layout.clone()),
             state: StatePublisher::new(writes.then(|| layout.state_file()), &failures),
-            problems: ProblemTracker::default(),
+            problems: resumed.problems,
             ticks: TickMeter::default(),
             failures,
-            last,
+            last: resumed.last_changes,
             began: Instant::now(),
             observed: Duration::ZERO,
         }

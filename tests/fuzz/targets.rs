@@ -124,7 +124,7 @@ fn read_history(data: &[u8]) {
     let root = Root::new();
     root.put(&root.layout.data_dir().join("history.jsonl"), data);
     let directory = root.layout.data_dir();
-    let _ = black_box(events::last_changes(&directory));
+    let _ = black_box(events::resume(&directory));
     let _ = black_box(events::since(&directory, None));
     let search = events::Search {
         last: 10,

@@ -75,6 +75,21 @@ fn only_the_starved_vm_of_an_ordinary_node_needs_attention() {
         screen(&node, &format!("doctor {vm}"), code);
     }
     assert!(screen(&node, "explain 101 --rule", 0).contains("The rule for memory"));
+
+    daemon.stop();
+    let daemon = node.daemon();
+    eventually_within(
+        Duration::from_secs(300),
+        "the shortage is found again",
+        || {
+            let state = daemon
+                .state()
+                .filter(|state| state["agent"]["pid"] == daemon.pid());
+            state.is_some_and(|state| state["problems"].to_string().contains("vm-117-cpu-max"))
+        },
+    );
+    let history = node.agent(["history", "117"]).stdout;
+    assert_eq!(history.matches("cores of CPU").count(), 1, "{history}");
     insta::assert_snapshot!("release_all", screen(&node, "release --all", 0));
 }
 

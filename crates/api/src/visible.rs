@@ -148,7 +148,7 @@ pub(super) fn limit_to_guest(report: &mut Value, state: &State, vm: VmId) {
     // The first check says whether the agent works.
     if let Some(Value::Array(checks)) = report.get_mut("node") {
         let problems = state.problems.iter().filter(|of| of.vm == Some(vm));
-        let problems: Vec<String> = problems.map(|of| kind.reword(&of.why)).collect();
+        let problems: Vec<String> = problems.map(|of| of.why.clone()).collect();
         let is_problem = |check: &Value| {
             let message = check["message"].as_str().unwrap_or_default();
             problems.iter().any(|why| message.starts_with(why))

@@ -18,7 +18,7 @@ mod tail;
 pub use latest::{Search, latest};
 pub use tail::{EventCursor, InvalidEventId, NewEvents, end, since};
 
-use super::{HourlyWarnings, VmState};
+use super::{HourlyWarnings, ProblemTracker, VmState};
 use vm_autoscale_host::ReadError;
 use vm_autoscale_host::file::read_lines;
 use vm_autoscale_model::present::counted;
@@ -133,11 +133,20 @@ pub fn read(directory: &Path) -> io::Result<(Vec<Event>, Skipped)> {
     Ok((events, skipped))
 }
 
-/// The last change of each resource of each VM, for a daemon that has just started.
+/// What a daemon that has just started takes over from the events of earlier processes.
+#[derive(Debug, Default)]
+pub struct Resumed {
+    /// The last change of each resource of each VM.
+    pub last_changes: BTreeMap<(VmId, Resource), ChangeResult>,
+    /// A tracker that knows the open problems.
+    pub problems: ProblemTracker,
+}
+
+/// Reads the events for a daemon that has just started.
 ///
 /// # Errors
 /// As [`read`].
-pub fn last_changes(directory: &Path) -> io::Result<BTreeMap<(VmId, Resource), ChangeResult>> {
+pub fn resume(directory: &Path) -> io::Result<Resumed> {
     let (events, skipped) = read(directory)?;
     if skipped.unknown > 0 {
         tracing::warn!(
@@ -146,11 +155,15 @@ pub fn last_changes(directory: &Path) -> io::Result<BTreeMap<(VmId, Resource), C
             counted(skipped.unknown, "event")
         );
     }
+    let problems = ProblemTracker::resume(&events);
     let changes = events.into_iter().filter_map(|event| match event.kind {
         EventKind::Changed(done) => Some(((done.change.vm, done.change.lever.resource()), *done)),
         _ => None,
     });
-    Ok(changes.collect())
+    Ok(Resumed {
+        last_changes: changes.collect(),
+        problems,
+    })
 }
 
 /// The number of changes of a VM in its [`VmWithChanges`].

@@ -7,7 +7,6 @@ mod change;
 mod cluster_warning;
 pub mod detail;
 mod event;
-mod guest_kind;
 mod next_change;
 mod outcome_cause;
 mod problem;

@@ -387,6 +387,15 @@ mod tests {
     use crate::{GrowthLimit, Resource};
 
     #[test]
+    fn a_sentence_names_the_kind_of_its_guest_and_quotes_other_texts_unchanged() {
+        let why = "QEMU build for the VM team".to_owned();
+        assert_eq!(
+            Reason::Unreadable { why }.sentence(GuestKind::Lxc, None),
+            "the container cannot be read: QEMU build for the VM team"
+        );
+    }
+
+    #[test]
     fn a_size_beyond_the_maximum_is_named_once() {
         let cores = |cores| Resource::Cpu.amount(cores);
         for (why, expected) in [
