@@ -149,7 +149,7 @@ fn in_brief(vms: &[VmFindings]) -> String {
         );
     }
     for (hint, guests) in grouped(vms, |vm| vm.found.iter().flat_map(|found| &found.hints)) {
-        text += &format!("  note {}: {hint}\n", ranges(&guests));
+        text += &format!("  note {}: {hint}\n", words::ranges(&guests));
     }
     text
 }
@@ -159,13 +159,13 @@ fn offers(vms: &[VmFindings]) -> String {
     let offer = |(gain, guests): (&Gain, Vec<VmId>)| {
         let gain = match gain {
             Gain::Vcpus => "CPU hotplug, to change vCPUs live",
-            Gain::Modules => "memory hotplug, to grow above the configured memory",
+            Gain::Memory => "room to grow above the present memory",
             Gain::Balloon => "a balloon device, to measure the need of memory",
         };
         format!(
             "  {} could get {gain}:\n    vm-autoscale prepare {}\n",
             counted(guests.len(), "VM"),
-            ranges(&guests)
+            words::ranges(&guests)
         )
     };
     let offers: String = grouped(vms, |vm| vm.gains.iter())
@@ -190,14 +190,4 @@ fn grouped<'a, K: Ord, I: Iterator<Item = K>>(
         }
     }
     groups
-}
-
-/// Ascending VMIDs as arguments of a command: `105 109-113`.
-fn ranges(guests: &[VmId]) -> String {
-    let runs = guests.chunk_by(|a, b| a.get() + 1 == b.get());
-    let runs = runs.map(|run| match run {
-        [first, .., last] => format!("{first}-{last}"),
-        single => single.iter().map(VmId::to_string).collect(),
-    });
-    Vec::from_iter(runs).join(" ")
 }

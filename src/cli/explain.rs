@@ -164,6 +164,9 @@ fn override_lines(vm: &VmState, now: Moment) -> Vec<String> {
             hint.by, hint.at_least
         ));
     }
+    if !vm.limits.admin.is_empty() {
+        lines.push(format!("Limits by `manage`: {}", vm.limits.admin));
+    }
     let limits = |by: &Actor, limits: String| format!("Limits by {by}: {limits}");
     let (cpu, memory) = (&vm.limits.cpu, &vm.limits.memory);
     lines.extend(cpu.as_ref().map(|cpu| limits(&cpu.by, cpu.to_string())));

@@ -214,6 +214,7 @@ fn screen(state: &State, now: Moment, width: usize, last_day: &LastDay) -> Strin
     if state.vms.is_empty() {
         return text;
     }
+    text.extend(pending_sizes(state));
     let (table, legend) = if width < MEDIUM {
         let legend = "need/has, in cores and GiB. More: vm-autoscale explain VMID";
         (narrow_table(state, now), legend)
@@ -226,6 +227,25 @@ fn screen(state: &State, now: Moment, width: usize, last_day: &LastDay) -> Strin
     };
     let dim = Style::new().dimmed();
     format!("{text}\n{}\n{dim}{legend}{dim:#}\n", table.render(width))
+}
+
+/// The line about the VMs whose sizes or levers change with their next power cycle.
+fn pending_sizes(state: &State) -> Option<String> {
+    const OPTIONS: [&str; 7] = [
+        "balloon", "cores", "hotplug", "memory", "numa", "sockets", "vcpus",
+    ];
+    let waits = |vm: &&VmState| {
+        vm.pending
+            .iter()
+            .any(|option| OPTIONS.contains(&option.as_str()))
+    };
+    let vms: Vec<VmId> = state.vms.iter().filter(waits).map(|vm| vm.vmid).collect();
+    (!vms.is_empty()).then(|| {
+        format!(
+            "New sizes wait for a power cycle (a crash applies them too): {}\n",
+            words::ranges(&vms)
+        )
+    })
 }
 
 fn narrow_table(state: &State, now: Moment) -> Table {

@@ -5,14 +5,15 @@ use std::collections::BTreeSet;
 use serde::{Serialize, Serializer};
 
 use super::{Gain, Scaling};
-use vm_autoscale_cluster::{self as cluster, Mounted, VmFacts};
+use vm_autoscale_cluster::{self as cluster, Mounted, OwnedConfig};
+use vm_autoscale_host::NodeMemory;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    Finding, GuestKind, NodeName, Resource, Selection, Setting, Settings, Start, Subject, VmId,
-    VmName,
+    Allow, Finding, GuestKind, NodeName, Resource, Selection, Setting, Settings, Start, Subject,
+    VmId, VmName, VmSettings,
 };
 use vm_autoscale_notify as notify;
-use vm_autoscale_observe::{Inspection, inspect};
+use vm_autoscale_observe::{Inspection, inspect_for_owner};
 use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs, set_command};
 
 /// The findings about one VM.
@@ -124,7 +125,7 @@ pub(super) async fn examine(
     datacenter: &Datacenter,
     vm: VmId,
 ) -> VmFindings {
-    let fallback = vm_autoscale_model::VmSettings::default();
+    let fallback = VmSettings::default();
     let of_guest = |text: String| Finding::new(Subject::guest(vm), text);
     // A VM with unusable settings is still examined, with the built-in ones.
     let text = pmxcfs::read_vm_config(layout, node, vm).ok().flatten();
@@ -135,18 +136,47 @@ pub(super) async fn examine(
         findings.faults.push(of_guest(why));
         &fallback
     });
-    // A failed inspection is a finding about this VM and does not end the command.
+    // The agent reports shared data that cannot be read.
     let files = Mounted::new(layout.clone());
-    let found = match inspect(layout, node, vm, own, cluster::may_fail_over(&files, vm)).await {
+    let guest = OwnedConfig::read(&files, node, vm).ok();
+    let owner = guest
+        .as_ref()
+        .map_or_else(|| config.owner_settings(), |guest| guest.owner);
+    let with_limits = |own: &VmSettings| {
+        let limited = guest
+            .as_ref()
+            .and_then(|guest| guest.with_limits(&files, own).ok());
+        limited
+            .as_ref()
+            .unwrap_or(own)
+            .for_guest(&owner)
+            .into_owned()
+    };
+    let without_users = with_limits(&VmSettings {
+        allow: Allow::default(),
+        ..own.clone()
+    });
+    let always = |resource: &Resource| without_users.shrinks_always(*resource, &settings.ledger);
+    let scaling = Scaling {
+        settings: with_limits(own),
+        owner,
+        shrinks_always: Resource::ALL.into_iter().filter(always).collect(),
+        node_memory: NodeMemory::read(&layout.proc())
+            .ok()
+            .map(|memory| memory.total),
+    };
+
+    // A failed inspection is a finding about this VM and does not end the command.
+    let fails_over = cluster::may_fail_over(&files, vm);
+    let inspection =
+        inspect_for_owner(layout, node, vm, &scaling.settings, Some(owner), fails_over);
+    let found = match inspection.await {
         Ok(found) => found,
         Err(why) => {
             findings.faults.push(of_guest(why));
             return findings;
         }
     };
-    let facts = text.and_then(|text| VmFacts::find(&files, node, vm, &text).ok()?);
-    let owner = facts.map_or_else(|| config.owner_settings(), |facts| facts.baseline.own);
-    let scaling = Scaling::new(layout, own, &settings.ledger, owner);
     let gains = Gain::of(&found);
     let needs_advice = found.advice.start == Start::NeedsRepair
         || gains.iter().any(|gain| scaling.demands(gain.resource()));

@@ -4,10 +4,8 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 
-use vm_autoscale_host::NodeMemory;
-use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    CpuMethod, LedgerSettings, Lever, MemoryMethod, Mib, OwnerSettings, Resource, VmSettings,
+    CpuMethod, Lever, MemoryMethod, Mib, OwnerSettings, Resource, VmSettings,
 };
 use vm_autoscale_observe::Inspection;
 use vm_autoscale_pve::Hotplug;
@@ -24,25 +22,6 @@ pub(crate) struct Scaling {
 }
 
 impl Scaling {
-    pub(super) fn new(
-        layout: &Layout,
-        settings: &VmSettings,
-        ledger: &LedgerSettings,
-        owner: OwnerSettings,
-    ) -> Self {
-        let resources = Resource::ALL.into_iter();
-        Self {
-            settings: settings.clone(),
-            owner,
-            shrinks_always: resources
-                .filter(|resource| settings.shrinks_always(*resource, ledger))
-                .collect(),
-            node_memory: NodeMemory::read(&layout.proc())
-                .ok()
-                .map(|memory| memory.total),
-        }
-    }
-
     /// Whether the methods in the settings let the agent use `lever`.
     pub(crate) fn uses(&self, lever: Lever) -> bool {
         let (cpu, memory) = (self.settings.cpu.method, self.settings.memory.method);
@@ -71,8 +50,8 @@ impl Scaling {
 pub(crate) enum Gain {
     /// CPU hotplug, or more vCPUs to plug.
     Vcpus,
-    /// Memory hotplug.
-    Modules,
+    /// Memory hotplug, or room above the balloon.
+    Memory,
     /// A balloon device.
     Balloon,
 }
@@ -80,12 +59,12 @@ pub(crate) enum Gain {
 impl Gain {
     /// The gains of the advised options.
     pub(super) fn of(found: &Inspection) -> BTreeSet<Self> {
-        let (before, advised) = (found.config.next(), found.advice.settings());
-        let after = before.with(&Vec::from_iter(&advised));
+        let before = found.config.next();
+        let after = found.advice.applied_to(before);
         let adds = |feature| after.hotplug.contains(&feature) && !before.hotplug.contains(&feature);
         let gains = [
             (adds(Hotplug::Cpu) || after.max_vcpus() > before.max_vcpus()).then_some(Self::Vcpus),
-            adds(Hotplug::Memory).then_some(Self::Modules),
+            (adds(Hotplug::Memory) || after.memory > before.memory).then_some(Self::Memory),
             (after.has_balloon() && !before.has_balloon()).then_some(Self::Balloon),
         ];
         gains.into_iter().flatten().collect()
@@ -94,7 +73,7 @@ impl Gain {
     pub(super) fn resource(self) -> Resource {
         match self {
             Self::Vcpus => Resource::Cpu,
-            Self::Modules | Self::Balloon => Resource::Memory,
+            Self::Memory | Self::Balloon => Resource::Memory,
         }
     }
 }

@@ -364,7 +364,7 @@ impl VmConfig {
     }
 
     /// A copy of this configuration with `settings`.
-    pub fn with(&self, settings: &[&Setting]) -> Self {
+    pub(super) fn with(&self, settings: &[&Setting]) -> Self {
         let mut config = self.clone();
         for setting in settings {
             if let Err(why) = config.set_option(&setting.option, &setting.value) {

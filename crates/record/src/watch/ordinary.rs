@@ -9,12 +9,14 @@ const NEARLY_FULL: f64 = 0.98;
 /// The same for the memory of a guest that also swaps or stalls.
 const FULL_UNDER_PRESSURE: f64 = 0.9;
 
-/// Whether the obstacle in `verdict` is ordinary, and the settings ask for nothing that it prevents.
+/// Whether the obstacle in `verdict` is ordinary, and the settings ask for nothing that it prevents. A limit that
+/// is a share, such as `max: 200%`, is meant for unlike guests, and asks only for what each of them can do.
 pub(super) fn is_ordinary(verdict: &Verdict, vm: &VmView, settings: &Settings) -> bool {
     let resource = verdict.resource;
     let is_accepted = || match settings.selection(&vm.candidate()) {
         Selection::Managed(own) => {
-            !verdict.misses_own_size && !own.demands_lever(resource, &vm.owner_settings)
+            !verdict.misses_own_size
+                && (is_prepared(vm) || !own.demands_lever(resource, &vm.owner_settings))
         }
         _ => false,
     };
@@ -35,6 +37,13 @@ pub(super) fn is_ordinary(verdict: &Verdict, vm: &VmView, settings: &Settings) -
         }
         _ => false,
     }
+}
+
+/// Whether the VM gets other levers with its next power cycle. `status` and `doctor` remind of that.
+fn is_prepared(vm: &VmView) -> bool {
+    vm.pending
+        .iter()
+        .any(|option| matches!(option.as_str(), "hotplug" | "balloon"))
 }
 
 /// Whether a guest for which no policy runs uses all of its allocation.
