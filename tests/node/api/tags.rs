@@ -95,3 +95,17 @@ fn only_a_reader_of_the_configuration_learns_the_names_of_the_profiles() {
         (409, &unknown.into())
     );
 }
+
+#[test]
+fn only_an_administrator_releases_a_guest_that_the_configuration_lists() {
+    let node = Node::with([Vm::new(101), Vm::new(102).tags("web")]);
+    node.write_config("select: {vms: [102]}\n");
+    let daemon = node.daemon();
+    decided(&daemon);
+    let mark = node.path("etc/pve/vm-autoscale/released/102.json");
+    assert_eq!(send(&node, BOB, "POST", RELEASE, "").status, 409);
+    assert!(!mark.exists());
+    let released = send(&node, ROOT, "POST", RELEASE, "");
+    assert_eq!(released.body["data"]["listed"], true, "{released:?}");
+    assert!(mark.exists());
+}

@@ -147,15 +147,15 @@ fn a_guest_that_gives_no_vcpu_back_is_released_and_has_its_own_after_a_power_cyc
 }
 
 #[test]
-fn a_vm_that_the_file_selects_is_released_offline_and_managed_again_later() {
+fn a_vm_that_the_file_selects_is_released_offline_and_stays_released() {
     let node = Node::shaped(
         |scenario| scenario.node.memory_mib = 4096,
         [Vm::new(101).tags("").memory(8192).without("balloon")],
     );
     node.write_config("select: {vms: [101]}\n");
     let run = node.agent(["release", "--all", "--offline"]);
-    assert_eq!(run.code, Some(3), "{run:?}");
-    assert!(run.stdout.contains("remove that entry"), "{run:?}");
+    assert_eq!(run.code, Some(0), "{run:?}");
+    assert!(run.stdout.contains("stay released until"), "{run:?}");
     // After the release the VMs may use more memory than the node has.
     let room = "can now use 8 GiB of memory together, but the node has 4 GiB";
     let text = run.stderr.split_whitespace().collect::<Vec<_>>().join(" ");

@@ -13,7 +13,9 @@ fn manages(daemon: &Daemon, guests: &[u64]) {
 fn guests_of_the_configuration_stay_released_after_a_restart_until_manage() {
     let busy = Vm::new(101).without("tags").cores(8).vcpus(1).cpu(2.5);
     let node = Node::with([busy, Vm::new(102).without("tags"), Vm::new(103)]);
-    node.write_config(&format!("{QUICK}select: {{vms: [101-199]}}\n"));
+    node.write_config(&format!(
+        "{QUICK}    memory: {{method: off}}\nselect: {{vms: [101-199]}}\n"
+    ));
     let untouched = node.conf(102);
     let daemon = node.daemon();
     crate::hand::applied(&daemon, 101, "cpu");
@@ -101,7 +103,7 @@ fn on_an_ordinary_node_an_impossible_hint_is_refused_and_the_emergency_stop_ends
     node.agent(["hint", "117", "--cpu", "2"]).succeeded();
 
     let screen = node.agent(["release", "--all"]).succeeded().stdout;
-    assert!(screen.contains("\n32 guests released.\n"), "{screen}");
+    assert!(screen.contains("\n19 guests released.\n"), "{screen}");
     assert!(screen.lines().all(|line| line.len() <= 80), "{screen}");
     manages(&daemon, &[]);
 }
