@@ -80,7 +80,7 @@ pub(super) fn check_hint(
     if resource.reason == Reason::NotRunning {
         return refused(ProblemCode::Conflict, format!("{kind} {vm} does not run"));
     }
-    // A resource without a lever has no maximum. With other reasons, its maximum is only unknown for a moment.
+    // A resource without a lever has no maximum. If the maximum is missing for another reason, the node is the limit.
     let cannot_grow = matches!(
         resource.reason,
         Reason::NoLever { .. }
@@ -90,7 +90,12 @@ pub(super) fn check_hint(
             | Reason::BadSettings { .. }
     );
     let has = resource.allocation.get();
-    match resource.max {
+    let of_node = state.map(|state| match at_least {
+        Amount::Cpu(_) => Amount::Cpu(state.host.cpus),
+        Amount::Memory(_) => Amount::Memory(state.host.memory_total),
+    });
+    let of_node = of_node.filter(|size| !cannot_grow && size.value() > 0.0);
+    match resource.max.or(of_node) {
         None if cannot_grow && has.is_none_or(|has| at_least.value() > has.value()) => {
             let has = has.map_or(String::new(), |has| format!(" has {has} and"));
             let why = format!(

@@ -101,6 +101,11 @@ fn on_an_ordinary_node_an_impossible_hint_is_refused_and_the_emergency_stop_ends
         "{run:?}"
     );
     node.agent(["hint", "117", "--cpu", "2"]).succeeded();
+    let unlimited = node.agent(["hint", "200", "--cpu", "640"]);
+    assert!(
+        unlimited.stderr.contains("at most 32 cores"),
+        "{unlimited:?}"
+    );
 
     let screen = node.agent(["release", "--all"]).succeeded().stdout;
     assert!(screen.contains("\n19 guests released.\n"), "{screen}");
