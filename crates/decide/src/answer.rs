@@ -1,5 +1,7 @@
 //! The size that a VM should have: the answer of its policy, and the rules for all policies.
 
+use std::time::Duration;
+
 use vm_autoscale_model::{Hint, Limits, Moment, Outlook, Reason, Resource, Size, VmView};
 
 use super::engine::Evaluation;
@@ -10,6 +12,10 @@ use super::levers::UsableLever;
 use super::policy::SHORTAGE_FACTOR;
 use super::range::{Range, is_moved_by_proxmox};
 use super::usage::{self, Usage};
+
+/// The time after the start of a VM in which it gets the size that its owner configured. Databases, Java and kubelet
+/// choose their sizes at their start, by the resources that they find.
+pub(super) const STARTS: Duration = Duration::from_secs(5 * 60);
 
 /// The size that a VM should have, by its policy and by the rules for all policies, and the measurements behind it.
 pub(super) struct PolicyAnswer {
@@ -146,6 +152,41 @@ impl Evaluation<'_> {
             by: hint.by.to_string(),
             why: hint.reason.clone(),
         };
+    }
+
+    /// If the VM was started with a smaller size from an earlier change, raises the wanted size to the owner's size,
+    /// but not above `top`. Proxmox VE starts a VM with the sizes that the agent set last.
+    fn follow_start(
+        &self,
+        vm: &VmView,
+        lever: &UsableLever,
+        (last_change, top): (Option<Moment>, Size),
+        answer: &mut PolicyAnswer,
+    ) {
+        let Some(uptime) = vm.uptime.get().filter(|_| !vm.resumed) else {
+            return;
+        };
+        let started = self.now - uptime;
+        let resource = lever.lever.resource();
+        let is_set_by_agent = (vm.set_by_agent.iter()).any(|set| set.resource() == resource);
+        let is_from_before = match last_change {
+            Some(at) if at < started => true,
+            // The return can take several changes. No shrink comes between them while the VM is watched.
+            Some(_) => is_set_by_agent && uptime < self.vm_settings().watch_first,
+            // The VM comes from another node, or is a copy.
+            None => is_set_by_agent,
+        };
+        if uptime >= STARTS || !is_from_before {
+            return;
+        }
+        // `top` is the highest maximum of the schedule.
+        let top = Range::within_limits(&self.limits(vm, lever), lever, top).top;
+        let own = lever.lever.size_at_start(&vm.owner_settings).min(top);
+        if !lever.grows_to(own) || own <= answer.wanted {
+            return;
+        }
+        (answer.wanted, answer.enough) = (own, own);
+        answer.reason = Reason::JustStarted;
     }
 }
 

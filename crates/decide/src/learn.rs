@@ -3,17 +3,18 @@
 use std::time::Duration;
 
 use vm_autoscale_model::{
-    HeldByHand, Missing, Moment, PolicyKind, ProgramQuestion, Reason, Resource, Selection,
-    Settings, SizeOption, Snapshot, VmView,
+    CpuMethod, HeldByHand, Lever, LeverObstacle, MemoryMethod, Missing, Moment, PolicyKind,
+    ProgramQuestion, Reason, Resource, Selection, Settings, SizeOption, Snapshot, VmSettings,
+    VmView,
 };
 
 use super::engine::Evaluation;
 use super::gates;
 use super::learned::{Learned, ResourceLearned};
-use super::levers::{self, Levers};
+use super::levers::{self, Levers, UsableLever, usable_lever};
 use super::page_cache::record_cache_misses;
 use super::policy::{Observation, Policy, Want, program};
-use super::range::{Range, as_configured};
+use super::range::{Range, as_configured, is_moved_by_proxmox};
 use super::usage::{self, Usage};
 
 /// The result of this stage for a resource that has a lever.
@@ -182,5 +183,56 @@ impl Evaluation<'_> {
         let answer = vm.answers.get(&resource);
         let want = program::answered(answer, &observation, self.oldest, want);
         (want, Some(question))
+    }
+
+    /// The lever of a previous method, if it can grow now or `is_only_limit` of the guest. It never shrinks, and its
+    /// ceiling is the owner's limit. Without it, a lever that the agent lowered before an admin changed the method would
+    /// keep the guest small.
+    fn previous_lever(
+        &self,
+        vm: &VmView,
+        resource: Resource,
+        is_only_limit: bool,
+        learned: &Learned,
+    ) -> Option<UsableLever> {
+        let can_grow = |lever: &UsableLever| {
+            let range = Range::within_limits(&self.limits(vm, lever), lever, lever.ceiling);
+            lever.no_grow.is_none()
+                && lever.grows_to(range.top)
+                && learned
+                    .backs_off_until(vm.id, lever.lever, true, self.now)
+                    .is_none()
+        };
+        let is_lowered =
+            |lever: &UsableLever| lever.grows_to(lever.lever.owners_limit(&vm.owner_settings));
+        let levers = vm.set_by_agent.iter().copied();
+        levers
+            .filter(|lever| {
+                lever.resource() == resource && is_left_behind(*lever, vm, self.vm_settings())
+            })
+            .filter_map(|lever| usable_lever(vm, lever, self.now, self.oldest).ok())
+            .map(|lever| UsableLever {
+                ceiling: lever.ceiling_within(lever.lever.owners_limit(&vm.owner_settings)),
+                no_shrink: Some(LeverObstacle::PreviousMethod.into()),
+                ..lever
+            })
+            .filter(|lever| can_grow(lever) || (is_only_limit && is_lowered(lever)))
+            .min_by_key(|lever| !can_grow(lever))
+    }
+}
+
+/// Whether neither the method in `settings` nor Proxmox VE moves `lever`. False for `off`, which forbids all changes.
+fn is_left_behind(lever: Lever, vm: &VmView, settings: &VmSettings) -> bool {
+    let (cpu, memory) = (settings.cpu.method, settings.memory.method);
+    match lever {
+        Lever::Vcpus => cpu == CpuMethod::Cpulimit,
+        Lever::Cores => matches!(cpu, CpuMethod::Cpulimit | CpuMethod::Auto),
+        Lever::Cpulimit | Lever::Quota => {
+            cpu == CpuMethod::Vcpus
+                || (cpu == CpuMethod::Auto && vm.owner_settings.cpulimit.is_none())
+        }
+        Lever::Balloon => memory == MemoryMethod::Dimm && !is_moved_by_proxmox(vm),
+        Lever::Dimm => memory == MemoryMethod::Balloon,
+        Lever::Limit => false,
     }
 }

@@ -5,9 +5,7 @@
 
 mod answer;
 mod engine;
-mod evaluate;
 mod failover_fit;
-mod fresh_start;
 mod gates;
 mod judge;
 mod kills;
@@ -18,7 +16,6 @@ mod node_room;
 mod outlook;
 mod page_cache;
 pub mod policy;
-mod previous_lever;
 mod proposal;
 mod range;
 mod reclaim;

@@ -7,13 +7,14 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use vm_autoscale_model::{
-    Amount, ChangeResult, Format, Identity, LearnedState, Lever, Moment, Outcome, Resource, Size,
-    Stored, VmId, VmView,
+    Amount, ChangeResult, Format, Identity, LearnedState, Lever, Moment, Outcome, Reason, Resource,
+    Size, Stored, VmId, VmView,
 };
+
+use crate::proposal::Proposal;
 
 mod backoff;
 mod hand_hold;
-mod proposals;
 mod resource;
 mod transfer;
 
@@ -135,6 +136,30 @@ impl Learned {
                 by_lever.retain(|_, failures| !failures.ended_before(started));
             }
         }
+    }
+
+    /// Counts the reading behind `proposal`, and stores whether the node refused the growth or a part of it. A proposal
+    /// without a reading resets the counts.
+    pub(super) fn record_proposal(&mut self, proposal: &Proposal, now: Moment) {
+        let verdict = &proposal.verdict;
+        let Some(vm) = self.vms.get_mut(&verdict.vm) else {
+            return;
+        };
+        let state = vm.state_mut(verdict.resource);
+        state.low = state.low.after(proposal.low_reading);
+        state.calm = state.calm.after(proposal.reclaimable_reading);
+        let refused = &mut state.refused;
+        match verdict.reason {
+            Reason::HostFull { .. } => *refused = Some(now),
+            _ if proposal.is_cut() => *refused = Some(now),
+            Reason::WaitsForRoom { .. } => {}
+            _ => *refused = None,
+        }
+    }
+
+    /// Whether the node had no room for the memory of any guest recently.
+    pub(super) fn has_refused_memory(&self, now: Moment) -> bool {
+        self.vms.values().any(|vm| vm.memory.was_refused(now))
     }
 
     /// Stores the outcome of a change. Returns the end of the back-off if repeated failures start one now.
