@@ -57,6 +57,9 @@ profiles:
       patience: 1h
       # adaptive: whether the VM grows two minutes before a peak that occurred at the same time on three days.
       predict: false
+      # When CPU goes below the size that the owner configured: always, or when_needed (only if host.cpu_overcommit
+      # refuses the growth of another VM). auto follows "shrink" of the profile.
+      shrink: auto
       # auto      vCPUs if they can be hot-plugged; else an existing "cpulimit", between its value and the VM's cores. The
       #           agent does not add a limit to a VM without one
       # vcpus     vCPUs only; the option "cores" of a container
@@ -77,6 +80,9 @@ profiles:
       patience: 30m
       # adaptive: whether the VM grows two minutes before a peak that occurred at the same time on three days.
       predict: false
+      # When memory goes below the size that the owner configured: always or when_needed. auto follows "shrink" of the
+      # profile.
+      shrink: auto
       # auto     the balloon, and memory modules above the limit of the balloon; the option "memory" of a container
       # balloon  the balloon only
       # dimm     memory modules only; guests rarely give them back
@@ -85,6 +91,11 @@ profiles:
       # Whether memory modules are also unplugged. A guest can refuse that, and needs 3 s or more for each module; the
       # VM is locked in that time.
       unplug: false
+
+    # always       the guest goes below the size that its owner configured whenever it needs less
+    # when_needed  only while the node needs the room; the guest then gets its size back
+    # auto         always for a guest with prices, a budget, a "min" or another policy than adaptive; else when_needed
+    shrink: auto
 
     # The time before the first shrink of a newly managed VM, 0s to 31 days. The VM can grow at once. A restart of the
     # agent does not restart this time. After each start of the VM it applies again, for at most five minutes.
@@ -230,7 +241,8 @@ vms:
     profile: database
     cpu: {max: 16}
 
-# The limits of the node. A VM grows only while the node stays within these limits. A VM can always shrink.
+# The limits of the node. A VM grows only while the node stays within these limits. Up to the memory that its owner
+# configured, only reserve_memory applies. A VM can always shrink.
 host:
   # The maximum CPU usage of all processes of the node. An efficiency core of a hybrid CPU counts for its share of a
   # performance core.
@@ -240,14 +252,14 @@ host:
   # The maximum ratio of the vCPUs of all running VMs to the CPUs of the node, such as 4 or 1.5, or unlimited. A VM with
   # a cpulimit counts with that limit, and containers do not count. max_cpu limits the usage instead.
   cpu_overcommit: unlimited
-  # The memory that stays available on the node.
+  # The memory that stays available on the node. VMs give up unused memory before the node reaches this reserve.
   reserve_memory: 2GiB
   # The maximum ratio of the allocated memory of all VMs to the memory within max_memory and reserve_memory, such as
   # 1 or 1.5, or unlimited. Allocated memory counts also if the VM does not use it yet. Above 1, the node can run out of memory when
   # all VMs use their allocation: then you need swap, or similar VMs that share memory (KSM).
   memory_overcommit: 1
   # The VMs that grow only to a size that at least one other online node could run within its limits: ha (VMs that high
-  # availability restarts on another node), all, or off.
+  # availability restarts on another node), all, or off. A VM can always grow to the size that its owner configured.
   failover_fit: ha
 
 # The recorded need and allocation of each VM: `vm-autoscale history --samples 101` and `vm-autoscale trends 101`.

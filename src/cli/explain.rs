@@ -10,7 +10,7 @@ use crate::diagnose::inactivity_reason;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::present::{
-    adaptive_rule, cache_rule, quorum_problem, span, sufficient_sizes,
+    adaptive_rule, cache_rule, quorum_problem, resting_rule, span, sufficient_sizes,
 };
 use vm_autoscale_model::{
     Actor, Amount, Event, EventKind, Moment, Outlook, Problem, Reading, VmId, sanitize,
@@ -233,7 +233,10 @@ fn rules(vm: &VmState) -> String {
             .outlook
             .as_ref()
             .and_then(|next| next.window.zip(next.patience));
-        let rule = match (cache_rule(&state.reason), adaptive) {
+        let rule = match (
+            cache_rule(&state.reason).or(resting_rule(&state.reason)),
+            adaptive,
+        ) {
             (Some(rule), _) => rule.to_owned(),
             (None, Some((window, patience))) => adaptive_rule(state.resource, window, patience),
             (None, None) if state.wanted.is_none() => {

@@ -51,6 +51,7 @@ pub(crate) fn settings() -> Settings {
             up: COOL_UP,
             down: COOL_DOWN,
         };
+        profile.shrink = vm_autoscale_model::Shrink::Always;
         profile.cpu.method = CpuMethod::Vcpus;
         profile.memory.method = MemoryMethod::Off;
     }

@@ -34,6 +34,8 @@ fn the_demo_shows_a_day_a_rise_and_a_bill_that_beats_fixed_sizes() {
     says("the agent starts `qm set 101 --vcpus");
     says("served: the guest uses all 6 cores that it wants");
     says("The bill of the day");
+    says("A simulated node of 64 GiB");
+    says("without the agent           7 ");
     says("pve-sim -- play");
     for line in run.stdout.lines() {
         assert!(line.chars().count() <= 80, "wider than 80 columns: {line}");
@@ -66,7 +68,7 @@ fn the_node_that_stays_has_its_commands_and_loads_to_turn_up() {
         pct config 200 | grep ^hostname
         load 200 cpu 3
         until load | grep -q 'CT 200 *3.0 *[34]'; do sleep 0.2; done
-        until vm-autoscale explain 102 | grep 'shrinks to 1 core in'; do sleep 0.2; done
+        until vm-autoscale explain 102 | grep 'keeps its'; do sleep 0.2; done
         vm-autoscale __complete 2 -- vm-autoscale explain ''
         echo 'profiles: {default: {}, careful: {}}' >$PVE_SIM_ROOT/etc/vm-autoscale/config.yaml
         systemctl reload vm-autoscale

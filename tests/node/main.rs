@@ -20,6 +20,7 @@ mod demo;
 mod failover;
 mod first_hour;
 mod fleet;
+mod full_node;
 mod gone;
 mod half_done;
 mod hand;

@@ -68,12 +68,13 @@ const PATIENCE: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Settings for tests that are not about the default waiting times: the agent decides every second, shrinks VMs without
-/// a watch time, does not hold values that were set by hand, and has short cool-downs. The section of the default
+/// a watch time or a full node, does not hold values that were set by hand, and has short cool-downs. The section of the default
 /// profile is open at the end, so that a test can add options.
 pub(crate) const QUICK: &str = "\
 check_interval: 1s
 profiles:
   default:
+    shrink: always
     watch_first: 0s
     hand_hold: 0s
     cooldown: {up: 1s, down: 2s}

@@ -176,6 +176,7 @@ pub(super) static VM: LazyLock<Vec<Key<VmSettings>>> = LazyLock::new(|| {
         Vm::with_range("cpu.low", SHARE, field!(cpu.rule.low)).only_for(Threshold),
         Vm::with_range("cpu.patience", PATIENCE, field!(cpu.rule.patience)).only_for(Adaptive),
         Vm::any("cpu.predict", field!(cpu.rule.predict)).only_for(Adaptive),
+        Vm::any("cpu.shrink", field!(cpu.rule.shrink)),
         Vm::any("cpu.method", field!(cpu.method)),
         Vm::limit(
             "memory.min",
@@ -197,8 +198,10 @@ pub(super) static VM: LazyLock<Vec<Key<VmSettings>>> = LazyLock::new(|| {
         Vm::with_range("memory.patience", PATIENCE, field!(memory.rule.patience))
             .only_for(Adaptive),
         Vm::any("memory.predict", field!(memory.rule.predict)).only_for(Adaptive),
+        Vm::any("memory.shrink", field!(memory.rule.shrink)),
         Vm::any("memory.method", field!(memory.method)),
         Vm::any("memory.unplug", field!(memory.unplug)),
+        Vm::any("shrink", field!(shrink)),
         Vm::with_range("watch_first", WATCH, field!(watch_first)),
         Vm::with_range("hand_hold", WATCH, field!(hand_hold)),
         Vm::with_range("cooldown.up", COOLDOWN, field!(cooldown.up)),

@@ -17,8 +17,8 @@ pub use names::Tag;
 
 use super::form::ValueForm;
 use vm_autoscale_model::{
-    Cores, CpuMethod, FailoverFit, MemoryMethod, Mib, Mode, Percent, PolicyKind, Severity, Topic,
-    TrustTags, VmId,
+    Cores, CpuMethod, FailoverFit, MemoryMethod, Mib, Mode, Percent, PolicyKind, Severity, Shrink,
+    Topic, TrustTags, VmId,
 };
 
 /// A value that is a scalar in the file.
@@ -64,6 +64,7 @@ choices!(
     Mode,
     PolicyKind,
     FailoverFit,
+    Shrink,
     CpuMethod,
     MemoryMethod,
     Severity,

@@ -93,6 +93,13 @@ impl Evaluation<'_> {
             answer.reason = Reason::ProgramKilled { need, counted };
         }
 
+        // The target of the balloon follows the guest, whose driver would otherwise give the memory up again.
+        if state.deflation.is_above_target() && lever.grows_to(range.top) {
+            let reserve = Size::from(least_free(vm.kind(), usage.least));
+            answer.wanted = answer.wanted.max(range.top.min(lever.allocation + reserve));
+            (answer.short, answer.reason) = (true, Reason::Deflated);
+        }
+
         // A report of the guest that the node cannot confirm does not enlarge the VM, but prevents a shrink.
         if let Some(claim) = usage.claim {
             let headroom = self.rule(resource).headroom.fraction();
@@ -115,7 +122,10 @@ impl Evaluation<'_> {
             &mut answer,
         );
         self.follow_hint(vm, lever, &mut answer);
-        if let (Resource::Memory, Some(until)) = (resource, state.keep_cache_until) {
+        // Any other guest gets the spare memory of the node anyway.
+        if let Some(until) = state.keep_cache_until
+            && self.shrinks_always(resource)
+        {
             self.follow_cache(vm, lever, until, &mut answer);
         }
         answer

@@ -9,15 +9,16 @@ use vm_autoscale_model::{
     ResourceSettings, Selection, Settings, Size, Snapshot, VmSettings, VmView, Zone,
 };
 
+use super::balance;
+use super::full_node::full_node;
 use super::gates;
 use super::learn::hold_levers_moved_by_hand;
 use super::learned::Learned;
 use super::levers::UsableLever;
-use super::node_room::NodeRoom;
+use super::node_room::{NodeRoom, Pool};
 use super::page_cache::{grant_caches, room_for_cache};
 use super::proposal::{self, Proposal};
 use super::range::as_configured;
-use super::reclaim::reclaim;
 
 /// Decides what to change at `now`.
 ///
@@ -28,7 +29,7 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
     let by_hand = hold_levers_moved_by_hand(snapshot, learned, settings, now);
     let mut room = NodeRoom::new(snapshot, &settings.host);
     let mut proposals = learn_and_judge(snapshot, learned, settings, &room, now);
-    grant(&mut proposals, &mut room);
+    grant(&mut proposals, &mut room, snapshot, learned, now);
     for proposal in &proposals {
         learned.record_proposal(proposal, now);
     }
@@ -41,6 +42,7 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
         urgent: proposal::urgent(&proposals, learned, now),
         by_hand,
         memory_promised: room.memory_promised(),
+        full: full_node(&proposals, &room, snapshot, &settings.host),
         questions: (proposals.iter_mut())
             .filter_map(|p| p.question.take())
             .collect(),
@@ -72,6 +74,7 @@ fn learn_and_judge(
             }
             Selection::Unusable(why) => proposals.extend(held(Reason::BadSettings { why })),
             Selection::Managed(own) => {
+                let shrinks_always = Resource::ALL.map(|r| own.shrinks_always(r, &settings.ledger));
                 let users = snapshot.limits.get(&vm.id);
                 let own = users.map_or(Cow::Borrowed(own), |users| own.with_limits(users));
                 let own = own.for_guest(&vm.owner_settings);
@@ -87,6 +90,8 @@ fn learn_and_judge(
                     longest_gap: gates::longest_gap(settings),
                     host: &settings.host,
                     room_for_cache,
+                    pool: room.pool(),
+                    shrinks_always,
                 };
                 for resource in Resource::ALL {
                     let findings = evaluation.learn(vm, resource, learned);
@@ -103,10 +108,18 @@ fn learn_and_judge(
     proposals
 }
 
-/// Divides the room of the node: needs come first, unused allocation is reclaimed for them, and caches get the rest.
-fn grant(proposals: &mut [Proposal], room: &mut NodeRoom) {
+/// Divides the room of the node: needs come first, and VMs give way for them and for the pool. The rest goes back to the
+/// guests that gave way, and then to caches.
+fn grant(
+    proposals: &mut [Proposal],
+    room: &mut NodeRoom,
+    snapshot: &Snapshot,
+    learned: &Learned,
+    now: Moment,
+) {
     proposal::share_out(proposals, room);
-    reclaim(proposals, room);
+    balance::take(proposals, room, learned, now);
+    balance::give_back(proposals, room, snapshot, learned, now);
     grant_caches(proposals, room);
 }
 
@@ -129,6 +142,10 @@ pub(super) struct Evaluation<'a> {
     pub(super) host: &'a HostLimits,
     /// See [`room_for_cache`].
     pub(super) room_for_cache: Option<Size>,
+    /// The pool before the growths of this tick.
+    pub(super) pool: Option<Pool>,
+    /// [`VmSettings::shrinks_always`] for CPU and for memory.
+    shrinks_always: [bool; 2],
 }
 
 impl Evaluation<'_> {
@@ -140,6 +157,20 @@ impl Evaluation<'_> {
     pub(super) fn limits(&self, vm: &VmView, lever: &UsableLever) -> Limits {
         let limits = Limits::new(self.vm_settings(), &vm.owner_settings);
         as_configured(limits, self.vm_settings(), vm, lever)
+    }
+
+    /// Whether `resource` goes below the owner's size also on a node with room.
+    pub(super) fn shrinks_always(&self, resource: Resource) -> bool {
+        let [cpu, memory] = self.shrinks_always;
+        match resource {
+            Resource::Cpu => cpu,
+            Resource::Memory => memory,
+        }
+    }
+
+    /// The size below which the guest goes only for the node; `None` if the guest follows its need.
+    pub(super) fn resting_size(&self, vm: &VmView, lever: &UsableLever, max: Size) -> Option<Size> {
+        (!self.shrinks_always(lever.lever.resource())).then(|| lever.owners_size(vm).min(max))
     }
 
     fn open_windows(&self) -> Vec<OpenWindow> {

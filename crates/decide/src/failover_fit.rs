@@ -62,7 +62,7 @@ pub(super) fn failover_limit<'a>(
 
 /// The room of `node` for one VM. QEMU does not start with more vCPUs than the node has (QemuServer.pm:
 /// config_to_command); CPU time is shared. For memory, the limits of this node are assumed for the other node.
-fn room(node: &OtherNode, resource: Resource, limits: &HostLimits) -> Size {
+pub(super) fn room(node: &OtherNode, resource: Resource, limits: &HostLimits) -> Size {
     match resource {
         Resource::Cpu => node.cpus.into(),
         Resource::Memory => {

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use vm_autoscale_model::{
-    Amount, Cores, CpuMethod, LeverState, Limits, Mib, Missing, Mode, Moment, Reading, Reason,
-    Resource, Size, Verdict, VmView,
+    Amount, Cores, CpuMethod, GuestKind, LeverState, Limits, Mib, Missing, Mode, Moment, Reading,
+    Reason, Resource, Size, Verdict, VmView,
 };
 
 use super::answer::{PolicyAnswer, STARTS};
+use super::balance::is_held_below;
 use super::engine::Evaluation;
 use super::failover_fit::{self, LargestFit};
 use super::gates::{self, LOW_READINGS};
@@ -76,7 +77,7 @@ impl Evaluation<'_> {
         };
         let levers = vm.set_by_agent.iter().filter_map(|lever| vm.lever(*lever));
         let mut levers = levers.filter(|state| state.lever.resource() == verdict.resource);
-        verdict.reason != Reason::Fits
+        !verdict.reason.fits()
             && levers
                 .any(|state| reduced_size(vm, state).is_some_and(|has| is_short(state.lever, has)))
     }
@@ -115,6 +116,15 @@ impl Evaluation<'_> {
         learned: &Learned,
     ) -> Proposal {
         let resource = proposal.verdict.resource;
+        let first = levers.first();
+        let rests_at =
+            (proposal.verdict.max).and_then(|max| self.resting_size(vm, first, max.into()));
+        let at_rest = rests_at.and_then(|size| self.reason_at_rest(vm, first, size, &answer));
+        // The policy does not take the guest below its resting size.
+        let least = rests_at.map_or(Size::ZERO, |size| size.min(first.allocation));
+        if rests_at.is_some() {
+            answer.limit_next_shrink(first, least, None);
+        }
         let outlook = answer.outlook.take();
         proposal.verdict.outlook = self.outlook(vm, &proposal.verdict, outlook, &levers, learned);
         let state = learned.state(vm.id, resource);
@@ -137,11 +147,13 @@ impl Evaluation<'_> {
         let highest = levers.ceiling();
         let lever = levers.lever_towards(answer.wanted.max(min));
         proposal.verdict.lever = Some(lever.lever);
-        proposal.verdict.wanted = Some(lever.amount(answer.wanted));
+        proposal.verdict.wanted = Some(lever.amount(answer.wanted.max(least)));
+        if resource == Resource::Memory && lever.grows_to(lever.owners_size(vm)) {
+            proposal.owed = lever.owners_size(vm) - lever.allocation;
+        }
         let range = Range::for_change(&self.limits(vm, &lever), &lever, highest);
-        let to = wanted_stop(vm, &lever, &range, &answer);
+        let to = wanted_stop(vm, &lever, &range, &answer).max(least);
         proposal.low_reading = lever.shrinks_to(to).then_some(read);
-        let mut reclaimable = None;
         match self.evaluate_change(vm, &lever, &range, to, answer, learned) {
             Ok((to, reason)) if self.vm_settings().mode == Mode::Auto => {
                 proposal.urgent = short || matches!(reason.cause(), Reason::OutsideLimits { .. });
@@ -163,17 +175,49 @@ impl Evaluation<'_> {
                         let beyond = size.max(range.top + lever.grain().min(range.top));
                         range.reason_to_stay(&lever, beyond)
                     }
+                    _ if matches!(reason, Reason::Fits | Reason::AtMin { .. }) => {
+                        at_rest.unwrap_or(reason)
+                    }
                     _ => reason,
                 };
-                reclaimable = self.reclaimable(vm, &lever, &range, enough, learned);
+                proposal.stake = self.stake(vm, &lever, &range, enough, learned);
             }
         }
 
         // Other VMs can reclaim the spare amount only after consecutive readings have shown it.
-        proposal.reclaimable_reading = reclaimable.as_ref().map(|_| read);
-        let calm = state.calm.after(proposal.reclaimable_reading);
-        proposal.reclaimable = reclaimable.filter(|_| calm.readings >= LOW_READINGS);
+        if let Some(stake) = &mut proposal.stake {
+            proposal.reclaimable_reading = stake.shrinks_to.map(|_| read);
+            let calm = state.calm.after(proposal.reclaimable_reading);
+            stake.shrinks_to.take_if(|_| calm.readings < LOW_READINGS);
+        }
         proposal
+    }
+
+    /// The reason for no change of a guest that is below `rests_at` for the node, or that only this size keeps from a shrink.
+    fn reason_at_rest(
+        &self,
+        vm: &VmView,
+        lever: &UsableLever,
+        rests_at: Size,
+        answer: &PolicyAnswer,
+    ) -> Option<Reason> {
+        if is_held_below(vm, lever, rests_at) {
+            let original = lever.amount(rests_at);
+            return Some(Reason::Lends { original });
+        }
+        let has_excess = lever.shrinks_to(answer.wanted)
+            || answer
+                .outlook
+                .as_ref()
+                .is_some_and(|next| next.shrink.is_some());
+        let frees_memory =
+            (lever.lever.resource(), vm.kind()) == (Resource::Memory, GuestKind::Qemu);
+        (has_excess && !lever.shrinks_to(rests_at)).then(|| Reason::KeepsSize {
+            size: lever.amount(lever.allocation),
+            free: (self.snapshot.host.memory_available.get())
+                .filter(|_| frees_memory)
+                .map(Amount::Memory),
+        })
     }
 
     /// Evaluates a change to the stop `to`. Returns the target and its reason, or the reason for no change.
@@ -280,7 +324,7 @@ impl Evaluation<'_> {
     }
 
     /// Limits a growth to `to` by the obstacles of this moment.
-    fn grow(
+    pub(super) fn grow(
         &self,
         vm: &VmView,
         lever: &UsableLever,
@@ -330,8 +374,8 @@ impl Evaluation<'_> {
         }
     }
 
-    /// Limits a growth to `to`, so that another node can still run the VM.
-    pub(super) fn limit_to_failover_fit(
+    /// Limits a growth to `to` beyond the owner's size, so that another node can still run the VM.
+    fn limit_to_failover_fit(
         &self,
         vm: &VmView,
         lever: &UsableLever,
@@ -339,12 +383,15 @@ impl Evaluation<'_> {
     ) -> Result<Size, Reason> {
         let resource = lever.lever.resource();
         let others = &self.snapshot.cluster.others;
-        let Some(LargestFit { most, node }) =
-            failover_fit::failover_limit(vm, resource, others, self.host)?
-        else {
-            return Ok(to);
-        };
-        let to = to.min(lever.stops.stop_at_most(most));
+        let owed = to.min(lever.owners_size(vm));
+        let LargestFit { most, node } =
+            match failover_fit::failover_limit(vm, resource, others, self.host) {
+                Ok(Some(fit)) => fit,
+                Ok(None) => return Ok(to),
+                Err(_) if lever.grows_to(owed) => return Ok(owed),
+                Err(unknown) => return Err(unknown),
+            };
+        let to = to.min(lever.stops.stop_at_most(most)).max(owed);
         if !lever.grows_to(to) {
             return Err(Reason::NoFailoverFit {
                 most: lever.amount(most),

@@ -12,6 +12,7 @@ use super::engine::Evaluation;
 use super::gates;
 use super::learned::{Learned, ResourceLearned};
 use super::levers::{self, Levers, UsableLever, usable_lever};
+use super::node_room::Pool;
 use super::page_cache::record_cache_misses;
 use super::policy::{Observation, Policy, Want, program};
 use super::range::{Range, as_configured, is_moved_by_proxmox};
@@ -123,6 +124,7 @@ impl Evaluation<'_> {
         if resource == Resource::Memory {
             let kills = state.kills.get_or_insert_default();
             kills.ignore_outdated_signs(&mut usage, lever.allocation);
+            usage.short |= state.deflation.record(vm);
             short = usage.short;
             usage.short |= kills.record(self.now, &usage, lever.allocation, range.top);
             record_cache_misses(vm, state, self.now);
@@ -171,7 +173,19 @@ impl Evaluation<'_> {
 
         // A built-in policy runs even for a VM with a policy program: its answer is the fallback.
         let policy = state.policy(self.vm_settings().policy);
-        let want = policy.want(&observation);
+        let mut want = policy.want(&observation);
+        if !self.shrinks_always(resource)
+            && let Some(size) = policy.memory_for_peak(&observation)
+        {
+            let is_exhausted = self.pool.is_some_and(Pool::is_exhausted);
+            // With `predict`, the policy's size includes the expected peak.
+            want.enough = match (is_exhausted, observation.settings.predict) {
+                (false, false) => size,
+                (false, true) => size.max(want.enough),
+                (true, false) => size.min(want.enough),
+                (true, true) => want.enough,
+            };
+        }
         if self.vm_settings().policy != PolicyKind::Command {
             return (want, None);
         }

@@ -105,6 +105,16 @@ impl UsableLever {
         self.ceiling.min(most - unusable)
     }
 
+    /// The allocation that the guest can have without the agent, as a stop of the lever.
+    pub(super) fn owners_size(&self, vm: &VmView) -> Size {
+        let owner = &vm.owner_settings;
+        let mut size = self.ceiling_within(self.lever.owners_limit(owner));
+        if self.lever.resource() == Resource::Memory {
+            size = size.min(owner.most_memory().into());
+        }
+        self.stops.stop_at_least(size)
+    }
+
     /// The position of the lever that gives the VM `allocation`.
     pub(super) fn position_for(&self, allocation: Size) -> Size {
         match self.lever {

@@ -4,8 +4,12 @@
 //! clock, randomness or async code. The daemon, `--dry-run`, `backtest` and the tests call the same function [`plan`].
 
 mod answer;
+mod balance;
+mod deflation;
 mod engine;
 mod failover_fit;
+mod fair_share;
+mod full_node;
 mod gates;
 mod judge;
 mod kills;
@@ -18,7 +22,6 @@ mod page_cache;
 pub mod policy;
 mod proposal;
 mod range;
-mod reclaim;
 #[cfg(test)]
 mod tests;
 mod usage;

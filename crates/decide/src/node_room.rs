@@ -1,4 +1,4 @@
-//! The room that the node has left for growth. Shrinks do not depend on it.
+//! The room that the node has left for growth.
 
 use vm_autoscale_model::{
     Amount, Cores, GuestKind, HostLimits, HostView, Lever, Mib, Missing, Power, Reading, Reason,
@@ -17,11 +17,82 @@ const HYSTERESIS_MEMORY: Mib = Mib::gib(1);
 /// Smaller differences are rounding errors.
 const ROUNDING: f64 = 1e-9;
 
+/// The size of the [`Pool`] as a share of the node, and its range.
+const POOL: f64 = 0.04;
+const POOL_RANGE: (Mib, Mib) = (Mib::gib(1), Mib::gib(16));
+
+/// The room from which a growth is granted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Supply {
+    /// The available memory above the reserve, for a growth up to the owner's size. The guest would have this memory
+    /// without the agent, so no other limit and no promise counts.
+    AvailableMemory,
+    /// The memory under all limits of the node, for a growth beyond the owner's size.
+    Memory,
+    /// The CPU under the limits of the node.
+    Cpu,
+}
+
+impl Supply {
+    /// In the order in which they are divided.
+    pub(super) const ALL: [Self; 3] = [Self::AvailableMemory, Self::Memory, Self::Cpu];
+
+    pub(super) fn resource(self) -> Resource {
+        match self {
+            Self::AvailableMemory | Self::Memory => Resource::Memory,
+            Self::Cpu => Resource::Cpu,
+        }
+    }
+}
+
+/// The memory that the node keeps available above its reserve, so that a growth need not wait for a shrink.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) struct Pool {
+    /// The size of the full pool.
+    pub(super) size: Size,
+    /// The available memory above the reserve; negative below it.
+    pub(super) free: Size,
+}
+
+impl Pool {
+    /// The memory beyond the pool; negative if the pool is not full.
+    pub(super) fn spare(self) -> Size {
+        self.free - self.size
+    }
+
+    /// Whether the next growth can be refused. VMs then keep only the peak of their last minutes.
+    pub(super) fn is_exhausted(self) -> bool {
+        self.free < self.size / 4.0
+    }
+
+    /// The memory for guests that are not short yet. It does not exhaust the pool.
+    pub(super) fn lendable(self) -> Size {
+        self.free - self.size / 3.0
+    }
+
+    /// The memory that VMs must give if `expected` is free after the known shrinks. A refill begins at half of the pool,
+    /// and one that `has_begun` continues to three quarters. Only half of the pool is worth the older peaks of the VMs.
+    pub(super) fn refill(self, expected: Size, has_begun: bool) -> Size {
+        let (below, to) = match (self.is_exhausted(), has_begun) {
+            (true, _) => (0.25, 0.5),
+            (false, false) => (0.5, 1.0),
+            (false, true) => (0.75, 1.0),
+        };
+        match expected < self.size * below {
+            true => self.size * to - expected,
+            false => Size::ZERO,
+        }
+    }
+}
+
 /// The room that is left on the node in this tick.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct NodeRoom {
     cpu: Result<Room, Missing>,
     memory: Result<Room, Missing>,
+    available_memory: Result<Room, Missing>,
+    /// See [`Pool::size`].
+    pool: Size,
 }
 
 /// The room for one resource.
@@ -49,6 +120,7 @@ struct Room {
 /// The shortage of one resource.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Shortage {
+    pub(super) resource: Resource,
     /// The amount that is free without any VM giving way; negative if more is used than the limits allow.
     pub(super) available: Size,
     /// See [`Room`].
@@ -68,27 +140,56 @@ impl NodeRoom {
         Self {
             cpu: cpu_room(snapshot, limits),
             memory: memory_room(snapshot, limits),
+            available_memory: available_room(snapshot, limits),
+            pool: pool_size(snapshot),
         }
     }
 
     /// Divides the room among `requests` of equal priority, in whole steps: each request gets its amount or an equal
     /// part, whichever is less. Urgent requests for memory come first.
-    pub(super) fn share(&mut self, resource: Resource, requests: &[Request]) -> Vec<Grant> {
-        let room = match self.room_mut(resource) {
+    pub(super) fn share(&mut self, supply: Supply, requests: &[Request]) -> Vec<Grant> {
+        let room = match self.room_mut(supply) {
             Ok(room) => room,
             Err(why) => return vec![Err(Reason::Unmeasured { why: why.clone() }); requests.len()],
         };
-        match (resource, room.most) {
+        match (supply.resource(), room.most) {
             (Resource::Cpu, Some(idle)) => room.share_overcommitted_cpu(idle, requests),
-            (Resource::Cpu, None) => room.share(resource, requests),
-            (Resource::Memory, _) => room.share_memory(requests),
+            (Resource::Cpu, None) => room.share(Resource::Cpu, requests),
+            (Resource::Memory, _) => {
+                let before = room.left;
+                let grants = room.share_memory(requests);
+                let granted = before - std::mem::replace(&mut room.left, before);
+                self.use_memory(granted);
+                grants
+            }
         }
     }
 
-    /// The shortage of `resource`, if VMs can relieve it by giving way.
-    pub(super) fn shortage(&self, resource: Resource) -> Option<Shortage> {
-        let room = self.room(resource).as_ref().ok()?;
+    /// Subtracts a growth from both supplies of memory.
+    pub(super) fn use_memory(&mut self, amount: Size) {
+        for room in self.memory.iter_mut().chain(&mut self.available_memory) {
+            room.left -= amount;
+        }
+    }
+
+    /// The pool; `None` if the available memory is unknown.
+    pub(super) fn pool(&self) -> Option<Pool> {
+        Some(Pool {
+            size: self.pool,
+            free: self.available_memory.as_ref().ok()?.left,
+        })
+    }
+
+    /// The free CPU beyond twice the hysteresis.
+    pub(super) fn spare_cpu(&self) -> Size {
+        self.cpu.as_ref().map_or(Size::ZERO, Room::spare)
+    }
+
+    /// The shortage of `supply`, if VMs can relieve it by giving way.
+    pub(super) fn shortage(&self, supply: Supply) -> Option<Shortage> {
+        let room = self.room(supply).as_ref().ok()?;
         Some(Shortage {
+            resource: supply.resource(),
             available: room.left + room.pending_release,
             most: room.most?,
             hysteresis: room.hysteresis,
@@ -102,30 +203,38 @@ impl NodeRoom {
         room.map_or(Mib::ZERO, |room| room.promised.to_mib())
     }
 
-    /// The free memory beyond twice the hysteresis, so that memory that a VM gave up for another one is not spare. `None` if
-    /// the node uses more than its limits allow. An unknown room has no spare memory.
+    /// The spare memory under the limits and beyond the pool. `None` if the node uses more than its limits allow. An
+    /// unknown room has no spare memory.
     pub(super) fn spare_memory(&self) -> Option<Size> {
+        let beyond_pool = self.pool().map_or(Size::ZERO, Pool::spare).max(Size::ZERO);
         self.memory.as_ref().map_or(Some(Size::ZERO), |room| {
-            (room.left >= Size::ZERO).then(|| (room.left - room.hysteresis * 2.0).max(Size::ZERO))
+            (room.left >= Size::ZERO).then(|| room.spare().min(beyond_pool))
         })
     }
 
-    fn room(&self, resource: Resource) -> &Result<Room, Missing> {
-        match resource {
-            Resource::Cpu => &self.cpu,
-            Resource::Memory => &self.memory,
+    fn room(&self, supply: Supply) -> &Result<Room, Missing> {
+        match supply {
+            Supply::AvailableMemory => &self.available_memory,
+            Supply::Memory => &self.memory,
+            Supply::Cpu => &self.cpu,
         }
     }
 
-    fn room_mut(&mut self, resource: Resource) -> &mut Result<Room, Missing> {
-        match resource {
-            Resource::Cpu => &mut self.cpu,
-            Resource::Memory => &mut self.memory,
+    fn room_mut(&mut self, supply: Supply) -> &mut Result<Room, Missing> {
+        match supply {
+            Supply::AvailableMemory => &mut self.available_memory,
+            Supply::Memory => &mut self.memory,
+            Supply::Cpu => &mut self.cpu,
         }
     }
 }
 
 impl Room {
+    /// The free amount beyond twice the hysteresis, so that what a VM gave up for another one is not spare.
+    fn spare(&self) -> Size {
+        (self.left - self.hysteresis * 2.0).max(Size::ZERO)
+    }
+
     /// Divides the room among requests that can wait. All requests for CPU can: a shortage only slows a VM down, and each
     /// step costs a call of `qm`.
     fn share(&mut self, resource: Resource, requests: &[Request]) -> Vec<Grant> {
@@ -245,6 +354,8 @@ fn merge(
 /// The request of one VM for more of a resource.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Request {
+    /// The room that the request draws on.
+    pub(super) supply: Supply,
     /// The kind of the guest.
     pub(super) kind: GuestKind,
     /// The additional amount.
@@ -323,10 +434,7 @@ fn cpu_room(snapshot: &Snapshot, limits: &HostLimits) -> Result<Room, Missing> {
 /// Computes the memory room from the available memory and, if `memory_overcommit` is set, from the promised memory.
 fn memory_room(snapshot: &Snapshot, limits: &HostLimits) -> Result<Room, Missing> {
     let host = &snapshot.host;
-    let available = match &host.memory_available {
-        Reading::Known { value, .. } => Size::from(*value),
-        Reading::Unknown(why) => return Err(Missing::NodeMemory(why.clone())),
-    };
+    let available = available_memory(host)?;
     let total = Size::from(host.memory_total);
     let under_reserve = total - Size::from(limits.reserve_memory);
     let most = limits.max_memory.share_of(total).min(under_reserve);
@@ -351,6 +459,49 @@ fn memory_room(snapshot: &Snapshot, limits: &HostLimits) -> Result<Room, Missing
     })
 }
 
+/// Computes the available memory above the reserve.
+fn available_room(snapshot: &Snapshot, limits: &HostLimits) -> Result<Room, Missing> {
+    let host = &snapshot.host;
+    let changing = || running(snapshot).filter(|vm| !vm.running_changes.is_empty());
+    let growth = changing().map(|vm| pending_growth(vm, Resource::Memory));
+    let vms = changing().filter(|vm| vm.container.is_none());
+    let release = |vm| (pending_release(vm, Resource::Memory) - promised(vm)).max(Size::ZERO);
+    Ok(Room {
+        left: available_memory(host)? - limits.reserve_memory.into() - growth.sum(),
+        promised: Size::ZERO,
+        pending_release: vms.map(release).sum(),
+        most: Some(Size::INFINITE),
+        hysteresis: (Size::from(host.memory_total) * HYSTERESIS).min(HYSTERESIS_MEMORY.into()),
+        by_usage: true,
+        reserved: Size::ZERO,
+    })
+}
+
+/// The size of the pool. A VM with `deflate-on-oom` takes the memory in its balloon without asking, so the pool grows by
+/// the largest such balloon, up to twice its size.
+fn pool_size(snapshot: &Snapshot) -> Size {
+    let usual = Size::from(snapshot.host.memory_total) * POOL;
+    let usual = usual.clamp(POOL_RANGE.0.into(), POOL_RANGE.1.into());
+    let memories = running(snapshot).map(|vm| &vm.memory);
+    let balloons = memories
+        .filter(|memory| memory.balloon.deflates_on_oom)
+        .filter_map(|memory| {
+            Some(
+                memory
+                    .configured
+                    .saturating_sub(memory.balloon.actual.get()?),
+            )
+        });
+    usual + usual.min(balloons.max().unwrap_or_default().into())
+}
+
+fn available_memory(host: &HostView) -> Result<Size, Missing> {
+    match &host.memory_available {
+        Reading::Known { value, .. } => Ok((*value).into()),
+        Reading::Unknown(why) => Err(Missing::NodeMemory(why.clone())),
+    }
+}
+
 fn unselected(host: &HostView) -> Result<Unselected, Missing> {
     match &host.unselected {
         Reading::Known { value, .. } => Ok(*value),
@@ -359,7 +510,7 @@ fn unselected(host: &HostView) -> Result<Unselected, Missing> {
 }
 
 /// The VMs that run on this node. A VM with an unknown state counts as running.
-fn running(snapshot: &Snapshot) -> impl Iterator<Item = &VmView> {
+pub(super) fn running(snapshot: &Snapshot) -> impl Iterator<Item = &VmView> {
     let runs = |vm: &&VmView| vm.owner == snapshot.node && vm.power != Power::Stopped;
     snapshot.vms.values().filter(runs)
 }
@@ -377,7 +528,7 @@ fn allocated_cores(vm: &VmView) -> Cores {
 
 /// The memory that a VM may use but does not occupy yet. If a value is unknown, the VM counts with its configured
 /// memory as unoccupied. A VM with an unreadable configuration counts with the VMs that are not selected.
-fn promised(vm: &VmView) -> Size {
+pub(super) fn promised(vm: &VmView) -> Size {
     if let Some(container) = &vm.container {
         return container.growth_room.into();
     }
@@ -433,6 +584,7 @@ mod tests {
     /// The grants from `room` for requests, each with its amount and its step.
     fn grants<const N: usize>(room: f64, requests: [(f64, f64); N]) -> Vec<f64> {
         let requests = requests.map(|(extra, grain)| Request {
+            supply: Supply::Memory,
             extra: Size(extra),
             grain: Size(grain),
             kind: GuestKind::Qemu,

@@ -124,7 +124,7 @@ impl Evaluation<'_> {
         let size = stops
             .stop_at_least(has * SHORTAGE_FACTOR)
             .min(stops.stop_at_most(has + room));
-        let size = self.limit_to_failover_fit(vm, lever, size.min(most)).ok()?;
+        let size = size.min(most);
         (size >= most.min(has + LEAST_ROOM.into())).then_some(size)
     }
 }

@@ -7,10 +7,10 @@ use vm_autoscale_model::{
     Reason, Resource, Size, Verdict, VmId, VmView,
 };
 
+use super::balance::Stake;
 use super::learned::{Failures, Learned};
 use super::levers::UsableLever;
-use super::node_room::{NodeRoom, Request};
-use super::reclaim::Reclaimable;
+use super::node_room::{NodeRoom, Request, Supply};
 use super::usage::{WITHOUT_CPU_LEVER, cpu_need};
 
 /// The proposal for one resource of one VM, made without regard to the other VMs.
@@ -36,8 +36,10 @@ pub(super) struct Proposal {
     pub(super) refused: Option<Request>,
     /// The growth that needs no room of the node: free huge pages, which other processes cannot use.
     pub(super) own_room: Size,
-    /// The allocation that the VM can give up if others need it.
-    pub(super) reclaimable: Option<Reclaimable>,
+    /// The memory that the guest lacks of its owner's size. Zero for CPU.
+    pub(super) owed: Size,
+    /// The allocation that the guest can give to the node, or get back from it.
+    pub(super) stake: Option<Stake>,
     /// The time of the reading, if this reading calls for a shrink.
     pub(super) low_reading: Option<Moment>,
     /// The time of the reading, if this reading lets the VM give way.
@@ -106,7 +108,8 @@ impl Proposal {
             was_refused: false,
             refused: None,
             own_room: Size::ZERO,
-            reclaimable: None,
+            owed: Size::ZERO,
+            stake: None,
             low_reading: None,
             reclaimable_reading: None,
             question: None,
@@ -123,11 +126,15 @@ impl Proposal {
         matches!(self.verdict.reason.cause(), Reason::CacheTooSmall { .. })
     }
 
-    /// The amount that the VM can still give up for others in this tick.
-    pub(super) fn reclaimable_amount(&self) -> Size {
-        self.reclaimable.as_ref().map_or(Size::ZERO, |reclaimable| {
-            reclaimable.lever.allocation + self.allocation_delta() - reclaimable.next_size
-        })
+    /// Whether the VM shrinks for the node.
+    pub(super) fn gives_way(&self) -> bool {
+        matches!(self.verdict.reason, Reason::GivesWay { .. })
+    }
+
+    /// Plans a change of the allocation to `to`.
+    pub(super) fn set_target(&mut self, lever: UsableLever, to: Size, reason: Reason) {
+        (self.verdict.target, self.verdict.reason) = (Some(lever.amount(to)), reason);
+        self.target = Some((lever, to));
     }
 
     fn urgency(&self) -> Urgency {
@@ -151,15 +158,47 @@ impl Proposal {
         }
     }
 
-    /// The request for room of the node.
-    fn request(&self) -> Request {
-        let target = self.target.as_ref();
-        Request {
-            extra: self.allocation_delta(),
-            grain: target.map_or(Size::ZERO, |(lever, _)| lever.grain()),
+    /// The part of the growth that draws on `supply`, if any.
+    fn request(&self, supply: Supply) -> Option<Request> {
+        let (lever, _) = self.target.as_ref()?;
+        let growth = self.allocation_delta();
+        let extra = match supply {
+            Supply::AvailableMemory => growth.min(self.owed),
+            Supply::Memory | Supply::Cpu => growth - self.owed,
+        };
+        // A growth that fits into the VM's own room (free huge pages) needs nothing from the node.
+        let asks = growth > self.own_room && extra > Size::ZERO && !self.is_for_cache();
+        (asks && self.verdict.resource == supply.resource()).then(|| Request {
+            supply,
+            extra,
+            grain: lever.grain(),
             kind: self.kind,
             urgent: self.urgent,
             was_refused: self.was_refused,
+        })
+    }
+
+    /// Cuts the target to the grant for `request`, and records the part that was refused.
+    fn accept(&mut self, request: Request, grant: Result<Size, Reason>) {
+        let earlier = match request.supply {
+            Supply::AvailableMemory => Size::ZERO,
+            Supply::Memory | Supply::Cpu => self.owed,
+        };
+        let granted = match grant {
+            Err(reason) if earlier == Size::ZERO => {
+                (self.refused, self.target) = (Some(request), None);
+                self.verdict.reason = reason;
+                return;
+            }
+            grant => grant.unwrap_or_default(),
+        };
+        let extra = request.extra - granted;
+        if let Some((lever, to)) = self.target.as_mut().filter(|_| extra > Size::ZERO) {
+            let wanted = std::mem::replace(to, lever.granted(earlier + granted));
+            if extra >= request.grain {
+                self.refused = Some(Request { extra, ..request });
+                self.verdict.cut_short(wanted, GrowthLimit::Node);
+            }
         }
     }
 
@@ -171,7 +210,8 @@ impl Proposal {
     }
 }
 
-/// Grants growths from the room of the node: the highest priority first, with equal parts within a priority.
+/// Grants growths from the room of the node: memory up to the owners' sizes first, then by priority, with equal parts
+/// within a priority.
 pub(super) fn share_out(proposals: &mut [Proposal], room: &mut NodeRoom) {
     let growing = proposals
         .iter()
@@ -179,40 +219,16 @@ pub(super) fn share_out(proposals: &mut [Proposal], room: &mut NodeRoom) {
     let mut priorities: Vec<u32> = growing.map(|p| p.priority).collect();
     priorities.sort_unstable_by(|a, b| b.cmp(a));
     priorities.dedup();
-    for (priority, resource) in priorities
-        .iter()
-        .flat_map(|p| Resource::ALL.map(|r| (*p, r)))
-    {
-        // A growth that fits into the VM's own room (free huge pages) needs nothing from the node.
-        let mut served: Vec<&mut Proposal> = proposals
-            .iter_mut()
-            .filter(|p| {
-                let asks = p.allocation_delta() > p.own_room && !p.is_for_cache();
-                p.priority == priority && p.verdict.resource == resource && asks
-            })
-            .collect();
-        let requests: Vec<Request> = served.iter().map(|p| p.request()).collect();
-        let granted = room.share(resource, &requests);
-
-        // Cut each target to its grant, and record the part that was refused.
-        for ((proposal, request), granted) in served.iter_mut().zip(requests).zip(granted) {
-            match (granted, &mut proposal.target) {
-                (Ok(granted), Some((lever, to))) => {
-                    *to = lever.granted(granted);
-                    let extra = request.extra - granted;
-                    let is_cut = extra >= request.grain;
-                    proposal.refused = is_cut.then_some(Request { extra, ..request });
-                    if is_cut {
-                        let wanted = lever.allocation + request.extra;
-                        proposal.verdict.cut_short(wanted, GrowthLimit::Node);
-                    }
-                }
-                (Err(reason), _) => {
-                    proposal.refused = Some(request);
-                    proposal.target = None;
-                    proposal.verdict.reason = reason;
-                }
-                (Ok(_), None) => {}
+    for supply in Supply::ALL {
+        for priority in &priorities {
+            let (requests, served): (Vec<_>, Vec<_>) = proposals
+                .iter_mut()
+                .filter(|p| p.priority == *priority)
+                .filter_map(|p| Some((p.request(supply)?, p)))
+                .unzip();
+            let grants = room.share(supply, &requests);
+            for ((proposal, request), grant) in served.into_iter().zip(requests).zip(grants) {
+                proposal.accept(request, grant);
             }
         }
     }

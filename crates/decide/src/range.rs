@@ -17,7 +17,8 @@ pub(super) struct Range {
 }
 
 /// The limits for a VM as its owner configured it. The built-in minimum does not raise the owner's CPU limit. It does
-/// not raise a balloon that Proxmox VE moves either, because Proxmox VE would then stop growing the VM.
+/// not raise a balloon that Proxmox VE moves either, because Proxmox VE would then stop growing the VM. It is
+/// lower for a guest that can take memory back from its balloon.
 pub(super) fn as_configured(
     mut limits: Limits,
     own: &VmSettings,
@@ -30,6 +31,9 @@ pub(super) fn as_configured(
         // The agent only raises the CPU limit.
         let least = own.cpu.min.map_or(quota, |_| limits.cpu_min.max(quota));
         limits.cpu_min = least.min(limits.cpu_max);
+    }
+    if lever.lever.moves_balloon() && vm.memory.balloon.deflates_on_oom {
+        limits = limits.without_quarter(own, &vm.owner_settings);
     }
     if lever.lever.moves_balloon() && own.memory.min.is_none() && is_moved_by_proxmox(vm) {
         let has = lever.stops.stop_at_most(lever.allocation).to_mib();

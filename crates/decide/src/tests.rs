@@ -24,6 +24,7 @@ mod starts;
 mod stored;
 mod transfer;
 mod turns;
+mod when_needed;
 
 use std::time::Duration;
 use vm_autoscale_model::{
@@ -152,6 +153,12 @@ impl Story {
             .expect("a verdict for every managed VM and resource")
             .reason
     }
+}
+
+/// Lets the owner's size of `vm` be 1 GiB, so that all limits apply to its growth.
+fn above_its_owners_size(mut vm: VmView) -> VmView {
+    (vm.owner_settings.balloon, vm.owner_settings.shares) = (Some(Mib::gib(1)), Some(0));
+    vm
 }
 
 /// The usage of a VM that uses its two cores while threads wait for one more. With headroom, it needs four cores.

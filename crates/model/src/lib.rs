@@ -92,7 +92,7 @@ pub use outcome_cause::{OutcomeCause, PendingOption};
 pub use outlook::{NextShrink, Outlook};
 pub use owner::{OwnerSettings, SizeOption, SizeValue};
 pub use peak::KnownPeak;
-pub use plan::{ByHand, Change, HeldByHand, OpenWindow, Plan, Verdict};
+pub use plan::{ByHand, Change, FullNode, HeldByHand, Migration, OpenWindow, Plan, Verdict};
 pub use preparation::{DeflateOnOom, GrowthRange, TerraformLines, Undone};
 pub use problem::{Problem, ProblemEnd};
 pub use program::{Argv, ProgramAnswer, ProgramQuestion, command_line};

@@ -6,7 +6,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Allow, Amount, Lever, Mib, Moment, Reading, Resource, SizeOption, SizeValue, VmId, VmName,
+    Allow, Amount, Lever, Mib, Moment, NodeName, Reading, Resource, SizeOption, SizeValue, VmId,
+    VmName,
 };
 
 use super::{GrowthLimit, KnownPeak, Outlook, ProgramQuestion, Reason, Size};
@@ -27,6 +28,9 @@ pub struct Plan {
     pub by_hand: Vec<HeldByHand>,
     /// The memory that guests of the node may use but do not occupy yet.
     pub memory_promised: Mib,
+    /// The memory that the node lacks, if it is full.
+    #[serde(skip)]
+    pub full: Option<FullNode>,
     /// One verdict for every managed guest and resource, also without a change, in the order of both.
     pub verdicts: Vec<Verdict>,
     /// The questions to policy programs. The next decision uses the answers.
@@ -60,6 +64,28 @@ impl Plan {
             .binary_search_by_key(&(vm, resource), key)
             .ok()
     }
+}
+
+/// A node that has too little memory for its guests.
+#[derive(Debug, Clone, PartialEq)]
+pub struct FullNode {
+    /// The memory that is missing for the refused growths and for the next ones.
+    pub lacks: Mib,
+    /// A migration that would help, if one is known.
+    pub migration: Option<Migration>,
+}
+
+/// A migration that an admin could start.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Migration {
+    /// The VM.
+    pub vm: VmId,
+    /// The name of the VM.
+    pub name: VmName,
+    /// The memory that the VM occupies on this node.
+    pub frees: Mib,
+    /// The node on which the VM fits.
+    pub to: NodeName,
 }
 
 /// An option that a person changed in a guest's configuration. Changes by pvestatd or by the guest do not count.

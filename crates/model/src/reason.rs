@@ -124,11 +124,18 @@ pub enum Reason {
         #[serde(flatten)]
         recent: Option<RecentNeed>,
     },
-    /// The guest has more than it needs now, and the node has no room for another guest that needs it.
+    /// The guest has more than it needs now, and the node needs the room.
     GivesWay {
         /// The size that is enough now.
         enough: Amount,
     },
+    /// The guest is below its owner's size, and the node has room for more.
+    GetsBack {
+        /// The owner's size.
+        original: Amount,
+    },
+    /// The guest has taken memory from its balloon (`deflate-on-oom`).
+    Deflated,
     /// Usage stayed below the lower threshold.
     BelowThreshold {
         /// Usage in percent of the allocation.
@@ -150,6 +157,19 @@ pub enum Reason {
     // Nothing to change.
     /// The allocation fits the need.
     Fits,
+    /// The guest needs less than it has, but the node does not need the rest.
+    KeepsSize {
+        /// The allocation.
+        size: Amount,
+        /// The available memory of the node; `None` if it is unknown, or if a shrink would free no memory.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        free: Option<Amount>,
+    },
+    /// The guest has enough, and stays below its owner's size until the node has room.
+    Lends {
+        /// The owner's size.
+        original: Amount,
+    },
     /// The guest needs more than its maximum.
     AtMax {
         /// The maximum.
@@ -402,6 +422,11 @@ pub struct RecentNeed {
 }
 
 impl Reason {
+    /// Whether the guest has the size that it should have.
+    pub fn fits(&self) -> bool {
+        matches!(self, Self::Fits | Self::KeepsSize { .. })
+    }
+
     /// The cause of a change, without the reasons that only adjust its size.
     pub fn cause(&self) -> &Self {
         match self {

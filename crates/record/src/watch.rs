@@ -118,6 +118,10 @@ impl ProblemTracker {
 
         // Report each problem once, after it has lasted long enough.
         for (what, (vm, kind)) in found {
+            // The problem of a guest can become one of the node.
+            if let (None, Some(problem)) = (&vm, self.problems.get_mut(&what)) {
+                problem.vm = None;
+            }
             let delay = match may_be_booting(&what, snapshot) {
                 true => VmView::LONGEST_BOOT,
                 false => report_delay(&what),
@@ -329,6 +333,19 @@ impl ProblemTracker {
             if let Some((what, kind)) = problem {
                 found.insert(what, (vm_ref(verdict.vm), kind));
             }
+        }
+        if let Some(full) = &plan.full {
+            let resource = Resource::Memory;
+            let (vm, why) = match found.remove(&Problem::HostFull(resource)) {
+                Some((vm, EventKind::HostLimit { why, .. })) => (vm, format!("{why}; {full}")),
+                _ => (None, full.to_string()),
+            };
+            // The users of one guest must not read about another guest.
+            let vm = vm.filter(|_| full.migration.is_none());
+            found.insert(
+                Problem::HostFull(resource),
+                (vm, EventKind::HostLimit { resource, why }),
+            );
         }
         found
     }

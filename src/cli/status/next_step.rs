@@ -44,7 +44,7 @@ pub(super) fn long(state: &State, vm: &VmState, now: Moment) -> (Tone, String) {
     let named = [("CPU", &vm.cpu, cpu), ("mem", &vm.memory, memory)].into_iter();
     let steps: Vec<String> = named
         .filter(|(_, resource, _)| {
-            resource.reason != Reason::Fits || words::next_shrink(resource).is_some()
+            !resource.reason.fits() || words::next_shrink(resource).is_some()
         })
         .map(|(name, _, text)| format!("{name}: {text}"))
         .collect();
@@ -81,6 +81,7 @@ fn step(resource: &ResourceState, has_problem: bool, now: Moment) -> Option<(Ton
         _ if resource.target.is_some() => Some(words::next(resource, now)),
         Reason::NoLever { .. } if has_problem => Some((Tone::Stuck, "cannot change".to_owned())),
         Reason::Fits
+        | Reason::KeepsSize { .. }
         | Reason::NoLever { .. }
         | Reason::Fixed { .. }
         | Reason::Unlimited

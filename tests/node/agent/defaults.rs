@@ -32,6 +32,11 @@ fn an_empty_configuration_leaves_a_large_busy_vm_alone() {
         let text = node.agent(["explain", "101"]).stdout;
         text.split_whitespace().collect::<Vec<_>>().join(" ")
     };
+    eventually("the agent says why nothing is taken", || {
+        explained().contains("keeps its 64 GiB: the node has")
+    });
+    node.write_config("profiles: {default: {shrink: always}}\n");
+    daemon.signal(nix::sys::signal::Signal::SIGHUP);
     eventually("the agent says for how long nothing is taken", || {
         let words = explained();
         ["in 59 min", "in 60 min"]

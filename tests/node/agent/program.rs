@@ -235,7 +235,7 @@ fn a_steady_agent_starts_no_process_and_writes_nothing_to_etc_pve() {
         .cpu(1.5)
         .set("balloon", 4096)
         .set("shares", 0)]);
-    node.write_config("check_interval: 1s\nprofiles:\n  default:\n    memory: {method: off}\n");
+    node.write_config("check_interval: 1s\nprofiles:\n  default:\n    shrink: always\n    memory: {method: off}\n");
     let daemon = node.daemon();
     let at = || {
         daemon

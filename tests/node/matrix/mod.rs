@@ -30,6 +30,7 @@ const CONFIG: &str = "\
 check_interval: 1s
 profiles:
   default:
+    shrink: always
     hand_hold: 0s
     cooldown: {up: 1s, down: 1h}
 ";

@@ -1,7 +1,7 @@
 //! One generated day of six servers, sized in three ways: by the agent's decisions in virtual time, by a fixed size, and
 //! by the rule of the predecessor.
 //!
-//! The agent's code decides every second of the day with its built-in settings, through [`Replay`], which `backtest`
+//! The agent's code decides every second of the day as for billed VMs, through [`Replay`], which `backtest`
 //! also uses.
 
 use std::time::Duration;
@@ -12,13 +12,13 @@ use vm_autoscale_backtest::predecessor;
 use vm_autoscale_backtest::replay::Replay;
 use vm_autoscale_backtest::trace::{Demand, Trace};
 use vm_autoscale_loads::{DAY, Load, Shape};
-use vm_autoscale_model::{Cores, GuestKind, Mib, Moment, Resource, Settings, VmSettings};
+use vm_autoscale_model::{
+    Cores, GuestKind, Mib, Moment, Resource, Settings, Shrink, VmSettings, sufficient_size,
+};
 
 /// The minutes of the day.
 pub(crate) const MINUTES: usize = DAY;
 const MINUTE: Duration = Duration::from_secs(60);
-/// The step between two fixed sizes, in cores and MiB: no customer orders a VM with 12,345 MiB.
-const FIXED_STEP: (f64, f64) = (1.0, 1024.0);
 
 /// The VMs: number, name, shape of the load, and the most cores and GiB that the load can want.
 const VMS: [(u32, &str, Shape, f64, f64); 6] = [
@@ -56,7 +56,7 @@ pub(crate) struct Sizing {
     resource: Resource,
     /// The demand for each minute.
     wanted: Vec<f64>,
-    /// The fixed size: the peak of the day, with the same headroom that the agent uses.
+    /// The fixed size that would do for the peak of the day.
     pub(crate) fixed: f64,
     agent: SizeHistory,
     predecessor: SizeHistory,
@@ -110,12 +110,15 @@ impl DayVm {
     fn decide(id: u32, name: &'static str, load: Load) -> Result<Self> {
         let trace = Trace::parse(name, &load.trace(MINUTES))?;
         let memory = trace.memory.context("a load without memory")?;
-        let mut own = VmSettings::default();
-        let sized = |demand: &Demand, headroom: f64, step: f64| {
-            (demand.peak() * (1.0 + headroom) / step).ceil() * step
+        let mut own = VmSettings {
+            shrink: Shrink::Always,
+            ..VmSettings::default()
         };
-        let cpu_fixed = sized(&trace.cpu, own.cpu.rule.headroom.fraction(), FIXED_STEP.0);
-        let memory_fixed = sized(&memory, own.memory.rule.headroom.fraction(), FIXED_STEP.1);
+        let sized = |resource: Resource, demand: &Demand| {
+            sufficient_size(GuestKind::Qemu, resource.amount(demand.peak())).value()
+        };
+        let cpu_fixed = sized(Resource::Cpu, &trace.cpu);
+        let memory_fixed = sized(Resource::Memory, &memory);
         // The fixed size is also the VM's configuration, and therefore the agent's maximum.
         own.cpu.max = Some(Cores::from_f64(cpu_fixed));
         own.memory.max = Some(Mib::from_f64(memory_fixed));

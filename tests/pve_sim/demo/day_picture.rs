@@ -184,7 +184,10 @@ pub(crate) fn bill(day: &Day) -> String {
     let columns = "  held  saved   short";
     let mut text = format!(
         "{}\n{:<26}{:<27}memory, GiB-hours\n{:<24}{columns}     {columns}\n",
-        styled(BOLD, "The bill of the day"),
+        styled(
+            BOLD,
+            "The bill of the day: billed VMs shrink whenever they need less"
+        ),
         "",
         "CPU, core-hours",
         "",
@@ -213,7 +216,7 @@ pub(crate) fn bill(day: &Day) -> String {
         );
     }
     text + "\nshort: the time in which a VM wanted more than it had, all VMs together. A fixed\n\
-            size is the day's peak with the head-room that the agent keeps as well.\n"
+            size is the one that `backtest` advises for the day's peak.\n"
 }
 
 /// The saved part compared with fixed sizes.

@@ -1,11 +1,12 @@
 //! `pve-sim demo` shows the benefit of the agent in a minute: a generated day in virtual time, one rise in real time,
-//! the bill, and the next steps. `pve-sim play` runs a simulated node until its shell ends.
+//! the bill, the VMs that fit on a node, and the next steps. `pve-sim play` runs a simulated node until its shell ends.
 //!
 //! The agent runs from this binary, through a link named `vm-autoscale`. It has the same code as the binary of the
 //! product, and runs as a real child process.
 
 mod day;
 mod day_picture;
+mod density;
 mod play;
 mod rise;
 mod screen;
@@ -20,6 +21,7 @@ use tokio::time::{Instant, sleep};
 pub(crate) use play::{load, play, reload, with_root};
 
 use day::{Day, MINUTES};
+use density::Density;
 use screen::Screen;
 use stage::Stage;
 
@@ -54,6 +56,7 @@ pub(crate) fn run(plain: bool) -> Result<()> {
 
 async fn show(mut screen: Screen) -> Result<()> {
     let day = Day::decide()?;
+    let density = std::thread::spawn(Density::measure);
     // The stage starts before the generated day is shown, because the agent must have observed its VM for a while before
     // the rise.
     let mut stage = Stage::build([rise::scenario()], []).await?;
@@ -68,7 +71,18 @@ async fn show(mut screen: Screen) -> Result<()> {
     anstream::println!();
     rise::show(&mut stage, &mut screen).await?;
     drop(stage);
-    anstream::print!("\n{}\n{NEXT_STEPS}", day_picture::bill(&day));
+    anstream::print!("\n{}", day_picture::bill(&day));
+    while !density.is_finished() {
+        sleep(REDRAW).await;
+    }
+    let density = density
+        .join()
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    anstream::print!("\n{}\n{NEXT_STEPS}", density.picture());
+    ensure!(
+        density.is_a_gain(),
+        "the node holds no more VMs with the agent"
+    );
     ensure!(
         day_picture::is_better_than_fixed(&day),
         "the agent's bill is not better than that of fixed sizes"

@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use crate::trace::{Demand, Piece};
-use vm_autoscale_model::{Amount, Moment, Reason, Resource, Verdict, milliseconds};
+use vm_autoscale_model::{Amount, Moment, Resource, Verdict, milliseconds};
 
 use super::SETTLES;
 
@@ -32,7 +32,7 @@ impl SteadyConditions {
     /// The conditions in the outlook of `verdict`, for the allocation `held` in a history that starts at `begin`. `None` if
     /// the size does not fit.
     pub(super) fn from_verdict(verdict: &Verdict, held: f64, begin: Moment) -> Option<Self> {
-        let outlook = (verdict.outlook.as_ref()).filter(|_| verdict.reason == Reason::Fits)?;
+        let outlook = (verdict.outlook.as_ref()).filter(|_| verdict.reason.fits())?;
         let lowest = outlook.shrinks_below.map_or(f64::MIN, Amount::value);
         let highest = outlook.grows_at.map_or(held, Amount::value).min(held);
         let shrink = outlook.shrink.as_ref();

@@ -38,6 +38,9 @@ pub struct Learned {
     #[serde(default)]
     decided: Moment,
     vms: BTreeMap<VmId, VmLearned>,
+    /// The last decision in which VMs gave way, and their highest priority.
+    #[serde(skip)]
+    gave_way: BTreeMap<Resource, (Moment, u32)>,
 }
 
 impl Default for Learned {
@@ -46,6 +49,7 @@ impl Default for Learned {
             version: Format::Learned.version(),
             decided: Moment::default(),
             vms: BTreeMap::new(),
+            gave_way: BTreeMap::new(),
         }
     }
 }
@@ -142,6 +146,10 @@ impl Learned {
     /// without a reading resets the counts.
     pub(super) fn record_proposal(&mut self, proposal: &Proposal, now: Moment) {
         let verdict = &proposal.verdict;
+        if proposal.gives_way() {
+            let last = self.gave_way.entry(verdict.resource).or_default();
+            *last = (*last).max((now, proposal.priority));
+        }
         let Some(vm) = self.vms.get_mut(&verdict.vm) else {
             return;
         };
@@ -155,6 +163,12 @@ impl Learned {
             Reason::WaitsForRoom { .. } => {}
             _ => *refused = None,
         }
+    }
+
+    /// The highest priority of the VMs that last gave way with `resource`, if that was less than `span` ago.
+    pub(super) fn gave_way(&self, resource: Resource, span: Duration, now: Moment) -> Option<u32> {
+        let (at, priority) = self.gave_way.get(&resource)?;
+        (now.since(*at) < span).then_some(*priority)
     }
 
     /// Whether the node had no room for the memory of any guest recently.
@@ -205,6 +219,7 @@ impl Learned {
     pub(super) fn begin(&mut self, now: Moment) {
         let was_set_back = self.decided > now + CLOCKS_AGREE;
         self.decided = now;
+        self.gave_way.retain(|_, (at, _)| *at <= now);
         for vm in self.vms.values_mut() {
             for resource in [&mut vm.cpu, &mut vm.memory] {
                 resource.last_change = resource.last_change.map(|at| at.min(now));

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::deflation::Deflation;
 use crate::kills::Kills;
 use vm_autoscale_model::{Caps, ChangeResult, MOST_CHANGES, Moment, Outcome, Per, PolicyKind};
 
@@ -55,6 +56,9 @@ pub(crate) struct ResourceLearned {
     /// The killed programs of the guest. `None` for CPU.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) kills: Option<Kills>,
+    /// The memory that the guest has taken from its balloon.
+    #[serde(skip)]
+    pub(crate) deflation: Deflation,
     /// The minutes since 1970 of the last changes, oldest first; at most [`MOST_CHANGES`].
     #[serde(default)]
     pub(crate) changes: VecDeque<i64>,

@@ -98,6 +98,11 @@ impl MemoryRule {
         self.window.want(observation, &rule, demand)
     }
 
+    /// The peak of the last three hours, with headroom.
+    pub(super) fn size_for_peak(&self, observation: &Observation<'_>) -> Size {
+        with_headroom(observation, self.window.peak(observation.now, WINDOW))
+    }
+
     /// The memory beyond the least size. For consecutive growths it is 0, 1, 3, 7 … times the reserve. An increase
     /// counts as a growth if it is at least three quarters of `free`, the least free memory.
     fn extra_for_rise(&mut self, observation: &Observation<'_>, value: Size, free: Size) -> Size {

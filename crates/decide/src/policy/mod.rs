@@ -153,6 +153,14 @@ impl State {
         }
     }
 
+    /// The memory for the peak of the whole window, with headroom. `None` for CPU, and if the policy has no such window.
+    pub(super) fn memory_for_peak(&self, observation: &Observation<'_>) -> Option<Size> {
+        match self {
+            Self::Adaptive(policy) => Some(policy.memory.as_ref()?.size_for_peak(observation)),
+            Self::Threshold(_) => None,
+        }
+    }
+
     /// Whether peaks of earlier days are known. A policy without peaks needs none.
     pub fn knows_peaks(&self) -> bool {
         match self {

@@ -5,10 +5,11 @@ use vm_autoscale_model::{CpuMethod, VmSettings};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// A story with the settings of an empty configuration.
+/// A story with the built-in settings and `shrink: always`.
 fn by_its_tag_alone(vm: VmView) -> Story {
     let mut story = Story::with_vms([vm]);
     story.settings = Settings::default();
+    story.profile().shrink = vm_autoscale_model::Shrink::Always;
     story
 }
 

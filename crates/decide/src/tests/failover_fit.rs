@@ -15,7 +15,7 @@ fn other(name: &str, cpus: u32, free: Mib) -> OtherNode {
 
 /// A VM that uses all of its 2 vCPUs and nearly all of its 4 GiB. High availability can restart it on `others`.
 fn busy_beside(others: impl IntoIterator<Item = OtherNode>) -> Story {
-    let mut vm = vm(101);
+    let mut vm = above_its_owners_size(vm(101));
     vm.fails_over = true;
     vm.cpu.usage = cpu_usage(2.0);
     vm.memory.need = memory_need(4000);
@@ -114,9 +114,12 @@ fn unknown_room_is_no_room_but_takes_nothing_away() {
 }
 
 #[test]
-fn a_page_cache_that_fits_no_other_node_is_not_reported_as_a_need() {
+fn a_page_cache_that_fits_no_other_node_still_grows_within_the_owners_size() {
     let mut story = busy_beside([other("pve2", 2, Mib::gib(6))]);
     *story.vm(101) = super::page_cache::reading(101, 4);
     story.vm(101).fails_over = true;
-    assert_eq!(story.reason(101, Resource::Memory), Reason::NoRoomForCache);
+    assert_eq!(
+        targets(&story.tick()),
+        [(Lever::Balloon, Amount::Memory(Mib::gib(6)))]
+    );
 }

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use vm_autoscale_model::Limits;
 use vm_autoscale_model::{
-    Change, FailoverFit, HostLimits, OtherNode, Percent, Plan, PolicyKind, VmId,
+    Change, FailoverFit, HostLimits, OtherNode, Percent, Plan, PolicyKind, Shrink, VmId,
 };
 
 use proptest::prelude::*;
@@ -52,6 +52,7 @@ prop_compose! {
                 to: Amount::Cpu(Cores::milli(to as u32)),
             }],
             6..=8 => (vm.memory.cache_misses, vm.owner_settings.balloon) = (Some(Mib(40)), None),
+            9..=11 => vm = above_its_owners_size(vm),
             _ => {}
         }
         vm
@@ -211,17 +212,18 @@ fn no_plan_leaves_the_limits_or_the_budget() {
     let made = ChangeKinds::default();
     let policies = prop_oneof![Just(PolicyKind::Adaptive), Just(PolicyKind::Threshold)];
     let nodes = prop_oneof![(any_node(), any_limits()), crowded_node()];
-    proptest!(ProptestConfig::with_cases(512), |((node, limits) in nodes, policy in policies)| {
+    proptest!(ProptestConfig::with_cases(512), |((node, limits) in nodes, policy in policies, rests: bool)| {
         let mut story = Story::with_vms([]);
         story.snapshot = node;
         story.settings.host = limits;
         story.profile().policy = policy;
+        story.profile().shrink = if rests { Shrink::WhenNeeded } else { Shrink::Always };
         for _ in 0..TICKS {
             story.snapshot = later(story.snapshot.clone(), BETWEEN_TICKS);
             let before = story.snapshot.clone();
             let plan = story.step();
             made.add(&plan);
-            let (mut cpu, mut memory) = (0.0, 0.0);
+            let (mut cpu, mut memory, mut beyond_owners) = (0.0, 0.0, 0.0);
             for change in &plan.changes {
                 let vm = &before.vms[&change.vm];
                 let own = &story.settings.profiles["default"];
@@ -241,7 +243,11 @@ fn no_plan_leaves_the_limits_or_the_budget() {
                         prop_assert!(to <= vm.memory.ceiling.get().unwrap());
                         prop_assert!(vm.memory.need.value().is_some(), "unknown never changes anything");
                         memory += (change.to.value() - change.from.value()).max(0.0);
+                        let owners = vm.owner_settings.most_memory().as_f64();
+                        beyond_owners += (to.as_f64() - change.from.value().max(owners)).max(0.0);
                         if !change.grows() {
+                            let gives_way = matches!(change.reason, Reason::GivesWay { .. });
+                            prop_assert!(!rests || gives_way || to.as_f64() >= owners, "{change:?}");
                             let need = vm.memory.need.value().unwrap().need;
                             prop_assert!(to >= need + memory_margin(need), "{change:?}");
                             prop_assert!(to >= limits.memory_min || to >= vm.memory.configured);
@@ -251,8 +257,8 @@ fn no_plan_leaves_the_limits_or_the_budget() {
                 if change.grows() && vm.fails_over {
                     let others = before.cluster.others.value().unwrap();
                     let could_take = |other: &OtherNode| match change.to {
-                        Amount::Cpu(to) => to <= other.cpus,
-                        Amount::Memory(to) => to <= other.memory_available,
+                        Amount::Cpu(to) => to <= other.cpus.max(Cores::whole(2)),
+                        Amount::Memory(to) => to <= other.memory_available.max(vm.owner_settings.most_memory()),
                     };
                     prop_assert!(others.is_empty() || others.iter().any(could_take), "{change:?}");
                 }
@@ -260,7 +266,9 @@ fn no_plan_leaves_the_limits_or_the_budget() {
             }
             let (cores, mib) = room(&before, &story.settings.host);
             prop_assert!(cpu <= cores.max(0.0) + 1e-6, "{cpu} cores granted of {cores}");
-            prop_assert!(memory <= mib.max(0.0) + 1e-6, "{memory} MiB granted of {mib}");
+            prop_assert!(beyond_owners <= mib.max(0.0) + 1e-6, "{beyond_owners} MiB granted of {mib}");
+            let available = before.host.memory_available.get().unwrap().saturating_sub(story.settings.host.reserve_memory);
+            prop_assert!(memory <= available.as_f64() + 1e-6, "{memory} MiB granted of {available}");
             let rank = |change: &Change| (!plan.is_urgent(change), change.grows());
             prop_assert!(plan.changes.is_sorted_by_key(rank), "urgent growths come first, then shrinks");
             prop_assert_eq!(plan.verdicts.len(), 2 * before.vms.len());

@@ -29,8 +29,8 @@ fn a_full_node_grants_nothing_but_still_shrinks() {
         .flat_map(|_| story.step().changes)
         .map(|change| (change.vm.get(), change.lever, change.grows()))
         .collect();
-    assert_eq!(changes[0], (102, Lever::Vcpus, false), "{changes:?}");
-    assert!(changes.contains(&(102, Lever::Balloon, false)));
+    assert_eq!(changes[0], (102, Lever::Balloon, false), "{changes:?}");
+    assert!(changes.contains(&(102, Lever::Vcpus, false)));
     assert!(changes.iter().all(|(vm, _, grows)| *vm == 102 && !grows));
 }
 
@@ -65,9 +65,9 @@ pub(super) fn nearly_full(vms: impl IntoIterator<Item = VmView>, left: Mib) -> S
     story
 }
 
-/// A VM with this much memory, all of which it occupies.
+/// A VM with this much memory, all of which it occupies. It is above its owner's size.
 pub(super) fn holding(id: u32, held: Mib, need: u64) -> VmView {
-    let mut vm = vm(id);
+    let mut vm = above_its_owners_size(vm(id));
     vm.memory.balloon.actual = Reading::known(held, NOW, Source::Qemu);
     vm.memory.balloon.configured = Some(held);
     vm.memory.resident = Reading::known(held, NOW, Source::Cgroup);

@@ -60,6 +60,7 @@ fn decision(after: Duration, cpu: Option<f64>, memory: Option<f64>) -> (Snapshot
     };
     let plan = Plan {
         recommended: Vec::new(),
+        full: None,
         memory_promised: Mib::ZERO,
         at: snapshot.at,
         changes: Vec::new(),

@@ -7,6 +7,7 @@ mod change;
 mod cluster_warning;
 pub mod detail;
 mod event;
+mod full_node;
 mod next_change;
 mod outcome_cause;
 mod problem;
@@ -16,6 +17,7 @@ mod rule;
 mod text;
 
 pub use advice::advice;
+pub use full_node::resting_rule;
 pub use next_change::{CHANGE_IN_PROGRESS, outlook, sufficient_sizes};
 pub use problem::{
     blocked_change, failed_channel, failed_heartbeat, failed_program, kept_small,

@@ -40,6 +40,8 @@ macro_rules! just_changed {
             | Reason::CalmedDown { .. }
             | Reason::BelowThreshold { .. }
             | Reason::GivesWay { .. }
+            | Reason::GetsBack { .. }
+            | Reason::Deflated
             | Reason::OutsideLimits { .. }
     };
 }
@@ -146,6 +148,8 @@ impl Reason {
             Self::GivesWay { enough } => format!(
                 "needs no more than {enough} now, and another VM needs the rest because the node is full"
             ),
+            Self::GetsBack { original } => format!("the node has room, so the guest grows towards its original {original}"),
+            Self::Deflated => "the guest ran out of memory and took some from its balloon".to_owned(),
             Self::BelowThreshold { usage, low } => {
                 format!("usage {usage} is below the threshold of {low}")
             }
@@ -158,6 +162,9 @@ impl Reason {
 
             // Nothing to change.
             Self::Fits => "has enough for its need".to_owned(),
+            Self::KeepsSize { size, free: Some(free) } => format!("keeps its {size}: the node has {free} free"),
+            Self::KeepsSize { size, .. } => format!("keeps its {size}: a smaller size would gain the node nothing"),
+            Self::Lends { original } => format!("has enough, and gets its {original} back when the node has room"),
             Self::AtMax { max, wants, .. } => {
                 format!("at maximum, wants about {wants}; the maximum is {max}")
             }
@@ -308,6 +315,8 @@ impl Reason {
 
             // Nothing to change.
             Self::Fits => (Tone::Calm, "fits"),
+            Self::KeepsSize { .. } => (Tone::Calm, "keeps its size"),
+            Self::Lends { .. } => (Tone::Calm, "gave way"),
             Self::AtMax { wants, .. } => {
                 return (Tone::Stuck, format!("at maximum, wants about {wants}"));
             }

@@ -54,6 +54,8 @@ impl VmSettings {
         };
         self.cpu.min.is_some()
             || self.memory.min.is_some()
+            || self.relative.cpu_min.is_some()
+            || self.relative.memory_min.is_some()
             || is_other(self.policy)
             || self.schedule.iter().any(in_window)
     }

@@ -66,6 +66,7 @@ impl Life {
                 questions: Vec::new(),
                 urgent: std::collections::BTreeSet::new(),
                 by_hand: Vec::new(),
+                full: None,
                 memory_promised: vm_autoscale_model::Mib::ZERO,
                 verdicts: self.verdicts(),
             };

@@ -6,7 +6,7 @@ import {Apply, resourceOf} from './actions.js';
 import {Gauge, Name, Notice, Reading, Time, amount, named, sentence, size, tagged} from './show.js';
 
 /** Reasons that only say that the guest has what it needs. */
-const FITS = ['fits', 'at_min', 'first_low_reading', 'keeps_margin'];
+const FITS = ['fits', 'keeps_size', 'at_min', 'first_low_reading', 'keeps_margin'];
 
 export function Overview({live, session}) {
   const {state, news} = live;

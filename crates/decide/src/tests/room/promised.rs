@@ -8,7 +8,7 @@ fn promised_memory_is_not_promised_twice() {
     idle.memory.balloon.actual = Reading::known(Mib::gib(12), NOW, Source::Qemu);
     idle.memory.resident = Reading::known(Mib::gib(4), NOW, Source::Cgroup);
     idle.memory.need = memory_need(11 * 1024);
-    let mut hungry = vm(102);
+    let mut hungry = above_its_owners_size(vm(102));
     hungry.memory.need = memory_need(4000);
     let mut story = Story::with_vms([idle, hungry]);
     story.snapshot.host.memory_available = Reading::known(Mib::gib(14), NOW, Source::Proc);
@@ -34,7 +34,7 @@ fn the_resources_of_a_running_change_are_not_promised_twice() {
     ] {
         story.vm(id).running_changes = vec![RunningChange { lever, from, to }];
     }
-    let mut hungry = vm(103);
+    let mut hungry = above_its_owners_size(vm(103));
     hungry.memory.need = memory_need(4000);
     hungry.cpu.usage = cpu_usage(2.0);
     story.snapshot.vms.insert(hungry.id, hungry);
@@ -65,7 +65,7 @@ fn the_resources_of_a_running_change_are_not_promised_twice() {
 #[test]
 fn a_vm_with_unknown_readings_counts_with_the_most_memory_that_it_may_use() {
     let mut silent = holding(102, Mib::gib(4), 2000);
-    let mut hungry = vm(101);
+    let mut hungry = above_its_owners_size(vm(101));
     hungry.memory.need = memory_need(4000);
     let refused = |silent: &VmView, left: Mib| {
         let mut story = nearly_full([silent.clone(), hungry.clone()], left);
@@ -94,7 +94,7 @@ fn a_vm_with_unknown_readings_counts_with_the_most_memory_that_it_may_use() {
 
 #[test]
 fn the_allocations_of_unselected_vms_count_as_promised() {
-    let mut hungry = vm(101);
+    let mut hungry = above_its_owners_size(vm(101));
     hungry.memory.need = memory_need(4000);
     let mut story = nearly_full([hungry], Mib::gib(4));
     assert_ne!(story.tick().changes, []);

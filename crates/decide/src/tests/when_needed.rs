@@ -1,0 +1,277 @@
+//! Tests of guests that rest at their owner's size.
+
+use super::room::holding;
+use super::*;
+use vm_autoscale_model::{Hours, OtherNode, PolicyKind, Price, Prices, Shrink};
+
+/// The reserve and the pool of the node, in MiB.
+const RESERVE: u64 = 2048;
+const POOL: u64 = 2621;
+
+/// A node of 64 GiB whose VMs occupy all memory that they have.
+struct Node {
+    story: Story,
+    /// The memory that the VMs can occupy above the reserve, in MiB.
+    room: u64,
+    /// The need of each VM, in MiB.
+    needs: Vec<u64>,
+}
+
+impl Node {
+    /// Idle VMs from 101 on with these GiB, which have needed 1 GiB for two hours.
+    fn with(gib: &[u64]) -> Self {
+        let vms = (101..).zip(gib).map(|(id, gib)| {
+            let mut vm = holding(id, Mib::gib(*gib), 1024);
+            let owner = &mut vm.owner_settings;
+            (owner.memory, owner.balloon, owner.shares) = (Mib::gib(*gib), None, None);
+            vm.cpu.usage = cpu_usage(0.1);
+            vm
+        });
+        let mut story = Story::with_vms(vms);
+        story.settings = Settings::default();
+        let mut node = Self {
+            story,
+            room: 56 * 1024,
+            needs: vec![1024; gib.len()],
+        };
+        assert_eq!(node.run(120), []);
+        node
+    }
+
+    fn sizes(&self) -> Vec<u64> {
+        let vms = self.story.snapshot.vms.values();
+        vms.map(|vm| vm.memory.balloon.actual.get().unwrap().0)
+            .collect()
+    }
+
+    fn step(&mut self) -> Plan {
+        let available = (RESERVE + self.room).saturating_sub(self.sizes().iter().sum());
+        let snapshot = &mut self.story.snapshot;
+        snapshot.host.memory_available = Reading::known(Mib(available), NOW, Source::Proc);
+        for (vm, need) in snapshot.vms.values_mut().zip(&self.needs) {
+            vm.memory.resident = vm.memory.balloon.actual.clone();
+            vm.memory.need = memory_need(*need);
+        }
+        *snapshot = later(snapshot.clone(), Duration::ZERO);
+        self.story.step()
+    }
+
+    fn run(&mut self, minutes: u64) -> Vec<Change> {
+        (0..minutes * 12)
+            .flat_map(|_| self.step().changes)
+            .collect()
+    }
+}
+
+#[test]
+fn on_a_node_with_room_a_guest_keeps_its_size_and_says_why() {
+    let mut node = Node::with(&[8]);
+    assert_eq!(node.run(300), []);
+    let reason = node.story.reason(101, Resource::Memory);
+    assert_eq!(
+        reason.to_string(),
+        "keeps its 8 GiB: the node has 50 GiB free"
+    );
+    for resource in Resource::ALL {
+        assert_eq!(node.story.outlook(resource).shrink, None);
+    }
+}
+
+#[test]
+fn auto_shrinks_always_for_a_bill_a_budget_a_minimum_or_another_policy() {
+    let causes: [fn(&mut Story); 5] = [
+        |story| story.profile().shrink = Shrink::Always,
+        |story| story.profile().memory.min = Some(Mib::gib(2)),
+        |story| story.profile().budget.memory.per_day = Some(Hours(1000)),
+        |story| story.profile().policy = PolicyKind::Threshold,
+        |story| {
+            let prices = Prices {
+                gib_hour: Price(1),
+                ..Prices::default()
+            };
+            let by_day = [("2026-01-01".parse().unwrap(), prices)].into();
+            story
+                .settings
+                .ledger
+                .prices
+                .insert("default".into(), by_day);
+        },
+    ];
+    for (index, cause) in causes.iter().enumerate() {
+        for (shrink, shrinks) in [(Shrink::Auto, true), (Shrink::WhenNeeded, false)] {
+            let mut node = Node::with(&[8]);
+            cause(&mut node.story);
+            node.story.profile().memory.rule.shrink = shrink;
+            node.run(120);
+            assert_eq!(node.sizes()[0] < 8192, shrinks, "{index}, {shrink:?}");
+        }
+    }
+}
+
+#[test]
+fn a_guest_grows_above_its_owners_size_and_comes_back_to_it() {
+    let mut node = Node::with(&[8]);
+    node.story.profile().memory.max = Some(Mib::gib(16));
+    (node.needs[0], node.story.vm(101).cpu.usage) = (8000, wants_four());
+    assert_eq!(node.run(1).len(), 2);
+    (node.needs[0], node.story.vm(101).cpu.usage) = (1024, cpu_usage(0.1));
+    node.run(400);
+    assert_eq!(
+        (node.sizes()[0], node.story.vm(101).cpu.vcpus.get()),
+        (8192, Some(2))
+    );
+}
+
+#[test]
+fn vms_give_just_enough_in_proportion_and_get_it_back() {
+    let mut node = Node::with(&[8, 16]);
+    node.room = 24 * 1024 + POOL / 2 + 10;
+    assert_eq!(node.run(10), []);
+    node.room = 15 * 1024 + POOL;
+    let changes = node.run(60);
+    assert!(
+        changes
+            .iter()
+            .all(|c| c.lever == Lever::Balloon && !c.grows())
+    );
+    let sizes = node.sizes();
+    assert!(
+        sizes[0].abs_diff(5120) <= 700 && sizes[1].abs_diff(10_240) <= 700,
+        "{sizes:?}"
+    );
+    assert_eq!(node.run(300), []);
+    node.room = 24 * 1024 + POOL + 10;
+    node.run(10);
+    assert_eq!(node.sizes(), [8192, 16_384]);
+}
+
+#[test]
+fn a_higher_priority_gives_last_and_gets_back_first() {
+    let mut node = Node::with(&[8, 8]);
+    let first = VmSettings {
+        priority: 200,
+        ..VmSettings::default()
+    };
+    node.story.settings.profiles.insert("first".into(), first);
+    node.story.vm(101).tags = vec!["autoscale-first".into()];
+    for room in (8..19).rev() {
+        node.room = room * 1024;
+        node.run(2);
+        let sizes = node.sizes();
+        assert!(sizes[0] == 8192 || sizes[1] < 2048 + POOL / 4, "{sizes:?}");
+    }
+    assert!(node.sizes()[0] < 8192);
+    node.room = 11 * 1024 + POOL + 10;
+    node.run(10);
+    assert_eq!(node.sizes(), [8192, 3072]);
+}
+
+#[test]
+fn a_vm_keeps_its_peak_until_the_pool_is_exhausted() {
+    let mut node = Node::with(&[8]);
+    for need in [6000, 1024] {
+        node.needs[0] = need;
+        node.run(20);
+    }
+    for room in [9000, 7800] {
+        node.room = room;
+        node.run(10);
+    }
+    assert_eq!(node.sizes(), [6912]);
+    node.room = 6912;
+    node.run(10);
+    assert_eq!(node.sizes(), [5568]);
+    assert_eq!(node.run(60), []);
+}
+
+#[test]
+fn a_vm_whose_need_rises_grows_before_it_is_short() {
+    let mut node = Node::with(&[16, 16, 16]);
+    node.room = 24 * 1024 + POOL;
+    node.run(30);
+    node.needs[0] = node.sizes()[0] - 1024;
+    node.run(30);
+    assert!(node.sizes()[0] > node.needs[0] + 1536, "{:?}", node.sizes());
+    assert_eq!(node.run(120), []);
+}
+
+#[test]
+fn memory_that_a_guest_got_back_and_does_not_occupy_yet_is_given_only_once() {
+    let mut node = Node::with(&[16]);
+    node.room = 4096;
+    node.run(30);
+    node.room = 8192 + POOL + 10;
+    node.step();
+    for _ in 0..600 {
+        node.story.step();
+    }
+    assert_eq!(node.sizes(), [8192]);
+}
+
+#[test]
+fn up_to_its_owners_size_only_the_reserve_limits_a_guest() {
+    for (available, to) in [(RESERVE + 4000, 5120.0), (RESERVE + 256, 4352.0)] {
+        let mut needy = vm(101);
+        (needy.owner_settings.memory, needy.memory.need) = (Mib::gib(5), memory_need(4090));
+        needy.fails_over = true;
+        let mut story = Story::with_vms([needy]);
+        let others = Unselected {
+            cores: Cores::ZERO,
+            untouched: Mib::gib(80),
+        };
+        story.snapshot.host.unselected = Reading::known(others, NOW, Source::ConfigFile);
+        story.snapshot.host.memory_available = Reading::known(Mib(available), NOW, Source::Proc);
+        assert_eq!(story.tick().changes[0].to.value(), to);
+        story.snapshot.cluster.others = Reading::unknown("no node answers");
+        story.learned = Learned::default();
+        assert_eq!(story.tick().changes[0].to.value(), to);
+    }
+}
+
+#[test]
+fn vcpus_that_the_agent_took_come_back_and_other_missing_ones_do_not() {
+    let mut node = Node::with(&[8]);
+    node.story.vm(101).owner_settings.vcpus = Some(6);
+    assert_eq!(node.run(10), []);
+    node.story.vm(101).set_by_agent = vec![Lever::Vcpus];
+    let targets: Vec<_> = node.run(300).iter().map(|change| change.to).collect();
+    assert_eq!(targets, [Amount::vcpus(6)]);
+}
+
+#[test]
+fn only_a_vm_that_deflates_goes_below_a_quarter_and_it_keeps_what_it_takes() {
+    let mut node = Node::with(&[16, 16]);
+    node.story.vm(102).memory.balloon.deflates_on_oom = true;
+    node.room = 4096;
+    node.run(30);
+    assert_eq!(node.sizes(), [4096, 1536]);
+    // The program that needed the memory has already ended.
+    node.story.vm(102).memory.balloon.actual = Reading::known(Mib(2000), NOW, Source::Qemu);
+    node.room = 10 * 1024;
+    let changes = node.run(120);
+    assert_eq!(changes[0].reason, Reason::Deflated);
+    assert!(
+        changes.iter().all(|change| change.to.value() >= 2512.0),
+        "{changes:?}"
+    );
+}
+
+#[test]
+fn a_full_node_names_what_it_lacks_and_a_vm_that_fits_elsewhere() {
+    let mut node = Node::with(&[8, 12, 16]);
+    assert_eq!(node.step().full, None);
+    node.room = 9 * 1024;
+    node.run(30);
+    for (free, moves) in [(60, Some(102)), (16, Some(101)), (8, None)] {
+        let other = OtherNode {
+            name: "pve2".parse().unwrap(),
+            cpus: Cores::whole(8),
+            memory_total: Mib::gib(64),
+            memory_available: Mib::gib(free),
+        };
+        node.story.snapshot.cluster.others = Reading::known(vec![other], NOW, Source::Pvestatd);
+        let full = node.step().full.unwrap();
+        assert!(full.lacks.0.abs_diff(POOL) < 256, "{full}");
+        assert_eq!(full.migration.map(|to| to.vm.get()), moves);
+    }
+}

@@ -1,0 +1,240 @@
+//! The memory of a whole node, second by second in virtual time, under the agent's decisions and under other ways to size
+//! its guests.
+//!
+//! The model has no KSM, swap or ARC. Balloons always obey, a lost page cache costs nothing, and a guest that is short
+//! keeps its demand.
+
+mod agent;
+
+use std::sync::Arc;
+
+use vm_autoscale_model::Shrink;
+
+use agent::Agent;
+
+/// The seconds before the counting begins: the agent watches a new guest first, and the caches fill.
+pub const WARM_UP: usize = 6 * 3600;
+/// The share of the time in which a node that holds its guests may be short.
+const TOLERATED: f64 = 0.001;
+/// The speed at which a page cache grows, in MiB a second.
+const CACHE_FILL: f64 = 20.0;
+/// The seconds between two rounds of auto-ballooning, and the largest step of a round in MiB (pvestatd.pm:
+/// auto_ballooning).
+const AUTO_BALLOONING: (usize, f64) = (10, 100.0);
+
+/// A VM. Memory is in MiB.
+#[derive(Debug, Clone)]
+pub struct Guest {
+    /// The memory that the owner configured.
+    pub memory: f64,
+    /// The vCPUs that the owner configured.
+    pub vcpus: u32,
+    /// The need for memory in each second.
+    pub need: Arc<[f32]>,
+    /// The need for cores in each second; `None` leaves CPU out.
+    pub cores: Option<Arc<[f32]>>,
+}
+
+/// A way to size the guests.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Way {
+    /// Each guest has its configured memory.
+    Static,
+    /// The auto-ballooning of Proxmox VE with equal shares, and half of the configured memory as the minimum.
+    AutoBallooning {
+        /// The share of the node that it fills.
+        target: f64,
+    },
+    /// The decisions of the agent, with its built-in settings.
+    Agent {
+        /// The key `shrink`.
+        shrink: Shrink,
+        /// Whether the guests take memory from their balloons when they run out.
+        deflate_on_oom: bool,
+    },
+    /// Each guest has its need plus 512 MiB in every second.
+    Clairvoyant,
+}
+
+/// A node. Memory is in MiB.
+#[derive(Debug, Clone, Copy)]
+pub struct Node {
+    /// All memory.
+    pub memory: f64,
+    /// The memory that the node itself uses.
+    pub own_use: f64,
+    /// The share of a guest's spare configured memory that its page cache fills.
+    pub cache: f64,
+    /// The seconds that are counted, after [`WARM_UP`].
+    pub seconds: usize,
+}
+
+/// The counts of a run.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// The seconds in which a guest needed more memory than it had, or the guests occupied more than the node has.
+    pub short_seconds: usize,
+    /// The times at which a guest or the node became short of memory.
+    pub shortages: usize,
+    /// The agent's changes of memory.
+    pub memory_changes: usize,
+    /// The agent's changes of CPU.
+    pub cpu_changes: usize,
+}
+
+/// The state of a guest in one second.
+#[derive(Debug, Clone, Copy, Default)]
+struct State {
+    need: f64,
+    has: f64,
+    occupies: f64,
+    is_short: bool,
+}
+
+impl Node {
+    /// The number of the first `sizes` that fit into the node together.
+    pub fn static_count(&self, sizes: impl IntoIterator<Item = f64>) -> usize {
+        let mut left = self.memory - self.own_use;
+        let fits = |size: &f64| {
+            left -= size;
+            left >= 0.0
+        };
+        sizes.into_iter().take_while(fits).count()
+    }
+
+    /// The number of the first `guests` with which the node is short in at most a thousandth of the time.
+    pub fn capacity(&self, guests: &[Guest], way: Way) -> usize {
+        let tolerated = (self.seconds as f64 * TOLERATED) as usize;
+        let most = match way {
+            // Runs of the agent are slow, so the search ends a quarter above the count of the clairvoyant.
+            Way::Agent { .. } => guests
+                .len()
+                .min(self.capacity(guests, Way::Clairvoyant) * 5 / 4),
+            _ => guests.len(),
+        };
+        let counts: Vec<usize> = (1..=most).collect();
+        counts.partition_point(|count| {
+            self.run_until(&guests[..*count], way, tolerated)
+                .short_seconds
+                <= tolerated
+        })
+    }
+
+    /// Runs the node with `guests`.
+    pub fn run(&self, guests: &[Guest], way: Way) -> Counts {
+        self.run_until(guests, way, usize::MAX)
+    }
+
+    /// Runs the node to its end, or until it was short for more than `tolerated` seconds.
+    fn run_until(&self, guests: &[Guest], way: Way, tolerated: usize) -> Counts {
+        let start = |guest: &Guest| State {
+            has: guest.memory,
+            ..State::default()
+        };
+        let mut states: Vec<State> = guests.iter().map(start).collect();
+        let mut agent = match way {
+            Way::Agent {
+                shrink,
+                deflate_on_oom,
+            } => Some(Agent::new(self, guests, shrink, deflate_on_oom)),
+            _ => None,
+        };
+        let largest = guests.iter().map(|guest| guest.memory).fold(0.0, f64::max);
+        let (mut counts, mut above_minimum, mut was_over) = (Counts::default(), 0.0, false);
+        for second in 0..WARM_UP + self.seconds {
+            if second == WARM_UP {
+                counts = Counts::default();
+            }
+            let (mut used, mut is_short) = (self.own_use, false);
+            for (guest, state) in guests.iter().zip(&mut states) {
+                let need = f64::from(guest.need[second]);
+                let has = match way {
+                    Way::AutoBallooning { .. } => guest.memory / 2.0 + above_minimum,
+                    Way::Agent {
+                        deflate_on_oom: true,
+                        ..
+                    } => state.has.max(need),
+                    Way::Clairvoyant => need + 512.0,
+                    Way::Static | Way::Agent { .. } => state.has,
+                };
+                let has = has.min(guest.memory);
+                let with_cache = need + (guest.memory - need) * self.cache;
+                let occupies = with_cache
+                    .min(state.occupies + CACHE_FILL)
+                    .max(need)
+                    .min(has);
+                counts.shortages += usize::from(need > has && !state.is_short);
+                *state = State {
+                    need,
+                    has,
+                    occupies,
+                    is_short: need > has,
+                };
+                used += occupies;
+                is_short |= state.is_short;
+            }
+            let is_over = used > self.memory;
+            counts.shortages += usize::from(is_over && !was_over);
+            counts.short_seconds += usize::from(is_short || is_over);
+            was_over = is_over;
+            if second >= WARM_UP && counts.short_seconds > tolerated {
+                break;
+            }
+
+            let (every, step) = AUTO_BALLOONING;
+            if let Some(agent) = &mut agent {
+                agent.advance(second, &mut states, self.memory - used, &mut counts);
+            } else if let (Way::AutoBallooning { target }, 0) = (way, second % every) {
+                let part = (self.memory * target - used) / guests.len() as f64;
+                above_minimum = (above_minimum + part.clamp(-step, step)).clamp(0.0, largest / 2.0);
+            }
+        }
+        counts
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NODE: Node = Node {
+        memory: 36.0 * 1024.0,
+        own_use: 4096.0,
+        cache: 1.0,
+        seconds: 6 * 3600,
+    };
+    const AGENT: Way = Way::Agent {
+        shrink: Shrink::Auto,
+        deflate_on_oom: false,
+    };
+
+    /// VMs of 8 GiB that need 1.5 GiB. The first one rises to 7 GiB in the eighth hour, by 50 MiB a second.
+    fn guests(count: usize) -> Vec<Guest> {
+        let guest = |index| {
+            let most = if index == 0 { 7168 } else { 1536 };
+            let need =
+                |second: usize| (1536 + second.saturating_sub(8 * 3600) * 50).min(most) as f32;
+            let need = (0..WARM_UP + NODE.seconds).map(need).collect();
+            Guest {
+                memory: 8192.0,
+                vcpus: 4,
+                need,
+                cores: None,
+            }
+        };
+        (0..count).map(guest).collect()
+    }
+
+    #[test]
+    fn the_agent_changes_nothing_on_a_node_with_room() {
+        assert_eq!(NODE.run(&guests(3), AGENT), Counts::default());
+    }
+
+    #[test]
+    fn the_agent_holds_twice_the_static_guests_through_a_rise() {
+        assert_eq!(NODE.capacity(&guests(8), Way::Static), 4);
+        let counts = NODE.run(&guests(8), AGENT);
+        assert_eq!(counts.short_seconds, 0);
+        assert!((1..40).contains(&counts.memory_changes), "{counts:?}");
+    }
+}
