@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::{Budgets, PolicyKind, VmSettings};
-use crate::{LedgerSettings, Prices, Resource, Window};
+use crate::{LedgerSettings, Prices, RelativeLimits, Resource, Window};
 
 /// When a guest goes below its owner's size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -49,13 +49,17 @@ impl VmSettings {
 
     fn is_sized_by_admin(&self) -> bool {
         let is_other = |policy| policy != PolicyKind::Adaptive;
+        let has_min =
+            |shares: &RelativeLimits| shares.cpu_min.is_some() || shares.memory_min.is_some();
         let in_window = |Window { sets, .. }: &Window| {
-            sets.cpu_min.is_some() || sets.memory_min.is_some() || sets.policy.is_some_and(is_other)
+            sets.cpu_min.is_some()
+                || sets.memory_min.is_some()
+                || has_min(&sets.relative)
+                || sets.policy.is_some_and(is_other)
         };
         self.cpu.min.is_some()
             || self.memory.min.is_some()
-            || self.relative.cpu_min.is_some()
-            || self.relative.memory_min.is_some()
+            || has_min(&self.relative)
             || is_other(self.policy)
             || self.schedule.iter().any(in_window)
     }
