@@ -1,5 +1,6 @@
 //! `check-config`: the faults of the configuration file, and the active settings with the place of each.
 
+mod restrict;
 mod text;
 
 use std::io::{self, Write};
@@ -21,7 +22,7 @@ use vm_autoscale_config::{
 use vm_autoscale_host::clock;
 use vm_autoscale_host::file::read_text;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::VmId;
+use vm_autoscale_model::{Viewer, VmId};
 use vm_autoscale_notify as notify;
 
 /// Check the configuration file and show the active settings.
@@ -49,6 +50,9 @@ pub struct CheckConfig {
     /// The file to check; without this argument, the file in use.
     #[arg(value_name = "FILE")]
     pub file: Option<PathBuf>,
+    /// Print only what this user may see. For the API.
+    #[arg(long, hide = true)]
+    pub viewer: Option<Viewer>,
 }
 
 /// The result of the check.
@@ -70,8 +74,8 @@ pub(super) struct Report<'a> {
     result: CheckResult,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
-    faults: &'a [Fault],
-    warnings: &'a [Fault],
+    faults: Vec<Fault>,
+    warnings: Vec<Fault>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     effective: Vec<Effective>,
     /// The windows of one VM.
@@ -86,7 +90,8 @@ pub(super) struct Report<'a> {
 #[derive(Debug, Serialize, schemars::JsonSchema)]
 struct ClusterFile<'a> {
     file: &'a Path,
-    text: &'a str,
+    /// The text; null for a user of the API other than root@pam, because it can contain passwords.
+    text: Option<&'a str>,
     /// The digest that a request to the API must contain to replace the text.
     digest: String,
 }
@@ -94,7 +99,11 @@ struct ClusterFile<'a> {
 impl<'a> ClusterFile<'a> {
     fn new((file, text): (&'a Path, &'a str)) -> Self {
         let digest = text_digest(text);
-        Self { file, text, digest }
+        Self {
+            file,
+            text: Some(text),
+            digest,
+        }
     }
 }
 
@@ -242,16 +251,19 @@ fn check(
                 )
             });
             let unreadable = || error.faults().is_empty().then(|| error.to_string());
-            let report = Report {
+            let mut report = Report {
                 file,
                 result: CheckResult::Faulty,
                 error: of_old_tool.clone().or_else(unreadable),
-                faults: error.faults(),
-                warnings: &[],
+                faults: error.faults().to_vec(),
+                warnings: Vec::new(),
                 effective: Vec::new(),
                 windows: Vec::new(),
                 cluster: cluster.map(ClusterFile::new),
             };
+            if let Some(viewer) = &args.viewer {
+                restrict::restrict(&mut report, None, viewer);
+            }
             format.print(out, &report, |out| match &of_old_tool {
                 Some(why) => writeln!(out, "{why}"),
                 None => print_faults(out, &error),
@@ -287,16 +299,19 @@ fn usable(
         true => CheckResult::Valid,
         false => CheckResult::Warnings,
     };
-    let report = Report {
+    let mut report = Report {
         file,
         result,
         error: None,
-        faults: &[],
-        warnings: &loaded.warnings,
+        faults: Vec::new(),
+        warnings: loaded.warnings.clone(),
         effective,
         windows,
         cluster: cluster.map(ClusterFile::new),
     };
+    if let Some(viewer) = &args.viewer {
+        restrict::restrict(&mut report, Some(&loaded.settings), viewer);
+    }
     format.print(out, &report, |out| {
         print_findings(out, &loaded.source, &loaded.warnings, "warning")?;
         print_summary(out, &report, loaded)?;

@@ -6,6 +6,7 @@
 #[cfg(feature = "tls")]
 mod connection;
 
+use std::collections::BTreeSet;
 #[cfg(feature = "tls")]
 use std::time::Duration;
 
@@ -17,8 +18,8 @@ use tokio::time::timeout;
 use vm_autoscale_api::{PeerRequest, Peers, Pending};
 use vm_autoscale_host::paths::{Layout, WEB_PORT};
 use vm_autoscale_host::pools;
-use vm_autoscale_model::NodeName;
-use vm_autoscale_pve::{Members, certificates_of};
+use vm_autoscale_model::{NodeName, VmId};
+use vm_autoscale_pve::{Members, VmList, certificates_of};
 
 /// The time limit for a connection with its TLS handshake.
 #[cfg(feature = "tls")]
@@ -81,6 +82,13 @@ impl Peers for WebPeers {
                 nodename, nodes, ..
             } = Members::read(layout).map_err(|e| e.to_string())?;
             Ok(nodes.into_keys().filter(|name| *name != nodename).collect())
+        }))
+    }
+
+    fn guests(&self) -> Pending<BTreeSet<VmId>> {
+        Box::pin(self.clone().read(|layout| {
+            let list = VmList::read(layout).map_err(|e| e.to_string())?;
+            Ok(list.vmids().collect())
         }))
     }
 

@@ -4,7 +4,7 @@
 //! hyper parses, so that no request waits for missing bytes.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use std::hint::black_box;
 use std::path::PathBuf;
@@ -48,6 +48,10 @@ struct Peer(Mutex<Bytes>);
 impl Peers for Peer {
     fn names(&self) -> Pending<Vec<NodeName>> {
         Box::pin(ready(Ok(vec!["pve2".parse().expect("a name")])))
+    }
+
+    fn guests(&self) -> Pending<BTreeSet<VmId>> {
+        ().guests()
     }
 
     fn send_request(&self, _: NodeName, _: PeerRequest) -> Pending<(StatusCode, Bytes)> {

@@ -5,35 +5,31 @@
 //! signature; Proxmox VE decides about all other callers (`access`). This crate has no TLS and no network access.
 
 pub mod access;
-mod alerts;
+mod allowances;
 mod answer;
+mod call;
 mod caller;
 mod client;
-mod command;
+mod context;
 mod fields;
-mod hooks;
 mod openapi;
-mod past;
 mod peers;
 mod repeats;
-mod respond;
+mod response;
+mod route;
 mod router;
 mod routes;
 mod server;
-mod stream;
-mod tenants;
 mod visible;
 
 pub use answer::{
     Answer, ApiProblem, Hinted, LimitsSet, Managed, Paused, Prepared, ProblemCode,
     ReleaseRequested, Released, Reloaded, Resumed, Waiting,
 };
-pub use caller::{CallerRights, Session};
+pub use caller::CallerRights;
 pub use client::{Client, ClientError, Reply};
-pub use fields::MOST_EVENTS;
-pub use openapi::description;
-pub use past::FromAllNodes;
-pub use peers::{Missing, PeerRequest, Peers, Pending};
-pub use routes::routes;
+pub use openapi::{description, description_with};
+pub use peers::{FromAllNodes, Missing, PeerRequest, Peers, Pending};
+pub use routes::{MOST_EVENTS, Session, routes};
 pub use server::{ReportFuture, Request, Server, Sources, StateFeed};
 pub use server::{WEB_USER, listen};

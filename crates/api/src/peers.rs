@@ -1,30 +1,30 @@
 //! Requests that the agents of other nodes answer. The caller's own credential is passed on, so each agent checks the
 //! permissions itself.
 
-use std::future::Future;
+use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::body::Bytes;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, COOKIE, HeaderMap, HeaderName, HeaderValue};
-use hyper::http::request::Parts;
-use hyper::{Method, StatusCode};
-use serde::{Deserialize, Serialize};
+use axum::body::Bytes;
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, COOKIE, HeaderName, HeaderValue};
+use hyper::{HeaderMap, Method, StatusCode};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::answer::{ApiProblem, ProblemCode};
-use super::caller::Caller;
-use super::client::COMMAND_TIMEOUT;
-use super::fields::VmFilter;
-use super::past::{CSV, CSV_PATHS};
-use super::respond::{ApiResponse, ServerContext, data, unavailable};
-use super::routes::Route;
-use vm_autoscale_model::{NodeName, VmId};
-use vm_autoscale_record::VmState;
+use crate::answer::{ApiProblem, ProblemCode};
+use crate::call::Call;
+use crate::caller::Caller;
+use crate::client::COMMAND_TIMEOUT;
+use crate::response::{ApiResponse, ApiResult, CSV, unavailable};
+use crate::route::{Elsewhere, Route};
+use vm_autoscale_model::{Moment, NodeName, VmId};
 
+/// The end of the paths whose response has this type.
+const CSV_PATHS: &str = ".csv";
 /// The time limit for the answer of another node to a query over the cluster.
 const QUERY_WITHIN: Duration = Duration::from_secs(3);
 /// The time limit for reading a guest from its own node. For the guest's past, that node asks all other nodes first.
@@ -67,6 +67,8 @@ pub type Pending<T> = Pin<Box<dyn Future<Output = Result<T, String>> + Send>>;
 pub trait Peers: Send + Sync {
     /// The names of the other nodes of the cluster.
     fn names(&self) -> Pending<Vec<NodeName>>;
+    /// The guests of all nodes, managed or not.
+    fn guests(&self) -> Pending<BTreeSet<VmId>>;
     /// Sends a request to the agent of `node`. Returns the status and the body.
     fn send_request(&self, node: NodeName, request: PeerRequest) -> Pending<(StatusCode, Bytes)>;
 }
@@ -77,26 +79,70 @@ impl Peers for () {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }
 
+    fn guests(&self) -> Pending<BTreeSet<VmId>> {
+        Box::pin(std::future::ready(Err(
+            "there is no list of guests".to_owned()
+        )))
+    }
+
     fn send_request(&self, node: NodeName, _: PeerRequest) -> Pending<(StatusCode, Bytes)> {
         let unknown = format!("there is no node {node}");
         Box::pin(std::future::ready(Err(unknown)))
     }
 }
 
-/// The managed guests of all nodes.
-#[derive(Debug, Serialize)]
-struct ClusterVms {
-    /// Each guest as reported by the agent of its node, or as known to this node if that agent did not answer.
-    vms: Vec<Value>,
-    missing: Vec<Missing>,
+/// Data from the samples of all nodes that answered.
+#[derive(Debug, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct FromAllNodes<T> {
+    /// The data.
+    #[serde(flatten)]
+    pub data: T,
+    /// The nodes whose part is not in the data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<Missing>,
+}
+
+/// An item of another agent, which can have a later version. It is passed on whole, with the keys that `T` lacks.
+#[derive(Debug)]
+pub(crate) struct Verbatim<T> {
+    pub(crate) known: T,
+    whole: Value,
+}
+
+impl<T> Verbatim<T> {
+    /// An item of this agent.
+    pub(crate) fn new(known: T, whole: &impl Serialize) -> Self {
+        let whole = serde_json::to_value(whole).unwrap_or_default();
+        Self { known, whole }
+    }
+}
+
+impl<T> Serialize for Verbatim<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.whole.serialize(serializer)
+    }
+}
+
+impl<'de, T: DeserializeOwned> Deserialize<'de> for Verbatim<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let whole = Value::deserialize(deserializer)?;
+        let known = T::deserialize(&whole).map_err(serde::de::Error::custom)?;
+        Ok(Self { known, whole })
+    }
+}
+
+/// The time of an event of any version.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Dated {
+    pub(crate) at: Moment,
 }
 
 /// A node whose agent did not answer.
 #[derive(Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[schemars(rename = "MissingNode")]
 pub struct Missing {
-    pub(super) node: NodeName,
-    pub(super) why: String,
+    pub(crate) node: NodeName,
+    pub(crate) why: String,
 }
 
 impl PeerRequest {
@@ -118,165 +164,152 @@ impl PeerRequest {
     }
 }
 
-impl ServerContext {
-    /// The other node that answers a request for `vm`. `None` if the guest is here or unknown, if the caller has no
-    /// credential, or if another agent has passed the request on.
-    pub(super) fn other_node(
-        &self,
-        caller: &Caller,
-        headers: &HeaderMap,
-        vm: VmId,
-    ) -> Option<NodeName> {
-        match caller {
-            Caller::User(..) => self.node_of_guest(headers, vm),
-            Caller::Root | Caller::Nobody => None,
-        }
-    }
-
-    /// The other node that has `vm`. `None` if the guest is here or unknown, or if another agent has passed the request
-    /// on.
-    pub(super) fn node_of_guest(&self, headers: &HeaderMap, vm: VmId) -> Option<NodeName> {
-        if is_forwarded(headers) {
-            return None;
-        }
-        let state = self.state.borrow();
-        let there = &state.as_ref()?.vm(vm)?.node;
-        (*there != self.sources.node).then(|| there.clone())
-    }
-
-    /// Passes the request with `head` and `body` on to the agent of `node`.
-    ///
-    /// # Errors
-    /// The agent does not answer.
-    pub(super) async fn pass_on(
-        &self,
-        node: NodeName,
-        route: Route,
-        head: &Parts,
-        body: Bytes,
-    ) -> Result<ApiResponse, ApiProblem> {
-        let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
-        let request = PeerRequest::new(head.method.clone(), path.to_owned(), &head.headers, body);
-        // Commands and the checks of `doctor` start processes.
-        let within = match route {
-            Route::Command(_) | Route::Report(_) => COMMAND_TIMEOUT,
-            _ => READ_WITHIN,
-        };
-        let (status, body) = self.ask_peer(node, request, within).await?;
-        let is_csv = status.is_success() && head.uri.path().ends_with(CSV_PATHS);
-        Ok(match is_csv {
-            true => ApiResponse::Text(CSV, String::from_utf8_lossy(&body).into_owned()),
-            false => ApiResponse::Json(status, body),
-        })
-    }
-
-    /// Sends `body` to the route `path` of the agent of `node`, with the caller's credential.
-    ///
-    /// # Errors
-    /// The agent does not answer.
-    pub(super) async fn forward_post(
-        &self,
-        node: NodeName,
-        path: String,
-        headers: &HeaderMap,
-        body: Bytes,
-    ) -> Result<(StatusCode, Bytes), ApiProblem> {
-        let request = PeerRequest::new(Method::POST, path, headers, body);
-        self.ask_peer(node, request, COMMAND_TIMEOUT).await
-    }
-
-    async fn ask_peer(
-        &self,
-        node: NodeName,
-        request: PeerRequest,
-        within: Duration,
-    ) -> Result<(StatusCode, Bytes), ApiProblem> {
-        let answer = timeout(
-            within,
-            self.sources.peers.send_request(node.clone(), request),
-        )
-        .await;
-        let answer = answer.unwrap_or_else(|_| Err(no_answer(within)));
-        answer.map_err(|why| unavailable(&format!("the guest is on node {node}: {why}")))
-    }
-
-    /// The managed guests of all nodes that the caller may see. Each agent is asked with the credential in `headers`.
-    pub(super) async fn cluster_guests(
-        &self,
-        caller: &Caller,
-        headers: &HeaderMap,
-        query: Option<&str>,
-    ) -> Result<ApiResponse, ApiProblem> {
-        let filter = VmFilter::read(query)?;
-        let mut known = self.visible(caller).await?;
-        known.retain(|vm| filter.fits(vm));
-        let query = query.map_or(String::new(), |query| format!("?{query}"));
-        let path = format!("/api/v1/guests{query}");
-        let (parts, missing) = self.ask_all(caller, headers, path, listed_guests).await?;
-        let mut vms: Vec<Value> = parts.into_iter().flatten().collect();
-        add_unreported(&mut vms, &known);
-        data(&ClusterVms { vms, missing })
-    }
-
-    /// Asks the agents of all other nodes for their part of `path`, with the credential in `headers`. Returns what
-    /// `read` finds in the answers, and the nodes that did not answer.
-    ///
-    /// # Errors
-    /// The names of the nodes are unknown.
-    pub(super) async fn ask_all<T: Send + 'static>(
-        &self,
-        caller: &Caller,
-        headers: &HeaderMap,
-        path: String,
-        read: fn(&NodeName, StatusCode, Value) -> Result<T, String>,
-    ) -> Result<(Vec<T>, Vec<Missing>), ApiProblem> {
-        let names = timeout(QUERY_WITHIN, self.sources.peers.names()).await;
-        let names = names.unwrap_or_else(|_| Err(no_answer(QUERY_WITHIN)));
-        let names = names.map_err(|why| unavailable(&format!("the nodes are unknown: {why}")))?;
-
-        // Ask all nodes concurrently, each with its own time limit.
-        let is_user = matches!(caller, Caller::User(..));
-        let mut request = PeerRequest::new(Method::GET, path, headers, Bytes::new());
-        (request.headers).insert(HOP, HeaderValue::from_static(PART));
-        let mut asked = JoinSet::new();
-        for node in names {
-            let (peers, request) = (Arc::clone(&self.sources.peers), request.clone());
-            asked.spawn(async move {
-                let answer = async {
-                    if !is_user {
-                        return Err("root has no login there: use an API token".to_owned());
-                    }
-                    let (status, body) = peers.send_request(node.clone(), request).await?;
-                    let body = serde_json::from_slice(&body);
-                    let body = body.map_err(|_| format!("the answer was {status}"))?;
-                    read(&node, status, body)
-                };
-                let answer = timeout(QUERY_WITHIN, answer).await;
-                let answer = answer.unwrap_or_else(|_| Err(no_answer(QUERY_WITHIN)));
-                answer.map_err(|why| Missing { node, why })
-            });
-        }
-
-        let (mut parts, mut missing) = (Vec::new(), Vec::new());
-        while let Some(ended) = asked.join_next().await {
-            match ended {
-                Ok(Ok(part)) => parts.push(part),
-                Ok(Err(without)) => missing.push(without),
-                Err(e) => return Err(ApiProblem::new(ProblemCode::Failed, e.to_string())),
-            }
-        }
-        missing.sort_by(|one, other| one.node.cmp(&other.node));
-        Ok((parts, missing))
+/// The other node that answers a request for `vm`. `None` if the guest is here or unknown, if the caller has no
+/// credential, or if another agent has passed the request on.
+pub(crate) fn other_node(call: &Call, vm: VmId) -> Option<NodeName> {
+    match call.caller {
+        Caller::User(..) => node_of_guest(call, vm),
+        Caller::Root | Caller::Nobody => None,
     }
 }
 
-/// Whether another agent has passed the request on.
-pub(super) fn is_forwarded(headers: &HeaderMap) -> bool {
-    headers.contains_key(&HOP)
+/// The other node that has `vm`. `None` if the guest is here or unknown, or if another agent has passed the request
+/// on.
+pub(crate) fn node_of_guest(call: &Call, vm: VmId) -> Option<NodeName> {
+    if call.head.headers.contains_key(&HOP) {
+        return None;
+    }
+    let state = call.shared.state.borrow();
+    let there = &state.as_ref()?.vm(vm)?.node;
+    (*there != call.shared.sources.node).then(|| there.clone())
+}
+
+/// Passes the request on to the agent of `node`.
+///
+/// # Errors
+/// The agent does not answer.
+pub(crate) async fn pass_on(call: &Call, node: NodeName, route: &Route) -> ApiResult {
+    let (head, body) = (&call.head, call.body.clone());
+    let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
+    let request = PeerRequest::new(head.method.clone(), path.to_owned(), &head.headers, body);
+    let is_slow = route.is_command() || route.spec.elsewhere == Elsewhere::ForwardSlow;
+    let within = if is_slow {
+        COMMAND_TIMEOUT
+    } else {
+        READ_WITHIN
+    };
+    let (status, body) = ask_peer(call, node, request, within).await?;
+    let is_csv = status.is_success() && head.uri.path().ends_with(CSV_PATHS);
+    Ok(match is_csv {
+        true => ApiResponse::Text(CSV, String::from_utf8_lossy(&body).into_owned()),
+        false => ApiResponse::Json(status, body),
+    })
+}
+
+/// Sends `body` to the same route of the agent of `node`, with the caller's credential.
+///
+/// # Errors
+/// The agent does not answer.
+pub(crate) async fn forward_post(
+    call: &Call,
+    node: NodeName,
+
+    body: Bytes,
+) -> Result<(StatusCode, Bytes), ApiProblem> {
+    let path = call.head.uri.path().to_owned();
+    let request = PeerRequest::new(Method::POST, path, &call.head.headers, body);
+    ask_peer(call, node, request, COMMAND_TIMEOUT).await
+}
+
+async fn ask_peer(
+    call: &Call,
+    node: NodeName,
+    request: PeerRequest,
+    within: Duration,
+) -> Result<(StatusCode, Bytes), ApiProblem> {
+    let answer = timeout(
+        within,
+        call.shared
+            .sources
+            .peers
+            .send_request(node.clone(), request),
+    )
+    .await;
+    let answer = answer.unwrap_or_else(|_| Err(no_answer(within)));
+    answer.map_err(|why| unavailable(&format!("the guest is on node {node}: {why}")))
+}
+
+/// Asks the agents of all other nodes for their part of `path`, with the caller's credential. Returns what
+/// `read` finds in the answers, and the nodes that did not answer.
+///
+/// # Errors
+/// The names of the nodes are unknown.
+pub(crate) async fn ask_all<T: Send + 'static>(
+    call: &Call,
+    path: String,
+    read: fn(&NodeName, StatusCode, Value) -> Result<T, String>,
+) -> Result<(Vec<T>, Vec<Missing>), ApiProblem> {
+    let names = timeout(QUERY_WITHIN, call.shared.sources.peers.names()).await;
+    let names = names.unwrap_or_else(|_| Err(no_answer(QUERY_WITHIN)));
+    let names = names.map_err(|why| unavailable(&format!("the nodes are unknown: {why}")))?;
+
+    // Ask all nodes concurrently, each with its own time limit.
+    let is_user = matches!(call.caller, Caller::User(..));
+    let mut request = PeerRequest::new(Method::GET, path, &call.head.headers, Bytes::new());
+    (request.headers).insert(HOP, HeaderValue::from_static(PART));
+    let mut asked = JoinSet::new();
+    for node in names {
+        let (peers, request) = (Arc::clone(&call.shared.sources.peers), request.clone());
+        asked.spawn(async move {
+            let answer = async {
+                if !is_user {
+                    return Err("root has no login there: use an API token".to_owned());
+                }
+                let (status, body) = peers.send_request(node.clone(), request).await?;
+                let body = serde_json::from_slice(&body);
+                let body = body.map_err(|_| format!("the answer was {status}"))?;
+                read(&node, status, body)
+            };
+            let answer = timeout(QUERY_WITHIN, answer).await;
+            let answer = answer.unwrap_or_else(|_| Err(no_answer(QUERY_WITHIN)));
+            answer.map_err(|why| Missing { node, why })
+        });
+    }
+
+    let (mut parts, mut missing) = (Vec::new(), Vec::new());
+    while let Some(ended) = asked.join_next().await {
+        match ended {
+            Ok(Ok(part)) => parts.push(part),
+            Ok(Err(without)) => missing.push(without),
+            Err(e) => return Err(ApiProblem::new(ProblemCode::Failed, e.to_string())),
+        }
+    }
+    missing.sort_by(|one, other| one.node.cmp(&other.node));
+    Ok((parts, missing))
+}
+
+/// Sends the request to the other nodes, with the fields of `query`. Returns nothing if another node has
+/// sent the request, because that node asks all nodes itcall.shared.
+pub(crate) async fn ask_for_parts<T: Send + 'static>(
+    call: &Call,
+    query: &str,
+    read: fn(&NodeName, StatusCode, Value) -> Result<T, String>,
+) -> (Vec<T>, Vec<Missing>) {
+    if is_part(&call.head.headers) {
+        return (Vec::new(), Vec::new());
+    }
+    let path = call.head.uri.path().trim_end_matches(CSV_PATHS);
+    let path = format!("{path}?{query}");
+    let asked = ask_all(call, path, read).await;
+    // If the names of the other nodes are unknown, the response has only the part of this node.
+    asked.unwrap_or_else(|problem| {
+        let (node, why) = (call.shared.sources.node.clone(), problem.message);
+        (Vec::new(), vec![Missing { node, why }])
+    })
 }
 
 /// Whether another agent asks for the part of this node.
-pub(super) fn is_part(headers: &HeaderMap) -> bool {
+pub(crate) fn is_part(headers: &HeaderMap) -> bool {
     headers.get(&HOP).is_some_and(|hop| hop == PART)
 }
 
@@ -284,38 +317,14 @@ fn no_answer(within: Duration) -> String {
     format!("no answer within {} s", within.as_secs())
 }
 
-/// Takes the data out of an answer; null if there is none.
-pub(super) fn take_data(answer: &mut Value) -> Value {
-    let data = answer.get_mut("data").map(Value::take);
-    data.unwrap_or_default()
-}
-
-/// The reason in an answer without data.
-pub(super) fn refusal(status: StatusCode, answer: &Value) -> String {
-    let why = answer["message"].as_str().unwrap_or("no data");
-    format!("the answer was {status}: {why}")
-}
-
-/// The guests of `node` in the answer of its agent.
-fn listed_guests(
-    node: &NodeName,
+/// The data in the answer of another node, or the reason why it has none.
+pub(crate) fn data_of<T: DeserializeOwned>(
+    _: &NodeName,
     status: StatusCode,
-    mut answer: Value,
-) -> Result<Vec<Value>, String> {
-    let Value::Array(mut vms) = take_data(&mut answer) else {
-        return Err(refusal(status, &answer));
-    };
-    // Each agent reports only the guests of its own node.
-    vms.retain(|vm| vm["node"] == node.as_str());
-    Ok(vms)
-}
-
-/// Adds those guests of `known` that are not in `vms`, and sorts all by number.
-fn add_unreported(vms: &mut Vec<Value>, known: &[VmState]) {
-    for vm in known {
-        if !vms.iter().any(|guest| guest["vmid"] == vm.vmid.get()) {
-            vms.extend(serde_json::to_value(vm));
-        }
-    }
-    vms.sort_by_key(|vm| vm["vmid"].as_u64());
+    answer: Value,
+) -> Result<T, String> {
+    T::deserialize(&answer["data"]).map_err(|_| {
+        let why = answer["message"].as_str().unwrap_or("no data");
+        format!("the answer was {status}: {why}")
+    })
 }

@@ -28,9 +28,10 @@ use tokio::time::timeout;
 
 use super::answer::{Answer, ApiProblem};
 use super::caller::CallerRights;
+use super::context::ServerContext;
 use super::peers::Peers;
-use super::respond::ServerContext;
-use super::router::{EVENT_STREAM, SocketPeer, router};
+use super::response::EVENT_STREAM;
+use super::router::{SocketPeer, router};
 use crate::access::Access;
 use vm_autoscale_history::LastRead;
 use vm_autoscale_model::{Actor, Command, Hook, NodeName, RequestKey};

@@ -1,6 +1,7 @@
 //! Every answer in a story is checked against the API's own description: the allowed and the required fields.
 
-use std::sync::LazyLock;
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock, Mutex};
 
 use serde_json::{Value, json};
 
@@ -27,11 +28,8 @@ pub(super) fn check(method: &str, path: &str, status: u16, body: &Value) {
     if body.is_null() {
         return;
     }
-    let schema = schema(method, path, status).unwrap_or(json!({
-        "$ref": "#/components/schemas/problem",
-        "components": DESCRIPTION["components"],
-    }));
-    let validator = jsonschema::validator_for(&schema).unwrap();
+    let problem = json!({"$ref": "#/components/schemas/problem"});
+    let validator = validator(schema(method, path, status).unwrap_or(problem));
     let faults = validator.iter_errors(body);
     let faults: Vec<String> = faults
         .map(|fault| format!("{}: {fault}", fault.instance_path()))
@@ -40,6 +38,16 @@ pub(super) fn check(method: &str, path: &str, status: u16, body: &Value) {
         faults.is_empty(),
         "{method} {path}, {status}: {faults:#?}\n{body}"
     );
+}
+
+/// The validator of `schema`. It is built once, because that takes longer than a request.
+fn validator(mut schema: Value) -> Arc<jsonschema::Validator> {
+    static BUILT: Mutex<BTreeMap<String, Arc<jsonschema::Validator>>> = Mutex::new(BTreeMap::new());
+    let mut built = BUILT.lock().unwrap();
+    Arc::clone(built.entry(schema.to_string()).or_insert_with(|| {
+        schema["components"] = DESCRIPTION["components"].clone();
+        Arc::new(jsonschema::validator_for(&schema).unwrap())
+    }))
 }
 
 fn schema(method: &str, path: &str, status: u16) -> Option<Value> {
@@ -58,7 +66,5 @@ fn schema(method: &str, path: &str, status: u16) -> Option<Value> {
         Some(reference) => DESCRIPTION.pointer(reference.trim_start_matches('#'))?,
         None => response,
     };
-    let mut schema = response["content"]["application/json"]["schema"].clone();
-    schema["components"] = DESCRIPTION["components"].clone();
-    Some(schema)
+    Some(response["content"]["application/json"]["schema"].clone())
 }

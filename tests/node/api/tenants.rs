@@ -1,5 +1,7 @@
 //! Users that share a node: no user reads the history of another user, and no user fills the history.
 
+use serde_json::Value;
+
 use super::access::{ALICE, CAROL, get};
 use super::http::{ask, ask_as};
 use super::{decided, last_command};
@@ -100,6 +102,69 @@ fn the_settings_and_events_of_the_node_do_not_name_a_hidden_vm() {
     for route in ["config", "node", "events"] {
         check(route, "vms.104");
     }
+}
+
+/// Whether `value` has the number or the name of VM 104. The search for digits is the oracle for the typed subjects.
+fn names_payroll(value: &Value) -> bool {
+    match value {
+        Value::String(text) if text.parse::<jiff::Timestamp>().is_ok() => false,
+        Value::String(text) => {
+            let words = Vec::from_iter(text.split(|c: char| !c.is_alphanumeric()).chain([""]));
+            let is_vmid =
+                |pair: &[&str]| pair[0] == "104" && !["ms", "s", "MiB"].contains(&pair[1]);
+            text.contains("payroll") || words.windows(2).any(is_vmid)
+        }
+        Value::Array(items) => items.iter().any(names_payroll),
+        Value::Object(fields) => {
+            ["vmid", "vm", "id"].iter().any(|key| value[key] == 104)
+                || fields.values().any(names_payroll)
+        }
+        _ => false,
+    }
+}
+
+#[test]
+fn no_route_names_a_hidden_vm_in_any_wording() {
+    let payroll = Vm::new(104).name("payroll").cores(4).vcpus(1).cpu(3.0);
+    let node = Node::with([Vm::new(101), payroll]);
+    node.write_config(
+        "select: {vms: [101, 104, 'name:payroll', 'pool:prod']}\n\
+         hooks: {close: {secret_file: /nonexistent/104, vm: 104, cpu: 2, for: 30m}}\n\
+         profiles: {default: {watch_first: 0s, hand_hold: 0s}}\n",
+    );
+    let daemon = running(&node);
+    node.write("var/lib/pve-sim/pvedaemon", "hides 104");
+    daemon.eventually("VM 104 has grown", |state| {
+        state["vms"][1]["cpu"]["outcome"] == "applied"
+    });
+    for route in ["node", "cluster", "config", "doctor", "events", "guests"] {
+        eventually(route, || names_payroll(&ask(&node, "GET", route, "").body));
+    }
+    let settings = get(&node, CAROL, "config").body.to_string();
+    assert!(settings.contains("[101, pool:prod]"), "{settings}");
+
+    let check_all = || {
+        for (method, template) in vm_autoscale_api::routes() {
+            // The metrics have all guests of the node, and the others are not JSON.
+            let is_json =
+                !["metrics", "events/stream"].contains(&template) && !template.contains('.');
+            if method == "GET" && is_json {
+                let path = template.replace("{kind}/{vmid}", "qemu/101");
+                let answer = get(&node, CAROL, &path);
+                assert!(![401, 403].contains(&answer.status), "{path}: {answer:?}");
+                assert!(!names_payroll(&answer.body), "{path}: {}", answer.body);
+            }
+        }
+    };
+    check_all();
+    node.write(
+        "etc/pve/nodes/pve1/qemu-server/104.conf",
+        "cores: many\ntags: autoscale\n",
+    );
+    node.write_config("vms: {104: {profile: payroll}}\n");
+    assert_eq!(ask(&node, "POST", "node/reload", "").status, 500);
+    crate::hand::decides(&daemon, 2);
+    check_all();
 }
 
 #[test]

@@ -59,6 +59,14 @@ impl Right {
         }
     }
 
+    /// A permission on `/vms`, which each guest inherits unless it has its own.
+    pub fn on_all_vms(privileges: &'static [&'static str]) -> Self {
+        Self {
+            path: "/vms".to_owned(),
+            ..Self::on_cluster(privileges)
+        }
+    }
+
     /// A permission on a node.
     pub fn on_node(node: &NodeName, privileges: &'static [&'static str]) -> Self {
         Self {

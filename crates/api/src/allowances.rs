@@ -1,21 +1,13 @@
-//! Isolates API users: hides the history of an earlier guest with the same VMID, and limits each user's commands and streams.
+//! Limits each user's commands and event streams.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::answer::{ApiProblem, ProblemCode};
-use super::caller::Caller;
-use super::respond::ServerContext;
-use super::server::Sources;
-use crate::access::Right;
-use vm_autoscale_history::{Guest, HistoryError, LEDGER_FILE, Reader};
-use vm_autoscale_host::clock;
-use vm_autoscale_model::{Actor, Moment, VmId, lock};
+use crate::answer::{ApiProblem, ProblemCode};
+use vm_autoscale_model::{Actor, VmId, lock};
 
 /// The largest number of commands of one user for one guest within [`PERIOD`]. Each is an event, and most write to
 /// /etc/pve. At this rate, the 20,000 events of the history last for more than a day.
@@ -24,56 +16,9 @@ const PERIOD: Duration = Duration::from_secs(600);
 /// The largest number of event streams of one user. Each open page has one.
 const STREAMS: usize = 8;
 
-impl ServerContext {
-    /// Whether `caller` may see the node: its events, and the past of guests that are gone.
-    pub(super) async fn audits_node(&self, caller: &Caller) -> Result<bool, ApiProblem> {
-        let Sources { access, node, .. } = &*self.sources;
-        let right = Right::on_node(node, &["Sys.Audit"]);
-        caller.has(access, &right).await
-    }
-
-    /// The managed guest that has the number `vm` now.
-    pub(super) fn present_guest(&self, vm: VmId) -> Result<Guest, ApiProblem> {
-        let vm = self.guest_state(vm)?;
-        Ok(Guest::new(vm.vmid, vm.kind, vm.uuid, &vm.name))
-    }
-
-    /// The only guest with the number `vm` whose past `caller` may see; `None` means all of them. Proxmox VE grants
-    /// permissions by number, and gives the number of a deleted guest to the next one.
-    ///
-    /// # Errors
-    /// The caller may see only the present guest, and the agent does not manage it.
-    pub(super) async fn only_guest(
-        &self,
-        caller: &Caller,
-        vm: VmId,
-    ) -> Result<Option<Guest>, ApiProblem> {
-        match self.audits_node(caller).await? {
-            true => Ok(None),
-            false => self.present_guest(vm).map(Some),
-        }
-    }
-
-    /// The time from which the events of its number belong to the guest `only`; `None` if all events may be shown.
-    pub(super) async fn events_from(
-        &self,
-        only: Option<Guest>,
-    ) -> Result<Option<Moment>, ApiProblem> {
-        let Some(guest) = only else { return Ok(None) };
-        // The ledger outlasts the samples, which an admin may delete.
-        let read = move |directory: &Path| match Reader::open(&directory.join(LEDGER_FILE)) {
-            Err(HistoryError::Missing(_)) => Ok(None),
-            reader => reader
-                .and_then(|reader| reader.vmid_assigned_at(&guest, clock::now()))
-                .map_err(io::Error::other),
-        };
-        self.read(read).await
-    }
-}
-
 /// Each user's usage of the agent. The API tokens of a user count as that user.
 #[derive(Debug, Default)]
-pub(super) struct Allowances {
+pub(crate) struct Allowances {
     commands: Mutex<BTreeMap<(String, VmId), CommandCount>>,
     /// Each open stream holds one more reference to the name of its user.
     streams: Mutex<Vec<Arc<str>>>,
@@ -91,7 +36,7 @@ impl Allowances {
     ///
     /// # Errors
     /// The user has sent too many commands for this guest.
-    pub(super) fn count_command(&self, by: &Actor, vm: Option<VmId>) -> Result<(), ApiProblem> {
+    pub(crate) fn count_command(&self, by: &Actor, vm: Option<VmId>) -> Result<(), ApiProblem> {
         let (Some(user), Some(vm)) = (limited_user(by), vm) else {
             return Ok(());
         };
@@ -117,7 +62,7 @@ impl Allowances {
     ///
     /// # Errors
     /// The user has too many streams.
-    pub(super) fn count_stream(&self, by: &Actor) -> Result<Option<Arc<str>>, ApiProblem> {
+    pub(crate) fn count_stream(&self, by: &Actor) -> Result<Option<Arc<str>>, ApiProblem> {
         let Some(user) = limited_user(by) else {
             return Ok(None);
         };

@@ -14,15 +14,18 @@ use std::time::Duration;
 
 use hmac::{Hmac, KeyInit, Mac};
 use hyper::HeaderMap;
-use hyper::body::Bytes;
 use sha2::Sha256;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::answer::{ApiProblem, ProblemCode};
-use super::caller::CallerRights;
-use super::repeats::request_key;
-use super::respond::{ApiResponse, ServerContext, TURN_WITHIN, unavailable};
+use crate::answer::{ApiProblem, ProblemCode};
+use crate::call::Call;
+use crate::caller::CallerRights;
+use crate::context::TURN_WITHIN;
+use crate::peers;
+use crate::repeats::request_key;
+use crate::response::{ApiResponse, ApiResult, unavailable};
+use crate::route::{Input, Needs, Output, Route};
 use vm_autoscale_host::clock;
 use vm_autoscale_model::{Actor, Command, Moment};
 
@@ -30,6 +33,18 @@ use vm_autoscale_model::{Actor, Command, Moment};
 const SKEW: Duration = Duration::from_secs(300);
 /// The largest secret, in bytes.
 const SECRET_MAX: u64 = 4096;
+
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::post("hooks/{hook}", Needs::Nothing)
+            .summary("Gives the hint of a configured hook, if its secret signs the request")
+            .header(
+                "X-Hub-Signature-256",
+                "Signs the body. Or: `X-Signature-256` over `X-Timestamp`, a dot and the body",
+            )
+            .responds_to(Input::Bytes, Output::Printed("hint"), follow_hook),
+    ]
+}
 
 /// The signature of a request, which proves that the sender knows the secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,60 +55,57 @@ struct Signature {
     bytes: Vec<u8>,
 }
 
-impl ServerContext {
-    /// Applies the hook `name` if the request is signed with its secret. A copy of an earlier request changes nothing
-    /// and gets the present hints as its response. If the VM is on another node, the agent there gets the request.
-    pub(super) async fn follow_hook(
-        &self,
-        name: &str,
-        headers: &HeaderMap,
-        body: &Bytes,
-    ) -> Result<ApiResponse, ApiProblem> {
-        let now = clock::now();
-        let signature = Signature::read(headers, now)?;
-        let hook = self.sources.hooks.borrow().get(name).cloned();
-        // The response does not reveal whether the hook exists.
-        let hook = hook.ok_or_else(not_signed)?;
-        let file = hook.secret_file.clone();
-        // Not with `read`: the file can be in /etc/pve, and if /etc/pve hangs, the API must still be able to read its
-        // own files.
-        let turn = timeout(TURN_WITHIN, Arc::clone(&self.secrets).acquire_owned()).await;
-        let turn = turn.map_err(|_| unavailable("the secrets of hooks cannot be read now"))?;
-        let read = spawn_blocking(move || {
-            let _turn = turn;
-            secret(&file)
-        });
-        let secret = read.await.unwrap_or_else(|e| Err(io::Error::other(e)));
-        let secret = secret.map_err(|e| {
-            let why = format!("the secret of the hook cannot be read: {e}");
-            ApiProblem::new(ProblemCode::Failed, why)
-        })?;
-        if !signature.is_signed_with(&secret, body) {
-            return Err(not_signed());
-        }
-
-        if let Some(there) = self.node_of_guest(headers, hook.vm) {
-            // The other agent checks the signature again.
-            let path = format!("/api/v1/hooks/{name}");
-            let (status, body) = self
-                .forward_post(there, path, headers, body.clone())
-                .await?;
-            return Ok(ApiResponse::Json(status, body));
-        }
-
-        // The key lets the daemon recognise a replayed request.
-        let by = Actor::Hook(name.to_owned());
-        let key = request_key(&by, &signature.bytes, body);
-        let command = Command::Hint {
-            vmid: hook.vm,
-            at_least: hook.at_least,
-            lasts: hook.lasts,
-            reason: String::new(),
-            name: String::new(),
-        };
-        self.submit_command(command, by, CallerRights::LEAST, Some(key))
-            .await
+/// Applies the hook if the request is signed with its secret. A copy of an earlier request changes nothing
+/// and gets the present hints as its response. If the VM is on another node, the agent there gets the request.
+async fn follow_hook(call: Call) -> ApiResult {
+    let (headers, body) = (&call.head.headers, &call.body);
+    let name = call.head.uri.path().rsplit('/').next().unwrap_or_default();
+    let now = clock::now();
+    let signature = Signature::read(headers, now)?;
+    let hook = call.shared.sources.hooks.borrow().get(name).cloned();
+    // The response does not reveal whether the hook exists.
+    let hook = hook.ok_or_else(not_signed)?;
+    let file = hook.secret_file.clone();
+    // Not with `read`: the file can be in /etc/pve, and if /etc/pve hangs, the API must still be able to read its
+    // own files.
+    let turn = timeout(
+        TURN_WITHIN,
+        Arc::clone(&call.shared.secrets).acquire_owned(),
+    )
+    .await;
+    let turn = turn.map_err(|_| unavailable("the secrets of hooks cannot be read now"))?;
+    let read = spawn_blocking(move || {
+        let _turn = turn;
+        secret(&file)
+    });
+    let secret = read.await.unwrap_or_else(|e| Err(io::Error::other(e)));
+    let secret = secret.map_err(|e| {
+        let why = format!("the secret of the hook cannot be read: {e}");
+        ApiProblem::new(ProblemCode::Failed, why)
+    })?;
+    if !signature.is_signed_with(&secret, body) {
+        return Err(not_signed());
     }
+
+    if let Some(there) = peers::node_of_guest(&call, hook.vm) {
+        // The other agent checks the signature again.
+        let (status, body) = peers::forward_post(&call, there, body.clone()).await?;
+        return Ok(ApiResponse::Json(status, body));
+    }
+
+    // The key lets the daemon recognise a replayed request.
+    let by = Actor::Hook(name.to_owned());
+    let key = request_key(&by, &signature.bytes, body);
+    let command = Command::Hint {
+        vmid: hook.vm,
+        at_least: hook.at_least,
+        lasts: hook.lasts,
+        reason: String::new(),
+        name: String::new(),
+    };
+    call.shared
+        .submit_command(command, by, CallerRights::LEAST, Some(key))
+        .await
 }
 
 impl Signature {

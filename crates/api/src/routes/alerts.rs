@@ -4,17 +4,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hyper::HeaderMap;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
-use super::answer::{ApiProblem, ProblemCode};
-use super::caller::Caller;
-use super::command::CommandKind;
-use super::respond::{ApiResponse, ServerContext, data, unavailable};
-use super::server::Sources;
+use super::hints::hint;
 use crate::access::AccessError;
+use crate::answer::{ApiProblem, ProblemCode};
+use crate::call::Call;
+use crate::caller::Caller;
+use crate::response::{ApiResult, data, unavailable};
+use crate::route::{DaemonChecks, Input, Needs, Output, Route};
+use crate::{fields, peers};
 use vm_autoscale_config::Scalar;
 use vm_autoscale_model::{Actor, Command, Mib, NodeName, Resource, VmId, sanitize};
 
@@ -27,16 +29,30 @@ const PREFIX: &str = "vm_autoscale_";
 /// The largest length of an alert's text in a response, in characters.
 const SHOWN: usize = 100;
 
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::post("hints/alertmanager", Needs::ByItem)
+            .summary("Each alert is a hint for the guest in its label `vmid` or `id`")
+            .responds_to(
+                Input::Body(fields::schema::<Webhook>),
+                Output::own::<Vec<AlertResult>>("alerts"),
+                follow_alerts,
+            ),
+    ]
+}
+
 /// The fields that the agent reads. Version 4 of Alertmanager's format has more (alertmanager:
 /// notify/webhook/webhook.go).
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
+#[schemars(extend("additionalProperties" = true))]
 struct Webhook {
     /// Each alert is parsed separately, so that an invalid one does not discard the others.
+    #[schemars(with = "Vec<Alert>", length(min = 1, max = AT_ONCE))]
     alerts: Vec<Value>,
 }
 
 /// One alert. The senders are written in Go, which encodes a map that was never filled as `null`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 struct Alert {
     status: Status,
     labels: Option<BTreeMap<String, String>>,
@@ -45,7 +61,7 @@ struct Alert {
     fingerprint: Option<String>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 enum Status {
     Firing,
@@ -53,7 +69,7 @@ enum Status {
 }
 
 /// The result for one alert.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 struct AlertResult {
     fingerprint: String,
     /// The reason why the agent does not apply the alert, if it does not.
@@ -66,152 +82,139 @@ struct PeerAnswer {
     data: Vec<AlertResult>,
 }
 
-impl ServerContext {
-    /// Applies each valid alert. Alerts for guests of another node are passed on to the agent there, in one request. If
-    /// no alert is valid, returns the first problem. If a service or a node is unavailable, or an alert exceeds the rate
-    /// limit, returns 503, so that the sender repeats the request. An alert that is applied twice is one hint.
-    pub(super) async fn follow_alerts(
-        &self,
-        caller: &Caller,
-        headers: &HeaderMap,
-        body: &[u8],
-    ) -> Result<ApiResponse, ApiProblem> {
-        if let Caller::Nobody = caller {
-            return Err(AccessError::Login.into());
-        }
+/// Applies each valid alert. Alerts for guests of another node are passed on to the agent there, in one request. If
+/// no alert is valid, returns the first problem. If a service or a node is unavailable, or an alert exceeds the rate
+/// limit, returns 503, so that the sender repeats the request. An alert that is applied twice is one hint.
+async fn follow_alerts(call: Call) -> ApiResult {
+    if let Caller::Nobody = call.caller {
+        return Err(AccessError::Login.into());
+    }
 
-        // Apply the alerts for this node, and group the others by node.
-        let access = &self.sources.access;
-        let (mut all, mut first, mut retry) = (Vec::new(), None, None);
-        let mut by_other_node: BTreeMap<NodeName, Vec<Alert>> = BTreeMap::new();
-        let mut has_ignored = false;
-        for sent in read(body)? {
-            let alert = Alert::read(&sent);
-            let fingerprint = match &alert {
-                Ok(alert) => alert.fingerprint(),
-                Err(_) => sanitize(sent["fingerprint"].as_str().unwrap_or_default(), SHOWN),
-            };
-            if let Some(why) = alert.as_ref().ok().and_then(Alert::reason_to_ignore) {
-                // This checks the login, which is the purpose of a test.
-                self.audits_node(caller).await?;
-                has_ignored = true;
-                all.push(AlertResult {
-                    fingerprint,
-                    problem: Some(why.to_owned()),
-                });
-                continue;
-            }
-            let followed = async {
-                let alert = alert?;
-                let (command, actor) = self.authorize_alert(caller, &alert).await?;
-                let vm = command.vm();
-                if let Some(there) = vm.and_then(|vm| self.other_node(caller, headers, vm)) {
-                    by_other_node.entry(there).or_default().push(alert);
-                    return Ok(());
-                }
-                let rights = caller.rights_for(access, &command).await?;
-                let answer = self.submit_command(command, actor, rights, None).await;
-                answer.map(|_| ())
-            };
-            let problem = followed.await.err();
+    // Apply the alerts for this node, and group the others by node.
+    let access = &call.shared.sources.access;
+    let (mut all, mut first, mut retry) = (Vec::new(), None, None);
+    let mut by_other_node: BTreeMap<NodeName, Vec<Alert>> = BTreeMap::new();
+    let mut has_ignored = false;
+    for sent in read(&call.body)? {
+        let alert = Alert::read(&sent);
+        let fingerprint = match &alert {
+            Ok(alert) => alert.fingerprint(),
+            Err(_) => sanitize(sent["fingerprint"].as_str().unwrap_or_default(), SHOWN),
+        };
+        if let Some(why) = alert.as_ref().ok().and_then(Alert::reason_to_ignore) {
+            // This checks the login, which is the purpose of a test.
+            call.audits_node().await?;
+            has_ignored = true;
             all.push(AlertResult {
                 fingerprint,
-                problem: problem.as_ref().map(|problem| problem.message.clone()),
-            });
-            match problem {
-                Some(problem) if problem.code == ProblemCode::Unavailable => return Err(problem),
-                // Alertmanager repeats a request only after a status of 5xx (alertmanager: notify/webhook/webhook.go).
-                Some(problem) if problem.code == ProblemCode::TooMany => {
-                    retry = Some(ApiProblem::new(ProblemCode::Unavailable, problem.message));
-                }
-                Some(problem) => first = first.or(Some(problem)),
-                None => {}
-            }
-        }
-
-        // The result from another node replaces the provisional entry of each forwarded alert.
-        for (there, alerts) in by_other_node {
-            match self.pass_alerts(there, headers, alerts).await {
-                Ok(there) => {
-                    all.retain(|taken| !there.iter().any(|t| t.fingerprint == taken.fingerprint));
-                    all.extend(there);
-                }
-                Err(problem) => retry = retry.or(Some(problem)),
-            }
-        }
-        if let Some(problem) = retry {
-            return Err(problem);
-        }
-        match has_ignored && first.is_none() {
-            true => data(&all),
-            false => answer_to_sender(&all, first),
-        }
-    }
-
-    /// The command for `alert`, and the name under which it is recorded. The end of an alert need not name a resource, so
-    /// it withdraws the hints of those resources that the caller may change.
-    async fn authorize_alert(
-        &self,
-        caller: &Caller,
-        alert: &Alert,
-    ) -> Result<(Command, Actor), ApiProblem> {
-        let Sources { node, access, .. } = &*self.sources;
-        let mut command = alert.command()?;
-        let mut actor = caller.authorize_command(access, node, &command).await;
-        for only in Resource::ALL {
-            let is_denied = actor.as_ref().is_err_and(|problem| {
-                matches!(problem.code, ProblemCode::Forbidden | ProblemCode::NotFound)
-            });
-            if is_denied && let Command::Withdraw { resource, .. } = &mut command {
-                *resource = Some(only);
-                actor = caller.authorize_command(access, node, &command).await;
-            }
-        }
-        Ok((command, actor?))
-    }
-
-    /// Passes `alerts` on to the agent of `node`, and returns the result for each.
-    ///
-    /// # Errors
-    /// The agent does not answer, or did not read the alerts.
-    async fn pass_alerts(
-        &self,
-        node: NodeName,
-        headers: &HeaderMap,
-        alerts: Vec<Alert>,
-    ) -> Result<Vec<AlertResult>, ApiProblem> {
-        let of_all = |why: &str| {
-            let taken = alerts.iter().map(|alert| AlertResult {
-                fingerprint: alert.fingerprint(),
                 problem: Some(why.to_owned()),
             });
-            taken.collect()
-        };
-        let webhook = json!({ "alerts": &alerts }).to_string();
-        let path = "/api/v1/hints/alertmanager".to_owned();
-        let (status, body) = self
-            .forward_post(node, path, headers, webhook.into())
-            .await?;
-        if status.is_success() {
-            let parsed = serde_json::from_slice(&body).map(|PeerAnswer { data }| data);
-            return parsed.map_err(|e| unavailable(&format!("the answer of the other agent: {e}")));
+            continue;
         }
-        match serde_json::from_slice::<ApiProblem>(&body) {
-            // The other agent requests a retry.
-            Ok(problem) if matches!(status.as_u16(), 429 | 503) => {
-                Err(unavailable(&problem.message))
+        let followed = async {
+            let alert = alert?;
+            let (command, actor) = authorize_alert(&call, &alert).await?;
+            let vm = command.vm();
+            if let Some(there) = vm.and_then(|vm| peers::other_node(&call, vm)) {
+                by_other_node.entry(there).or_default().push(alert);
+                return Ok(());
             }
-            Ok(problem) => Ok(of_all(&problem.message)),
-            Err(_) => Err(unavailable(&format!("the answer was {status}"))),
+            let checks = match alert.status {
+                Status::Firing => DaemonChecks::Nothing,
+                Status::Resolved => DaemonChecks::Authors,
+            };
+            let rights = call.caller.rights_for(access, checks).await?;
+            let answer = call
+                .shared
+                .submit_command(command, actor, rights, None)
+                .await;
+            answer.map(|_| ())
+        };
+        let problem = followed.await.err();
+        all.push(AlertResult {
+            fingerprint,
+            problem: problem.as_ref().map(|problem| problem.message.clone()),
+        });
+        match problem {
+            Some(problem) if problem.code == ProblemCode::Unavailable => return Err(problem),
+            // Alertmanager repeats a request only after a status of 5xx (alertmanager: notify/webhook/webhook.go).
+            Some(problem) if problem.code == ProblemCode::TooMany => {
+                retry = Some(ApiProblem::new(ProblemCode::Unavailable, problem.message));
+            }
+            Some(problem) => first = first.or(Some(problem)),
+            None => {}
         }
+    }
+
+    // The result from another node replaces the provisional entry of each forwarded alert.
+    for (there, alerts) in by_other_node {
+        match pass_alerts(&call, there, alerts).await {
+            Ok(there) => {
+                all.retain(|taken| !there.iter().any(|t| t.fingerprint == taken.fingerprint));
+                all.extend(there);
+            }
+            Err(problem) => retry = retry.or(Some(problem)),
+        }
+    }
+    if let Some(problem) = retry {
+        return Err(problem);
+    }
+    match has_ignored && first.is_none() {
+        true => data(&all),
+        false => answer_to_sender(&all, first),
+    }
+}
+
+/// The command for `alert`, and the name under which it is recorded. The end of an alert need not name a resource, so
+/// it withdraws the hints of those resources that the caller may change.
+async fn authorize_alert(call: &Call, alert: &Alert) -> Result<(Command, Actor), ApiProblem> {
+    let mut command = alert.command()?;
+    let mut actor = call.authorize(Needs::Resize, &command).await;
+    for only in Resource::ALL {
+        let is_denied = actor.as_ref().is_err_and(|problem| {
+            matches!(problem.code, ProblemCode::Forbidden | ProblemCode::NotFound)
+        });
+        if is_denied && let Command::Withdraw { resource, .. } = &mut command {
+            *resource = Some(only);
+            actor = call.authorize(Needs::Resize, &command).await;
+        }
+    }
+    Ok((command, actor?))
+}
+
+/// Passes `alerts` on to the agent of `node`, and returns the result for each.
+///
+/// # Errors
+/// The agent does not answer, or did not read the alerts.
+async fn pass_alerts(
+    call: &Call,
+    node: NodeName,
+
+    alerts: Vec<Alert>,
+) -> Result<Vec<AlertResult>, ApiProblem> {
+    let of_all = |why: &str| {
+        let taken = alerts.iter().map(|alert| AlertResult {
+            fingerprint: alert.fingerprint(),
+            problem: Some(why.to_owned()),
+        });
+        taken.collect()
+    };
+    let webhook = json!({ "alerts": &alerts }).to_string();
+    let (status, body) = peers::forward_post(call, node, webhook.into()).await?;
+    if status.is_success() {
+        let parsed = serde_json::from_slice(&body).map(|PeerAnswer { data }| data);
+        return parsed.map_err(|e| unavailable(&format!("the answer of the other agent: {e}")));
+    }
+    match serde_json::from_slice::<ApiProblem>(&body) {
+        // The other agent requests a retry.
+        Ok(problem) if matches!(status.as_u16(), 429 | 503) => Err(unavailable(&problem.message)),
+        Ok(problem) => Ok(of_all(&problem.message)),
+        Err(_) => Err(unavailable(&format!("the answer was {status}"))),
     }
 }
 
 /// The response with the results of `all` alerts. If all were refused, the error is this node's `first` problem.
-fn answer_to_sender(
-    all: &[AlertResult],
-    first: Option<ApiProblem>,
-) -> Result<ApiResponse, ApiProblem> {
+fn answer_to_sender(all: &[AlertResult], first: Option<ApiProblem>) -> ApiResult {
     // The collection is `Some` only if no alert was accepted.
     let refused = all.iter().map(|taken| taken.problem.as_deref());
     match refused.collect::<Option<Vec<&str>>>() {
@@ -323,7 +326,7 @@ impl Alert {
         fields.entry("for").or_insert(LASTS.as_secs().into());
         fields.entry("reason").or_insert(why.into());
         fields.insert("name".to_owned(), self.fingerprint().into());
-        CommandKind::Hint(vmid).read(Value::Object(fields).to_string().as_bytes())
+        hint(vmid, fields::from_map(fields)?)
     }
 
     /// The VM in the label `vmid`, or in the label `id` of the agent's metrics and of the PVE exporter: `qemu/101`.

@@ -5,16 +5,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::Bytes;
 use http_body_util::channel::{Channel, Sender};
-use hyper::HeaderMap;
-use hyper::body::Bytes;
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::answer::{ApiProblem, ProblemCode};
-use super::caller::Caller;
-use super::respond::{ServerContext, unavailable};
+use crate::answer::{ApiProblem, ProblemCode};
+use crate::call::Call;
+use crate::context::ServerContext;
+use crate::fields::NoFields;
+use crate::response::{ApiResponse, ApiResult, EVENT_STREAM, unavailable};
+use crate::route::{Needs, Output, Route};
+use crate::visible;
 use vm_autoscale_host::clock;
 use vm_autoscale_model::{Event, Moment, VmId};
 use vm_autoscale_record::events::{self, EventCursor};
@@ -26,14 +29,22 @@ const TAKES_WITHIN: Duration = Duration::from_secs(30);
 /// The largest number of parts that wait for the client.
 const WAITING: usize = 4;
 
-/// Starts a stream after the last event that the client received. It has only events that `caller` has permission to
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::get("events/stream", Needs::ByItem)
+            .summary("Each event as it happens, and each decision")
+            .header("Last-Event-ID", "The id of the last received event")
+            .responds(Output::Document(&[EVENT_STREAM]), begin),
+    ]
+}
+
+/// Starts a stream after the last event that the client received. It has only events that the caller has permission to
 /// see.
-pub(super) fn begin(
-    shared: &Arc<ServerContext>,
-    headers: &HeaderMap,
-    caller: Caller,
-) -> Result<Channel<Bytes>, ApiProblem> {
-    let last = headers.get("last-event-id").map(|id| {
+async fn begin(call: Call, _: NoFields) -> ApiResult {
+    // This checks the login.
+    call.visible().await?;
+    let shared = &call.shared;
+    let last = call.head.headers.get("last-event-id").map(|id| {
         let place = id
             .to_str()
             .ok()
@@ -46,25 +57,20 @@ pub(super) fn begin(
         })
     });
     let last = last.transpose()?;
-    let counted = shared.allowances.count_stream(&caller.actor())?;
+    let counted = shared.allowances.count_stream(&call.caller.actor())?;
     let slot = Arc::clone(&shared.streams).try_acquire_owned();
     let slot = slot.map_err(|_| unavailable("too many event streams are open"))?;
     let (out, body) = Channel::new(WAITING);
-    let shared = Arc::clone(shared);
     tokio::spawn(async move {
         // The stream ends when the client disconnects or the agent stops.
-        let _ = run(&shared, last, &caller, out).await;
+        let _ = run(&call, last, out).await;
         drop((slot, counted));
     });
-    Ok(body)
+    Ok(ApiResponse::Stream(body))
 }
 
-async fn run(
-    shared: &ServerContext,
-    last: Option<EventCursor>,
-    caller: &Caller,
-    mut out: Sender<Bytes>,
-) -> Option<()> {
+async fn run(call: &Call, last: Option<EventCursor>, mut out: Sender<Bytes>) -> Option<()> {
+    let shared = &call.shared;
     let began = clock::now();
     let mut state = shared.state.clone();
 
@@ -90,7 +96,7 @@ async fn run(
 
         let is_all = added.lines.is_empty();
         at = added.end;
-        send_visible(shared, caller, began, added.lines, &mut out).await?;
+        send_visible(call, began, added.lines, &mut out).await?;
 
         // Read on until the history has no more lines. Then wait for a new state, or send a keep-alive.
         if !is_all {
@@ -112,18 +118,17 @@ async fn run(
     }
 }
 
-/// Sends the events in `lines` that `caller` may see. `began` is the start of the stream. `None` ends the stream.
+/// Sends the events in `lines` that the caller may see. `began` is the start of the stream. `None` ends the stream.
 async fn send_visible(
-    shared: &ServerContext,
-    caller: &Caller,
+    call: &Call,
     began: Moment,
     lines: Vec<(EventCursor, String)>,
     out: &mut Sender<Bytes>,
 ) -> Option<()> {
     // The permissions are checked for each part; `Access` remembers an answer for 10 s. Without an answer the
     // stream ends, and the client reconnects.
-    let visible = caller.visible(&shared.sources.access).await.ok()?;
-    let sees_node = !lines.is_empty() && shared.audits_node(caller).await.ok()?;
+    let visible = call.visible().await.ok()?;
+    let sees_node = !lines.is_empty() && call.audits_node().await.ok()?;
 
     for (place, line) in lines {
         let event = serde_json::from_str::<Value>(&line).unwrap_or_default();
@@ -135,14 +140,14 @@ async fn send_visible(
         // An old event can be about an earlier guest with the same VMID.
         let is_visible = match Moment::deserialize(&event["at"]) {
             Ok(at) if is_visible && !sees_node && at < began => {
-                is_of_present_guest(shared, &event, at).await?
+                is_of_present_guest(&call.shared, &event, at).await?
             }
             _ => is_visible,
         };
         // An incomplete line is not an event.
         if let Some(kind) = event["event"].as_str().filter(|_| is_visible) {
             let line = match (&event["vm"], &visible) {
-                (Value::Null, Some(_)) => without_hidden_vms(shared, caller, line).await?,
+                (Value::Null, Some(_)) => without_hidden_vms(call, line).await?,
                 _ => line,
             };
             send(out, format!("id: {place}\nevent: {kind}\ndata: {line}\n\n")).await?;
@@ -151,21 +156,17 @@ async fn send_visible(
     Some(())
 }
 
-/// The event of the node in `line`, without texts about guests that `caller` may not see. `None` if this is unknown.
-async fn without_hidden_vms(
-    shared: &ServerContext,
-    caller: &Caller,
-    line: String,
-) -> Option<String> {
+/// The event of the node in `line`, without texts about guests that the caller may not see. `None` if this is unknown.
+async fn without_hidden_vms(call: &Call, line: String) -> Option<String> {
     let Ok(event) = serde_json::from_str::<Event>(&line) else {
         return Some(line);
     };
-    let mut limited = [event.clone()];
-    shared.limit_events(caller, &mut limited).await.ok()?;
-    match limited {
-        [limited] if limited == event => Some(line),
-        [limited] => serde_json::to_string(&limited).ok(),
+    let mut limited = event.clone();
+    visible::restrict_event(&mut limited, &call.viewer().await.ok()?);
+    if limited == event {
+        return Some(line);
     }
+    serde_json::to_string(&limited).ok()
 }
 
 /// Whether `event` from the history is about the guest that has its number now. `None` if this is unknown.

@@ -1,0 +1,83 @@
+//! The routes that opt a guest in, prepare it and release it.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use crate::answer::ApiProblem;
+use crate::call::Call;
+use crate::fields::NoFields;
+use crate::route::{CPU, DaemonChecks, MEMORY, Needs, Output, Route};
+use vm_autoscale_model::{Command, VmId};
+
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::post(
+            "guests/{kind}/{vmid}/manage",
+            Needs::Guest(&["VM.Config.Options"]),
+        )
+        .summary("Opts the guest in")
+        .daemon_checks(DaemonChecks::Tags)
+        .action("manage")
+        .commands(Output::Printed("manage"), manage),
+        Route::post(
+            "guests/{kind}/{vmid}/prepare",
+            Needs::Guest(&[CPU, MEMORY, "VM.Config.HWType"]),
+        )
+        .summary("Changes settings that limit the VM, as `vm-autoscale prepare`")
+        .action("prepare")
+        .commands(Output::Printed("prepare"), prepare),
+        Route::post(
+            "guests/{kind}/{vmid}/release",
+            Needs::Guest(&[CPU, MEMORY, "VM.Config.Options"]),
+        )
+        .summary("Puts the guest's own settings back and stops managing it")
+        .daemon_checks(DaemonChecks::Tags)
+        .action("release")
+        .commands(Output::Printed("released"), release),
+        Route::delete(
+            "guests/{kind}/{vmid}/release",
+            Needs::Guest(&[CPU, MEMORY, "VM.Config.Options"]),
+        )
+        .summary("Cancels a release that is not finished")
+        .daemon_checks(DaemonChecks::Tags)
+        .commands(Output::own::<Cancelled>("cancelled"), cancel),
+    ]
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct ManageBody {
+    /// The profile for the guest.
+    profile: Option<String>,
+}
+
+fn manage(call: &Call, ManageBody { profile }: ManageBody) -> Result<Command, ApiProblem> {
+    let vmid = call.vm()?;
+    Ok(Command::Manage { vmid, profile })
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct PrepareBody {
+    /// Only show the settings.
+    #[serde(default)]
+    dry_run: bool,
+}
+
+fn prepare(call: &Call, PrepareBody { dry_run }: PrepareBody) -> Result<Command, ApiProblem> {
+    let vmid = call.vm()?;
+    Ok(Command::Prepare { vmid, dry_run })
+}
+
+fn release(call: &Call, _: NoFields) -> Result<Command, ApiProblem> {
+    Ok(Command::Release { vmid: call.vm()? })
+}
+
+/// A release that was cancelled.
+#[derive(JsonSchema)]
+#[expect(dead_code, reason = "it describes `Answer::ReleaseCancelled`")]
+struct Cancelled {
+    vmid: VmId,
+}
+
+fn cancel(call: &Call, _: NoFields) -> Result<Command, ApiProblem> {
+    Ok(Command::CancelRelease { vmid: call.vm()? })
+}
