@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::answer::{ApiProblem, ProblemCode};
+use crate::answer::ApiProblem;
 use vm_autoscale_model::{Actor, VmId, lock};
 
 /// The largest number of commands of one user for one guest within [`PERIOD`]. Each is an event, and most write to
@@ -15,6 +15,8 @@ const COMMANDS: u32 = 120;
 const PERIOD: Duration = Duration::from_secs(600);
 /// The largest number of event streams of one user. Each open page has one.
 const STREAMS: usize = 8;
+/// The time within which the agent notices that the client of a stream has left.
+const STREAM_RETRY: Duration = Duration::from_secs(15);
 
 /// Each user's usage of the agent. The API tokens of a user count as that user.
 #[derive(Debug, Default)]
@@ -48,11 +50,12 @@ impl Allowances {
             commands: 0,
         });
         if counted.commands == COMMANDS {
-            let wait = PERIOD.saturating_sub(counted.since.elapsed()).as_secs();
+            let rest = PERIOD.saturating_sub(counted.since.elapsed());
+            let wait = rest.as_secs_f64().ceil();
             let why = format!(
                 "{user} has sent {COMMANDS} commands for guest {vm}: try again in {wait} s"
             );
-            return Err(ApiProblem::new(ProblemCode::TooMany, why));
+            return Err(ApiProblem::too_many(why, rest));
         }
         counted.commands += 1;
         Ok(())
@@ -70,7 +73,7 @@ impl Allowances {
         all.retain(|stream| Arc::strong_count(stream) > 1);
         if all.iter().filter(|of| ***of == *user).count() == STREAMS {
             let why = format!("{user} has {STREAMS} event streams already: close a page");
-            return Err(ApiProblem::new(ProblemCode::TooMany, why));
+            return Err(ApiProblem::too_many(why, STREAM_RETRY));
         }
         all.push(user.into());
         Ok(all.last().cloned())

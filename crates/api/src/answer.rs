@@ -1,10 +1,11 @@
 //! The responses of the API: the data of each command, and problems.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::access::AccessError;
+use crate::access::{AccessError, MINUTE};
 use vm_autoscale_history::HistoryError;
 use vm_autoscale_model::{
     Allow, ChangeResult, GuestKind, Hint, Moment, NodeName, Pause, ReleaseWarning, Setting, Start,
@@ -248,6 +249,9 @@ pub struct ApiProblem {
     /// Further data, such as the present recommendation or the faults of a configuration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<serde_json::Value>,
+    /// The seconds after which the request can succeed, as in the header `Retry-After`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_after: Option<u64>,
 }
 
 impl From<AccessError> for ApiProblem {
@@ -257,7 +261,7 @@ impl From<AccessError> for ApiProblem {
             AccessError::Login => ProblemCode::Login,
             AccessError::Missing { .. } | AccessError::OnlyRoot => ProblemCode::Forbidden,
             AccessError::Unseen(_) => ProblemCode::NotFound,
-            AccessError::TooMany => ProblemCode::TooMany,
+            AccessError::TooMany => return Self::too_many(denied.to_string(), MINUTE),
             AccessError::Busy | AccessError::Silent(_) => ProblemCode::Unavailable,
         };
         Self::new(code, denied.to_string())
@@ -283,6 +287,15 @@ impl ApiProblem {
             code,
             errors: BTreeMap::new(),
             data: None,
+            retry_after: None,
+        }
+    }
+
+    /// The problem that the caller has reached a limit, which lasts for `wait`.
+    pub(super) fn too_many(message: String, wait: Duration) -> Self {
+        Self {
+            retry_after: Some(wait.as_secs() + u64::from(wait.subsec_nanos() > 0)),
+            ..Self::new(ProblemCode::TooMany, message)
         }
     }
 

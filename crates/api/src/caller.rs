@@ -51,12 +51,13 @@ impl Caller {
         method: &Method,
         headers: &HeaderMap,
     ) -> Result<Self, ApiProblem> {
-        let forwarded = headers.get("x-forwarded-for");
+        let forwarded = headers.get_all("x-forwarded-for").iter().next_back();
         if is_root && forwarded.is_none() {
             return Ok(Self::Root);
         }
         // The last address is the one that the proxy itself has seen.
-        let from = forwarded.and_then(|all| all.to_str().ok()?.rsplit(',').next());
+        let forwarded = forwarded.map(|all| String::from_utf8_lossy(all.as_bytes()));
+        let from = forwarded.as_ref().and_then(|all| all.rsplit(',').next());
         let from = from
             .unwrap_or("127.0.0.1")
             .trim()

@@ -7,7 +7,7 @@ use axum::body::{Body, Bytes};
 use axum::response::{IntoResponse, Response};
 use http_body_util::channel::Channel;
 use hyper::StatusCode;
-use hyper::header::{CONTENT_TYPE, SET_COOKIE};
+use hyper::header::{CONTENT_TYPE, RETRY_AFTER, SET_COOKIE};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 
@@ -19,6 +19,9 @@ use vm_autoscale_record::State;
 pub(crate) const EVENT_STREAM: &str = "text/event-stream";
 /// The type of comma-separated values.
 pub(crate) const CSV: &str = "text/csv; charset=utf-8";
+
+/// The seconds in `Retry-After` if another node has refused a request without naming a time.
+const RETRY: u64 = 5;
 
 /// The result of a handler.
 pub(crate) type ApiResult = Result<ApiResponse, ApiProblem>;
@@ -81,6 +84,15 @@ impl<P: PartialEq> LastBody<P> {
 impl IntoResponse for ApiResponse {
     fn into_response(self) -> Response {
         match self {
+            // The refusal of another agent arrives without its headers.
+            Self::Json(StatusCode::TOO_MANY_REQUESTS, body) => {
+                match serde_json::from_slice::<ApiProblem>(&body) {
+                    Ok(problem) => problem.into_response(),
+                    Err(e) => {
+                        unavailable(&format!("the answer of the other agent: {e}")).into_response()
+                    }
+                }
+            }
             Self::Json(status, body) => json_response(status, body.into()),
             Self::Text(kind, text) => ([(CONTENT_TYPE, kind)], text).into_response(),
             Self::Stream(body) => ([(CONTENT_TYPE, EVENT_STREAM)], Body::new(body)).into_response(),
@@ -99,8 +111,14 @@ impl IntoResponse for ApiResponse {
 impl IntoResponse for ApiProblem {
     fn into_response(self) -> Response {
         let status = StatusCode::from_u16(self.code.status());
+        let wait = self
+            .retry_after
+            .or((self.code == ProblemCode::TooMany).then_some(RETRY));
+        let wait = wait.map(|seconds| [(RETRY_AFTER, seconds)]);
         match (status, serde_json::to_string(&self)) {
-            (Ok(status), Ok(text)) => json_response(status, (text + "\n").into()),
+            (Ok(status), Ok(text)) => {
+                (wait, json_response(status, (text + "\n").into())).into_response()
+            }
             _ => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
         }
     }

@@ -81,7 +81,7 @@ fn each_user_has_the_access_that_proxmox_ve_grants() {
         (WRONG, "guests/qemu/101", 401),
         ("X-Other: 1", "guests/qemu/101", 401),
         ("X-Other: 1", "health", 200),
-        ("Authorization: Basic cm9vdDpyb290", "node", 400),
+        ("Authorization: Basic cm9vdDpyb290", "node", 401),
     ] {
         let answer = get(&node, caller, path);
         assert_eq!(answer.status, status, "{caller} {path}: {answer:?}");

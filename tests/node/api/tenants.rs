@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::access::{ALICE, CAROL, get};
-use super::http::{ask, ask_as};
+use super::http::{ask, ask_as, whole};
 use super::{decided, last_command};
 use crate::support::{Daemon, Node, Vm, eventually};
 
@@ -183,6 +183,11 @@ fn a_storm_of_long_hints_is_refused_and_takes_little_of_the_history() {
     ];
     let send = || ask_as(&node, "POST", "guests/qemu/101/hints", &hint, &headers).status;
     assert!((0..150).any(|_| send() == 429));
+    let refusal = whole(&node, "POST", "guests/qemu/101/hints", &hint, &headers);
+    let wait = refusal
+        .lines()
+        .find_map(|line| line.strip_prefix("retry-after: ")?.parse::<u32>().ok());
+    assert!(matches!(wait, Some(1..=600)), "{refusal}");
 
     assert_eq!(
         ask(&node, "DELETE", "guests/qemu/101/hints", "").status,

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use hyper::HeaderMap;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, COOKIE, HOST, ORIGIN};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, COOKIE, HOST, HeaderValue, ORIGIN};
 use percent_encoding::percent_decode_str;
 
 use super::AccessError;
@@ -29,47 +29,28 @@ impl fmt::Debug for Credential {
 }
 
 impl Credential {
-    /// Returns the credential in `headers`, if there is one.
+    /// Returns the credential in `headers`, if there is one. As for Proxmox VE, the first ticket in a cookie counts, then
+    /// one in `Authorization`, then a token (pve-http-server, AnyEvent.pm: `authenticate_and_handle_request`). Other
+    /// cookies and schemes belong to other sites or to a proxy.
     ///
     /// # Errors
-    /// The headers have two credentials, or a malformed one.
+    /// The credential is malformed.
     pub fn read(headers: &HeaderMap) -> Result<Option<Self>, AccessError> {
-        // A value that is not ASCII becomes a NUL, which no credential may contain.
-        let text = |value: &hyper::header::HeaderValue| value.to_str().unwrap_or("\0").to_owned();
-        let cookies: Vec<String> = headers.get_all(COOKIE).iter().map(text).collect();
-        let mut tickets = cookies
-            .iter()
-            .flat_map(|all| all.split(';'))
-            .filter_map(|pair| {
-                let (name, value) = pair.trim().split_once('=')?;
-                COOKIES
-                    .contains(&name)
-                    .then(|| Self::Ticket(value.to_owned()))
-            });
-        let mut tokens = headers.get_all(AUTHORIZATION).iter().map(|value| {
-            let text = text(value);
-            // Proxmox VE accepts both forms (pve-http-server, Formatter.pm: extract_auth_value).
-            let token = text
-                .strip_prefix("PVEAPIToken")
-                .and_then(|rest| rest.strip_prefix(['=', ' ']));
-            token.map(|token| Self::Token(token.to_owned()))
-        });
-
-        // Take two of each kind, to detect a request with more than one credential.
-        let found = match (tickets.next(), tokens.next(), tickets.next(), tokens.next()) {
-            (None, None, ..) => return Ok(None),
-            (Some(ticket), None, None, _) => ticket,
-            (None, Some(Some(token)), _, None) => token,
-            (None, Some(None), ..) => {
-                return Err(AccessError::Malformed(
-                    "expected \"Authorization: PVEAPIToken USER@REALM!ID=SECRET\"",
-                ));
-            }
-            _ => {
-                return Err(AccessError::Malformed(
-                    "send one ticket or one API token, not both",
-                ));
-            }
+        let lines = |name| headers.get_all(name).into_iter().map(HeaderValue::as_bytes);
+        let cookie = |name| {
+            lines(COOKIE)
+                .flat_map(|all| all.split(|byte| *byte == b';'))
+                .find_map(|pair| value_of(name, pair))
+        };
+        let scheme = |name| lines(AUTHORIZATION).find_map(|line| value_of(name, line));
+        let ticket = COOKIES
+            .into_iter()
+            .find_map(cookie)
+            .or_else(|| scheme(COOKIES[0]));
+        let found = match (ticket, scheme("PVEAPIToken")) {
+            (Some(ticket), _) => Self::Ticket(ticket),
+            (None, Some(token)) => Self::Token(token),
+            (None, None) => return Ok(None),
         };
 
         // Proxmox VE reads a token up to a semicolon.
@@ -118,10 +99,23 @@ impl Credential {
         let get = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
         let Self::Ticket(_) = self else { return true };
         let host = get(HOST.as_str()).unwrap_or_default();
-        get(ORIGIN.as_str()) == Some(&format!("https://{host}"))
-            && get("sec-fetch-site").is_none_or(|site| site == "same-origin")
-            && get(CONTENT_TYPE.as_str()).is_some_and(|kind| kind.starts_with("application/json"))
+        // A proxy can change `Host`. No page can set `Sec-Fetch-Site`, so the browser's own comparison counts if there is one.
+        let is_own = match get("sec-fetch-site") {
+            Some(site) => site == "same-origin",
+            None => get(ORIGIN.as_str())
+                .is_some_and(|origin| origin.eq_ignore_ascii_case(&format!("https://{host}"))),
+        };
+        let media_type = get(CONTENT_TYPE.as_str()).and_then(|all| all.split(';').next());
+        is_own
+            && media_type.is_some_and(|kind| kind.trim().eq_ignore_ascii_case("application/json"))
     }
+}
+
+/// The value in `NAME=VALUE` or `NAME VALUE`, unless it is empty (pve-http-server, Formatter.pm: `extract_auth_value`).
+fn value_of(name: &str, pair: &[u8]) -> Option<String> {
+    let pair = String::from_utf8_lossy(pair.trim_ascii());
+    let value = pair.strip_prefix(name)?.strip_prefix(['=', ' '])?;
+    (!value.is_empty()).then(|| value.to_owned())
 }
 
 fn decoded(text: &str) -> String {

@@ -22,6 +22,7 @@ use vm_autoscale_model::{NodeName, VmId, lock};
 pub use credential::Credential;
 pub use http::http_exchange;
 pub use pvedaemon::PveDaemon;
+pub(crate) use senders::MINUTE;
 use senders::Senders;
 
 /// The time for which granted and missing privileges are remembered for read requests. Each change asks Proxmox VE
@@ -99,7 +100,7 @@ impl Right {
 /// The reason why a request is denied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AccessError {
-    /// The header is not a credential of Proxmox VE, or there are two credentials.
+    /// The header is not a credential of Proxmox VE, or a page of another server sent it.
     #[error("{0}")]
     Malformed(&'static str),
     /// The credential is missing or was rejected by Proxmox VE. The text is the same for both, so that it does not

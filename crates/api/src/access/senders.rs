@@ -13,7 +13,7 @@ use super::{AccessError, lock};
 /// The largest number of rejected logins per address within [`MINUTE`] that are passed to Proxmox VE. Its log can be
 /// used to ban an address.
 const FAILURES: usize = 10;
-const MINUTE: Duration = Duration::from_secs(60);
+pub(crate) const MINUTE: Duration = Duration::from_secs(60);
 /// The largest number of concurrent requests of one address: half of all, because each rejected login takes 3 s.
 const AT_A_TIME: usize = 4;
 /// The time for which a request waits for earlier ones of its address.

@@ -98,14 +98,37 @@ async fn wrong_logins_of_one_network_at_the_same_time_are_counted_as_one_after_a
 }
 
 #[test]
-fn two_credentials_foreign_schemes_and_long_or_odd_ones_are_refused() {
-    let cookie = ("cookie", "PVEAuthCookie=PVE:alice@pve:6B0E1F5E::c2ln");
-    let long = format!("PVEAuthCookie=PVE:{}", "x".repeat(2048));
-    let cases: [&[_]; 6] = [
-        &[("authorization", "PVEAPIToken=alice@pve!ci=1111;root@pam=2")],
+fn the_credential_is_the_one_that_proxmox_ve_would_take() {
+    let cookie = ("cookie", "PVEAuthCookie=first");
+    let basic = ("authorization", "Basic cm9vdDpyb290");
+    let cases: [&[_]; 7] = [
+        &[(
+            "cookie",
+            "town=Malmö; flag; xPVEAuthCookie=x; PVEAuthCookie=first",
+        )],
+        &[("cookie", "theme=dark"), cookie],
+        &[("cookie", "PVEAuthCookie=first; PVEAuthCookie=second")],
+        &[("cookie", "__Host-PVEAuthCookie=b; PVEAuthCookie=first")],
+        &[cookie, basic],
         &[cookie, ("authorization", "PVEAPIToken=alice@pve!ci=1111")],
-        &[("cookie", "PVEAuthCookie=a; __Host-PVEAuthCookie=b")],
-        &[("authorization", "Basic cm9vdDpyb290")],
+        &[("cookie", "PVEAuthCookie="), ("authorization", cookie.1)],
+    ];
+    for case in cases {
+        assert_eq!(
+            read(case),
+            Ok(Some(Credential::Ticket("first".into()))),
+            "{case:?}"
+        );
+    }
+    assert_eq!(read(&[basic]), Ok(None));
+}
+
+#[test]
+fn long_or_odd_credentials_are_refused() {
+    let long = format!("PVEAuthCookie=PVE:{}", "x".repeat(2048));
+    let cases: [&[_]; 4] = [
+        &[("authorization", "PVEAPIToken=alice@pve!ci=1111;root@pam=2")],
+        &[("cookie", "PVEAuthCookie=Malmö")],
         &[("cookie", &long)],
         &[("cookie", "PVEAuthCookie=PVE:a b")],
     ];
@@ -124,6 +147,13 @@ fn a_page_on_another_port_cannot_use_the_cookie_to_change_something() {
     let host = ("host", "pve1:9808");
     let json = ("content-type", "application/json");
     assert!(is_own(&[host, json, ("origin", "https://pve1:9808")]));
+    // A proxy has dropped the port from `Host`.
+    assert!(is_own(&[
+        ("host", "pve1"),
+        ("content-type", "Application/JSON; charset=utf-8"),
+        ("origin", "https://pve1:8443"),
+        ("sec-fetch-site", "same-origin")
+    ]));
     // Measured in browsers: another port is the same site.
     let other_port = ("origin", "https://pve1:9999");
     assert!(!is_own(&[
