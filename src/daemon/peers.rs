@@ -16,6 +16,7 @@ use hyper::body::Bytes;
 use tokio::time::timeout;
 
 use vm_autoscale_api::{PeerRequest, Peers, Pending};
+use vm_autoscale_cluster::{Mounted, SharedFiles, report_path};
 use vm_autoscale_host::paths::{Layout, WEB_PORT};
 use vm_autoscale_host::pools;
 use vm_autoscale_model::{NodeName, VmId};
@@ -85,10 +86,20 @@ impl Peers for WebPeers {
         }))
     }
 
+    fn without_agent(&self) -> Pending<Vec<NodeName>> {
+        Box::pin(self.clone().read(|layout| {
+            let members = Members::read(layout).map_err(|e| e.to_string())?;
+            let files = Mounted::new(layout.clone());
+            let has_none = |node: &NodeName| matches!(files.read(&report_path(node)), Ok(None));
+            Ok(members.nodes.into_keys().filter(has_none).collect())
+        }))
+    }
+
     fn guests(&self) -> Pending<BTreeSet<VmId>> {
         Box::pin(self.clone().read(|layout| {
             let list = VmList::read(layout).map_err(|e| e.to_string())?;
-            Ok(list.vmids().collect())
+            let invalid = list.unreadable.keys().filter_map(|id| id.parse().ok());
+            Ok(list.guests.into_keys().chain(invalid).collect())
         }))
     }
 

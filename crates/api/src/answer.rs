@@ -299,6 +299,14 @@ impl ApiProblem {
         }
     }
 
+    /// For a report that fails only if this node lacks the guest or the profile that the request names.
+    pub(super) fn failed_as_not_found(mut self) -> Self {
+        if self.code == ProblemCode::Failed {
+            self.code = ProblemCode::NotFound;
+        }
+        self
+    }
+
     /// The problem that the agent has no state yet, because it has just started.
     pub fn no_state_yet() -> Self {
         let why = "the agent has just started and has not decided yet";

@@ -26,7 +26,7 @@ use vm_autoscale_model::{Moment, NodeName, VmId};
 /// The end of the paths whose response has this type.
 const CSV_PATHS: &str = ".csv";
 /// The time limit for the answer of another node to a query over the cluster.
-const QUERY_WITHIN: Duration = Duration::from_secs(3);
+pub(crate) const QUERY_WITHIN: Duration = Duration::from_secs(3);
 /// The time limit for reading a guest from its own node. For the guest's past, that node asks all other nodes first.
 const READ_WITHIN: Duration = Duration::from_secs(10);
 /// Marks a request that an agent has sent. It is not passed on again.
@@ -67,6 +67,10 @@ pub type Pending<T> = Pin<Box<dyn Future<Output = Result<T, String>> + Send>>;
 pub trait Peers: Send + Sync {
     /// The names of the other nodes of the cluster.
     fn names(&self) -> Pending<Vec<NodeName>>;
+    /// The nodes that are known to have no agent.
+    fn without_agent(&self) -> Pending<Vec<NodeName>> {
+        Box::pin(std::future::ready(Ok(Vec::new())))
+    }
     /// The guests of all nodes, managed or not.
     fn guests(&self) -> Pending<BTreeSet<VmId>>;
     /// Sends a request to the agent of `node`. Returns the status and the body.
@@ -143,6 +147,9 @@ pub(crate) struct Dated {
 pub struct Missing {
     pub(crate) node: NodeName,
     pub(crate) why: String,
+    /// Whether the cluster has no report of an agent on the node: it is not installed there.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) no_agent: bool,
 }
 
 impl PeerRequest {
@@ -247,6 +254,7 @@ async fn ask_peer(
 pub(crate) async fn ask_all<T: Send + 'static>(
     call: &Call,
     path: String,
+    within: Duration,
     read: fn(&NodeName, StatusCode, Value) -> Result<T, String>,
 ) -> Result<(Vec<T>, Vec<Missing>), ApiProblem> {
     let names = timeout(QUERY_WITHIN, call.shared.sources.peers.names()).await;
@@ -270,9 +278,13 @@ pub(crate) async fn ask_all<T: Send + 'static>(
                 let body = body.map_err(|_| format!("the answer was {status}"))?;
                 read(&node, status, body)
             };
-            let answer = timeout(QUERY_WITHIN, answer).await;
-            let answer = answer.unwrap_or_else(|_| Err(no_answer(QUERY_WITHIN)));
-            answer.map_err(|why| Missing { node, why })
+            let answer = timeout(within, answer).await;
+            let answer = answer.unwrap_or_else(|_| Err(no_answer(within)));
+            answer.map_err(|why| Missing {
+                node,
+                why,
+                no_agent: false,
+            })
         });
     }
 
@@ -282,6 +294,13 @@ pub(crate) async fn ask_all<T: Send + 'static>(
             Ok(Ok(part)) => parts.push(part),
             Ok(Err(without)) => missing.push(without),
             Err(e) => return Err(ApiProblem::new(ProblemCode::Failed, e.to_string())),
+        }
+    }
+    if !missing.is_empty()
+        && let Ok(nodes) = call.shared.sources.peers.without_agent().await
+    {
+        for one in &mut missing {
+            one.no_agent = nodes.contains(&one.node);
         }
     }
     missing.sort_by(|one, other| one.node.cmp(&other.node));
@@ -300,11 +319,18 @@ pub(crate) async fn ask_for_parts<T: Send + 'static>(
     }
     let path = call.head.uri.path().trim_end_matches(CSV_PATHS);
     let path = format!("{path}?{query}");
-    let asked = ask_all(call, path, read).await;
+    let asked = ask_all(call, path, QUERY_WITHIN, read).await;
     // If the names of the other nodes are unknown, the response has only the part of this node.
     asked.unwrap_or_else(|problem| {
         let (node, why) = (call.shared.sources.node.clone(), problem.message);
-        (Vec::new(), vec![Missing { node, why }])
+        (
+            Vec::new(),
+            vec![Missing {
+                node,
+                why,
+                no_agent: false,
+            }],
+        )
     })
 }
 

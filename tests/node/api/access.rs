@@ -286,3 +286,29 @@ fn an_address_with_repeated_failed_logins_is_refused_without_a_check() {
     );
     assert_eq!(elsewhere.status, 200, "another address");
 }
+
+#[test]
+fn one_request_tells_the_permitted_commands_for_many_guests() {
+    let (node, _daemon) = node();
+    let session = get(&node, ALICE, "session?vmids=101,102,103").body;
+    let expected = serde_json::json!({"101": ["apply cpu", "apply memory"], "102": [], "103": []});
+    assert_eq!(session["data"]["guests"], expected);
+    assert_eq!(get(&node, ALICE, "session?vmids=101,x").status, 400);
+}
+
+#[test]
+fn the_settings_of_a_guest_need_the_rights_to_the_node_and_to_the_guest() {
+    let (node, _daemon) = node();
+    node.write("var/lib/pve-sim/pvedaemon", "hides 102");
+    let settings = get(&node, CAROL, "config?vmid=101&profile=default").body;
+    assert_eq!(settings["data"]["effective"][0]["key"], "profile");
+    for (caller, query, status) in [
+        (ALICE, "vmid=101", 403),
+        (CAROL, "vmid=102", 404),
+        (CAROL, "vmid=101&profile=gone", 404),
+        (CAROL, "profile=default", 400),
+    ] {
+        let answer = get(&node, caller, &format!("config?{query}"));
+        assert_eq!(answer.status, status, "{query}: {answer:?}");
+    }
+}

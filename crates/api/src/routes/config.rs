@@ -4,12 +4,13 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::access::{AccessError, Right};
 use crate::answer::{ApiProblem, Reloaded};
 use crate::call::Call;
-use crate::fields::NoFields;
+use crate::fields;
 use crate::response::{ApiResult, data};
 use crate::route::{Needs, Output, Route};
-use vm_autoscale_model::Command;
+use vm_autoscale_model::{Command, VmId};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -28,8 +29,33 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn active(call: Call, _: NoFields) -> ApiResult {
-    call.printed(&["check-config"]).await
+#[derive(Deserialize, JsonSchema)]
+struct ConfigQuery {
+    /// The settings of this guest instead of those of the node. Needs `VM.Audit` on the guest too.
+    #[schemars(with = "Option<VmId>")]
+    vmid: Option<String>,
+    /// With `vmid`: the settings that the guest would have with this profile.
+    profile: Option<String>,
+}
+
+async fn active(call: Call, ConfigQuery { vmid, profile }: ConfigQuery) -> ApiResult {
+    let vm = match (vmid, &profile) {
+        (None, None) => return call.printed(&["check-config"]).await,
+        (None, Some(_)) => return Err(ApiProblem::field("vmid", "missing".to_owned())),
+        (Some(vmid), _) => fields::parse_vm(&vmid)?,
+    };
+    if !call.has(&Right::on_vm(vm, &["VM.Audit"])).await? {
+        return Err(AccessError::Unseen(vm).into());
+    }
+    let (vm, profile) = (
+        format!("--vm={vm}"),
+        profile.map(|name| format!("--profile={name}")),
+    );
+    let mut command = vec!["check-config", &vm];
+    command.extend(profile.as_deref());
+    call.printed(&command)
+        .await
+        .map_err(ApiProblem::failed_as_not_found)
 }
 
 #[derive(Deserialize, JsonSchema)]

@@ -1,6 +1,6 @@
 //! The routes with the checks of `doctor`.
 
-use crate::answer::{ApiProblem, ProblemCode};
+use crate::answer::ApiProblem;
 use crate::call::Call;
 use crate::fields::NoFields;
 use crate::response::ApiResult;
@@ -24,9 +24,5 @@ async fn of_node(call: Call, _: NoFields) -> ApiResult {
 
 async fn of_guest(call: Call, _: NoFields) -> ApiResult {
     let report = call.printed(&["doctor", &call.vm()?.to_string()]).await;
-    report.map_err(|problem| match problem.code {
-        // The guest is not on this node.
-        ProblemCode::Failed => ApiProblem::new(ProblemCode::NotFound, problem.message),
-        _ => problem,
-    })
+    report.map_err(ApiProblem::failed_as_not_found)
 }

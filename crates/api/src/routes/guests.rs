@@ -126,7 +126,8 @@ async fn of_cluster(call: Call, filter: Filter) -> ApiResult {
         .uri
         .query()
         .map_or(String::new(), |query| format!("?{query}"));
-    let (parts, missing) = peers::ask_all(&call, format!("/api/v1/guests{query}"), listed).await?;
+    let path = format!("/api/v1/guests{query}");
+    let (parts, missing) = peers::ask_all(&call, path, peers::QUERY_WITHIN, listed).await?;
     let mut vms = Vec::from_iter(parts.into_iter().flatten());
     let reported = BTreeSet::from_iter(vms.iter().map(|vm| vm.known.vmid));
     for vm in among(&state, visible).filter(|vm| filter.fits(vm) && !reported.contains(&vm.vmid)) {

@@ -150,7 +150,7 @@ async fn as_json(call: Call, days: Days) -> ApiResult {
 /// The request fails if the part of a node is missing, because this format cannot show that.
 async fn as_csv(call: Call, days: Days) -> ApiResult {
     let ledger = Ledger::read(&call, days).await?;
-    if let Some(Missing { node, why }) = ledger.missing.first() {
+    if let Some(Missing { node, why, .. }) = ledger.missing.first() {
         let why = format!("the ledger lacks the time on {node}, which does not answer: {why}");
         return Err(unavailable(&why));
     }

@@ -139,7 +139,7 @@ async fn trends(call: Call, _: NoFields) -> ApiResult {
 /// The problem that no node has samples of `vm`, as far as they answered.
 fn no_samples(vm: VmId, missing: &[Missing]) -> ApiProblem {
     match missing.first() {
-        Some(Missing { node, why }) => unavailable(&format!(
+        Some(Missing { node, why, .. }) => unavailable(&format!(
             "there are no samples of guest {vm} on this node, and {node} does not answer: {why}"
         )),
         None => HistoryError::NoSamples(vm).into(),

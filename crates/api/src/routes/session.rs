@@ -1,16 +1,22 @@
 //! The routes about the login of the caller.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::ROUTES;
 use crate::access::Right;
+use crate::answer::ApiProblem;
 use crate::call::Call;
 use crate::fields;
 use crate::fields::NoFields;
 use crate::response::{ApiResponse, ApiResult, data, encode};
 use crate::route::{Needs, Output, Route};
 use vm_autoscale_model::{Actor, NodeName, Resource, VmId};
+
+/// The largest number of guests in one request. Proxmox VE is asked once for each.
+const AT_ONCE: usize = 100;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -33,6 +39,10 @@ pub struct Session {
     /// The permitted actions: `status` for reading, and the names of commands, such as `pause`, `cluster pause` and
     /// `apply cpu`.
     pub may: Vec<String>,
+    /// The permitted commands for each guest in `vmids`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(with = "BTreeMap<String, Vec<String>>")]
+    pub guests: BTreeMap<VmId, Vec<String>>,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -40,22 +50,49 @@ struct SessionQuery {
     /// The guest for which the response also lists the permitted commands.
     #[schemars(with = "Option<VmId>")]
     vmid: Option<String>,
+    /// Up to 100 guests, separated by commas, whose permitted commands the response has in `guests`.
+    vmids: Option<String>,
 }
 
 async fn session(call: Call, query: SessionQuery) -> ApiResult {
     let vm = query.vmid.as_deref().map(fields::parse_vm).transpose()?;
-    let node = call.shared.sources.node.clone();
+    let many = query.vmids.iter().flat_map(|list| list.split(','));
+    let many = Result::<Vec<VmId>, _>::from_iter(many.map(str::parse))
+        .map_err(|e| ApiProblem::field("vmids", e.to_string()))?;
+    if many.len() > AT_ONCE {
+        return Err(ApiProblem::field(
+            "vmids",
+            format!("more than {AT_ONCE} guests"),
+        ));
+    }
+    let mut may = permitted(&call, None).await?;
+    if vm.is_some() {
+        may.extend(permitted(&call, vm).await?);
+    }
+    let mut guests = BTreeMap::new();
+    for vm in many {
+        guests.insert(vm, permitted(&call, Some(vm)).await?);
+    }
+    data(&Session {
+        user: call.caller.actor(),
+        node: call.shared.sources.node.clone(),
+        may,
+        guests,
+    })
+}
+
+/// The caller's permitted actions on `vm`, or else on the node.
+async fn permitted(call: &Call, vm: Option<VmId>) -> Result<Vec<String>, ApiProblem> {
     let mut may = Vec::new();
-    for (name, right) in actions(&node, vm) {
+    for (name, right) in actions(&call.shared.sources.node, vm) {
         if call.has(&right).await? {
             may.push(name);
         }
     }
-    let user = call.caller.actor();
-    data(&Session { user, node, may })
+    Ok(may)
 }
 
-/// The actions on `node` and on `vm`, each with its permission. The views come before the commands.
+/// The actions on `vm`, or else on `node`, each with its permission. The views come before the commands.
 fn actions(node: &NodeName, vm: Option<VmId>) -> Vec<(String, Right)> {
     let mut routes = Vec::from_iter(ROUTES.iter());
     routes.sort_by_key(|route| route.is_command());
@@ -64,14 +101,15 @@ fn actions(node: &NodeName, vm: Option<VmId>) -> Vec<(String, Right)> {
         let mut add = |name, only| {
             actions.extend(spec.needs.right(node, vm, only).map(|right| (name, right)))
         };
-        match (spec.action, spec.needs, vm) {
-            (None, ..) | (_, Needs::Guest(_) | Needs::Resize, None) => {}
-            (Some(name), Needs::Resize, _) => {
+        let is_of_guest = matches!(spec.needs, Needs::Guest(_) | Needs::Resize);
+        match spec.action.filter(|_| is_of_guest == vm.is_some()) {
+            None => {}
+            Some(name) if spec.needs == Needs::Resize => {
                 for only in Resource::ALL {
                     add(format!("{name} {}", only.key()), Some(only));
                 }
             }
-            (Some(name), ..) => add(name.to_owned(), None),
+            Some(name) => add(name.to_owned(), None),
         }
     }
     actions
