@@ -195,6 +195,11 @@ impl Call {
         self.caller.visible(&self.shared.sources.access).await
     }
 
+    /// Whether the caller may learn the name of `pool` (pve-manager, API2/Cluster.pm: `resources`).
+    pub(crate) async fn sees_pool(&self, pool: &str) -> Result<bool, ApiProblem> {
+        self.has(&Right::on_pool(pool, &["Pool.Audit"])).await
+    }
+
     /// Those of `vms` that the caller may not see.
     pub(crate) async fn hidden(&self, vms: BTreeSet<VmId>) -> Result<BTreeSet<VmId>, ApiProblem> {
         let mut hidden = BTreeSet::new();

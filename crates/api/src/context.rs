@@ -16,6 +16,7 @@ use crate::allowances::Allowances;
 use crate::answer::{Answer, ApiProblem, ProblemCode, Waiting};
 use crate::caller::CallerRights;
 use crate::response::{ApiResult, LastBody, accepted, data, unavailable};
+use crate::routes::LastReport;
 use crate::server::{Request, Sources, StateFeed};
 use vm_autoscale_history::{Guest, HistoryError, LEDGER_FILE, Reader};
 use vm_autoscale_host::clock;
@@ -44,6 +45,7 @@ pub(crate) struct ServerContext {
     pub(crate) counts: Arc<Mutex<Counts>>,
     pub(crate) last_list: LastBody<Vec<VmId>>,
     pub(crate) last_state: LastBody<Viewer>,
+    pub(crate) last_report: LastReport,
     /// The guests of the cluster at the last reading of their list.
     last_guests: Mutex<Option<BTreeSet<VmId>>>,
     /// The slots for event streams.
@@ -57,6 +59,7 @@ pub(crate) struct ServerContext {
     pub(crate) secrets: Arc<Semaphore>,
     pub(crate) allowances: Allowances,
     next_id: AtomicU64,
+    ended_commands: AtomicU64,
 }
 
 impl ServerContext {
@@ -71,6 +74,7 @@ impl ServerContext {
             sources: Arc::new(sources),
             last_list: LastBody::default(),
             last_state: LastBody::default(),
+            last_report: LastReport::default(),
             last_guests: Mutex::default(),
             streams: Arc::new(Semaphore::new(STREAMS)),
             reports: Semaphore::new(REPORTS),
@@ -79,6 +83,7 @@ impl ServerContext {
             allowances: Allowances::default(),
             // The first number is the present time, so that numbers do not repeat after a restart.
             next_id: AtomicU64::new(began),
+            ended_commands: AtomicU64::new(0),
         };
         (shared, requests)
     }
@@ -128,6 +133,11 @@ impl ServerContext {
         lock(&self.last_guests).clone()
     }
 
+    /// The number of commands that have been answered.
+    pub(crate) fn ended_commands(&self) -> u64 {
+        self.ended_commands.load(Ordering::Relaxed)
+    }
+
     /// Sends `command` to the daemon and waits for its result. A copy of a hint with the same `key` has no effect.
     pub(crate) async fn submit_command(
         &self,
@@ -152,7 +162,9 @@ impl ServerContext {
             unavailable("the agent is stopping or not responding, and accepts no commands")
         })?;
         // A command that takes longer continues in the daemon; the caller gets its id.
-        match timeout(OUTCOME_WITHIN, outcome).await {
+        let outcome = timeout(OUTCOME_WITHIN, outcome).await;
+        self.ended_commands.fetch_add(1, Ordering::Relaxed);
+        match outcome {
             Ok(Ok(Ok(Answer::Waiting(waiting)))) => accepted(&waiting),
             Ok(Ok(Ok(answer))) => data(&answer),
             Ok(Ok(Err(problem))) => Err(problem),

@@ -13,6 +13,7 @@ mod ledger;
 mod lifecycle;
 mod limits;
 mod node;
+mod report;
 mod samples;
 mod session;
 mod stream;
@@ -22,6 +23,7 @@ use std::sync::LazyLock;
 use crate::route::Route;
 
 pub use events::MOST_EVENTS;
+pub(crate) use report::LastReport;
 pub use session::Session;
 
 pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
@@ -38,6 +40,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         stream::routes(),
         samples::routes(),
         ledger::routes(),
+        report::routes(),
         hints::routes(),
         limits::routes(),
         alerts::routes(),

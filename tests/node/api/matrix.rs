@@ -24,7 +24,9 @@ struct Row {
 
 /// Routes that need no login, or show each user only that user's part.
 const FOR_ALL: [&str; 2] = ["health", "openapi.json"];
-const OWN_PART: [&str; 6] = [
+const OWN_PART: &[&str] = &[
+    "report",
+    "cluster/report",
     "cluster/guests",
     "session",
     "session/renew",

@@ -211,3 +211,28 @@ fn a_node_that_never_had_a_deleted_vm_has_an_empty_part_of_its_ledger() {
     assert_eq!(ask(&node, "GET", path, "").status, 404);
     daemon.stop();
 }
+
+#[test]
+fn the_report_and_its_totals_have_only_the_guests_of_the_caller() {
+    let node = Node::with([Vm::new(101).tags("web"), Vm::new(103)]);
+    node.write_config("");
+    let _daemon = running(&node);
+    let whole = ask(&node, "GET", "report", "").body["data"].take();
+    assert_eq!(whole["totals"]["guests"], 2, "{whole}");
+    for route in ["report", "cluster/report"] {
+        let own = get(&node, ALICE, route).body["data"].take();
+        let [guest] = own["guests"].as_array().unwrap().as_slice() else {
+            panic!("{own}");
+        };
+        assert!(guest["vmid"] == 101 && guest["managed"] == false, "{own}");
+        assert_eq!(own["totals"]["guests"], 1);
+        assert_eq!(
+            own["totals"]["memory_mib"].as_f64(),
+            guest["memory"]["has"].as_f64()
+        );
+    }
+    // The report of a moment ago does not hide the effect of a command.
+    node.agent(["manage", "101"]).succeeded();
+    let own = get(&node, ALICE, "report").body;
+    assert_eq!(own["data"]["guests"][0]["managed"], true, "{own}");
+}

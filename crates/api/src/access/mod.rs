@@ -68,6 +68,14 @@ impl Right {
         }
     }
 
+    /// A permission on a resource pool.
+    pub fn on_pool(pool: &str, privileges: &'static [&'static str]) -> Self {
+        Self {
+            path: format!("/pool/{pool}"),
+            ..Self::on_cluster(privileges)
+        }
+    }
+
     /// A permission on a node.
     pub fn on_node(node: &NodeName, privileges: &'static [&'static str]) -> Self {
         Self {

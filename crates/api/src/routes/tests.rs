@@ -32,6 +32,7 @@ use vm_autoscale_history::{Reader, Total};
 use vm_autoscale_host::clock;
 use vm_autoscale_model::Zone;
 use vm_autoscale_model::{Mib, Moment, NodeName, VmId};
+use vm_autoscale_record::State;
 
 const BEGIN: Moment = Moment::from_millis(29_000_000 * 60_000);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -116,7 +117,10 @@ async fn moved() -> ([TempDir; 2], Router) {
         peers: Arc::new(Others(there.path().to_owned())),
         report: Box::new(move |_, _| Box::pin(ready(Ok(ledger(&lines))))),
     };
-    let (shared, _) = ServerContext::new(sources, &StateFeed::default());
+    let state = include_str!("../../../../tests/data/fuzz/state/state");
+    let mut state: State = serde_json::from_str(state).unwrap();
+    state.vms.clear();
+    let (shared, _) = ServerContext::new(sources, &StateFeed::new(Some(state.into())));
     ([here, there], router(shared))
 }
 
