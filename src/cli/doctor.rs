@@ -9,7 +9,7 @@ use super::{CommandResult, block_on, print_stderr, rights, show, words};
 use crate::diagnose::{Gain, Report, Scaling, Summary, VmFindings};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::present::counted;
-use vm_autoscale_model::{Amount, Capability, Lever, NodeName, VmId};
+use vm_autoscale_model::{Amount, Capability, Lever, NodeName, Viewer, VmId};
 
 /// The largest number of guests whose levers are listed. More of them would bury the findings.
 const IN_DETAIL: usize = 4;
@@ -19,12 +19,18 @@ pub(super) struct Args {
     /// Only this VM, managed or not; without this argument, the node and all its managed VMs
     #[arg(value_name = "VMID")]
     pub(super) vm: Option<VmId>,
+    /// Print only what this user may see. For the API
+    #[arg(long, hide = true)]
+    viewer: Option<Viewer>,
 }
 
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
     let node = vm_autoscale_pve::node_name(layout)?;
     let state = read_state(layout).map_err(|failure| failure.message);
-    let report = block_on(Report::collect(layout, &node, args.vm, state))?;
+    let mut report = block_on(Report::collect(layout, &node, args.vm, state))?;
+    if let Some(viewer) = &args.viewer {
+        report.restrict(viewer);
+    }
 
     // Every command reports an error for a requested VM that cannot be examined.
     if let (Some(_), [vm]) = (args.vm, report.vms.as_slice())
@@ -33,8 +39,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         let faults: Vec<&str> = vm.faults.iter().map(|fault| fault.text.as_str()).collect();
         return Err(faults.join("; ").into());
     }
-    let mut checks = report.node.iter();
-    if let Some(remedy) = checks.find_map(|check| rights::remedy(&check.message)) {
+    if let Some(remedy) = rights::remedy(layout) {
         print_stderr(remedy);
     }
     let findings = report.summary.warn + report.summary.fail;

@@ -116,9 +116,7 @@ impl<E: std::fmt::Display> From<E> for Failure {
 impl From<CommandResult> for Exit {
     fn from(result: CommandResult) -> Self {
         result.unwrap_or_else(|failure| {
-            let remedy = rights::remedy(&failure.message);
-            let remedy = remedy.map_or(String::new(), |remedy| format!("; {remedy}"));
-            print_stderr(failure.message + &remedy);
+            print_stderr(failure.message);
             failure.exit
         })
     }
@@ -312,8 +310,12 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         return fail(why).into();
     }
 
+    let needs_root = !matches!(
+        cli.command,
+        Command::Web(_) | Command::Completions(_) | Command::Complete(_)
+    );
     let exit = match cli.command {
-        Command::Run(args) => run::run(args, layout, cli.output_format),
+        Command::Run(args) => run::run(args, layout.clone(), cli.output_format),
         Command::Status(args) => status::run(&args, &layout, cli.output_format).into(),
         Command::Report(args) => report::run(&args, &layout, cli.output_format).into(),
         Command::Top => top::run(&layout, cli.output_format).into(),
@@ -343,6 +345,12 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Command::Completions(args) => completions::run(&args),
         Command::Complete(request) => completions::answer(request),
     };
+    if exit == Exit::Failed
+        && needs_root
+        && let Some(remedy) = rights::remedy(&layout)
+    {
+        print_stderr(remedy);
+    }
     exit.into()
 }
 

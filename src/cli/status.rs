@@ -19,7 +19,7 @@ use vm_autoscale_cluster::pause;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::present::{counted, span};
-use vm_autoscale_model::{ChangeResult, GuestKind, Mib, Moment, VmId};
+use vm_autoscale_model::{ChangeResult, GuestKind, Mib, Moment, Viewer, VmId};
 use vm_autoscale_record::{State, VmState};
 
 pub(super) use next_step::unmet_need;
@@ -45,11 +45,14 @@ pub(super) struct Args {
     /// Show the agent's own figures: the time of its decisions, its slots for `qm`, and the failures of files and programs that it uses
     #[arg(long, conflicts_with_all = ["watch", "cluster"])]
     agent: bool,
+    /// Print only what this user may see. For the API
+    #[arg(long, hide = true, requires = "cluster")]
+    viewer: Option<Viewer>,
 }
 
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
     if args.cluster {
-        return status_cluster::run(layout, format);
+        return status_cluster::run(args.viewer.as_ref(), layout, format);
     }
     if args.agent {
         return status_agent::run(layout, format);

@@ -11,14 +11,17 @@ use vm_autoscale_cluster::{Mounted, Overview};
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::present::span;
-use vm_autoscale_model::{ClusterWarning, sanitize};
+use vm_autoscale_model::{ClusterWarning, Viewer, sanitize};
 use vm_autoscale_pve::{Members, VmList};
 
-pub(super) fn run(layout: &Layout, format: OutputFormat) -> CommandResult {
+pub(super) fn run(viewer: Option<&Viewer>, layout: &Layout, format: OutputFormat) -> CommandResult {
     let files = Mounted::new(layout.clone());
     let (members, list) = (Members::read(layout)?, VmList::read(layout)?);
-    let overview = Overview::read(&files, &members, &list, clock::now())
+    let mut overview = Overview::read(&files, &members, &list, clock::now())
         .map_err(|e| format!("the state of the cluster cannot be read: {e}"))?;
+    if let Some(viewer) = viewer {
+        overview.restrict(viewer);
+    }
     // The shared report of this node can be two hours old. Its local state shows at once that its agent does not work.
     let warning = match read_state(layout) {
         Ok(state) => inactivity_reason(&state, overview.at),

@@ -9,6 +9,7 @@ mod leftovers;
 mod maximums;
 mod opt_in;
 mod report;
+mod restrict;
 mod scaling;
 mod secrets;
 mod tagged;

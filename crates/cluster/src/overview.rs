@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use vm_autoscale_model::{ClusterWarning, GuestKind, Moment, NodeName, Pause, VmId, sanitize};
+use vm_autoscale_model::{
+    ClusterWarning, GuestKind, Moment, NodeName, Pause, Subject, Viewer, VmId, sanitize,
+};
 use vm_autoscale_pve::{Members, VmList};
 
 use super::facts::{LastChange, VmFacts};
@@ -77,6 +79,22 @@ impl Overview {
             nodes: nodes(members, &reports, now),
             vms,
         })
+    }
+
+    /// Removes the guests that `viewer` may not see, and hides the problems of agents, which can name any guest.
+    pub fn restrict(&mut self, viewer: &Viewer) {
+        self.vms.retain(|vm| viewer.sees_guest(vm.vmid));
+        for warning in self.nodes.iter_mut().flat_map(|node| &mut node.attention) {
+            if let ClusterWarning::Text(problem) = warning {
+                viewer.hide(&Subject::Unknown, problem);
+            }
+        }
+        for agent in self.nodes.iter_mut().flat_map(|node| &mut node.agent) {
+            agent.spent.retain(|guest| viewer.sees_guest(guest.vmid));
+            if let Some(problem) = &mut agent.problem {
+                viewer.hide(&Subject::Unknown, problem);
+            }
+        }
     }
 }
 

@@ -92,9 +92,11 @@ fn the_schema_of_the_configuration_is_up_to_date() {
 }
 
 #[test]
-fn the_schema_of_the_output_is_up_to_date() {
+fn the_schema_of_the_output_and_the_description_of_the_api_are_up_to_date() {
     let schema = vm_autoscale::cli::schema::document();
     holds("docs/output.schema.json", &format!("{schema:#}\n"));
+    let api = vm_autoscale_api::description_with(&schema.to_string()).unwrap();
+    holds("docs/openapi.json", &format!("{api:#}\n"));
 }
 
 #[test]
