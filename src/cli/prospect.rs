@@ -76,23 +76,23 @@ impl<'a> Prospect<'a> {
         };
         if settings.mode != Mode::Auto {
             return format!(
-                "keeps its {own} until you run `vm-autoscale apply {}` (mode: {})",
-                self.found.vmid, settings.mode
+                "keeps its {own} until you run `vm-autoscale apply {}`",
+                self.found.vmid
             );
         }
         let mut parts = Vec::new();
         if usual != own {
-            parts.push(format!("goes from {own} to {usual}, as its limits ask"));
+            parts.push(format!("goes to its limit of {usual}"));
         }
         if most != usual {
             let when = match settings.policy {
-                PolicyKind::Adaptive => "within seconds of a need",
+                PolicyKind::Adaptive => "in seconds",
                 _ => "when its policy asks",
             };
-            parts.push(format!("grows up to {most} {when}"));
+            parts.push(format!("grows to {most} {when}"));
         }
         if least != usual && self.scaling.shrinks_always.contains(&resource) {
-            let mut shrinks = format!("shrinks down to {least} after lasting low usage");
+            let mut shrinks = format!("down to {least} after lasting low usage");
             if !settings.watch_first.is_zero() {
                 shrinks += &format!(", not in the first {}", span(settings.watch_first));
             }
@@ -101,7 +101,7 @@ impl<'a> Prospect<'a> {
             if parts.is_empty() {
                 parts.push(format!("keeps its {own}"));
             }
-            parts.push(format!("shrinks, down to {least}, only on a full node"));
+            parts.push(format!("down to {least} only if the node is full"));
         }
         match parts.is_empty() {
             true => format!("keeps its {own}: {}", self.way_to_more(resource)),

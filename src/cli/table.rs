@@ -182,6 +182,13 @@ fn visible(text: &str) -> usize {
 
 /// The indent of the text after a label: the end of the last two or more blanks in the first 32 characters.
 fn indent(line: &str) -> usize {
+    // The labels of `doctor` have a single blank after them.
+    if let Some(label) = ["  PASS ", "  WARN ", "  FAIL "]
+        .into_iter()
+        .find(|label| line.starts_with(label))
+    {
+        return label.len();
+    }
     let start: Vec<char> = line.chars().take(32).collect();
     let gap = start
         .windows(3)

@@ -43,6 +43,7 @@ fn next_steps(status: &str) -> String {
 #[test]
 fn only_the_starved_vm_of_an_ordinary_node_needs_attention() {
     let node = Node::fleet();
+    node.write_config("");
     let daemon = node.daemon();
     daemon.eventually("the agent has decided", |state| state["vms"].is_array());
     insta::assert_snapshot!("manage_all", screen(&node, "manage --all", 0));

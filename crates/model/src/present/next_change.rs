@@ -67,10 +67,10 @@ impl Reason {
 
             // Nothing to change.
             Self::KeepsSize { free: Some(_), .. } => {
-                "the node runs short of memory, or the guest needs more and is below its maximum"
+                format!("the node runs short of memory, or the {guest} needs more and is below its maximum")
             }
-            Self::KeepsSize { .. } => "the guest needs more and is below its maximum",
-            Self::Lends { .. } => "the guest needs more, or the room of the node changes",
+            Self::KeepsSize { .. } => format!("the {guest} needs more and is below its maximum"),
+            Self::Lends { .. } => format!("the {guest} needs more, or the room of the node changes"),
             Self::AtMax { is_ceiling, .. } => {
                 let ceiling = match is_ceiling {
                     true => {
