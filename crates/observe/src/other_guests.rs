@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{Cores, GuestKind, Mib, Unselected, VmId};
-use vm_autoscale_pve::cgroup::Cgroup;
+use vm_autoscale_pve::cgroup::{Cgroup, MemoryUse};
 use vm_autoscale_pve::container::ContainerRunState;
 use vm_autoscale_pve::process::QemuProcess;
 use vm_autoscale_pve::{ContainerCgroup, VmConfig};
@@ -21,6 +21,8 @@ use super::reader::{FileId, READ_EVERY, file_id};
 pub(super) struct OtherGuest {
     pid_file: Option<FileId>,
     read: Option<(Duration, Unselected)>,
+    /// The control group of a VM whose process was found with this pid file. Its files stay open.
+    group: Option<Cgroup>,
 }
 
 impl OtherGuest {
@@ -38,7 +40,8 @@ impl OtherGuest {
         match self.read {
             Some((then, resources)) if is_same && at.saturating_sub(then) < READ_EVERY => resources,
             _ => {
-                let resources = resources_of(layout, vm, listed);
+                self.group.take_if(|_| !is_same);
+                let resources = resources_of(layout, vm, listed, &mut self.group);
                 self.read = Some((at, resources));
                 resources
             }
@@ -56,7 +59,13 @@ pub(super) fn configured_maximum(listed: &GuestEntry) -> Unselected {
 }
 
 /// The resources of one guest; zero if it does not run. A guest with an unreadable pid file counts as running.
-fn resources_of(layout: &Layout, vm: VmId, listed: &GuestEntry) -> Unselected {
+/// While the control group of a `running` VM exists, its process is not looked up again.
+fn resources_of(
+    layout: &Layout,
+    vm: VmId,
+    listed: &GuestEntry,
+    running: &mut Option<Cgroup>,
+) -> Unselected {
     if listed.kind == GuestKind::Lxc {
         // Containers share the CPUs of the node, so no CPU is allocated to them.
         let memory = configured_maximum(listed).untouched;
@@ -65,23 +74,30 @@ fn resources_of(layout: &Layout, vm: VmId, listed: &GuestEntry) -> Unselected {
             untouched: growth_room(&ContainerCgroup::new(layout, vm), memory),
         };
     }
+    let config = listed
+        .config
+        .as_ref()
+        .ok()
+        .filter(|config| config.size_problem.is_none());
+    let configured = |config: &VmConfig, used| Unselected {
+        cores: config.cores_given(),
+        untouched: unoccupied_memory(used, config, config.is_pinned(), config.memory_given()),
+    };
+    if let (Some(config), Some(Ok(used))) = (config, running.as_ref().map(Cgroup::memory)) {
+        return configured(config, Some(used));
+    }
+    *running = None;
     let process = match QemuProcess::find(layout, vm) {
         Ok(None) => return Unselected::default(),
         Ok(process) => process,
         Err(_) => None,
     };
-    match &listed.config {
-        Ok(config) if config.size_problem.is_none() => Unselected {
-            cores: config.cores_given(),
-            untouched: unoccupied_memory(
-                layout,
-                vm,
-                config,
-                config.is_pinned(),
-                config.memory_given(),
-            ),
-        },
-        _ => by_process(layout, vm, process.as_ref(), listed.last_config()),
+    match config {
+        Some(config) => configured(
+            config,
+            running.insert(Cgroup::new(layout, vm)).memory().ok(),
+        ),
+        None => by_process(layout, vm, process.as_ref(), listed.last_config()),
     }
 }
 
@@ -123,15 +139,19 @@ fn by_process(
     let config = last.cloned().unwrap_or_default();
     Unselected {
         cores: limit.map_or(cores, |limit| limit.min(cores)),
-        untouched: unoccupied_memory(layout, vm, &config, pinned, may_use.unwrap_or(Mib::ZERO)),
+        untouched: unoccupied_memory(
+            Cgroup::new(layout, vm).memory().ok(),
+            &config,
+            pinned,
+            may_use.unwrap_or(Mib::ZERO),
+        ),
     }
 }
 
 /// The part of `may_use` that the guest does not occupy yet. If its control group is not readable, it counts as
 /// occupying nothing.
 fn unoccupied_memory(
-    layout: &Layout,
-    vm: VmId,
+    memory: Option<MemoryUse>,
     config: &VmConfig,
     pinned: bool,
     may_use: Mib,
@@ -139,7 +159,6 @@ fn unoccupied_memory(
     if pinned {
         return Mib::ZERO;
     }
-    let memory = Cgroup::new(layout, vm).memory();
     let occupied = memory.map_or(Mib::ZERO, |memory| memory.occupied(config));
     may_use.saturating_sub(occupied)
 }
@@ -212,7 +231,7 @@ mod tests {
                 config: config.map(parse).map_err(str::to_owned),
                 last: last.map(parse),
             };
-            let resources = resources_of(&self.layout, self.vm, &listed);
+            let resources = resources_of(&self.layout, self.vm, &listed, &mut None);
             (resources.cores.as_f64(), resources.untouched.0)
         }
     }
