@@ -185,7 +185,7 @@ fn memory_args(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
 
 /// Whether neither the CPU nor `args` can prevent a start with `memory` in place of the configured size. QEMU refuses memory
 /// beyond the address bits of the CPU (hw/i386/pc.c: pc_memory_init); the usual 40 bits hold 512 GiB and the PCI range.
-pub(super) fn can_start_larger(config: &VmConfig, memory: Mib) -> bool {
+pub fn can_start_larger(config: &VmConfig, memory: Mib) -> bool {
     let args = config.args.as_deref().unwrap_or_default();
     let is_narrow = config.custom_cpu
         || matches!(config.address_bits, crate::AddressBits::Exactly(..40))

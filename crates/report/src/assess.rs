@@ -174,7 +174,10 @@ fn next_commands(guest: &GuestNeed, resize: &Resize<'_>) -> Vec<NextCommand> {
     let mut next = Vec::new();
     if cpus.or(memory).is_some() {
         let cpus = cpus.map_or_else(String::new, |cpus| format!(" --cpu ..{cpus}"));
-        let memory = memory.map_or_else(String::new, |mib| format!(" --memory ..{mib}MiB"));
+        let memory = memory.map_or_else(String::new, |mib| match Mib::from_f64(mib).0 {
+            mib if mib.is_multiple_of(1024) => format!(" --memory ..{}GiB", mib / 1024),
+            mib => format!(" --memory ..{mib}MiB"),
+        });
         let manage = format!("manage {id}{cpus}{memory}");
         next.push(match needs_preparation {
             true => own(

@@ -3,7 +3,7 @@
 use super::node::NodeFacts;
 use vm_autoscale_model::report::NextCommand;
 use vm_autoscale_model::{Amount, Cores, GuestKind, Mib, VmId, sufficient_size};
-use vm_autoscale_pve::start_rules::obstacles;
+use vm_autoscale_pve::start_rules::{can_start_larger, obstacles};
 use vm_autoscale_pve::{Hotplug, Hugepages, Ladder, VmConfig};
 
 /// A guest on its node.
@@ -81,8 +81,9 @@ impl Resize<'_> {
             .filter_map(|(_, (option, value))| Some(format!(" --{option} {}", value?)))
             .collect();
         let kind = old.kind();
-        let starts =
-            kind == GuestKind::Lxc || obstacles(&new, self.node.for_start_of(self.id)).is_empty();
+        let starts = kind == GuestKind::Lxc
+            || (obstacles(&new, self.node.for_start_of(self.id)).is_empty()
+                && (new.memory <= old.memory || can_start_larger(old, new.memory)));
         let plugs = |what| self.config.hotplug.contains(&what);
         // QemuServer.pm: vmconfig_hotplug_pending.
         let live = [

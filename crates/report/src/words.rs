@@ -55,6 +55,21 @@ pub fn summary(report: &NeedReport) -> Vec<String> {
     if totals.starved > NAMED {
         lines = vec![format!("{} guests are starved.", totals.starved)];
     }
+    let tight = report
+        .guests
+        .iter()
+        .filter(|guest| guest.verdict != SizeVerdict::Starved && is_tight(&guest.memory));
+    lines.extend(match Vec::from_iter(tight).as_slice() {
+        [] => None,
+        [guest] => Some(format!(
+            "{} has little memory left at its peak.",
+            title(guest)
+        )),
+        all => Some(format!(
+            "{} guests have little memory left at their peaks.",
+            all.len()
+        )),
+    });
     if totals.excess_mib > Mib::ZERO {
         let is_estimate = report
             .guests
@@ -73,6 +88,15 @@ pub fn summary(report: &NeedReport) -> Vec<String> {
         lines.push(gain(totals.freed_mib, totals.freed_live_mib));
     }
     lines
+}
+
+/// Whether a guest that keeps its size had less than a tenth of it left at its peak.
+fn is_tight(need: &ResourceNeed) -> bool {
+    need.size == need.has
+        && need
+            .peak
+            .zip(need.has)
+            .is_some_and(|(peak, has)| peak > has * 0.9)
 }
 
 /// What a smaller size would really free.
@@ -138,7 +162,7 @@ pub fn reasons(resource: Resource, need: &ResourceNeed) -> Vec<String> {
                     "{} would do as a fixed size, with headroom",
                     amount(size)
                 )),
-                _ if peak > has * 0.8 => Some("little headroom is left at the peak".to_owned()),
+                _ if is_tight(need) => Some("little headroom is left at the peak".to_owned()),
                 _ => None,
             });
             if need.provisional {

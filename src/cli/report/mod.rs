@@ -147,7 +147,7 @@ fn sampling_note(
     let is_thin = report.guests.iter().any(|guest| guest.memory.provisional);
     Some(match settings {
         None => format!(
-            "The settings of {node} are invalid, so no guest is marked as managed: see `vm-autoscale check-config`."
+            "The settings of {node} cannot be read, so no guest is marked as managed: see `vm-autoscale check-config`."
         ),
         Some(_) if !is_thin => return None,
         Some(settings) if !settings.history.all_guests => {

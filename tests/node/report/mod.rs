@@ -53,6 +53,7 @@ fn files(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 #[test]
 fn the_first_report_of_an_ordinary_node_fits_a_screen_and_changes_nothing() {
     let node = Node::fleet();
+    node.write_config("");
     let fleet: serde_yaml::Value =
         serde_yaml::from_str(include_str!("../../data/fleet.yaml")).unwrap();
     for (id, guest) in ["vms", "containers"]
@@ -195,6 +196,7 @@ fn the_report_of_a_cluster_names_the_nodes_that_do_not_answer() {
 fn the_agent_samples_unmanaged_guests_without_billing_them_unless_that_is_off() {
     let [off, on] = [(); 2].map(|()| Node::with([unmanaged(101), unmanaged(102).stopped()]));
     off.write_config("history: {all_guests: false}\n");
+    on.write_config("");
     let config = on.conf(101);
     // The first sample covers the time up to second 50 of a minute, which must be long enough for a measurement.
     while (40..52).contains(&(vm_autoscale_host::clock::now().as_millis() / 1000 % 60)) {
