@@ -20,7 +20,7 @@ const MINUTE: i64 = 60;
 const HOUR: i64 = 60 * MINUTE;
 const DAY: i64 = 24 * HOUR;
 const WEEKS: i64 = 3;
-/// The goal of docs/peaks.md: the cost with the prediction, divided by the cost without it.
+/// The highest accepted cost with the prediction, divided by the cost without it.
 const MAX_COST_RATIO: f64 = 1.05;
 
 /// Pseudo-random numbers, the same in every run.

@@ -1,5 +1,5 @@
 //! Stories of levers: each kind of guest on a simulated node, moved by the lever that fits it. The table of guest kinds in
-//! docs/guests.md names these tests.
+//! docs/dev/guests.md names these tests.
 
 use crate::support;
 

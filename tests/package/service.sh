@@ -251,7 +251,7 @@ it_has_the_exposure_that_the_documentation_tells() {
   inside apt-get install -qy /packages/new.deb
   inside systemd-analyze security --no-pager vm-autoscale.service >"$work/exposure"
   found=$(sed -n 's/.*exposure level for vm-autoscale.service: \([0-9.]*\) .*/\1/p' "$work/exposure")
-  grep -qF "| $SUITE | $found |" "$here/../../docs/sandbox.md" || { echo "found $found"; cat "$work/exposure"; return 1; }
+  grep -qF "| $SUITE | $found |" "$here/../../docs/figures.md" || { echo "found $found"; cat "$work/exposure"; return 1; }
 }
 
 # The paths that `qm set` writes (each by its source), and paths that no process of the unit needs to write.

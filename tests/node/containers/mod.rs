@@ -1,4 +1,4 @@
-//! Stories of containers on a simulated node. The table of containers in docs/containers.md names these tests.
+//! Stories of containers on a simulated node. The table of containers in docs/dev/guests.md names these tests.
 
 mod memory_limit;
 
