@@ -2,6 +2,7 @@
 
 pub mod bill;
 pub(crate) mod chart;
+mod history;
 pub mod lever_times;
 mod limits;
 pub mod meter;
@@ -10,6 +11,7 @@ mod recorded;
 pub mod replay;
 pub mod report;
 pub mod run;
+mod setup;
 pub mod sources;
 mod stage;
 pub mod trace;

@@ -86,6 +86,14 @@ pub(super) fn up_to(max_cores: Cores, max_memory: Option<Mib>, own: &VmSettings)
     own
 }
 
+/// The settings `own` with no limit above these ceilings, also in windows.
+pub(super) fn at_most(cores: Cores, memory: Mib, own: &VmSettings) -> VmSettings {
+    let mut capped = up_to(cores, Some(memory), own);
+    capped.cpu.max = own.cpu.max.map(|max| max.min(cores));
+    capped.memory.max = own.memory.max.map(|max| max.min(memory));
+    capped
+}
+
 /// The settings `own` with maximums of at least the smallest size of the levers: one vCPU, or 1 GiB with memory
 /// modules.
 pub(super) fn within_reach(own: &VmSettings) -> VmSettings {

@@ -20,6 +20,20 @@ pub(crate) struct Point {
     pub(crate) memory: Option<f64>,
 }
 
+/// The need of a guest that used all of its CPU, as a multiple of what it had. The real need can be far higher.
+const STARVED_NEED: f64 = 1.01;
+
+impl Point {
+    /// The available cores, if the guest used them all.
+    fn full_at(&self) -> Option<f64> {
+        self.max_cpu.filter(|max| self.cpu >= Some(max * FULL))
+    }
+
+    fn cpu_need(&self) -> Option<f64> {
+        self.full_at().map(|max| max * STARVED_NEED).or(self.cpu)
+    }
+}
+
 /// The trace of `points` with the given ceilings; `None` without data. Without a ceiling of memory, the trace has CPU
 /// only.
 ///
@@ -38,7 +52,7 @@ pub(crate) fn trace(
         } else {
             0.0
         };
-        Some((point.time * 1000, point.cpu?, memory))
+        Some((point.time * 1000, point.cpu_need()?, memory))
     });
     let (cpu, memory): (Vec<_>, Vec<_>) = known
         .map(|(at, cpu, memory)| ((at, cpu), (at, memory)))
@@ -62,10 +76,8 @@ pub(crate) fn trace(
 /// leaves out the points without memory, so these do not count.
 pub(crate) fn full_hours(points: &[Point], with_memory: bool) -> f64 {
     let is_full = |point: &&Point| {
-        // Above this usage, the VM may have needed more.
-        let full = point.max_cpu.map(|max| max * FULL);
         let is_in_trace = !with_memory || point.memory.is_some();
-        is_in_trace && full.zip(point.cpu).is_some_and(|(full, cpu)| cpu >= full)
+        is_in_trace && point.full_at().is_some()
     };
     points.iter().filter(is_full).count() as f64 * step(points).as_secs_f64() / 3600.0
 }

@@ -17,16 +17,16 @@ use std::time::Duration;
 
 use vm_autoscale_decide::{self as decide, Learned};
 use vm_autoscale_model::{
-    Change, GuestKind, Lever, Moment, Plan, PolicyKind, ProgramQuestion, Reason, Resource,
-    Settings, VmSettings, milliseconds,
+    Change, GuestKind, Lever, Moment, OwnerSettings, Plan, PolicyKind, ProgramQuestion, Reason,
+    Resource, Settings, VmSettings, milliseconds,
 };
 use vm_autoscale_pve::dialog::Dialog;
 
 use super::bill::{Grid, SizeHistory};
-use super::lever_times;
 use super::meter::Meter;
-use super::stage::{self, SimulatedNode};
+use super::stage::{self, Origin, SimulatedNode};
 use super::trace::Demand;
+use super::{lever_times, limits};
 use calm::SteadyConditions;
 
 /// The longest time span for one tick. Policies that use the time of day have longer periods.
@@ -58,17 +58,31 @@ pub struct Replay<'a> {
 impl Replay<'_> {
     /// The allocations of the agent for `demand`.
     pub fn size_history(&self, demand: &Demand) -> SizeHistory {
-        self.run(demand).0
+        self.size_history_from(demand, self.start(demand))
     }
 
     /// The allocations for a VM with the size `start` at the beginning.
     pub fn size_history_from(&self, demand: &Demand, start: f64) -> SizeHistory {
-        self.run_with(demand, start, self.longest_span()).0
+        self.run(demand, self.origin(start)).0
+    }
+
+    /// A guest with the size `start`, which its owner has configured with its maximum.
+    pub(super) fn origin(&self, start: f64) -> Origin {
+        let owner = limits::owner(self.own);
+        Origin {
+            owner: OwnerSettings {
+                kind: self.kind,
+                cores: self.own.cpu.max.map(|_| owner.max_vcpus),
+                ..owner
+            },
+            size: start,
+            shrinks: true,
+        }
     }
 
     /// The allocations, and the failure of the policy program if it failed.
-    pub(super) fn run(&self, demand: &Demand) -> (SizeHistory, Option<String>) {
-        self.run_with(demand, self.start(demand), self.longest_span())
+    pub(super) fn run(&self, demand: &Demand, origin: Origin) -> (SizeHistory, Option<String>) {
+        self.run_with(demand, origin, self.longest_span())
     }
 
     /// A policy program is queried at every tick, because its rule is unknown.
@@ -104,12 +118,12 @@ impl Replay<'_> {
     fn run_with(
         &self,
         demand: &Demand,
-        start: f64,
+        origin: Origin,
         longest_span: Duration,
     ) -> (SizeHistory, Option<String>) {
         let settings = stage::settings(self.settings, self.own, self.guest());
         let grid = Grid::within_limits(self.resource, self.own);
-        let Some(stage) = SimulatedNode::new(self.guest(), grid, start, self.own) else {
+        let Some(stage) = SimulatedNode::new(self.resource, grid, origin, self.own) else {
             return (SizeHistory::new(), None);
         };
         let calm_settings = Settings {

@@ -1,22 +1,33 @@
 //! The results of a backtest, for each VM and in total: the agent's allocations, compared with other ways of sizing.
 
+mod overview;
 pub mod page;
 mod plot;
 pub mod text;
 
+use std::collections::BTreeMap;
+
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
-use vm_autoscale_model::Resource;
+use vm_autoscale_model::{GuestKind, Lever, Resource};
 
 use super::bill::{Bill, SizeHistory};
 use super::trace::Demand;
 
 /// The compared ways of sizing.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SizingMethod {
-    /// This agent.
+    /// The size that the guest's owner has set.
+    Today,
+    /// This agent with the guest's settings and levers, on a node with room.
     Agent,
+    /// This agent with `shrink: always`.
+    Shrinking,
+    /// This agent with `shrink: always`, and with the levers that `prepare` adds.
+    Prepared,
+    /// The fixed size that would do. It is unknown without the peaks of a day.
+    Sufficient,
     /// proxmox-vm-autoscale 1.7.2 with its defaults: [`super::predecessor`].
     Predecessor,
     /// A fixed size for the peak: the smallest fixed size without shortages.
@@ -27,8 +38,12 @@ pub enum SizingMethod {
 
 impl SizingMethod {
     /// All ways, in the order of tables.
-    pub const ALL: [Self; 4] = [
+    pub const ALL: [Self; 8] = [
+        Self::Today,
         Self::Agent,
+        Self::Shrinking,
+        Self::Prepared,
+        Self::Sufficient,
         Self::Predecessor,
         Self::FixedAtPeak,
         Self::FixedAtMax,
@@ -37,7 +52,11 @@ impl SizingMethod {
     /// The name in texts.
     pub fn name(self) -> &'static str {
         match self {
-            Self::Agent => "vm-autoscale",
+            Self::Today => "today's sizes",
+            Self::Agent => "with vm-autoscale",
+            Self::Shrinking => "  + shrink: always",
+            Self::Prepared => "  + prepare",
+            Self::Sufficient => "sizes that would do",
             Self::Predecessor => "proxmox-vm-autoscale",
             Self::FixedAtPeak => "fixed at peak",
             Self::FixedAtMax => "fixed at max",
@@ -46,7 +65,11 @@ impl SizingMethod {
 
     fn key(self) -> &'static str {
         match self {
+            Self::Today => "today",
             Self::Agent => "vm_autoscale",
+            Self::Shrinking => "shrink_always",
+            Self::Prepared => "after_prepare",
+            Self::Sufficient => "would_do",
             Self::Predecessor => "predecessor",
             Self::FixedAtPeak => "fixed_at_peak",
             Self::FixedAtMax => "fixed_at_max",
@@ -59,24 +82,21 @@ impl SizingMethod {
 pub struct Comparison {
     /// The resource.
     pub resource: Resource,
-    /// The sums, in the order of [`SizingMethod::ALL`].
-    pub bills: [Bill; 4],
+    /// The sums of each way that is known.
+    pub bills: BTreeMap<SizingMethod, Bill>,
 }
 
 impl Comparison {
-    /// The sums of one way.
-    pub fn bill(&self, way: SizingMethod) -> &Bill {
-        match way {
-            SizingMethod::Agent => &self.bills[0],
-            SizingMethod::Predecessor => &self.bills[1],
-            SizingMethod::FixedAtPeak => &self.bills[2],
-            SizingMethod::FixedAtMax => &self.bills[3],
-        }
+    /// The sums of one way; zero if it is unknown.
+    pub fn bill(&self, way: SizingMethod) -> Bill {
+        self.bills.get(&way).copied().unwrap_or_default()
     }
 
+    /// Adds the sums of another guest. A way that is unknown for one guest has no total.
     fn add(&mut self, other: &Self) {
-        for (sum, bill) in self.bills.iter_mut().zip(&other.bills) {
-            sum.add_up(bill);
+        self.bills.retain(|way, _| other.bills.contains_key(way));
+        for (way, sum) in &mut self.bills {
+            sum.add_up(&other.bill(*way));
         }
     }
 
@@ -94,10 +114,9 @@ impl Serialize for Comparison {
         let mut map = serializer.serialize_map(None)?;
         map.serialize_entry(
             &format!("demand_{}_hours", self.unit()),
-            &rounded(self.bills[0].demand),
+            &rounded(self.bill(SizingMethod::Agent).demand),
         )?;
-        for way in SizingMethod::ALL {
-            let bill = self.bill(way);
+        for (way, bill) in &self.bills {
             map.serialize_entry(
                 way.key(),
                 &Named {
@@ -116,11 +135,15 @@ impl schemars::JsonSchema for Comparison {
     }
 
     fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
-        let examples =
-            [Resource::Cpu, Resource::Memory].map(|of| serde_json::json!(empty_comparison(of)));
-        let forms = examples
-            .each_ref()
-            .map(vm_autoscale_model::schema::shaped_like);
+        let forms = Resource::ALL.map(|resource| {
+            let mut form = vm_autoscale_model::schema::shaped_like(&serde_json::json!(
+                empty_comparison(resource)
+            ));
+            if let Some(required) = form["required"].as_array_mut() {
+                required.retain(|key| key != SizingMethod::Sufficient.key());
+            }
+            form
+        });
         schemars::json_schema!({ "description": "The sums of each way of sizing.", "anyOf": forms })
     }
 }
@@ -163,11 +186,27 @@ pub struct Summary {
     pub memory: Option<Comparison>,
 }
 
+impl Summary {
+    fn of(&self, resource: Resource) -> Option<&Comparison> {
+        match resource {
+            Resource::Cpu => Some(&self.cpu),
+            Resource::Memory => self.memory.as_ref(),
+        }
+    }
+}
+
 /// The results of one VM.
 #[derive(Debug, Clone, PartialEq, Serialize, schemars::JsonSchema)]
 pub struct VmReport {
     /// The name of the trace, or the number of the VM.
     pub trace: String,
+    /// VM or container; absent for a trace from a file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kind: Option<GuestKind>,
+    /// The simulated levers.
+    pub levers: Vec<Lever>,
+    /// The levers after `prepare` and a power cycle.
+    pub levers_after_prepare: Vec<Lever>,
     /// The maximum number of cores.
     pub max_cores: f64,
     /// The maximum memory, if the history has memory.
@@ -183,12 +222,40 @@ pub struct VmReport {
     pub memory: SizeHistory,
     /// The totals.
     pub summary: Summary,
+    /// The allocations of CPU and of memory with `shrink: always`, for charts.
+    #[serde(skip)]
+    pub shrinking: [SizeHistory; 2],
     /// The need, for charts.
     #[serde(skip)]
     pub demand: (Demand, Option<Demand>),
     /// The failure of the policy program, if it failed.
     #[serde(skip)]
     pub failed: Option<String>,
+}
+
+/// One resource of a guest over time, in cores or MiB.
+struct Course<'a> {
+    demand: &'a Demand,
+    given: &'a SizeHistory,
+    /// The allocations with `shrink: always`, if they differ.
+    shrinking: Option<&'a SizeHistory>,
+    max: f64,
+}
+
+impl VmReport {
+    fn course(&self, resource: Resource) -> Option<Course<'_>> {
+        let (demand, given, max) = match resource {
+            Resource::Cpu => (&self.demand.0, &self.cpu, self.max_cores),
+            Resource::Memory => (self.demand.1.as_ref()?, &self.memory, self.max_memory_mib?),
+        };
+        let shrinking = Some(&self.shrinking[resource as usize]).filter(|sizes| *sizes != given);
+        Some(Course {
+            demand,
+            given,
+            shrinking,
+            max,
+        })
+    }
 }
 
 /// All results.
@@ -234,7 +301,7 @@ impl Report {
 fn empty_comparison(resource: Resource) -> Comparison {
     Comparison {
         resource,
-        bills: [Bill::default(); 4],
+        bills: SizingMethod::ALL.map(|way| (way, Bill::default())).into(),
     }
 }
 

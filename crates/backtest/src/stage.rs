@@ -10,13 +10,12 @@ use vm_autoscale_model::{
     Amount, Change, ChangeResult, ClusterView, ContainerView, Cores, CpuMethod, GuestKind,
     HostView, Lever, Membership, MemoryMethod, MemoryView, Mib, Mode, Moment, NodeName, Outcome,
     OwnerSettings, Percent, Power, ProgramAnswer, ProgramQuestion, Reading, Resource,
-    RunningChange, Select, Settings, Snapshot, Source, Unselected, VmId, VmName, VmSettings,
-    VmView,
+    RunningChange, Select, Settings, Shrink, Snapshot, Source, Unselected, VmId, VmName,
+    VmSettings, VmView,
 };
 
 use super::bill::Grid;
 use super::lever_times;
-use super::limits::owner;
 use super::meter::Meter;
 use views::{cpu, cpu_usage, guest_capabilities, memory, memory_need};
 
@@ -35,7 +34,7 @@ pub(super) fn settings(
     own: &VmSettings,
     (kind, resource): (GuestKind, Resource),
 ) -> Settings {
-    let mut own = own.clone();
+    let mut own = shrinking_by_default(own.clone());
     own.mode = Mode::Auto;
     if kind == GuestKind::Lxc {
         // The CPU of a container without a limit is never changed, unless the settings say so.
@@ -69,6 +68,24 @@ pub(super) fn settings(
     }
 }
 
+/// `own` with `shrink: always` in place of `auto`. A need alone has no owner's size at which its guest could rest.
+pub(super) fn shrinking_by_default(mut own: VmSettings) -> VmSettings {
+    if own.shrink == Shrink::Auto {
+        own.shrink = Shrink::Always;
+    }
+    own
+}
+
+/// A guest at the start of a replay.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Origin {
+    pub(super) owner: OwnerSettings,
+    /// The allocation, in cores or mebibytes.
+    pub(super) size: f64,
+    /// Whether the lever can shrink.
+    pub(super) shrinks: bool,
+}
+
 fn id() -> Option<VmId> {
     VmId::try_from(VM).ok()
 }
@@ -82,13 +99,18 @@ pub(super) struct SimulatedNode {
 }
 
 impl SimulatedNode {
-    /// A VM with the settings `own` and the size `start` in `resource`. Never `None`, because [`VM`] is a valid number.
+    /// A VM with the settings `own` whose `resource` is simulated. Never `None`, because [`VM`] is a valid number.
     pub(super) fn new(
-        (kind, resource): (GuestKind, Resource),
-        grid: Grid,
-        start: f64,
+        resource: Resource,
+        mut grid: Grid,
+        origin: Origin,
         own: &VmSettings,
     ) -> Option<Self> {
+        let (kind, start) = (origin.owner.kind, origin.size);
+        // An owner's memory need not be a stop of the lever.
+        if resource == Resource::Memory && start > grid.top() {
+            (grid.max, grid.grain) = (start, 1.0);
+        }
         let id = id()?;
         let node: NodeName = "backtest".parse().ok()?;
         let now = Moment::default();
@@ -106,12 +128,8 @@ impl SimulatedNode {
             lock: None,
             uptime: trace_reading(UP, now),
             unreadable: None,
-            owner_settings: OwnerSettings {
-                kind,
-                cores: own.cpu.max.map(Cores::ceil),
-                ..owner(own)
-            },
-            can: guest_capabilities((kind, resource), grid),
+            owner_settings: origin.owner,
+            can: guest_capabilities((kind, resource), grid, origin.shrinks),
             levers: Vec::new(),
             cpu: cpu(resource, lever, grid, start),
             memory: MemoryView {

@@ -8,8 +8,8 @@ use serde::Serialize;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{CpuTimes, NodeMemory, clock, pools};
 use vm_autoscale_model::{
-    Capabilities, Capability, CapabilityCause, CpuMethod, GuestKind, Limits, MemoryMethod, Mib,
-    Moment, NodeName, OwnerSettings, Reading, VmId, VmName, VmSettings,
+    Capabilities, Capability, CapabilityCause, GuestKind, Limits, Mib, Moment, NodeName,
+    OwnerSettings, Reading, VmId, VmName, VmSettings,
 };
 use vm_autoscale_pve::advice::growth_range;
 use vm_autoscale_pve::ladder::ModuleLimits;
@@ -135,7 +135,7 @@ pub async fn inspect_for_owner(
         &next,
         &places,
         wish,
-        levers(own),
+        Levers::wanted_by(own),
         has_device.then_some(&can.balloon),
     );
     Ok(Inspection {
@@ -210,20 +210,6 @@ fn own_cache(stats: &GuestStats) -> Option<String> {
              cache counts as need; limit it in the guest (zfs_arc_max, the buffer size of the database)"
         )
     })
-}
-
-/// The levers that must be able to grow, according to the settings.
-fn levers(own: &VmSettings) -> Levers {
-    Levers {
-        vcpus: matches!(own.cpu.method, CpuMethod::Auto | CpuMethod::Vcpus),
-        modules: matches!(own.memory.method, MemoryMethod::Auto | MemoryMethod::Dimm),
-        // The balloon device also reports how much memory the guest needs, whichever lever moves.
-        balloon: own.memory.method != MemoryMethod::Off,
-        ceiling: matches!(
-            own.memory.method,
-            MemoryMethod::Auto | MemoryMethod::Balloon
-        ),
-    }
 }
 
 /// The nodes on which the guest can start.

@@ -16,7 +16,10 @@ use super::capability::TargetSize;
 use super::config_file::{Hotplug, VmConfig};
 use super::ladder::{Ladder, ModuleLimits};
 use super::start_rules::{Obstacle, StartNode, obstacles};
-use vm_autoscale_model::{CapabilityCause, Cores, GrowthRange, Mib, Setting, Span, Start};
+use vm_autoscale_model::{
+    CapabilityCause, Cores, CpuMethod, GrowthRange, MemoryMethod, Mib, Setting, Span, Start,
+    VmSettings,
+};
 
 /// The nodes on which a VM may start.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -154,6 +157,20 @@ pub struct Levers {
 }
 
 impl Levers {
+    /// The levers that must be able to grow, according to the settings.
+    pub fn wanted_by(own: &VmSettings) -> Self {
+        Self {
+            vcpus: matches!(own.cpu.method, CpuMethod::Auto | CpuMethod::Vcpus),
+            modules: matches!(own.memory.method, MemoryMethod::Auto | MemoryMethod::Dimm),
+            // The balloon device also reports how much memory the guest needs, whichever lever moves.
+            balloon: own.memory.method != MemoryMethod::Off,
+            ceiling: matches!(
+                own.memory.method,
+                MemoryMethod::Auto | MemoryMethod::Balloon
+            ),
+        }
+    }
+
     /// Only vCPUs.
     pub(super) const VCPUS: Self = Self {
         vcpus: true,

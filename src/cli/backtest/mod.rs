@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 
 use super::output::OutputFormat;
 use super::progress;
-use super::table::terminal_width;
-use super::{CommandResult, block_on, print_stderr, show};
+use super::selection::Selection;
+use super::table::{terminal_width, wrapped};
+use super::{CommandResult, Failure, block_on, print_stderr, show};
 use vm_autoscale_backtest::report::{Report, page, text};
 use vm_autoscale_backtest::run;
 use vm_autoscale_backtest::sources::{self, Methods, Sources, printable_name};
@@ -18,12 +19,16 @@ use vm_autoscale_model::{CpuMethod, MemoryMethod, Settings, VmId};
 use vm_autoscale_notify as notify;
 use vm_autoscale_pve::Timeframe;
 
-/// Show what the agent would have done with a history
+/// Show what the agent would have done, compared with today's sizes
 ///
 /// The command changes nothing and does not need the daemon. It runs the decision code of the daemon over the history.
 /// The code gets the same data as in the daemon: CPU as means over a second or over the step of the history, memory at
 /// each decision, both limited by the allocation, and no data of the future. A change takes effect after the time that
 /// its lever needs. The mode is auto, and the node has room for every change.
+///
+/// The history of a guest comes from the samples of the agent and the records of Proxmox VE. The guest need not be
+/// opted in. Only the levers of its configuration are simulated. Further rows show the effect of "shrink: always", and
+/// then of prepare.
 ///
 /// A trace is a CSV file, or an export of Grafana, Prometheus, Zabbix, sar or the rrddata of Proxmox VE. If its columns,
 /// its units or the size of the guest are not clear, the error names the option to give; each assumption has a note in
@@ -38,22 +43,25 @@ use vm_autoscale_pve::Timeframe;
 /// JSON: vms[] has trace, cpu [[seconds, cores], …], memory [[seconds, MiB], …] (empty if the history has no memory)
 /// and summary; total is the sum of the summaries.
 #[derive(Debug, clap::Args)]
-#[command(group(clap::ArgGroup::new("history").required(true).args(["trace", "vm"])))]
+#[command(group(Selection::required().args(["trace", "vm"])))]
+#[command(group(clap::ArgGroup::new("recorded").multiple(true).args(["guests", "pool", "tag", "all", "vm"])))]
 pub(super) struct Args {
+    #[command(flatten)]
+    selection: Selection,
     /// Use this configuration instead of the file of the node. This file overrides the settings of the cluster
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Read the histories from these files, one VM each
-    #[arg(long, value_name = "FILE", num_args = 1..)]
+    #[arg(long, value_name = "FILE", num_args = 1.., conflicts_with = "recorded")]
     trace: Vec<PathBuf>,
-    /// Read the histories that the agent and Proxmox VE recorded for these VMs
-    #[arg(long, value_name = "VMID", num_args = 1..)]
+    /// The guests with these VMIDs, in this order
+    #[arg(long, value_name = "VMID", num_args = 1.., conflicts_with_all = ["guests", "pool", "tag", "all"])]
     vm: Vec<VmId>,
     /// The time span of the recorded histories
     #[arg(long, value_enum, default_value = "day", conflicts_with = "trace")]
     timeframe: Timeframe,
     /// Use this profile for histories from files, instead of the profile of the VM or `default`
-    #[arg(long, value_name = "PROFILE", conflicts_with = "vm")]
+    #[arg(long, value_name = "PROFILE", conflicts_with = "recorded")]
     profile: Option<String>,
     /// Change CPU by this method instead of the configured one
     #[arg(long, value_enum, value_name = "METHOD")]
@@ -80,11 +88,16 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
             "The simulation ignores `budget`: a real VM stops growing when its budget is used up.";
         sources.notes.push(note.to_owned());
     }
-    let progress = progress::Progress::new(sources.histories.len(), "VM");
+    let progress = progress::Progress::new(sources.histories.len(), "guest");
     let reports = run::run(&sources.histories, &settings, |done| progress.show(done));
     progress.end();
     let report = Report::from_vms(reports, sources.notes);
-    let exit = show(format, &report, || text::text(&report, terminal_width()));
+    let exit = show(format, &report, || {
+        wrapped(
+            &text::text(&report, terminal_width()),
+            terminal_width().max(80),
+        )
+    });
     if let Some(file) = &args.html {
         let page = page::page(&report, &origin(layout))?;
         std::fs::write(file, page).map_err(|e| fault(file, e))?;
@@ -120,18 +133,25 @@ fn check_writable(file: &Path) -> Result<(), std::io::Error> {
 }
 
 /// Reads the histories that the arguments name.
-fn read_sources(args: &Args, layout: &Layout, settings: &Settings) -> Result<Sources, String> {
+fn read_sources(args: &Args, layout: &Layout, settings: &Settings) -> Result<Sources, Failure> {
     let methods = Methods {
         cpu: args.cpu_method,
         memory: args.memory_method,
     };
-    if args.vm.is_empty() {
+    if !args.trace.is_empty() {
         let (options, profile) = ((&args.reading).into(), args.profile.as_deref());
-        return sources::from_files(&args.trace, &options, profile, methods, settings);
+        return Ok(sources::from_files(
+            &args.trace,
+            &options,
+            profile,
+            methods,
+            settings,
+        )?);
     }
-    let progress = progress::Progress::new(args.vm.len(), "record");
+    let (guests, left_out) = selected_guests(args, layout)?;
+    let progress = progress::Progress::new(guests.len(), "record");
     let read = block_on(sources::from_records(
-        &args.vm,
+        &guests,
         args.timeframe,
         methods,
         layout,
@@ -139,7 +159,33 @@ fn read_sources(args: &Args, layout: &Layout, settings: &Settings) -> Result<Sou
         |done| progress.show(done),
     ));
     progress.end();
-    read?
+    let mut sources = read??;
+    sources.notes.extend(left_out);
+    Ok(sources)
+}
+
+/// The selected guests, and a sentence for each part of the selection that has none. Each node has the records of the
+/// whole cluster, so the guests of other nodes count.
+fn selected_guests(args: &Args, layout: &Layout) -> Result<(Vec<VmId>, Vec<String>), Failure> {
+    if !args.vm.is_empty() {
+        return Ok((args.vm.clone(), Vec::new()));
+    }
+    let mut selected = args.selection.resolve(layout)?;
+    let elsewhere = std::mem::take(&mut selected.elsewhere);
+    let guests = Vec::from_iter(selected.here.iter().chain(&elsewhere).map(|guest| guest.id));
+    let mut notes = selected.not_here();
+    match (guests.is_empty(), notes.is_empty()) {
+        (true, true) => return Err("this node has no guests".to_owned().into()),
+        (true, false) => return Err(notes.join("; ").into()),
+        (false, _) => {}
+    }
+    notes.extend(elsewhere.iter().map(|guest| {
+        format!(
+            "{guest} is on node {}; only that node has the agent's samples of it.",
+            guest.node
+        )
+    }));
+    Ok((guests, notes))
 }
 
 /// The settings of `--config`, or of the node, or the defaults; combined with the settings of the cluster, as in the

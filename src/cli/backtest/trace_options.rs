@@ -14,7 +14,7 @@ use vm_autoscale_model::{Cores, Mib, Resource};
 
 // Each option applies to all files.
 #[derive(Debug, clap::Args)]
-#[group(conflicts_with = "vm")]
+#[group(conflicts_with = "recorded")]
 #[command(next_help_heading = "Reading traces")]
 pub(super) struct TraceOptions {
     /// The cores of the guest, if the file does not state them; replaces the ceiling of the file

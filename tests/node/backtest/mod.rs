@@ -9,6 +9,7 @@
 use crate::support;
 
 mod exports;
+mod fleet;
 mod records;
 mod settings;
 
@@ -206,6 +207,8 @@ fn an_error_in_the_input_of_a_backtest_names_its_location() {
     for usage in [
         &[][..],
         &["--trace", &bad, "--vm", "101"],
+        &["--trace", &bad, "--all"],
+        &["101", "--max-cores", "2"],
         &["--trace", &bad, "--timeframe", "week"],
         &["--vm", "101", "--timeframe", "decade"],
     ] {
@@ -254,7 +257,7 @@ fn a_page_of_many_vms_begins_with_an_index_of_them() {
     let html = std::fs::read_to_string(page).unwrap();
     for (number, name) in ["one", "two", "three"].into_iter().enumerate() {
         let link = format!("<a href=\"#vm-{number}\">{name}</a>");
-        let section = format!("<section id=\"vm-{number}\"><h2>{name}</h2>");
+        let section = format!("<summary>{name}</summary><div id=\"vm-{number}\">");
         assert_eq!(html.matches(&link).count(), 1, "{html}");
         assert_eq!(html.matches(&section).count(), 1, "{html}");
     }

@@ -10,7 +10,7 @@ use super::{backtest, node, pairs};
 
 /// The first minute of the records: 8:00 UTC on a day in 2083. The record of the last day ends now, or with its newest
 /// value if that is later.
-const BEGIN: u64 = 3_567_225_600;
+pub(super) const BEGIN: u64 = 3_567_225_600;
 
 /// Two hours at one core and 2 GiB, of which half an hour in the middle was not recorded.
 fn record(node: &Node) {
@@ -33,14 +33,14 @@ fn record_of(node: &Node, vm: u32, used: impl Fn(u64) -> f64) {
 
 #[test]
 fn the_record_of_a_container_is_run_with_the_levers_of_a_container() {
-    let node = Node::with_containers([Ct::new(200)]);
+    let node = Node::with_containers([Ct::new(200).set("cpulimit", 0.5)]);
     record_of(&node, 200, |_| 0.25);
     let run = backtest(&node, &["--vm", "200", "--output-format", "json"]);
     assert_eq!(run.code, Some(0), "{run:?}");
     let vm = &run.json()["vms"][0];
     assert_eq!(vm["trace"], "200 ct200");
     // Its quota follows in tenths of a core, where a VM has whole vCPUs.
-    let mut sizes = pairs(&vm["cpu"]).into_iter();
+    let mut sizes = pairs(&vm["cpu"]).into_iter().skip(1);
     assert!(sizes.any(|(_, cores)| cores.fract() > 0.05), "{vm}");
 }
 
@@ -80,16 +80,11 @@ fn a_backtest_replays_the_records_of_proxmox_ve_and_reports_their_gaps() {
 }
 
 #[test]
-fn a_maximum_that_the_vm_cannot_have_while_it_runs_is_reported() {
-    for (max, expected) in [(8, false), (12, true)] {
-        let node = node();
-        node.write_config(&format!("profiles:\n  default:\n    cpu: {{max: {max}}}\n"));
-        record(&node);
-        let text = backtest(&node, &["--vm", "101"]).stdout;
-        let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
-        let note = "101 web: the backtest uses up to 12 cores, as configured; the VM itself can have 8 (sockets × cores)";
-        assert_eq!(text.contains(note), expected, "{text}");
-    }
+fn a_maximum_that_the_vm_cannot_have_while_it_runs_counts_only_after_prepare() {
+    let vm = limited("cpu: {min: 12, max: 12}");
+    assert_eq!(pairs(&vm["cpu"]), [(0.0, 8.0)]);
+    let prepared = &vm["summary"]["cpu"]["after_prepare"];
+    assert_eq!(prepared["allocated_core_hours"], 12.0 * 1.5);
 }
 
 /// The allocation that VM 101 would have had under these limits: one core and 2 GiB are used all the time.
@@ -115,9 +110,9 @@ fn the_limits_of_a_vm_hold_in_the_steps_of_its_lever() {
     let vcpus = limited("cpu: {min: 2, max: 2.5, method: vcpus}");
     assert_eq!(vcpus["max_cores"], 2.0, "a half vCPU cannot be given");
     assert_eq!(pairs(&vcpus["cpu"]), [(0.0, 2.0)]);
-    let much = limited("memory: {min: 3GiB}");
+    let much = limited("memory: {min: 5GiB, max: 6GiB}");
     let begun = pairs(&much["memory"]);
-    assert_eq!(begun, [(0.0, 3072.0)], "it begins within its limits");
+    assert_eq!(begun, [(0.0, 5120.0)], "it begins within its limits");
 }
 
 #[test]
@@ -273,7 +268,7 @@ fn records_are_read_four_at_a_time() {
         .collect();
     let run = node.agent(asked);
     assert_eq!(run.code, Some(0), "{run:?}");
-    assert!(run.stdout.contains("All 9 VMs"), "{run:?}");
+    assert!(run.stdout.contains("9 guests over"), "{run:?}");
     assert!(!node.path("meet/five").exists(), "a fifth was started");
 }
 
@@ -282,7 +277,7 @@ fn where_a_vm_used_all_that_it_had_its_need_is_reported_as_unknown() {
     let node = node();
     record_of(&node, 101, |minute| if minute < 30 { 0.995 } else { 0.3 });
     let text = backtest(&node, &["--vm", "101"]).stdout;
-    let note = "101 web: the VM used 99 % or more of its vCPUs for 0.5 h";
+    let note = "101 web: the guest used 99 % or more of its CPU for 0.5 h";
     assert!(text.contains(note), "{text}");
     record(&node);
     let calm = backtest(&node, &["--vm", "101"]).stdout;

@@ -48,9 +48,9 @@ fn the_clusters_settings_lie_below_the_configuration_that_is_named_and_below_tha
     std::fs::create_dir_all(node.path("etc/pve/vm-autoscale")).unwrap();
     let cluster = "profiles: {default: {cpu: {method: off}}}\n";
     node.write("etc/pve/vm-autoscale/config.yaml", cluster);
-    assert_eq!(held(&[]), [(0.0, 1.0)], "the cluster switches CPU off");
+    assert_eq!(held(&[]), [(0.0, 6.0)], "the cluster switches CPU off");
     let other = trace(&node, "other.yaml", "host: {max_cpu: 70%}\n");
-    assert_eq!(held(&["--config", &other]), [(0.0, 1.0)]);
+    assert_eq!(held(&["--config", &other]), [(0.0, 6.0)]);
     let on = trace(
         &node,
         "on.yaml",

@@ -3,89 +3,84 @@
 use minijinja::{Environment, Error, Value, context};
 
 use super::plot::plot;
-use super::text::{length, percent, round, share_of_peak};
-use super::{Comparison, Report, SizingMethod, Summary, VmReport};
+use super::{Report, SizingMethod, VmReport, overview};
 use vm_autoscale_model::present::counted;
 use vm_autoscale_model::{Resource, sanitize};
 
-/// The columns of the tables.
-const HEADS: [&str; 5] = ["Allocated", "Slack", "Unmet", "Time short", "Changes"];
+/// The columns of [`overview::ways`].
+const WAY_HEADS: [&str; 6] = [
+    "Mean GiB",
+    "Short of memory",
+    "Memory changes",
+    "Mean cores",
+    "Short of CPU",
+    "CPU changes",
+];
+/// The columns of [`overview::guest_cells`].
+const GUEST_HEADS: [&str; 8] = [
+    "GiB today",
+    "GiB with agent",
+    "GiB shrunk",
+    "Cores today",
+    "Cores with agent",
+    "Cores shrunk",
+    "Short today",
+    "Changes live",
+];
 
 /// The page. `origin` is the sentence about the node and the time of the backtest.
 ///
 /// # Errors
 /// The template cannot be rendered.
 pub fn page(report: &Report, origin: &str) -> Result<String, Error> {
-    let title = match report.vms.as_slice() {
-        [vm] => format!("Backtest of {}", name(vm)),
-        vms => format!("Backtest of {} VMs", vms.len()),
-    };
+    let guests = overview::sorted(&report.vms);
     let values = context! {
-        title,
+        title => format!("Backtest of {}", overview::subject(&guests)),
         origin,
         style => Value::from_safe_string(include_str!("page.css").to_owned()),
-        length => length(&report.total),
-        heads => HEADS.to_vec(),
-        total => figures(&report.total),
-        vms => report.vms.iter().map(vm).collect::<Vec<Value>>(),
-        notes => report.notes.clone(),
+        conclusions => with_code(&overview::conclusions(&guests)),
+        way_heads => WAY_HEADS.to_vec(),
+        guest_heads => GUEST_HEADS.to_vec(),
+        ways => ways(&guests),
+        vms => guests.iter().copied().map(guest).collect::<Vec<Value>>(),
+        notes => with_code(&report.notes),
     };
     Environment::new().render_named_str("page.html", include_str!("page.html"), values)
 }
 
-fn name(vm: &VmReport) -> String {
-    sanitize(&vm.trace, 80)
+/// The parts of each sentence: every second one stood between backticks.
+fn with_code(sentences: &[String]) -> Vec<Vec<String>> {
+    let parts = |sentence: &String| sentence.split('`').map(str::to_owned).collect();
+    sentences.iter().map(parts).collect()
 }
 
-fn vm(vm: &VmReport) -> Value {
-    let mut plots = vec![context! {
-        resource => "CPU",
-        max => counted(vm.max_cores, "core"),
-        ..plot(&vm.demand.0, &vm.cpu, 1.0, |top| counted(top, "core"))
-    }];
-    if let (Some(demand), Some(max)) = (&vm.demand.1, vm.max_memory_mib) {
-        plots.push(context! {
-            resource => "Memory",
-            max => format!("{} GiB", round(max / 1024.0)),
-            ..plot(demand, &vm.memory, 1.0 / 1024.0, |top| format!("{top} GiB"))
-        });
-    }
-    context! { name => name(vm), plots, figures => figures(&vm.summary) }
-}
-
-/// The figures of CPU and, if the history has it, of memory.
-fn figures(summary: &Summary) -> Vec<Value> {
-    let all = [Some(&summary.cpu), summary.memory.as_ref()];
-    all.into_iter().flatten().map(resource).collect()
-}
-
-fn resource(comparison: &Comparison) -> Value {
-    let (name, unit) = match comparison.resource {
-        Resource::Cpu => ("CPU", "CPU, core-hours"),
-        Resource::Memory => ("memory", "Memory, GiB-hours"),
-    };
-    let row = |way: SizingMethod| {
-        let bill = comparison.bill(way);
-        let amounts = [bill.allocated, bill.slack, bill.unmet].map(round);
-        let short = percent(bill.short, bill.hours);
-        let cells = [&amounts[..], &[short, bill.changes.to_string()]].concat();
-        context! { way => long_name(way), cells }
-    };
-    let agent = comparison.bill(SizingMethod::Agent);
+fn guest(vm: &VmReport) -> Value {
+    let plots = Resource::ALL.into_iter().filter_map(|resource| {
+        let course = vm.course(resource)?;
+        let (name, plot) = match resource {
+            Resource::Cpu => ("CPU", plot(&course, 1.0, |top| counted(top, "core"))),
+            Resource::Memory => (
+                "Memory",
+                plot(&course, 1.0 / 1024.0, |top| format!("{top} GiB")),
+            ),
+        };
+        Some(context! { resource => name, max => resource.amount(course.max).to_string(), ..plot })
+    });
     context! {
-        name,
-        unit,
-        of_peak => format!("{:.0} %", share_of_peak(comparison)),
-        short => percent(agent.short, agent.hours),
-        rows => SizingMethod::ALL.map(row).to_vec(),
+        name => sanitize(&vm.trace, 80),
+        cells => overview::guest_cells(vm),
+        plots => plots.collect::<Vec<Value>>(),
+        ways => ways(&[vm]),
     }
 }
 
-fn long_name(way: SizingMethod) -> &'static str {
-    match way {
-        SizingMethod::Agent => "vm-autoscale",
-        SizingMethod::Predecessor => "the rule of proxmox-vm-autoscale 1.7.2",
-        SizingMethod::FixedAtPeak => "fixed at the peak",
-        SizingMethod::FixedAtMax => "fixed at the maximum",
-    }
+fn ways(guests: &[&VmReport]) -> Vec<Value> {
+    let row = |(way, cells): (SizingMethod, Vec<String>)| {
+        let name = match way {
+            SizingMethod::Predecessor => "the rule of proxmox-vm-autoscale 1.7.2",
+            way => way.name(),
+        };
+        context! { name, cells, is_agent => way == SizingMethod::Agent }
+    };
+    overview::ways(guests).into_iter().map(row).collect()
 }

@@ -2,9 +2,8 @@
 
 use minijinja::{Value, context};
 
-use crate::bill::SizeHistory;
+use super::Course;
 use crate::chart;
-use crate::trace::Demand;
 
 /// The place of the plot in the drawing of `page.html`.
 const LEFT: f64 = 56.0;
@@ -15,14 +14,11 @@ const HEIGHT: f64 = 150.0;
 const POINTS: usize = 860;
 
 /// Need and allocation over time. `scale` converts the amounts to the unit that `labelled` adds.
-pub(super) fn plot(
-    demand: &Demand,
-    allocations: &SizeHistory,
-    scale: f64,
-    labelled: impl Fn(f64) -> String,
-) -> Value {
+pub(super) fn plot(course: &Course<'_>, scale: f64, labelled: impl Fn(f64) -> String) -> Value {
+    let demand = course.demand;
     let needed = chart::peak_needs(demand, POINTS);
-    let given = chart::size_points(allocations, demand.end(), POINTS);
+    let points = |sizes| chart::size_points(sizes, demand.end(), POINTS);
+    let given = points(course.given);
     let peaks = needed.iter().chain(&given).flatten();
     let top = round_up(peaks.copied().fold(0.0, f64::max) * scale);
     let y = |value: f64| TOP + HEIGHT * (1.0 - (value * scale / top).clamp(0.0, 1.0));
@@ -41,6 +37,7 @@ pub(super) fn plot(
         times => times(demand.end()).into_iter().map(time).collect::<Vec<Value>>(),
         needed => area(&needed, y),
         given => steps(&given, y),
+        shrinking => course.shrinking.map(|sizes| steps(&points(sizes), y)),
     }
 }
 

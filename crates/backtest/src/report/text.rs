@@ -1,93 +1,125 @@
-//! A backtest as text: charts of need and allocation, and a table that compares the ways of sizing.
+//! A backtest as text: the charts of one guest or a list of several, the notes, and a summary that fits a screen.
 
 use anstyle::{AnsiColor, Style};
 
-use super::{Comparison, Report, SizingMethod, Summary, VmReport};
-use crate::bill::{Bill, SizeHistory};
+use super::{Report, SizingMethod, VmReport, overview};
 use crate::chart;
-use crate::trace::Demand;
-use vm_autoscale_model::present::counted;
 use vm_autoscale_model::{Resource, sanitize};
 
 /// The width of the first column.
-const NAMES: usize = 20;
+const NAMES: usize = 22;
 /// The maximum width of a chart.
 const WIDEST: usize = 160;
 /// From an empty cell to a full one.
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+const DIM: Style = Style::new().dimmed();
+const BOLD: Style = Style::new().bold();
 
-/// The whole report for a terminal of `width` columns.
+/// The whole report for a terminal of `width` columns. Sentences are not wrapped.
 pub fn text(report: &Report, width: usize) -> String {
-    let mut text: String = report
-        .vms
-        .iter()
-        .map(|vm| vm_section(vm, width) + "\n")
-        .collect();
-    if report.vms.len() > 1 {
-        let count = format!("All {} VMs", report.vms.len());
-        text += &heading(&count, &length(&report.total), width);
-        text += &summary(&report.total);
-        text.push('\n');
+    let guests = overview::sorted(&report.vms);
+    let mut text = match guests[..] {
+        [vm] => Resource::ALL
+            .map(|resource| charts(vm, resource, width))
+            .concat(),
+        _ => list(&guests, width),
+    };
+    if !report.notes.is_empty() {
+        text += &format!("\n{DIM}{}{DIM:#}\n", report.notes.join("\n"));
     }
-    text += &verdict(&report.total);
-    let dim = Style::new().dimmed();
-    for note in &report.notes {
-        text += &format!("{dim}{note}{dim:#}\n");
+    format!(
+        "{text}\n{BOLD}{}{BOLD:#}\n{}\n{}\n",
+        overview::subject(&guests),
+        ways(&guests),
+        overview::conclusions(&guests).join("\n")
+    )
+}
+
+/// Cells that are aligned to the right.
+fn columns(cells: &[impl AsRef<str>], widths: &[usize]) -> String {
+    let cells = cells.iter().map(AsRef::as_ref).zip(widths.iter().copied());
+    cells
+        .map(|(cell, width)| format!(" {cell:>width$}"))
+        .collect()
+}
+
+fn list(guests: &[&VmReport], width: usize) -> String {
+    const WIDTHS: [usize; 8] = [6, 6, 6, 7, 5, 6, 7, 7];
+    let longest = guests.iter().map(|vm| vm.trace.chars().count()).max();
+    let names = longest
+        .unwrap_or(0)
+        .clamp(NAMES, NAMES + width.saturating_sub(80));
+    let above = columns(
+        &["mean memory, GiB", "mean CPU, cores", "SHORT", "CHANGES"],
+        &[20, 20, 7, 7],
+    );
+    let heads = [
+        "TODAY", "AGENT", "SHRUNK", "TODAY", "AGENT", "SHRUNK", "TODAY", "LIVE",
+    ];
+    let heads = columns(&heads, &WIDTHS);
+    let mut text = format!(
+        "{DIM}{:names$}{above}\n{:names$}{heads}{DIM:#}\n",
+        "", "GUEST"
+    );
+    for vm in guests {
+        let cells = columns(&overview::guest_cells(vm), &WIDTHS);
+        text += &format!("{:names$}{cells}\n", sanitize(&vm.trace, names));
+    }
+    text + &format!(
+        "{DIM}AGENT: with your settings, on a node with room. SHRUNK: with `shrink: always`.{DIM:#}\n"
+    )
+}
+
+fn ways(guests: &[&VmReport]) -> String {
+    const WIDTHS: [usize; 6] = [9, 8, 8, 11, 8, 8];
+    let heads = [
+        "MEAN GiB",
+        "SHORT",
+        "CHANGES",
+        "MEAN CORES",
+        "SHORT",
+        "CHANGES",
+    ];
+    let mut text = format!("{DIM}{:NAMES$}{}{DIM:#}\n", "", columns(&heads, &WIDTHS));
+    for (way, cells) in overview::ways(guests) {
+        let style = if way == SizingMethod::Agent {
+            BOLD
+        } else {
+            Style::new()
+        };
+        text += &format!(
+            "{style}{:NAMES$}{}{style:#}\n",
+            way.name(),
+            columns(&cells, &WIDTHS)
+        );
     }
     text
 }
 
-fn vm_section(vm: &VmReport, width: usize) -> String {
-    let mut ceilings = format!("up to {}", counted(vm.max_cores, "core"));
-    if let Some(max) = vm.max_memory_mib {
-        ceilings += &format!(" and {} GiB", round(max / 1024.0));
-    }
-    let about = format!("{}, {ceilings}", length(&vm.summary));
-    let mut text = heading(&vm.trace, &about, width);
-    text += &charts("CPU", &vm.demand.0, &vm.cpu, vm.max_cores, width);
-    if let (Some(demand), Some(max)) = (&vm.demand.1, vm.max_memory_mib) {
-        text += &charts("memory", demand, &vm.memory, max, width);
-    }
-    text + &summary(&vm.summary)
-}
-
-fn heading(name: &str, about: &str, width: usize) -> String {
-    let bold = Style::new().bold();
-    let room = width.saturating_sub(about.chars().count() + 2).max(12);
-    format!("{bold}{}{bold:#}  {about}\n", sanitize(name, room))
-}
-
-/// `14 days`, `36 h (2 h unknown)`.
-pub(super) fn length(summary: &Summary) -> String {
-    let text = |hours: f64| match hours {
-        hours if hours >= 96.0 => format!("{} days", round(hours / 24.0)),
-        hours => format!("{} h", round(hours)),
+/// A chart of the need, and below it those of the allocation, on one scale: a full bar is the maximum.
+fn charts(vm: &VmReport, resource: Resource, width: usize) -> String {
+    let Some(course) = vm.course(resource) else {
+        return String::new();
     };
-    match summary.unknown_hours {
-        unknown if unknown > 0.0 => {
-            format!("{} ({} unknown)", text(summary.hours), text(unknown))
-        }
-        _ => text(summary.hours),
+    let count = width.saturating_sub(NAMES).clamp(10, WIDEST);
+    let line = |name: &str, style: Style, points: Vec<Option<f64>>| {
+        format!(
+            "{name:NAMES$}{style}{}{style:#}\n",
+            bars(&points, course.max)
+        )
+    };
+    let sizes = |sizes| chart::size_points(sizes, course.demand.end(), count);
+    let cyan = AnsiColor::Cyan.on_default();
+    let mut text = line(
+        &format!("{resource} needed"),
+        DIM,
+        chart::peak_needs(course.demand, count),
+    );
+    text += &line("  given", cyan, sizes(course.given));
+    if let Some(shrinking) = course.shrinking {
+        text += &line(SizingMethod::Shrinking.name(), cyan, sizes(shrinking));
     }
-}
-
-/// A chart of the need, and below it a chart of the allocation, on one scale: a full bar is `most`.
-fn charts(
-    name: &str,
-    demand: &Demand,
-    allocations: &SizeHistory,
-    most: f64,
-    width: usize,
-) -> String {
-    let count = width.saturating_sub(NAMES + 2).clamp(10, WIDEST);
-    let wanted = bars(&chart::peak_needs(demand, count), most);
-    let had = bars(&chart::size_points(allocations, demand.end(), count), most);
-    let (dim, cyan) = (Style::new().dimmed(), AnsiColor::Cyan.on_default());
-    format!(
-        "  {:<NAMES$}{dim}{wanted}{dim:#}\n  {:<NAMES$}{cyan}{had}{cyan:#}\n",
-        format!("{name} needed"),
-        "  given",
-    )
+    text
 }
 
 fn bars(peaks: &[Option<f64>], most: f64) -> String {
@@ -101,176 +133,52 @@ fn bars(peaks: &[Option<f64>], most: f64) -> String {
     peaks.iter().map(bar).collect()
 }
 
-fn summary(summary: &Summary) -> String {
-    let memory = summary.memory.as_ref().map(table);
-    table(&summary.cpu) + &memory.unwrap_or_default()
-}
-
-fn table(comparison: &Comparison) -> String {
-    let (dim, bold) = (Style::new().dimmed(), Style::new().bold());
-    let what = match comparison.resource {
-        Resource::Cpu => "CPU, core-h",
-        Resource::Memory => "memory, GiB-h",
-    };
-    let mut text = format!(
-        "  {dim}{what:<NAMES$}{:>11}{:>11}{:>11}{:>12}{:>10}{dim:#}\n",
-        "ALLOCATED", "SLACK", "UNMET", "TIME SHORT", "CHANGES"
-    );
-    for way in SizingMethod::ALL {
-        let style = if way == SizingMethod::Agent {
-            bold
-        } else {
-            Style::new()
-        };
-        let row = row(way.name(), comparison.bill(way));
-        text += &format!("  {style}{row}{style:#}\n");
-    }
-    text
-}
-
-fn row(name: &str, bill: &Bill) -> String {
-    format!(
-        "{name:<NAMES$}{:>11}{:>11}{:>11}{:>12}{:>10}",
-        round(bill.allocated),
-        round(bill.slack),
-        round(bill.unmet),
-        percent(bill.short, bill.hours),
-        bill.changes,
-    )
-}
-
-/// The savings in one sentence for each resource.
-fn verdict(total: &Summary) -> String {
-    let all = [Some(&total.cpu), total.memory.as_ref()];
-    let sentence = |comparison: &Comparison| {
-        let resource = match comparison.resource {
-            Resource::Cpu => "CPU",
-            Resource::Memory => "Memory",
-        };
-        let saved = 100.0 - share_of_peak(comparison);
-        let word = if saved < 0.0 { "more" } else { "less" };
-        let agent = comparison.bill(SizingMethod::Agent);
-        let short = percent(agent.short, agent.hours);
-        let saved = saved.abs().round();
-        format!(
-            "{resource}: {saved} % {word} allocated than fixed at peak; VMs short {short} of the time.\n"
-        )
-    };
-    all.into_iter().flatten().map(sentence).collect()
-}
-
-/// The agent's allocation in percent of a size fixed at the peak.
-pub(super) fn share_of_peak(comparison: &Comparison) -> f64 {
-    let peak = comparison.bill(SizingMethod::FixedAtPeak).allocated;
-    100.0 * comparison.bill(SizingMethod::Agent).allocated / peak.max(f64::EPSILON)
-}
-
-/// `value` with at most two decimals below 10, one below 100, and none from 100 on.
-pub(super) fn round(value: f64) -> String {
-    match value {
-        value if value == 0.0 || value >= 100.0 => format!("{value:.0}"),
-        value if value >= 10.0 => format!("{value:.1}").trim_end_matches(".0").to_owned(),
-        value if value < 0.005 => "<0.01".to_owned(),
-        value => format!("{value:.2}")
-            .trim_end_matches('0')
-            .trim_end_matches('.')
-            .to_owned(),
-    }
-}
-
-/// `part` of `whole` in percent.
-pub(super) fn percent(part: f64, whole: f64) -> String {
-    format!("{} %", round(100.0 * part / whole.max(f64::EPSILON)))
-}
-
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
+    use crate::run::History;
+    use crate::trace::Trace;
+    use vm_autoscale_model::{Settings, VmSettings};
 
-    /// A day of an office server, and a VM with no memory of its own and a gap.
-    fn report() -> Report {
-        let day = |values: [f64; 6]| {
-            let points: Vec<_> = (0..).step_by(14_400_000).zip(values).collect();
-            Demand::new(&points, Duration::from_secs(14_400)).unwrap()
-        };
-        let bill = |allocated, unmet, changes| Bill {
-            hours: 24.0,
-            demand: 40.0,
-            allocated,
-            slack: allocated - 40.0,
-            unmet,
-            short: unmet,
-            changes,
-            ..Bill::default()
-        };
-        let compared = |resource| Comparison {
-            resource,
-            bills: [
-                bill(56.5, 0.02, 12),
-                bill(71.25, 1.5, 31),
-                bill(96.0, 0.0, 0),
-                bill(192.0, 0.0, 0),
-            ],
-        };
-        let office = VmReport {
-            trace: "office".to_owned(),
-            max_cores: 8.0,
-            max_memory_mib: Some(8192.0),
-            cpu: vec![(0, 2.0), (28_800_000, 4.0), (64_800_000, 1.0)],
-            memory: vec![(0, 8192.0), (5000, 2048.0)],
-            summary: Summary {
-                hours: 24.0,
-                unknown_hours: 0.0,
-                cpu: compared(Resource::Cpu),
-                memory: Some(compared(Resource::Memory)),
-            },
-            demand: (
-                day([0.5, 0.5, 3.4, 3.9, 0.5, 0.2]),
-                Some(day([1500.0, 1500.0, 1600.0, 1600.0, 1500.0, 1500.0])),
-            ),
-            failed: None,
-        };
-        let mut batch = office.clone();
-        batch.trace =
-            "batch\u{1b}[31m-with-a-name-that-is-longer-than-most-names-of-machines".to_owned();
-        (batch.max_memory_mib, batch.memory) = (None, Vec::new());
-        batch.demand = (batch.demand.0.known_for(Duration::from_secs(7200)), None);
-        (batch.summary.memory, batch.summary.unknown_hours) = (None, 12.0);
-        Report::from_vms(vec![office, batch], vec!["Peaks do not show.".to_owned()])
-    }
+    const OFFICE: (&str, &str) = (
+        "office",
+        "# step_s=14400 max_cores=8 max_memory_mib=8192\ntime_s,cpu_cores,memory_mib\n\
+         0,0.5,1500\n28800,3.4,1600\n57600,0.5,1500\n72000,0.2,1500\n",
+    );
+    /// A starved VM whose memory is unknown.
+    const BATCH: (&str, &str) = (
+        "batch\u{1b}[31m-with-a-name-that-is-longer-than-most-names-of-machines",
+        "# step_s=3600 max_cores=2\ntime_s,cpu_cores\n0,1\n3600,2.5\n7200,1\n",
+    );
 
-    fn plain(width: usize) -> String {
-        anstream::adapter::strip_str(&text(&report(), width)).to_string()
+    fn plain(traces: &[(&str, &str)], width: usize) -> String {
+        let run = |(name, text): &(&str, &str)| {
+            let trace = Trace::parse(name, text).unwrap();
+            History::new(trace, &VmSettings::default()).run(&Settings::default())
+        };
+        let notes = vec!["Peaks do not show.".to_owned()];
+        let report = Report::from_vms(traces.iter().map(run).collect(), notes);
+        anstream::adapter::strip_str(&text(&report, width)).to_string()
     }
 
     #[test]
-    fn a_report_fits_80_columns() {
-        let text = plain(80);
-        assert!(text.lines().all(|line| line.chars().count() <= 80));
+    fn the_tables_fit_80_columns_and_begin_with_the_starved_guest() {
+        let text = plain(&[OFFICE, BATCH], 80);
+        let mut tables = text.lines().filter(|line| !line.ends_with('.'));
+        assert!(tables.all(|line| line.chars().count() <= 80), "{text}");
         insta::assert_snapshot!("at_80", text);
     }
 
     #[test]
     fn charts_use_the_width_there_is() {
-        insta::assert_snapshot!("at_200", plain(200));
+        insta::assert_snapshot!("at_200", plain(&[OFFICE], 200));
     }
 
     #[test]
     fn a_terminal_narrower_than_the_table_does_not_break_the_report() {
         for width in [0, 1, 20, 40] {
-            assert!(plain(width).contains("fixed at peak"));
+            assert!(plain(&[OFFICE], width).contains("today's sizes"));
+            assert!(plain(&[OFFICE, BATCH], width).contains("today's sizes"));
         }
-    }
-
-    #[test]
-    fn a_small_value_is_not_shown_as_zero() {
-        assert_eq!(
-            [0.0, 0.001, 0.05, 4.5, 12.04, 99.96, 1234.5]
-                .map(round)
-                .join(" "),
-            "0 <0.01 0.05 4.5 12 100 1234"
-        );
     }
 }

@@ -1,6 +1,6 @@
 //! Histories from the samples of the agent and the records of Proxmox VE (`rrddata`).
 
-use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,18 +10,19 @@ use tokio::task::JoinSet;
 use super::{Methods, Sources, check_unique};
 use crate::recorded::{self, Point};
 use crate::run::History;
-use vm_autoscale_cluster::{Mounted, VmFacts};
-use vm_autoscale_config::DEFAULT_PROFILE;
+use crate::setup::RealGuest;
+use crate::trace::Trace;
+use vm_autoscale_cluster::{Mounted, OwnedConfig};
 use vm_autoscale_history::{self as history, Guest, Reader, Series};
-use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::present::{counted, unknown_guest};
+use vm_autoscale_host::{CpuTimes, NodeMemory, clock};
+use vm_autoscale_model::present::unknown_guest;
 use vm_autoscale_model::{
-    Cores, CpuMethod, GuestKind, Limits, Mib, Moment, NodeName, OwnerSettings, Selection, Settings,
-    VmId, VmSettings,
+    Cores, CpuMethod, GuestKind, Mib, Moment, NodeName, OwnerSettings, Settings, VmId, VmSettings,
 };
+use vm_autoscale_pve::ladder::ModuleLimits;
 use vm_autoscale_pve::{
-    CommandLimits, Datacenter, Pvesh, RrdPoint, Timeframe, VmConfig, VmList, pmxcfs,
+    CommandLimits, Datacenter, Pvesh, RrdPoint, StartNode, StartNodes, Timeframe, VmConfig, VmList,
 };
 
 /// The number of records that are read in parallel. Each read is a Perl process that uses a second of CPU.
@@ -36,9 +37,9 @@ struct Recorded {
     node: NodeName,
     /// The name in the report.
     name: String,
-    /// The VM's settings; those of the default profile if the VM is not managed.
+    /// The VM's settings, or those that it gets when it is opted in.
     own: VmSettings,
-    is_managed: bool,
+    config: VmConfig,
     /// The settings of its owner.
     owner: OwnerSettings,
 }
@@ -66,25 +67,22 @@ pub async fn from_records(
         }
     }
     let records = fetch(&vms, layout, timeframe, |n| done(n + unreadable.len())).await;
-    let mut sources = Sources {
-        histories: Vec::new(),
-        notes: vec![
-            "The records have means over a minute and longer: shorter peaks are not visible."
-                .to_owned(),
-        ],
-    };
+    let places = this_node(layout);
 
     // Join the agent's samples with the record of Proxmox VE. Either source alone is enough for a VM.
-    let (mut by_proxmox, mut empty) = (BTreeSet::new(), Vec::new());
-    for (vm, record) in vms.into_iter().zip(records) {
-        let (kind, id, name) = (vm.kind, vm.id, vm.name.clone());
-        let about_cpu = beyond_qemu(&vm).or_else(|| without_limit(&vm));
-        let own = samples(layout, &vm, timeframe);
+    let (mut histories, mut notes, mut empty) = (Vec::new(), Vec::new(), Vec::new());
+    for (vm, record) in vms.iter().zip(records) {
+        // If the samples cannot be read, the record of Proxmox VE is used. `history --samples` shows the error.
+        let reader = Reader::open(&layout.data_dir().join(history::FILE)).ok();
+        let reader = reader.map(|reader| reader.restricted_to(Some(vm.guest.clone())));
+        let own = reader
+            .as_ref()
+            .and_then(|reader| samples(reader, vm.id, timeframe));
         let record = match (record, &own) {
             (Ok(record), _) => record,
             (Err(_), Some(_)) => Vec::new(),
             (Err(why), None) => {
-                unreadable.push(format!("{kind} {id} is left out: {why}"));
+                unreadable.push(format!("{} {} is left out: {why}", vm.kind, vm.id));
                 continue;
             }
         };
@@ -92,33 +90,78 @@ pub async fn from_records(
             own.as_ref().map(own_points).unwrap_or_default(),
             &record.iter().map(point).collect::<Vec<_>>(),
         );
-        match history(vm, &record, own.as_ref(), &points) {
-            Some(history) => {
-                match &own {
-                    Some(own) => sources.notes.push(since(&name, own, kind)),
-                    None => {
-                        by_proxmox.insert(kind);
-                    }
-                }
-                sources.notes.extend(notes(&name, &history, &points));
-                sources.notes.extend(about_cpu);
-                sources.histories.push(history);
-            }
-            None => empty.push(id.to_string()),
-        }
+        let Some(trace) = trace(vm, &record, own.as_ref(), &points) else {
+            empty.push(vm.id.to_string());
+            continue;
+        };
+        notes.extend(
+            notes_about(vm, &trace, own.as_ref(), &points)
+                .into_iter()
+                .map(|note| (note, vm)),
+        );
+        let guest = RealGuest {
+            config: &vm.config,
+            owner: vm.owner,
+            own: &vm.own,
+            ledger: &settings.ledger,
+            places: &places,
+        };
+        let sufficient = reader.and_then(|reader| sufficient_sizes(&reader, vm.id));
+        histories.push(History::of_guest(
+            trace,
+            &guest,
+            sufficient.unwrap_or_default(),
+        ));
     }
 
-    for kind in by_proxmox {
-        sources.notes.insert(1, memory_of(kind).to_owned());
-    }
     if !empty.is_empty() {
         unreadable.push(no_records_message(&empty, timeframe));
     }
-    if sources.histories.is_empty() {
+    if histories.is_empty() {
         return Err(unreadable.join("; "));
     }
-    sources.notes.extend(unreadable);
-    Ok(sources)
+    let means = "The records have means over a minute and longer: shorter peaks are not visible.";
+    let notes = [vec![means.to_owned()], grouped(notes), unreadable].concat();
+    Ok(Sources { histories, notes })
+}
+
+/// The size of this node, which limits what `prepare` sets.
+fn this_node(layout: &Layout) -> StartNodes {
+    StartNodes {
+        here: StartNode {
+            cpus: CpuTimes::read(&layout.proc())
+                .ok()
+                .map(|times| times.cpus().floor()),
+            limits: ModuleLimits::read(layout),
+        },
+        others: Vec::new(),
+        memory: NodeMemory::read(&layout.proc())
+            .ok()
+            .map(|memory| memory.total),
+    }
+}
+
+/// Each note once, after the guests that it is about.
+fn grouped(mut notes: Vec<(String, &Recorded)>) -> Vec<String> {
+    notes.sort_by(|a, b| a.0.cmp(&b.0));
+    let line = |same: &[(String, &Recorded)]| {
+        let guests = match same {
+            [(_, vm)] => vm.name.clone(),
+            _ => Vec::from_iter(same.iter().map(|(_, vm)| vm.id.to_string())).join(", "),
+        };
+        format!("{guests}: {}", same[0].0)
+    };
+    notes.chunk_by(|a, b| a.0 == b.0).map(line).collect()
+}
+
+/// The cores and the MiB that would do, as `trends` names them. The means of a record hide the peaks, so a size needs
+/// a day of samples.
+fn sufficient_sizes(reader: &Reader, vm: VmId) -> Option<[Option<f64>; 2]> {
+    let trends = reader.trends(vm, &[], clock::now()).ok()?;
+    Some(
+        [trends.cpu, trends.memory]
+            .map(|trend| Some(trend.fixed_size.filter(|size| size.days >= 1.0)?.for_all)),
+    )
 }
 
 /// Reads the VM's configuration and settings.
@@ -130,55 +173,29 @@ fn find(
     settings: &Settings,
 ) -> Result<Recorded, String> {
     let (node, kind) = place_of(vm, list)?;
-    let text = pmxcfs::read_vm_config(layout, &node, vm).map_err(|e| e.to_string())?;
-    let text = text.unwrap_or_default();
-    let config = VmConfig::parse(&text);
-    let owner = owner_settings(layout, &node, vm, &text);
+    let left_out = |why: &dyn Display| format!("{kind} {vm} is left out: {why}");
+    let files = Mounted::new(layout.clone());
+    let read = OwnedConfig::read(&files, &node, vm).map_err(|e| left_out(&e))?;
     let datacenter = Datacenter::read(layout).map_err(|e| e.to_string())?;
-    let own = match settings.selection(&datacenter.candidate(vm, &config)) {
-        Selection::Managed(own) => Some(limited(own.clone(), &owner)),
-        Selection::No => None,
-        Selection::Unusable(why) => return Err(format!("{kind} {vm}: {why}")),
-    };
-    let default = || settings.profiles.get(DEFAULT_PROFILE).cloned();
+    let own = settings
+        .after_opt_in(&datacenter.candidate(vm, &read.config))
+        .map_err(|e| left_out(&e))?;
+    let own = read.with_limits(&files, own).map_err(|e| left_out(&e))?;
+    let OwnedConfig {
+        config, mut owner, ..
+    } = read;
+    // The agent never changes `cores` of a VM.
+    owner.max_vcpus = config.owner_settings().max_vcpus;
     Ok(Recorded {
         id: vm,
         kind,
-        guest: Guest::new(vm, kind, config.uuid.clone(), &config.name),
+        guest: Guest::new(vm, kind, config.uuid.clone(), &config.name).with_uid(config.uid.clone()),
         node,
         name: format!("{vm} {}", config.name).trim_end().to_owned(),
-        is_managed: own.is_some(),
-        own: methods.applied_to(own.or_else(default).unwrap_or_default()),
+        own: methods.applied_to(own),
+        config,
         owner,
     })
-}
-
-/// The settings of the VM's owner. An agent can have changed the sizes since.
-fn owner_settings(layout: &Layout, node: &NodeName, vm: VmId, text: &str) -> OwnerSettings {
-    let is = VmConfig::parse(text).owner_settings();
-    // If the data of the agents cannot be read, the present sizes count.
-    match VmFacts::find(&Mounted::new(layout.clone()), node, vm, text) {
-        Ok(Some(mut facts)) => {
-            facts.accept(text, clock::now());
-            OwnerSettings {
-                max_vcpus: is.max_vcpus,
-                ..facts.baseline.own
-            }
-        }
-        _ => is,
-    }
-}
-
-/// The settings `own`, with missing limits derived from the settings of the VM's owner, as in the agent.
-fn limited(mut own: VmSettings, owner: &OwnerSettings) -> VmSettings {
-    let limits = Limits::new(&own, owner);
-    // A container without a limit has all CPUs of its node.
-    if owner.kind == GuestKind::Qemu || owner.cores.is_some() || owner.cpulimit.is_some() {
-        own.cpu.max.get_or_insert(limits.cpu_max);
-    }
-    own.memory.min.get_or_insert(limits.memory_min);
-    own.memory.max.get_or_insert(limits.memory_max);
-    own
 }
 
 /// The node that owns the guest and has its record, and the kind of the guest.
@@ -217,7 +234,7 @@ async fn fetch(
 }
 
 /// The agent's samples of `vm` for the time span of the record; `None` if there are no samples.
-fn samples(layout: &Layout, vm: &Recorded, timeframe: Timeframe) -> Option<Series> {
+fn samples(reader: &Reader, vm: VmId, timeframe: Timeframe) -> Option<Series> {
     let (days, step) = match timeframe {
         Timeframe::Day => (1, 60),
         Timeframe::Week => (7, 900),
@@ -226,10 +243,7 @@ fn samples(layout: &Layout, vm: &Recorded, timeframe: Timeframe) -> Option<Serie
     };
     let [span, step] = [days * 86_400, step].map(Duration::from_secs);
     let now = clock::now();
-    // If the samples cannot be read, the record of Proxmox VE is used. `history --samples` shows the error.
-    let reader = Reader::open(&layout.data_dir().join(history::FILE)).ok()?;
-    let reader = reader.restricted_to(Some(vm.guest.clone()));
-    let series = reader.series(vm.id, now - span, now, Some(step)).ok()?;
+    let series = reader.series(vm, now - span, now, Some(step)).ok()?;
     series
         .cpu
         .need
@@ -253,44 +267,44 @@ fn own_points(own: &Series) -> Vec<Point> {
 fn memory_of(kind: GuestKind) -> &'static str {
     match kind {
         GuestKind::Qemu => {
-            "Memory is the value that Proxmox VE reports, with page cache: the real need is lower."
+            "memory is the value that Proxmox VE reports, with page cache: the real need is lower."
         }
         GuestKind::Lxc => {
-            "Memory of a container is the value that Proxmox VE reports, without page cache and without files in a tmpfs: the \
+            "memory is the value that Proxmox VE reports, without page cache and without files in a tmpfs: the \
              real need can be higher."
         }
     }
 }
 
-/// The note about the time at which the agent's samples begin.
-fn since(name: &str, own: &Series, kind: GuestKind) -> String {
-    let mut known = own
-        .times()
-        .zip(&own.cpu.need)
-        .filter(|(_, need)| need.is_some());
-    let first = known
-        .next()
-        .map(|(at, _)| at.to_string())
-        .unwrap_or_default();
+/// The note about the time at which the agent's samples begin; `None` if they cover the whole timeframe.
+fn since(own: &Series, kind: GuestKind) -> Option<String> {
+    let first = own
+        .cpu
+        .need
+        .iter()
+        .position(Option::is_some)
+        .filter(|index| *index > 0)?;
+    let first = own.times().nth(first)?.to_string();
     let memory = match kind {
         GuestKind::Qemu => "includes page cache",
         GuestKind::Lxc => "does not include files in a tmpfs",
     };
-    format!(
-        "{name}: from the agent's samples since {}; before that from the record of Proxmox VE, whose memory {memory}.",
+    Some(format!(
+        "from the agent's samples since {}; before that from the record of Proxmox VE, whose memory {memory}.",
         first.get(..16).unwrap_or_default().replace('T', " ")
-    )
+    ))
 }
 
-/// The history of `vm`; `None` if the record is empty.
-fn history(
-    vm: Recorded,
+/// The need of `vm`; `None` if the record is empty.
+fn trace(
+    vm: &Recorded,
     record: &[RrdPoint],
     own: Option<&Series>,
     points: &[Point],
-) -> Option<History> {
+) -> Option<Trace> {
     let (mut max_cores, mut max_memory) = largest(record);
-    let mut knows_memory = !has_memory_of_the_host(record);
+    let reports_memory = vm.kind == GuestKind::Lxc || vm.config.has_balloon();
+    let mut knows_memory = reports_memory && !has_memory_of_the_host(record);
     if let Some(own) = own {
         let most = |had: &[Option<f64>]| had.iter().flatten().copied().fold(0.0, f64::max);
         max_cores = max_cores.max(Cores::from_f64(most(&own.cpu.has)));
@@ -298,13 +312,7 @@ fn history(
         knows_memory &= own.memory.need.iter().any(Option::is_some);
     }
     let max_memory = knows_memory.then_some(max_memory);
-    let trace = recorded::trace(&vm.name, points, max_cores, max_memory)?;
-    let history = match vm.is_managed {
-        true => History::with_settings(trace, &vm.own),
-        // The VM is not managed yet: its largest allocation so far is the maximum.
-        false => History::new(trace, &vm.own),
-    };
-    Some(history.with_guest_kind(vm.kind))
+    recorded::trace(&vm.name, points, max_cores, max_memory)
 }
 
 /// Whether a record has the memory of the QEMU process instead of the guest's. Proxmox VE 9 records that value for a
@@ -319,52 +327,37 @@ fn has_memory_of_the_host(record: &[RrdPoint]) -> bool {
     record.iter().any(exceeds)
 }
 
-/// The note about a VM whose maximum is higher than the vCPUs that it can have without a power cycle.
-fn beyond_qemu(vm: &Recorded) -> Option<String> {
-    let max = vm.own.cpu.max.filter(|_| vm.is_managed)?;
-    let most = Cores::whole(vm.owner.max_vcpus);
-    (vm.kind == GuestKind::Qemu && max > most).then(|| {
-        let (name, id) = (&vm.name, vm.id);
-        let max = counted(max, "core");
-        format!(
-            "{name}: the backtest uses up to {max}, as configured; the VM itself can have {most} (sockets × cores) until \
-             `vm-autoscale prepare {id}` and a power cycle."
-        )
-    })
-}
-
-/// The note about a container whose CPU the agent does not change, because the owner set no limit.
-fn without_limit(vm: &Recorded) -> Option<String> {
-    let is_unlimited = vm.kind == GuestKind::Lxc && vm.owner.cpulimit.is_none();
-    (is_unlimited && vm.own.cpu.method == CpuMethod::Auto).then(|| {
-        format!(
-            "{}: the container has no CPU limit, and the agent sets one only with cpu.method: cpulimit; the CPU figures are \
-             those of that method.",
-            vm.name
-        )
-    })
-}
-
-/// The notes about missing data in the record of a VM.
-fn notes(name: &str, history: &History, points: &[Point]) -> Vec<String> {
-    let mut notes = Vec::new();
-    let unknown = history.trace.cpu.unknown() as f64 / 3_600_000.0;
-    if unknown > 0.0 {
+/// The notes about the sources of a history, its gaps, and the levers of its guest.
+fn notes_about(
+    vm: &Recorded,
+    trace: &Trace,
+    own: Option<&Series>,
+    points: &[Point],
+) -> Vec<String> {
+    let mut notes = Vec::from_iter(match (&trace.memory, own) {
+        (None, _) => Some(
+            "memory is left out: the records do not show the need of the guest, which only a balloon driver reports.".to_owned(),
+        ),
+        (Some(_), Some(own)) => since(own, vm.kind),
+        (Some(_), None) => Some(memory_of(vm.kind).to_owned()),
+    });
+    let unknown = trace.cpu.unknown() as f64 / 3_600_000.0;
+    if unknown >= 0.05 {
         notes.push(format!(
-            "{name}: the record has no data for {unknown:.1} h, which are left out."
+            "the record has no data for {unknown:.1} h, which are left out."
         ));
     }
-    if history.trace.memory.is_none() {
+    let full = recorded::full_hours(points, trace.memory.is_some());
+    if full >= 0.05 {
         notes.push(format!(
-            "{name}: memory is left out: the records do not show the need of the guest. A VM reports its need only with a \
-             balloon driver; without one, Proxmox VE records the memory of the QEMU process."
+            "the guest used 99 % or more of its CPU for {full:.1} h. That counts as short; how much more it needed is unknown."
         ));
     }
-    let full = recorded::full_hours(points, history.trace.memory.is_some());
-    if full > 0.0 {
-        notes.push(format!(
-            "{name}: the VM used 99 % or more of its vCPUs for {full:.1} h; the need in that time may have been larger."
-        ));
+    if vm.kind == GuestKind::Lxc
+        && vm.owner.cpulimit.is_none()
+        && vm.own.cpu.method == CpuMethod::Auto
+    {
+        notes.push("the agent sets a CPU limit only with cpu.method: cpulimit.".to_owned());
     }
     notes
 }

@@ -17,12 +17,13 @@ const MODULE_MIB: u64 = 512;
 pub(super) fn guest_capabilities(
     (kind, resource): (GuestKind, Resource),
     grid: Grid,
+    shrinks: bool,
 ) -> Capabilities {
     let (least, most) = (resource.amount(grid.min), resource.amount(grid.top()));
     let moves = || Capability::Now {
         least,
         most,
-        shrinks: true,
+        shrinks,
     };
     let mut can = Capabilities::none("not simulated");
     if kind == GuestKind::Lxc {

@@ -7,7 +7,8 @@ use super::*;
 /// Compares both replays. Returns the number of changes.
 #[track_caller]
 fn compare(replay: &Replay<'_>, demand: &Demand) -> usize {
-    let (every_tick, _) = replay.run_with(demand, replay.start(demand), Duration::ZERO);
+    let (every_tick, _) =
+        replay.run_with(demand, replay.origin(replay.start(demand)), Duration::ZERO);
     let case = (replay.own.policy, stage::lever(replay.guest(), replay.own));
     assert_eq!(replay.size_history(demand), every_tick, "{case:?}");
     every_tick.len() - 1

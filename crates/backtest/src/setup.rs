@@ -1,0 +1,219 @@
+//! A guest as the simulation gets it: its size today, and its settings reduced to the levers that it has.
+
+use vm_autoscale_model::{
+    Capability, Cores, CpuMethod, GuestKind, LedgerSettings, Lever, Limits, MemoryMethod, Mib,
+    Moment, OwnerSettings, Resource, Shrink, VmSettings,
+};
+use vm_autoscale_pve::{
+    Hotplug, Levers, Running, StartNodes, TargetSize, VmConfig, advise, capabilities,
+    container_capabilities,
+};
+
+use super::bill::Grid;
+use super::{limits, stage};
+
+/// A memory size that limits no guest.
+const ANY_MEMORY: Mib = Mib::gib(1 << 20);
+
+/// The guest of a history.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Setup {
+    /// The settings, with explicit limits. A resource without a lever has the method `off`.
+    pub(crate) own: VmSettings,
+    pub(crate) owner: OwnerSettings,
+    /// The cores and the MiB that the guest has without the agent.
+    today: [f64; 2],
+    /// Whether the guest cannot give up a vCPU.
+    pub(crate) keeps_vcpus: bool,
+}
+
+/// A guest of the cluster, and what the admin has set for it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RealGuest<'a> {
+    pub(crate) config: &'a VmConfig,
+    pub(crate) owner: OwnerSettings,
+    pub(crate) own: &'a VmSettings,
+    pub(crate) ledger: &'a LedgerSettings,
+    pub(crate) places: &'a StartNodes,
+}
+
+impl Setup {
+    /// A VM with all levers, whose size today is the maximum of `own`.
+    pub(crate) fn with_all_levers(own: &VmSettings) -> Self {
+        let own = stage::shrinking_by_default(limits::within_reach(own));
+        Self {
+            owner: limits::owner(&own),
+            today: Resource::ALL.map(|resource| Grid::within_limits(resource, &own).top()),
+            keeps_vcpus: false,
+            own,
+        }
+    }
+
+    /// The size without the agent, in cores or MiB.
+    pub(crate) fn today(&self, resource: Resource) -> f64 {
+        self.today[resource as usize]
+    }
+
+    pub(crate) fn lever(&self, resource: Resource) -> Option<Lever> {
+        stage::lever((self.owner.kind, resource), &self.own)
+    }
+
+    /// The same guest with `shrink: always`.
+    pub(crate) fn shrinking(&self) -> Self {
+        let mut setup = self.clone();
+        setup.own.cpu.rule.shrink = Shrink::Always;
+        setup.own.memory.rule.shrink = Shrink::Always;
+        setup
+    }
+}
+
+impl RealGuest<'_> {
+    /// The guest with the levers of its present configuration. A VM is assumed to have the drivers for them.
+    pub(crate) fn setup(&self) -> Setup {
+        let (cpu, memory) = (self.cpu_today(), self.owner.most_memory());
+        let mut own = self.explicit_settings();
+        let (cpu_lever, memory_lever) = match self.owner.kind {
+            GuestKind::Qemu => (self.vm_cpu(), self.vm_memory()),
+            GuestKind::Lxc => (self.container_cpu(), self.container_memory()),
+        };
+        let (most_cpu, most_memory);
+        (own.cpu.method, most_cpu) = cpu_lever.unwrap_or((CpuMethod::Off, cpu));
+        (own.memory.method, most_memory) = memory_lever.unwrap_or((MemoryMethod::Off, memory));
+        own.memory.unplug &= !self.config.is_windows();
+        Setup {
+            own: limits::within_reach(&limits::at_most(most_cpu, most_memory, &own)),
+            owner: self.owner,
+            today: [cpu.as_f64(), memory.as_f64()],
+            keeps_vcpus: own.cpu.method == CpuMethod::Vcpus
+                && self.owner.kind == GuestKind::Qemu
+                && !self.vcpus().shrinks(),
+        }
+    }
+
+    /// The guest after `prepare` and a power cycle.
+    pub(crate) fn prepared_setup(&self) -> Setup {
+        if self.owner.kind == GuestKind::Lxc {
+            return self.setup();
+        }
+        let next = self.config.next();
+        let advised = advise(next, self.places, self.wish(), Levers::wanted_by(self.own));
+        let config = advised.applied_to(next);
+        RealGuest {
+            config: &config,
+            ..*self
+        }
+        .setup()
+    }
+
+    /// The settings with the values that the agent derives from the guest. `shrink` depends on the minimums that the
+    /// admin has set, so it becomes explicit with them.
+    fn explicit_settings(&self) -> VmSettings {
+        let mut own = self.own.for_guest(&self.owner).into_owned();
+        [own.cpu.rule.shrink, own.memory.rule.shrink] =
+            Resource::ALL.map(
+                |resource| match self.own.shrinks_always(resource, self.ledger) {
+                    true => Shrink::Always,
+                    false => Shrink::WhenNeeded,
+                },
+            );
+        let limits = Limits::new(self.own, &self.owner);
+        own.cpu.max = Some(limits.cpu_max);
+        (own.memory.min, own.memory.max) = (Some(limits.memory_min), Some(limits.memory_max));
+        own
+    }
+
+    fn node_cpus(&self) -> u32 {
+        self.places
+            .here
+            .cpus
+            .unwrap_or(self.config.max_vcpus().max(1))
+    }
+
+    /// The CPUs that the guest sees without the agent.
+    fn cpus(&self) -> Cores {
+        Cores::whole(match self.owner.kind {
+            GuestKind::Qemu => self.owner.vcpus.unwrap_or(self.owner.max_vcpus),
+            GuestKind::Lxc => self.owner.cores.unwrap_or(self.node_cpus()),
+        })
+    }
+
+    fn cpu_today(&self) -> Cores {
+        (self.owner.cpulimit).map_or(self.cpus(), |limit| limit.min(self.cpus()))
+    }
+
+    fn wish(&self) -> TargetSize {
+        let limits = Limits::widest(self.own, &self.owner);
+        TargetSize {
+            cpu: limits.cpu_max,
+            memory: limits.memory_max,
+            host_cpus: self.node_cpus(),
+        }
+    }
+
+    fn vcpus(&self) -> Capability {
+        let running = Running {
+            answers: Err("not simulated"),
+            vcpus: None,
+            now: Moment::default(),
+            module_limits: self.places.here.limits,
+        };
+        capabilities(self.config, Some(running), self.wish()).vcpus
+    }
+
+    /// The method that changes the CPU of a VM, and its ceiling.
+    fn vm_cpu(&self) -> Option<(CpuMethod, Cores)> {
+        let can_plug = self.vcpus().obstacle().is_none();
+        let plugged = can_plug.then(|| Cores::whole(self.config.useful_vcpus()));
+        match self.own.cpu.method {
+            CpuMethod::Off => None,
+            CpuMethod::Cpulimit => Some((CpuMethod::Cpulimit, self.cpus())),
+            CpuMethod::Auto if self.cpu_today() < self.cpus() => {
+                Some((CpuMethod::Cpulimit, plugged.unwrap_or(self.cpus())))
+            }
+            CpuMethod::Auto | CpuMethod::Vcpus => Some((CpuMethod::Vcpus, plugged?)),
+        }
+    }
+
+    /// The method that changes the memory of a VM, and its ceiling. Modules above a balloon count as more of it.
+    fn vm_memory(&self) -> Option<(MemoryMethod, Mib)> {
+        let config = self.config;
+        let has_modules = config.hotplug.contains(&Hotplug::Memory);
+        let modules = has_modules.then_some((MemoryMethod::Dimm, ANY_MEMORY));
+        let is_pinned = config.pinned_because().is_some();
+        match self.own.memory.method {
+            // Only the balloon device reports the need.
+            _ if !config.has_balloon() => None,
+            MemoryMethod::Off => None,
+            MemoryMethod::Dimm => modules,
+            MemoryMethod::Auto if is_pinned => modules,
+            MemoryMethod::Auto if has_modules => Some((MemoryMethod::Balloon, ANY_MEMORY)),
+            MemoryMethod::Auto | MemoryMethod::Balloon => {
+                (!is_pinned).then_some((MemoryMethod::Balloon, config.memory))
+            }
+        }
+    }
+
+    fn container_cpu(&self) -> Option<(CpuMethod, Cores)> {
+        let all = Cores::whole(self.node_cpus());
+        let (lever, method) = match self.own.cpu.method {
+            CpuMethod::Off => return None,
+            CpuMethod::Auto if self.owner.cpulimit.is_none() => return None,
+            CpuMethod::Auto | CpuMethod::Cpulimit => {
+                (Lever::Quota, (CpuMethod::Cpulimit, self.cpus()))
+            }
+            CpuMethod::Vcpus => (Lever::Cores, (CpuMethod::Vcpus, all)),
+        };
+        self.container_has(lever).then_some(method)
+    }
+
+    fn container_memory(&self) -> Option<(MemoryMethod, Mib)> {
+        let moves =
+            self.own.memory.method == MemoryMethod::Auto && self.container_has(Lever::Limit);
+        moves.then_some((MemoryMethod::Auto, ANY_MEMORY))
+    }
+
+    fn container_has(&self, lever: Lever) -> bool {
+        let can = container_capabilities(self.config, None, (self.node_cpus(), ANY_MEMORY));
+        can.get(&lever).is_some_and(|can| can.obstacle().is_none())
+    }
+}
