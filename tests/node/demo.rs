@@ -1,12 +1,9 @@
-//! The demo runs by itself, with real processes, and the agent's day is cheaper than fixed sizes. The node that stays is a
-//! shell with the node's commands.
+//! The demo runs by itself, with real processes, and the agent's day is cheaper than fixed sizes.
 
 use crate::support;
 
-use std::fs::File;
-use std::io::Write;
 use std::os::unix::process::CommandExt;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use support::Run;
 
@@ -53,75 +50,4 @@ fn the_simulated_agent_can_start_itself() {
     agent.arg0("/proc/self/exe");
     let version = Run::execute(agent, "the agent").succeeded().stdout;
     assert!(version.starts_with("vm-autoscale "), "{version}");
-}
-
-#[test]
-fn the_node_that_stays_has_its_commands_and_loads_to_turn_up() {
-    // Ends by itself when the VM has grown, or when the test times out.
-    let script = "
-        qm config 101 | grep ^name
-        load 102 memory 3GiB
-        load 103 cpu 8
-        until vm-autoscale explain 103 | grep -q 'has  *8 cores'; do sleep 0.2; done
-        until pvesh get /cluster/resources --type vm --output-format json | grep -q '\"maxcpu\":8'; do sleep 0.2; done
-        echo pvesh shows it
-        pct config 200 | grep ^hostname
-        load 200 cpu 3
-        until load | grep -q 'CT 200 *3.0 *[34]'; do sleep 0.2; done
-        until vm-autoscale explain 102 | grep 'keeps its'; do sleep 0.2; done
-        vm-autoscale __complete 2 -- vm-autoscale explain ''
-        echo 'profiles: {default: {}, careful: {}}' >$PVE_SIM_ROOT/etc/vm-autoscale/config.yaml
-        systemctl reload vm-autoscale
-        until vm-autoscale __complete 3 -- vm-autoscale manage --profile '' | grep careful; do sleep 0.2; done
-        until vm-autoscale explain 102 | grep 'needs  *3'; do sleep 0.2; done
-        load
-        tr , '\\n' <$PVE_SIM_ROOT/var/lib/pve-sim/truth.json | grep oom_kills
-        load 103 disk 8
-        load 999 cpu 1
-    ";
-    let mut input = tempfile::tempfile().unwrap();
-    input.write_all(script.as_bytes()).unwrap();
-    std::io::Seek::rewind(&mut input).unwrap();
-    let output = tempfile::tempdir().unwrap();
-    let file = |name: &str| File::create(output.path().join(name)).unwrap();
-    let mut play = pve_sim("play");
-    play.stdin(Stdio::from(input))
-        .stdout(file("out"))
-        .stderr(file("err"));
-    let mut child = play.spawn().unwrap();
-    let mut ended = None;
-    support::eventually("the shell ends", || {
-        ended = child.try_wait().unwrap();
-        ended.is_some()
-    });
-    let read = |name: &str| std::fs::read_to_string(output.path().join(name)).unwrap();
-    let (text, complained) = (read("out"), read("err"));
-    assert!(text.contains("name: shop\n"), "{text}{complained}");
-    assert!(text.contains("pvesh shows it\n"), "{text}{complained}");
-    assert!(text.contains("hostname: proxy\n"), "{text}{complained}");
-    // `explain` says when the idle VM shrinks.
-    assert!(text.contains("min at the earliest"), "{text}{complained}");
-    assert!(text.contains("\n101\tshop\n"), "{text}{complained}");
-    assert!(text.contains("\ncareful\n"), "{text}{complained}");
-    let batch = text.lines().find(|line| line.starts_with("103 batch"));
-    assert!(
-        batch.is_some_and(|line| line.contains("8.0     8")),
-        "{text}"
-    );
-    let database = text.lines().find(|line| line.starts_with("102 db"));
-    assert!(
-        database.is_some_and(|line| line.contains("  3.0 ")),
-        "{text}"
-    );
-    let kills = text.lines().filter(|line| line.contains("oom_kills"));
-    assert!(kills.clone().count() >= 3, "{text}");
-    assert!(kills.into_iter().all(|line| line.ends_with(":0")), "{text}");
-    assert!(
-        complained.contains("\"disk\": must be cpu or memory"),
-        "{complained}"
-    );
-    assert!(
-        complained.contains("VM 999 does not run on this node"),
-        "{complained}"
-    );
 }

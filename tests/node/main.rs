@@ -36,6 +36,7 @@ mod next_start;
 mod nth_call;
 mod output;
 mod page;
+mod play;
 mod prometheus;
 mod random;
 mod report;

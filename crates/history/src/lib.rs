@@ -20,7 +20,7 @@ pub use ledger::csv::quoted as csv_cell;
 pub use ledger::{Ledger, Line, Money, Total, ledger_csv};
 pub use needs::NeedSpan;
 pub use reader::{HistoryError, Reader};
-pub use recorder::{LastRead, Recorder, Sample};
+pub use recorder::{LastRead, Recorder, Sample, write_past};
 pub use segments::LocalBudgetUse;
 pub use series::{Columns, Series};
 pub use store::Guest;

@@ -1,6 +1,7 @@
 //! The recorder of the daemon: adds up the readings of each minute and hands them to a thread that writes the database.
 //! The tick does not wait for the disk.
 
+mod past;
 mod sample;
 mod writer;
 
@@ -15,6 +16,7 @@ use std::time::Duration;
 use super::meter::{ClockTimes, Meter, RunningVm};
 use super::segments::{LocalBudgetUse, Page};
 use super::store::{Batch, Guest};
+pub use past::write_past;
 pub use sample::Sample;
 use sample::Sums;
 use vm_autoscale_model::{

@@ -1,6 +1,9 @@
 //! `pve-sim play`: runs a simulated node with a shell, in which `qm`, `pct`, `pvesh`, `vm-autoscale` and `load` are
 //! available.
 
+mod fleet;
+mod past;
+
 use std::env;
 use std::ffi::OsString;
 use std::fs;
@@ -16,20 +19,24 @@ use tokio::signal::unix::{SignalKind, signal};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_record::State;
 
-use super::stage::{Stage, container, set_load, truth, vm};
+use super::stage::{Stage, set_load, truth};
 use crate::node::scenario::{Curve, Load, Ramp, STATE_DIR, Scenario};
 use crate::node::truth::Truth;
 
 const WELCOME: &str = "\
-A simulated node with three VMs, a container and the agent. This machine is not touched.
+A simulated node with ordinary guests and two weeks of generated past. The agent
+runs, but no guest is opted in. This machine is not touched.
 
-  load 101 cpu 6         VM 101 needs 6 cores from now on
-  load 102 memory 3GiB   the programs in VM 102 take 3 GiB
-  load 200 cpu 3         container 200 needs 3 cores
-  load                   the load and the size of each VM and container
-  vm-autoscale top       need and allocation of each VM, live
-  vm-autoscale --help    all commands, such as status, explain 101, doctor
-  qm config 101          Proxmox VE's own commands: qm, pct, pvesh
+  vm-autoscale report            which guests are starved or too large
+  vm-autoscale backtest --all    what the agent would have done
+  vm-autoscale trends 118        the need of one guest over time
+  vm-autoscale manage --all      opt the guests in; release --all undoes it
+  vm-autoscale top               need and allocation, live
+  vm-autoscale --help            all commands, such as status, explain, doctor
+  load 101 cpu 6                 VM 101 needs 6 cores from now on
+  load 105 memory 6GiB           the programs in VM 105 take 6 GiB
+  load                           the load and the size of each guest
+  qm config 101                  Proxmox VE's own commands: qm, pct, pvesh
 
 The agent's configuration: $PVE_SIM_ROOT/etc/vm-autoscale/config.yaml
                            (`systemctl reload vm-autoscale` after a change)
@@ -65,31 +72,12 @@ pub(crate) fn play() -> Result<()> {
         let _interrupts = signal(SignalKind::interrupt())?;
         let mut terminate = signal(SignalKind::terminate())?;
         let mut hang_up = signal(SignalKind::hangup())?;
-        let vms = [
-            (
-                101,
-                vm(
-                    "shop",
-                    "cores: 8\nvcpus: 2\nmemory: 8192\nballoon: 4096\nshares: 0\n",
-                ),
-            ),
-            (
-                102,
-                vm(
-                    "db",
-                    "cores: 4\nvcpus: 2\nmemory: 8192\nballoon: 2048\nshares: 0\n",
-                ),
-            ),
-            (
-                103,
-                vm(
-                    "batch",
-                    "cores: 8\nvcpus: 4\nmemory: 4096\nballoon: 2048\nshares: 0\n",
-                ),
-            ),
-        ];
-        let sizes = "cores: 4\ncpulimit: 1\nmemory: 2048\n";
-        let stage = Stage::build(vms, [(200, container("proxy", sizes))]).await?;
+        let scenario = fleet::scenario()?;
+        let stage = Stage::start(&scenario, |root| {
+            fleet::write_pools(root)?;
+            past::write(root, &scenario)
+        })
+        .await?;
         #[cfg(feature = "tls")]
         {
             let (certificate, key) = crate::certificate::made("pve1")?;
@@ -138,13 +126,13 @@ pub(crate) fn load(root: &Path, words: &[String]) -> Result<()> {
 
 fn show(root: &Path) -> Result<()> {
     let mut text = format!(
-        "{:<12}{:>6}{:>6}  cores {:>6}{:>6}  GiB\n",
+        "{:<16}{:>6}{:>6}  cores {:>6}{:>6}  GiB\n",
         "VM", "wants", "has", "wants", "has"
     );
     let mut row = |guest: String, cpu: (f64, f64), memory: (f64, f64)| {
         let ((wants, has), gib) = (cpu, |mib: f64| mib / 1024.0);
         text += &format!(
-            "{guest:<12}{wants:>6.1}{has:>6}        {:>6.1}{:>6.1}\n",
+            "{guest:<16}{wants:>6.1}{has:>6}        {:>6.1}{:>6.1}\n",
             gib(memory.0),
             gib(memory.1),
         );

@@ -13,7 +13,7 @@ use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
 use crate::node::command::Command as Order;
-use crate::node::scenario::{ContainerSpec, Load, NodeSpec, STATE_DIR, Scenario, VmSpec};
+use crate::node::scenario::{ContainerSpec, Load, STATE_DIR, Scenario, VmSpec};
 use crate::node::truth::Truth;
 
 /// The largest age of the node's files. The counters of a real kernel are exact, and the agent counts 99 % of a second
@@ -36,17 +36,6 @@ pub(crate) fn vm(name: &str, sizes: &str) -> VmSpec {
     }
 }
 
-/// A container that opted in, with an idle service.
-pub(crate) fn container(name: &str, sizes: &str) -> ContainerSpec {
-    ContainerSpec {
-        config: format!(
-            "arch: amd64\nhostname: {name}\nostype: debian\nrootfs: local-lvm:vm-200-disk-0,size=8G\n{sizes}\
-             swap: 0\ntags: autoscale\nunprivileged: 1\n"
-        ),
-        ..ContainerSpec::default()
-    }
-}
-
 /// The running node and the agent.
 #[derive(Debug)]
 pub(crate) struct Stage {
@@ -62,6 +51,19 @@ impl Stage {
         vms: impl IntoIterator<Item = (u32, VmSpec)>,
         containers: impl IntoIterator<Item = (u32, ContainerSpec)>,
     ) -> Result<Self> {
+        let scenario = Scenario {
+            vms: vms.into_iter().collect(),
+            containers: containers.into_iter().collect(),
+            ..Scenario::default()
+        };
+        Self::start(&scenario, |_| Ok(())).await
+    }
+
+    /// The same for the node of `scenario`. `before_agent` gets the root directory when only the node runs.
+    pub(crate) async fn start(
+        scenario: &Scenario,
+        before_agent: impl FnOnce(&Path) -> Result<()>,
+    ) -> Result<Self> {
         let dir = TemporaryDir::new()?;
         let root = dir.0.as_path();
         let binary = std::env::current_exe().context("the path of this binary")?;
@@ -71,15 +73,8 @@ impl Stage {
         fs::set_permissions(&config, fs::Permissions::from_mode(0o640))?;
         let state = root.join(STATE_DIR);
         write(&state.join("delays.yaml"), DELAYS)?;
-        let scenario = Scenario {
-            node: NodeSpec {
-                update_ms: UPDATE_MS,
-                ..NodeSpec::default()
-            },
-            vms: vms.into_iter().collect(),
-            containers: containers.into_iter().collect(),
-            ..Scenario::default()
-        };
+        let mut scenario = scenario.clone();
+        scenario.node.update_ms = UPDATE_MS;
         write(
             &state.join("scenario.yaml"),
             &serde_yaml::to_string(&scenario)?,
@@ -95,6 +90,7 @@ impl Stage {
         for name in ["vm-autoscale", "load", "systemctl"] {
             symlink(&binary, root.join("usr/bin").join(name))?;
         }
+        before_agent(root)?;
         let agent = start(
             Command::new(root.join("usr/bin/vm-autoscale")).args(["run", "--root"]),
             root,

@@ -1,0 +1,131 @@
+//! Two generated weeks of a node: the records of Proxmox VE, and the samples of the agent.
+
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+
+use anyhow::{Result, bail};
+use serde_json::json;
+use vm_autoscale_history::{FILE, Guest, Sample, write_past};
+use vm_autoscale_host::clock;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_loads::{self as loads, DAY, Point, Shape};
+use vm_autoscale_model::{GuestKind, Mib, Moment, VmId};
+use vm_autoscale_pve::VmConfig;
+
+use crate::node::scenario::{Curve, Load, Scenario};
+
+/// `trends` needs 14 days of which at least a half was measured. The hour ensures that at any time of the day.
+const MINUTES: usize = 14 * DAY + 60;
+/// The minutes for which the record has one point before its last day.
+const THINNED: usize = 10;
+
+/// The past of one guest.
+struct Past {
+    id: VmId,
+    config: VmConfig,
+    /// The usage in each minute.
+    used: Vec<Point>,
+    /// The page cache in MiB.
+    cache: f64,
+}
+
+/// Writes the past of the running guests of `scenario` under `root`. The present load of a guest is its peak.
+pub(super) fn write(root: &Path, scenario: &Scenario) -> Result<()> {
+    let begin = usize::try_from(clock::now().as_millis() / 60_000)? - MINUTES;
+    let vms = scenario.vms.iter().filter(|(_, vm)| vm.running);
+    let vms = vms.map(|(id, vm)| (id, vm.config.as_deref().unwrap_or_default(), &vm.load));
+    let containers = scenario.containers.iter().filter(|(_, ct)| ct.running);
+    let guests = vms
+        .chain(containers.map(|(id, ct)| (id, ct.config.as_str(), &ct.load)))
+        .map(|(id, config, load)| Past::generate(*id, config, load, begin))
+        .collect::<Result<Vec<_>>>()?;
+
+    let records = root.join("var/lib/rrdcached/db/pve-vm-9.0");
+    fs::create_dir_all(&records)?;
+    for guest in &guests {
+        fs::write(records.join(guest.id.to_string()), guest.record(begin))?;
+    }
+    let data = Layout::new(root).data_dir();
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o750)
+        .create(&data)?;
+    let minutes =
+        (0..MINUTES).map(|minute| guests.iter().map(|guest| guest.sample(minute)).collect());
+    let begin = Moment::from_millis(i64::try_from(begin)? * 60_000);
+    Ok(write_past(&data.join(FILE), Mib::gib(1), begin, minutes)?)
+}
+
+impl Past {
+    /// `begin` is in minutes since 1970.
+    fn generate(id: u32, config: &str, load: &Load, begin: usize) -> Result<Self> {
+        let config = VmConfig::parse(config);
+        let (&Curve::Constant(cores), &Curve::Constant(memory_mib)) = (&load.cpu, &load.memory_mib)
+        else {
+            bail!("guest {id}: a past needs a constant load");
+        };
+        let shape = match config.name.as_str() {
+            "docker01" | "terraformed" | "media" => Shape::Bursts,
+            "nas" | "grafana" => Shape::NightlyJob,
+            "home" => Shape::Leak,
+            _ => Shape::Office,
+        };
+        let generated = loads::Load {
+            shape,
+            seed: id.into(),
+            cores,
+            memory_mib,
+        };
+        // A load begins on a Monday, and 1970 began on a Thursday.
+        let since_monday = (begin + 3 * DAY) % (7 * DAY);
+        let used = generated
+            .points()
+            .skip(since_monday)
+            .take(MINUTES)
+            .map(|wanted| Point {
+                cores: wanted.cores.min(config.cores_given().as_f64()),
+                ..wanted
+            });
+        Ok(Self {
+            id: id.try_into()?,
+            used: used.collect(),
+            cache: load.files_mib,
+            config,
+        })
+    }
+
+    /// The lines of the record of Proxmox VE. To keep the file small, older times have only their busiest minutes.
+    fn record(&self, begin: usize) -> String {
+        let minutes = Vec::from_iter((begin..).zip(&self.used));
+        let (older, last_day) = minutes.split_at(MINUTES - DAY);
+        let older = (older.chunks(THINNED))
+            .filter_map(|part| part.iter().max_by(|a, b| a.1.cores.total_cmp(&b.1.cores)));
+        let (cores, memory) = (self.config.cores_given().as_f64(), self.config.memory);
+        let cache = match self.config.kind() {
+            GuestKind::Qemu => self.cache,
+            GuestKind::Lxc => 0.0,
+        };
+        let line = |(minute, used): &(usize, &Point)| {
+            let point = json!({
+                "time": minute * 60,
+                "cpu": used.cores / cores,
+                "maxcpu": cores,
+                "mem": Mib::from_f64(used.memory_mib + cache).min(memory).bytes(),
+                "maxmem": memory.bytes(),
+            });
+            format!("{point}\n")
+        };
+        older.chain(last_day).map(line).collect()
+    }
+
+    fn sample(&self, minute: usize) -> Sample {
+        let (config, used) = (&self.config, self.used[minute]);
+        let reports_memory = config.kind() == GuestKind::Lxc || config.has_balloon();
+        Sample::for_guest(
+            Guest::new(self.id, config.kind(), config.uuid.clone(), &config.name),
+            Some([used.cores, config.cores_given().as_f64()]),
+            reports_memory.then_some([used.memory_mib, config.memory.as_f64()]),
+        )
+    }
+}
