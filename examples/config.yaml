@@ -106,6 +106,13 @@ profiles:
     # throttles, grows nevertheless.
     hand_hold: 1h
 
+    # The use of the QEMU guest agent in a Linux VM with "agent: 1". It starts no program in the guest.
+    # off     none
+    # read    read /proc/meminfo of a VM without balloon statistics once a minute, for the report and the history. A VM
+    #         that is not managed has the value of its own section or of the profile default
+    # online  also bring plugged vCPUs and memory modules online in a managed VM
+    guest_agent: off
+
     # The minimum time between two changes of a resource of a VM, 0s to 24h.
     cooldown:
       # Before the VM grows again, unless it is short of memory, throttled by its CPU limit or below its minimum.

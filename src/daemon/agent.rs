@@ -151,6 +151,9 @@ impl Agent {
         let began = Instant::now();
         let (snapshot, mut plan) = self.decide().await;
         if self.process.writes() {
+            self.changes
+                .executor
+                .bring_online(&snapshot, &self.config.settings);
             self.changes.begin_all(&mut plan, &self.inputs.observer);
         }
         self.publish(&snapshot, &plan);
@@ -361,6 +364,9 @@ impl Agent {
                 return decided;
             }
 
+            self.changes
+                .executor
+                .bring_online(&snapshot, &self.config.settings);
             self.changes.begin_all(&mut plan, &self.inputs.observer);
             self.publish(&snapshot, &plan);
             self.records.state.write_due();

@@ -22,6 +22,7 @@ mod first_hour;
 mod fleet;
 mod full_node;
 mod gone;
+mod guest_agent;
 mod half_done;
 mod hand;
 mod history;

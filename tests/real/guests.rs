@@ -10,7 +10,7 @@ use support::{Daemon, Node, Vm, eventually_within, pause};
 const ASK_AGAIN: std::time::Duration = std::time::Duration::from_secs(1);
 
 #[track_caller]
-fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
+pub(crate) fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
     eventually_within(PATIENCE, what, || {
         pause(ASK_AGAIN);
         is_so()
@@ -49,7 +49,7 @@ profiles:
 ";
 
 /// A running node with one real VM that has booted, and its serial line.
-fn booted(vm: Vm) -> (Node, Serial) {
+pub(crate) fn booted(vm: Vm) -> (Node, Serial) {
     let node = Node::with([vm]);
     // The commands wait as long as PVE's do: so does the guest.
     node.speed(1.0);

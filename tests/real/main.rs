@@ -10,6 +10,7 @@
 )]
 
 mod containers;
+mod guest_agent;
 mod guests;
 #[path = "../support/mod.rs"]
 mod support;

@@ -63,6 +63,7 @@ fn build() -> Result<(RealSpec, tempfile::TempDir), String> {
     let modules = find(&home.join("lib/modules"), "").ok_or("there are no kernel modules")?;
     let dir = tempfile::tempdir().map_err(|e| e.to_string())?;
     let initrd = dir.path().join("initrd");
+    add_guest_agent(&home, &dir.path().join("root")).map_err(|e| format!("qemu-ga: {e}"))?;
     pack(&dir.path().join("root"), &modules, &initrd).map_err(|e| format!("initrd: {e}"))?;
     let disk = dir.path().join("disk");
     let file = fs::File::create(&disk).map_err(|e| e.to_string())?;
@@ -83,6 +84,18 @@ fn find(dir: &Path, prefix: &str) -> Option<PathBuf> {
         .map(|entry| entry.path())
 }
 
+/// Copies the guest agent with its libraries to `root`, if its package is unpacked in `home`.
+fn add_guest_agent(home: &Path, root: &Path) -> std::io::Result<()> {
+    let agent = home.join("usr/sbin/qemu-ga");
+    if !agent.exists() {
+        return Ok(());
+    }
+    fs::create_dir_all(root.join("bin"))?;
+    fs::copy(&agent, root.join("bin/qemu-ga"))?;
+    let copy = r#"ldd "$0" | grep -o '/[^ ]*' | xargs cp -L --parents -t "$1""#;
+    run(Command::new("sh").args(["-c", copy]).arg(agent).arg(root))
+}
+
 /// Packs busybox, the drivers, `init` and `hog` into the initial file system of the guest.
 fn pack(root: &Path, modules: &Path, initrd: &Path) -> std::io::Result<()> {
     for dir in ["bin", "dev", "proc", "sys", "modules", "tmp"] {
@@ -98,6 +111,7 @@ fn pack(root: &Path, modules: &Path, initrd: &Path) -> std::io::Result<()> {
         "virtio/virtio_pci_legacy_dev",
         "virtio/virtio_pci",
         "virtio/virtio_balloon",
+        "char/virtio_console",
         "block/virtio_blk",
     ] {
         let file = format!("{module}.ko");

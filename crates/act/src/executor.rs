@@ -16,8 +16,9 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{clock, pools};
 use vm_autoscale_model::{
     Amount, ByHand, Change, ChangeResult, GuestKind, NodeName, Outcome, OutcomeCause, Reading,
-    Slots, VmId,
+    Settings, Slots, Snapshot, VmId,
 };
+use vm_autoscale_pve::guest_agent::GuestAgents;
 use vm_autoscale_pve::{CommandLimits, Qm, VmConfig, pmxcfs};
 
 use super::actuator::Actuator;
@@ -26,6 +27,7 @@ use super::guest::{self, GuestReaction, POLL_INTERVAL};
 use super::judge::{CommandResult, check_direction, judge, unrecorded_modules};
 use super::levers;
 use super::lxc::Lxc;
+use super::online::Onliner;
 use super::qemu::Qemu;
 use super::setter::{SetError, Setter};
 use super::slots::{QmSlots, Slot};
@@ -57,6 +59,7 @@ pub struct Executor {
     pub(super) lxc: Lxc,
     pub(super) files: Mounted,
     pub(super) slots: QmSlots,
+    onliner: Onliner,
     /// Set in all earlier clones by [`Self::drop_decisions`].
     is_outdated: Arc<AtomicBool>,
 }
@@ -79,6 +82,7 @@ impl Executor {
         let pct = Qm::for_containers(&layout, CommandLimits::default());
         let pct = Setter::new(layout.clone(), node.clone(), GuestKind::Lxc, pct);
         Self {
+            onliner: Onliner::new(GuestAgents::new(layout.clone(), node.clone())),
             qemu: Qemu::new(layout.clone(), setter.clone()),
             lxc: Lxc::new(layout.clone(), pct.clone()),
             pct,
@@ -108,6 +112,12 @@ impl Executor {
             GuestKind::Qemu => &self.setter,
             GuestKind::Lxc => &self.pct,
         }
+    }
+
+    /// Has the guest agents of the VMs with `guest_agent: online` bring vCPUs and modules online: those that are offline
+    /// in `snapshot`, and those that later changes plug. Does not wait.
+    pub fn bring_online(&self, snapshot: &Snapshot, settings: &Settings) {
+        self.onliner.follow(snapshot, settings);
     }
 
     /// A slot for a change, if one is free. The last slot is reserved for urgent changes.
@@ -209,6 +219,7 @@ impl Executor {
         } = made;
         // Read back: first the value of the lever, then whether the guest uses it.
         let read_back = read_until_target(actuator, change).await;
+        self.onliner.after(change);
         let guest = await_guest(actuator, change, &read_back, &before).await;
         // Proxmox VE can store the option as pending, and an admin can overwrite it meanwhile.
         let after = self.config(change.vm).await.ok();

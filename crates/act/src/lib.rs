@@ -10,6 +10,7 @@ mod guest_lock;
 mod judge;
 mod levers;
 mod lxc;
+mod online;
 mod qemu;
 mod repair;
 mod restore;

@@ -204,6 +204,7 @@ pub(super) static VM: LazyLock<Vec<Key<VmSettings>>> = LazyLock::new(|| {
         Vm::any("shrink", field!(shrink)),
         Vm::with_range("watch_first", WATCH, field!(watch_first)),
         Vm::with_range("hand_hold", WATCH, field!(hand_hold)),
+        Vm::any("guest_agent", field!(guest_agent)),
         Vm::with_range("cooldown.up", COOLDOWN, field!(cooldown.up)),
         Vm::with_range("cooldown.down", COOLDOWN, field!(cooldown.down)),
         // These settings apply to both resources: `resolve` copies them to the rule for memory.

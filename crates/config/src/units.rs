@@ -61,6 +61,7 @@ macro_rules! choices {
 }
 
 choices!(
+    vm_autoscale_model::GuestAgentUse,
     Mode,
     PolicyKind,
     FailoverFit,

@@ -161,7 +161,9 @@ impl Recorder {
             let (_, sums) = self.sums.entry(sample.guest.vmid).or_insert_with(new);
             sums.add(
                 sample,
-                milliseconds(span).min(MINUTE_MS - sums.known_ms()).max(0),
+                milliseconds(span)
+                    .min(MINUTE_MS - sums.known_ms(sample))
+                    .max(0),
             );
         }
     }

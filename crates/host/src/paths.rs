@@ -138,6 +138,11 @@ impl Layout {
         self.below_root("run/qemu-server").join(format!("{vm}.qmp"))
     }
 
+    /// The socket of the VM's guest agent.
+    pub fn guest_agent_socket(&self, vm: VmId) -> PathBuf {
+        self.qmp_socket(vm).with_extension("qga")
+    }
+
     /// The socket of pvedaemon on a simulated node. On a real node, pvedaemon listens on 127.0.0.1:85.
     pub fn pvedaemon_socket(&self) -> Option<PathBuf> {
         (!self.is_system()).then(|| self.below_root("run/pvedaemon.sock"))

@@ -103,9 +103,9 @@ pub use release_warning::ReleaseWarning;
 pub use schedule::{CurrentSettings, Days, Overrides, TimeOfDay, Window, Zone};
 pub use select::{Candidate, Membership, Select, TrustTags, VmPattern};
 pub use settings::{
-    Budgets, Caps, Cooldown, CpuMethod, CpuSettings, Damping, FailoverFit, HostLimits,
-    MOST_CHANGES, MemoryMethod, MemorySettings, MetricsSettings, Mode, PolicyKind, Rate,
-    ResourceSettings, Selection, Settings, Shrink, VmEntry, VmSettings,
+    Budgets, Caps, Cooldown, CpuMethod, CpuSettings, Damping, FailoverFit, GuestAgentUse,
+    HostLimits, MOST_CHANGES, MemoryMethod, MemorySettings, MetricsSettings, Mode, PolicyKind,
+    Rate, ResourceSettings, Selection, Settings, Shrink, VmEntry, VmSettings,
 };
 pub use size::Size;
 pub use sizing::sufficient_size;

@@ -2,9 +2,11 @@
 
 mod damping;
 mod defaults;
+mod guest_agent;
 mod shrink;
 
 pub use damping::{Damping, Rate};
+pub use guest_agent::GuestAgentUse;
 pub use shrink::Shrink;
 
 use std::collections::BTreeMap;
@@ -106,6 +108,9 @@ pub struct VmSettings {
     /// When a resource whose own setting is `auto` goes below the owner's size.
     #[serde(skip_serializing_if = "Shrink::is_auto")]
     pub shrink: Shrink,
+    /// The use of the QEMU guest agent.
+    #[serde(skip_serializing_if = "GuestAgentUse::is_off")]
+    pub guest_agent: GuestAgentUse,
     /// The time before the first shrink.
     pub watch_first: Duration,
     /// The time for which the agent keeps a value that an admin set by hand.

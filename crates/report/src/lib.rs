@@ -5,6 +5,7 @@
 
 mod assess;
 mod csv;
+mod guest_agents;
 mod judge;
 mod local;
 mod node;
@@ -15,6 +16,7 @@ mod sampler;
 pub mod words;
 
 pub use csv::csv;
+pub use guest_agents::reads_guest_agent;
 pub use local::this_node;
 pub use page::page;
 pub use sampler::Sampler;

@@ -8,6 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::assess::Assessor;
+use super::guest_agents::add_needs;
 use super::node::NodeFacts;
 use super::past::Sources;
 use vm_autoscale_host::paths::Layout;
@@ -15,6 +16,7 @@ use vm_autoscale_host::{clock, pools};
 use vm_autoscale_model::report::NeedReport;
 use vm_autoscale_model::{NodeName, Power, VmId};
 use vm_autoscale_observe::{GuestReading, LocalGuest, Survey};
+use vm_autoscale_pve::guest_agent::GuestAgents;
 use vm_autoscale_pve::{CommandLimits, Pvesh};
 
 /// The time over which the present CPU usage is measured.
@@ -22,12 +24,14 @@ const PRESENT: Duration = Duration::from_secs(2);
 /// The number of guests whose past a command reads at the same time. Each can need a `pvesh` process.
 const AT_A_TIME: usize = 8;
 
-/// Reads `guests` and their past. It needs no daemon. `progress` gets the number of finished guests.
+/// Reads `guests` and their past. It needs no daemon. `progress` gets the number of finished guests. The guest agents of
+/// `by_guest_agent` may be asked.
 pub async fn this_node(
     layout: &Layout,
     node: &NodeName,
     guests: Vec<LocalGuest>,
     managed: &BTreeSet<VmId>,
+    by_guest_agent: &BTreeSet<VmId>,
     progress: impl Fn(usize),
 ) -> NeedReport {
     let mut survey = Survey::default();
@@ -39,6 +43,12 @@ pub async fn this_node(
         sleep(PRESENT).await;
         readings = survey.read(layout, guests).await;
     }
+    add_needs(
+        &GuestAgents::new(layout.clone(), node.clone()),
+        by_guest_agent,
+        &mut readings,
+    )
+    .await;
     let pvesh = Pvesh::new(layout, CommandLimits::default());
     let sources = Sources::new(layout.clone(), node.clone(), clock::now(), Some(pvesh));
     from_readings(sources, readings, managed, AT_A_TIME, progress).await

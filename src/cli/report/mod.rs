@@ -17,7 +17,7 @@ use vm_autoscale_model::report::{NeedReport, UnansweredNode};
 use vm_autoscale_model::{self as model, NodeName, Settings, VmId};
 use vm_autoscale_observe::LocalGuest;
 use vm_autoscale_pve::{Datacenter, Members, node_name, ssh};
-use vm_autoscale_report::{csv, page, this_node, words};
+use vm_autoscale_report::{csv, page, reads_guest_agent, this_node, words};
 
 /// Show which guests are starved or oversized, and the sizes that would do
 ///
@@ -32,6 +32,9 @@ pub(super) struct Args {
     /// Include the other nodes, through the SSH access that Proxmox VE sets up between them
     #[arg(long)]
     cluster: bool,
+    /// Read /proc/meminfo once through the QEMU guest agent of each Linux VM without balloon statistics
+    #[arg(long, conflicts_with = "cluster")]
+    guest_agent: bool,
     /// Print comma-separated values
     #[arg(long)]
     csv: bool,
@@ -94,8 +97,22 @@ fn make(args: &Args, layout: &Layout, selected: &Selected) -> Result<NeedReport,
         .map(|settings| managed(layout, settings, &guests))
         .unwrap_or_default();
 
+    let datacenter = Datacenter::read(layout).unwrap_or_default();
+    let may_ask = |guest: &&LocalGuest| {
+        args.guest_agent
+            || settings
+                .as_ref()
+                .is_some_and(|settings| reads_guest_agent(guest, settings, &datacenter))
+    };
+    let by_guest_agent = guests
+        .iter()
+        .filter(may_ask)
+        .map(|guest| guest.id)
+        .collect();
     let progress = Progress::new(guests.len(), "guest");
-    let here = this_node(layout, &node, guests, &managed, |done| progress.show(done));
+    let here = this_node(layout, &node, guests, &managed, &by_guest_agent, |done| {
+        progress.show(done)
+    });
     let (mut report, answers) = block_on(async {
         tokio::join!(
             here,

@@ -226,7 +226,7 @@ impl RealVm {
     pub(crate) fn stop(mut self, layout: &Layout) {
         self.child.kill().ok();
         self.child.wait().ok();
-        for file in ["pid", "qmp", "serial0"] {
+        for file in ["pid", "qga", "qmp", "serial0"] {
             fs::remove_file(layout.runtime(self.id, file)).ok();
         }
         remove_ended(&layout.path(&format!("proc/{}", self.child.id()))).ok();
@@ -372,6 +372,14 @@ fn arguments(
         add(
             "-device",
             format!("qemu64-x86_64-cpu,id={id},socket-id={socket},core-id={core},thread-id=0"),
+        );
+    }
+    if config.get("agent").is_some_and(|agent| agent == "1") {
+        add("-chardev", format!("socket,id=qga0,{}", socket("qga")));
+        add("-device", "virtio-serial,id=qga0".to_owned());
+        add(
+            "-device",
+            "virtserialport,chardev=qga0,name=org.qemu.guest_agent.0".to_owned(),
         );
     }
     if config.get("balloon").is_none_or(|size| size != "0") {

@@ -33,9 +33,10 @@ impl Sums {
         self.limits = with_known(sample.limits, self.limits);
     }
 
-    /// The milliseconds for which a resource is known.
-    pub(super) fn known_ms(&self) -> i64 {
-        self.cpu.seconds.max(self.memory.seconds)
+    /// The milliseconds for which a resource of `sample` is known.
+    pub(super) fn known_ms(&self, sample: &Sample) -> i64 {
+        let cpu = sample.cpu.map_or(0, |_| self.cpu.seconds);
+        cpu.max(sample.memory.map_or(0, |_| self.memory.seconds))
     }
 
     pub(super) fn row(&self) -> Row {

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{
-    Budgets, Caps, Cooldown, CpuMethod, CpuSettings, FailoverFit, HistoryLimits, HostLimits,
-    MemoryMethod, MemorySettings, MetricsSettings, Mode, PolicyKind, ResourceSettings, Settings,
-    Shrink, VmSettings,
+    Budgets, Caps, Cooldown, CpuMethod, CpuSettings, FailoverFit, GuestAgentUse, HistoryLimits,
+    HostLimits, MemoryMethod, MemorySettings, MetricsSettings, Mode, PolicyKind, ResourceSettings,
+    Settings, Shrink, VmSettings,
 };
 use crate::select::{Select, TrustTags};
 use crate::{Allow, Argv, LedgerSettings, Mib, Percent, Ratio, Zone};
@@ -78,6 +78,7 @@ impl Default for VmSettings {
             },
             shrink: Shrink::Auto,
             relative: crate::RelativeLimits::default(),
+            guest_agent: GuestAgentUse::Off,
             watch_first: Duration::from_secs(3600),
             hand_hold: Duration::from_secs(3600),
             cooldown: Cooldown {

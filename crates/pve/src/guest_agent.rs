@@ -1,0 +1,183 @@
+//! The QEMU guest agent of a Linux VM: reads the memory need, and brings vCPUs and memory online. It starts no program
+//! in the guest. The guest controls every answer, so none is trusted.
+//!
+//! The socket serves one client at a time, and a backup needs it for its freeze. A backup first sets `lock`, for which
+//! it needs the lock file of the VM (VZDump/QemuServer.pm: lock_vm; AbstractConfig.pm: set_lock). So a visit holds that
+//! file, and takes place only if the VM has no `lock`.
+
+mod commands;
+mod session;
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::{VmConfig, pmxcfs};
+use session::Session;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::pools;
+use vm_autoscale_model::{GuestKind, Mib, NodeName, Resource, VmId, lock};
+
+/// The time without visits after a time-out. It doubles with each further one: a guest that boots answers soon, and a
+/// guest without an agent never does.
+const FIRST_REST: Duration = Duration::from_secs(30);
+const LONGEST_REST: Duration = Duration::from_secs(600);
+/// The time that a visit waits for the lock file, and the pause between two attempts.
+const LOCK_WAIT: Duration = Duration::from_secs(1);
+const LOCK_PAUSE: Duration = Duration::from_millis(50);
+
+/// The reason why a visit to a guest agent has no result.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum GuestAgentError {
+    /// See [`has_guest_agent`].
+    #[error("the guest agent is used only in a VM with `agent: 1` and `ostype: l26`")]
+    Unsuitable,
+    /// Proxmox VE works on the VM.
+    #[error("the guest agent is not asked while the VM is locked")]
+    Locked,
+    /// A file of the VM or the socket cannot be used.
+    #[error("the guest agent cannot be reached: {0}")]
+    Unreachable(String),
+    /// This visit or a recent one timed out.
+    #[error("the guest agent does not answer; check that qemu-guest-agent runs in the guest")]
+    Silent,
+    /// A command is disabled.
+    #[error(
+        "the guest agent does not allow {0}: the command is blocked in the guest, or its file systems are frozen"
+    )]
+    Blocked(&'static str),
+    /// A command failed, with the sanitised text of the guest.
+    #[error("the guest agent reports an error for {0}: {1:?}")]
+    Failed(&'static str, String),
+    /// An answer is malformed, too long or impossible.
+    #[error("the answer of the guest agent is ignored: {0}")]
+    Invalid(&'static str),
+}
+
+impl GuestAgentError {
+    fn unreachable(why: impl ToString) -> Self {
+        Self::Unreachable(why.to_string())
+    }
+}
+
+/// Whether `config` is that of a Linux VM with a guest agent.
+pub fn has_guest_agent(config: &VmConfig) -> bool {
+    config.agent && config.ostype == "l26"
+}
+
+/// The guest agents of a node. Clones share the list of those that do not answer.
+#[derive(Debug, Clone)]
+pub struct GuestAgents {
+    layout: Layout,
+    node: NodeName,
+    /// The last time-out of each silent agent, and the length of its rest.
+    silent: Arc<Mutex<BTreeMap<VmId, (Instant, Duration)>>>,
+}
+
+/// An open connection. The lock file is released after the socket is closed.
+struct Visit {
+    session: Session,
+    config: VmConfig,
+    _lock: File,
+}
+
+impl GuestAgents {
+    /// The guest agents of the VMs of `node`.
+    pub fn new(layout: Layout, node: NodeName) -> Self {
+        Self {
+            layout,
+            node,
+            silent: Arc::default(),
+        }
+    }
+
+    /// The memory that the guest needs, without page cache, according to its /proc/meminfo.
+    ///
+    /// # Errors
+    /// The agent cannot be asked, or its answer does not fit the size of the VM.
+    pub async fn memory_need(&self, vm: VmId) -> Result<Mib, GuestAgentError> {
+        self.unless_silent(vm, async {
+            let mut visit = self.begin_visit(vm).await?;
+            commands::memory_need(&mut visit.session, visit.config.memory).await
+        })
+        .await
+    }
+
+    /// Brings the offline vCPUs or memory blocks of the guest online. Returns how many the guest was asked for.
+    ///
+    /// # Errors
+    /// The agent cannot be asked, or its answer does not fit the size of the VM.
+    pub async fn bring_online(
+        &self,
+        vm: VmId,
+        resource: Resource,
+    ) -> Result<usize, GuestAgentError> {
+        self.unless_silent(vm, async {
+            let mut visit = self.begin_visit(vm).await?;
+            commands::bring_online(&mut visit.session, resource, &visit.config).await
+        })
+        .await
+    }
+
+    async fn unless_silent<T>(
+        &self,
+        vm: VmId,
+        visit: impl Future<Output = Result<T, GuestAgentError>>,
+    ) -> Result<T, GuestAgentError> {
+        let last = lock(&self.silent).get(&vm).copied();
+        if last.is_some_and(|(since, rest)| since.elapsed() < rest) {
+            return Err(GuestAgentError::Silent);
+        }
+        let result = visit.await;
+        let mut silent = lock(&self.silent);
+        silent.retain(|id, (since, _)| *id != vm && since.elapsed() < 2 * LONGEST_REST);
+        if matches!(result, Err(GuestAgentError::Silent)) {
+            let rest = last.map_or(FIRST_REST, |(_, rest)| LONGEST_REST.min(2 * rest));
+            silent.insert(vm, (Instant::now(), rest));
+        }
+        result
+    }
+
+    async fn begin_visit(&self, vm: VmId) -> Result<Visit, GuestAgentError> {
+        let path = self.layout.config_lock(GuestKind::Qemu, vm);
+        let file = blocking(move || File::options().create(true).append(true).open(path)).await?;
+        let began = Instant::now();
+        while file.try_lock().is_err() {
+            if began.elapsed() > LOCK_WAIT {
+                return Err(GuestAgentError::Locked);
+            }
+            sleep(LOCK_PAUSE).await;
+        }
+        let (layout, node) = (self.layout.clone(), self.node.clone());
+        let text = blocking(move || pmxcfs::read_vm_config(&layout, &node, vm)).await?;
+        let config = VmConfig::parse(
+            &text.ok_or_else(|| GuestAgentError::unreachable("the VM has left the node"))?,
+        );
+        if let Some(problem) = config.problems.first() {
+            return Err(GuestAgentError::unreachable(problem));
+        }
+        if !has_guest_agent(&config) {
+            return Err(GuestAgentError::Unsuitable);
+        }
+        if config.lock.is_some() {
+            return Err(GuestAgentError::Locked);
+        }
+        let session = Session::open(&self.layout.guest_agent_socket(vm)).await?;
+        Ok(Visit {
+            session,
+            config,
+            _lock: file,
+        })
+    }
+}
+
+async fn blocking<T: Send + 'static, E: ToString + Send + 'static>(
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+) -> Result<T, GuestAgentError> {
+    let done = pools::GUEST_AGENTS.run(work).await;
+    done.map_err(GuestAgentError::unreachable)?
+        .map_err(GuestAgentError::unreachable)
+}

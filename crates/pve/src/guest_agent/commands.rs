@@ -1,0 +1,114 @@
+//! The two tasks of a guest agent, and the checks of its answers against the size of the VM.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::json;
+
+use super::GuestAgentError::{self, Invalid};
+use super::session::Session;
+use crate::VmConfig;
+use vm_autoscale_model::{Mib, Resource};
+
+/// The start of /proc/meminfo that has `MemTotal` and `MemAvailable`.
+const MEMINFO_BYTES: usize = 512;
+/// The smallest memory block of Linux on x86.
+const BLOCK: Mib = Mib(128);
+/// The blocks that holes in the address space can add.
+const PARTIAL_BLOCKS: u64 = 8;
+/// The most vCPUs or blocks in one request. It then fits the buffer of the socket, so no time-out cuts it off.
+const AT_ONCE: usize = 512;
+
+pub(super) async fn memory_need(
+    session: &mut Session,
+    memory: Mib,
+) -> Result<Mib, GuestAgentError> {
+    let encoded = session.read_file("/proc/meminfo", MEMINFO_BYTES).await?;
+    let bytes = STANDARD
+        .decode(encoded)
+        .map_err(|_| Invalid("it is not base 64"))?;
+    need_in(&String::from_utf8_lossy(&bytes), memory)
+}
+
+/// The need of a VM with `memory`, from the text of its /proc/meminfo.
+fn need_in(meminfo: &str, memory: Mib) -> Result<Mib, GuestAgentError> {
+    let field = |name: &str| {
+        let value = meminfo.lines().find_map(|line| line.strip_prefix(name))?;
+        Some(value.strip_suffix(" kB")?.trim().parse::<u64>().ok()? / 1024)
+    };
+    let both = field("MemTotal:").zip(field("MemAvailable:"));
+    let (total, available) = both.ok_or(Invalid("/proc/meminfo lacks MemTotal or MemAvailable"))?;
+    if total > memory.0 || available >= total {
+        return Err(Invalid("/proc/meminfo does not fit the memory of the VM"));
+    }
+    // The total lacks what the kernel has reserved. A larger difference is offline memory, which is no need.
+    let reserved = (memory.0 - total).min(384 + memory.0 / 32);
+    Ok(Mib(total - available + reserved))
+}
+
+pub(super) async fn bring_online(
+    session: &mut Session,
+    resource: Resource,
+    config: &VmConfig,
+) -> Result<usize, GuestAgentError> {
+    /// A vCPU or a memory block.
+    #[derive(Deserialize)]
+    struct Part {
+        #[serde(rename = "logical-id", alias = "phys-index")]
+        number: u32,
+        online: bool,
+    }
+    let (get, set, list, key, most) = match resource {
+        Resource::Cpu => (
+            "guest-get-vcpus",
+            "guest-set-vcpus",
+            "vcpus",
+            "logical-id",
+            u64::from(config.max_vcpus()),
+        ),
+        Resource::Memory => (
+            "guest-get-memory-blocks",
+            "guest-set-memory-blocks",
+            "mem-blks",
+            "phys-index",
+            config.memory.0 / BLOCK.0 + PARTIAL_BLOCKS,
+        ),
+    };
+    session.require(&[get, set]).await?;
+    let parts: Vec<Part> = session.call(get, json!({})).await?;
+    if parts.len() as u64 > most {
+        return Err(Invalid("it lists more than the VM has"));
+    }
+    let offline = parts.iter().filter(|part| !part.online).take(AT_ONCE);
+    let wanted = Vec::from_iter(offline.map(|part| json!({key: part.number, "online": true})));
+    if !wanted.is_empty() {
+        // The vCPU threads and the balloon statistics show the effect, so the answer does not count.
+        session
+            .call::<IgnoredAny>(set, json!({list: wanted}))
+            .await?;
+    }
+    Ok(wanted.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_need_includes_the_reserve_of_the_kernel_and_fits_the_vm() {
+        let need = |total: i64, available: i64| {
+            let text = format!(
+                "MemTotal: {} kB\nMemAvailable:  {} kB\n",
+                total << 10,
+                available << 10
+            );
+            need_in(&text, Mib::gib(4)).ok()
+        };
+        assert_eq!(need(3900, 3000), Some(Mib(1096)));
+        assert_eq!(need(900, 800), Some(Mib(612)), "3 GiB are offline");
+        for (total, available) in [(4097, 1), (3900, 3901), (0, 0), (3900, -1)] {
+            assert_eq!(need(total, available), None);
+        }
+    }
+}
