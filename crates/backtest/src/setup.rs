@@ -32,9 +32,20 @@ pub(crate) struct Setup {
 pub(crate) struct RealGuest<'a> {
     pub(crate) config: &'a VmConfig,
     pub(crate) owner: OwnerSettings,
+    /// The result of [`with_explicit_shrink`].
     pub(crate) own: &'a VmSettings,
-    pub(crate) ledger: &'a LedgerSettings,
     pub(crate) places: &'a StartNodes,
+}
+
+/// `own` with the meaning of `shrink: auto`, which the minimums that are added later must not change.
+pub(crate) fn with_explicit_shrink(own: &VmSettings, ledger: &LedgerSettings) -> VmSettings {
+    let mut explicit = own.clone();
+    [explicit.cpu.rule.shrink, explicit.memory.rule.shrink] =
+        Resource::ALL.map(|resource| match own.shrinks_always(resource, ledger) {
+            true => Shrink::Always,
+            false => Shrink::WhenNeeded,
+        });
+    explicit
 }
 
 impl Setup {
@@ -105,17 +116,9 @@ impl RealGuest<'_> {
         .setup()
     }
 
-    /// The settings with the values that the agent derives from the guest. `shrink` depends on the minimums that the
-    /// admin has set, so it becomes explicit with them.
+    /// The settings with the limits that the agent derives from the guest.
     fn explicit_settings(&self) -> VmSettings {
         let mut own = self.own.for_guest(&self.owner).into_owned();
-        [own.cpu.rule.shrink, own.memory.rule.shrink] =
-            Resource::ALL.map(
-                |resource| match self.own.shrinks_always(resource, self.ledger) {
-                    true => Shrink::Always,
-                    false => Shrink::WhenNeeded,
-                },
-            );
         let limits = Limits::new(self.own, &self.owner);
         own.cpu.max = Some(limits.cpu_max);
         (own.memory.min, own.memory.max) = (Some(limits.memory_min), Some(limits.memory_max));

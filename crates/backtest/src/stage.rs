@@ -46,9 +46,6 @@ pub(super) fn settings(
         }
     }
 
-    // The node of a replay never needs room.
-    own.shrink = vm_autoscale_model::Shrink::Always;
-
     // No window of the schedule may override the mode `auto`.
     for window in &mut own.schedule {
         window.sets.mode = None;

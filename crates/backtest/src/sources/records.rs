@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use super::{Methods, Sources, check_unique};
 use crate::recorded::{self, Point};
 use crate::run::History;
-use crate::setup::RealGuest;
+use crate::setup::{RealGuest, with_explicit_shrink};
 use crate::trace::Trace;
 use vm_autoscale_cluster::{Mounted, OwnedConfig};
 use vm_autoscale_history::{self as history, Guest, Reader, Series};
@@ -103,7 +103,6 @@ pub async fn from_records(
             config: &vm.config,
             owner: vm.owner,
             own: &vm.own,
-            ledger: &settings.ledger,
             places: &places,
         };
         let sufficient = reader.and_then(|reader| sufficient_sizes(&reader, vm.id));
@@ -180,7 +179,8 @@ fn find(
     let own = settings
         .after_opt_in(&datacenter.candidate(vm, &read.config))
         .map_err(|e| left_out(&e))?;
-    let own = read.with_limits(&files, own).map_err(|e| left_out(&e))?;
+    let own = with_explicit_shrink(own, &settings.ledger);
+    let own = read.with_limits(&files, &own).map_err(|e| left_out(&e))?;
     let OwnedConfig {
         config, mut owner, ..
     } = read;
