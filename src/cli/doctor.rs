@@ -136,7 +136,7 @@ fn capability(lever: Lever, can: &Capability, scaling: &Scaling) -> String {
     can.to_string()
 }
 
-/// The guests with findings, and then the others together. Each note appears once.
+/// The guests with findings, and then the others together.
 fn in_brief(vms: &[VmFindings]) -> String {
     let mut text = String::new();
     for vm in vms {
@@ -153,8 +153,13 @@ fn in_brief(vms: &[VmFindings]) -> String {
             counted(vms.len(), "guest")
         );
     }
-    for (hint, guests) in grouped(vms, |vm| vm.found.iter().flat_map(|found| &found.hints)) {
-        text += &format!("  note {}: {hint}\n", words::ranges(&guests));
+    let has_notes = |vm: &&VmFindings| vm.found.iter().any(|found| !found.hints.is_empty());
+    let noted: Vec<VmId> = vms.iter().filter(has_notes).map(|vm| vm.vmid).collect();
+    if !noted.is_empty() {
+        text += &format!(
+            "  note the details have remarks on {}\n",
+            words::ranges(&noted)
+        );
     }
     text
 }
@@ -173,26 +178,15 @@ fn offers(vms: &[VmFindings]) -> String {
             words::ranges(&guests)
         )
     };
-    let offers: String = grouped(vms, |vm| vm.gains.iter())
-        .into_iter()
-        .map(offer)
-        .collect();
+    let mut by_gain = BTreeMap::<&Gain, Vec<VmId>>::new();
+    for vm in vms {
+        for gain in &vm.gains {
+            by_gain.entry(gain).or_default().push(vm.vmid);
+        }
+    }
+    let offers: String = by_gain.into_iter().map(offer).collect();
     match offers.is_empty() {
         true => offers,
         false => format!("\nOptional, with one power cycle\n{offers}"),
     }
-}
-
-/// The guests that have each of the `keys`.
-fn grouped<'a, K: Ord, I: Iterator<Item = K>>(
-    vms: &'a [VmFindings],
-    keys: impl Fn(&'a VmFindings) -> I,
-) -> BTreeMap<K, Vec<VmId>> {
-    let mut groups = BTreeMap::<K, Vec<VmId>>::new();
-    for vm in vms {
-        for key in keys(vm) {
-            groups.entry(key).or_default().push(vm.vmid);
-        }
-    }
-    groups
 }

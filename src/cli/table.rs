@@ -183,9 +183,12 @@ fn visible(text: &str) -> usize {
 /// The indent of the text after a label: the end of the last two or more blanks in the first 32 characters.
 fn indent(line: &str) -> usize {
     // The labels of `doctor` have a single blank after them.
-    if let Some(label) = ["  PASS ", "  WARN ", "  FAIL "]
+    if let Some(label) = ["  PASS ", "  WARN ", "  FAIL ", "  note "]
         .into_iter()
-        .find(|label| line.starts_with(label))
+        .find(|label| {
+            line.strip_prefix(*label)
+                .is_some_and(|text| !text.starts_with(' '))
+        })
     {
         return label.len();
     }

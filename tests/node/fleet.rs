@@ -1,6 +1,6 @@
 //! The screens of an ordinary node at 80 columns. VM 117 is starved, and nothing else is a fault.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::support::{Node, Run, Vm, eventually_within};
 
@@ -47,11 +47,14 @@ fn only_the_starved_vm_of_an_ordinary_node_needs_attention() {
     let daemon = node.daemon();
     daemon.eventually("the agent has decided", |state| state["vms"].is_array());
     insta::assert_snapshot!("manage_all", screen(&node, "manage --all", 0));
+    let opted_in = Instant::now();
 
     // A shortage is reported after a minute, and a missing lever would be reported before that.
     eventually_within(Duration::from_secs(300), "the shortage is reported", || {
         daemon.log().contains("VM 117 (erp): needs 3 cores of CPU")
     });
+    // The guests that were opted in after VM 117 get their minute too.
+    crate::support::pause(Duration::from_secs(65).saturating_sub(opted_in.elapsed()));
     daemon.eventually("the problem is shown", |state| state["problems"].is_array());
     insta::assert_snapshot!("status", next_steps(&screen(&node, "status", 3)));
     let doctor = screen(&node, "doctor", 3);

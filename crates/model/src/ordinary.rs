@@ -1,7 +1,7 @@
 //! Separates the ways in which guests are commonly configured from faults.
 
 use crate::{
-    Amount, CapabilityCause, CpuMethod, MemoryMethod, OwnerSettings, Resource, VmSettings,
+    Amount, CapabilityCause, CpuMethod, MemoryMethod, OwnerSettings, Reason, Resource, VmSettings,
 };
 
 impl CapabilityCause {
@@ -40,6 +40,29 @@ impl CapabilityCause {
     /// Whether a working VM reports no memory statistics because of this cause.
     pub fn hides_memory_need(&self) -> bool {
         matches!(self, Self::BalloonOff | Self::NoBalloonService)
+    }
+}
+
+/// The share of its memory that a guest without a shortage has free at least, and wants in addition at most.
+const TOLERANCE: f64 = 0.05;
+
+impl Reason {
+    /// Whether a guest at its memory limit has room for its `need`, and lacks only a small part of the free reserve that the
+    /// agent would give it. Such a guest is nearly full, but not short.
+    pub fn lacks_only_reserve(&self, need: Option<Amount>) -> bool {
+        let (Self::AtMax {
+            max: limit, wants, ..
+        }
+        | Self::AtCeiling {
+            ceiling: limit,
+            wants,
+        }) = self
+        else {
+            return false;
+        };
+        limit.resource() == Resource::Memory
+            && wants.value() <= limit.value() * (1.0 + TOLERANCE)
+            && need.is_some_and(|need| need.value() <= limit.value() * (1.0 - TOLERANCE))
     }
 }
 

@@ -51,9 +51,10 @@ pub(super) fn long(state: &State, vm: &VmState, now: Moment) -> (Tone, String) {
     (tone, steps.join("; "))
 }
 
-/// The size that a resource at its maximum or its ceiling needs.
+/// The size that a resource at its maximum or its ceiling needs, if it is short.
 pub(in crate::cli) fn unmet_need(resource: &ResourceState) -> Option<Amount> {
     match resource.reason {
+        _ if resource.reason.lacks_only_reserve(resource.need.get()) => None,
         Reason::AtMax { wants, .. } | Reason::AtCeiling { wants, .. } => Some(wants),
         _ => None,
     }
@@ -79,6 +80,9 @@ fn step(resource: &ResourceState, has_problem: bool, now: Moment) -> Option<(Ton
     }
     match &resource.reason {
         _ if resource.target.is_some() => Some(words::next(resource, now)),
+        Reason::AtMax { .. } | Reason::AtCeiling { .. } if has_problem => {
+            Some((Tone::Stuck, "short".to_owned()))
+        }
         Reason::NoLever { .. } if has_problem => Some((Tone::Stuck, "cannot change".to_owned())),
         Reason::Fits
         | Reason::KeepsSize { .. }

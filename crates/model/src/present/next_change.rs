@@ -71,17 +71,14 @@ impl Reason {
             }
             Self::KeepsSize { .. } => format!("the {guest} needs more and is below its maximum"),
             Self::Lends { .. } => format!("the {guest} needs more, or the room of the node changes"),
-            Self::AtMax { is_ceiling, .. } => {
-                let ceiling = match is_ceiling {
-                    true => {
-                        format!(", and {}", higher_ceiling(kind, resource))
-                    }
-                    false => String::new(),
-                };
-                format!(
-                    "the maximum is raised{ceiling}; `vm-autoscale check-config --vm {vm}` shows where the maximum is set"
-                )
-            }
+            Self::AtMax { is_ceiling: true, .. } => format!(
+                "{}, if {}.max allows the new size (`vm-autoscale check-config --vm {vm}`)",
+                higher_ceiling(kind, resource),
+                resource.key()
+            ),
+            Self::AtMax { .. } => format!(
+                "the maximum is raised; `vm-autoscale check-config --vm {vm}` shows where the maximum is set"
+            ),
             Self::AtMin { .. } => "the need grows, or the minimum is lowered".to_owned(),
             Self::AtCeiling { .. } => {
                 higher_ceiling(kind, resource)

@@ -56,6 +56,10 @@ impl ResourceJson {
 
 impl From<ResourceState> for ResourceJson {
     fn from(state: ResourceState) -> Self {
+        let tone = match state.reason.lacks_only_reserve(state.need.get()) {
+            true => Tone::Calm,
+            false => state.reason.tone(),
+        };
         Self {
             unit: state.resource.unit().to_owned(),
             need: state.need.get().map(Amount::value),
@@ -67,7 +71,7 @@ impl From<ResourceState> for ResourceJson {
             target: state.target.map(Amount::value),
             recommended: state.recommended.map(Amount::value),
             why: state.why,
-            tone: Some(state.reason.tone()),
+            tone: Some(tone),
             reason: state.reason,
             acts_when: state.acts_when,
             outlook: state.outlook,

@@ -35,7 +35,10 @@ pub(super) fn is_ordinary(verdict: &Verdict, vm: &VmView, settings: &Settings) -
             let obstacle = vm.can.balloon.obstacle();
             obstacle.is_some_and(CapabilityCause::hides_memory_need) && is_accepted()
         }
-        _ => false,
+        reason => {
+            reason.lacks_only_reserve(verdict.need.get())
+                && vm.memory.need.value().is_some_and(|need| !need.pressure)
+        }
     }
 }
 
