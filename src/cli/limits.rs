@@ -40,7 +40,7 @@ pub(super) struct Args {
 }
 
 /// Reads `MIN..MAX`, `MIN..` or `..MAX`.
-fn limits<T: Scalar>(text: &str) -> Result<RequestedLimits<T>, String> {
+pub(super) fn limits<T: Scalar>(text: &str) -> Result<RequestedLimits<T>, String> {
     let size = |text: &str| match text.trim() {
         "" => Ok(None),
         text => T::read(text)
@@ -73,6 +73,9 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
 fn text(kind: GuestKind, limited: &LimitsSet) -> String {
     let (vm, limits, allow) = (limited.vmid, &limited.limits, &limited.allow);
     let mut lines = Vec::new();
+    if !limits.admin.is_empty() {
+        lines.push(format!("Set with manage: {}", limits.admin));
+    }
     lines.extend(limits.cpu.as_ref().map(|limit| set(limit, "CPU")));
     lines.extend(limits.memory.as_ref().map(|limit| set(limit, "Memory")));
     if lines.is_empty() {

@@ -4,6 +4,7 @@ use hyper::Method;
 use serde::Serialize;
 use serde_json::json;
 
+use super::limits::limits;
 use super::output::OutputFormat;
 use super::prospect;
 use super::selection::{SelectedGuest, Selection};
@@ -14,8 +15,8 @@ use super::{
 use crate::diagnose::unknown_profile;
 use vm_autoscale_api::Managed;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::VmId;
 use vm_autoscale_model::present::counted;
+use vm_autoscale_model::{Bound, Cores, Mib, RequestedLimits, VmId};
 use vm_autoscale_pve::{VmConfig, VmList, pmxcfs};
 
 #[derive(Debug, clap::Args)]
@@ -27,6 +28,12 @@ pub(super) struct Args {
     /// The profile of the guests; without this option, `default`
     #[arg(long, value_name = "PROFILE")]
     profile: Option<String>,
+    /// Limits in cores, or as shares of each guest's own size: 2..200% or ..8. They replace those of the configuration until the release; .. removes them
+    #[arg(long, value_name = "MIN..MAX", value_parser = limits::<Bound<Cores>>)]
+    cpu: Option<RequestedLimits<Bound<Cores>>>,
+    /// The same for memory: ..150% or 2GiB..16GiB
+    #[arg(long, value_name = "MIN..MAX", value_parser = limits::<Bound<Mib>>)]
+    memory: Option<RequestedLimits<Bound<Mib>>>,
 }
 
 /// The result of `manage` for a selection other than one VMID.
@@ -82,7 +89,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
 
 fn opt_in(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<Managed, Failure> {
     let path = format!("guests/{}/{}/manage", guest.kind.key(), guest.id);
-    let fields = json!({ "profile": args.profile });
+    let fields = json!({ "profile": args.profile, "cpu": args.cpu, "memory": args.memory });
     agent::send_command(layout, Method::POST, &path, fields)
 }
 

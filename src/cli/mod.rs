@@ -192,7 +192,6 @@ enum Command {
     Doctor(doctor::Args),
     /// Opt guests in: add the tag, and leave their other tags alone
     Manage(manage::Args),
-    /// Enable CPU and memory hotplug and NUMA for a VM, and raise its ceiling
     Prepare(prepare::Args),
     /// Restore the guests' own settings, and stop managing them
     Release(release::Args),
@@ -223,7 +222,7 @@ impl Command {
     fn reads_etc_pve(&self) -> bool {
         match self {
             Self::Status(args) => args.cluster,
-            Self::Prepare(args) => !args.yes || args.offline,
+            Self::Prepare(args) => !args.writes() || args.offline,
             Self::Release(args) => args.offline || args.single().is_none(),
             Self::Pause(args) => args.offline,
             Self::Resume(args) => args.offline,
@@ -255,7 +254,7 @@ impl Command {
         match self {
             Self::Pause(args) => Some(&mut args.offline),
             Self::Resume(args) => Some(&mut args.offline),
-            Self::Prepare(args) if args.yes => Some(&mut args.offline),
+            Self::Prepare(args) if args.writes() => Some(&mut args.offline),
             Self::Release(args) if !args.selection.all && !args.cancel => Some(&mut args.offline),
             _ => None,
         }
@@ -266,7 +265,7 @@ impl Command {
         match self {
             Self::Explain(args) => Some(args.vm),
             Self::Manage(args) => args.selection.single(),
-            Self::Prepare(args) => Some(args.vm),
+            Self::Prepare(args) => args.selection.single(),
             Self::Hint(args) => Some(args.vm),
             Self::Limits(args) => Some(args.vm),
             Self::Apply(args) => args.vm,

@@ -1,70 +1,120 @@
-//! `vm-autoscale prepare VMID [--yes]`: changes the settings that prevent a VM from growing while it runs: hotplug,
-//! NUMA, and the maximum number of cores. The number of vCPUs stays the same.
+//! `vm-autoscale prepare GUEST…`: shows, stages or takes back the settings that let VMs reach their limits while they run.
+
+mod text;
+
+use std::io::IsTerminal;
 
 use hyper::Method;
+use serde::Serialize;
 use serde_json::json;
 
 use super::output::OutputFormat;
-use super::{CommandResult, agent, block_on, show};
-use crate::commands::offline;
+use super::selection::{SelectedGuest, Selection};
+use super::{CommandResult, Exit, Failure, agent, block_on, print_stderr, show};
+use crate::commands::{PrepareOrder, offline};
 use vm_autoscale_api::Prepared;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{Start, VmId};
+use vm_autoscale_model::Start;
 use vm_autoscale_record::logging;
 
+/// Show or stage the settings that VMs need to reach their limits while they run
+///
+/// A Linux VM gets CPU hotplug, and a balloon device if it has none. If cpu.max or memory.max is above its size, it also
+/// gets more cores and more memory, held back by vcpus and the balloon; memory hotplug is used only where the balloon
+/// cannot serve. The settings take effect with the next power cycle, also one after a crash. The agent never reboots a
+/// guest. Containers need no preparation.
+///
+/// Without --yes, the exit code is 3 while a setting is missing or waits for a power cycle.
 #[derive(Debug, clap::Args)]
+#[group(skip)]
+#[command(group = Selection::required())]
 pub(super) struct Args {
-    /// The VM's number
-    #[arg(value_name = "VMID")]
-    pub(super) vm: VmId,
+    #[command(flatten)]
+    pub(super) selection: Selection,
     /// Change the settings; without this option they are only shown
     #[arg(long)]
-    pub(super) yes: bool,
+    yes: bool,
+    /// Also let Linux VMs take memory out of the balloon before they kill a program. This adds to args, which only root@pam can change
+    #[arg(long)]
+    deflate_on_oom: bool,
+    /// Print the lines for Terraform, also for guests whose tags and notes do not name it
+    #[arg(long)]
+    terraform: bool,
+    /// Take back what prepare has changed, before or after the power cycle; needs no --yes
+    #[arg(long, conflicts_with_all = ["deflate_on_oom", "terraform"])]
+    undo: bool,
     /// Whether no daemon runs.
     #[arg(skip)]
     pub(super) offline: bool,
 }
 
-pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
-    let path = agent::path(layout, args.vm, "prepare");
-    let prepared: Prepared = match args.yes {
-        true if args.offline => {
-            let _log = logging::to_journal(layout);
-            block_on(offline::prepare(layout, args.vm))??
-        }
-        true => agent::send_command(layout, Method::POST, &path, json!({}))?,
-        // Showing the settings needs no agent.
-        false => block_on(offline::show_preparation(layout, args.vm))??,
-    };
-    let unfinished = !prepared.pending.is_empty() || !(prepared.done || prepared.set.is_empty());
-    let attention = unfinished || matches!(prepared.start, Start::Refused | Start::Unknown);
-    Ok(show(format, &prepared, || text(&prepared)).or_attention(attention))
+impl Args {
+    /// Whether the command changes guests.
+    pub(super) fn writes(&self) -> bool {
+        self.yes || self.undo
+    }
 }
 
-fn text(prepared: &Prepared) -> String {
-    let vm = prepared.vmid;
-    let mut text = match &prepared.command {
-        None if prepared.start != Start::Starts => format!("VM {vm}: no setting can be advised.\n"),
-        None => format!("VM {vm} is ready: no setting has to be changed.\n"),
-        Some(command) if prepared.done => format!("done: {command}\n"),
-        Some(command) => format!(
-            "{command}\nNothing was changed. `vm-autoscale prepare {vm} --yes` changes these settings.\n"
-        ),
+/// The result of `prepare` for a selection other than one VMID.
+#[derive(Debug, Serialize, schemars::JsonSchema)]
+pub(super) struct PreparedGuests {
+    /// The result for each guest that did not fail.
+    guests: Vec<Prepared>,
+    /// One message for each guest or argument that failed.
+    failures: Vec<String>,
+}
+
+pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
+    let selected = args.selection.resolve(layout)?;
+    let mut failures = selected.not_here();
+    let _log = args.offline.then(|| logging::to_journal(layout));
+    if args.selection.single().is_some() {
+        let guest = selected.here.first().ok_or_else(|| failures.concat())?;
+        let prepared = prepare(args, layout, guest)?;
+        let shown = show(format, &prepared, || text::of_one(args, &prepared));
+        return Ok(shown.or_attention(needs_attention(args, &prepared)));
+    }
+
+    if args.writes() && std::io::stderr().is_terminal() {
+        print_stderr("each VM takes a few seconds");
+    }
+    let mut guests = Vec::new();
+    for guest in &selected.here {
+        match prepare(args, layout, guest) {
+            Ok(prepared) => guests.push(prepared),
+            Err(failure) => failures.push(format!("{guest}: {}", failure.message)),
+        }
+    }
+    failures.iter().for_each(print_stderr);
+    let result = PreparedGuests { guests, failures };
+    let shown = show(format, &result, || {
+        text::of_many(args, &selected.here, &result)
+    });
+    Ok(match result.failures.is_empty() {
+        true => shown.or_attention(result.guests.iter().any(|it| needs_attention(args, it))),
+        false => Exit::Failed,
+    })
+}
+
+fn prepare(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<Prepared, Failure> {
+    let order = PrepareOrder {
+        vm: guest.id,
+        undo: args.undo,
+        deflate_on_oom: args.deflate_on_oom,
     };
-    for (setting, why) in prepared.set.iter().zip(&prepared.reasons) {
-        text += &format!("  {} {}: {why}\n", setting.option, setting.value);
+    match args.writes() {
+        true if args.offline => Ok(block_on(offline::prepare(layout, order))??),
+        true => {
+            let path = format!("guests/{}/{}/prepare", guest.kind.key(), guest.id);
+            let fields = json!({ "undo": order.undo, "deflate_on_oom": order.deflate_on_oom });
+            agent::send_command(layout, Method::POST, &path, fields)
+        }
+        // Showing the settings needs no agent.
+        false => Ok(block_on(offline::show_preparation(layout, order))??),
     }
-    for why in &prepared.not_advised {
-        text += &format!("Not advised: {why}.\n");
-    }
-    for why in &prepared.not_known {
-        text += &format!("Unknown: {why}.\n");
-    }
-    if !prepared.pending.is_empty() {
-        text += &format!(
-            "Waits for a power cycle (qm reboot {vm}; a reboot inside the guest is not enough): {}\n",
-            prepared.pending.join(", ")
-        );
-    }
-    text
+}
+
+fn needs_attention(args: &Args, prepared: &Prepared) -> bool {
+    let is_unfinished = prepared.has_changes() || !prepared.pending.is_empty();
+    (is_unfinished && !args.writes()) || matches!(prepared.start, Start::Refused | Start::Unknown)
 }

@@ -150,6 +150,10 @@ impl Summary {
                 text += &format!("{state}: {}\n", guests.join(", "));
             }
         }
+        if self.released().any(|it| !it.prepared.is_empty()) {
+            text +=
+                "`vm-autoscale prepare GUEST --undo` takes back what stays; it accepts --all.\n";
+        }
         if self.released().any(|it| it.listed) {
             text += "The guests of select.vms stay released until `vm-autoscale manage`.\n";
         }
@@ -369,6 +373,15 @@ fn text(released: &Released, is_alone: bool) -> String {
             "  select.vms has the guest; it stays released until `vm-autoscale manage {}`\n",
             released.vmid
         );
+    }
+    if !released.prepared.is_empty() {
+        text += &format!("  stays as prepared: {}\n", released.prepared.join(", "));
+        if is_alone {
+            text += &format!(
+                "  `vm-autoscale prepare {} --undo` takes that back\n",
+                released.vmid
+            );
+        }
     }
     for warning in &released.attention {
         text += &format!("  WARN {warning}\n");

@@ -53,6 +53,7 @@ pub fn definitions() -> Definitions {
     all.add::<Vec<super::notify_test::ChannelResult>>("notify-test");
     all.add::<api::Paused>("paused");
     all.add::<api::Prepared>("prepare");
+    all.add::<super::prepare::PreparedGuests>("prepare-selection");
     all.add::<Vec<record::Recommendation>>("recommendations");
     all.add::<api::Released>("released");
     all.add::<model::report::NeedReport>("report");

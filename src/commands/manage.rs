@@ -2,20 +2,35 @@
 //! `select.vms` needs no tag: it only loses its mark.
 
 use super::release::without_opt_in;
-use super::{Context, Daemon, queue, records, tag_rights};
+use super::{Context, Daemon, admin_limits, queue, records, tag_rights};
 use vm_autoscale_api::{Answer, ApiProblem, CallerRights, Managed, ProblemCode, Request};
 use vm_autoscale_cluster::released_path;
 use vm_autoscale_cluster::restore::Step;
-use vm_autoscale_model::{Candidate, OutcomeCause, Selection, Settings, VmId};
+use vm_autoscale_model::{AdminLimits, Candidate, OutcomeCause, Selection, Settings, VmId};
 use vm_autoscale_pve::Datacenter;
 
-pub(super) fn start(daemon: &mut dyn Daemon, request: Request, vm: VmId, profile: Option<String>) {
+pub(super) fn start(
+    daemon: &mut dyn Daemon,
+    request: Request,
+    vm: VmId,
+    profile: Option<String>,
+    limits: AdminLimits,
+) {
+    if let Err(problem) = admin_limits::check(&limits, &request.rights) {
+        return queue::finish(daemon, request, Err(problem));
+    }
     let Some(request) = queue::when_free(daemon, request, vm) else {
         return;
     };
     records::record_start(daemon, &request);
     let (context, rights) = (daemon.context(), request.rights.clone());
-    let work = async move { manage(&context, &rights, vm, profile.as_deref()).await };
+    let users = daemon.users().clone();
+    let work = async move {
+        let managed = manage(&context, &rights, vm, profile.as_deref()).await?;
+        admin_limits::store(users, vm, limits)
+            .await
+            .map(|()| managed)
+    };
     queue::spawn_setting_options(daemon, vm, work, move |daemon, result| {
         if result.is_ok() {
             daemon.activity_mut().note_managed(vm);

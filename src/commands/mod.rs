@@ -4,6 +4,7 @@
 //! and one line in [`start`].
 
 mod activity;
+mod admin_limits;
 mod apply;
 mod configure;
 mod lock;
@@ -34,6 +35,7 @@ pub(crate) use activity::Activity;
 pub(crate) use apply::change_ended;
 pub(crate) use configure::{Reread, reload};
 pub(crate) use lock::{LockError, NodeLock};
+pub(crate) use prepare::PrepareOrder;
 pub(crate) use queue::{Queue, Step, close, decided, start_waiting};
 pub(crate) use release::{accept_requests, stored_releases};
 pub(crate) use repair::repair;
@@ -47,8 +49,24 @@ fn start(daemon: &mut dyn Daemon, request: Request) {
         Command::Reload => reload(daemon, Some(request)),
         Command::Configure { text, digest } => configure::start(daemon, request, text, digest),
         Command::Apply { vmid, .. } => apply::start(daemon, request, vmid),
-        Command::Manage { vmid, profile } => manage::start(daemon, request, vmid, profile),
-        Command::Prepare { vmid, dry_run } => prepare::start(daemon, request, vmid, dry_run),
+        Command::Manage {
+            vmid,
+            profile,
+            limits,
+        } => manage::start(daemon, request, vmid, profile, limits),
+        Command::Prepare {
+            vmid: vm,
+            dry_run,
+            undo,
+            deflate_on_oom,
+        } => {
+            let order = PrepareOrder {
+                vm,
+                undo,
+                deflate_on_oom,
+            };
+            prepare::start(daemon, request, order, dry_run)
+        }
         Command::Release { vmid } | Command::CancelRelease { vmid } => {
             release::start(daemon, request, vmid)
         }

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use super::records::{command_event, command_record};
 use super::release::{Place, attempt, requests};
-use super::{Context, LockError, NodeLock, pause, prepare};
+use super::{Context, LockError, NodeLock, PrepareOrder, pause, prepare};
 use vm_autoscale_act::Executor;
 use vm_autoscale_api::{
     Answer, ApiProblem, Paused, Prepared, ProblemCode, ReleaseRequested, Released, Resumed,
@@ -242,32 +242,45 @@ pub(crate) fn managed_or_changed(
     Ok(copies)
 }
 
-/// The settings that `prepare` would make on `vm`. This only reads data, so it needs no lock.
+/// The settings that `prepare` would make. This only reads data, so it needs no lock.
 ///
 /// # Errors
 /// The VM is not on this node, or cannot be read. The error is a sentence for the user.
-pub(crate) async fn show_preparation(layout: &Layout, vm: VmId) -> Result<Prepared, OfflineError> {
-    preparation(None, layout, &node(layout)?, vm).await
+pub(crate) async fn show_preparation(
+    layout: &Layout,
+    order: PrepareOrder,
+) -> Result<Prepared, OfflineError> {
+    preparation(None, layout, &node(layout)?, order).await
 }
 
-/// Makes the settings that [`show_preparation`] shows.
+/// Makes the settings that [`show_preparation`] shows, or takes them back.
 ///
 /// # Errors
 /// A daemon runs, the VM is not on this node or cannot be read, or `qm` failed.
-pub(crate) async fn prepare(layout: &Layout, vm: VmId) -> Result<Prepared, OfflineError> {
+pub(crate) async fn prepare(
+    layout: &Layout,
+    order: PrepareOrder,
+) -> Result<Prepared, OfflineError> {
     let _lock = NodeLock::take(layout)?;
     let node = node(layout)?;
     let qm = Qm::new(layout, CommandLimits::default());
     let executor = Executor::new(layout.clone(), node.clone(), qm);
-    let about = vm_ref(&executor, vm).await;
-    let prepared = preparation(Some(&executor), layout, &node, vm).await;
+    let about = vm_ref(&executor, order.vm).await;
+    let prepared = match order.undo {
+        true => prepare::undo(&executor, order.vm, true)
+            .await
+            .map_err(|problem| OfflineError::Failed(problem.message)),
+        false => preparation(Some(&executor), layout, &node, order).await,
+    };
     let answer = match &prepared {
-        Ok(prepared) => Ok(Answer::Prepared(prepared.clone())),
+        Ok(prepared) => Ok(Answer::Prepared(prepared.clone().into())),
         Err(why) => Err(ApiProblem::new(ProblemCode::Failed, why.to_string())),
     };
     let order = Command::Prepare {
-        vmid: vm,
+        vmid: order.vm,
         dry_run: false,
+        undo: order.undo,
+        deflate_on_oom: order.deflate_on_oom,
     };
     record(layout, &node, Some(about), order, &answer);
     prepared
@@ -277,10 +290,10 @@ async fn preparation(
     executor: Option<&Executor>,
     layout: &Layout,
     node: &NodeName,
-    vm: VmId,
+    order: PrepareOrder,
 ) -> Result<Prepared, OfflineError> {
     let settings = cluster::read_active_settings::<notify::Settings>(layout)?.settings;
-    prepare::prepare(executor, layout, node, &settings, vm)
+    prepare::prepare(executor, layout, node, &settings, order)
         .await
         .map_err(OfflineError::Failed)
 }

@@ -1,16 +1,41 @@
-//! Prepares a VM for growth while it runs: hotplug, NUMA, and a higher maximum of cores with the same number of vCPUs.
+//! Stages the settings that a VM needs to reach its limits while it runs, and takes them back.
 
 use super::{Context, Daemon, queue, records};
 use vm_autoscale_act::Executor;
 use vm_autoscale_api::{Answer, ApiProblem, Prepared, ProblemCode, Request};
-use vm_autoscale_cluster::{self as cluster, Mounted};
+use vm_autoscale_cluster::{self as cluster, Mounted, OwnedConfig};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
-use vm_autoscale_model::{NodeName, Settings, VmId, VmSettings};
-use vm_autoscale_observe::{inspect, inspect_for_owner};
-use vm_autoscale_pve::{Datacenter, VmConfig, pmxcfs, set_command};
+use vm_autoscale_model::present::detail::NOTHING_TO_SET;
+use vm_autoscale_model::{
+    Actor, CpuMethod, DeflateOnOom, GrowthRange, GuestKind, Limits, MemoryMethod, NodeName,
+    OutcomeCause, OwnerSettings, Settings, Span, Start, VmId, VmSettings,
+};
+use vm_autoscale_observe::inspect_for_owner;
+use vm_autoscale_pve::advice::{deflation, terraform};
+use vm_autoscale_pve::{Advice, Datacenter, VmConfig, read_notes, set_command};
 
-pub(super) fn start(daemon: &mut dyn Daemon, request: Request, vm: VmId, dry_run: bool) {
+/// The work of one `prepare`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PrepareOrder {
+    pub(crate) vm: VmId,
+    pub(crate) undo: bool,
+    pub(crate) deflate_on_oom: bool,
+}
+
+pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: PrepareOrder, dry_run: bool) {
+    let (vm, is_root) = (order.vm, request.by == Actor::Root);
+    if order.undo && (dry_run || order.deflate_on_oom) {
+        let why = "undo cannot be combined with dry_run or deflate_on_oom";
+        return queue::finish(
+            daemon,
+            request,
+            Err(ApiProblem::new(ProblemCode::BadRequest, why)),
+        );
+    }
+    if order.deflate_on_oom && !is_root {
+        return queue::finish(daemon, request, Err(only_root(vm)));
+    }
     let Context {
         layout,
         node,
@@ -18,9 +43,14 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, vm: VmId, dry_run
         executor,
     } = daemon.context();
     let work = async move {
+        if order.undo {
+            return undo(&executor, vm, is_root)
+                .await
+                .map(|undone| Answer::Prepared(undone.into()));
+        }
         let executor = (!dry_run).then_some(&executor);
-        match prepare(executor, &layout, &node, &settings, vm).await {
-            Ok(prepared) => Ok(Answer::Prepared(prepared)),
+        match prepare(executor, &layout, &node, &settings, order).await {
+            Ok(prepared) => Ok(Answer::Prepared(prepared.into())),
             Err(why) => Err(ApiProblem::new(ProblemCode::Failed, why)),
         }
     };
@@ -37,83 +67,207 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, vm: VmId, dry_run
         return queue::finish(daemon, request, Err(problem));
     }
     records::record_start(daemon, &request);
-    queue::spawn_setting_options(daemon, vm, work, |daemon, result| match result {
-        Ok(Answer::Prepared(Prepared { done: true, .. })) => {
+    queue::spawn_setting_options(daemon, vm, work, |daemon, result| match &result {
+        Ok(Answer::Prepared(prepared)) if prepared.done => {
             queue::finish_after_decision(daemon, request, result, |_, _| true)
         }
         _ => queue::finish(daemon, request, result),
     });
 }
 
-/// Returns the settings that `vm` needs to grow while it runs. `executor` makes them; without an executor they are only
+/// Proxmox VE lets no other user and no API token change `args` (API2/Qemu.pm: check_vm_modify_config_perm).
+fn only_root(vm: VmId) -> ApiProblem {
+    let why = format!(
+        "only root@pam can change args of VM {vm}, which deflate-on-oom is part of; ask root to run the command"
+    );
+    ApiProblem::new(ProblemCode::Forbidden, why)
+}
+
+/// Returns the settings that a guest needs to grow while it runs. `executor` makes them; without an executor they are only
 /// shown.
 ///
 /// # Errors
-/// The VM is not on this node or cannot be read, or `qm` failed. The error is a sentence for the user.
+/// The guest is not on this node or cannot be read, or `qm` failed. The error is a sentence for the user.
 pub(super) async fn prepare(
     executor: Option<&Executor>,
     layout: &Layout,
     node: &NodeName,
     settings: &Settings,
-    vm: VmId,
+    order: PrepareOrder,
 ) -> Result<Prepared, String> {
+    let vm = order.vm;
     let (own, guest, fails_over) = read_shared(layout, node, settings, vm).await?;
-    let found = inspect_for_owner(layout, node, vm, &own, Some(guest.owner), fails_over).await?;
-    if found.config.container.is_some() {
-        return Err(format!(
-            "CT {vm} is a container; its limits can change without preparation"
-        ));
+    let notes = read_notes(&guest.text).unwrap_or_default();
+    if guest.config.kind() == GuestKind::Lxc {
+        return Ok(Prepared {
+            growth: growth_of_container(&own, &guest.owner),
+            terraform: terraform::lines(&guest.config, &notes),
+            ..unchanged(vm, &guest.config)
+        });
     }
-    let advice = found.advice;
+    let found = inspect_for_owner(layout, node, vm, &own, Some(guest.owner), fails_over).await?;
+    let mut advice = found.advice;
+    let mut next = advice.applied_to(&guest.config.next_of_owner(&guest.owner));
+    let deflate_on_oom = offer_deflation(&mut next, &mut advice, order.deflate_on_oom);
+
+    // A size that the agent has set stays as it is, so `qm` does not get its option.
+    let staged = advice.settings();
+    advice
+        .lines
+        .retain(|line| guest.set_by_agent(&line.setting.option).is_none());
     let set = advice.settings();
     let mut prepared = Prepared {
-        vmid: vm,
         command: (!set.is_empty()).then(|| set_command(vm, &set)),
-        done: false,
-        pending: found.pending,
         set,
         reasons: advice.lines.into_iter().map(|line| line.why).collect(),
         not_advised: advice.not_advised,
         not_known: advice.not_known,
         start: advice.start,
+        growth: advice.growth,
+        deflate_on_oom,
+        terraform: terraform::lines(&next, &notes),
+        ..unchanged(vm, &guest.config)
     };
 
     // Set the options, then read back which of them wait for a power cycle.
     if let Some(executor) = executor
-        && !prepared.set.is_empty()
+        && prepared.has_changes()
     {
-        let set = executor.stage(vm, guest, &prepared.set, false).await;
-        set.map_err(|e| e.to_string())?;
+        executor
+            .stage(vm, guest, &staged, deflate_on_oom == DeflateOnOom::Added)
+            .await?;
         prepared.done = true;
-        let ran = set_command(vm, &prepared.set);
-        let unread = |why| format!("`{ran}` succeeded, but the pending options are unknown: {why}");
-        let found = inspect(layout, node, vm, &own, fails_over).await;
-        prepared.pending = found.map_err(unread)?.pending;
+        let unread =
+            |why| format!("VM {vm} is prepared, but the pending options are unknown: {why}");
+        prepared.pending = executor.config(vm).await.map_err(unread)?.pending;
     }
     Ok(prepared)
 }
 
-/// The settings of `vm`, or those that it would have if it were managed, and whether high availability may start it on
-/// another node.
+/// Takes back what `prepare` has changed in `vm`. It needs no settings, so it also works with a faulty configuration.
+///
+/// # Errors
+/// The caller may not change `args`, the VM is locked or would not start, or its files cannot be written.
+pub(super) async fn undo(
+    executor: &Executor,
+    vm: VmId,
+    is_root: bool,
+) -> Result<Prepared, ApiProblem> {
+    let failed = |why: OutcomeCause| ApiProblem::new(ProblemCode::Failed, why.to_string());
+    let options = executor.prepared_options(vm).await.map_err(failed)?;
+    if !is_root && options.iter().any(|option| option == "args") {
+        return Err(only_root(vm));
+    }
+    let undone = match executor.config(vm).await.map_err(failed)?.kind() {
+        GuestKind::Qemu => executor.undo_preparation(vm).await.map_err(failed)?,
+        GuestKind::Lxc => Default::default(),
+    };
+    Ok(Prepared {
+        done: !undone.restored.is_empty(),
+        undone: Some(undone),
+        ..unchanged(vm, &executor.config(vm).await.map_err(failed)?)
+    })
+}
+
+/// What the command has done, for the history.
+pub(super) fn detail(prepared: &Prepared) -> String {
+    let deflation = (prepared.deflate_on_oom == DeflateOnOom::Added)
+        .then(|| "added deflate-on-oom to args".to_owned());
+    let undone = prepared
+        .undone
+        .as_ref()
+        .map(|it| format!("took back {}", it.restored.join(", ")));
+    let parts = [prepared.command.clone(), deflation, undone];
+    match prepared.done {
+        true => parts.into_iter().flatten().collect::<Vec<_>>().join("; "),
+        false => NOTHING_TO_SET.to_owned(),
+    }
+}
+
+fn unchanged(vmid: VmId, config: &VmConfig) -> Prepared {
+    Prepared {
+        vmid,
+        kind: config.kind(),
+        set: Vec::new(),
+        reasons: Vec::new(),
+        not_advised: Vec::new(),
+        not_known: Vec::new(),
+        start: Start::Starts,
+        command: None,
+        done: false,
+        pending: config.pending.clone(),
+        growth: GrowthRange::default(),
+        deflate_on_oom: DeflateOnOom::Unavailable,
+        terraform: Default::default(),
+        undone: None,
+    }
+}
+
+/// Adds `deflate-on-oom` to the configuration `next` if it `is_wanted`, or the reason against it to `advice`.
+fn offer_deflation(next: &mut VmConfig, advice: &mut Advice, is_wanted: bool) -> DeflateOnOom {
+    match deflation::obstacle(next) {
+        _ if next.deflate_on_oom == Some(true) => DeflateOnOom::Present,
+        _ if matches!(advice.start, Start::Refused | Start::Unknown) => DeflateOnOom::Unavailable,
+        Some(why) => {
+            advice
+                .not_advised
+                .extend(is_wanted.then(|| format!("deflate-on-oom: {why}")));
+            DeflateOnOom::Unavailable
+        }
+        None if is_wanted => {
+            next.deflate_on_oom = Some(true);
+            DeflateOnOom::Added
+        }
+        None => DeflateOnOom::Offered,
+    }
+}
+
+/// A container reaches its limits without preparation.
+fn growth_of_container(own: &VmSettings, owner: &OwnerSettings) -> GrowthRange {
+    fn span<T: Copy + Ord>(least: T, max: T, is_off: bool) -> Span<T> {
+        let most = if is_off { least } else { max.max(least) };
+        Span { least, most }
+    }
+    let (own, limits) = (own.for_guest(owner), Limits::widest(own, owner));
+    // A quota grows only up to `cores`.
+    let keeps_cpu = match owner.cores {
+        Some(_) => own.cpu.method != CpuMethod::Vcpus,
+        None => own.cpu.method == CpuMethod::Off,
+    };
+    GrowthRange {
+        cpu: owner
+            .cpu_size()
+            .map(|size| span(size, limits.cpu_max, keeps_cpu)),
+        memory: Some(span(
+            owner.memory,
+            limits.memory_max,
+            own.memory.method != MemoryMethod::Auto,
+        )),
+    }
+}
+
+/// The settings that `vm` has or would have if it were managed, its configuration, and whether high availability may start
+/// it on another node.
 async fn read_shared(
     layout: &Layout,
     node: &NodeName,
     settings: &Settings,
     vm: VmId,
-) -> Result<(VmSettings, cluster::OwnedConfig, bool), String> {
-    let (layout, node) = (layout.clone(), node.clone());
-    let read = pools::PREPARE.run(move || {
-        let text = pmxcfs::read_vm_config(&layout, &node, vm)?;
-        let datacenter = Datacenter::read(&layout)?;
-        let guest = cluster::OwnedConfig::read(&Mounted::new(layout.clone()), &node, vm);
-        let fails_over = cluster::may_fail_over(&Mounted::new(layout), vm);
-        Ok::<_, pmxcfs::PmxcfsError>((text, guest, datacenter, fails_over))
+) -> Result<(VmSettings, OwnedConfig, bool), String> {
+    let (layout, node, settings) = (layout.clone(), node.clone(), settings.clone());
+    let read = pools::PREPARE.run(move || -> Result<_, String> {
+        let files = Mounted::new(layout.clone());
+        let guest = OwnedConfig::read(&files, &node, vm).map_err(|why| match why {
+            cluster::Denied::State(OutcomeCause::LeftNode(_)) => {
+                format!("VM {vm} has no configuration on node {node}")
+            }
+            why => why.to_string(),
+        })?;
+        let datacenter = Datacenter::read(&layout).map_err(|e| e.to_string())?;
+        let own = settings.after_opt_in(&datacenter.candidate(vm, &guest.config))?;
+        let own = guest.with_limits(&files, own).map_err(|e| e.to_string())?;
+        Ok((own, guest, cluster::may_fail_over(&files, vm)))
     });
-    let read = read
-        .await
-        .map_err(|e| format!("cannot read /etc/pve: {e}"))?;
-    let (text, guest, datacenter, fails_over) = read.map_err(|e| e.to_string())?;
-    let config = text.map(|text| VmConfig::parse(&text)).unwrap_or_default();
-    let own = settings.after_opt_in(&datacenter.candidate(vm, &config))?;
-    Ok((own.clone(), guest.map_err(|e| e.to_string())?, fails_over))
+    read.await
+        .map_err(|e| format!("cannot read /etc/pve: {e}"))?
 }

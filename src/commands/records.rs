@@ -94,10 +94,7 @@ fn outcome(result: &Result<Answer, ApiProblem>) -> (CommandOutcome, String) {
             Some(command) => command.clone(),
             None => detail::ALREADY_MANAGED.to_owned(),
         }),
-        Ok(Answer::Prepared(prepared)) => done(match &prepared.command {
-            Some(command) => command.clone(),
-            None => detail::NOTHING_TO_SET.to_owned(),
-        }),
+        Ok(Answer::Prepared(prepared)) => done(super::prepare::detail(prepared)),
         Ok(Answer::Released(released)) => {
             let mut lines = released.commands.clone();
             lines.extend(released.tags_line());

@@ -53,7 +53,9 @@ fn modules_end_where_vhost_does_and_prepare_names_the_remedy() {
             vm(102, 65_536).without_hotplug().stopped(),
         ],
     );
-    node.write_config(&format!("{QUICK}    memory: {{max: 96GiB}}\n"));
+    node.write_config(&format!(
+        "{QUICK}    memory: {{max: 96GiB, method: dimm}}\n"
+    ));
     let _daemon = node.daemon();
     eventually("VM 101 has 41 GiB", || node.vm(101).memory_mib == 41_984);
     eventually("that is its limit", || {

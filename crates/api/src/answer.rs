@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::access::{AccessError, MINUTE};
 use vm_autoscale_history::HistoryError;
 use vm_autoscale_model::{
-    Allow, ChangeResult, GuestKind, Hint, Moment, NodeName, Pause, ReleaseWarning, Setting, Start,
-    UserLimits, VmId,
+    Allow, ChangeResult, DeflateOnOom, GrowthRange, GuestKind, Hint, Moment, NodeName, Pause,
+    ReleaseWarning, Setting, Start, TerraformLines, Undone, UserLimits, VmId,
 };
 
 /// The result of a command. The API sends it with status 200, and [`Answer::Waiting`] with 202.
@@ -27,7 +27,7 @@ pub enum Answer {
     /// The VM is managed.
     Managed(Managed),
     /// The settings were made, or only shown.
-    Prepared(Prepared),
+    Prepared(Box<Prepared>),
     /// The VM is no longer managed.
     Released(Released),
     /// The release was cancelled.
@@ -128,6 +128,28 @@ pub struct Prepared {
     pub done: bool,
     /// The options that wait for a power cycle.
     pub pending: Vec<String>,
+    /// Whether the guest is a VM or a container.
+    #[serde(default)]
+    pub kind: GuestKind,
+    /// How far the prepared guest can grow.
+    #[serde(default)]
+    pub growth: GrowthRange,
+    /// The state of `deflate-on-oom`. It is never part of `set` or `command`, since `args` can hold secrets.
+    #[serde(default)]
+    pub deflate_on_oom: DeflateOnOom,
+    /// The lines for Terraform.
+    #[serde(default)]
+    pub terraform: TerraformLines,
+    /// The result of an undo.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undone: Option<Undone>,
+}
+
+impl Prepared {
+    /// Whether the command has, or had, anything to set.
+    pub fn has_changes(&self) -> bool {
+        !self.set.is_empty() || self.deflate_on_oom == DeflateOnOom::Added
+    }
 }
 
 /// A finished release.
@@ -146,6 +168,9 @@ pub struct Released {
     /// Whether `select.vms` has the guest. It stays released all the same, until `manage`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub listed: bool,
+    /// The options that keep the value of `prepare`; `prepare --undo` takes them back.
+    #[serde(default)]
+    pub prepared: Vec<String>,
     /// The settings that are not restored, or that wait for a power cycle, one sentence each.
     pub attention: Vec<String>,
 }

@@ -6,7 +6,7 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Amount, Cores, Mib, Overrides, OwnerSettings, RequestedLimits, VmSettings};
+use crate::{Amount, Cores, CpuMethod, Mib, Overrides, OwnerSettings, RequestedLimits, VmSettings};
 
 /// A share of the size that the owner gave a guest, in whole percent: `150%`.
 #[derive(
@@ -165,6 +165,7 @@ impl AdminLimits {
         }
         if let Some(max) = self.cpu.and_then(|cpu| cpu.max) {
             (own.cpu.max, own.relative.cpu_max) = max.split();
+            own.has_own_cpu_max = true;
         }
         if let Some(min) = self.memory.and_then(|memory| memory.min) {
             (own.memory.min, own.relative.memory_min) = min.split();
@@ -195,12 +196,25 @@ impl fmt::Display for AdminLimits {
 impl VmSettings {
     /// These settings with a size for each share, also in the windows. `prepare` keeps the size of the `owner`, so a share
     /// never compounds.
+    ///
+    /// The method `auto` moves `cores` of a container without a quota if its maximum is a share or comes from `manage`. A
+    /// number in a profile can be meant for its VMs only.
     pub fn for_guest(&self, owner: &OwnerSettings) -> Cow<'_, Self> {
         let mut windows = self.schedule.iter();
-        if self.relative.is_empty() && windows.all(|window| window.sets.relative.is_empty()) {
+        let moves_cores = self.cpu.method == CpuMethod::Auto
+            && (self.has_own_cpu_max || self.relative.cpu_max.is_some())
+            && owner.cores.is_some()
+            && owner.cpulimit.is_none();
+        if !moves_cores
+            && self.relative.is_empty()
+            && windows.all(|window| window.sets.relative.is_empty())
+        {
             return Cow::Borrowed(self);
         }
         let mut own = self.clone();
+        if moves_cores {
+            own.cpu.method = CpuMethod::Vcpus;
+        }
         let (cpu, memory) = (&mut own.cpu, &mut own.memory);
         own.relative.fill(
             owner,

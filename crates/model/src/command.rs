@@ -117,6 +117,9 @@ pub enum Command {
         vmid: VmId,
         /// The profile for the VM, if one is given.
         profile: Option<String>,
+        /// The limits for the guest.
+        #[serde(default, skip_serializing_if = "crate::AdminLimits::is_empty")]
+        limits: crate::AdminLimits,
     },
     /// Prepare a VM for larger sizes: hot-plug, NUMA, a higher ceiling.
     Prepare {
@@ -124,6 +127,12 @@ pub enum Command {
         vmid: VmId,
         /// Only show the settings.
         dry_run: bool,
+        /// Take the preparation back.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        undo: bool,
+        /// Also add `deflate-on-oom` to `args`.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        deflate_on_oom: bool,
     },
     /// Restore the VM's own settings and stop managing the VM.
     Release {

@@ -105,6 +105,9 @@ pub struct VmSettings {
     /// The limits that are shares of the guest's size. Each applies where `cpu` or `memory` has no size for it.
     #[serde(skip_serializing_if = "crate::RelativeLimits::is_empty")]
     pub relative: crate::RelativeLimits,
+    /// Whether `manage` has set `cpu.max` for this very guest.
+    #[serde(skip)]
+    pub has_own_cpu_max: bool,
     /// When a resource whose own setting is `auto` goes below the owner's size.
     #[serde(skip_serializing_if = "Shrink::is_auto")]
     pub shrink: Shrink,

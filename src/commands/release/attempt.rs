@@ -131,6 +131,7 @@ async fn release_vm(context: &Context, vm: VmId) -> Result<ReleaseResult, String
         commands: Vec::new(),
         removed_tags: Vec::new(),
         listed: false,
+        prepared: Vec::new(),
         attention: Vec::new(),
     };
 
@@ -269,6 +270,8 @@ async fn finish(
         let removed = tags.filter(|tag| !kept.contains(&tag.as_str()));
         released.removed_tags = removed.cloned().collect();
     }
+    // An unreadable record must not stop a release. `prepare --undo` reports it.
+    released.prepared = executor.prepared_options(vmid).await.unwrap_or_default();
     released.listed = is_listed(context, vmid, &config).await?;
     if released.listed {
         executor.mark_released(vmid, true).await?;
@@ -315,6 +318,7 @@ async fn container(context: &Context, vm: VmId) -> Result<ReleaseResult, String>
         commands: back.iter().map(|step| step.command(KIND, vm)).collect(),
         removed_tags: Vec::new(),
         listed: false,
+        prepared: Vec::new(),
         attention: attention.iter().map(ToString::to_string).collect(),
     };
     finish(context, released, facts.is_some()).await

@@ -32,6 +32,25 @@ fn tags(node: &Node) -> String {
 }
 
 #[test]
+fn a_user_sets_neither_limits_with_the_opt_in_nor_args() {
+    let (node, _daemon) = node();
+    let status = |who, path, body| send(&node, who, "POST", path, body).status;
+    assert_eq!(status(BOB, MANAGE, r#"{"cpu": {"max": "900%"}}"#), 403);
+    assert_eq!(tags(&node), "web");
+    let prepare = "guests/qemu/102/prepare";
+    for body in [r#"{"deflate_on_oom": true}"#, r#"{"undo": true}"#] {
+        let before = node.conf(102);
+        let refused = send(&node, BOB, "POST", prepare, body);
+        assert!(
+            refused.body.to_string().contains("only root@pam"),
+            "{refused:?}"
+        );
+        assert_eq!((refused.status, node.conf(102)), (403, before));
+        assert_eq!(status(ROOT, prepare, body), 200);
+    }
+}
+
+#[test]
 fn only_an_administrator_adds_or_removes_a_registered_tag() {
     let (node, _daemon) = node();
     node.write(OPTIONS, "registered-tags: autoscale-big;web\n");

@@ -7,7 +7,7 @@ use crate::answer::ApiProblem;
 use crate::call::Call;
 use crate::fields::NoFields;
 use crate::route::{CPU, DaemonChecks, MEMORY, Needs, Output, Route};
-use vm_autoscale_model::{Command, VmId};
+use vm_autoscale_model::{AdminLimits, Bound, Command, Cores, Mib, RequestedLimits, VmId};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -48,11 +48,26 @@ pub(super) fn routes() -> Vec<Route> {
 struct ManageBody {
     /// The profile for the guest.
     profile: Option<String>,
+    /// The limits of the CPU, in cores or as shares such as "200%". Needs Sys.Modify on /.
+    cpu: Option<RequestedLimits<Bound<Cores>>>,
+    /// The limits of the memory, in MiB or as shares. Needs Sys.Modify on /.
+    memory: Option<RequestedLimits<Bound<Mib>>>,
 }
 
-fn manage(call: &Call, ManageBody { profile }: ManageBody) -> Result<Command, ApiProblem> {
+fn manage(
+    call: &Call,
+    ManageBody {
+        profile,
+        cpu,
+        memory,
+    }: ManageBody,
+) -> Result<Command, ApiProblem> {
     let vmid = call.vm()?;
-    Ok(Command::Manage { vmid, profile })
+    Ok(Command::Manage {
+        vmid,
+        profile,
+        limits: AdminLimits { cpu, memory },
+    })
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -60,11 +75,29 @@ struct PrepareBody {
     /// Only show the settings.
     #[serde(default)]
     dry_run: bool,
+    /// Take the preparation back. It excludes the other fields.
+    #[serde(default)]
+    undo: bool,
+    /// Also add `deflate-on-oom` to `args`; only for root@pam.
+    #[serde(default)]
+    deflate_on_oom: bool,
 }
 
-fn prepare(call: &Call, PrepareBody { dry_run }: PrepareBody) -> Result<Command, ApiProblem> {
+fn prepare(
+    call: &Call,
+    PrepareBody {
+        dry_run,
+        undo,
+        deflate_on_oom,
+    }: PrepareBody,
+) -> Result<Command, ApiProblem> {
     let vmid = call.vm()?;
-    Ok(Command::Prepare { vmid, dry_run })
+    Ok(Command::Prepare {
+        vmid,
+        dry_run,
+        undo,
+        deflate_on_oom,
+    })
 }
 
 fn release(call: &Call, _: NoFields) -> Result<Command, ApiProblem> {

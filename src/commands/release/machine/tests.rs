@@ -162,6 +162,7 @@ impl World {
             commands: Vec::new(),
             removed_tags: Vec::new(),
             listed: false,
+            prepared: Vec::new(),
             attention: Vec::new(),
         };
         AttemptEnd::Released(ReleaseResult {

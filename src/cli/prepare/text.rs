@@ -1,0 +1,254 @@
+//! The text of `prepare`: the settings of one guest with their reasons, or one table for many guests.
+
+use std::collections::BTreeMap;
+
+use super::{Args, PreparedGuests};
+use crate::cli::selection::SelectedGuest;
+use crate::cli::table::{Table, terminal_width};
+use crate::cli::words::number;
+use vm_autoscale_api::Prepared;
+use vm_autoscale_model::present::counted;
+use vm_autoscale_model::{Amount, DeflateOnOom, GuestKind, Span, Start};
+use vm_autoscale_pve::advice::deflation::ARGUMENT;
+
+const CRASH: &str =
+    "A shutdown or a crash applies pending settings too. The agent never reboots.\n";
+
+pub(super) fn of_one(args: &Args, prepared: &Prepared) -> String {
+    let vm = prepared.vmid;
+    let mut text = headline(prepared) + "\n";
+    for (setting, why) in prepared.set.iter().zip(&prepared.reasons) {
+        text += &format!("  {} {}: {why}\n", setting.option, setting.value);
+    }
+    let gains = [gain(prepared.growth.cpu), gain(prepared.growth.memory)];
+    let gains: Vec<String> = gains.into_iter().flatten().collect();
+    if !gains.is_empty() {
+        text += &format!("Room to grow: {}.\n", gains.join(", "));
+    }
+    for (label, remark) in remarks(prepared) {
+        text += &format!("{label}: {remark}.\n");
+    }
+    text += &additions(args, std::slice::from_ref(prepared));
+    if waits(prepared) {
+        text += &format!(
+            "Waits for a power cycle (qm reboot {vm}; a reboot inside the guest is not enough): {}\n{CRASH}",
+            prepared.pending.join(", ")
+        );
+    }
+    if prepared.has_changes() {
+        let flag = if args.deflate_on_oom {
+            " --deflate-on-oom"
+        } else {
+            ""
+        };
+        text += &match prepared.done {
+            true => format!("`vm-autoscale prepare {vm} --undo` takes the settings back.\n"),
+            false => format!(
+                "Nothing was changed. `vm-autoscale prepare {vm}{flag} --yes` changes these settings.\n"
+            ),
+        };
+    }
+    text
+}
+
+fn headline(prepared: &Prepared) -> String {
+    let guest = format!("{} {}", prepared.kind, prepared.vmid);
+    match (&prepared.undone, &prepared.command) {
+        (Some(undone), _) if prepared.done => format!(
+            "{guest} gets its earlier settings back: {}.",
+            undone.restored.join(", ")
+        ),
+        (Some(_), _) => format!("{guest} has no recorded setting of prepare to take back."),
+        (_, Some(command)) if prepared.done => format!("done: {command}"),
+        (_, Some(command)) => command.clone(),
+        _ if prepared.has_changes() => format!("{guest} gets deflate-on-oom."),
+        _ if prepared.kind == GuestKind::Lxc => {
+            format!("{guest} is a container; its limits can change without preparation.")
+        }
+        _ if !prepared.not_advised.is_empty() => format!("{guest}: no setting can be advised."),
+        _ => format!("{guest} is ready: no setting has to be changed."),
+    }
+}
+
+pub(super) fn of_many(args: &Args, selected: &[SelectedGuest], result: &PreparedGuests) -> String {
+    let mut text = table(args, selected, result) + "\n";
+    let mut by_remark: BTreeMap<_, Vec<String>> = BTreeMap::new();
+    for prepared in &result.guests {
+        for remark in remarks(prepared) {
+            by_remark
+                .entry(remark)
+                .or_default()
+                .push(prepared.vmid.to_string());
+        }
+    }
+    for ((label, remark), guests) in by_remark {
+        text += &format!("{label} for {}: {remark}.\n", guests.join(", "));
+    }
+    text += &additions(args, &result.guests);
+    format!("{}\n\n{}", text.trim_end(), summary(args, result))
+}
+
+fn table(args: &Args, selected: &[SelectedGuest], result: &PreparedGuests) -> String {
+    // A column without width is left out.
+    let sizes = if args.undo { 0 } else { 15 };
+    let columns = [
+        ("GUEST", 12),
+        ("NAME", 12),
+        ("CORES", sizes),
+        ("GiB", sizes),
+        ("STATE", usize::MAX),
+    ];
+    let mut table = Table::new(&columns).keep_last();
+    for guest in selected {
+        let prepared = result.guests.iter().find(|it| it.vmid == guest.id);
+        let growth = prepared.map(|it| it.growth).unwrap_or_default();
+        table.row(vec![
+            format!("{} {}", guest.kind, guest.id).into(),
+            guest.name.as_str().into(),
+            range(growth.cpu).into(),
+            range(growth.memory).into(),
+            prepared.map_or("failed".to_owned(), state).into(),
+        ]);
+    }
+    table.render(terminal_width())
+}
+
+fn state(prepared: &Prepared) -> String {
+    // The other options only accompany these.
+    let main = |options: Vec<&str>| {
+        let is_minor = |option: &&str| {
+            options.len() > 3 && ["vcpus", "shares", "numa", "balloon"].contains(option)
+        };
+        options
+            .iter()
+            .copied()
+            .filter(|option| !is_minor(option))
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
+    let is_undo = prepared.undone.is_some();
+    match prepared.start {
+        Start::Refused => "does not start".to_owned(),
+        Start::Unknown => "may not start".to_owned(),
+        _ if is_undo && !prepared.done => "nothing to undo".to_owned(),
+        _ if prepared.has_changes() && !prepared.done => {
+            let set = prepared.set.iter().map(|it| it.option.as_str());
+            let args = (prepared.deflate_on_oom == DeflateOnOom::Added).then_some("args");
+            format!("to set: {}", main(set.chain(args).collect()))
+        }
+        _ if waits(prepared) => format!(
+            "pending: {}",
+            main(prepared.pending.iter().map(String::as_str).collect())
+        ),
+        _ if is_undo => "undone".to_owned(),
+        _ if !prepared.done && !prepared.not_advised.is_empty() => "no more is advised".to_owned(),
+        _ => "ready".to_owned(),
+    }
+}
+
+fn summary(args: &Args, result: &PreparedGuests) -> String {
+    let count = |is: fn(&Prepared) -> bool| result.guests.iter().filter(|it| is(it)).count();
+    let changed = count(|it| it.done || it.has_changes());
+    let verb = match (args.undo, args.yes) {
+        (true, _) => "undone",
+        (_, true) => "prepared",
+        _ => "to prepare",
+    };
+    let mut text = format!(
+        "{} {verb}, {} unchanged",
+        counted(changed, "guest"),
+        result.guests.len() - changed
+    );
+    if !result.failures.is_empty() {
+        text += &format!(", {} failed", result.failures.len());
+    }
+    text += ".\n";
+    if count(waits) > 0 {
+        text += &format!(
+            "A power cycle (qm reboot VMID) is due for {}.\n{CRASH}",
+            counted(count(waits), "VM")
+        );
+    }
+    let grows = count(|it| gain(it.growth.cpu).or(gain(it.growth.memory)).is_some());
+    if grows == 0 && !args.undo && !result.guests.is_empty() {
+        text += "No guest can grow above its size. To allow it: `vm-autoscale manage GUEST --cpu ..200% --memory ..150%`.\n";
+    }
+    if changed > 0 && !args.undo {
+        text += match args.yes {
+            true => "The option --undo takes the settings back.\n",
+            false => {
+                "Nothing was changed. Add --yes to stage the settings for the next power cycle.\n"
+            }
+        };
+    }
+    text
+}
+
+fn waits(prepared: &Prepared) -> bool {
+    prepared.kind == GuestKind::Qemu && !prepared.pending.is_empty()
+}
+
+/// `4 GiB to 6 GiB`, if the guest can grow.
+fn gain<T: Copy + Ord + Into<Amount>>(span: Option<Span<T>>) -> Option<String> {
+    let Span { least, most } = span?;
+    (most > least).then(|| format!("{} to {}", least.into(), most.into()))
+}
+
+/// `4 → 6`, or `4` if the guest cannot grow.
+fn range<T: Copy + Ord + Into<Amount>>(span: Option<Span<T>>) -> String {
+    match span {
+        Some(Span { least, most }) if most > least => {
+            format!("{} → {}", number(least.into()), number(most.into()))
+        }
+        Some(Span { least, .. }) => number(least.into()),
+        None => "-".to_owned(),
+    }
+}
+
+/// The sentences about one guest, each with its label.
+fn remarks(prepared: &Prepared) -> impl Iterator<Item = (&'static str, String)> {
+    let not_advised = prepared
+        .not_advised
+        .iter()
+        .map(|why| ("Not advised", why.clone()));
+    let unknown = prepared
+        .not_known
+        .iter()
+        .map(|why| ("Unknown", why.clone()));
+    let kept = prepared.undone.iter().flat_map(|undone| &undone.kept);
+    let kept = kept.map(|option| ("Kept", format!("{option}, which was changed after prepare")));
+    not_advised.chain(unknown).chain(kept)
+}
+
+/// The paragraphs on deflate-on-oom and Terraform.
+fn additions(args: &Args, guests: &[Prepared]) -> String {
+    let has = |state| guests.iter().any(|it| it.deflate_on_oom == state);
+    let mut text = String::new();
+    if has(DeflateOnOom::Added) {
+        text += &format!(
+            "deflate-on-oom adds `{ARGUMENT}` to args. Clones and restored backups keep args, whoever makes them, and only \
+             root@pam can change or remove it. The guest can then take up to its whole `memory` without the agent.\n"
+        );
+    } else if has(DeflateOnOom::Offered) && !args.yes {
+        text += "With --deflate-on-oom, a Linux VM takes memory out of its balloon before it kills a program.\n";
+    }
+    for guest in guests {
+        let is_due =
+            guest.terraform.detected && (guest.has_changes() || guest.kind == GuestKind::Lxc);
+        if !args.terraform && !is_due {
+            continue;
+        }
+        for (resource, lines) in &guest.terraform.resources {
+            text += &format!(
+                "\n# {} {} in Terraform, as {resource}\n{lines}",
+                guest.kind, guest.vmid
+            );
+        }
+        if guest.kind == GuestKind::Qemu {
+            text +=
+                "# Neither provider has `shares`. If an apply removes `shares: 0`, set it again.\n";
+        }
+        text += "\n";
+    }
+    text
+}

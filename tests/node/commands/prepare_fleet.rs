@@ -1,0 +1,243 @@
+//! Stories of limits that are shares, and of `prepare` for many guests with its undo.
+
+use std::collections::BTreeMap;
+
+use crate::support::container::Ct;
+use crate::support::scenario::Curve;
+use crate::support::{Node, QUICK, Vm, eventually};
+
+const LIMITS: &str = "profiles:\n  default:\n    cpu: {max: 200%}\n    memory: {max: 150%}\n";
+
+fn plain(id: u32) -> Vm {
+    let vm = Vm::new(id)
+        .without("hotplug")
+        .without("numa")
+        .cores(2)
+        .memory(4096);
+    vm.without("vcpus").without("balloon").set("ostype", "l26")
+}
+
+/// Runs a command that must succeed, and returns its output.
+#[track_caller]
+fn run(node: &Node, line: &str) -> String {
+    let output = node.agent(line.split(' ')).succeeded().stdout;
+    println!("$ vm-autoscale {line}\n{output}");
+    output
+}
+
+/// Proxmox VE sorts the options when it writes a file.
+fn sorted(config: String) -> Vec<String> {
+    let mut lines: Vec<_> = config.lines().map(str::to_owned).collect();
+    lines.sort();
+    lines
+}
+
+fn power_cycle(node: &Node, vm: u32) {
+    let pid = node.vm(vm).pid;
+    node.qm(["reboot", &vm.to_string()]).succeeded();
+    eventually("the VM runs again", || {
+        node.running_vm(vm).is_some_and(|vm| vm.pid != pid)
+    });
+}
+
+/// The CPUs and the MiB of each running guest.
+fn sizes(node: &Node) -> BTreeMap<u32, (u32, u64)> {
+    let truth = node.truth();
+    let vms = truth
+        .vms
+        .iter()
+        .map(|(id, vm)| (*id, (vm.vcpus_online, vm.balloon_mib)));
+    let containers = truth
+        .containers
+        .iter()
+        .map(|(id, ct)| (*id, (ct.cpus, ct.memory_mib as u64)));
+    vms.chain(containers).collect()
+}
+
+fn load(node: &Node, id: u32, cpu: f64, mib: f64) {
+    let load = (Curve::Constant(cpu), Curve::Constant(mib));
+    match id {
+        200.. => node.load_ct(id, |it| (it.cpu, it.memory_mib) = load),
+        _ => node.set_load(id, |it| (it.cpu, it.memory_mib) = load),
+    }
+}
+
+#[test]
+fn two_limits_and_a_power_cycle_let_the_fleet_grow_and_all_of_it_is_undone() {
+    let node = Node::fleet();
+    node.write_config(LIMITS);
+    let before = sizes(&node);
+    let vms = || before.keys().copied().filter(|id| *id < 200);
+    let configs = || -> Vec<_> {
+        let of_containers = before.range(200..).map(|(id, _)| node.ct_conf(*id));
+        vms()
+            .chain([124])
+            .map(|id| node.conf(id))
+            .chain(of_containers)
+            .map(sorted)
+            .collect()
+    };
+    let original = configs();
+    let shown = node.agent(["prepare", "--all"]);
+    println!("{}", shown.stdout);
+    assert_eq!((shown.code, configs()), (Some(3), original.clone()));
+
+    let daemon = node.daemon();
+    run(&node, "manage --all");
+    run(&node, "prepare --all --yes");
+    let status = node.agent(["status"]).stdout;
+    assert!(status.contains("a crash"), "{status}");
+    vms().for_each(|vm| power_cycle(&node, vm));
+    assert!(run(&node, "prepare --all").contains("0 guests to prepare"));
+    eventually("VM 117 and CT 204 are no longer starved", || {
+        let vm = node.vm(117);
+        vm.cpu_used > 3.4 && vm.available_mib > 300.0 && node.ct(204).memory_mib > 2200.0
+    });
+
+    // The node has no room for the rises of all guests at once. VM 107 is Windows, and VM 109 an unknown system.
+    before.keys().for_each(|id| load(&node, *id, 0.05, 100.0));
+    let guests: Vec<_> = before.iter().filter(|(id, _)| **id != 107).collect();
+    for group in guests.chunks(2) {
+        for &(&id, &(cpus, mib)) in group {
+            let full = if id < 200 {
+                mib as f64 * 0.97 - 250.0
+            } else {
+                mib as f64 * 0.9
+            };
+            load(&node, id, f64::from(cpus) + 0.5, full);
+        }
+        for &(&id, &(cpus, mib)) in group {
+            eventually(&format!("guest {id} grows"), || {
+                let now = sizes(&node)[&id];
+                now.0 > cpus && (now.1 > mib || id == 109)
+            });
+            let now = sizes(&node)[&id];
+            println!("{id}: {cpus} → {} CPUs, {mib} → {} MiB", now.0, now.1);
+            assert!(now.0 <= 2 * cpus && now.1 <= mib * 3 / 2);
+            load(&node, id, 0.05, 100.0);
+        }
+    }
+    assert!(!daemon.log().contains("by hand"), "{}", daemon.log());
+
+    let released = node.agent(["release", "--all"]).stdout;
+    println!("{released}");
+    assert!(released.contains("--undo"));
+    run(&node, "prepare --all --undo");
+    // A release unplugs no modules of a running VM.
+    for vm in vms() {
+        node.qm(["stop", &vm.to_string()]).succeeded();
+    }
+    run(&node, "release --all");
+    for (now, original) in configs().iter().zip(&original) {
+        assert_eq!(now, original);
+    }
+    daemon.stop();
+}
+
+#[test]
+fn a_failure_stops_no_other_guest_and_an_undo_keeps_later_edits() {
+    let node = Node::with([
+        plain(101).set("lock", "backup"),
+        plain(102),
+        plain(103),
+        plain(104).set("balloon", 0),
+    ]);
+    node.write_config(LIMITS);
+    let original = [102, 104].map(|id| sorted(node.conf(id)));
+    let staged = node.agent(["prepare", "--all", "--yes"]);
+    assert_eq!(staged.code, Some(1), "{staged:?}");
+    assert!(
+        staged
+            .stdout
+            .contains("3 guests prepared, 0 unchanged, 1 failed"),
+        "{staged:?}"
+    );
+    node.write_config(&LIMITS.replace("150", "200"));
+    assert!(run(&node, "prepare 102 --yes").contains("--memory 8192"));
+
+    node.qm(["set", "103", "--cores", "3"]).succeeded();
+    node.write_config("not: valid");
+    assert!(run(&node, "prepare --all --undo").contains("Kept for 103: cores"));
+    assert_eq!([102, 104].map(|id| sorted(node.conf(id))), original);
+    assert!(node.conf(103).ends_with("[PENDING]\ncores: 3\n"));
+}
+
+#[test]
+fn a_deflating_guest_survives_a_sudden_rise_and_its_args_stay_secret() {
+    let args = "-fw_cfg name=opt/key,string=hunter2";
+    let node = Node::with([plain(101).set("args", args).uses_memory(500.0)]);
+    node.write_config(LIMITS);
+    let original = sorted(node.conf(101));
+    let daemon = node.daemon();
+    let mut seen = run(&node, "prepare 101 --deflate-on-oom --terraform --yes");
+    assert!(seen.contains("floating  = 4096") && seen.contains("kvm_arguments"));
+    seen += &node.read("etc/pve/vm-autoscale/prepared/101.json");
+    power_cycle(&node, 101);
+    assert!(
+        node.conf(101)
+            .contains(&format!("deflate-on-oom=on {args}\n"))
+    );
+    daemon.eventually("the balloon is no need", |state| {
+        state["vms"][0]["memory"]["need"]
+            .as_f64()
+            .is_some_and(|need| need < 1000.0)
+    });
+    load(&node, 101, 0.1, 4600.0);
+    eventually("the agent adds room", || {
+        let vm = node.vm(101);
+        vm.memory_used_mib > 4500.0 && vm.available_mib > 300.0
+    });
+    assert_eq!(node.vm(101).oom_kills, 0);
+
+    // The guest keeps the memory that it needs until its power cycle.
+    node.agent(["release", "101"]);
+    seen += &run(&node, "prepare 101 --undo");
+    assert!(node.vm(101).balloon_target_mib > 4600 && node.vm(101).vcpus == 2);
+    power_cycle(&node, 101);
+    node.set_conf(101, "tags", Some("autoscale"));
+    assert_eq!(sorted(node.conf(101)), original);
+    seen += &format!("{}{:?}", daemon.log(), node.commands());
+    assert!(!seen.contains("hunter2"), "{seen}");
+}
+
+#[test]
+fn a_shrunk_vm_is_prepared_for_the_size_of_its_owner() {
+    let node = Node::with([plain(101).uses_memory(200.0)]);
+    node.write_config(&format!("{QUICK}    memory: {{max: 75%}}\n"));
+    let daemon = node.daemon();
+    eventually("the VM is at its maximum", || {
+        node.conf(101).contains("balloon: 3072\n")
+    });
+    daemon.stop();
+    node.write_config(LIMITS);
+    assert!(run(&node, "prepare 101 --yes").contains("--memory 6144\n"));
+    assert!(node.conf(101).contains("balloon: 3072\n"));
+    power_cycle(&node, 101);
+    run(&node, "release 101");
+    let config = node.conf(101);
+    assert!(
+        config.contains("balloon: 4096\n") && config.contains("shares: 0\n"),
+        "{config}"
+    );
+}
+
+#[test]
+fn manage_sets_limits_without_a_configuration() {
+    let container = Ct::new(200).without("tags").set("memory", 1024);
+    let node = Node::with_containers([container.uses(0.1, 950.0)]);
+    node.write_config("");
+    let _daemon = node.daemon();
+    for wrong in ["200%..100%", "..0%", "..1MiB", "150%"] {
+        let refused = node.agent(["manage", "200", "--memory", wrong]);
+        assert!(
+            refused.code != Some(0) && !node.ct_conf(200).contains("autoscale"),
+            "{refused:?}"
+        );
+    }
+    run(&node, "manage 200 --memory ..150%");
+    eventually("the container grows", || node.ct(200).memory_mib > 1100.0);
+    assert!(run(&node, "limits 200").contains("memory.max 150%"));
+    assert!(run(&node, "prepare 200").contains("1 GiB to 1.5 GiB"));
+    run(&node, "manage 200 --memory ..");
+    assert!(run(&node, "limits 200").contains("limits of the configuration"));
+}
