@@ -18,7 +18,13 @@ impl Resize<'_> {
     pub(crate) fn sufficient(&self, peak: Amount) -> Amount {
         let config = self.config;
         let sockets = config.sockets.max(1);
-        match sufficient_size(config.kind(), peak) {
+        // Windows 11 requires two cores and 4 GiB, and refuses upgrades with less.
+        let size = match (sufficient_size(config.kind(), peak), config.ostype.as_str()) {
+            (Amount::Cpu(cores), "win11") => Amount::Cpu(cores.max(Cores::whole(2))),
+            (Amount::Memory(size), "win11") => Amount::Memory(size.max(Mib::gib(4))),
+            (size, _) => size,
+        };
+        match size {
             Amount::Cpu(cores) => {
                 let most = self
                     .node

@@ -187,6 +187,12 @@ fn the_set_line_suits_the_other_options_and_the_node() {
         (PLAIN, 0.3, 1000, "qm set 101 --cores 1 --memory 1536"),
         (PLAIN, 1.5, 5000, ""),
         (
+            "cores: 4\nmemory: 8192\nostype: win11\n",
+            0.3,
+            1000,
+            "qm set 101 --cores 2 --memory 4096",
+        ),
+        (
             "cores: 4\nsockets: 2\nmemory: 8192\nballoon: 4096\n",
             1.5,
             1000,
@@ -234,6 +240,16 @@ fn the_set_line_suits_the_other_options_and_the_node() {
 }
 
 #[test]
+fn a_nearly_full_container_is_offered_room() {
+    let guest = case("cores: 2\nmemory: 2048\nrootfs: local:1\n", 0.5, 1900).assess();
+    assert_eq!(guest.verdict, Fits);
+    assert_eq!(
+        guest.next[0].command,
+        "vm-autoscale manage 101 --memory ..2688MiB"
+    );
+}
+
+#[test]
 fn the_records_of_an_earlier_guest_with_the_same_number_are_ignored() {
     let records = [0, 1, 2].map(|i| CpuRecord {
         from: quarter(i),
@@ -253,8 +269,9 @@ fn a_name_stays_text_and_the_totals_follow_the_guests() {
     let mut report = NeedReport::new(quarter(WEEK), guest.node.clone(), vec![guest]);
     let csv = super::csv(&report);
     assert!(csv.ends_with("\r\npve1,101,qemu,\"'=1,<script>\",false,oversized,fits,4,1.5,4,samples,7,false,oversized,8192,1000,1536,samples,7,false,6656,6656\r\n"), "{csv}");
+    report.notes.push("Run `<script>`.".to_owned());
     let page = super::page(&report).unwrap();
-    assert!(page.contains("&lt;script&gt;") && !page.contains("<script"));
+    assert!(page.contains("<kbd>&lt;script&gt;</kbd>") && !page.contains("<script"));
     assert_eq!(page.matches("<svg").count(), 2);
     assert_eq!(report.totals.freed_mib, Mib(6656));
     report.retain(|_| false);

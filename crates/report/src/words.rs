@@ -91,7 +91,7 @@ pub fn summary(report: &NeedReport) -> Vec<String> {
 }
 
 /// Whether a guest that keeps its size had less than a tenth of it left at its peak.
-fn is_tight(need: &ResourceNeed) -> bool {
+pub(crate) fn is_tight(need: &ResourceNeed) -> bool {
     need.size == need.has
         && need
             .peak
