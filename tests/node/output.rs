@@ -9,7 +9,7 @@ profiles:
   default: {watch_first: 0s, hand_hold: 0s}
   careful: {mode: recommend, cpu: {min: 4}}
 vms:
-  103: {profile: careful}
+  103: {profile: careful, schedule: {office: {from: '08:00', to: '18:00', cpu: {min: 4}}}}
 notify:
   channels:
     log: {type: command, program: /bin/true}
@@ -89,7 +89,8 @@ fn every_reading_command_prints_what_its_schema_describes() {
         .find(|event| event["event"] == "changed");
     assert!(took.unwrap()["took"].as_f64().unwrap() > 0.0, "{history}");
     complies("doctor", &["doctor"]);
-    complies("check-config", &["check-config", "--vm", "103"]);
+    let settings = complies("check-config", &["check-config", "--vm", "103"]).json();
+    assert_eq!(settings["windows"][0]["opens"], "08:00", "{settings}");
     complies("prepare", &["prepare", "102"]);
     let recommended = complies("recommendations", &["apply"]).json();
     let growth = &recommended[0];

@@ -8,7 +8,7 @@ use super::fault::{ConfigLayer, Place};
 use super::file::File;
 use super::resolve::{DEFAULT_PROFILE, layers, origin, without_windows};
 use super::windows::{self, WindowLayer};
-use vm_autoscale_model::{Moment, VmId, Window, Zone};
+use vm_autoscale_model::{Days, Moment, Overrides, TimeOfDay, VmId, Window, Zone};
 
 /// The origin of a value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, schemars::JsonSchema)]
@@ -66,14 +66,48 @@ pub struct EffectiveVm {
 
 /// A window of the schedule.
 #[derive(Debug, Clone, PartialEq, Serialize, schemars::JsonSchema)]
+#[serde(into = "PrintedWindow")]
+#[schemars(with = "PrintedWindow")]
 pub struct EffectiveWindow {
     /// The window with its effective settings.
-    #[serde(flatten)]
     pub window: Window,
     /// The time at which an open window closes.
     pub open_until: Option<Moment>,
     /// The place of the window.
     pub from: Origin,
+}
+
+/// A window in the output for programs, where `from` is the origin, as for each setting.
+#[derive(Serialize, schemars::JsonSchema)]
+struct PrintedWindow {
+    /// The name in the configuration.
+    name: String,
+    /// The days on which the window opens.
+    days: Days,
+    /// The time at which the window opens.
+    opens: TimeOfDay,
+    /// The time at which the window closes.
+    to: TimeOfDay,
+    /// The settings while the window is open.
+    sets: Overrides,
+    /// The end of the window, if it is open.
+    open_until: Option<Moment>,
+    /// The place of the window.
+    from: Origin,
+}
+
+impl From<EffectiveWindow> for PrintedWindow {
+    fn from(of: EffectiveWindow) -> Self {
+        Self {
+            name: of.window.name,
+            days: of.window.days,
+            opens: of.window.from,
+            to: of.window.to,
+            sets: of.window.sets,
+            open_until: of.open_until,
+            from: of.from,
+        }
+    }
 }
 
 /// The origins of all effective values.
