@@ -31,10 +31,7 @@ pub enum Answer {
     /// The VM is no longer managed.
     Released(Released),
     /// The release was cancelled.
-    ReleaseCancelled {
-        /// The VM.
-        vmid: VmId,
-    },
+    ReleaseCancelled(Cancelled),
     /// The request to release a VM is stored for the agent of its node.
     ReleaseRequested(ReleaseRequested),
     /// Hints were added or withdrawn.
@@ -187,6 +184,13 @@ impl Released {
         self.attention
             .extend(warnings.into_iter().map(|warning| warning.to_string()));
     }
+}
+
+/// A release that was cancelled.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, schemars::JsonSchema)]
+pub struct Cancelled {
+    /// The VM.
+    pub vmid: VmId,
 }
 
 /// A stored request to release a VM.

@@ -23,7 +23,7 @@ mod server;
 mod visible;
 
 pub use answer::{
-    Answer, ApiProblem, Hinted, LimitsSet, Managed, Paused, Prepared, ProblemCode,
+    Answer, ApiProblem, Cancelled, Hinted, LimitsSet, Managed, Paused, Prepared, ProblemCode,
     ReleaseRequested, Released, Reloaded, Resumed, Waiting,
 };
 pub use caller::CallerRights;

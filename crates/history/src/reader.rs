@@ -52,7 +52,7 @@ impl Reader {
     /// # Errors
     /// The database does not exist or is not readable.
     pub fn open(path: &Path) -> Result<Self, HistoryError> {
-        if !path.exists() {
+        if matches!(path.try_exists(), Ok(false)) {
             return Err(HistoryError::Missing(path.to_owned()));
         }
         let path = path.to_owned();

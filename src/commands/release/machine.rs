@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use super::attempt::ReleaseResult;
 use crate::commands::records::{DETAIL_MAX, command_record};
-use vm_autoscale_api::{Answer, ApiProblem, ProblemCode, Waiting};
+use vm_autoscale_api::{Answer, ApiProblem, Cancelled, ProblemCode, Waiting};
 use vm_autoscale_cluster::ReleaseRequest;
 use vm_autoscale_model::present::detail;
 use vm_autoscale_model::{
@@ -413,7 +413,7 @@ impl<C> Transition<'_, C> {
     fn end(&mut self, cancels: Vec<Sender<C>>, cancelled: Result<(), ApiProblem>) {
         self.effects.push(Effect::RemoveRequest(Place::Disk));
         self.remove_shared_request();
-        let result = cancelled.map(|()| Answer::ReleaseCancelled { vmid: self.at.vm });
+        let result = cancelled.map(|()| Answer::ReleaseCancelled(Cancelled { vmid: self.at.vm }));
         for sender in cancels {
             self.answer_cancel(sender, result.clone());
         }

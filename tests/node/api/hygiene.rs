@@ -232,3 +232,30 @@ fn the_socket_replaces_a_stale_one_goes_with_the_agent_and_no_second_agent_takes
     node.agent(["run", "--once"]).succeeded();
     assert!(!socket.exists(), "a single decision takes no commands");
 }
+
+#[test]
+fn a_user_who_may_not_read_the_files_of_the_agent_is_advised_to_be_root() {
+    use std::os::unix::{fs::PermissionsExt, process::CommandExt};
+
+    let root = tempfile::tempdir().unwrap();
+    let fails = |mode: u32| {
+        std::fs::set_permissions(root.path(), PermissionsExt::from_mode(mode)).unwrap();
+        // The open file lets another user start the program, whatever the modes of its directories are.
+        let program = std::fs::File::open(env!("CARGO_BIN_EXE_vm-autoscale")).unwrap();
+        let mut command = std::process::Command::new("/proc/self/fd/0");
+        command
+            .stdin(program)
+            .args(["trends", "101", "--root"])
+            .arg(root.path());
+        if nix::unistd::geteuid().is_root() {
+            command.uid(65534);
+        }
+        let output = command.output().unwrap();
+        assert_eq!(output.status.code(), Some(1), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+    let [denied, missing] = [0o000, 0o755].map(fails);
+    assert!(denied.contains("run this command as root"), "{denied}");
+    assert!(!denied.contains("does not exist"), "{denied}");
+    assert!(!missing.contains("as root"), "{missing}");
+}

@@ -216,7 +216,8 @@ fn a_node_that_never_had_a_deleted_vm_has_an_empty_part_of_its_ledger() {
 fn the_report_and_its_totals_have_only_the_guests_of_the_caller() {
     let node = Node::with([Vm::new(101).tags("web"), Vm::new(103)]);
     node.write_config("");
-    let _daemon = running(&node);
+    let daemon = node.daemon();
+    daemon.eventually("the agent decides", |state| state["vms"][0]["vmid"] == 103);
     let whole = ask(&node, "GET", "report", "").body["data"].take();
     assert_eq!(whole["totals"]["guests"], 2, "{whole}");
     for route in ["report", "cluster/report"] {

@@ -3,11 +3,11 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::answer::ApiProblem;
+use crate::answer::{ApiProblem, Cancelled};
 use crate::call::Call;
 use crate::fields::NoFields;
 use crate::route::{CPU, DaemonChecks, MEMORY, Needs, Output, Route};
-use vm_autoscale_model::{AdminLimits, Bound, Command, Cores, Mib, RequestedLimits, VmId};
+use vm_autoscale_model::{AdminLimits, Bound, Command, Cores, Mib, RequestedLimits};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -102,13 +102,6 @@ fn prepare(
 
 fn release(call: &Call, _: NoFields) -> Result<Command, ApiProblem> {
     Ok(Command::Release { vmid: call.vm()? })
-}
-
-/// A release that was cancelled.
-#[derive(JsonSchema)]
-#[expect(dead_code, reason = "it describes `Answer::ReleaseCancelled`")]
-struct Cancelled {
-    vmid: VmId,
 }
 
 fn cancel(call: &Call, _: NoFields) -> Result<Command, ApiProblem> {
