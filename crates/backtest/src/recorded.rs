@@ -23,6 +23,9 @@ pub(crate) struct Point {
 /// The need of a guest that used all of its CPU, as a multiple of what it had. The real need can be far higher.
 const STARVED_NEED: f64 = 1.01;
 
+/// The age in seconds from which the last sample means that the agent has stopped sampling.
+const UNSTORED_S: i64 = 3600;
+
 impl Point {
     /// The available cores, if the guest used them all.
     fn full_at(&self) -> Option<f64> {
@@ -99,7 +102,12 @@ pub(crate) fn joined(own: Vec<Point>, record: &[Point]) -> Vec<Point> {
             ..*point
         })
     });
-    let outside = finer.filter(|point| point.time < first || point.time > last);
+    // The newest samples are not stored yet, so the record always reaches a little further.
+    let has_ended = record
+        .iter()
+        .rfind(known)
+        .is_some_and(|point| point.time > last + UNSTORED_S);
+    let outside = finer.filter(|point| point.time < first || (has_ended && point.time > last));
     let within = own
         .into_iter()
         .filter(|point| (first..=last).contains(&point.time));
@@ -173,7 +181,7 @@ mod tests {
         ];
         let own = own.map(|(time, cpu)| point(time, cpu)).to_vec();
         let record = [0, 1800, 3600].map(|time| point(time, Some(9.0)));
-        let joined = joined(own, &record);
+        let joined = joined(own.clone(), &record);
         let seen: Vec<_> = joined.iter().map(|p| (p.time, p.cpu)).collect();
         let expected = [
             (0, Some(9.0)),
@@ -181,9 +189,10 @@ mod tests {
             (1800, Some(1.0)),
             (2700, None),
             (3600, Some(2.0)),
-            (4500, Some(9.0)),
         ];
         assert_eq!(seen, expected);
+        let later = [0, 1800, 9000].map(|time| point(time, Some(9.0)));
+        assert!(super::joined(own, &later).contains(&later[2]));
         assert_eq!(super::joined(Vec::new(), &record), record);
     }
 
