@@ -52,7 +52,7 @@ fn the_node_has_a_past_its_commands_and_loads_to_turn_up() {
         "name: shop-web\n",
         "hostname: proxy\n",
         "none: the need is steady",
-        "2.5 GiB as a fixed size",
+        "3 GiB as a fixed size",
         "SINCE",
         "2 guests over 24 h",
         "sizes that would do",

@@ -148,7 +148,8 @@ fn a_raw_line_for_the_same_limit_is_refused_and_doctor_names_it() {
 
 #[test]
 fn a_small_container_with_the_default_swap_shrinks_on_a_node_without_swap() {
-    let ct = Ct::new(200).set("memory", 1024).set("swap", 512);
+    // The policy takes steps of 512 MiB, and leaves as much above the need.
+    let ct = Ct::new(200).set("memory", 1280).set("swap", 512);
     let node = Node::with_containers([ct.uses(0.2, 100.0)]);
     node.write_config(&format!("{QUICK}{GIVES_BACK}"));
     let daemon = node.daemon();

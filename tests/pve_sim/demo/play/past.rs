@@ -5,7 +5,6 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use anyhow::{Result, bail};
-use serde_json::json;
 use vm_autoscale_history::{FILE, Guest, Sample, write_past};
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
@@ -51,8 +50,16 @@ pub(super) fn write(root: &Path, scenario: &Scenario) -> Result<()> {
         .recursive(true)
         .mode(0o750)
         .create(&data)?;
-    let minutes =
-        (0..MINUTES).map(|minute| guests.iter().map(|guest| guest.sample(minute)).collect());
+    // The history keeps minutes for two days. Before that, one sample stands for a quarter of an hour.
+    let length = |minute: usize| match minute < MINUTES - 2 * DAY - 120 {
+        true => 15 - (begin + minute) % 15,
+        false => 1,
+    };
+    let starts = std::iter::successors(Some(0), |minute: &usize| Some(minute + length(*minute)));
+    let minutes = starts.take_while(|minute| *minute < MINUTES).map(|minute| {
+        let samples = guests.iter().map(|guest| guest.sample(minute));
+        (length(minute) as i64, samples.collect())
+    });
     let begin = Moment::from_millis(i64::try_from(begin)? * 60_000);
     Ok(write_past(&data.join(FILE), Mib::gib(1), begin, minutes)?)
 }
@@ -77,6 +84,11 @@ impl Past {
             cores,
             memory_mib,
         };
+        // What the kernel of a simulated guest adds to its programs, in MiB.
+        let kernel = match config.kind() {
+            GuestKind::Qemu => 234.0 + 0.016 * config.memory.as_f64(),
+            GuestKind::Lxc => 4.0,
+        };
         // A load begins on a Monday, and 1970 began on a Thursday.
         let since_monday = (begin + 3 * DAY) % (7 * DAY);
         let used = generated
@@ -85,7 +97,7 @@ impl Past {
             .take(MINUTES)
             .map(|wanted| Point {
                 cores: wanted.cores.min(config.cores_given().as_f64()),
-                ..wanted
+                memory_mib: (wanted.memory_mib + kernel).min(config.memory.as_f64()),
             });
         Ok(Self {
             id: id.try_into()?,
@@ -107,14 +119,11 @@ impl Past {
             GuestKind::Lxc => 0.0,
         };
         let line = |(minute, used): &(usize, &Point)| {
-            let point = json!({
-                "time": minute * 60,
-                "cpu": used.cores / cores,
-                "maxcpu": cores,
-                "mem": Mib::from_f64(used.memory_mib + cache).min(memory).bytes(),
-                "maxmem": memory.bytes(),
-            });
-            format!("{point}\n")
+            let (time, cpu, maxmem) = (minute * 60, used.cores / cores, memory.bytes());
+            let mem = Mib::from_f64(used.memory_mib + cache).min(memory).bytes();
+            format!(
+                "{{\"time\":{time},\"cpu\":{cpu:.4},\"maxcpu\":{cores},\"mem\":{mem},\"maxmem\":{maxmem}}}\n"
+            )
         };
         older.chain(last_day).map(line).collect()
     }
