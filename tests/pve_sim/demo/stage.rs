@@ -84,7 +84,9 @@ impl Stage {
             root,
             &state.join("node.log"),
         )?;
-        appears(&root.join("etc/pve/.vmlist")).await?;
+        let log = || fs::read_to_string(state.join("node.log")).unwrap_or_default();
+        let started = appears(&root.join("etc/pve/.vmlist")).await;
+        started.with_context(|| format!("the simulated node wrote {:?}", log().trim()))?;
         appears(&state.join("truth.json")).await?;
         // The commands for users are links to this binary, like `qm` and `pvesh`.
         for name in ["vm-autoscale", "load", "systemctl"] {
