@@ -54,7 +54,11 @@ enum Command {
         plain: bool,
     },
     /// Opens a shell on a simulated node with the agent. The command `load` changes the loads.
-    Play,
+    Play {
+        /// Also serves the web page. Every user of this machine can log in to it, and run programs as you.
+        #[arg(long)]
+        page: bool,
+    },
     /// Sends one event after the other to a webhook until a test kills the process.
     SendEvents {
         /// The directory in which the agent keeps unsent events.
@@ -164,7 +168,7 @@ fn as_node() -> ExitCode {
             with_parent,
         } => node::run(&root, scenario.as_deref(), with_parent),
         Command::Demo { plain } => demo::run(plain),
-        Command::Play => demo::play(),
+        Command::Play { page } => demo::play(page),
         Command::SendEvents {
             spool,
             url,

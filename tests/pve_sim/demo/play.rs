@@ -2,6 +2,7 @@
 //! available.
 
 mod fleet;
+mod page;
 mod past;
 
 use std::env;
@@ -41,19 +42,8 @@ runs, but no guest is opted in. This machine is not touched.
 The agent's configuration: $PVE_SIM_ROOT/etc/vm-autoscale/config.yaml
                            (`systemctl reload vm-autoscale` after a change)
 The agent's journal:       $PVE_SIM_ROOT/var/lib/pve-sim/agent.log
-`exit` ends everything.
+`exit` ends everything. `pve-sim play --page` also serves the web page.
 ";
-
-/// The instructions for the web page. The node has no page of Proxmox VE for the login, so the user sets the cookie in
-/// the browser.
-#[cfg(feature = "tls")]
-const PAGE: &str = "\
-The web page: `vm-autoscale web --listen 127.0.0.1:9808 &`, then open
-https://127.0.0.1:9808/ and log in by the console of the browser:
-  document.cookie = 'PVEAuthCookie=PVE:root@pam:6B0E1F5D::c2ln'
-";
-#[cfg(not(feature = "tls"))]
-const PAGE: &str = "The web page needs a build with `--features tls`.\n";
 
 /// The rate at which programs allocate memory, in MiB a second. The agent can follow it before the guest's kernel kills
 /// a program.
@@ -63,7 +53,11 @@ const RATE: f64 = 100.0;
 const BASHRC: &str = "PS1='root@pve1 (simulated)# '\neval \"$(vm-autoscale completions bash)\"\n";
 
 /// Runs the node until its shell ends.
-pub(crate) fn play() -> Result<()> {
+pub(crate) fn play(with_page: bool) -> Result<()> {
+    ensure!(
+        !with_page || cfg!(feature = "tls"),
+        "the web page needs a build with `--features tls`"
+    );
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -84,6 +78,10 @@ pub(crate) fn play() -> Result<()> {
             fs::write(stage.path("etc/pve/nodes/pve1/pve-ssl.key"), key)?;
             fs::write(stage.path("etc/pve/nodes/pve1/pve-ssl.pem"), certificate)?;
         }
+        let _web = match with_page {
+            true => Some(page::serve(stage.root()).await?),
+            false => None,
+        };
         let mut shell = shell(stage.root())?
             .kill_on_drop(true)
             .spawn()
@@ -106,7 +104,7 @@ fn shell(root: &Path) -> Result<Command> {
         .env("PVE_SIM_ROOT", root)
         .stdin(Stdio::inherit());
     if std::io::stdin().is_terminal() {
-        anstream::print!("{WELCOME}\n{PAGE}\n");
+        anstream::print!("{WELCOME}\n");
         let rc = root.join(STATE_DIR).join("bashrc");
         fs::write(&rc, BASHRC)?;
         bash.arg("--rcfile").arg(rc).arg("-i");

@@ -1,0 +1,68 @@
+//! The web page of `play`, and a login for it.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpListener;
+use tokio::process::{Child, Command};
+
+use crate::node::scenario::STATE_DIR;
+
+/// The ticket of root@pam in the recordings of the simulated pvedaemon.
+const TICKET: &str = "PVE:root@pam:6B0E1F5D::c2ln";
+
+/// Serves the page of the node under `root` until the result is dropped, and prints the address that logs in.
+pub(super) async fn serve(root: &Path) -> Result<Child> {
+    let login = TcpListener::bind("127.0.0.1:0").await?;
+    let address = format!("http://{}/", login.local_addr()?);
+    let log = root.join(STATE_DIR).join("web.log");
+    let output = File::create(&log)?;
+    let mut web = Command::new(root.join("usr/bin/vm-autoscale"))
+        .args(["web", "--listen", "127.0.0.1:0", "--login-url", &address])
+        .env("PVE_SIM_ROOT", root)
+        .stdin(Stdio::null())
+        .stdout(output.try_clone()?)
+        .stderr(output)
+        // Ctrl-C in the shell must not end it.
+        .process_group(0)
+        .kill_on_drop(true)
+        .spawn()?;
+    let page = loop {
+        let has_ended = web.try_wait()?.is_some();
+        let said = fs::read_to_string(&log)?;
+        ensure!(!has_ended, "the web page did not start: {said}");
+        if let Some((page, _)) = said
+            .split_once("the page is on ")
+            .and_then(|(_, rest)| rest.split_once('\n'))
+        {
+            break page.to_owned();
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    };
+    tokio::spawn(log_in(login, page));
+    anstream::println!("The web page: {address} (accept its self-signed certificate)\n");
+    Ok(web)
+}
+
+/// Gives each visitor the cookie of a login, as Proxmox VE does on its own port, and redirects to `page`.
+async fn log_in(listener: TcpListener, page: String) {
+    while let Ok((mut stream, _)) = listener.accept().await {
+        let answer = format!(
+            "HTTP/1.1 302 Found\r\nLocation: {page}\r\nSet-Cookie: PVEAuthCookie={TICKET}; Path=/; SameSite=Lax\r\n\
+             Content-Length: 0\r\nConnection: close\r\n\r\n"
+        );
+        tokio::spawn(async move {
+            let mut lines = BufReader::new(&mut stream).lines();
+            while lines
+                .next_line()
+                .await?
+                .is_some_and(|line| !line.is_empty())
+            {}
+            stream.write_all(answer.as_bytes()).await
+        });
+    }
+}
