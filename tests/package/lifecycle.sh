@@ -142,6 +142,15 @@ it_leaves_nothing_behind_when_it_is_purged() {
     -not -path "$root/var/log/*" | sort)" ""
 }
 
+it_keeps_the_ledger_when_it_is_purged() {
+  install_new
+  mkdir -p "$root/var/lib/vm-autoscale"
+  echo rows >"$root/var/lib/vm-autoscale/ledger.db"
+  echo log >"$root/var/lib/vm-autoscale/ledger.db-wal"
+  in_root apt-get purge -qy vm-autoscale | says 'moved to /var/backups/vm-autoscale-ledger'
+  same "$(cat "$root"/var/backups/vm-autoscale-ledger.*/ledger.db{,-wal})" $'rows\nlog'
+}
+
 it_names_the_command_that_clears_the_cluster_on_the_last_node() {
   pretend_proxmox
   install_new
