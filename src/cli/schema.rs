@@ -46,7 +46,7 @@ pub fn definitions() -> Definitions {
     all.add::<api::Hinted>("hint");
     all.add::<Vec<EventWithText>>("history");
     all.add::<super::import_config::Report>("import-config");
-    all.add::<FromAllNodes<super::ledger::WithHints>>("ledger");
+    all.add::<super::ledger::WithHints>("ledger");
     all.add::<api::LimitsSet>("limits");
     all.add::<api::Managed>("manage");
     all.add::<super::manage::ManagedGuests>("manage-selection");

@@ -186,18 +186,33 @@ impl Records {
         for event in self.problems.events(snapshot, plan, settings) {
             self.events.dispatch_event(&event);
         }
-        self.record_samples(snapshot, plan, settings);
+        self.record_samples(snapshot, plan, settings, guests);
         if let Some(samples) = &mut self.samples {
             self.sampler.tick(snapshot, settings, guests, samples);
         }
     }
 
     /// Adds the tick to the samples and to the ledger, and notes whether they can be written.
-    fn record_samples(&mut self, snapshot: &Snapshot, plan: &Plan, settings: &Settings) {
+    fn record_samples(
+        &mut self,
+        snapshot: &Snapshot,
+        plan: &Plan,
+        settings: &Settings,
+        guests: &Observer,
+    ) {
         if let Some(samples) = &mut self.samples {
             let longest = settings.check_interval * 2 + Duration::from_secs(5);
             let news = samples.record_decision(snapshot, plan, longest, settings.history.max_size);
-            samples.charge(snapshot, settings, self.observed, longest);
+            let others = guests.running_others().map(|(config, labels)| {
+                let guest = history::Guest::new(
+                    labels.id,
+                    config.kind(),
+                    config.uuid.clone(),
+                    &config.name,
+                );
+                (guest.with_uid(config.uid.clone()), labels)
+            });
+            samples.charge(snapshot, others, settings, self.observed, longest);
             match news {
                 Some(Err(why)) => {
                     self.failures.count(Boundary::Disk, &why);

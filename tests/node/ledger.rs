@@ -1,6 +1,8 @@
 //! Tests of the ledger: the agent charges only the time that it saw, and a used-up budget stops growth until the next
 //! day.
 
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -9,6 +11,7 @@ use vm_autoscale_model::Moment;
 
 use crate::hand::decides;
 use crate::support::{self, Node, QUICK, Vm};
+use support::scenario::{OtherSpec, Scenario};
 use support::{Daemon, eventually, pause};
 
 const HOUR: i64 = 3_600_000;
@@ -184,5 +187,123 @@ fn the_time_after_a_kill_is_shown_and_not_charged() {
     assert!(
         text.contains("COST (EUR)") && text.contains("101 web"),
         "{text}"
+    );
+}
+
+/// Runs the agent for some decisions, calls `between`, and lets it write its ledger after some more.
+fn record(node: &Node, between: impl FnOnce()) {
+    support::avoid_end_of_month();
+    node.write_config("profiles: {default: {mode: observe}}\n");
+    let daemon = node.daemon();
+    decides(&daemon, 3);
+    between();
+    decides(&daemon, 4);
+    assert!(daemon.stop().success());
+}
+
+#[test]
+fn the_bill_of_a_cluster_joins_a_guest_and_shows_a_removed_tag_and_a_missing_node() {
+    let guest = || Vm::new(101).name("web").tags("autoscale;shop");
+    let other = Node::shaped(|it| it.node.name = "pve2".into(), [guest()]);
+    let shape = |scenario: &mut Scenario| {
+        scenario.node.cluster = Some("lab".into());
+        for (name, online) in [("pve2", true), ("pve3", false)] {
+            scenario.others.insert(
+                name.into(),
+                OtherSpec {
+                    online,
+                    ..OtherSpec::default()
+                },
+            );
+            scenario.elsewhere.entry(name.into()).or_default();
+        }
+    };
+    let node = Node::shaped(
+        shape,
+        [
+            guest(),
+            Vm::new(102).tags("lab"),
+            Vm::new(103).tags("off").stopped(),
+        ],
+    );
+    record(&other, || {});
+    record(&node, || node.set_conf(101, "tags", Some("shop")));
+    // The stand-in for ssh runs the command on the second simulated node.
+    let ssh = format!(
+        "#!/bin/sh\nuntil [ \"$1\" = /usr/bin/vm-autoscale ]; do shift; done; shift\nexec {:?} --root {:?} \"$@\"\n",
+        env!("CARGO_BIN_EXE_vm-autoscale"),
+        other.root()
+    );
+    node.write("usr/bin/ssh", &ssh);
+    fs::set_permissions(node.path("usr/bin/ssh"), fs::Permissions::from_mode(0o755)).unwrap();
+
+    let run =
+        |more: &str| node.agent(format!("ledger --cluster --by tag {more}").split_whitespace());
+    let bill = run("--output-format json").json();
+    let [lab, shop] = &bill["customers"].as_array().unwrap()[..] else {
+        panic!("{bill}")
+    };
+    assert!(
+        lab["seconds"] == 0 && lab["unmanaged"].as_u64() > Some(0),
+        "{bill}"
+    );
+    assert_eq!(shop["guests"][0]["nodes"], json!(["pve1", "pve2"]));
+    assert_eq!(shop["core_seconds"], bill["total"]["core_seconds"]);
+    assert!(
+        bill["notes"]
+            .to_string()
+            .contains("without being managed: VM 101."),
+        "{bill}"
+    );
+    for form in ["", "--csv", "--month last"] {
+        let run = run(form);
+        assert!(
+            run.code == Some(3) && run.stdout.contains("it lacks node pve3"),
+            "{run:?}"
+        );
+        assert_eq!(
+            run.stdout.contains("shop"),
+            form != "--month last",
+            "{run:?}"
+        );
+    }
+}
+
+#[test]
+fn a_backup_of_a_running_agent_restores_a_damaged_ledger() {
+    let node = Node::with([Vm::new(101)]);
+    let (file, copy) = (
+        node.path("var/lib/vm-autoscale/ledger.db"),
+        node.path("backup.db"),
+    );
+    record(&node, || {
+        charge_two_core_hours(&node, now() - 5000);
+        database(&node)
+            .execute("UPDATE origin SET t = t - ?1", [HOUR])
+            .unwrap();
+        let back_up = || {
+            node.agent(["ledger", "--backup", copy.to_str().unwrap()])
+                .code
+        };
+        assert_eq!([back_up(), back_up()], [Some(0), Some(1)]);
+    });
+    let bill = || node.agent(["ledger", "--output-format", "json"]);
+    fs::write(&file, [7; 4096]).unwrap();
+    record(&node, || {});
+    let damaged = bill();
+    assert!(
+        damaged.code == Some(3) && damaged.stdout.contains("was damaged"),
+        "{damaged:?}"
+    );
+
+    for log in ["db-wal", "db-shm"] {
+        fs::remove_file(file.with_extension(log)).ok();
+    }
+    fs::copy(&copy, &file).unwrap();
+    record(&node, || {});
+    let total = &bill().succeeded().json()["total"];
+    assert!(
+        total["core_seconds"].as_f64() > Some(7200.0) && total["unseen"].as_u64() > Some(0),
+        "{total}"
     );
 }

@@ -13,6 +13,7 @@ mod ledger;
 mod lifecycle;
 mod limits;
 mod node;
+mod overview;
 mod report;
 mod samples;
 mod session;
@@ -40,6 +41,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         stream::routes(),
         samples::routes(),
         ledger::routes(),
+        overview::routes(),
         report::routes(),
         hints::routes(),
         limits::routes(),

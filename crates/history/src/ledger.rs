@@ -1,7 +1,9 @@
 //! The ledger of a month or of other days: the resource use of each VM on this node, its cost, and the time that the
 //! agent did not see.
 
+mod bill;
 pub(super) mod csv;
+mod file;
 mod money;
 
 use std::collections::BTreeMap;
@@ -9,39 +11,18 @@ use std::time::Duration;
 
 use jiff::civil::Date;
 use rusqlite::params;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Map, Value, json};
 
+use super::meter::{Labels, NOT_MANAGED, next_midnight};
 use super::reader::{HistoryError, Reader};
 use super::recorder::LEDGER_EVERY;
 use super::store;
-pub use csv::ledger_csv;
+pub use bill::{BilledGuest, Customer, CustomerKey, LateStart, Ledger};
 pub use money::Money;
 use vm_autoscale_model::{
     Consumption, GuestKind, LedgerSettings, Moment, NodeName, Period, Prices, Settings, VmId, Zone,
 };
-
-/// The resource use of the VMs of a node in a period.
-#[derive(Debug, Clone, PartialEq, Serialize, schemars::JsonSchema)]
-pub struct Ledger {
-    /// The node. Each node has its own ledger, with the time during which a VM was on that node.
-    pub node: NodeName,
-    /// The month, such as `2026-12`; `None` if the period is not a month.
-    pub month: Option<String>,
-    /// The first day.
-    #[schemars(with = "vm_autoscale_model::schema::Date")]
-    pub from: Date,
-    /// The last day.
-    #[schemars(with = "vm_autoscale_model::schema::Date")]
-    pub to: Date,
-    /// The time zone of the days.
-    pub zone: Zone,
-    /// The currency of the costs.
-    pub currency: Option<String>,
-    /// One line for each VM and plan. The ledger of a single VM has one line for each day and plan.
-    pub lines: Vec<Line>,
-    /// The sum of all lines.
-    pub total: Total,
-}
 
 /// The resource use of one VM under one plan.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
@@ -57,8 +38,20 @@ pub struct Line {
     /// The UUID of the VM, or the hardware address of a container. It tells guests with the same number apart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uuid: Option<String>,
-    /// The plan: the profile of the VM.
+    /// The plan: the profile of the VM. Empty for the time in which it ran without being managed.
     pub plan: String,
+    /// Whether the line is of a guest that is no longer managed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_managed: bool,
+    /// The resource pool at that time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool: Option<String>,
+    /// The tags at that time.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tags: Vec<String>,
+    /// Whether the pool and the tags were recorded all the time. Otherwise they are the next recorded ones.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub labels_recorded: bool,
     /// The first day of the line.
     #[schemars(with = "vm_autoscale_model::schema::Date")]
     pub from: Date,
@@ -68,6 +61,21 @@ pub struct Line {
     /// The sums.
     #[serde(flatten)]
     pub total: Total,
+    /// The keys that a later version on another node has added. They are passed on.
+    #[serde(flatten, deserialize_with = "keys_beside_total")]
+    #[schemars(skip)]
+    unknown_keys: Map<String, Value>,
+}
+
+/// serde also gives the keys of a flattened [`Total`] to the next flattened field.
+fn keys_beside_total<'de, D: Deserializer<'de>>(keys: D) -> Result<Map<String, Value>, D::Error> {
+    let total = json!(Total {
+        unmanaged: 1,
+        ..Total::default()
+    });
+    let mut keys = Map::deserialize(keys)?;
+    keys.retain(|key, _| total.get(key).is_none());
+    Ok(keys)
 }
 
 /// The sums of a line or of a ledger.
@@ -81,8 +89,15 @@ pub struct Total {
     /// Seconds in which the VM may have run, but its CPU or its memory was not known. An unknown resource costs
     /// nothing.
     pub unseen: i64,
+    /// Seconds in which the VM ran without being managed. They cost nothing.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub unmanaged: i64,
     /// The cost; `None` if a plan has no price.
     pub cost: Option<Money>,
+}
+
+fn is_zero(seconds: &i64) -> bool {
+    *seconds == 0
 }
 
 /// A segment from the table `ledger`, with its VM.
@@ -93,6 +108,10 @@ struct Row {
     name: String,
     uuid: Option<String>,
     plan: String,
+    labels: Labels,
+    labels_recorded: bool,
+    /// Whether the guest is not managed in this segment, but was in an earlier one.
+    was_managed: bool,
     t: i64,
     ms: i64,
     /// CPU and memory: the milliseconds in which the allocation was known, and the sum of allocation × time.
@@ -107,6 +126,7 @@ struct Sums {
     mib_ms: i64,
     ms: i64,
     unseen: i64,
+    unmanaged: i64,
     /// The cost in hundredths of the currency's unit, times [`COST`]; `None` if a price is missing.
     cost: Option<i128>,
 }
@@ -143,9 +163,11 @@ impl Reader {
             HistoryError::Query(format!("the time zone does not have the days up to {last}"))
         })?;
         let (from, to) = (periods[0].0, periods[periods.len() - 1].1);
-        let rows = self
-            .segments(vm, from, to)
-            .map_err(|why| self.unreadable(why))?;
+        let unreadable = |why| self.unreadable(why);
+        let mut rows = self.segments(vm, from, to).map_err(unreadable)?;
+        // Segments of later days are from a clock that was ahead.
+        let tomorrow = next_midnight(now.as_millis(), zone);
+        rows.retain(|row| tomorrow.is_none_or(|tomorrow| row.t < tomorrow));
 
         // A segment counts in the period in which it starts. The gap after it can span several periods.
         let mut lines = Lines {
@@ -167,30 +189,66 @@ impl Reader {
             }
         }
 
-        let (lines, total) = lines.close();
-        Ok(Ledger {
+        let lines = lines.close();
+        let begins = self.begins().map_err(unreadable)?.unwrap_or(now);
+        let late = (begins.as_millis() > from).then(|| LateStart {
+            node: node.clone(),
+            at: begins,
+            damaged: self.damaged_predecessor(),
+        });
+        let opts_in = |tag: &&String| {
+            let mut rests = settings
+                .select
+                .tags
+                .iter()
+                .filter_map(|own| tag.strip_prefix(own.as_str()));
+            rests.any(|rest| rest.is_empty() || rest.starts_with('-'))
+        };
+        let mut ledger = Ledger {
             node,
+            other_nodes: Vec::new(),
             month: period.month(),
             from: period.first(),
             to: last,
-            zone: zone.clone(),
+            zone: zone.to_string(),
             currency: prices.currency.clone(),
+            opt_in_tags: lines
+                .iter()
+                .flat_map(|line| &line.tags)
+                .filter(opts_in)
+                .cloned()
+                .collect(),
             lines,
-            total,
-        })
+            total: Total::default(),
+            customers: Vec::new(),
+            missing: Vec::new(),
+            late: late.into_iter().collect(),
+            notes: Vec::new(),
+        };
+        ledger.sum_up();
+        Ok(ledger)
     }
 
     /// The segments that begin between `from` and `to`, and the previous and the next segment of each VM. They are
     /// sorted by VM and time.
     fn segments(&self, vm: Option<VmId>, from: i64, to: i64) -> rusqlite::Result<Vec<Row>> {
-        let mut select = self.db.prepare(
-            "SELECT g.id, g.vmid, g.name, l.plan, l.t, l.ms, l.cpu_ms, l.core_us, l.mem_ms, l.mib_ms, l.open,
-                    g.kind, g.uuid
+        // The agent adds the table to the file of an earlier version when it starts.
+        let with = match self.db.table_exists(None, "label")? {
+            true => "",
+            false => {
+                "WITH label (guest, t, steady, pool, tags) AS (SELECT 0, 0, 0, '', '' WHERE false)"
+            }
+        };
+        let mut select = self.db.prepare(&format!(
+            "{with} SELECT g.id, g.vmid, g.name, l.plan, l.t, l.ms, l.cpu_ms, l.core_us, l.mem_ms, l.mib_ms, l.open,
+                    g.kind, g.uuid, b.pool, ifnull(b.tags, ''), b.t IS l.t
              FROM guest g CROSS JOIN ledger l ON l.guest = g.id
                AND l.t >= ifnull((SELECT max(t) FROM ledger WHERE guest = g.id AND t < ?1), ?1)
                AND l.t <= ifnull((SELECT min(t) FROM ledger WHERE guest = g.id AND t >= ?2), ?2)
+             LEFT JOIN label b ON b.guest = g.id AND (b.t, b.steady) = (SELECT t, steady FROM label
+               WHERE guest = g.id AND (t, steady) >= (l.t, l.steady) ORDER BY t, steady LIMIT 1)
              WHERE ?3 IS NULL OR g.vmid = ?3 ORDER BY g.vmid, g.id, l.t",
-        )?;
+        ))?;
         let rows = select.query_map(params![from, to, vm.map(VmId::get)], |row| {
             let vmid = VmId::try_from(row.get::<_, u32>(1)?);
             Ok(Row {
@@ -204,9 +262,28 @@ impl Reader {
                 open: row.get(10)?,
                 kind: store::kind(&row.get::<_, String>(11)?),
                 uuid: row.get(12)?,
+                labels: Labels {
+                    pool: row.get(13)?,
+                    tags: row
+                        .get::<_, String>(14)?
+                        .split_terminator(';')
+                        .map(str::to_owned)
+                        .collect(),
+                },
+                labels_recorded: row.get(15)?,
+                was_managed: false,
             })
         })?;
-        rows.collect()
+        let mut rows = rows.collect::<rusqlite::Result<Vec<Row>>>()?;
+        for of_guest in rows.chunk_by_mut(|one, next| one.guest == next.guest) {
+            for row in of_guest
+                .iter_mut()
+                .skip_while(|row| row.plan == NOT_MANAGED)
+            {
+                row.was_managed = row.plan == NOT_MANAGED;
+            }
+        }
+        Ok(rows)
     }
 }
 
@@ -217,8 +294,8 @@ struct Lines<'a> {
     days: &'a [Date],
     /// The last day of the last period.
     last: Date,
-    /// The lines with their sums, by guest, index of the period, and plan.
-    sums: BTreeMap<(i64, usize, String), (Line, Sums)>,
+    /// The lines with their sums, by guest, index of the period, plan and labels.
+    sums: BTreeMap<(i64, usize, String, Labels), (Line, Sums)>,
 }
 
 impl Lines<'_> {
@@ -233,6 +310,11 @@ impl Lines<'_> {
                 name: row.name.clone(),
                 uuid: row.uuid.clone(),
                 plan: row.plan.clone(),
+                was_managed: false,
+                pool: row.labels.pool.clone(),
+                tags: row.labels.tags.clone(),
+                labels_recorded: true,
+                unknown_keys: Map::new(),
                 from: self.days[at],
                 to: next
                     .and_then(|next| next.yesterday().ok())
@@ -241,8 +323,12 @@ impl Lines<'_> {
             };
             (line, Sums::NONE)
         };
-        let key = (row.guest, at, row.plan.clone());
-        self.sums.entry(key).or_insert_with(line).1.add(sums);
+        let key = (row.guest, at, row.plan.clone(), row.labels.clone());
+        let (line, all) = self.sums.entry(key).or_insert_with(line);
+        line.was_managed |= row.was_managed;
+        // A segment without time only ends a gap, and has no labels.
+        line.labels_recorded &= row.labels_recorded || row.ms == 0;
+        all.add(sums);
     }
 
     /// Adds the time `from` … `to` after `row`, in which the VM may have run unseen, to the lines of `periods`.
@@ -259,13 +345,12 @@ impl Lines<'_> {
         }
     }
 
-    /// Rounds the lines, drops those without time, and adds up their total.
-    fn close(self) -> (Vec<Line>, Total) {
-        let lines: Vec<Line> = (self.sums.into_values())
+    /// Rounds the lines, and drops those without time.
+    fn close(self) -> Vec<Line> {
+        self.sums
+            .into_values()
             .filter_map(|(line, sums)| sums.close(line))
-            .collect();
-        let total = Total::of(&lines);
-        (lines, total)
+            .collect()
     }
 }
 
@@ -293,11 +378,18 @@ impl Row {
     fn gap(&self, next: Option<i64>, now: Moment, between_writes: Duration) -> Option<(i64, i64)> {
         let end = self.t + self.ms;
         let is_late = now.since(Moment::from_millis(end)) > between_writes;
+        let next = next.filter(|next| *next <= now.as_millis());
         let until = next.or(is_late.then_some(now.as_millis()))?;
-        (self.open && until > end).then_some((end, until))
+        (self.open && self.plan != NOT_MANAGED && until > end).then_some((end, until))
     }
 
     fn sums(&self, prices: &LedgerSettings, zone: &Zone) -> Sums {
+        if self.plan == NOT_MANAGED {
+            return Sums {
+                unmanaged: self.ms,
+                ..Sums::NONE
+            };
+        }
         let [(cpu_ms, core_us), (mem_ms, mib_ms)] = self.charges;
         let day = zone.date(Moment::from_millis(self.t));
         let of_plan = prices.plan_prices(&self.plan);
@@ -325,6 +417,7 @@ impl Row {
             mib_ms,
             ms: known,
             unseen: self.ms - known,
+            unmanaged: 0,
             cost,
         }
     }
@@ -336,6 +429,7 @@ impl Sums {
         mib_ms: 0,
         ms: 0,
         unseen: 0,
+        unmanaged: 0,
         cost: Some(0),
     };
 
@@ -344,6 +438,7 @@ impl Sums {
         self.mib_ms += other.mib_ms;
         self.ms += other.ms;
         self.unseen += other.unseen;
+        self.unmanaged += other.unmanaged;
         self.cost = self.cost.zip(other.cost).map(|(one, other)| one + other);
     }
 
@@ -357,9 +452,10 @@ impl Sums {
             },
             seconds: thousandth(self.ms),
             unseen: thousandth(self.unseen),
+            unmanaged: thousandth(self.unmanaged),
             cost: self.cost.map(rounded),
         };
-        (total.seconds > 0 || total.unseen > 0).then_some(Line { total, ..line })
+        (total.seconds + total.unseen + total.unmanaged > 0).then_some(Line { total, ..line })
     }
 }
 
@@ -377,12 +473,12 @@ fn rounded(cost: i128) -> Money {
 
 impl Total {
     /// The sum of `lines`.
-    pub fn of(lines: &[Line]) -> Self {
+    fn of<'a>(lines: impl IntoIterator<Item = &'a Line>) -> Self {
         let mut total = Self {
             cost: Some(Money(0)),
             ..Self::default()
         };
-        lines.iter().for_each(|line| total.add(&line.total));
+        lines.into_iter().for_each(|line| total.add(&line.total));
         total
     }
 
@@ -390,6 +486,7 @@ impl Total {
         self.used += other.used;
         self.seconds += other.seconds;
         self.unseen += other.unseen;
+        self.unmanaged += other.unmanaged;
         let both = self.cost.zip(other.cost);
         self.cost = both.map(|(one, other)| Money(one.0 + other.0));
     }

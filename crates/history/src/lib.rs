@@ -7,6 +7,7 @@
 mod ledger;
 mod meter;
 mod needs;
+mod node_memory;
 mod reader;
 mod recorder;
 mod rollup;
@@ -17,8 +18,9 @@ mod trends;
 mod usage;
 
 pub use ledger::csv::quoted as csv_cell;
-pub use ledger::{Ledger, Line, Money, Total, ledger_csv};
+pub use ledger::{BilledGuest, Customer, CustomerKey, LateStart, Ledger, Line, Money, Total};
 pub use needs::NeedSpan;
+pub use node_memory::MemoryHour;
 pub use reader::{HistoryError, Reader};
 pub use recorder::{LastRead, Recorder, Sample, write_past};
 pub use segments::LocalBudgetUse;

@@ -8,7 +8,7 @@ use std::mem;
 use std::time::Duration;
 
 use super::store::Guest;
-use vm_autoscale_model::{Moment, Resource, VmId, Zone, milliseconds};
+use vm_autoscale_model::{Candidate, Moment, Resource, VmId, Zone, milliseconds};
 
 /// The node's clock counts as set if the two clocks measure times between two readings that differ by more than this,
 /// in milliseconds.
@@ -23,14 +23,49 @@ pub(super) struct ClockTimes {
     pub(super) wall: i64,
 }
 
+/// The plan of a guest that runs without being managed. No profile has this name.
+pub(super) const NOT_MANAGED: &str = "";
+
+/// The properties of a guest that can name its customer.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Labels {
+    pub(super) pool: Option<String>,
+    pub(super) tags: Vec<String>,
+}
+
+impl From<Candidate<'_>> for Labels {
+    fn from(guest: Candidate<'_>) -> Self {
+        let mut tags = guest.tags.to_vec();
+        tags.sort();
+        tags.dedup();
+        Self {
+            pool: guest.member.pool,
+            tags,
+        }
+    }
+}
+
 /// The allocation of a VM that runs on this node, at one reading.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct RunningVm {
     pub(super) guest: Guest,
     /// The profile of the VM, which determines the prices.
     pub(super) plan: String,
+    pub(super) labels: Labels,
     /// The CPU in thousandths of a core, and the memory in MiB; `None` if unknown.
     pub(super) allocations: [Option<i64>; 2],
+}
+
+impl RunningVm {
+    /// A guest of which only the time is recorded.
+    pub(super) fn not_managed(guest: Guest, labels: Labels) -> Self {
+        Self {
+            guest,
+            plan: NOT_MANAGED.to_owned(),
+            labels,
+            allocations: [None; 2],
+        }
+    }
 }
 
 /// The resource use of a VM in a time span that the agent saw without a gap. A segment ends at midnight at the latest.
@@ -38,6 +73,7 @@ pub(super) struct RunningVm {
 pub(super) struct Segment {
     pub(super) guest: Guest,
     pub(super) plan: String,
+    pub(super) labels: Labels,
     /// The start, in milliseconds since 1970.
     pub(super) t: i64,
     /// The start by the monotonic clock. It distinguishes two segments with the same `t`, after the node's clock was
@@ -144,7 +180,7 @@ impl Meter {
             self.advance(&interval, (old, segment), new);
         }
 
-        // The other VMs were stopped, moved to another node, or are no longer managed.
+        // The other VMs were stopped, or moved to another node.
         self.ended
             .extend(running.into_values().map(|(_, segment)| closed(segment)));
     }
@@ -166,7 +202,11 @@ impl Meter {
         let vm = new.guest.vmid;
         let step = Step {
             old: old.allocations,
-            new: new.allocations,
+            new: if new.plan == NOT_MANAGED {
+                old.allocations
+            } else {
+                new.allocations
+            },
             changed: Resource::ALL.map(|of| changed.get(&(vm, of)).copied()),
             from: before.steady,
             to: now.steady,
@@ -187,8 +227,8 @@ impl Meter {
         }
         step.add_to(&mut segment, from, step.to);
 
-        // A jump of the clock or another profile starts a new segment.
-        if is_set || old.plan != new.plan {
+        // A jump of the clock, another profile or another customer starts a new segment.
+        if is_set || old.plan != new.plan || old.labels != new.labels {
             let next = Segment::new(&new, now);
             self.ended.push(closed(mem::replace(&mut segment, next)));
         }
@@ -258,6 +298,7 @@ impl Segment {
         Self {
             guest: seen.guest.clone(),
             plan: seen.plan.clone(),
+            labels: seen.labels.clone(),
             t: begin.wall,
             steady: begin.steady,
             ms: 0,
@@ -280,7 +321,7 @@ fn closed(segment: Segment) -> Segment {
 }
 
 /// The first midnight after `wall`.
-fn next_midnight(wall: i64, zone: &Zone) -> Option<i64> {
+pub(super) fn next_midnight(wall: i64, zone: &Zone) -> Option<i64> {
     let today = zone.date(Moment::from_millis(wall))?;
     Some(zone.start_of(today.tomorrow().ok()?)?.as_millis())
 }

@@ -20,8 +20,8 @@ pub use past::write_past;
 pub use sample::Sample;
 use sample::Sums;
 use vm_autoscale_model::{
-    BudgetUse, Cores, Mib, Moment, Plan, Power, Resource, Selection, Settings, Snapshot, VmId,
-    VmView, Zone, lock, milliseconds,
+    BudgetUse, Candidate, Cores, Mib, Moment, Plan, Power, Resource, Selection, Settings, Snapshot,
+    VmId, VmView, Zone, lock, milliseconds,
 };
 pub use writer::LastRead;
 use writer::{Entry, WAITING, Writer};
@@ -170,9 +170,11 @@ impl Recorder {
 
     /// Adds the allocation of each VM of this node to the ledger. `elapsed` is the time since the start of the agent by
     /// the monotonic clock. If the last call is longer ago than `longest`, the time since then is not charged.
-    pub fn charge(
+    /// `others` run without being managed; only their time is recorded.
+    pub fn charge<'a>(
         &mut self,
         snapshot: &Snapshot,
+        others: impl Iterator<Item = (Guest, Candidate<'a>)>,
         settings: &Settings,
         elapsed: Duration,
         longest: Duration,
@@ -182,6 +184,9 @@ impl Recorder {
         let oldest = longest.max(OLDEST_READING);
         let seen = snapshot.vms.values();
         let seen = seen.filter_map(|vm| RunningVm::new(vm, snapshot, settings, oldest));
+        let others = others.filter(|(guest, _)| !snapshot.vms.contains_key(&guest.vmid));
+        let seen =
+            seen.chain(others.map(|(guest, labels)| RunningVm::not_managed(guest, labels.into())));
         let now = ClockTimes { steady, wall };
         self.meter
             .record(now, longest, &settings.zone, seen.collect());
@@ -282,7 +287,7 @@ impl Recorder {
 }
 
 impl RunningVm {
-    /// The allocation of `vm`; `None` if the VM is not managed, or does not run on this node. A reading that is older
+    /// The allocation of `vm`; `None` if the VM does not run on this node. A reading that is older
     /// than `oldest` is unknown.
     fn new(
         vm: &VmView,
@@ -290,14 +295,14 @@ impl RunningVm {
         settings: &Settings,
         oldest: Duration,
     ) -> Option<Self> {
-        let Selection::Managed(own) = settings.selection(&vm.candidate()) else {
-            return None;
-        };
         let runs = match vm.power {
             _ if vm.owner != snapshot.node => return None,
             Power::Running => true,
             Power::Unknown(_) => false,
             Power::Stopped | Power::Suspended(_) => return None,
+        };
+        let Selection::Managed(own) = settings.selection(&vm.candidate()) else {
+            return runs.then(|| Self::not_managed(vm.into(), vm.candidate().into()));
         };
 
         // If the power state is unknown, the VM is recorded with unknown allocations.
@@ -316,6 +321,7 @@ impl RunningVm {
         Some(Self {
             guest: Guest::from(vm),
             plan: own.profile.clone(),
+            labels: vm.candidate().into(),
             allocations: [cores, memory.and_then(|mib| i64::try_from(mib.0).ok())],
         })
     }

@@ -18,6 +18,17 @@ CREATE TABLE ledger (guest INTEGER, t INTEGER, steady INTEGER, ms INTEGER, plan 
   cpu_ms INTEGER, core_us INTEGER, mem_ms INTEGER, mib_ms INTEGER, open INTEGER, PRIMARY KEY (t, guest, steady)) WITHOUT ROWID;
 CREATE INDEX ledger_of_guest ON ledger (guest, t);
 ";
+/// The tables that the file of an earlier version lacks. That version can still use a file with them. `label` has the
+/// pool and the tags of each segment, and `origin` the time of the first write.
+pub(super) const ADDED_TABLES: &str = "
+CREATE TABLE IF NOT EXISTS label (guest INTEGER, t INTEGER, steady INTEGER, pool TEXT, tags TEXT NOT NULL,
+  PRIMARY KEY (guest, t, steady)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS origin (t INTEGER NOT NULL);
+";
+const WRITE_LABELS: &str = "INSERT OR IGNORE INTO label VALUES (?1, ?2, ?3, ?4, ?5)";
+const WRITE_ORIGIN: &str =
+    "INSERT INTO origin SELECT ifnull((SELECT 1000 * min(since) FROM guest), ?1)
+  WHERE NOT EXISTS (SELECT 1 FROM origin)";
 /// Inserts or updates a segment. Unlike `REPLACE`, an update does not write the index, because it changes no key.
 const WRITE: &str =
     "INSERT INTO ledger VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10) ON CONFLICT DO UPDATE
@@ -77,6 +88,7 @@ impl Store {
     pub(super) fn charge(&mut self, page: &Page) -> Result<LocalBudgetUse, StoreError> {
         let now = page.now.as_millis();
         let tx = self.db.transaction()?;
+        tx.execute(WRITE_ORIGIN, [now])?;
         let mut here = BTreeSet::new();
         for segment in &page.segments {
             let id = ledger_guest_id(&tx, &segment.guest, now / 1000)?;
@@ -86,12 +98,17 @@ impl Store {
                 steady,
                 ms,
                 plan,
+                labels,
                 open,
                 ..
             } = segment;
             tx.prepare(WRITE)?.execute(params![
                 id, t, steady, ms, plan, cpu.ms, cpu.sum, memory.ms, memory.sum, open
             ])?;
+            tx.execute(
+                WRITE_LABELS,
+                params![id, t, steady, labels.pool, labels.tags.join(";")],
+            )?;
             here.insert(id);
         }
         if page.first {
@@ -155,7 +172,8 @@ fn spent(db: &Connection, now: Moment, zone: &Zone) -> rusqlite::Result<LocalBud
     // If several VMs had the same VMID, the newest is the last row and replaces the others in the map.
     let sums = "SELECT g.vmid, g.kind, g.uuid, g.name, sum(core_us), sum(mib_ms),
           sum(iif(t >= ?3 AND t < ?4, core_us, 0)), sum(iif(t >= ?3 AND t < ?4, mib_ms, 0)), g.*
-        FROM ledger CROSS JOIN guest g ON g.id = ledger.guest WHERE t >= ?1 AND t < ?2 GROUP BY g.id ORDER BY g.id";
+        FROM ledger CROSS JOIN guest g ON g.id = ledger.guest WHERE t >= ?1 AND t < ?2 AND plan != ''
+        GROUP BY g.id ORDER BY g.id";
     let since = |until, core_us: i64, mib_ms: i64| PeriodConsumption {
         until,
         used: Consumption {

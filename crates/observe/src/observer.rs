@@ -59,9 +59,9 @@ pub struct Observer {
     /// The readers of the VMs. A result has the start of its reading and its depth.
     readers: Workers<VmId, Reader, (Duration, Depth, Numbers)>,
     undelivered: Undelivered,
-    /// The guests of this node that `decide` does not see, and their resources.
-    other_guests: Workers<VmId, OtherGuest, Unselected>,
-    other_resources: BTreeMap<VmId, Unselected>,
+    /// The guests of this node that `decide` does not see, their resources, and whether they run.
+    other_guests: Workers<VmId, OtherGuest, (Unselected, bool)>,
+    other_resources: BTreeMap<VmId, (Unselected, bool)>,
     monitors: Monitors,
     /// The failures since the last call of `take_failures`.
     failures: Vec<(Boundary, String)>,
@@ -191,6 +191,13 @@ impl Observer {
                 kind: it.kind,
                 config: it.config.clone(),
             })
+    }
+
+    /// The running guests of this node that `decide` does not see.
+    pub fn running_others(&self) -> impl Iterator<Item = (&VmConfig, Candidate<'_>)> {
+        let running = self.other_resources.iter().filter(|(_, (_, runs))| *runs);
+        running
+            .filter_map(|(vm, _)| Some((self.listed.get(vm)?.last_config()?, self.candidate(*vm)?)))
     }
 
     /// The parts that do not answer now.

@@ -23,6 +23,8 @@ pub(super) struct OtherGuest {
     read: Option<(Duration, Unselected)>,
     /// The control group of a VM whose process was found with this pid file. Its files stay open.
     group: Option<Cgroup>,
+    /// Whether the guest ran at the last reading.
+    pub(super) runs: bool,
 }
 
 impl OtherGuest {
@@ -43,9 +45,21 @@ impl OtherGuest {
                 self.group.take_if(|_| !is_same);
                 let resources = resources_of(layout, vm, listed, &mut self.group);
                 self.read = Some((at, resources));
+                self.runs = runs(layout, vm, listed.kind, resources);
                 resources
             }
         }
+    }
+}
+
+/// Whether a guest with these `resources` runs. Those of a container do not tell it.
+fn runs(layout: &Layout, vm: VmId, kind: GuestKind, resources: Unselected) -> bool {
+    match kind {
+        GuestKind::Qemu => resources.cores > Cores::ZERO,
+        GuestKind::Lxc => matches!(
+            ContainerCgroup::new(layout, vm).run_state(),
+            Ok(ContainerRunState::Runs)
+        ),
     }
 }
 

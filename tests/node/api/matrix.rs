@@ -27,6 +27,7 @@ const FOR_ALL: [&str; 2] = ["health", "openapi.json"];
 const OWN_PART: &[&str] = &[
     "report",
     "cluster/report",
+    "overview",
     "cluster/guests",
     "session",
     "session/renew",

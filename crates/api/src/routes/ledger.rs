@@ -1,9 +1,8 @@
-//! The routes with the ledger of this node, and with that of one guest on all nodes.
+//! The routes with the ledger of this node, of the cluster, and of one guest on all nodes.
 
 use jiff::civil::Date;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
 
 use crate::answer::ApiProblem;
 use crate::call::Call;
@@ -11,7 +10,8 @@ use crate::peers;
 use crate::peers::{Dated, Missing, Verbatim};
 use crate::response::{ApiResponse, ApiResult, CSV, data, unavailable};
 use crate::route::{Elsewhere, Needs, Output, Route};
-use vm_autoscale_history::{Line, Total, ledger_csv};
+use vm_autoscale_history::{CustomerKey, Ledger};
+use vm_autoscale_model::report::UnansweredNode;
 use vm_autoscale_model::{Period, VmId};
 
 pub(super) fn routes() -> Vec<Route> {
@@ -22,6 +22,12 @@ pub(super) fn routes() -> Vec<Route> {
         Route::get("ledger.csv", Needs::AUDIT_NODE)
             .summary("The ledger as comma-separated values, as `vm-autoscale ledger --csv`")
             .responds(Output::Document(&["text/csv"]), as_csv),
+        Route::get("cluster/ledger", Needs::Cluster(&["Sys.Audit"]))
+            .summary("The ledgers of all nodes, as `vm-autoscale ledger --cluster`")
+            .responds(Output::Printed("ledger"), cluster_as_json),
+        Route::get("cluster/ledger.csv", Needs::Cluster(&["Sys.Audit"]))
+            .summary("The same as comma-separated values, whose last column names missing nodes")
+            .responds(Output::Document(&["text/csv"]), cluster_as_csv),
         Route::get("guests/{kind}/{vmid}/ledger", Needs::AUDIT_GUEST)
             .summary("The core-hours and GiB-hours of the guest on all nodes, day by day")
             .elsewhere(Elsewhere::Join)
@@ -34,7 +40,7 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 #[derive(Deserialize, JsonSchema)]
-struct Days {
+struct BillQuery {
     /// Such as 2026-12, by default the present one.
     month: Option<String>,
     /// The first day, instead of a month.
@@ -43,14 +49,16 @@ struct Days {
     /// The last day.
     #[schemars(with = "Option<vm_autoscale_model::schema::Date>")]
     to: Option<Date>,
+    /// Adds one total for each pool or tag.
+    by: Option<CustomerKey>,
 }
 
-impl Days {
+impl BillQuery {
     /// `None` means the present month.
-    fn period(self) -> Result<Option<Period>, ApiProblem> {
-        let (name, period) = match (self.month, self.from, self.to) {
+    fn period(&self) -> Result<Option<Period>, ApiProblem> {
+        let (name, period) = match (&self.month, self.from, self.to) {
             (None, None, None) => return Ok(None),
-            (Some(month), None, None) => ("month", Period::month_from(&month)),
+            (Some(month), None, None) => ("month", Period::month_from(month)),
             (None, Some(first), Some(last)) => ("from", Period::new(first, last)),
             (None, Some(_), None) => ("to", Err("missing")),
             (None, None, Some(_)) => ("from", Err("missing")),
@@ -64,40 +72,49 @@ impl Days {
 
 /// The output of `ledger` on this node or on another one.
 #[derive(Serialize, Deserialize)]
-struct Ledger {
-    from: Date,
-    to: Date,
-    currency: Option<String>,
-    lines: Vec<Verbatim<Line>>,
-    total: Total,
+struct Bill {
+    #[serde(flatten)]
+    ledger: Ledger,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     hints: Vec<Verbatim<Dated>>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    missing: Vec<Missing>,
-    /// The keys that do not depend on the lines.
-    #[serde(flatten)]
-    heading: Map<String, Value>,
 }
 
-impl Ledger {
-    /// The lines that the caller may see, with their total.
-    async fn read(call: &Call, days: Days) -> Result<Self, ApiProblem> {
+impl Bill {
+    /// The lines that the caller may see: those of the guest in the path, or else of this node or of `all_nodes`.
+    async fn read(call: &Call, query: &BillQuery, all_nodes: bool) -> Result<Self, ApiProblem> {
         let mut arguments = vec!["ledger".to_owned(), "--any-vmid".to_owned()];
-        if let Some(period) = days.period()? {
+        if let Some(period) = query.period()? {
             arguments.push(format!("--from={}", period.first()));
             arguments.push(format!("--to={}", period.last()));
         }
-        let mut ledger = match call.guest {
+        let mut bill = match call.guest {
             Some((_, vm)) => Self::of_guest(call, vm, arguments).await?,
             None => call.report(arguments).await?,
         };
-        let vms = ledger.lines.iter().map(|line| line.known.vmid).collect();
+        if all_nodes {
+            let (path, within) = (
+                format!("/api/v1/ledger?{}", bill.days()),
+                super::report::REPORT_WITHIN,
+            );
+            let (parts, missing) =
+                peers::ask_all(call, path, within, peers::data_of::<Self>).await?;
+            bill.add(parts, missing);
+        }
+        let ledger = &mut bill.ledger;
+        let vms = ledger.lines.iter().map(|line| line.vmid).collect();
         let hidden = call.hidden(vms).await?;
-        ledger
-            .lines
-            .retain(|line| !hidden.contains(&line.known.vmid));
-        ledger.total = Total::of(&ledger.known_lines());
-        Ok(ledger)
+        ledger.retain(|line| !hidden.contains(&line.vmid));
+        for line in &mut ledger.lines {
+            if let Some(pool) = &line.pool
+                && !call.sees_pool(pool).await?
+            {
+                line.pool = None;
+            }
+        }
+        if let Some(key) = query.by {
+            ledger.group(key, &[]);
+        }
+        Ok(bill)
     }
 
     /// The lines and hints of `vm` on all nodes.
@@ -108,54 +125,75 @@ impl Ledger {
     ) -> Result<Self, ApiProblem> {
         let only = call.only_guest(vm).await?;
         arguments.push(vm.to_string());
-        let mut ledger: Self = call.report(arguments).await?;
+        let mut bill: Self = call.report(arguments).await?;
         if let Some(guest) = only {
-            ledger
-                .lines
-                .retain(|line| line.known.uuid.as_deref() == guest.uuid());
+            bill.ledger
+                .retain(|line| line.uuid.as_deref() == guest.uuid());
             let from = call.shared.events_from(Some(guest)).await?;
-            ledger.hints.retain(|hint| Some(hint.known.at) >= from);
+            bill.hints.retain(|hint| Some(hint.known.at) >= from);
         }
-
-        let query = format!("from={}&to={}", ledger.from, ledger.to);
-        let (parts, missing) = peers::ask_for_parts(call, &query, peers::data_of::<Self>).await;
-        for part in parts {
-            merge(&mut ledger.lines, part.lines, |line| line.known.from);
-            merge(&mut ledger.hints, part.hints, |hint| hint.known.at);
-        }
+        let (parts, mut missing) =
+            peers::ask_for_parts(call, &bill.days(), peers::data_of::<Self>).await;
+        // A node without an agent has recorded nothing.
+        missing.retain(|node| !node.no_agent);
+        bill.add(parts, missing);
         // Without any line, an unknown number is probably a typing error.
-        if !peers::is_part(&call.head.headers) && missing.is_empty() && ledger.lines.is_empty() {
+        if !peers::is_part(&call.head.headers)
+            && bill.ledger.missing.is_empty()
+            && bill.ledger.lines.is_empty()
+        {
             call.shared.guest_state(vm)?;
         }
-        Ok(Self { missing, ..ledger })
+        Ok(bill)
     }
 
-    fn known_lines(&self) -> Vec<Line> {
-        self.lines.iter().map(|line| line.known.clone()).collect()
+    /// The query for the same days.
+    fn days(&self) -> String {
+        format!("from={}&to={}", self.ledger.from, self.ledger.to)
+    }
+
+    fn add(&mut self, parts: Vec<Self>, missing: Vec<Missing>) {
+        for part in parts {
+            self.ledger.add(Ok(part.ledger));
+            self.hints.splice(..0, part.hints);
+            self.hints.sort_by_key(|hint| hint.known.at);
+        }
+        for Missing { node, why, .. } in missing {
+            self.ledger.add(Err(UnansweredNode { node, why }));
+        }
     }
 }
 
-/// Adds the items of another node. At the same `time` they come first, because the guest was there before.
-fn merge<T, K: Ord>(own: &mut Vec<T>, theirs: Vec<T>, time: fn(&T) -> K) {
-    if !theirs.is_empty() {
-        own.splice(..0, theirs);
-        own.sort_by_key(time);
-    }
+async fn as_json(call: Call, query: BillQuery) -> ApiResult {
+    data(&Bill::read(&call, &query, false).await?)
 }
 
-async fn as_json(call: Call, days: Days) -> ApiResult {
-    data(&Ledger::read(&call, days).await?)
+async fn cluster_as_json(call: Call, query: BillQuery) -> ApiResult {
+    data(&Bill::read(&call, &query, true).await?)
 }
 
-/// The request fails if the part of a node is missing, because this format cannot show that.
-async fn as_csv(call: Call, days: Days) -> ApiResult {
-    let ledger = Ledger::read(&call, days).await?;
-    if let Some(Missing { node, why, .. }) = ledger.missing.first() {
-        let why = format!("the ledger lacks the time on {node}, which does not answer: {why}");
-        return Err(unavailable(&why));
+async fn as_csv(call: Call, query: BillQuery) -> ApiResult {
+    let Bill { ledger, .. } = Bill::read(&call, &query, false).await?;
+    require_all_nodes(&ledger)?;
+    Ok(ApiResponse::Text(CSV, ledger.csv(query.by)))
+}
+
+async fn cluster_as_csv(call: Call, query: BillQuery) -> ApiResult {
+    let Bill { ledger, .. } = Bill::read(&call, &query, true).await?;
+    // Only a row can name a missing node.
+    if ledger.lines.is_empty() {
+        require_all_nodes(&ledger)?;
     }
-    let text = ledger_csv(&ledger.known_lines(), ledger.currency.as_deref());
-    Ok(ApiResponse::Text(CSV, text))
+    Ok(ApiResponse::Text(CSV, ledger.csv(query.by)))
+}
+
+fn require_all_nodes(ledger: &Ledger) -> Result<(), ApiProblem> {
+    match ledger.missing.first() {
+        Some(UnansweredNode { node, why }) => Err(unavailable(&format!(
+            "the ledger lacks the time on {node}, which does not answer: {why}"
+        ))),
+        None => Ok(()),
+    }
 }
 
 #[cfg(test)]
@@ -164,7 +202,7 @@ mod tests {
 
     #[test]
     fn the_days_of_a_ledger_are_a_month_or_have_both_ends() {
-        let period = |query| crate::fields::from_query::<Days>(query)?.period();
+        let period = |query| crate::fields::from_query::<BillQuery>(query)?.period();
         let days = |query| {
             let period = period(Some(query)).unwrap().unwrap();
             format!("{} {}", period.first(), period.last())

@@ -52,10 +52,19 @@ async fn of_cluster(call: Call, _: NoFields) -> ApiResult {
 
 /// The report of this node, with the guests that the caller may see and with their totals.
 pub(super) async fn visible(call: &Call) -> Result<NeedReport, ApiProblem> {
-    let visible = call.visible().await?;
+    // Only a valid login may cause a report.
+    call.visible().await?;
     let whole = call.shared.last_report.get(&call.shared).await;
-    let mut report = NeedReport::clone(&*call.without_quotes(whole).await?);
-    if let Some(visible) = visible {
+    let whole = call.without_quotes(whole).await?;
+    restrict(call, NeedReport::clone(&whole)).await
+}
+
+/// Removes the guests and the pools that the caller may not see.
+pub(super) async fn restrict(
+    call: &Call,
+    mut report: NeedReport,
+) -> Result<NeedReport, ApiProblem> {
+    if let Some(visible) = call.visible().await? {
         report.retain(|guest| visible.contains(&guest.vmid));
     }
     for guest in &mut report.guests {

@@ -134,7 +134,7 @@ fn ledger(lines: &[(u32, Option<&str>)]) -> Value {
         })
     };
     let lines = Vec::from_iter(lines.iter().map(line));
-    json!({"from": "2026-12-01", "to": "2026-12-31", "zone": "UTC", "lines": lines, "total": Total::default()})
+    json!({"node": "pve1", "from": "2026-12-01", "to": "2026-12-31", "zone": "UTC", "lines": lines, "total": Total::default()})
 }
 
 /// Lets each user see the node and all guests except 103.

@@ -1,12 +1,46 @@
 //! The ledger as comma-separated values, for spreadsheets.
 
-use super::{Line, Total};
+use super::{Customer, CustomerKey, Ledger, Line, Total};
 
-/// The lines of a ledger as comma-separated values (RFC 4180). The columns are always the same.
-pub fn ledger_csv(lines: &[Line], currency: Option<&str>) -> String {
-    let heading =
-        "node,vmid,name,plan,from,to,core_hours,gib_hours,hours,hours_not_seen,cost,currency\r\n";
-    let line = |line: &Line| {
+/// The columns of a [`Total`].
+const SUMS: &str = "core_hours,gib_hours,hours,hours_not_seen,cost,currency,hours_not_managed";
+
+impl Ledger {
+    /// The lines as comma-separated values (RFC 4180), or with `by` the customers of [`Self::group`]. The last column
+    /// has the reasons why the bill is incomplete.
+    pub fn csv(&self, by: Option<CustomerKey>) -> String {
+        let heading = match by {
+            None => format!("node,vmid,name,plan,from,to,{SUMS},pool,tags"),
+            Some(CustomerKey::Pool) => format!("pool,vmids,from,to,{SUMS}"),
+            Some(CustomerKey::Tag) => format!("tag,vmids,from,to,{SUMS}"),
+        };
+        let rows: Vec<Vec<String>> = match by {
+            None => self
+                .lines
+                .iter()
+                .map(|line| self.line_cells(line))
+                .collect(),
+            Some(_) => self
+                .customers
+                .iter()
+                .map(|one| self.customer_cells(one))
+                .collect(),
+        };
+        let omissions = self.omissions().join(" ");
+        let rows = rows.iter().map(|cells| {
+            let cells: Vec<String> = cells
+                .iter()
+                .chain([&omissions])
+                .map(|cell| quoted(cell))
+                .collect();
+            cells.join(",") + "\r\n"
+        });
+        std::iter::once(heading + ",incomplete\r\n")
+            .chain(rows)
+            .collect()
+    }
+
+    fn line_cells(&self, line: &Line) -> Vec<String> {
         let mut cells = vec![
             line.node.to_string(),
             line.vmid.to_string(),
@@ -15,18 +49,44 @@ pub fn ledger_csv(lines: &[Line], currency: Option<&str>) -> String {
             line.from.to_string(),
             line.to.to_string(),
         ];
-        cells.extend(line.total.in_hours());
-        let cost = line.total.cost.map(|cost| cost.to_string());
-        cells.push(cost.unwrap_or_default());
-        cells.push(currency.unwrap_or_default().to_owned());
-        let cells: Vec<String> = cells.iter().map(|cell| quoted(cell)).collect();
-        cells.join(",") + "\r\n"
-    };
-    let lines = lines.iter().map(line);
-    std::iter::once(heading.to_owned()).chain(lines).collect()
+        cells.extend(self.sum_cells(&line.total));
+        cells.extend([line.pool.clone().unwrap_or_default(), line.tags.join(" ")]);
+        cells
+    }
+
+    fn customer_cells(&self, customer: &Customer) -> Vec<String> {
+        let vmids: Vec<String> = customer
+            .guests
+            .iter()
+            .map(|guest| guest.vmid.to_string())
+            .collect();
+        let name = customer.name.clone().unwrap_or_default();
+        let mut cells = vec![
+            name,
+            vmids.join(" "),
+            self.from.to_string(),
+            self.to.to_string(),
+        ];
+        cells.extend(self.sum_cells(&customer.total));
+        cells
+    }
+
+    fn sum_cells(&self, total: &Total) -> impl Iterator<Item = String> {
+        let cost = total.cost.map(|cost| cost.to_string()).unwrap_or_default();
+        let currency = self.currency.clone().unwrap_or_default();
+        total
+            .in_hours()
+            .into_iter()
+            .chain([cost, currency, total.unmanaged_hours()])
+    }
 }
 
 impl Total {
+    /// The hours in which the VM ran without being managed.
+    pub fn unmanaged_hours(&self) -> String {
+        hours(self.unmanaged, 3600)
+    }
+
     /// The core-hours, the GiB-hours, the hours in which the VM ran, and those that the agent did not see.
     pub fn in_hours(&self) -> [String; 4] {
         [
@@ -80,10 +140,13 @@ mod tests {
         let line = r#"{"node": "pve1", "vmid": 101, "kind": "qemu", "name": "web", "plan": "default",
             "from": "2026-12-01", "to": "2026-12-31", "core_seconds": 7200.5, "mib_seconds": 3686400,
             "seconds": 3600, "unseen": 0, "cost": "1.07"}"#;
-        let line: Line = serde_json::from_str(line).unwrap();
-        let csv = ledger_csv(&[line], Some("EUR"));
+        let ledger = format!(
+            r#"{{"node": "pve1", "from": "2026-12-01", "to": "2026-12-31", "zone": "UTC", "currency": "EUR",
+            "lines": [{line}], "total": {line}}}"#
+        );
+        let csv = serde_json::from_str::<Ledger>(&ledger).unwrap().csv(None);
         let expected =
-            "pve1,101,web,default,2026-12-01,2026-12-31,2.000,1.000,1.000,0.000,1.07,EUR";
+            "pve1,101,web,default,2026-12-01,2026-12-31,2.000,1.000,1.000,0.000,1.07,EUR,0.000,,,";
         assert_eq!(csv.lines().nth(1), Some(expected));
     }
 }

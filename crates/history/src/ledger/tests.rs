@@ -1,5 +1,6 @@
 //! Tests of the ledger against sums for each millisecond: with kills of the agent, sleep, and a clock that is set.
 
+mod bills;
 mod periods;
 mod prices;
 
@@ -18,7 +19,9 @@ const HOUR: i64 = 3_600_000;
 
 /// A node with one VM, the clocks of the node, the meter of the agent, and the database.
 struct World {
-    _dir: tempfile::TempDir,
+    dir: tempfile::TempDir,
+    plan: &'static str,
+    labels: Labels,
     store: Store,
     reader: Reader,
     meter: Meter,
@@ -50,7 +53,9 @@ impl World {
             written: i64::MIN,
             is_first: true,
             has: [1000, 1024],
-            _dir: dir,
+            dir,
+            plan: "default",
+            labels: Labels::default(),
         }
     }
 
@@ -69,7 +74,8 @@ impl World {
                 uid: None,
                 name: "web".to_owned(),
             },
-            plan: "default".to_owned(),
+            plan: self.plan.to_owned(),
+            labels: self.labels.clone(),
             allocations: self.has.map(Some),
         };
         let now = ClockTimes {
@@ -243,6 +249,7 @@ fn the_last_segment_of_a_replaced_vm_is_charged_once() {
     let segment = |uuid, steady, ms, open| Segment {
         guest: guest(uuid),
         plan: "default".to_owned(),
+        labels: Labels::default(),
         t: world.wall + steady,
         steady,
         ms,
@@ -286,6 +293,7 @@ fn a_container_without_a_uuid_does_not_continue_the_ledger_of_a_vm() {
             name: "web".to_owned(),
         },
         plan: "default".to_owned(),
+        labels: Labels::default(),
         t: world.wall + steady,
         steady,
         ms: 1000,
@@ -312,10 +320,13 @@ fn segment_without_memory() -> Row {
     Row {
         uuid: None,
         guest: 1,
+        labels_recorded: true,
+        was_managed: false,
         vmid: vm(),
         kind: GuestKind::Qemu,
         name: "web".to_owned(),
         plan: "default".to_owned(),
+        labels: Labels::default(),
         t: 0,
         ms: 60_000,
         charges: [(60_000, 60_000_000), (20_000, 20_000)],

@@ -56,7 +56,9 @@ impl Store {
     /// Opens the ledger at `path`, or creates the database.
     pub(crate) fn open_ledger(path: &Path) -> Result<Self, StoreError> {
         let ledger = ("ledger", segments::TABLE.to_owned());
-        Self::open_file(path, &[("guest", GUEST.to_owned()), ledger])
+        let store = Self::open_file(path, &[("guest", GUEST.to_owned()), ledger])?;
+        store.db.execute_batch(segments::ADDED_TABLES)?;
+        Ok(store)
     }
 
     fn open_file(path: &Path, tables: &[Table]) -> Result<Self, StoreError> {

@@ -126,7 +126,7 @@ impl Observer {
         let others: Vec<(VmId, GuestEntry)> = others.map(|(vm, l)| (*vm, l.clone())).collect();
         let (layout, at) = (Arc::clone(&self.layout), self.clock.elapsed());
         let read = move |vm, guest: &mut OtherGuest, listed: GuestEntry| {
-            guest.read_resources(&layout, vm, &listed, at)
+            (guest.read_resources(&layout, vm, &listed, at), guest.runs)
         };
         let read = self.other_guests.run(others.clone(), read).await;
         let mut latest = std::mem::take(&mut self.other_resources);
@@ -135,11 +135,11 @@ impl Observer {
             let known = latest.get(vm).copied();
             (
                 *vm,
-                known.unwrap_or_else(|| other_guests::configured_maximum(listed)),
+                known.unwrap_or_else(|| (other_guests::configured_maximum(listed), false)),
             )
         };
         self.other_resources = others.iter().map(resources).collect();
-        let sum = |all: Unselected, guest: &Unselected| Unselected {
+        let sum = |all: Unselected, (guest, _): &(Unselected, bool)| Unselected {
             cores: all.cores + guest.cores,
             untouched: all.untouched + guest.untouched,
         };

@@ -61,7 +61,7 @@ impl Search {
 pub fn latest(
     directory: &Path,
     search: &Search,
-    take: impl Fn(&EventKind) -> bool,
+    mut take: impl FnMut(&EventKind) -> bool,
 ) -> io::Result<Vec<Event>> {
     // Every event of the VM has this text. The search for it is faster than JSON.
     let text = (search.vm).map_or(String::new(), |vm| format!("\"vm\":{{\"id\":{vm},"));

@@ -56,6 +56,7 @@ fn segment(vm: u32, t: i64, ms: i64) -> Segment {
     Segment {
         guest: guest(vm),
         plan: "default".to_owned(),
+        labels: crate::meter::Labels::default(),
         t,
         steady: t,
         ms,

@@ -1,0 +1,204 @@
+//! The routes behind the start page: the report about all guests, with the memory and the changes of the last week.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::Duration;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::answer::ApiProblem;
+use crate::call::Call;
+use crate::fields::NoFields;
+use crate::peers::{self, Missing};
+use crate::response::{ApiResult, data};
+use crate::route::{Needs, Output, Route};
+use vm_autoscale_history::{FILE, HistoryError, MemoryHour, Reader};
+use vm_autoscale_host::clock;
+use vm_autoscale_model::report::NeedReport;
+use vm_autoscale_model::{Amount, EventKind, Mib, Moment, NodeName, Outcome, VmId};
+use vm_autoscale_record::events::{self, Search};
+
+const WEEK: Duration = Duration::from_secs(7 * 86_400);
+
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::get("overview", Needs::ByItem)
+            .summary(
+                "The report about all guests, with the memory and the changes of the last week",
+            )
+            .responds(Output::own::<NodeSummary>("overview"), of_node),
+        Route::get("cluster/overview", Needs::Cluster(&["Sys.Audit"]))
+            .summary("The overview of each node")
+            .responds(
+                Output::own::<ClusterSummary>("cluster-overview"),
+                of_cluster,
+            ),
+    ]
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct OverviewQuery {
+    /// `last` answers at once with the agent's hourly report, if it has one. `new`, the default, takes seconds.
+    #[serde(default)]
+    report: ReportAge,
+}
+
+#[derive(Default, PartialEq, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+enum ReportAge {
+    #[default]
+    New,
+    Last,
+}
+
+/// The guests of a node that the caller may see. The keys after `report` are empty without Sys.Audit on the node.
+#[derive(Serialize, Deserialize, JsonSchema)]
+struct NodeSummary {
+    node: NodeName,
+    report: NeedReport,
+    /// The memory of the node.
+    physical_mib: Option<Mib>,
+    /// The available memory of the node.
+    available_mib: Option<Mib>,
+    /// The number of problems that have not ended.
+    problems: Option<usize>,
+    /// The hours of the last week that have samples.
+    week: Vec<MemoryHour>,
+    /// The number of applied growths in the last week.
+    growths: Option<usize>,
+    /// The last applied change of each guest in the last week.
+    last_changes: Vec<AppliedChange>,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+struct AppliedChange {
+    vmid: VmId,
+    at: Moment,
+    from: Amount,
+    to: Amount,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ClusterSummary {
+    nodes: Vec<NodeSummary>,
+    missing: Vec<Missing>,
+}
+
+async fn of_node(call: Call, query: OverviewQuery) -> ApiResult {
+    data(&NodeSummary::read(&call, query.report).await?)
+}
+
+async fn of_cluster(call: Call, _: NoFields) -> ApiResult {
+    let path = "/api/v1/overview".to_owned();
+    let others = peers::ask_all(
+        &call,
+        path,
+        super::report::REPORT_WITHIN,
+        peers::data_of::<NodeSummary>,
+    );
+    let (own, (mut nodes, missing)) =
+        tokio::try_join!(NodeSummary::read(&call, ReportAge::New), others)?;
+    nodes.push(own);
+    nodes.sort_by(|one, other| one.node.cmp(&other.node));
+    data(&ClusterSummary { nodes, missing })
+}
+
+impl NodeSummary {
+    async fn read(call: &Call, age: ReportAge) -> Result<Self, ApiProblem> {
+        let audits_node = call.audits_node().await?;
+        let state = call.shared.state()?;
+        // The number of a guest in an old report can belong to another tenant by now.
+        let report = match state
+            .report
+            .as_deref()
+            .filter(|_| audits_node && age == ReportAge::Last)
+        {
+            Some(last) => super::report::restrict(call, last.clone()).await?,
+            None => super::report::visible(call).await?,
+        };
+        let mut summary = Self {
+            node: state.node.clone(),
+            report,
+            physical_mib: None,
+            available_mib: None,
+            problems: None,
+            week: Vec::new(),
+            growths: None,
+            last_changes: Vec::new(),
+        };
+        if !audits_node {
+            return Ok(summary);
+        }
+        let visible: BTreeSet<VmId> = summary
+            .report
+            .guests
+            .iter()
+            .map(|guest| guest.vmid)
+            .collect();
+        let problems = state
+            .problems
+            .iter()
+            .filter(|one| one.vm.is_none_or(|vm| visible.contains(&vm)));
+        summary.problems = Some(problems.count());
+        summary.physical_mib = Some(state.host.memory_total);
+        summary.available_mib = state.host.memory_available.get();
+        let add_past = move |directory: &Path| {
+            let now = clock::now();
+            summary.add_week(directory, now);
+            summary.add_changes(directory, now, &visible);
+            Ok(summary)
+        };
+        call.shared.read(add_past).await
+    }
+
+    fn add_week(&mut self, directory: &Path, now: Moment) {
+        let sizes = self
+            .report
+            .guests
+            .iter()
+            .filter_map(|guest| Some((guest.vmid, guest.memory.configured?)));
+        match Reader::open(&directory.join(FILE))
+            .and_then(|reader| reader.memory_by_hour(sizes, now - WEEK, now))
+        {
+            Ok(week) => self.week = week,
+            Err(HistoryError::Missing(_)) => {}
+            Err(why) => self
+                .report
+                .notes
+                .push(format!("The memory of the last week is unknown: {why}.")),
+        }
+    }
+
+    fn add_changes(&mut self, directory: &Path, now: Moment, visible: &BTreeSet<VmId>) {
+        let search = Search {
+            from: Some(now - WEEK),
+            last: usize::MAX,
+            ..Search::default()
+        };
+        let (mut growths, mut last) = (0, BTreeMap::new());
+        // The events come newest first. None is kept, because a week can have thousands.
+        let count = |event: &EventKind| {
+            if let EventKind::Changed(done) = event
+                && done.outcome == Outcome::Applied
+                && visible.contains(&done.change.vm)
+            {
+                let (vmid, at, from, to) =
+                    (done.change.vm, done.at, done.change.from, done.change.to);
+                growths += usize::from(to.value() > from.value());
+                last.entry(vmid)
+                    .or_insert(AppliedChange { vmid, at, from, to });
+            }
+            false
+        };
+        match events::latest(directory, &search, count) {
+            Ok(_) => {
+                (self.growths, self.last_changes) = (Some(growths), last.into_values().collect())
+            }
+            Err(why) => self
+                .report
+                .notes
+                .push(format!("The changes of the last week are unknown: {why}.")),
+        }
+    }
+}
