@@ -35,8 +35,6 @@ pub(super) struct SelectedGuest {
     pub(super) node: NodeName,
     /// Empty if the guest has no name, or if its configuration cannot be read.
     pub(super) name: String,
-    /// Tells the guest from an earlier one with the same VMID.
-    pub(super) uuid: Option<String>,
 }
 
 /// The guests that a [`Selection`] names, by VMID.
@@ -126,7 +124,6 @@ impl Selection {
                     kind: listed.kind.unwrap_or_default(),
                     node: listed.node.clone(),
                     name: config.name.to_string(),
-                    uuid: config.uuid.clone(),
                 });
             } else if let (true, Err(why)) = (by_config, text) {
                 selected.unreadable.insert(id, why.to_string());

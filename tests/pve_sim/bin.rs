@@ -55,7 +55,7 @@ enum Command {
     },
     /// Opens a shell on a simulated node with the agent. The command `load` changes the loads.
     Play {
-        /// Also serves the web page. Every user of this machine can log in to it, and run programs as you.
+        /// Also serves the web page on 127.0.0.1, and prints a secret link that logs in.
         #[arg(long)]
         page: bool,
     },

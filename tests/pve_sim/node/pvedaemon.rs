@@ -4,7 +4,7 @@
 //! A login with a ticket instead of a password returns a new ticket (`pve-access-control`, `create_ticket_do`). A path
 //! that was not recorded has no privileges, except for root@pam, who has all. The file `var/lib/pve-sim/pvedaemon`
 //! causes faults: with `silent` there is no answer, with `lies` the answer is an HTML page, with `fails` it has the
-//! status 500, and `hides 101` removes all permissions on VM 101.
+//! status 500, and `hides 101` removes all permissions on VM 101. `requires TEXT` refuses a caller whose ticket lacks TEXT.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -112,6 +112,15 @@ async fn answer(
             Some(ticket) => reply(200, format!("{{\"data\":{{\"ticket\":\"{ticket}\"}}}}")),
             None => reply(401, String::new()),
         };
+    }
+    let cookie = request
+        .headers()
+        .get("cookie")
+        .and_then(|value| value.to_str().ok());
+    if let Some(secret) = mood.trim().strip_prefix("requires ")
+        && !cookie.is_some_and(|cookie| cookie.contains(secret))
+    {
+        return reply(401, String::new());
     }
     let hidden = mood.trim().strip_prefix("hides ");
     let target = request.uri().to_string();

@@ -1,6 +1,8 @@
 //! The web page of `play`, and a login for it.
 
 use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
@@ -17,6 +19,7 @@ const TICKET: &str = "PVE:root@pam:6B0E1F5D::c2ln";
 
 /// Serves the page of the node under `root` until the result is dropped, and prints the address that logs in.
 pub(super) async fn serve(root: &Path) -> Result<Child> {
+    let secret = require_secret(root)?;
     let login = TcpListener::bind("127.0.0.1:0").await?;
     let address = format!("http://{}/", login.local_addr()?);
     let log = root.join(STATE_DIR).join("web.log");
@@ -43,25 +46,49 @@ pub(super) async fn serve(root: &Path) -> Result<Child> {
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
-    tokio::spawn(log_in(login, page));
-    anstream::println!("The web page: {address} (accept its self-signed certificate)\n");
+    tokio::spawn(log_in(login, page, secret.clone()));
+    anstream::println!("The web page: {address}{secret}\nIts certificate is self-signed.\n");
     Ok(web)
 }
 
-/// Gives each visitor the cookie of a login, as Proxmox VE does on its own port, and redirects to `page`.
-async fn log_in(listener: TcpListener, page: String) {
+/// Makes the simulated pvedaemon accept only tickets with a new secret. The recorded ones are public, and root@pam can
+/// make the agent run programs.
+fn require_secret(root: &Path) -> Result<String> {
+    let mut random = [0; 16];
+    File::open("/dev/urandom")?.read_exact(&mut random)?;
+    let secret = format!("{:032x}", u128::from_ne_bytes(random));
+    let path = root.join(STATE_DIR).join("pvedaemon");
+    let mut file = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)?;
+    write!(file, "requires {secret}")?;
+    Ok(secret)
+}
+
+/// Gives a visitor of `/SECRET` the cookie of a login, as Proxmox VE does on its own port, and redirects to `page`.
+async fn log_in(listener: TcpListener, page: String, secret: String) {
+    const REFUSED: &str = "HTTP/1.1 403 Forbidden\r\nConnection: close\r\n\r\nOpen the link that pve-sim play has printed.\n";
     while let Ok((mut stream, _)) = listener.accept().await {
-        let answer = format!(
-            "HTTP/1.1 302 Found\r\nLocation: {page}\r\nSet-Cookie: PVEAuthCookie={TICKET}; Path=/; SameSite=Lax\r\n\
+        let expected = format!("GET /{secret} HTTP/1.1");
+        let granted = format!(
+            "HTTP/1.1 302 Found\r\nLocation: {page}\r\nSet-Cookie: PVEAuthCookie={TICKET}{secret}; Path=/; SameSite=Lax\r\n\
              Content-Length: 0\r\nConnection: close\r\n\r\n"
         );
         tokio::spawn(async move {
             let mut lines = BufReader::new(&mut stream).lines();
+            let has_secret = lines.next_line().await? == Some(expected);
             while lines
                 .next_line()
                 .await?
                 .is_some_and(|line| !line.is_empty())
             {}
+            let answer = if has_secret {
+                granted.as_str()
+            } else {
+                REFUSED
+            };
             stream.write_all(answer.as_bytes()).await
         });
     }
