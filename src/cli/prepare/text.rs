@@ -114,18 +114,6 @@ fn table(args: &Args, selected: &[SelectedGuest], result: &PreparedGuests) -> St
 }
 
 fn state(prepared: &Prepared) -> String {
-    // The other options only accompany these.
-    let main = |options: Vec<&str>| {
-        let is_minor = |option: &&str| {
-            options.len() > 3 && ["vcpus", "shares", "numa", "balloon"].contains(option)
-        };
-        options
-            .iter()
-            .copied()
-            .filter(|option| !is_minor(option))
-            .collect::<Vec<_>>()
-            .join(", ")
-    };
     let is_undo = prepared.undone.is_some();
     match prepared.start {
         Start::Refused => "does not start".to_owned(),
@@ -134,16 +122,31 @@ fn state(prepared: &Prepared) -> String {
         _ if prepared.has_changes() && !prepared.done => {
             let set = prepared.set.iter().map(|it| it.option.as_str());
             let args = (prepared.deflate_on_oom == DeflateOnOom::Added).then_some("args");
-            format!("to set: {}", main(set.chain(args).collect()))
+            format!("to set: {}", main_options(set.chain(args).collect()))
         }
         _ if waits(prepared) => format!(
             "pending: {}",
-            main(prepared.pending.iter().map(String::as_str).collect())
+            main_options(prepared.pending.iter().map(String::as_str).collect())
         ),
         _ if is_undo => "undone".to_owned(),
         _ if !prepared.done && !prepared.not_advised.is_empty() => "no more is advised".to_owned(),
         _ => "ready".to_owned(),
     }
+}
+
+/// The `options` without those that only accompany another one.
+fn main_options(mut options: Vec<&str>) -> String {
+    for (minor, main) in [
+        ("shares", "balloon"),
+        ("balloon", "memory"),
+        ("vcpus", "cores"),
+        ("vcpus", "hotplug"),
+    ] {
+        if options.contains(&main) {
+            options.retain(|option| *option != minor);
+        }
+    }
+    options.join(", ")
 }
 
 fn summary(args: &Args, result: &PreparedGuests) -> String {

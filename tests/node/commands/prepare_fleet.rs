@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::support::container::Ct;
 use crate::support::scenario::Curve;
-use crate::support::{Node, QUICK, Vm, eventually};
+use crate::support::{Daemon, Node, QUICK, Vm, eventually};
 
 const LIMITS: &str = "profiles:\n  default:\n    cpu: {max: 200%}\n    memory: {max: 150%}\n";
 
@@ -15,6 +15,12 @@ fn plain(id: u32) -> Vm {
         .cores(2)
         .memory(4096);
     vm.without("vcpus").without("balloon").set("ostype", "l26")
+}
+
+fn started(node: &Node) -> Daemon {
+    let daemon = node.daemon();
+    daemon.eventually("the agent has decided", |state| state["vms"].is_array());
+    daemon
 }
 
 /// Runs a command that must succeed, and returns its output.
@@ -82,7 +88,7 @@ fn two_limits_and_a_power_cycle_let_the_fleet_grow_and_all_of_it_is_undone() {
     println!("{}", shown.stdout);
     assert_eq!((shown.code, configs()), (Some(3), original.clone()));
 
-    let daemon = node.daemon();
+    let daemon = started(&node);
     run(&node, "manage --all");
     run(&node, "prepare --all --yes");
     let status = node.agent(["status"]).stdout;
@@ -168,7 +174,7 @@ fn a_deflating_guest_survives_a_sudden_rise_and_its_args_stay_secret() {
     let node = Node::with([plain(101).set("args", args).uses_memory(500.0)]);
     node.write_config(LIMITS);
     let original = sorted(node.conf(101));
-    let daemon = node.daemon();
+    let daemon = started(&node);
     let mut seen = run(&node, "prepare 101 --deflate-on-oom --terraform --yes");
     assert!(seen.contains("floating  = 4096") && seen.contains("kvm_arguments"));
     seen += &node.read("etc/pve/vm-autoscale/prepared/101.json");
@@ -204,7 +210,7 @@ fn a_deflating_guest_survives_a_sudden_rise_and_its_args_stay_secret() {
 fn a_shrunk_vm_is_prepared_for_the_size_of_its_owner() {
     let node = Node::with([plain(101).uses_memory(200.0)]);
     node.write_config(&format!("{QUICK}    memory: {{max: 75%}}\n"));
-    let daemon = node.daemon();
+    let daemon = started(&node);
     eventually("the VM is at its maximum", || {
         node.conf(101).contains("balloon: 3072\n")
     });
@@ -226,7 +232,7 @@ fn manage_sets_limits_without_a_configuration() {
     let container = Ct::new(200).without("tags").set("memory", 1024);
     let node = Node::with_containers([container.uses(0.1, 950.0)]);
     node.write_config("");
-    let _daemon = node.daemon();
+    let _daemon = started(&node);
     for wrong in ["200%..100%", "..0%", "..1MiB", "150%"] {
         let refused = node.agent(["manage", "200", "--memory", wrong]);
         assert!(
