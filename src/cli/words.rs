@@ -72,7 +72,7 @@ pub(super) fn next(state: &ResourceState, now: Moment) -> (Tone, String) {
     match (state.target, state.recommended) {
         (Some(target), _) => (Tone::Acts, format!("{lever}→ {}", number(target))),
         (None, Some(to)) => (Tone::Waits, format!("apply? → {}", number(to))),
-        (None, None) if state.reason.lacks_only_reserve(state.need.get()) => {
+        (None, None) if state.reason.lacks_only_margin(state.need.get()) => {
             (Tone::Calm, "nearly full".to_owned())
         }
         (None, None) => reason(state, now).short(now),

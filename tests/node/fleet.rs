@@ -57,6 +57,14 @@ fn only_the_starved_vm_of_an_ordinary_node_needs_attention() {
     crate::support::pause(Duration::from_secs(65).saturating_sub(opted_in.elapsed()));
     daemon.eventually("the problem is shown", |state| state["problems"].is_array());
     insta::assert_snapshot!("status", next_steps(&screen(&node, "status", 3)));
+    let wide = node.agent(["status"]).stdout;
+    let resting = wide.lines().find(|line| line.contains("shop-web")).unwrap();
+    assert!(resting.contains("mem: keeps its 8 GiB"), "{wide}");
+    let without_balloon = wide
+        .lines()
+        .find(|line| line.contains("terraformed"))
+        .unwrap();
+    assert!(without_balloon.contains(" ?/8 "), "{wide}");
     let doctor = screen(&node, "doctor", 3);
     let findings = doctor
         .lines()

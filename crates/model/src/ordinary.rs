@@ -47,9 +47,9 @@ impl CapabilityCause {
 const TOLERANCE: f64 = 0.05;
 
 impl Reason {
-    /// Whether a guest at its memory limit has room for its `need`, and lacks only a small part of the free reserve that the
+    /// Whether a guest at its memory limit has room for its `need`, and lacks only a small part of the free margin that the
     /// agent would give it. Such a guest is nearly full, but not short.
-    pub fn lacks_only_reserve(&self, need: Option<Amount>) -> bool {
+    pub fn lacks_only_margin(&self, need: Option<Amount>) -> bool {
         let (Self::AtMax {
             max: limit, wants, ..
         }

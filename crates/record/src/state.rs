@@ -233,6 +233,11 @@ impl VmState {
         let (vm, kind, at) = (view.id, view.kind(), snapshot.at);
         let limits = snapshot.limits.get(&vm);
         let hints = snapshot.hints.iter().filter(|hint| hint.vm == vm);
+        let mut memory = ResourceState::new(kind, memory, at, last(vm, Resource::Memory));
+        if let Some(used) = view.memory.need.value().filter(|used| used.includes_cache) {
+            memory.need =
+                Reading::Unknown(format!("the guest uses {}, page cache included", used.need));
+        }
         Some(Self {
             vmid: vm,
             kind,
@@ -256,7 +261,7 @@ impl VmState {
                 .unwrap_or_default(),
             allow: cpu.allow,
             cpu: ResourceState::new(kind, cpu, at, last(vm, Resource::Cpu)),
-            memory: ResourceState::new(kind, memory, at, last(vm, Resource::Memory)),
+            memory,
         })
     }
 }

@@ -44,7 +44,7 @@ pub(super) fn long(state: &State, vm: &VmState, now: Moment) -> (Tone, String) {
     let named = [("CPU", &vm.cpu, cpu), ("mem", &vm.memory, memory)].into_iter();
     let steps: Vec<String> = named
         .filter(|(_, resource, _)| {
-            !resource.reason.fits() || words::next_shrink(resource).is_some()
+            resource.reason != Reason::Fits || words::next_shrink(resource).is_some()
         })
         .map(|(name, _, text)| format!("{name}: {text}"))
         .collect();
@@ -54,7 +54,7 @@ pub(super) fn long(state: &State, vm: &VmState, now: Moment) -> (Tone, String) {
 /// The size that a resource at its maximum or its ceiling needs, if it is short.
 pub(in crate::cli) fn unmet_need(resource: &ResourceState) -> Option<Amount> {
     match resource.reason {
-        _ if resource.reason.lacks_only_reserve(resource.need.get()) => None,
+        _ if resource.reason.lacks_only_margin(resource.need.get()) => None,
         Reason::AtMax { wants, .. } | Reason::AtCeiling { wants, .. } => Some(wants),
         _ => None,
     }

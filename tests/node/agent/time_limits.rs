@@ -124,7 +124,7 @@ fn doctor_ends_although_the_processes_of_vms_hang() {
     hang_process(&node, 101);
     hang_process(&node, 102);
     let run = node.agent(["doctor"]);
-    for finding in ["whether another autoscaler runs", "the files of VM 101"] {
+    for finding in ["whether another autoscaler runs", "the files of guest 101"] {
         assert!(run.stdout.contains(finding), "{run:?}");
     }
 }

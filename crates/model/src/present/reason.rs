@@ -68,7 +68,7 @@ impl Reason {
             // Changes.
             Self::NeedsMore {
                 need: Amount::Memory(need),
-            } => format!("needs {need} plus a reserve of free memory"),
+            } => format!("needs {need} plus a margin of free memory"),
             Self::NeedsMore { need } => format!("needs {need}"),
             Self::Saturated { usage } => format!("uses its whole allocation ({usage})"),
             Self::Throttled { usage, held_back } => {
@@ -358,7 +358,7 @@ impl Reason {
             Self::BackingOff { until, .. } => {
                 return (Tone::Stuck, format!("back-off {}", remaining(*until, now)));
             }
-            Self::KeepsMargin { .. } => (Tone::Calm, "keeps reserve"),
+            Self::KeepsMargin { .. } => (Tone::Calm, "keeps margin"),
             Self::MemoryInUse { .. } => (Tone::Calm, "memory in use"),
             Self::KeepsCache { .. } => (Tone::Calm, "keeps cache"),
             Self::NoRoomForCache => (Tone::Waits, "no room for cache"),

@@ -19,7 +19,7 @@ pub fn adaptive_rule(resource: Resource, window: Duration, patience: Duration) -
         Resource::Memory => (
             "With little free memory the guest grows at once",
             ("GiB", "GiB"),
-            "; a shrink removes at least the reserve, can take several changes, and waits for the whole window after a growth",
+            "; a shrink removes at least the margin, can take several changes, and waits for the whole look-back after a growth",
             "an hour",
         ),
     };
@@ -32,7 +32,7 @@ pub fn adaptive_rule(resource: Resource, window: Duration, patience: Duration) -
     };
     format!(
         "{growth}. The guest shrinks to the peak of the last {} plus headroom{wait}{conditions}. If the guest soon needs \
-         more again, this window is {extension} longer for a day.",
+         more again, this look-back is {extension} longer for a day.",
         span(window)
     )
 }

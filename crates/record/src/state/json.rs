@@ -56,7 +56,7 @@ impl ResourceJson {
 
 impl From<ResourceState> for ResourceJson {
     fn from(state: ResourceState) -> Self {
-        let tone = match state.reason.lacks_only_reserve(state.need.get()) {
+        let tone = match state.reason.lacks_only_margin(state.need.get()) {
             true => Tone::Calm,
             false => state.reason.tone(),
         };

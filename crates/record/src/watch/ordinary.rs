@@ -36,7 +36,7 @@ pub(super) fn is_ordinary(verdict: &Verdict, vm: &VmView, settings: &Settings) -
             obstacle.is_some_and(CapabilityCause::hides_memory_need) && is_accepted()
         }
         reason => {
-            reason.lacks_only_reserve(verdict.need.get())
+            reason.lacks_only_margin(verdict.need.get())
                 && vm.memory.need.value().is_some_and(|need| !need.pressure)
         }
     }

@@ -237,7 +237,7 @@ fn an_excess_below_the_reserve_stays() {
         sizes(&mut vm, 6 * 3600, |_| 560.0);
         assert_eq!(vm.allocation, size, "{kind}");
     }
-    explain_states(Resource::Memory, "removes at least the reserve");
+    explain_states(Resource::Memory, "removes at least the margin");
 }
 
 #[test]
