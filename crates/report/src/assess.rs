@@ -4,7 +4,6 @@ use super::judge::Observed;
 use super::node::NodeFacts;
 use super::past::Past;
 use super::resize::Resize;
-use super::words::is_tight;
 use vm_autoscale_model::report::{GuestNeed, NextCommand, ResourceNeed, SizeVerdict};
 use vm_autoscale_model::{Cores, GuestKind, Mib, Moment, NodeName, OwnerSettings, Power, Resource};
 use vm_autoscale_observe::GuestReading;
@@ -163,17 +162,11 @@ fn next_commands(guest: &GuestNeed, resize: &Resize<'_>) -> Vec<NextCommand> {
         effect: effect.to_owned(),
     };
     let larger = |need: &ResourceNeed| {
-        need.size
-            .filter(|_| need.verdict == SizeVerdict::Starved && need.size > need.has)
+        need.size.filter(|_| {
+            (need.verdict == SizeVerdict::Starved || !guest.managed) && need.size > need.has
+        })
     };
-    // A guest that is nearly full is offered room to grow before it starves.
-    let tight = guest
-        .memory
-        .peak
-        .filter(|_| !guest.managed && is_tight(&guest.memory));
-    let room = tight.map(|peak| resize.sufficient(Resource::Memory.amount(peak)).value());
-    let memory = larger(&guest.memory).or(room.filter(|_| room > guest.memory.has));
-    let cpus = larger(&guest.cpu);
+    let (cpus, memory) = (larger(&guest.cpu), larger(&guest.memory));
     let plugs = |what| config.hotplug.contains(&what);
     let needs_preparation = guest.kind == GuestKind::Qemu
         && (cpus.is_some_and(|cpus| !plugs(Hotplug::Cpu) || cpus > config.max_vcpus().into())

@@ -19,6 +19,8 @@ const STARVED_LATELY: Duration = Duration::from_secs(1800);
 /// A guest is idle if its busiest minutes stay below this number of cores for [`IDLE_SHARE`] of the time.
 pub(crate) const IDLE_CORES: f64 = 0.1;
 const IDLE_SHARE: f64 = 0.95;
+/// A peak above this share of the memory leaves too little headroom for a fixed size.
+pub(crate) const TIGHT: f64 = 0.9;
 /// The most values of a chart.
 const CHART_POINTS: usize = 48;
 
@@ -55,14 +57,17 @@ impl Observed {
         // The CPU usage of some hours says nothing about a day. That of memory changes much less.
         let can_shrink = !need.provisional || self.resource == Resource::Memory;
         let was_often_full = full >= length.max(DAY).mul_f64(STARVED_SHARE);
-        let (verdict, size) = if was_often_full || self.is_full_lately(has) {
+        let (verdict, size) = if was_often_full
+            || self.is_full_lately(has)
+            || self.ran_out_of_memory(peak, has)
+        {
             (SizeVerdict::Starved, size.max(has))
         } else if can_shrink && self.is_idle() {
             (SizeVerdict::Idle, size.min(has))
         } else if can_shrink && self.is_much_smaller(size, has) {
             (SizeVerdict::Oversized, size)
-        } else if peak > has && self.past.spans.iter().any(|span| span.has > has) {
-            // The guest was larger at its peak, for example by the agent.
+        } else if peak * TIGHT > has || (self.resource == Resource::Memory && peak > has * TIGHT) {
+            // The guest was nearly full at its peak, or larger than now, for example by the agent.
             (SizeVerdict::Fits, size.max(has))
         } else {
             (SizeVerdict::Fits, has)
@@ -111,6 +116,17 @@ impl Observed {
     /// A shortage at a size below the present one is remedied already.
     fn was_full(&self, span: &NeedSpan, has: f64) -> bool {
         self.is_full(span.mean, span.has.max(has))
+    }
+
+    /// Full memory kills programs, so once is enough. A peak above all known sizes shows that the guest grew in time.
+    fn ran_out_of_memory(&self, peak: f64, has: f64) -> bool {
+        let largest = self
+            .past
+            .spans
+            .iter()
+            .map(|span| span.has)
+            .fold(has, f64::max);
+        self.resource == Resource::Memory && peak <= largest && self.is_full(peak, largest)
     }
 
     fn is_full_lately(&self, has: f64) -> bool {

@@ -141,6 +141,20 @@ fn a_shortage_that_began_half_an_hour_ago_counts() {
 }
 
 #[test]
+fn memory_that_was_full_once_does_not_fit() {
+    for (peak, verdict, size) in [
+        (7000.0, Fits, 8192.0),
+        (7500.0, Fits, 10_752.0),
+        (8150.0, Starved, 11_776.0),
+    ] {
+        let mut case = case(PLAIN, 1.5, 5000);
+        case.memory[9].peak = peak;
+        let memory = case.assess().memory;
+        assert_eq!((memory.verdict, memory.size), (verdict, Some(size)));
+    }
+}
+
+#[test]
 fn one_reading_gives_an_estimate_and_no_smaller_fixed_size() {
     let case = Case {
         cpu: Vec::new(),

@@ -2,7 +2,7 @@
 
 use strum::VariantArray;
 
-use super::judge::IDLE_CORES;
+use super::judge::{IDLE_CORES, TIGHT};
 use vm_autoscale_model::present::counted;
 use vm_autoscale_model::report::{Evidence, GuestNeed, NeedReport, ResourceNeed, SizeVerdict};
 use vm_autoscale_model::{Mib, NodeName, Resource};
@@ -90,13 +90,10 @@ pub fn summary(report: &NeedReport) -> Vec<String> {
     lines
 }
 
-/// Whether a guest that keeps its size had less than a tenth of it left at its peak.
-pub(crate) fn is_tight(need: &ResourceNeed) -> bool {
-    need.size == need.has
-        && need
-            .peak
-            .zip(need.has)
-            .is_some_and(|(peak, has)| peak > has * 0.9)
+/// Whether the peak was just below the present size.
+fn is_tight(need: &ResourceNeed) -> bool {
+    let both = need.peak.zip(need.has);
+    both.is_some_and(|(peak, has)| has * TIGHT < peak && peak <= has)
 }
 
 /// What a smaller size would really free.

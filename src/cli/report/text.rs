@@ -10,7 +10,7 @@ use vm_autoscale_report::words;
 const GROUPS: [(&str, &[&str]); 3] = [
     ("CPU, cores", &["HAS", "PEAK", "SIZE"]),
     ("MEMORY, GiB", &["HAS", "PEAK", "SIZE", "FREES"]),
-    ("DAYS", &["CPU", "MEM"]),
+    ("EVIDENCE", &["CPU", "MEM"]),
 ];
 /// A name is not cut below this width.
 const NAME_LEAST: usize = 7;
@@ -29,7 +29,7 @@ pub(super) fn all_guests(report: &NeedReport, width: usize) -> String {
     text += &lines(words::summary(report));
     text += &format!("\n{}\n", table(report, width));
     text += "SIZE would do as a fixed size. Memory is counted without page cache.\n";
-    text += "DAYS of evidence: r = records of Proxmox VE, s = samples, now = one reading.\n";
+    text += "EVIDENCE: days of samples or of Proxmox VE's records (rrd), or one reading.\n";
     if report
         .guests
         .iter()
@@ -163,7 +163,9 @@ fn table(report: &NeedReport, width: usize) -> String {
     let with_gaps = |widths: &[usize]| widths.iter().sum::<usize>() + widths.len();
     let verdict = widest(&|row| &row.verdict.0);
     let left = with_gaps(&places) + 1 + verdict;
-    let taken = left
+    // The title of the last group can be one character wider than its columns.
+    let taken = 1
+        + left
         + figures
             .iter()
             .map(|group| with_gaps(group) + 1)
@@ -239,11 +241,11 @@ fn days(need: &ResourceNeed) -> String {
     let source = match need.evidence {
         None => return String::new(),
         Some(Evidence::Now) => return "now".to_owned(),
-        Some(Evidence::Records) => 'r',
-        Some(Evidence::Samples) => 's',
+        Some(Evidence::Records) => " rrd",
+        Some(Evidence::Samples) => "",
     };
     match need.provisional {
-        true => format!("<1{source}"),
-        false => format!("{:.0}{source}", need.days),
+        true => format!("<1d{source}"),
+        false => format!("{:.0}d{source}", need.days),
     }
 }
