@@ -18,6 +18,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut npm = Command::new("npm");
     npm.args([
         "ci",
+        "--omit=dev",
         "--ignore-scripts",
         "--no-audit",
         "--no-fund",

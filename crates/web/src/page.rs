@@ -24,6 +24,17 @@ macro_rules! library {
     };
 }
 
+/// The entry of one of the page's own scripts.
+macro_rules! script {
+    ($file:literal) => {
+        (
+            concat!("/", $file),
+            SCRIPT,
+            include_bytes!(concat!("page/", $file)),
+        )
+    };
+}
+
 /// The path, the type and the text of each file.
 const FILES: &[(&str, &str, &[u8])] = &[
     ("/", HTML, include_bytes!("page/index.html")),
@@ -33,17 +44,28 @@ const FILES: &[(&str, &str, &[u8])] = &[
         include_bytes!("page/icon.svg"),
     ),
     ("/style.css", STYLE, include_bytes!("page/style.css")),
-    ("/main.js", SCRIPT, include_bytes!("page/main.js")),
-    ("/live.js", SCRIPT, include_bytes!("page/live.js")),
-    ("/show.js", SCRIPT, include_bytes!("page/show.js")),
-    ("/actions.js", SCRIPT, include_bytes!("page/actions.js")),
-    ("/overview.js", SCRIPT, include_bytes!("page/overview.js")),
-    ("/limits.js", SCRIPT, include_bytes!("page/limits.js")),
-    ("/guest.js", SCRIPT, include_bytes!("page/guest.js")),
-    ("/chart.js", SCRIPT, include_bytes!("page/chart.js")),
-    ("/ledger.js", SCRIPT, include_bytes!("page/ledger.js")),
-    ("/pages.js", SCRIPT, include_bytes!("page/pages.js")),
-    ("/settings.js", SCRIPT, include_bytes!("page/settings.js")),
+    script!("actions.js"),
+    script!("attention.js"),
+    script!("bulk.js"),
+    script!("chart.js"),
+    script!("cluster.js"),
+    script!("controls.js"),
+    script!("data.js"),
+    script!("events.js"),
+    script!("examples.js"),
+    script!("gain.js"),
+    script!("guest.js"),
+    script!("guests.js"),
+    script!("ledger.js"),
+    script!("limits.js"),
+    script!("live.js"),
+    script!("main.js"),
+    script!("overview.js"),
+    script!("pages.js"),
+    script!("recommendations.js"),
+    script!("settings.js"),
+    script!("show.js"),
+    script!("unmanaged.js"),
     (
         "/preact.js",
         SCRIPT,
@@ -95,7 +117,12 @@ impl Page {
             .header(VARY, "accept-encoding");
         let has = headers
             .get(IF_NONE_MATCH)
-            .is_some_and(|tag| tag == file.tag.as_str());
+            .and_then(|tags| tags.to_str().ok())
+            // A proxy that compresses the file marks its tag as weak.
+            .is_some_and(|tags| {
+                tags.split(',')
+                    .any(|tag| tag.trim().trim_start_matches("W/") == file.tag)
+            });
         let response = match (has, accepts_gzip(headers)) {
             (true, _) => response.status(StatusCode::NOT_MODIFIED).body(Bytes::new()),
             (false, true) => response
@@ -142,6 +169,11 @@ mod tests {
         let page = Page::new();
         for (path, _, text) in FILES {
             let text = String::from_utf8_lossy(text);
+            // The imports of types are comments.
+            let text: String = text
+                .lines()
+                .filter(|line| !line.contains("@import"))
+                .collect();
             let named = |mark: &str| -> Vec<String> {
                 let after = text.split(mark).skip(1);
                 after
@@ -154,9 +186,9 @@ mod tests {
                     .collect()
             };
             let from = named("from './").into_iter().map(|file| format!("/{file}"));
-            let linked = named("href=\"/")
+            let linked = named("href=\"")
                 .into_iter()
-                .chain(named("src=\"/"))
+                .chain(named("src=\""))
                 .map(|file| format!("/{file}"));
             for file in from.chain(linked.filter(|_| *path == "/")) {
                 assert!(page.0.contains_key(file.as_str()), "{path} names {file}");

@@ -124,6 +124,11 @@ pub(super) async fn pass_on(
         }
     }
 
+    // nginx would hold the events of a stream back until its buffer is full (ngx_http_proxy_module: proxy_buffering).
+    if body.size_hint().exact().is_none() {
+        response = response.header("x-accel-buffering", "no");
+    }
+
     // Compress a body of known, moderate size. Any other body is streamed, and holds the place until it ends.
     let size = body.size_hint().exact().unwrap_or(0);
     let is_packed = packs && (PACKED_FROM..PACKED_TO).contains(&size);

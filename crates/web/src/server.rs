@@ -27,7 +27,7 @@ use tokio_openssl::SslStream;
 use super::certificate::{self, Current};
 use super::page::Page;
 use super::pass::{ResponseBody, pass_on};
-use super::visitors::{CHANGE_COST, Visitors};
+use super::visitors::{CHANGE_COST, FILE_COST, Visitors};
 
 /// The time limit for the TLS handshake.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
@@ -202,15 +202,17 @@ async fn answer(
 ) -> Response<ResponseBody> {
     // The rate limit applies to all paths.
     let from = sender(&shared.options.proxies, peer, &request);
-    let cost = if request.method().is_safe() {
-        1.0
-    } else {
-        CHANGE_COST
+    let path = request.uri().path();
+    let is_for_agent = path.starts_with("/api/") || path == "/metrics";
+    let cost = match (request.method().is_safe(), is_for_agent) {
+        (true, true) => 1.0,
+        (true, false) => FILE_COST,
+        (false, _) => CHANGE_COST,
     };
     if !shared.visitors.may_ask(from, cost) {
         // Alertmanager repeats a request only after a status of 500 or higher (alertmanager: notify/util.go:
         // Retrier.Check).
-        let status = match request.uri().path() {
+        let status = match path {
             "/api/v1/hints/alertmanager" => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::TOO_MANY_REQUESTS,
         };
@@ -222,8 +224,7 @@ async fn answer(
     }
 
     // The agent answers the API and the metrics. This process serves everything else.
-    let path = request.uri().path();
-    if path.starts_with("/api/") || path == "/metrics" {
+    if is_for_agent {
         let answered = pass_on(&shared.options.socket, request, from, &shared.agent).await;
         let mut response =
             answered.unwrap_or_else(|e| problem(e.status(), e.code(), &e.to_string()));

@@ -14,6 +14,8 @@ const BURST: f64 = 60.0;
 const REQUESTS_PER_SECOND: f64 = 20.0;
 /// The cost of a request that changes something, in requests.
 pub(super) const CHANGE_COST: f64 = 10.0;
+/// The cost of a file of the page, of which one visit loads about 25.
+pub(super) const FILE_COST: f64 = 0.25;
 /// From this number of addresses on, those with no connection and a full allowance of requests are deleted.
 const REMEMBERED: usize = 4096;
 

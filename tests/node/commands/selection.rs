@@ -93,9 +93,14 @@ fn the_ledger_of_a_selection_has_only_its_lines_and_their_total() {
     crate::support::pause(std::time::Duration::from_secs(4));
     assert!(daemon.stop().success());
 
-    let ledger = run(&node, "ledger web-2 --pool office --output-format json")
+    let mut ledger = run(&node, "ledger web-2 --pool office --output-format json")
         .succeeded()
         .json();
+    // The time before `manage` can have lines of its own.
+    ledger["lines"]
+        .as_array_mut()
+        .unwrap()
+        .retain(|line| line["plan"] != "");
     assert_eq!(vmids(&ledger["lines"]), [102, 104]);
     let seconds = |of: &Value| of["seconds"].as_i64().unwrap() + of["unseen"].as_i64().unwrap();
     assert_eq!(

@@ -52,13 +52,18 @@ impl Browser {
             "goog:chromeOptions": {"args": flags}, "goog:loggingPrefs": {"browser": "ALL"}}}});
         let session = browser.call("POST", "", &wanted);
         browser.session = format!("/{}", session["sessionId"].as_str().unwrap());
+        browser.emulate(width, is_dark);
+        browser
+    }
+
+    /// Changes the width and the colours.
+    pub(super) fn emulate(&self, width: u32, is_dark: bool) {
         let size =
             json!({"width": width, "height": 900, "deviceScaleFactor": 1, "mobile": width < 500});
-        browser.devtools("Emulation.setDeviceMetricsOverride", &size);
+        self.devtools("Emulation.setDeviceMetricsOverride", &size);
         let scheme = if is_dark { "dark" } else { "light" };
         let features = json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]});
-        browser.devtools("Emulation.setEmulatedMedia", &features);
-        browser
+        self.devtools("Emulation.setEmulatedMedia", &features);
     }
 
     /// The driver's answer.

@@ -7,6 +7,8 @@ mod hygiene;
 mod lasting;
 mod overview;
 mod past;
+mod play;
+mod proxy;
 mod site;
 mod stories;
 mod timeline;

@@ -1,23 +1,117 @@
-//! The table of the VMs, in a real Chromium.
+//! The start page and its table of guests, in a real Chromium.
+
+use serde_json::json;
 
 use super::browser::Browser;
-use super::site::{ROOT, Site};
+use super::site::{ALICE, ROOT, Site};
+use crate::support::{QUICK, eventually};
+
+const ROWS: &str = "[...document.querySelectorAll('.guests tbody th')]";
 
 #[test]
 #[ignore = "needs chromium-driver"]
 fn a_reason_stands_out_only_if_status_also_colours_it() {
-    let config = "profiles: {default: {mode: recommend, memory: {method: off}}}\nvms: {101: {cpu: {min: 4}}}\n";
+    let config = "profiles: {default: {mode: recommend, memory: {method: off}}}\n\
+                  vms: {101: {cpu: {min: 4}}, 102: {cpu: {method: off}}}\n";
     let site = Site::with(config, &[]);
     let browser = Browser::open(1280, false);
     for view in ["", "#/cluster"] {
         browser.go_as(ROOT, &format!("{}{view}", site.url()));
-        for (text, class) in [("the size is fixed", "soft"), ("recommend", "")] {
-            let found = format!(
-                "[...document.querySelectorAll('td p')].find((p) => p.textContent.includes('{text}'))"
-            );
-            crate::support::eventually(text, || {
+        for (vmid, class) in [(102, "managed"), (101, "managed notable")] {
+            let found = format!("document.querySelector('tr:has([href$=\"/{vmid}\"]) .managed')");
+            eventually(class, || {
                 browser.run(&format!("return {found}?.className")) == class
             });
         }
     }
+}
+
+#[test]
+#[ignore = "needs chromium-driver"]
+fn the_guests_of_a_filter_are_released_and_managed_after_a_preview() {
+    let site = Site::with("profiles: {default: {mode: observe}}\n", &[]);
+    let is_tagged = |file: &str| {
+        site.node
+            .read(&format!("etc/pve/nodes/pve1/{file}.conf"))
+            .contains("tags: autoscale")
+    };
+    let browser = Browser::open(1280, false);
+    browser.go_as(ROOT, &format!("{}#/?kind=VM", site.url()));
+    browser.says("4 of 5");
+    for (action, before, after) in [
+        ("Release", true, "1 managed"),
+        ("Manage", false, "5 managed"),
+    ] {
+        browser.run("document.querySelector('thead input').click()");
+        browser.click(&format!("{action} 4…"));
+        browser.says("Nothing has changed yet");
+        assert_eq!(is_tagged("qemu-server/102"), before);
+        assert_eq!(browser.barriers(), "");
+        browser.click(&format!("{action} 4 guests"));
+        browser.says("Finished: 4 done.");
+        browser.click("Close");
+        browser.says(after);
+        assert_eq!(
+            ["qemu-server/102", "lxc/200"].map(is_tagged),
+            [!before, true]
+        );
+    }
+    assert_eq!(browser.complaints(), [""; 0], "no request was refused");
+}
+
+#[test]
+#[ignore = "needs chromium-driver"]
+fn a_user_who_may_only_see_a_guest_is_offered_nothing() {
+    let site = Site::with(QUICK, &[]);
+    let browser = Browser::open(1280, false);
+    browser.go_as(ALICE, &format!("{}#/?q=mail", site.url()));
+    browser.says("1 of 3");
+    browser.run("document.querySelector('thead input').click()");
+    browser.says("Your permissions allow no change");
+    let answer = site.get(ALICE, "overview");
+    assert!(
+        answer.contains("\"physical_mib\":null") && !answer.contains("secret"),
+        "{answer}"
+    );
+}
+
+/// Makes 1,000 guests of the first one, and notes the time from their arrival to the first frame with the table.
+const THOUSAND: &str = "
+const send = fetch;
+window.fetch = async (path, request) => {
+  const response = await send(path, request);
+  if (!path.includes('/overview') || !response.ok) return response;
+  const {data} = await response.json();
+  const [guest] = data.report.guests;
+  for (const need of [guest.cpu, guest.memory]) need.chart = Array.from({length: 48}, (_, i) => need.has * i / 48);
+  data.report.guests = Array.from({length: 1000}, (_, i) => ({...guest, vmid: 1000 + i, name: `guest-${i}`, freed_mib: i}));
+  const began = performance.now();
+  const wait = () => document.querySelector('.guests') ? setTimeout(() => window.took ??= performance.now() - began) : requestAnimationFrame(wait);
+  requestAnimationFrame(wait);
+  return new Response(JSON.stringify({data}), {headers: response.headers});
+};
+";
+
+#[test]
+#[ignore = "needs chromium-driver"]
+fn of_a_thousand_guests_fifteen_are_in_view_and_few_are_drawn() {
+    let site = Site::with(QUICK, &[]);
+    let browser = Browser::open(1440, false);
+    browser.before_each_page(THOUSAND);
+    browser.go_as(ROOT, &site.url());
+    browser.says("1999 guest-999");
+    let in_view = browser.run(&format!(
+        "return {ROWS}.filter(row => row.getBoundingClientRect().bottom <= innerHeight).length"
+    ));
+    assert!(in_view.as_u64() >= Some(15), "{in_view}");
+    browser.click("Guest");
+    browser.says("1000 guest-0");
+    assert_eq!(browser.run("return location.hash"), json!("#/?by=vm"));
+    browser.run("scrollTo(0, 1e6)");
+    browser.says("1999 guest-999");
+    assert!(browser.run(&format!("return {ROWS}.length")).as_u64() < Some(150));
+    println!(
+        "the table took {} ms",
+        browser.run("return Math.round(took)")
+    );
 }

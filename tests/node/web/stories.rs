@@ -79,11 +79,7 @@ fn a_user_of_proxmox_ve_sees_only_the_vms_and_actions_that_the_login_grants() {
     browser.says("Log in to Proxmox VE");
     browser.run("later(60000)");
     let asked = browser.run("return asked");
-    assert_eq!(
-        asked,
-        json!(["/api/v1/session"]),
-        "nobody is asked for once"
-    );
+    assert_eq!(asked, json!(["api/v1/session"]), "nobody is asked for once");
     browser.click("Log in to Proxmox VE");
     browser.newest_window();
     browser.click("Login");
@@ -110,7 +106,7 @@ fn a_user_of_proxmox_ve_sees_only_the_vms_and_actions_that_the_login_grants() {
     browser.says("Recent events");
     assert!(!browser.text().contains("Release"), "{}", browser.text());
     browser.go(&format!("{}#/vm/103", site.url()));
-    browser.says("VM 103 is not managed on pve1, or you may not see it");
+    browser.says("Guest 103 is not on pve1, or you may not see it");
     let mut complaints = browser.complaints();
     // The requests before the login.
     complaints.retain(|text| !text.contains("401 (Unauthorized)"));
@@ -256,6 +252,27 @@ fn the_settings_of_the_cluster_can_be_edited_while_the_nodes_file_is_faulty() {
 
 #[test]
 #[ignore = "needs chromium-driver"]
+fn all_examples_together_are_a_valid_configuration() {
+    let site = Site::with("", &[]);
+    let browser = Browser::open(1280, false);
+    browser.go_as(ROOT, &format!("{}#/config", site.url()));
+    browser.says("Manage a pool");
+    eventually("all examples are in the editor", || {
+        browser.run(
+            "const next = document.querySelector('.examples button'); next?.click(); return !next",
+        ) == true
+    });
+    browser.click("Save");
+    browser.says("Saved");
+    assert!(
+        site.node
+            .read("etc/pve/vm-autoscale/config.yaml")
+            .contains("core_hour")
+    );
+}
+
+#[test]
+#[ignore = "needs chromium-driver"]
 fn the_page_is_used_by_keyboard_alone() {
     let site = Site::with(QUICK, &[]);
     let browser = Browser::open(1280, false);
@@ -287,7 +304,7 @@ fn the_page_is_used_by_keyboard_alone() {
 }
 
 /// Screenshots of this run, for manual inspection.
-fn pictures() -> PathBuf {
+pub(super) fn pictures() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("target/pictures")
 }
 
@@ -299,11 +316,11 @@ fn each_view_fits_each_screen_and_passes_the_accessibility_check() {
         let browser = Browser::open(width, is_dark);
         browser.go_as(ROOT, &site.url());
         for (view, says) in [
-            ("", "less than their maximum"),
+            ("", "102 mail"),
             ("vm/101", "Acts when"),
             ("events", "Each change"),
             ("ledger", "Save as CSV"),
-            ("cluster", "4 cores recommended"),
+            ("cluster", "Taken back"),
             ("doctor", "pass"),
             ("config", "Active settings"),
         ] {
@@ -350,22 +367,23 @@ fn with_a_week() -> Site {
     site
 }
 
-/// The pictures of README.md and docs/web.md: `UPDATE=1` writes them there.
+/// The file for a picture of README.md and docs/web.md: `UPDATE=1` writes it there.
+pub(super) fn picture_of_manual(name: &str) -> PathBuf {
+    let folder = match std::env::var_os("UPDATE") {
+        Some(_) => Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/images"),
+        None => pictures(),
+    };
+    folder.join(format!("web-{name}.webp"))
+}
+
 #[test]
 #[ignore = "needs chromium-driver"]
 fn a_week_of_changes_is_drawn_with_their_reasons() {
     let site = with_a_week();
-    let to = match std::env::var_os("UPDATE") {
-        Some(_) => Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/images"),
-        None => pictures(),
-    };
-    let shoot = |browser: &Browser, name: &str| {
-        browser.picture(&to.join(format!("web-{name}.webp")), false);
-    };
+    let shoot = |browser: &Browser, name: &str| browser.picture(&picture_of_manual(name), false);
     let browser = Browser::open(1280, false);
     browser.go_as(ROOT, &site.url());
     browser.says("Recommended changes");
-    shoot(&browser, "node");
 
     // How long the charts take to draw.
     browser.run(
@@ -405,6 +423,6 @@ fn a_week_of_changes_is_drawn_with_their_reasons() {
 
     let phone = Browser::open(390, true);
     phone.go_as(ROOT, &site.url());
-    phone.says("Recommended changes");
+    phone.says("101 shop");
     shoot(&phone, "phone");
 }

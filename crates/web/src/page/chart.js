@@ -6,18 +6,20 @@ import {amount, bare, clock, eventMarker, range, sentence, size} from './show.js
 
 /** The largest distance between the pointer and the events that it shows, and between events with one mark, in pixels. */
 const NEAR = 10;
-/** The largest number of events beside the pointer. */
-const MAX_TOOLTIP_EVENTS = 6;
+/** The largest number of events in the tooltip. */
+const MAX_TOOLTIP_EVENTS = 3;
+/** The largest number of events whose marks have lines through the chart. */
+const MAX_LINES = 12;
 /** The kinds of events, the most important first: its mark hides those near it. */
 const RANKS = ['bad', 'warn', 'grew', 'shrank', 'good', 'person', 'info'];
 /** The steps of the axis for memory, in MiB: round numbers of GiB. */
-const POWERS = Array.from({length: 24}, (_, i) => 2 ** i);
+export const POWERS = Array.from({length: 24}, (_, i) => 2 ** i);
 
 /** The factor by which the page is larger than on a usual screen. */
-const enlarged = () => parseFloat(getComputedStyle(document.documentElement).fontSize) / 15;
+export const enlarged = () => parseFloat(getComputedStyle(document.documentElement).fontSize) / 15;
 
 /** The present value of a colour in the style sheet, because a canvas does not support CSS variables. */
-function colour(name) {
+export function colour(name) {
   const probe = document.body.appendChild(document.createElement('i'));
   probe.style.color = `var(--${name})`;
   const {color} = getComputedStyle(probe);
@@ -26,7 +28,7 @@ function colour(name) {
 }
 
 /** Redraws the chart when the colour scheme changes. */
-function useScheme() {
+export function useScheme() {
   const [scheme, setScheme] = useState(0);
   useEffect(() => {
     const query = matchMedia('(prefers-color-scheme: dark)');
@@ -74,10 +76,11 @@ export function Chart({label, times, series, limits, events, onZoom}) {
     ${event &&
     html`<input type="range" class="hidden" min="0" max=${last} value=${Math.min(chosen, last)} aria-label=${`Events of ${label}`}
       aria-valuetext=${eventText(event)} onFocus=${point} onInput=${point} onBlur=${() => drawn.current.setCursor({left: -10, top: -10})} />`}
-    ${tip && html`<div class="tip ${tip.side}" style=${{left: `${tip.left}px`}} aria-hidden="true">${tip.lines.map((line) => html`<p>${line}</p>`)}</div>`}
+    ${tip && html`<div class="tip" aria-hidden="true">${tip.map((line) => html`<p>${line}</p>`)}</div>`}
     <figcaption>
       <span class="key need">Need</span><span class="key peak">Peak</span><span class="key has">Allocation</span>
       ${bounds.isKnown && html`<span class="key limit">${bounds.isPast ? 'Limits' : 'Limits now'}</span>`}
+      ${event && html`<span>▲ grew ▼ shrank ◆ command ! problem</span>`}
       <details>
         <summary>As a table</summary>
         <${Table} label=${label} times=${times} series=${series} events=${events} />
@@ -159,7 +162,7 @@ function draw(box, {times, series, bounds: {min, max}, events, onZoom, setTip}) 
         {},
         {...limit},
         {...limit},
-        {paths: steps, stroke: has, width: 2, fill: `color-mix(in srgb, ${has} 22%, transparent)`, points: {show: false}},
+        {paths: steps, stroke: has, width: 2, fill: `color-mix(in srgb, ${has} 12%, transparent)`, points: {show: false}},
         {paths: steps, stroke: peak, width: 1, points: {show: false}},
         {paths: steps, stroke: need, width: 2, fill: `color-mix(in srgb, ${need} 25%, transparent)`, points: {show: false}},
       ],
@@ -181,7 +184,7 @@ function draw(box, {times, series, bounds: {min, max}, events, onZoom, setTip}) 
 }
 
 /** The labels of the time axis: the date at the start of a day, otherwise the time in 24-hour format. */
-function hours(plot, splits) {
+export function hours(plot, splits) {
   const isLong = splits[1] - splits[0] >= 86400;
   return splits.map((at) => {
     const date = new Date(at * 1000);
@@ -209,7 +212,7 @@ function signs(plot, byRank) {
     ctx.globalAlpha = 0.45;
     ctx.beginPath();
     ctx.moveTo(x, bbox.top);
-    ctx.lineTo(x, bbox.top + bbox.height);
+    ctx.lineTo(x, bbox.top + (byRank.length > MAX_LINES ? 4 * scale : bbox.height));
     ctx.stroke();
     ctx.globalAlpha = 1;
     ctx.fillText(sign, x, bbox.top - 5 * scale);
@@ -217,7 +220,7 @@ function signs(plot, byRank) {
   ctx.restore();
 }
 
-/** The text beside the pointer: the values, and the events near it. */
+/** The text above the chart: the values at the pointer, and the events near it. */
 function tooltipAt(plot, marks, {times, step, series}) {
   const {left} = plot.cursor;
   if (!(left >= 0)) return;
@@ -232,10 +235,5 @@ function tooltipAt(plot, marks, {times, step, series}) {
   const limits = series.max?.[index] != null && `Limits: ${range(series.unit, series.min[index], series.max[index])}`;
   const events = near.slice(0, MAX_TOOLTIP_EVENTS).sort((a, b) => a.at - b.at).map(({event, sign}) => `${sign} ${eventText(event)}`);
   const more = near.length > MAX_TOOLTIP_EVENTS && `and ${near.length - MAX_TOOLTIP_EVENTS} more events: look closer`;
-  const isRight = left > plot.over.clientWidth / 2;
-  return {
-    left: plot.over.offsetLeft + left,
-    side: isRight ? 'right' : '',
-    lines: [clock(times[index] * 1000), numbers, limits, ...events, more].filter(Boolean),
-  };
+  return [[clock(times[index] * 1000), numbers, limits].filter(Boolean).join(' · '), ...events, more].filter(Boolean);
 }

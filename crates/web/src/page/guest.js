@@ -7,7 +7,7 @@ import {Hints, Order, resourceOf} from './actions.js';
 import {OfGuest} from './ledger.js';
 import {Limits} from './limits.js';
 import {Older} from './pages.js';
-import {Recommendation} from './overview.js';
+import {Recommendation} from './recommendations.js';
 import {Events, Failure, Reading, Time, TextWithCommands, amount, clock, named, place, range, sentence, size, tagged} from './show.js';
 
 /** The time spans that the user can select, in seconds. */
@@ -20,11 +20,6 @@ export function Guest({vmid, query, live, session}) {
   const events = useData(vm && `${place(vm)}/events?last=${last}`, live.news);
   const {data: recommended = []} = useData('recommendations', `${live.news} ${vm?.cpu.recommended} ${vm?.memory.recommended}`);
   if (!live.state) return html`<p class="soft" role="status">Asking the agent…</p>`;
-  if (!vm) {
-    return html`<${Back} />
-      <h1>VM ${vmid}</h1>
-      <p>VM ${vmid} is not managed on ${session.node}, or you may not see it.</p>`;
-  }
   const may = new Set(rights?.may);
   const own = recommended.filter((one) => one.vm == vmid);
   return html`<${Back} />
@@ -63,10 +58,10 @@ export function Guest({vmid, query, live, session}) {
     </div>`;
 }
 
-const Back = () => html`<p><a href="#/">← All VMs</a></p>`;
+export const Back = () => html`<p><a href="#/">← All guests</a></p>`;
 
 /** Both resources in the time span of the address: `?span=week`, or `?from=…&to=…` in seconds. */
-function Timeline({vm, query, news, minute}) {
+export function Timeline({vm, query, news, minute}) {
   const span = SPANS[query.get('span')] ? query.get('span') : 'day';
   const zoom = query.get('from') && query.get('to');
   const [path, marks] = useMemo(() => {
@@ -94,7 +89,7 @@ function Timeline({vm, query, news, minute}) {
       <span class="soft">${zoom ? `${clock(query.get('from') * 1000)} to ${clock(query.get('to') * 1000)}` : 'Drag in a chart to look closer'}</span>
     </div>
     ${latest.problem && html`<p class="soft" role="status">No timeline: ${latest.problem.message}.</p>`}
-    ${shown?.missing?.map(({node, why}) => html`<p class="soft" role="status" key=${node}>Without the time on ${node}: ${why}.</p>`)}
+    ${shown?.missing?.filter(({no_agent}) => !no_agent).map(({node, why}) => html`<p class="soft" role="status" key=${node}>Without the time on ${node} (${why}).</p>`)}
     ${events?.length == MARKS && html`<p class="soft" role="status">Only the last ${MARKS} events of this time have marks.</p>`}
     ${['cpu', 'memory'].map(
       (resource) => html`<${Resource} key=${resource} ...${{vm, resource, times, events, onZoom}} series=${shown?.[resource]} trend=${trends?.[resource]} />`,
@@ -164,7 +159,7 @@ function Explained({of, trend}) {
   const {acts_when, peaks = []} = of;
   const fixed = trend?.fixed_size;
   return html`<ul class="explained">
-    <li><strong>${sentence(of.why)}.</strong></li>
+    <li><strong><${TextWithCommands} text=${sentence(of.why)} />.</strong></li>
     ${acts_when && html`<li>Acts when: <${TextWithCommands} text=${acts_when} />.</li>`}
     ${peaks.map((peak) => html`<li>Usually needs ${tagged(peak.needs)} from ${peak.at}, ${peak.days}.</li>`)}
     ${fixed?.days >= 1 &&

@@ -54,7 +54,7 @@ export async function ask(path, method = 'GET', body = {}, retries = method == '
   }
   let response;
   try {
-    response = await fetch(`/api/v1/${path}`, request);
+    response = await fetch(`api/v1/${path}`, request);
   } catch {
     throw new Problem(0, {message: 'The server cannot be reached', code: 'unreachable'});
   }
@@ -62,7 +62,7 @@ export async function ask(path, method = 'GET', body = {}, retries = method == '
   if (date) ahead = date - Date.now();
   // The page's own requests can use up the rate limit. A refused command has had no effect.
   if (response.status == 429 && retries) {
-    await new Promise((done) => setTimeout(done, 1000));
+    await new Promise((done) => setTimeout(done, 1000 * (+response.headers.get('retry-after') || 1)));
     return ask(path, method, body, retries - 1);
   }
   const answer = await response.json().catch(() => ({message: `The server answered ${response.status}`}));
@@ -236,7 +236,7 @@ export function useLive(session) {
       }, GATHER);
     };
     const listen = () => {
-      stream = new EventSource('/api/v1/events/stream');
+      stream = new EventSource('api/v1/events/stream');
       stream.addEventListener('tick', (event) => {
         const {at} = JSON.parse(event.data);
         lastMessageAt = Date.now();

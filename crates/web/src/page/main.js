@@ -6,7 +6,10 @@ import {Pause, Paused} from './actions.js';
 import {Failure, Notice, clock, span} from './show.js';
 import {Overview} from './overview.js';
 import {Guest} from './guest.js';
-import {Cluster, Doctor, History} from './pages.js';
+import {Unmanaged} from './unmanaged.js';
+import {Cluster} from './cluster.js';
+import {History} from './events.js';
+import {Doctor} from './pages.js';
 import {Ledger} from './ledger.js';
 import {Settings} from './settings.js';
 
@@ -15,7 +18,7 @@ const isDown = (problem) => Boolean(problem) && (problem.status == 0 || problem.
 
 /** All views except that of a VM. All but the first need permission to see the node. */
 const VIEWS = {
-  '': ['VMs', Overview],
+  '': ['Guests', Overview],
   cluster: ['Cluster', Cluster],
   events: ['Events', History],
   ledger: ['Ledger', Ledger],
@@ -76,6 +79,7 @@ function App() {
     return html`<main>${problem ? html`<${Failure} problem=${problem} />` : html`<p class="soft" role="status">Asking Proxmox VE…</p>`}</main>`;
   }
   const View = VIEWS[address.view]?.[1] ?? Overview;
+  const OneGuest = !live.state || live.state.vms.some((vm) => vm.vmid == address.id) ? Guest : Unmanaged;
   return html`<a class="skip" href="#main" onClick=${(e) => (e.preventDefault(), main.current.focus())}>To the content</a>
     <${Header} session=${session} live=${live} view=${address.view} />
     <main id="main" tabindex="-1" ref=${main}>
@@ -89,7 +93,7 @@ function App() {
       <${Age} live=${live} />
       ${live.state?.pause && html`<${Paused} session=${session} pause=${live.state.pause} after=${live.refresh} />`}
       ${address.view == 'vm'
-        ? html`<${Guest} key=${address.id} vmid=${address.id} query=${address.query} live=${live} session=${session} />`
+        ? html`<${OneGuest} key=${address.id} vmid=${address.id} query=${address.query} live=${live} session=${session} />`
         : html`<${View} live=${live} session=${session} />`}
     </main>`;
 }
@@ -98,14 +102,9 @@ function Header({session, live, view}) {
   const now = useNow();
   const age = live.at && now - Date.parse(live.at);
   const isSilent = isDown(live.problem) || age > live.patience;
-  const nav = useRef();
-  useEffect(() => {
-    // On a phone, the name of the view can be outside of the visible part.
-    nav.current.querySelector('[aria-current]')?.scrollIntoView({block: 'nearest', inline: 'nearest'});
-  }, [view]);
   return html`<header>
-    <a class="brand" href="#/"><img src="/icon.svg" alt="" width="24" height="24" /> vm-autoscale</a>
-    <nav aria-label="Views" ref=${nav}>
+    <a class="brand" href="#/"><img src="icon.svg" alt="" width="24" height="24" /> vm-autoscale</a>
+    <nav aria-label="Views">
       ${Object.entries(VIEWS).map(
         ([name, [label]]) =>
           (name == '' || session.may.has(name == 'cluster' ? 'cluster status' : 'status')) &&
@@ -145,10 +144,10 @@ function Age({live}) {
 /** This page has no password field: the page of Proxmox VE handles the login, and its cookie is also valid here. */
 function Login() {
   return html`<main class="login">
-    <img src="/icon.svg" alt="" width="56" height="56" />
+    <img src="icon.svg" alt="" width="56" height="56" />
     <h1>vm-autoscale</h1>
     <p>This page uses the login of Proxmox VE on this node.</p>
-    <a class="button main" href="/login" target="_blank" rel="noopener">Log in to Proxmox VE</a>
+    <a class="button main" href="login" target="_blank" rel="noopener">Log in to Proxmox VE</a>
     <p class="soft">It opens in a new tab. Come back here afterwards: this page notices by itself.</p>
   </main>`;
 }

@@ -3,6 +3,8 @@
 
 import {html, useEffect, useRef, useState} from './preact.js';
 import {ask, useData} from './live.js';
+import {Choice} from './controls.js';
+import {Examples} from './examples.js';
 import {Failure, Notice, Time, sentence} from './show.js';
 
 /** The pause after the last key press before the text is checked, in milliseconds. */
@@ -23,10 +25,17 @@ const ofCluster = (checked) => {
 /** The origin of a setting: `built-in`, or the line of a file. */
 const place = (from) => (from.file ? `line ${from.file.line} of the ${from.file.scope}'s file` : from);
 
-export function Settings({session}) {
+export function Settings({live, session}) {
   const [round, setRound] = useState(0);
   const [saved, setSaved] = useState();
   const {data, problem} = useData('config', round);
+  const [subject, setSubject] = useState('');
+  const chosen = useData(subject && `config?${subject}`, round);
+  const subjects = [
+    ['', 'The node and the default profile'],
+    ...(live.state?.agent?.profiles ?? []).filter((name) => name != 'default').map((name) => [`profile=${name}`, `Profile ${name}`]),
+    ...(live.state?.vms ?? []).map(({vmid, name}) => [`vmid=${vmid}`, `${vmid} ${name}`]),
+  ];
   if (!data) return problem ? html`<${Failure} problem=${problem} />` : html`<p class="soft" role="status">Reading the configuration…</p>`;
   const config = {...ofCluster(data), ...(data.cluster ?? {file: FILE, text: ''})};
   return html`<h1>Configuration</h1>
@@ -35,12 +44,16 @@ export function Settings({session}) {
     html`<${Editor} key=${config.digest} config=${config} saved=${saved}
       again=${(saved) => (setSaved(saved), setRound(round + 1))} />`}
     <section class="card">
-      <h2>Active settings</h2>
+      <div class="filters">
+        <h2>Active settings</h2>
+        <${Choice} label="Settings of" value=${subject} options=${subjects} onChange=${setSubject} />
+      </div>
+      <${Failure} problem=${chosen.problem} />
       <div class="scroll" tabindex="0" role="region" aria-label="Active settings">
         <table class="numbers settings">
           <thead><tr><th scope="col">Setting</th><th scope="col">Value</th><th scope="col">From</th></tr></thead>
           <tbody>
-            ${(data.effective ?? []).map(
+            ${((subject ? chosen.data : data)?.effective ?? []).map(
               ({key, value, from}) => html`<tr key=${key}><th scope="row"><code>${key}</code></th><td><code>${value}</code></td><td class="soft">${place(from)}</td></tr>`,
             )}
           </tbody>
@@ -92,6 +105,7 @@ function Editor({config, saved, again}) {
   const count = text.split('\n').length;
   return html`<section class="card">
     <h2><code>${config.file}</code></h2>
+    <${Examples} text=${text} onChange=${setText} />
     <div class="editor">
       <div class="lines" ref=${lines} aria-hidden="true">
         ${Array.from({length: count}, (_, i) => html`<span class=${wrong.has(i + 1) ? 'wrong' : ''}>${i + 1}</span>`)}

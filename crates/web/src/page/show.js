@@ -83,17 +83,6 @@ export function Reading({unit, value, reading, form = size}) {
   return html`<span class="old">${form(unit, value)} <small>${age} old</small></span>`;
 }
 
-/** A bar with need, allocation and maximum. The numbers are shown beside it. */
-export function Gauge({of}) {
-  // Without a limit, the bar stays empty: it must not look full.
-  const full = of.max == null && of.allocation == null ? Infinity : Math.max(of.max ?? 0, of.allocation ?? 0, of.need ?? 0) || 1;
-  const wide = (value) => ({width: `${Math.min(100, (100 * (value ?? 0)) / full)}%`});
-  return html`<div class="gauge" aria-hidden="true">
-    <div class="has" style=${wide(of.allocation)}></div>
-    <div class="need ${of.need > of.allocation * 0.95 ? 'tight' : ''}" style=${wide(of.need)}></div>
-  </div>`;
-}
-
 /** A message of the kind `info`, `good`, `warn` or `bad`. The sign has the same meaning as the colour. */
 export function Notice({kind = 'info', children}) {
   const sign = {info: 'i', good: '✓', warn: '!', bad: '✕'}[kind];
@@ -104,7 +93,7 @@ export function Notice({kind = 'info', children}) {
 }
 
 /** The message for a failed request. */
-export const Failure = ({problem}) => problem && html`<${Notice} kind="bad">${sentence(problem.message)}.<//>`;
+export const Failure = ({problem}) => problem && html`<${Notice} kind="bad"><${TextWithCommands} text=${sentence(problem.message)} />.<//>`;
 
 /**
  * A text in which command lines can be copied: those in backticks, and `qm set …`, `pct set …`, `pvesh set …` at its
@@ -144,7 +133,7 @@ export function Events({events, withVm, none = 'No events yet.'}) {
       return html`<li class=${kind}>
         <span class="sign" aria-hidden="true">${sign}</span>
         <${Time} at=${event.at} />
-        <span>${sentence(text)}</span>
+        <span><${TextWithCommands} text=${sentence(text)} /></span>
       </li>`;
     })}
   </ol>`;

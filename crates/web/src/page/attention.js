@@ -1,0 +1,93 @@
+// @ts-check
+// The things that need a person: one entry for each cause, with its guests and its remedy.
+
+import {html, useState} from './preact.js';
+import {RESOURCES, UNITS, counted} from './data.js';
+import {Notice, TextWithCommands, amount, named, sentence} from './show.js';
+/** @import {Guest, Live} from './types.js' */
+/** @typedef {{kind: string, cause: string, remedy?: string, guest?: {vmid: number, name?: string}, detail?: string}} Finding */
+
+/** The number of causes, and of guests of one cause, that are shown at first. */
+const AT_FIRST = 3;
+
+/** The cause and the remedy, by the last word in the name of a guest's problem. @type {Record<string, string[]>} */
+const CAUSES = {
+  max: ['At the maximum', 'Raise the maximum of the guest.'],
+  ceiling: ['Cannot grow while running', 'Prepare the guest, then shut it down and start it.'],
+  failover: ['Too large for a failover', 'Make room on another node.'],
+  reduced: ['Waiting for its own size', 'Move or stop a guest of this node.'],
+  unmeasured: ['Not measured or not changed', 'The page of the guest names the setting to change.'],
+  unreadable: ['Settings not usable', 'Correct the settings that Doctor names.'],
+  program: ['The policy program fails', 'Look for its error under Events.'],
+  facts: ['Shared data not usable', 'Check /etc/pve with Doctor.'],
+  blocked: ['A change is blocked', 'Remove the obstacle that the details name.'],
+};
+
+/** @param {NonNullable<Live['state']>} state @param {Guest[]} guests */
+function findings({agent, problems = [], releases = [], vms}, guests) {
+  /** @type {Finding[]} */
+  const all = [];
+  const guestWith = (/** @type {number} */ vmid) => vms.find((vm) => vm.vmid === vmid) ?? {vmid};
+  if (agent?.config_rejected) all.push({kind: 'bad', cause: 'The configuration file is not active', remedy: agent.config_rejected});
+  for (const {why} of problems.filter(({vm}) => !vm)) all.push({kind: 'warn', cause: sentence(why)});
+  for (const {what, vm, why} of problems) {
+    const [cause, remedy] = CAUSES[what.split('-').at(-1) ?? ''] ?? ['Other problems'];
+    if (vm) all.push({kind: 'warn', cause, remedy, guest: guestWith(vm), detail: why});
+  }
+  const starved = guests.filter(({vmid, verdict}) => verdict === 'starved' && !problems.some(({vm}) => vm === vmid));
+  for (const guest of starved) {
+    const short = RESOURCES.filter((name) => guest[name].verdict === 'starved');
+    const sizes = (/** @type {'has' | 'size'} */ key) => short.map((name) => amount(UNITS[name], guest[name][key])).join(' and ');
+    const command = guest.next[0] ? ` \`${guest.next[0].command}\`` : '';
+    const remedy = starved.length > 1 ? 'Allow them larger sizes.' : `Allow it ${sizes('size')}.`;
+    all.push({kind: 'warn', cause: 'Starved', remedy, guest, detail: `often uses all of its ${sizes('has')}.${command}`});
+  }
+  for (const {vmid, by, why} of releases) {
+    all.push({kind: 'info', cause: 'A release waits', guest: guestWith(vmid), detail: `requested by ${by}; ${why}`});
+  }
+  for (const guest of guests.filter(({pending}) => pending.length)) {
+    all.push({kind: 'info', cause: 'Waiting for a power cycle', remedy: 'Shut the guest down and start it.', guest, detail: guest.pending.join(', ')});
+  }
+  return all;
+}
+
+/** @param {{state: NonNullable<Live['state']>, guests?: Guest[]}} props */
+export function Attention({state, guests}) {
+  const [isWhole, setWhole] = useState(false);
+  const groups = [...Map.groupBy(findings(state, guests ?? []), ({cause}) => cause).values()];
+  const shown = isWhole ? groups : groups.slice(0, AT_FIRST);
+  return html`<div class="checks attention">
+    ${shown.map((group) => html`<${Cause} key=${group[0].cause} group=${group} />`)}
+    ${guests && !groups.length && html`<${Notice} kind="good"><strong>No problem found.</strong><//>`}
+    ${shown.length < groups.length &&
+    html`<button type="button" class="small" onClick=${() => setWhole(true)}>${counted(groups.length - shown.length, 'more cause')}</button>`}
+    ${guests && groups.length < AT_FIRST && html`<${Offer} guests=${guests} />`}
+  </div>`;
+}
+
+/** @param {{group: Finding[]}} props */
+function Cause({group}) {
+  const [{kind, cause, remedy}] = group;
+  const guests = [...new Set(group.flatMap(({guest}) => guest ?? []))];
+  if (!guests.length) return html`<${Notice} kind=${kind}><${TextWithCommands} text=${remedy ? `${cause}: ${remedy}` : cause} /><//>`;
+  return html`<${Notice} kind=${kind}>
+    <strong>${cause}: </strong>
+    ${guests.slice(0, AT_FIRST).map(({vmid, name}, i) => html`${i > 0 && ', '}<a href=${`#/vm/${vmid}`}>${name || vmid}</a>`)}
+    ${guests.length > AT_FIRST && ` and ${guests.length - AT_FIRST} more`}
+    <details>
+      <summary class="soft">${remedy ?? 'Details'}</summary>
+      ${group.map(({guest, detail}) => guest && html`<p>${sentence(named({kind: undefined, ...guest}))}: <${TextWithCommands} text=${detail} /></p>`)}
+    </details>
+  <//>`;
+}
+
+/** The guests that could give memory back if they were managed. @param {{guests: Guest[]}} props */
+function Offer({guests}) {
+  const able = guests.filter((guest) => !guest.managed && guest.freed_live_mib > 0);
+  if (!able.length) return null;
+  const freed = able.reduce((sum, guest) => sum + guest.freed_live_mib, 0);
+  return html`<${Notice}>
+    <strong>${counted(able.length, 'guest')} could lend ${amount('MiB', freed)}</strong> without a restart.
+    <p class="soft"><a href="#/?managed=no&by=waste">Show the largest first</a>, and select those to manage.</p>
+  <//>`;
+}
