@@ -174,6 +174,7 @@ function Doctor({vm}) {
   const {data, problem} = useData(`${place(vm)}/doctor`);
   const found = data?.vms.find((one) => one.vmid == vm.vmid);
   const findings = found && [...found.faults, ...found.attention, ...(found.hints ?? [])];
+  if (found?.gains) findings.push(`more of its size can change live after \`vm-autoscale prepare ${vm.vmid}\``);
   return html`<section class="card">
     <h2>Settings and advice</h2>
     <${Failure} problem=${problem} />

@@ -30,10 +30,11 @@ export function Settings({live, session}) {
   const [saved, setSaved] = useState();
   const {data, problem} = useData('config', round);
   const [subject, setSubject] = useState('');
-  const chosen = useData(subject && `config?${subject}`, round);
+  const [profile, setProfile] = useState('');
+  const profiles = [['', 'With its own profile'], ...(live.state?.agent?.profiles ?? []).map((name) => [`&profile=${name}`, `With the profile ${name}`])];
+  const chosen = useData(subject && `config?${subject}${profile}`, round);
   const subjects = [
     ['', 'The node and the default profile'],
-    ...(live.state?.agent?.profiles ?? []).filter((name) => name != 'default').map((name) => [`profile=${name}`, `Profile ${name}`]),
     ...(live.state?.vms ?? []).map(({vmid, name}) => [`vmid=${vmid}`, `${vmid} ${name}`]),
   ];
   if (!data) return problem ? html`<${Failure} problem=${problem} />` : html`<p class="soft" role="status">Reading the configuration…</p>`;
@@ -47,6 +48,7 @@ export function Settings({live, session}) {
       <div class="filters">
         <h2>Active settings</h2>
         <${Choice} label="Settings of" value=${subject} options=${subjects} onChange=${setSubject} />
+        ${subject && html`<${Choice} label="Profile" value=${profile} options=${profiles} onChange=${setProfile} />`}
       </div>
       <${Failure} problem=${chosen.problem} />
       <div class="scroll" tabindex="0" role="region" aria-label="Active settings">
