@@ -1,4 +1,4 @@
-# A tag vX.Y.Z makes the release: checks, the package, the signed apt repository on the project's page, release notes.
+# A tag vX.Y.Z makes the release: checks, the package, the manual and the signed apt repository on the project's page, release notes.
 # Needs: Pages from GitHub Actions, and the secret SIGNING_KEY (gpg --armor --export-secret-keys). See RELEASING.md.
 name: Release
 on:
@@ -29,8 +29,21 @@ jobs:
           path: target/package-tests/vm-autoscale_*_amd64.deb
           if-no-files-found: error
 
+  manual:
+    runs-on: ubuntu-latest
+    container: rust:1-bookworm
+    steps:
+      - uses: actions/checkout@v4
+      - run: cargo install --locked mdbook@0.5.2
+      - run: docs/site/build
+      - uses: actions/upload-artifact@v4
+        with:
+          name: manual
+          path: target/manual
+          if-no-files-found: error
+
   publish:
-    needs: package
+    needs: [package, manual]
     runs-on: ubuntu-latest
     container: debian:bookworm
     permissions:
@@ -73,6 +86,10 @@ jobs:
           export URL=https://${GITHUB_REPOSITORY_OWNER}.github.io/${GITHUB_REPOSITORY#*/}
           debian/publish site debs/*.deb
           rm -rf "$GNUPGHOME"
+      - uses: actions/download-artifact@v4
+        with:
+          name: manual
+          path: site
       - uses: actions/upload-pages-artifact@v3
         with:
           path: site

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Draws docs/images/rise.svg, status.svg and top.svg: screens as a terminal of 80 columns shows them, on the simulated node. Run
+# Draws docs/images/status.svg and top.svg: screens as a terminal of 80 columns shows them, on the simulated node. Run
 # after a screen has changed; takes eleven minutes. Needs Debian's tmux and python3-rich.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -30,10 +30,9 @@ console.save_svg(f"docs/images/{name}.svg", title=title)
   sed -i '/@font-face {/,/}/d' "docs/images/$1.svg"
 }
 
-terminal rise 100 "target/debug/pve-sim demo"
 terminal play 24 "target/debug/pve-sim play"
-sleep 8
-type_in play "load 102 cpu 2.5; load 102 memory 3GiB; load 103 cpu 0.5"
+until tmux -L screens capture-pane -p -t play | grep -q root@pve1; do sleep 1; done
+type_in play "vm-autoscale manage 101 102 105 107 118 200"
 # The sparklines of `top` show ten minutes.
 for cores in 2 3 5 6 4 3 2 4 6 5; do
   type_in play "load 101 cpu $cores"
@@ -47,7 +46,3 @@ sleep 12
 tmux -L screens capture-pane -p -e -t play | shot top "vm-autoscale top"
 tmux -L screens send-keys -t play q
 type_in play exit
-
-# The demo is over: from the heading of the rise to the bill.
-tmux -L screens capture-pane -p -e -t rise | sed -n '/One rise in real time/,/The bill of the day/p' | head -n -2 |
-  shot rise "a VM wants six cores"
