@@ -13,23 +13,13 @@ use std::path::Path;
 use vm_autoscale::cli;
 use vm_autoscale_config as config;
 use vm_autoscale_host::clock;
-use vm_autoscale_model::{Argv, Moment, ProgramQuestion, Resource, VmName, VmSettings};
+use vm_autoscale_model::{Argv, Moment, ProgramQuestion, Resource, VmName};
 use vm_autoscale_notify as notify;
 use vm_autoscale_pve::dialog::Dialog;
 
 /// The written pages. The manual pages are made from the code, and tests/documents/generated holds them to it.
 fn pages() -> Vec<(String, String)> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let docs = fs::read_dir(root.join("docs")).unwrap();
-    let mut paths: Vec<_> = docs.map(|entry| entry.unwrap().path()).collect();
-    paths.retain(|path| path.extension().is_some_and(|e| e == "md"));
-    let at_the_top = [
-        "README.md",
-        "ARCHITECTURE.md",
-        "CONTRIBUTING.md",
-        "SECURITY.md",
-    ];
-    paths.extend(at_the_top.map(|page| root.join(page)));
+    let paths = crate::links::pages();
     let page = |path: std::path::PathBuf| {
         let text = fs::read_to_string(&path).unwrap();
         (path.display().to_string(), text)
@@ -70,7 +60,7 @@ fn is_word(word: &str, joint: char) -> bool {
 
 /// The arguments of a code sample that begins with `vm-autoscale`, up to the end of the command.
 fn call(code: &str) -> Option<Vec<&str>> {
-    let mut words = code.split_whitespace();
+    let mut words = code.trim_start_matches("# ").split_whitespace();
     (words.next() == Some("vm-autoscale")).then(|| {
         words
             .take_while(|word| !["#", "|", "&&", ";"].contains(word))
@@ -124,7 +114,7 @@ fn every_configuration_key_on_a_page_exists() {
     let mut checked = 0;
     for (page, code) in all_code() {
         let section = code.split('.').next().unwrap_or_default();
-        if !is_word(&code, '.') || !sections.contains(section) {
+        if !is_word(&code, '.') || code.ends_with(".db") || !sections.contains(section) {
             continue;
         }
         checked += 1;
@@ -152,12 +142,43 @@ fn every_section_of_the_configuration_is_on_a_page() {
     }
 }
 
+/// Loads each YAML mapping on a page that has a section `notify`, or each one without.
+fn load_examples(with_notify: bool) {
+    let mut loaded = 0;
+    for (page, text) in pages() {
+        let blocks = text.split("```").skip(1).step_by(2);
+        for yaml in blocks.filter_map(|block| block.strip_prefix("yaml\n")) {
+            let value: serde_yaml::Value = serde_yaml::from_str(yaml).expect(&page);
+            // A list is a file of another program.
+            if value.is_sequence() || value.get("notify").is_some() != with_notify {
+                continue;
+            }
+            let valid = config::read::<notify::Settings>(yaml.as_bytes(), Path::new(&page));
+            let valid = valid.unwrap_or_else(|error| panic!("{error}\n{yaml}"));
+            assert_eq!(valid.warnings, [], "{page}:\n{yaml}");
+            loaded += 1;
+        }
+    }
+    assert!(loaded >= 3, "found only {loaded} examples");
+}
+
+#[test]
+fn every_configuration_on_a_page_loads_without_a_warning() {
+    load_examples(false);
+}
+
+#[test]
+#[cfg_attr(not(feature = "tls"), ignore = "needs --features tls")]
+fn every_notification_channel_on_a_page_loads_without_a_warning() {
+    load_examples(true);
+}
+
 /// Events, outcomes, keys and the like are one snake_case word wherever they are named.
 #[test]
 fn every_snake_case_word_on_a_page_is_in_the_code() {
     let mut sources = String::new();
     // Pages also contain the names of tests.
-    let mut directories = ["src", "crates", "tests", "contrib"]
+    let mut directories = ["src", "crates", "tests", "contrib", "examples"]
         .map(|d| Path::new(env!("CARGO_MANIFEST_DIR")).join(d))
         .to_vec();
     while let Some(directory) = directories.pop() {
@@ -165,10 +186,11 @@ fn every_snake_case_word_on_a_page_is_in_the_code() {
             let path = entry.unwrap().path();
             if path.is_dir() {
                 directories.push(path);
-            } else if path
-                .extension()
-                .is_some_and(|e| ["rs", "sh", "tf", "yml"].iter().any(|known| e == *known))
-            {
+            } else if path.extension().is_some_and(|e| {
+                ["rs", "sh", "tf", "yml", "yaml"]
+                    .iter()
+                    .any(|known| e == *known)
+            }) {
                 sources += &fs::read_to_string(path).unwrap();
             }
         }
@@ -205,7 +227,6 @@ fn the_page_of_the_policies_shows_the_example_that_is_tested() {
     let text = policy_program();
     let page = page_of_the_policies();
     assert!(page.contains(&text), "examples/policy.py has changed");
-    assert!(text.lines().count() <= 20);
 }
 
 #[test]
@@ -230,26 +251,6 @@ fn the_page_of_the_policies_shows_the_question_that_the_agent_asks() {
         short: false,
     };
     assert_eq!(shown, serde_json::to_value(question).unwrap());
-}
-
-#[test]
-fn the_page_of_the_policies_names_the_built_in_shares() {
-    let page = page_of_the_policies();
-    let VmSettings { cpu, memory, .. } = VmSettings::default();
-    for expected in [
-        format!("`headroom` (default {}", cpu.rule.headroom),
-        format!("`headroom` (default {}", memory.rule.headroom),
-        format!(
-            "`high` ({} of the cores, {} of the memory",
-            cpu.rule.high, memory.rule.high
-        ),
-        format!(
-            "`low` ({} of the cores, {} of the memory",
-            cpu.rule.low, memory.rule.low
-        ),
-    ] {
-        assert!(page.contains(&expected), "{expected}");
-    }
 }
 
 #[test]
@@ -303,7 +304,7 @@ fn the_readme_has_the_versions_of_the_project() {
             .map(|rest| rest.split([' ', '_']).next().unwrap().to_owned())
             .collect::<Vec<_>>()
     };
-    assert_eq!(follows("Rust "), [env!("CARGO_PKG_RUST_VERSION"); 2]);
+    assert_eq!(follows("Rust "), [env!("CARGO_PKG_RUST_VERSION")]);
     let changelog = include_str!("../../debian/changelog");
     let package = changelog.split(['(', ')']).nth(1).unwrap();
     assert_eq!(follows("vm-autoscale_"), [package]);

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The written pages: at the top, and under docs.
-fn pages() -> Vec<PathBuf> {
+pub(crate) fn pages() -> Vec<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let in_directory = |directory: PathBuf| {
         let entries = fs::read_dir(directory).unwrap();
@@ -14,6 +14,7 @@ fn pages() -> Vec<PathBuf> {
     };
     let mut pages: Vec<_> = in_directory(root.to_owned())
         .chain(in_directory(root.join("docs")))
+        .chain(in_directory(root.join("docs/dev")))
         .collect();
     pages.retain(|path| path.extension().is_some_and(|e| e == "md"));
     pages
@@ -45,8 +46,8 @@ fn is_installed(file: &Path) -> bool {
     let file = file.strip_prefix(root).unwrap().to_str().unwrap();
     let installed = fs::read_to_string(root.join("tests/package/files.txt")).unwrap();
     let path = format!(" /usr/share/doc/vm-autoscale/{file}");
-    // The list leaves out the pages under docs: the package has all of them.
-    let is_page = file.starts_with("docs/") && file.ends_with(".md");
+    // The list leaves out the pages directly under docs: the package has all of them.
+    let is_page = Path::new(file).parent() == Some(Path::new("docs")) && file.ends_with(".md");
     is_page || installed.lines().any(|line| line.ends_with(&path))
 }
 
@@ -76,4 +77,21 @@ fn every_link_among_the_pages_leads_somewhere_in_the_repository_and_in_the_packa
         }
     }
     assert!(checked >= 30, "found only {checked} links");
+}
+
+/// The site takes its pages from the two tables of contents.
+#[test]
+fn every_page_of_the_manual_is_in_a_table_of_contents() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut listed = vec![root.join("README.md")];
+    for contents in ["README.md", "docs/reference.md"].map(|page| root.join(page)) {
+        let text = fs::read_to_string(&contents).unwrap();
+        for row in text.lines().filter(|line| line.starts_with("| [")) {
+            let page = contents.with_file_name(links(row)[0]);
+            listed.push(page.canonicalize().unwrap());
+        }
+    }
+    for page in pages().iter().filter(|page| is_installed(page)) {
+        assert!(listed.contains(page), "{} is not listed", page.display());
+    }
 }

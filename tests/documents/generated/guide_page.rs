@@ -6,9 +6,6 @@ use std::fmt::Write;
 
 use super::roff::{bold, escape, fill, italic};
 
-/// The column that names tests. A reader of the manual does not have them.
-const TESTS: &str = "shown by";
-
 /// The manual page `name` of section 7 with the content of `guide`.
 pub(crate) fn page(name: &str, about: &str, guide: &str) -> String {
     // Without hyphens and justified lines, paths and commands stay whole.
@@ -74,7 +71,7 @@ fn table(block: &str) -> String {
         let mut entries = columns.iter().zip(&row);
         let first = entries.next().map(|(_, cell)| words(cell));
         let _ = writeln!(text, ".TP\n{}", first.unwrap_or_default());
-        let filled = entries.filter(|(column, cell)| *column != TESTS && !cell.is_empty());
+        let filled = entries.filter(|(_, cell)| !cell.is_empty());
         let filled = filled.map(|(column, cell)| format!("{}: {}\n", italic(column), words(cell)));
         text += &filled.collect::<Vec<_>>().join(".br\n");
     }

@@ -66,7 +66,7 @@ fn the_manual_pages_of_the_guides_are_up_to_date() {
     for (guide, about) in [
         (
             "guests",
-            "what vm\\-autoscale can change live in each kind of VM",
+            "what vm\\-autoscale can change live in each kind of guest",
         ),
         (
             "cluster",
