@@ -223,6 +223,7 @@ profiles:
       max: 16
     memory:
       # The minimum memory. Default: a quarter of the VM's "memory", at least 1 GiB and at least the VM's "balloon".
+      # For a container: a quarter, at least 256 MiB.
       # A guest with less than 1GiB keeps all of its memory.
       min: 4GiB
       # The maximum memory. Default: the VM's "memory". The agent plugs memory modules only with a larger value.

@@ -39,7 +39,8 @@ const WATCH: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(31 
 /// The default of maximums, as `check-config` shows it.
 const CONFIGURED: &str = "as the VM is configured";
 /// The default of `memory.min`, as `check-config` shows it.
-const QUARTER: &str = "a quarter of the VM's memory, at least its balloon and 1GiB";
+const QUARTER: &str =
+    "a quarter of the VM's memory, at least its balloon and 1GiB (container: 256MiB)";
 
 /// Reads the value of a key in a section.
 type Read<S> =

@@ -1,7 +1,7 @@
 //! The size that would do: the fixed size that a guest needs without the agent.
 //!
-//! A fixed size cannot follow a rise, so its headroom is larger than that of a policy. With these values, 95 % of the
-//! guests of the public traces that are sized from one half of their past are short for at most 0.1 % of the other half.
+//! A fixed size cannot follow a rise, so its headroom is larger than that of a policy. The values were chosen on public
+//! traces; docs/figures.md has the results.
 
 use super::{Amount, Cores, GuestKind, Mib, Percent};
 

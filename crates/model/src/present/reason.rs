@@ -190,7 +190,7 @@ impl Reason {
             ),
             Self::GuestIgnores { plugged, running } => format!(
                 "the {guest} has {plugged} vCPUs but the guest runs on {running}: the guest does not bring hot-plugged vCPUs \
-                 online (a udev rule may be missing in the guest)"
+                 online (add a udev rule in the guest, or set guest_agent: online)"
             ),
 
             // Blocked.
