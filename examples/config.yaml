@@ -219,14 +219,14 @@ profiles:
       # The minimum number of cores, 0.1 to 4096. Default: 1.
       min: 2
       # The maximum number of cores, 0.1 to 4096. Default: the VM's sockets x cores. A VM with more cores shrinks to the
-      # maximum only as its need allows.
+      # maximum only as its need allows. Each minimum and maximum can also be a share of the guest's own size: 200%.
       max: 16
     memory:
       # The minimum memory. Default: a quarter of the VM's "memory", at least 1 GiB and at least the VM's "balloon".
       # For a container: a quarter, at least 256 MiB.
       # A guest with less than 1GiB keeps all of its memory.
       min: 4GiB
-      # The maximum memory. Default: the VM's "memory". The agent plugs memory modules only with a larger value.
+      # The maximum memory. Default: the VM's "memory". For more, such as 150%, a VM needs `vm-autoscale prepare`.
       max: 64GiB
     cooldown: {down: 1h}
     priority: 200

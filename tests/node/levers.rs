@@ -60,7 +60,7 @@ fn modules_end_where_vhost_does_and_prepare_names_the_remedy() {
     eventually("VM 101 has 41 GiB", || node.vm(101).memory_mib == 41_984);
     eventually("that is its limit", || {
         let explained = node.agent(["explain", "101"]).stdout;
-        explained.contains(" to 41 GiB\n")
+        explained.contains(" and 41 GiB\n")
     });
     let prepare = |vm: &str| node.agent(["prepare", vm]).stdout;
     for vm in ["101", "102"] {

@@ -71,7 +71,8 @@ fn load(node: &Node, id: u32, cpu: f64, mib: f64) {
 #[test]
 fn two_limits_and_a_power_cycle_let_the_fleet_grow_and_all_of_it_is_undone() {
     let node = Node::fleet();
-    node.write_config(LIMITS);
+    // Each guest keeps its growth for hours, and the node cannot promise 150% to all.
+    node.write_config(&format!("{LIMITS}host: {{memory_overcommit: 2}}\n"));
     let before = sizes(&node);
     let vms = || before.keys().copied().filter(|id| *id < 200);
     let configs = || -> Vec<_> {
@@ -117,11 +118,13 @@ fn two_limits_and_a_power_cycle_let_the_fleet_grow_and_all_of_it_is_undone() {
                 let now = sizes(&node)[&id];
                 now.0 > cpus && (now.1 > mib || id == 109)
             });
-            let now = sizes(&node)[&id];
-            println!("{id}: {cpus} → {} CPUs, {mib} → {} MiB", now.0, now.1);
-            assert!(now.0 <= 2 * cpus && now.1 <= mib * 3 / 2);
             load(&node, id, 0.05, 100.0);
         }
+    }
+    for (id, now) in sizes(&node) {
+        let (cpus, mib) = before[&id];
+        println!("{id}: {cpus} → {} CPUs, {mib} → {} MiB", now.0, now.1);
+        assert!(now.0 <= 2 * cpus && now.1 <= mib * 3 / 2);
     }
     assert!(!daemon.log().contains("by hand"), "{}", daemon.log());
 
