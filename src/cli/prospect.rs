@@ -61,6 +61,7 @@ impl<'a> Prospect<'a> {
             return "not running".to_owned();
         }
         let sizes = Resource::ALL.map(|resource| match self.reach(resource) {
+            _ if self.unread(resource).is_some() => format!("{resource} not known yet"),
             Ok(Reach { least, most, .. }) if least != most => format!("{least} to {most}"),
             Ok(reach) => reach.usual.to_string(),
             Err(_) => self.own_size(resource).to_string(),
@@ -68,7 +69,19 @@ impl<'a> Prospect<'a> {
         sizes.join(", ")
     }
 
+    /// The error of a reading, if it hides the capability of a lever for `resource`.
+    fn unread(&self, resource: Resource) -> Option<&CapabilityCause> {
+        let levers = self.found.can.levers().into_iter();
+        levers
+            .filter(|(lever, _)| lever.resource() == resource && self.scaling.uses(*lever))
+            .filter_map(|(_, can)| can.obstacle())
+            .find(|why| matches!(why, CapabilityCause::Text(_)))
+    }
+
     fn sentence(&self, resource: Resource) -> String {
+        if let Some(why) = self.unread(resource) {
+            return format!("not known yet: {why}");
+        }
         let (settings, own) = (&self.scaling.settings, self.own_size(resource));
         let Reach { least, usual, most } = match self.reach(resource) {
             Ok(reach) => reach,

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use crate::support::scenario::MonitorState;
 use crate::support::{Node, Run, Vm, eventually_within};
 
 /// Runs a command in a terminal of 80 columns, and checks its exit code.
@@ -114,6 +115,7 @@ fn manage_says_what_the_guest_gets_and_when() {
         vm(103),
         vm(104),
         vm(105).without_hotplug().set("balloon", 0),
+        vm(106).monitor(MonitorState::Refuses),
     ]);
     node.write_config(
         "vms:\n  102: {memory: {max: 16GiB}}\n  103: {cpu: {min: 2}}\n  104: {mode: recommend}\n",
@@ -124,4 +126,6 @@ fn manage_says_what_the_guest_gets_and_when() {
         .map(|vm| screen(&node, &format!("manage {vm}"), 0))
         .collect();
     insta::assert_snapshot!("manage_one", screens);
+    let silent = node.agent(["manage", "106"]).succeeded().stdout;
+    assert!(silent.contains("memory    not known yet: "), "{silent}");
 }

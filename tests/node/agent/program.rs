@@ -279,7 +279,7 @@ fn in_recommend_mode_a_change_waits_for_the_admin_who_applies_it() {
     });
     assert_eq!(node.vm(101).vcpus, 1);
     let screen = node.agent(["status"]).succeeded().stdout;
-    assert!(screen.contains(" recommended"), "{screen}");
+    assert!(screen.contains("the agent recommends"), "{screen}");
     let applied = node
         .agent(["apply", "101", "--only", "cpu"])
         .succeeded()
