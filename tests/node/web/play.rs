@@ -53,6 +53,11 @@ fn a_new_user_sees_the_gain_and_opts_all_guests_in() {
     browser.run("document.querySelector('thead input').click()");
     browser.click("Manage 19…");
     browser.click("Manage 19 guests");
+    for done in 1..=19 {
+        crate::support::eventually("the next guest is managed", || {
+            browser.text().matches("Managed with").count() >= done
+        });
+    }
     browser.says("Finished: 19 done.");
     browser.click("Close");
     for (name, view, text) in [

@@ -104,19 +104,35 @@ async fn of_cluster(call: Call, _: NoFields) -> ApiResult {
     data(&ClusterSummary { nodes, missing })
 }
 
+/// A node that is too busy for a new report answers with its `last` one.
+async fn report(
+    call: &Call,
+    last: Option<&NeedReport>,
+    age: ReportAge,
+) -> Result<NeedReport, ApiProblem> {
+    let Some(last) = last else {
+        return super::report::visible(call).await;
+    };
+    let mut last = last.clone();
+    if age == ReportAge::New {
+        match super::report::visible(call).await {
+            Ok(new) => return Ok(new),
+            Err(why) => last.notes.push(format!(
+                "These verdicts are from {}: {}.",
+                last.at, why.message
+            )),
+        }
+    }
+    super::report::restrict(call, last).await
+}
+
 impl NodeSummary {
     async fn read(call: &Call, age: ReportAge) -> Result<Self, ApiProblem> {
         let audits_node = call.audits_node().await?;
         let state = call.shared.state()?;
         // The number of a guest in an old report can belong to another tenant by now.
-        let report = match state
-            .report
-            .as_deref()
-            .filter(|_| audits_node && age == ReportAge::Last)
-        {
-            Some(last) => super::report::restrict(call, last.clone()).await?,
-            None => super::report::visible(call).await?,
-        };
+        let last = state.report.as_deref().filter(|_| audits_node);
+        let report = report(call, last, age).await?;
         let mut summary = Self {
             node: state.node.clone(),
             report,

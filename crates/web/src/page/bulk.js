@@ -51,10 +51,9 @@ const ACTIONS = {
     suits: ({kind}) => kind === 'qemu',
     async preview(guest) {
       /** @type {Schemas['prepare']} */
-      const {command, deflate_on_oom, not_advised = [], not_known = []} = await send(guest, 'prepare', {dry_run: true});
-      const changes = [command && `\`${command}\``, deflate_on_oom === 'added' && 'Adds deflate-on-oom to args.'].filter(Boolean);
+      const {command, not_advised = [], not_known = []} = await send(guest, 'prepare', {dry_run: true});
       const remarks = [...not_advised, ...not_known].map((why) => `${sentence(why)}.`);
-      return {kind: 'info', text: [changes.join(' ') || 'Nothing to change.', ...remarks].join(' '), isDue: changes.length > 0};
+      return {kind: 'info', text: [command ? `\`${command}\`` : 'Nothing to change.', ...remarks].join(' '), isDue: Boolean(command)};
     },
     async run(guest) {
       /** @type {Schemas['prepare']} */

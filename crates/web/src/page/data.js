@@ -55,7 +55,7 @@ export function guestsOf({report, last_changes}, vms) {
   const changes = new Map(last_changes.map((change) => [change.vmid, change]));
   return report.guests.map((need) => {
     const state = states.get(need.vmid);
-    const guest = {...need, state, managed: vms ? Boolean(state) : need.managed, last: changes.get(need.vmid)};
+    const guest = {...need, state, pending: state?.pending ?? need.pending, managed: vms ? Boolean(state) : need.managed, last: changes.get(need.vmid)};
     for (const resource of RESOURCES) {
       const {last, allocation} = state?.[resource] ?? {};
       if (last?.outcome !== 'applied') continue;
