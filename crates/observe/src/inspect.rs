@@ -169,7 +169,7 @@ fn advice(
     let mut advice = advise(next, places, wish, levers);
     advice
         .not_advised
-        .extend(silence.map(|why| format!("more memory: {why}")));
+        .extend(silence.map(|why| format!("more memory, until the balloon driver answers: {why}")));
     let prepared = advice.applied_to(next);
     if balloon.is_none()
         && prepared.memory > next.memory.max(prepared.owner_settings().most_memory())

@@ -71,8 +71,7 @@ fn load(node: &Node, id: u32, cpu: f64, mib: f64) {
 #[test]
 fn two_limits_and_a_power_cycle_let_the_fleet_grow_and_all_of_it_is_undone() {
     let node = Node::fleet();
-    // Each guest keeps its growth for hours, and the node cannot promise 150% to all.
-    node.write_config(&format!("{LIMITS}host: {{memory_overcommit: 2}}\n"));
+    node.write_config(LIMITS);
     let before = sizes(&node);
     let vms = || before.keys().copied().filter(|id| *id < 200);
     let configs = || -> Vec<_> {
@@ -103,13 +102,17 @@ fn two_limits_and_a_power_cycle_let_the_fleet_grow_and_all_of_it_is_undone() {
 
     // The node has no room for the rises of all guests at once. VM 107 is Windows, and VM 109 an unknown system.
     before.keys().for_each(|id| load(&node, *id, 0.05, 100.0));
-    let guests: Vec<_> = before.iter().filter(|(id, _)| **id != 107).collect();
+    let guests: Vec<_> = before
+        .range(200..)
+        .chain(before.range(..200))
+        .filter(|(id, _)| **id != 107)
+        .collect();
     for group in guests.chunks(2) {
         for &(&id, &(cpus, mib)) in group {
             let full = if id < 200 {
                 mib as f64 * 0.97 - 250.0
             } else {
-                mib as f64 * 0.9
+                mib as f64 * 0.97
             };
             load(&node, id, f64::from(cpus) + 0.5, full);
         }
