@@ -153,6 +153,12 @@ impl Evaluation<'_> {
         }
         let range = Range::for_change(&self.limits(vm, &lever), &lever, highest);
         let to = wanted_stop(vm, &lever, &range, &answer).max(least);
+        let to = match rests_at {
+            Some(size) if lever.grows_to(to) && self.returns_at_once(vm, &lever, size) => {
+                to.max(size.min(range.top))
+            }
+            _ => to,
+        };
         proposal.low_reading = lever.shrinks_to(to).then_some(read);
         match self.evaluate_change(vm, &lever, &range, to, answer, learned) {
             Ok((to, reason)) if self.vm_settings().mode == Mode::Auto => {
@@ -191,6 +197,18 @@ impl Evaluation<'_> {
             stake.shrinks_to.take_if(|_| calm.readings < LOW_READINGS);
         }
         proposal
+    }
+
+    /// Whether the node has so much room that a growing balloon goes to `rests_at` in one change. The guest would get this
+    /// size with the next change anyway, which can be too late in a fast rise.
+    fn returns_at_once(&self, vm: &VmView, lever: &UsableLever, rests_at: Size) -> bool {
+        let lacks = rests_at - lever.allocation;
+        lever.lever.moves_balloon()
+            && self.vm_settings().mode == Mode::Auto
+            && self.used_up_budget(vm, Resource::Memory).is_none()
+            && self
+                .pool
+                .is_some_and(|pool| pool.spare() >= lacks + pool.size)
     }
 
     /// The reason for no change of a guest that is below `rests_at` for the node, or that only this size keeps from a shrink.

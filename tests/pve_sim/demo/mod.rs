@@ -34,8 +34,8 @@ const REDRAW: Duration = Duration::from_millis(100);
 const NEXT_STEPS: &str = "\
 Go on
   cargo run --bin pve-sim -- play   a simulated node to try things on
-  vm-autoscale backtest --vm 101              the same bill for a VM of your own
-  README.md                                   how to install the agent
+  vm-autoscale backtest --vm 101    the same bill for a VM of your own
+  README.md                         how to install the agent
 ";
 
 /// Runs the demo. Fails if the agent's bill is not better than that of fixed sizes.

@@ -275,3 +275,15 @@ fn a_full_node_names_what_it_lacks_and_a_vm_that_fits_elsewhere() {
         assert_eq!(full.migration.map(|to| to.vm.get()), moves);
     }
 }
+
+#[test]
+fn on_a_node_with_room_a_guest_in_need_gets_its_owners_size_in_one_change() {
+    for (available, to) in [(48, 16_384.0), (16, 4608.0)] {
+        let mut story = Story::with_vms([vm(101)]);
+        story.settings = Settings::default();
+        story.vm(101).memory.need = memory_need(3700);
+        story.snapshot.host.memory_available =
+            Reading::known(Mib::gib(available), NOW, Source::Proc);
+        assert_eq!(story.tick().changes[0].to.value(), to);
+    }
+}
