@@ -1,5 +1,7 @@
 //! The verdict about a whole guest, the memory that it could free, and the commands for it.
 
+use std::time::Duration;
+
 use super::judge::Observed;
 use super::node::NodeFacts;
 use super::past::Past;
@@ -13,6 +15,9 @@ use vm_autoscale_pve::{Hotplug, VmConfig};
 const SIZE_OPTIONS: [&str; 8] = [
     "balloon", "cores", "cpulimit", "hotplug", "memory", "numa", "sockets", "vcpus",
 ];
+
+/// The largest age of the last quarter of an hour with samples, while a guest reports its memory.
+const RECENT_SAMPLE: Duration = Duration::from_secs(1800);
 
 /// Assesses the guests of one node.
 #[derive(Debug)]
@@ -73,8 +78,10 @@ impl Assessor {
             }
         });
         let now = reading.memory_need.as_ref().ok().map(|need| need.as_f64());
-        if now.is_none() {
-            // The stored samples of a managed guest without statistics can include page cache.
+        // Earlier releases stored samples with page cache for a managed guest without statistics. A recent sample shows
+        // that the guest has statistics, and that only this reading failed.
+        let last = memory.spans.last().map(|span| self.at.since(span.from));
+        if now.is_none() && last.is_some_and(|age| age > RECENT_SAMPLE) {
             memory.spans.clear();
         }
         let mut memory = judge(Resource::Memory, has.map(Mib::as_f64), now, memory);
@@ -152,7 +159,9 @@ fn freed(guest: &GuestNeed, reading: &GuestReading, config: &VmConfig) -> Mib {
 /// Whether the guest can give memory back while it runs. The balloon driver of a VM works if it reports the need.
 fn shrinks_live(guest: &GuestNeed, config: &VmConfig) -> bool {
     guest.kind == GuestKind::Lxc
-        || (config.has_balloon() && guest.memory.now.is_some() && config.pinned_because().is_none())
+        || (config.has_balloon()
+            && guest.memory.peak.is_some()
+            && config.pinned_because().is_none())
 }
 
 fn next_commands(guest: &GuestNeed, resize: &Resize<'_>) -> Vec<NextCommand> {

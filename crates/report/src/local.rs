@@ -41,7 +41,14 @@ pub async fn this_node(
         .any(|reading| reading.power == Power::Running)
     {
         sleep(PRESENT).await;
-        readings = survey.read(layout, guests).await;
+        let first = std::mem::replace(&mut readings, survey.read(layout, guests).await);
+        // On a busy node, a monitor can miss one of the two visits.
+        for failed in readings.iter_mut().filter(|it| it.memory_need.is_err()) {
+            let same = first.iter().find(|it| it.guest.id == failed.guest.id);
+            if let Some(known) = same.filter(|it| it.memory_need.is_ok()) {
+                (failed.memory, failed.memory_need) = (known.memory, known.memory_need.clone());
+            }
+        }
     }
     add_needs(
         &GuestAgents::new(layout.clone(), node.clone()),

@@ -171,6 +171,12 @@ fn one_reading_gives_an_estimate_and_no_smaller_fixed_size() {
 fn a_guest_without_statistics_gets_no_memory_size() {
     let mut case = case(PLAIN, 1.5, 8190);
     case.reading.memory_need = Err("no driver".to_owned());
+    assert_eq!(
+        case.assess().verdict,
+        Starved,
+        "one failed reading hides no samples"
+    );
+    case.memory.truncate(WEEK as usize - 4);
     let guest = case.assess();
     assert_eq!(
         (guest.verdict, guest.memory.size, guest.freed_mib),

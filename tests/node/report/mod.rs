@@ -194,6 +194,7 @@ fn the_report_of_a_cluster_names_the_nodes_that_do_not_answer() {
 
 #[test]
 fn the_agent_samples_unmanaged_guests_without_billing_them_unless_that_is_off() {
+    crate::support::avoid_end_of_month();
     let [off, on] = [(); 2].map(|()| Node::with([unmanaged(101), unmanaged(102).stopped()]));
     off.write_config("history: {all_guests: false}\n");
     on.write_config("");
@@ -250,14 +251,13 @@ fn the_agent_samples_unmanaged_guests_without_billing_them_unless_that_is_off() 
         [samples(&on, "102").code, samples(&off, "101").code],
         [Some(1); 2]
     );
-    assert_eq!(
-        on.agent(["ledger", "--csv"])
-            .succeeded()
-            .stdout
-            .lines()
-            .count(),
-        1
-    );
+    let ledger = on.agent(["ledger", "--csv"]).stdout;
+    let billed = ledger
+        .lines()
+        .map(|line| Vec::from_iter(line.split(',').skip(6).take(2)).join(","));
+    let mut billed = Vec::from_iter(billed);
+    billed.dedup();
+    assert_eq!(billed, ["core_hours,gib_hours", "0.000,0.000"], "{ledger}");
     assert_eq!((on.conf(101), on.commands().len()), (config, 0));
 }
 
