@@ -202,7 +202,7 @@ fn raises_ceiling(vm: VmId, lever: Option<Lever>) -> String {
             format!("the container has no more CPUs; `pct set {vm} --cores N` adds CPUs")
         }
         Some(Lever::Cores | Lever::Limit) => "the node has no more capacity".to_owned(),
-        _ => format!("`vm-autoscale prepare {vm}` raises the limit"),
+        _ => format!("`vm-autoscale prepare {vm}` shows whether the limit can be raised"),
     }
 }
 
