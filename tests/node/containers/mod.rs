@@ -148,9 +148,9 @@ fn a_raw_line_for_the_same_limit_is_refused_and_doctor_names_it() {
 
 #[test]
 fn a_small_container_with_the_default_swap_shrinks_on_a_node_without_swap() {
-    // The policy takes steps of 512 MiB, and leaves as much above the need.
-    let ct = Ct::new(200).set("memory", 1280).set("swap", 512);
-    let node = Node::with_containers([ct.uses(0.2, 100.0)]);
+    // The policy shrinks only with 1 GiB above the need: its step and the margin. One change takes a tenth.
+    let ct = Ct::new(200).set("memory", 1088).set("swap", 512);
+    let node = Node::with_containers([ct.uses(0.2, 20.0)]);
     node.write_config(&format!("{QUICK}{GIVES_BACK}"));
     let daemon = node.daemon();
     eventually("memory is taken", || node.ct(200).memory_mib < 1024.0);
