@@ -19,7 +19,9 @@ use vm_autoscale_pve::dialog::Dialog;
 
 /// The written pages. The manual pages are made from the code, and tests/documents/generated holds them to it.
 fn pages() -> Vec<(String, String)> {
-    let paths = crate::links::pages();
+    let mut paths = crate::links::pages();
+    // These name what earlier releases had, and quote the changelog of the package.
+    paths.retain(|path| !path.ends_with("CHANGELOG.md") && !path.ends_with("RELEASING.md"));
     let page = |path: std::path::PathBuf| {
         let text = fs::read_to_string(&path).unwrap();
         (path.display().to_string(), text)
@@ -176,9 +178,10 @@ fn every_notification_channel_on_a_page_loads_without_a_warning() {
 /// Events, outcomes, keys and the like are one snake_case word wherever they are named.
 #[test]
 fn every_snake_case_word_on_a_page_is_in_the_code() {
-    let mut sources = String::new();
+    // The code derives the names of the topics.
+    let mut sources = include_str!("../../examples/notify.yaml").to_owned();
     // Pages also contain the names of tests.
-    let mut directories = ["src", "crates", "tests", "contrib", "examples"]
+    let mut directories = ["src", "crates", "tests", "contrib"]
         .map(|d| Path::new(env!("CARGO_MANIFEST_DIR")).join(d))
         .to_vec();
     while let Some(directory) = directories.pop() {
@@ -186,11 +189,10 @@ fn every_snake_case_word_on_a_page_is_in_the_code() {
             let path = entry.unwrap().path();
             if path.is_dir() {
                 directories.push(path);
-            } else if path.extension().is_some_and(|e| {
-                ["rs", "sh", "tf", "yml", "yaml"]
-                    .iter()
-                    .any(|known| e == *known)
-            }) {
+            } else if path
+                .extension()
+                .is_some_and(|e| ["rs", "sh", "tf", "yml"].iter().any(|known| e == *known))
+            {
                 sources += &fs::read_to_string(path).unwrap();
             }
         }
