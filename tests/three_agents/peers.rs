@@ -120,6 +120,15 @@ fn one_node_answers_for_all_and_names_those_that_do_not() {
             },
         );
     }
+    let (_, all) = ask(&stage, "GET", "cluster/overview", &json!({}));
+    assert_eq!(
+        all["data"]["nodes"][1]["report"]["guests"][0]["vmid"], 102,
+        "{all}"
+    );
+    assert_eq!(all["data"]["missing"][0]["node"], "pve3");
+    let (_, bill) = ask(&stage, "GET", "cluster/ledger?by=pool", &json!({}));
+    assert_eq!(bill["data"]["other_nodes"], json!(["pve2"]), "{bill}");
+    assert_eq!(bill["data"]["missing"][0]["node"], "pve3");
     let elsewhere = stage.node(0).agent(["history", "--samples", "102"]);
     assert!(
         elsewhere.stderr.contains("VM 102 is on node pve2"),

@@ -115,3 +115,31 @@ fn of_a_thousand_guests_fifteen_are_in_view_and_few_are_drawn() {
         browser.run("return Math.round(took)")
     );
 }
+
+/// Adds a copy of this node, and a node without an agent.
+const THREE_NODES: &str = "
+const send = fetch;
+window.fetch = async (path, request) => {
+  const response = await send(path, request);
+  if (!path.includes('/cluster') || !response.ok) return response;
+  const {data} = await response.json();
+  data.nodes.push(JSON.parse(JSON.stringify(data.nodes[0]).replaceAll('pve1', 'pve2')));
+  if (data.missing) data.missing.push({node: 'pve3', why: 'no connection', no_agent: true});
+  else data.nodes.push({node: 'pve3', online: true, agent: null, attention: ['no agent']});
+  return new Response(JSON.stringify({data}), {headers: response.headers});
+};
+";
+
+#[test]
+#[ignore = "needs chromium-driver"]
+fn the_cluster_has_sums_and_one_quiet_line_for_a_node_without_an_agent() {
+    let site = Site::with(QUICK, &[]);
+    let browser = Browser::open(1440, false);
+    browser.before_each_page(THREE_NODES);
+    browser.go_as(ROOT, &format!("{}#/cluster", site.url()));
+    for text in ["Total\t10\t10", "102 mail on pve2", "pve3 has no agent"] {
+        browser.says(text);
+    }
+    assert_eq!(browser.text().matches("pve3").count(), 1);
+    assert_eq!(browser.barriers(), "");
+}
