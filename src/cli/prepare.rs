@@ -24,7 +24,8 @@ use vm_autoscale_record::logging;
 /// cannot serve. The settings take effect with the next power cycle, also one after a crash. The agent never reboots a
 /// guest. Containers need no preparation.
 ///
-/// Without --yes, the exit code is 3 while a setting is missing or waits for a power cycle.
+/// The exit code is 3 while a setting is missing or waits for a power cycle. With --yes, this applies only if the command
+/// names nothing but one VMID.
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 #[command(group = Selection::required())]
@@ -115,6 +116,11 @@ fn prepare(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<Prepar
 }
 
 fn needs_attention(args: &Args, prepared: &Prepared) -> bool {
-    let is_unfinished = prepared.has_changes() || !prepared.pending.is_empty();
-    (is_unfinished && !args.writes()) || matches!(prepared.start, Start::Refused | Start::Unknown)
+    let waits = !prepared.pending.is_empty();
+    let is_unfinished = match args.writes() {
+        // Scripts learn from the exit code whether their VM needs a power cycle.
+        true => waits && !args.undo && args.selection.single().is_some(),
+        false => waits || prepared.has_changes(),
+    };
+    is_unfinished || matches!(prepared.start, Start::Refused | Start::Unknown)
 }

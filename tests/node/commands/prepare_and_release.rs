@@ -17,7 +17,7 @@ fn prepare_shows_first_then_sets_and_a_power_cycle_does_the_rest() {
     let daemon = node.daemon();
     daemon.eventually("the agent decides", |state| state["vms"][0]["vmid"] == 101);
     let done = node.agent(["prepare", "101", "--yes"]);
-    assert_eq!(done.code, Some(0), "{done:?}");
+    assert_eq!(done.code, Some(3), "{done:?}");
     assert!(done.stdout.contains("power cycle"), "{}", done.stdout);
     assert_eq!(node.vm(101).vcpus, 2, "nothing changes while it runs");
     let run = node.agent(["prepare", "101"]);

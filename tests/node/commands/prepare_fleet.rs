@@ -31,6 +31,13 @@ fn run(node: &Node, line: &str) -> String {
     output
 }
 
+/// Runs a `prepare --yes` for one running VM, which then needs a power cycle.
+fn stage(node: &Node, line: &str) -> String {
+    let run = node.agent(line.split(' '));
+    assert_eq!(run.code, Some(3), "{run:?}");
+    run.stdout
+}
+
 /// Proxmox VE sorts the options when it writes a file.
 fn sorted(config: String) -> Vec<String> {
     let mut lines: Vec<_> = config.lines().map(str::to_owned).collect();
@@ -165,7 +172,7 @@ fn a_failure_stops_no_other_guest_and_an_undo_keeps_later_edits() {
         "{staged:?}"
     );
     node.write_config(&LIMITS.replace("150", "200"));
-    assert!(run(&node, "prepare 102 --yes").contains("--memory 8192"));
+    assert!(stage(&node, "prepare 102 --yes").contains("--memory 8192"));
 
     node.qm(["set", "103", "--cores", "3"]).succeeded();
     node.write_config("not: valid");
@@ -181,7 +188,7 @@ fn a_deflating_guest_survives_a_sudden_rise_and_its_args_stay_secret() {
     node.write_config(LIMITS);
     let original = sorted(node.conf(101));
     let daemon = started(&node);
-    let mut seen = run(&node, "prepare 101 --deflate-on-oom --terraform --yes");
+    let mut seen = stage(&node, "prepare 101 --deflate-on-oom --terraform --yes");
     assert!(seen.contains("floating  = 4096") && seen.contains("kvm_arguments"));
     seen += &node.read("etc/pve/vm-autoscale/prepared/101.json");
     power_cycle(&node, 101);
@@ -222,7 +229,7 @@ fn a_shrunk_vm_is_prepared_for_the_size_of_its_owner() {
     });
     daemon.stop();
     node.write_config(LIMITS);
-    assert!(run(&node, "prepare 101 --yes").contains("--memory 6144\n"));
+    assert!(stage(&node, "prepare 101 --yes").contains("--memory 6144\n"));
     assert!(node.conf(101).contains("balloon: 3072\n"));
     power_cycle(&node, 101);
     run(&node, "release 101");
