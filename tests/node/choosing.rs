@@ -52,7 +52,9 @@ fn manage_opts_in_and_leaves_the_other_tags_alone() {
 #[test]
 fn manage_waits_for_a_change_in_progress() {
     let node = Node::with([Vm::new(101).cores(4).vcpus(1).cpu(4.0)]);
-    node.write_config(&format!("{QUICK}  database: {{priority: 200}}\n"));
+    node.write_config(&format!(
+        "{QUICK}    memory: {{method: off}}\n  database: {{priority: 200}}\n"
+    ));
     node.faults("- {command: qm, args: set 101 --vcpus, do: delay, seconds: 5}\n");
     let daemon = node.daemon();
     daemon.eventually("the VM is being changed", |state| {
