@@ -81,13 +81,17 @@ function Cause({group}) {
   <//>`;
 }
 
-/** The guests that could give memory back if they were managed. @param {{guests: Guest[]}} props */
+/** The guests that could give memory back if they were managed, or else the managed ones. @param {{guests: Guest[]}} props */
 function Offer({guests}) {
-  const able = guests.filter((guest) => !guest.managed && guest.freed_live_mib > 0);
-  if (!able.length) return null;
-  const freed = able.reduce((sum, guest) => sum + guest.freed_live_mib, 0);
+  const able = guests.filter((guest) => guest.freed_live_mib > 0);
+  const unmanaged = able.filter(({managed}) => !managed);
+  const shown = unmanaged.length ? unmanaged : able;
+  if (!shown.length) return null;
+  const freed = shown.reduce((sum, guest) => sum + guest.freed_live_mib, 0);
   return html`<${Notice}>
-    <strong>${counted(able.length, 'guest')} could lend ${amount('MiB', freed)}</strong> without a restart.
-    <p class="soft"><a href="#/?managed=no&by=waste">Show the largest first</a>, and select those to manage.</p>
+    <strong>${counted(shown.length, 'guest')} could lend ${amount('MiB', freed)}</strong> without a restart.
+    ${unmanaged.length
+      ? html`<p class="soft"><a href="#/?managed=no&by=waste">Show the largest first</a>, and select those to manage.</p>`
+      : html`<p class="soft">By default, a managed guest keeps its memory until the node needs it.</p>`}
   <//>`;
 }
