@@ -51,11 +51,12 @@ impl Stage {
         vms: impl IntoIterator<Item = (u32, VmSpec)>,
         containers: impl IntoIterator<Item = (u32, ContainerSpec)>,
     ) -> Result<Self> {
-        let scenario = Scenario {
+        let mut scenario = Scenario {
             vms: vms.into_iter().collect(),
             containers: containers.into_iter().collect(),
             ..Scenario::default()
         };
+        scenario.node.update_ms = UPDATE_MS;
         Self::start(&scenario, |_| Ok(())).await
     }
 
@@ -73,8 +74,6 @@ impl Stage {
         fs::set_permissions(&config, fs::Permissions::from_mode(0o640))?;
         let state = root.join(STATE_DIR);
         write(&state.join("delays.yaml"), DELAYS)?;
-        let mut scenario = scenario.clone();
-        scenario.node.update_ms = UPDATE_MS;
         write(
             &state.join("scenario.yaml"),
             &serde_yaml::to_string(&scenario)?,
