@@ -134,6 +134,27 @@ impl Selection {
 }
 
 impl Selected {
+    /// Drops the guests of this node that one of `patterns` matches.
+    ///
+    /// # Errors
+    /// As [`Selection::resolve`].
+    pub(super) fn exclude(
+        &mut self,
+        patterns: Vec<VmPattern>,
+        layout: &Layout,
+    ) -> Result<(), Failure> {
+        if !patterns.is_empty() {
+            let excluded = Selection {
+                guests: patterns,
+                ..Selection::default()
+            };
+            let excluded = excluded.resolve(layout)?.here;
+            self.here
+                .retain(|guest| excluded.iter().all(|other| other.id != guest.id));
+        }
+        Ok(())
+    }
+
     /// One sentence for each part of the selection that a command on this node cannot serve.
     pub(super) fn not_here(&self) -> Vec<String> {
         let unmatched = self.unmatched.iter().map(|pattern| match pattern.single_id() {

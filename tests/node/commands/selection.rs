@@ -52,6 +52,11 @@ fn names_pools_and_tags_add_up_and_a_template_is_left_out() {
     assert_eq!(vmids(&managed.json()["guests"]), [101, 102, 103, 104]);
     assert_eq!(tagged(&node), [101, 102, 103, 104]);
 
+    node.write_config(&format!("select: {{exclude: [name:wiki]}}\n{QUICK}"));
+    run(&node, "manage --all").succeeded();
+    assert_eq!(tagged(&node), [101, 102, 103, 104]);
+
+    node.write_config(QUICK);
     let all = run(&node, "manage --all").succeeded().stdout;
     assert!(
         all.contains("1 guest opted in, 4 already managed."),
