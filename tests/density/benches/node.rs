@@ -21,7 +21,7 @@ const NODE: Node = Node {
     seconds: 2 * DAY,
 };
 /// The number of random nodes.
-const NODES: u64 = 4;
+const NODES: u64 = 2;
 /// More guests than any way fits.
 const GUESTS: usize = 128;
 /// The sets of traces, each with the distance between the series that are used: the larger sets have many similar ones.
@@ -101,6 +101,18 @@ fn main() -> Result<()> {
     Ok(())
 }
 
+/// The results of `run` for the seed of each node. The nodes run side by side.
+fn on_each_node<T: Send>(nodes: u64, run: impl Fn(u64) -> T + Sync) -> Vec<T> {
+    let run = &run;
+    std::thread::scope(|scope| {
+        let threads = Vec::from_iter((0..nodes).map(|seed| scope.spawn(move || run(seed))));
+        let results = threads.into_iter().map(|thread| thread.join());
+        results
+            .map(|result| result.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+            .collect()
+    })
+}
+
 fn print_harm(series: &[Series], nodes: u64, word: &str) {
     println!(
         "\n{:<40}{:>16}{:>16}{:>16}",
@@ -118,7 +130,7 @@ fn print_harm(series: &[Series], nodes: u64, word: &str) {
                 guests.truncate((static_count(&guests) * load).round() as usize);
                 (guests.len(), NODE.run(&guests, way))
             };
-            let runs: Vec<(usize, Counts)> = (0..nodes).map(run).collect();
+            let runs: Vec<(usize, Counts)> = on_each_node(nodes, run);
             let days: usize = runs
                 .iter()
                 .map(|(guests, _)| guests * NODE.seconds / DAY)
@@ -144,17 +156,16 @@ fn print_capacity(series: &[Series], nodes: u64, word: &str) {
         ("caches fill half", GENEROUS, 0.5),
     ] {
         let node = Node { cache, ..NODE };
-        let print = |name: &str, count: &dyn Fn(&[Guest]) -> usize| {
+        let print = |name: &str, count: &(dyn Fn(&[Guest]) -> usize + Sync)| {
             let row = format!("{case}, {name}");
             if !row.contains(word) {
                 return;
             }
-            let (mut fit, mut fixed) = (0.0, 0.0);
-            for seed in 0..nodes {
+            let counts = on_each_node(nodes, |seed| {
                 let guests = guests(series, seed, sizes, Rise::StraightLine);
-                fit += count(&guests) as f64;
-                fixed += static_count(&guests);
-            }
+                [count(&guests) as f64, static_count(&guests)]
+            });
+            let [fit, fixed] = [0, 1].map(|i| counts.iter().map(|pair| pair[i]).sum::<f64>());
             println!("{row:<60}{:>6.1}{:>7.2} ×", fit / nodes as f64, fit / fixed);
         };
         print("static", &|guests| static_count(guests) as usize);

@@ -105,19 +105,20 @@ impl Node {
     /// The number of the first `guests` with which the node is short in at most a thousandth of the time.
     pub fn capacity(&self, guests: &[Guest], way: Way) -> usize {
         let tolerated = (self.seconds as f64 * TOLERATED) as usize;
-        let most = match way {
-            // Runs of the agent are slow, so the search ends a quarter above the count of the clairvoyant.
-            Way::Agent { .. } => guests
-                .len()
-                .min(self.capacity(guests, Way::Clairvoyant) * 5 / 4),
+        let fits = |count: &usize| {
+            let some = guests.get(..*count);
+            some.is_some_and(|some| self.run_until(some, way, tolerated).short_seconds <= tolerated)
+        };
+        // Runs of the agent are slow, most of all on an overfull node, so the search climbs from below the likely count.
+        let first = match way {
+            Way::Agent { .. } => self.capacity(guests, Way::Clairvoyant) * 4 / 5,
             _ => guests.len(),
         };
-        let counts: Vec<usize> = (1..=most).collect();
-        counts.partition_point(|count| {
-            self.run_until(&guests[..*count], way, tolerated)
-                .short_seconds
-                <= tolerated
-        })
+        let (mut fitting, mut too_many) = (0, first.max(1));
+        while fits(&too_many) {
+            (fitting, too_many) = (too_many, too_many + 4);
+        }
+        fitting + Vec::from_iter(fitting + 1..too_many).partition_point(fits)
     }
 
     /// Runs the node with `guests`.
