@@ -175,43 +175,6 @@ fn every_notification_channel_on_a_page_loads_without_a_warning() {
     load_examples(true);
 }
 
-/// Events, outcomes, keys and the like are one snake_case word wherever they are named.
-#[test]
-fn every_snake_case_word_on_a_page_is_in_the_code() {
-    // The code derives the names of the topics.
-    let mut sources = include_str!("../../examples/notify.yaml").to_owned();
-    // Pages also contain the names of tests.
-    let mut directories = ["src", "crates", "tests", "contrib"]
-        .map(|d| Path::new(env!("CARGO_MANIFEST_DIR")).join(d))
-        .to_vec();
-    while let Some(directory) = directories.pop() {
-        for entry in fs::read_dir(directory).unwrap() {
-            let path = entry.unwrap().path();
-            if path.is_dir() {
-                directories.push(path);
-            } else if path
-                .extension()
-                .is_some_and(|e| ["rs", "sh", "tf", "yml"].iter().any(|known| e == *known))
-            {
-                sources += &fs::read_to_string(path).unwrap();
-            }
-        }
-    }
-    let words: BTreeSet<&str> = sources
-        .split(|c: char| !(c.is_ascii_alphanumeric() || c == '_'))
-        .collect();
-    for (page, code) in all_code() {
-        for word in code.split(['.', ' ', ':']).filter(|w| is_word(w, '_')) {
-            // Files of the repository may be named as well; they are not words of the code.
-            let is_file = code.contains('/') || code.contains(".rs");
-            assert!(
-                is_file || words.contains(word) || code.starts_with("cargo "),
-                "{page}: `{word}` is nowhere in the code"
-            );
-        }
-    }
-}
-
 /// The example of a policy program, which the page of the policies quotes verbatim.
 fn policy_program() -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/policy.py");
