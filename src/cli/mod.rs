@@ -187,7 +187,7 @@ enum Command {
     Ledger(ledger::Args),
     /// Print the metrics for Prometheus
     Metrics,
-    Backtest(backtest::Args),
+    Backtest(Box<backtest::Args>),
     /// Check what works live for each VM, and what one power cycle would add
     Doctor(doctor::Args),
     /// Opt guests in: add the tag, and leave their other tags alone

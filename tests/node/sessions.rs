@@ -34,7 +34,9 @@ billing: {enabled: true}
 const DAY: &str = "# step_s=3600 max_cores=4 max_memory_mib=4096\ntime_s,cpu_cores,memory_mib\n0,1,900\n3600,3,2000\n7200,1,900\n";
 
 /// In the order of a session. Commands that change something come last.
-const COMMANDS: [&str; 28] = [
+const COMMANDS: [&str; 30] = [
+    "report",
+    "report 101",
     "status",
     "status --cluster",
     "status --agent",

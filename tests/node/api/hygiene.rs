@@ -250,6 +250,7 @@ fn a_user_who_may_not_read_the_files_of_the_agent_is_advised_to_be_root() {
         if nix::unistd::geteuid().is_root() {
             command.uid(65534);
         }
+        #[allow(clippy::disallowed_methods, reason = "a test may block")]
         let output = command.output().unwrap();
         assert_eq!(output.status.code(), Some(1), "{output:?}");
         String::from_utf8(output.stderr).unwrap()
