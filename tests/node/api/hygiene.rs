@@ -10,7 +10,7 @@ use std::process::Command as Process;
 
 use super::http::{answer, ask, connect, head};
 use super::{QUICK, decided};
-use crate::support::{Node, Run, Vm, eventually};
+use crate::support::{Node, Run, Scratch, Vm, eventually};
 
 /// Every path with its methods, about VM 101.
 fn routes() -> BTreeMap<String, Vec<&'static str>> {
@@ -237,7 +237,8 @@ fn the_socket_replaces_a_stale_one_goes_with_the_agent_and_no_second_agent_takes
 fn a_user_who_may_not_read_the_files_of_the_agent_is_advised_to_be_root() {
     use std::os::unix::{fs::PermissionsExt, process::CommandExt};
 
-    let root = tempfile::tempdir().unwrap();
+    // Another user may be unable to enter $TMPDIR.
+    let root = Scratch::new();
     let fails = |mode: u32| {
         std::fs::set_permissions(root.path(), PermissionsExt::from_mode(mode)).unwrap();
         // The open file lets another user start the program, whatever the modes of its directories are.
