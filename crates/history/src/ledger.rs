@@ -5,6 +5,7 @@ mod bill;
 pub(super) mod csv;
 mod file;
 mod money;
+pub(super) mod past;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

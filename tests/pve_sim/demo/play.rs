@@ -1,6 +1,7 @@
 //! `pve-sim play`: runs a simulated node with a shell, in which `qm`, `pct`, `pvesh`, `vm-autoscale` and `load` are
 //! available.
 
+mod bill;
 mod fleet;
 mod page;
 mod past;
@@ -33,6 +34,7 @@ runs, but no guest is opted in. This machine is not touched.
   vm-autoscale trends 118        the need of one guest over time
   vm-autoscale manage --all      opt the guests in; release --all undoes it
   vm-autoscale top               need and allocation, live
+  vm-autoscale ledger --by pool --month last       a generated bill
   vm-autoscale --help            all commands, such as status, explain, doctor
   load 101 cpu 6                 VM 101 needs 6 cores from now on
   load 105 memory 6GiB           the programs in VM 105 take 6 GiB
@@ -69,7 +71,8 @@ pub(crate) fn play(with_page: bool) -> Result<()> {
         let scenario = fleet::scenario()?;
         let stage = Stage::start(&scenario, |root| {
             fleet::write_pools(root)?;
-            past::write(root, &scenario)
+            past::write(root, &scenario)?;
+            bill::write(root, &scenario)
         })
         .await?;
         #[cfg(feature = "tls")]

@@ -22,8 +22,7 @@ const UPDATE_MS: u64 = 10;
 /// The time in which `qm` starts Perl and loads the libraries of Proxmox VE: one second on an idle node.
 const DELAYS: &str = "startup_s: 1.0\n";
 /// The agent's configuration: no settings, so all defaults apply.
-const AGENT_CONFIG: &str =
-    "# All settings have their defaults. `man vm-autoscale.yaml` describes the keys.\n";
+const AGENT_CONFIG: &str = "# `man vm-autoscale.yaml` describes the keys and their defaults.\n";
 
 /// A VM that opted in, with hotplug of CPU and memory and an idle Linux guest.
 pub(crate) fn vm(name: &str, sizes: &str) -> VmSpec {

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::Result;
 use vm_autoscale_pve::VmConfig;
 
-use crate::node::scenario::Scenario;
+use crate::node::scenario::{Load, Scenario};
 
 /// The resource pools with their guests.
 const POOLS: [(&str, &[u32]); 3] = [
@@ -38,6 +38,19 @@ pub(super) fn scenario() -> Result<Scenario> {
         container.config += tags(id);
     }
     Ok(scenario)
+}
+
+/// The number, the configuration and the load of each running guest.
+pub(super) fn running(scenario: &Scenario) -> impl Iterator<Item = (u32, &str, &Load)> {
+    let vms = scenario.vms.iter().filter(|(_, vm)| vm.running);
+    let vms = vms.map(|(id, vm)| (*id, vm.config.as_deref().unwrap_or_default(), &vm.load));
+    let containers = scenario.containers.iter().filter(|(_, ct)| ct.running);
+    vms.chain(containers.map(|(id, ct)| (*id, ct.config.as_str(), &ct.load)))
+}
+
+pub(super) fn pool_of(guest: u32) -> Option<&'static str> {
+    let pool = POOLS.iter().find(|(_, guests)| guests.contains(&guest));
+    pool.map(|(name, _)| *name)
 }
 
 /// Creates the resource pools on the node under `root`.

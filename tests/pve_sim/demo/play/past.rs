@@ -32,12 +32,8 @@ struct Past {
 /// Writes the past of the running guests of `scenario` under `root`. The present load of a guest is its peak.
 pub(super) fn write(root: &Path, scenario: &Scenario) -> Result<()> {
     let begin = usize::try_from(clock::now().as_millis() / 60_000)? - MINUTES;
-    let vms = scenario.vms.iter().filter(|(_, vm)| vm.running);
-    let vms = vms.map(|(id, vm)| (id, vm.config.as_deref().unwrap_or_default(), &vm.load));
-    let containers = scenario.containers.iter().filter(|(_, ct)| ct.running);
-    let guests = vms
-        .chain(containers.map(|(id, ct)| (id, ct.config.as_str(), &ct.load)))
-        .map(|(id, config, load)| Past::generate(*id, config, load, begin))
+    let guests = super::fleet::running(scenario)
+        .map(|(id, config, load)| Past::generate(id, config, load, begin))
         .collect::<Result<Vec<_>>>()?;
 
     let records = root.join("var/lib/rrdcached/db/pve-vm-9.0");
