@@ -66,6 +66,7 @@ const FILES: &[(&str, &str, &[u8])] = &[
     script!("settings.js"),
     script!("show.js"),
     script!("unmanaged.js"),
+    script!("verdicts.js"),
     (
         "/preact.js",
         SCRIPT,

@@ -86,11 +86,19 @@ window.fetch = async (path, request) => {
   for (const need of [guest.cpu, guest.memory]) need.chart = Array.from({length: 48}, (_, i) => need.has * i / 48);
   data.report.guests = Array.from({length: 1000}, (_, i) => ({...guest, vmid: 1000 + i, name: `guest-${i}`, freed_mib: i}));
   const began = performance.now();
-  const wait = () => document.querySelector('.guests') ? setTimeout(() => window.took ??= performance.now() - began) : requestAnimationFrame(wait);
+  const wait = () => document.querySelector('.guests') ? setTimeout(() => window.took ??= (window.stood = performance.now()) - began) : requestAnimationFrame(wait);
   requestAnimationFrame(wait);
   return new Response(JSON.stringify({data}), {headers: response.headers});
 };
 ";
+
+/// Scrolls up by two rows in each of 60 frames, and gives the median and the 95th percentile of their durations.
+const SCROLL: &str = "(async () => {
+  const times = [];
+  for (let i = 0; i <= 60; i++, scrollBy(0, -56)) times.push(await new Promise(requestAnimationFrame));
+  const frames = times.slice(1).map((time, i) => Math.round(time - times[i])).sort((a, b) => a - b);
+  return [frames[30], frames[56]];
+})()";
 
 #[test]
 #[ignore = "needs chromium-driver"]
@@ -110,9 +118,16 @@ fn of_a_thousand_guests_fifteen_are_in_view_and_few_are_drawn() {
     browser.run("scrollTo(0, 1e6)");
     browser.says("1999 guest-999");
     assert!(browser.run(&format!("return {ROWS}.length")).as_u64() < Some(150));
+    // Rows that were drawn before appear again.
+    for (top, row) in [(0, "1000 guest-0"), (1_000_000, "1999 guest-999")] {
+        browser.run(&format!("scrollTo(0, {top})"));
+        browser.says(row);
+    }
     println!(
-        "the table took {} ms",
-        browser.run("return Math.round(took)")
+        "the table took {} ms, and stood {} ms after the start of the page; frames while scrolling, p50 and p95: {} ms",
+        browser.run("return Math.round(took)"),
+        browser.run("return Math.round(stood)"),
+        browser.wait_for(SCROLL)
     );
 }
 

@@ -49,6 +49,10 @@ fn a_new_user_sees_the_gain_and_opts_all_guests_in() {
     }
     inspect(&browser, "before");
     browser.picture(&picture_of_manual("node"), false);
+    browser.click("starved 1");
+    browser.says("1 of 19");
+    browser.click("starved 1");
+    browser.says("118 old-ci");
 
     browser.run("document.querySelector('thead input').click()");
     browser.click("Manage 19…");
@@ -63,12 +67,27 @@ fn a_new_user_sees_the_gain_and_opts_all_guests_in() {
     for (name, view, text) in [
         ("after", "", "19 managed"),
         ("cluster", "cluster", "Taken back"),
-        ("bill", "ledger?by=pool", "Save as CSV"),
     ] {
         browser.run(&format!("location.hash = '#/{view}'"));
         browser.says(text);
         inspect(&browser, name);
     }
+    browser.run("location.hash = '#/ledger?by=pool'");
+    browser.click("Previous month");
+    crate::support::eventually("each pool has a whole month", || {
+        // VM 118 has 8 cores and 16 GiB, which cost 0.16 an hour.
+        let text = browser.text();
+        ["107.52", "111.36", "115.20", "119.04"]
+            .iter()
+            .any(|cost| text.contains(cost))
+    });
+    let bill = browser.text();
+    assert!(
+        !bill.contains("no price") && !bill.contains("begins at"),
+        "{bill}"
+    );
+    inspect(&browser, "bill");
+    browser.picture(&picture_of_manual("bill"), false);
     assert_eq!(browser.complaints(), [""; 0]);
 
     // The recorded ticket lacks the secret of the link.

@@ -7,6 +7,7 @@ import {counted, guestsOf, useApi, useOverviewRound} from './data.js';
 import {Gain, figures, mib, typicalSize} from './gain.js';
 import {Guests} from './guests.js';
 import {Failure, Notice, TextWithCommands, sentence} from './show.js';
+import {Verdicts} from './verdicts.js';
 /** @import {Schemas, View} from './types.js' */
 /** @import {Node} from './gain.js' */
 
@@ -20,6 +21,7 @@ export function Cluster({live, session}) {
     () => data?.nodes.map((overview) => ({overview, guests: guestsOf(overview, overview.node === session.node ? vms : undefined)})),
     [data, vms],
   );
+  const everyGuest = nodes?.flatMap(({guests}) => guests);
   return html`<div class="summary">
       <section class="card checks attention">
         <h1>Cluster</h1>
@@ -28,13 +30,14 @@ export function Cluster({live, session}) {
         ${[...Map.groupBy(agents.data?.vms ?? [], ({attention}) => attention.join('; '))].map(
           ([cause, guests]) => cause && html`<${Notice} kind="warn" key=${cause}><strong>${guests.map(({vmid}) => vmid).join(', ')}</strong>: ${cause}<//>`,
         )}
+        ${everyGuest && html`<${Verdicts} guests=${everyGuest} />`}
       </section>
       <section class="card">
         <${Failure} problem=${problem} />
         ${nodes ? html`<${Gain} nodes=${nodes} />` : !problem && html`<${Loading} what="Asking all nodes" />`}
       </section>
     </div>
-    ${nodes && html`<${Nodes} nodes=${nodes} /><${Guests} guests=${nodes.flatMap(({guests}) => guests)} live=${live} session=${session} />`}`;
+    ${nodes && html`<${Nodes} nodes=${nodes} /><${Guests} guests=${everyGuest} live=${live} session=${session} />`}`;
 }
 
 /** @param {{status: Schemas['cluster']['nodes'][number], all?: Schemas['cluster-overview']}} props */

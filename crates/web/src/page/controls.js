@@ -1,9 +1,12 @@
 // @ts-check
 // Filters and sortable headings. Their state is in the address, so that a link shows the same view.
 
-import {html, useState} from './preact.js';
+import {html, useLayoutEffect, useState} from './preact.js';
 /** @import {FieldEvent} from './types.js' */
 /** @typedef {Record<string, string | undefined>} Query */
+
+/** Redraws each part that shows the address. `replaceState` sends no event. @type {Set<(state: object) => void>} */
+const readers = new Set();
 
 /**
  * The fields after `?` in the address, and a function that changes some of them.
@@ -11,6 +14,10 @@ import {html, useState} from './preact.js';
  */
 export function useQuery() {
   const [, redraw] = useState({});
+  useLayoutEffect(() => {
+    readers.add(redraw);
+    return () => void readers.delete(redraw);
+  }, []);
   const read = () => new URLSearchParams(location.hash.split('?')[1]);
   const change = (/** @type {Query} */ changed) => {
     const fields = read();
@@ -19,7 +26,7 @@ export function useQuery() {
       else fields.delete(name);
     }
     history.replaceState(null, '', `${location.hash.split('?')[0] || '#/'}${fields.size ? `?${fields}` : ''}`);
-    redraw({});
+    for (const reader of readers) reader({});
   };
   return [Object.fromEntries(read()), change];
 }

@@ -7,10 +7,9 @@ import {Choice, SortHeading, useQuery} from './controls.js';
 import {NAMES, RESOURCES, UNITS} from './data.js';
 import {now} from './live.js';
 import {amount, named, sentence, size, span, tagged} from './show.js';
+import {VERDICTS} from './verdicts.js';
 /** @import {FieldEvent, Guest, Resource, View} from './types.js' */
 
-/** The most urgent first. */
-const VERDICTS = ['starved', 'oversized', 'idle', 'unknown', 'fits', 'stopped'];
 const load = (/** @type {Guest['cpu']} */ {peak, has}) => (peak && has ? peak / has : 0);
 const excess = (/** @type {Guest} */ {memory}) => Math.max(0, (memory.has ?? 0) - (memory.size ?? Infinity));
 
@@ -50,8 +49,12 @@ function matching(guests, query, order) {
 /** The number of rows that exist above and below the window, so that scrolling and the Tab key find them. */
 const MARGIN = 40;
 
-/** The rows of a table that are near the window. All rows have the same height. @param {number} count */
-function useWindow(count) {
+/**
+ * Draws the rows that are near the window. All rows have the same height. Scrolling keeps `rows`, so Preact draws only the new ones.
+ * @param {{rows: unknown[]}} props
+ */
+function Body({rows}) {
+  const count = rows.length;
   const body = useRef(/** @type {HTMLElement | null} */ (null));
   const [top, setTop] = useState(0);
   const [height, setHeight] = useState(28);
@@ -68,8 +71,9 @@ function useWindow(count) {
     return () => end.abort();
   }, [count]);
   const last = Math.min(count, top + Math.ceil(innerHeight / height) + MARGIN);
-  const spacer = (/** @type {number} */ rows) => html`<tr class="spacer" aria-hidden="true" style=${{height: `${rows * height}px`}}></tr>`;
-  return {body, first: Math.max(0, Math.min(top, last) - MARGIN), last, spacer};
+  const spacer = (/** @type {number} */ hidden) => html`<tr class="spacer" aria-hidden="true" style=${{height: `${hidden * height}px`}}></tr>`;
+  const first = Math.max(0, Math.min(top, last) - MARGIN);
+  return html`<tbody ref=${body}>${spacer(first)}${rows.slice(first, last)}${spacer(count - last)}</tbody>`;
 }
 
 /** @param {View & {guests: Guest[]}} props */
@@ -78,7 +82,6 @@ export function Guests({guests, live, session}) {
   const [picked, setPicked] = useState(/** @type {Set<number>} */ (new Set()));
   const order = query.by && Object.hasOwn(ORDERS, query.by) ? query.by : 'verdict';
   const found = matching(guests, query, order);
-  const {body, first, last, spacer} = useWindow(found.length);
   // A command never applies to a guest that a filter hides.
   const own = found.filter(({node}) => node === session.node);
   const selected = own.filter(({vmid}) => picked.has(vmid));
@@ -106,12 +109,8 @@ export function Guests({guests, live, session}) {
         ${heading('vm', 'Guest')}${heading('verdict', 'Verdict')}${heading('cpu', 'CPU: peak of size')}${heading('memory', 'Memory: peak of size')}
         ${heading('waste', 'To free')}<th scope="col" class="agent">Agent</th>${heading('change', 'Last change')}<th scope="col" class="labels">Pool and tags</th>
       </tr></thead>
-      <tbody ref=${body}>
-        ${spacer(first)}
-        ${found.slice(first, last).map((guest, i) => html`<${Row} key=${`${guest.node} ${guest.vmid}`} guest=${guest} index=${first + i}
-          isHere=${guest.node === session.node} isPicked=${picked.has(guest.vmid)} toggle=${toggle} />`)}
-        ${spacer(found.length - last)}
-      </tbody>
+      <${Body} rows=${found.map((guest, index) => html`<${Row} key=${`${guest.node} ${guest.vmid}`} guest=${guest} index=${index}
+        isHere=${guest.node === session.node} isPicked=${picked.has(guest.vmid)} toggle=${toggle} />`)} />
     </table>
     ${!found.length && html`<p class="soft" role="status">${guests.length ? 'No guest matches.' : 'There is no guest that you may see.'}</p>`}
     <div class=${selected.length ? 'selection' : ''}>

@@ -61,6 +61,9 @@ function Notes({bill: {notes, missing, late}}) {
   return notes && html`<${Notice} kind=${isIncomplete ? 'warn' : 'info'}>${notes.map((note) => html`<div key=${note}>${note}</div>`)}<//>`;
 }
 
+/** The month before the one that begins on `first`, such as 2026-11 for 2026-12-01. */
+const monthBefore = (/** @type {string} */ first) => new Date(Date.parse(first) - 1).toISOString().slice(0, 7);
+
 /** The bill of a month, of this node or of the cluster. @param {View} view */
 export function Ledger({session}) {
   const [{month, by, scope}, setQuery] = useQuery();
@@ -71,6 +74,7 @@ export function Ledger({session}) {
   return html`<section class="card">
     <div class="filters">
       <h1>Ledger ${bill?.currency && bill.total.cost && html`<span class="soft">${bill.total.cost} ${bill.currency}</span>`}</h1>
+      ${bill && html`<button type="button" class="button" onClick=${() => setQuery({month: monthBefore(bill.from)})}>Previous month</button>`}
       <input type="month" aria-label="Month" placeholder="2026-12" value=${bill?.month ?? month} onChange=${(/** @type {FieldEvent} */ e) => set('month')(e.currentTarget.value)} />
       <${Choice} label="Customers" value=${by} onChange=${set('by')} options=${[['', 'By guest'], ['pool', 'By pool'], ['tag', 'By tag']]} />
       ${session.may.has('cluster status') &&

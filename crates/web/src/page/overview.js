@@ -9,6 +9,7 @@ import {Gain} from './gain.js';
 import {Guests} from './guests.js';
 import {Recommendations} from './recommendations.js';
 import {Failure} from './show.js';
+import {Verdicts} from './verdicts.js';
 
 /** @param {import('./types.js').View} view */
 export function Overview({live, session}) {
@@ -22,6 +23,7 @@ export function Overview({live, session}) {
         <h1>${session.node} ${guests && html`<small class="soft">${counted(guests.length, 'guest')}, ${managed || 'none'} managed</small>`}</h1>
         <${Attention} state=${state} guests=${guests} />
         <${Recommendations} news=${`${news} ${recommended}`} refresh=${refresh} />
+        ${guests && html`<${Verdicts} guests=${guests} />`}
       </section>
       <section class="card">
         <${Failure} problem=${problem} />
