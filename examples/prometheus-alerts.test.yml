@@ -37,7 +37,10 @@ tests:
         values: "1x40"
       - series: vm_autoscale_guest_info{instance="pve1", id="qemu/101", name="web"}
         values: "1x40"
-      - series: vm_autoscale_cpu_verdict{instance="pve1", id="qemu/101", reason="at_max"}
+      # This container lacks only headroom, which is no problem.
+      - series: vm_autoscale_guest_info{instance="pve1", id="lxc/204", name="documents"}
+        values: "1x40"
+      - series: vm_autoscale_memory_verdict{instance="pve1", id="lxc/204", reason="at_max"}
         values: "1x40"
       - series: vm_autoscale_memory_verdict{instance="pve1", id="qemu/102", reason="host_full"}
         values: "1x5 stale"

@@ -38,8 +38,9 @@ groups:
         annotations:
           summary: The cluster has no quorum at {{ $labels.instance }}, and no VM is changed.
       - alert: VmAutoscaleVmAtMaximum
+        # The verdict `at_max` would also match a guest that only lacks headroom.
         expr: >-
-          max by (instance, id) ({__name__=~"vm_autoscale_(cpu|memory)_verdict", reason=~"at_max|at_ceiling"})
+          max by (instance, id) (vm_autoscale_problem{what=~"vm-.*-(max|ceiling)"})
           * on (instance, id) group_left (name) vm_autoscale_guest_info == 1
         for: 15m
         labels: {severity: warning}
