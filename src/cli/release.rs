@@ -51,9 +51,10 @@ impl Args {
 }
 
 /// The result of the command for one guest.
-#[derive(Serialize)]
+#[derive(Serialize, schemars::JsonSchema)]
 #[serde(untagged)]
-enum GuestResult {
+#[schemars(rename = "ReleaseResult")]
+pub(super) enum GuestResult {
     /// The guest is released.
     Released(Released),
     /// The agent of another node will release the guest.

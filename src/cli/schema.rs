@@ -55,6 +55,7 @@ pub fn definitions() -> Definitions {
     all.add::<api::Prepared>("prepare");
     all.add::<super::prepare::PreparedGuests>("prepare-selection");
     all.add::<Vec<record::Recommendation>>("recommendations");
+    all.add::<Vec<super::release::GuestResult>>("release-selection");
     all.add::<api::Released>("released");
     all.add::<model::report::NeedReport>("report");
     all.add::<api::Resumed>("resumed");
