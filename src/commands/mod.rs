@@ -1,7 +1,7 @@
 //! The commands that change something: their checks, their work, their answers and their events.
 //!
-//! A command runs in the daemon, which it knows only as a [`Daemon`], or [`offline`]. A new command is one file here,
-//! and one line in [`start`].
+//! A command runs in the daemon, which it knows only as a [`Daemon`], or [`offline`]. A new command is one file here.
+//! Its variant of [`Command`], its arm in [`start`] and its route register it.
 
 mod activity;
 mod admin_limits;
