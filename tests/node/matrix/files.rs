@@ -112,6 +112,8 @@ const FILES: &[&str] = &[
     // The shared files of the agents.
     "etc/pve/vm-autoscale/vms/101.json",
     "etc/pve/vm-autoscale/users/101.json",
+    "etc/pve/vm-autoscale/prepared/101.json",
+    "etc/pve/vm-autoscale/released",
     "etc/pve/vm-autoscale/nodes/pve1.json",
     "etc/pve/vm-autoscale/sweep.json",
     "etc/pve/vm-autoscale/config.yaml",
