@@ -25,14 +25,15 @@ use crate::support::command::Command;
 use crate::support::container::Ct;
 use crate::support::{Daemon, Node, Vm, eventually, eventually_within, pause, seed};
 
-/// The agent decides each second, and takes nothing from a VM, so that only needs move sizes.
+/// The agent decides each second, and takes nothing from a VM, so that only needs move sizes. The first half of the
+/// file ends inside braces, so that a torn file is invalid.
 const CONFIG: &str = "\
 check_interval: 1s
 profiles:
   default:
+    cooldown: {up: 1s, down: 1h}
     shrink: always
     hand_hold: 0s
-    cooldown: {up: 1s, down: 1h}
 ";
 /// How long a VM may take to get more, where it gets more. A busy machine is no fault.
 const SERVED_WITHIN: Duration = Duration::from_secs(30);
