@@ -11,6 +11,9 @@ use serde_json::{Value, json};
 use crate::server::{Server, reserve_port};
 use crate::support::{Scratch, eventually};
 
+/// The driver's default of 30 s is too short while several browsers share two cores.
+const SCRIPT_TIMEOUT_MS: u32 = 180_000;
+
 /// A window. It ends when it is dropped.
 pub(super) struct Browser {
     _driver: Server,
@@ -48,7 +51,7 @@ impl Browser {
             flags.push("--no-sandbox");
         }
         let wanted = json!({"capabilities": {"alwaysMatch": {
-            "browserName": "chrome", "acceptInsecureCerts": true,
+            "browserName": "chrome", "acceptInsecureCerts": true, "timeouts": {"script": SCRIPT_TIMEOUT_MS},
             "goog:chromeOptions": {"args": flags}, "goog:loggingPrefs": {"browser": "ALL"}}}});
         let session = browser.call("POST", "", &wanted);
         browser.session = format!("/{}", session["sessionId"].as_str().unwrap());

@@ -92,12 +92,12 @@ window.fetch = async (path, request) => {
 };
 ";
 
-/// Scrolls up by two rows in each of 60 frames, and gives the median and the 95th percentile of their durations.
+/// Scrolls up by two rows a frame for two seconds, and gives the median and the 95th percentile of a frame's duration.
 const SCROLL: &str = "(async () => {
   const times = [];
-  for (let i = 0; i <= 60; i++, scrollBy(0, -56)) times.push(await new Promise(requestAnimationFrame));
+  for (; times.length < 2 || times.at(-1) < times[0] + 2000; scrollBy(0, -56)) times.push(await new Promise(requestAnimationFrame));
   const frames = times.slice(1).map((time, i) => Math.round(time - times[i])).sort((a, b) => a - b);
-  return [frames[30], frames[56]];
+  return [0.5, 0.95].map(share => frames[Math.floor(share * frames.length)]);
 })()";
 
 #[test]
