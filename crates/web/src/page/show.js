@@ -9,6 +9,8 @@ const OLD = 30000;
 
 const number = new Intl.NumberFormat('en', {maximumFractionDigits: 1});
 const whole = new Intl.NumberFormat('en', {maximumFractionDigits: 0});
+const timeOfDay = new Intl.DateTimeFormat('en-GB', {hour: '2-digit', minute: '2-digit', second: '2-digit'});
+const dayAndTime = new Intl.DateTimeFormat('en-GB', {day: 'numeric', month: 'short', hour: '2-digit', minute: '2-digit'});
 
 /** An amount in `unit`: `3.6`, or `3.1 GiB`. Cores have no unit here. */
 export function size(unit, value) {
@@ -46,8 +48,7 @@ export function span(milliseconds) {
 export function clock(time) {
   const date = new Date(time);
   const isToday = date.toDateString() == new Date().toDateString();
-  const day = isToday ? {} : {day: 'numeric', month: 'short'};
-  return date.toLocaleString('en-GB', {...day, hour: '2-digit', minute: '2-digit', ...(isToday && {second: '2-digit'})});
+  return isNaN(date) ? '–' : (isToday ? timeOfDay : dayAndTime).format(date);
 }
 
 export const Time = ({at}) => html`<time dateTime=${at} title=${new Date(at).toString()}>${clock(at)}</time>`;
