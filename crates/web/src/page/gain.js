@@ -40,7 +40,7 @@ export function figures(nodes, typical) {
     physical: sum(nodes, ({overview}) => overview.physical_mib) || undefined,
     configured: sum(guests, ({memory}) => memory.configured),
     given: sum(guests, ({memory}) => memory.has),
-    needed: sum(guests, ({memory}) => memory.now ?? memory.has),
+    needed: sum(guests, ({memory}) => memory.now ?? memory.peak ?? memory.has),
     taken: sum(guests, ({managed, memory: {configured, has}}) => (managed && configured && has ? Math.max(0, configured - has) : 0)),
     freeable: sum(guests, (guest) => guest.freed_mib),
     freeableLive: sum(guests, (guest) => guest.freed_live_mib),
