@@ -231,8 +231,24 @@ fn all_that_a_release_stored_opens() {
             events_in(&run_json(&node, "history --last 1000").json()).is_superset(&left)
         });
 
+        // A released guest of `select.vms` stays released.
+        let shared = release.join("node").join(SHARED);
+        for mark in entries(&shared.join("released")) {
+            let mut managed = status["vms"].as_array().unwrap().iter();
+            assert!(
+                !managed.any(|vm| vm["vmid"] == parse(stem(&mark))),
+                "{status:#}"
+            );
+        }
+
         // Each guest gets the owner's settings and notes back.
         node.agent(["resume"]).succeeded();
+        for record in entries(&shared.join("prepared")) {
+            let run = node.agent(["prepare", stem(&record), "--undo"]);
+            assert!(matches!(run.code, Some(0 | 3)), "{run:?}");
+            node.qm(["stop", stem(&record)]).succeeded();
+            node.qm(["start", stem(&record)]).succeeded();
+        }
         let unfinished = entries(&data.join("releases"));
         for owners in entries(&release.join("owners")) {
             let id = stem(&owners);
@@ -242,7 +258,9 @@ fn all_that_a_release_stored_opens() {
                 "qemu-server"
             };
             let config = || node.read(&format!("etc/pve/nodes/pve1/{kind}/{id}.conf"));
-            if config().contains("tags:") && !unfinished.iter().any(|file| stem(file) == id) {
+            if config().contains("tags: autoscale")
+                && !unfinished.iter().any(|file| stem(file) == id)
+            {
                 let run = node.agent(["release", id]);
                 assert!(matches!(run.code, Some(0 | 3)), "{run:?}");
             }
