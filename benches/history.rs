@@ -1,6 +1,6 @@
 //! The cost of the history: its size, the amount written to the disk, and the times of a tick and of queries.
 //!
-//! `cargo bench --bench history`. 200 VMs with varying loads for 30 virtual days, with a decision every 10 seconds. The
+//! `cargo bench --workspace --bench history`. 200 VMs with varying loads for 30 virtual days, with a decision every 10 seconds. The
 //! goals: two weeks by 15 minutes within 20 ms, a year by hour within 50 ms.
 
 #![allow(

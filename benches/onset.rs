@@ -1,8 +1,8 @@
 //! Measures the time from the onset of a load until the guest has more capacity, with the real daemon. The time is
 //! split into four parts.
 //!
-//! `cargo bench --bench onset` uses simulated nodes and prints p50 and p95 for 50 calm VMs that become busy, each at
-//! another phase of the second. `cargo bench --bench onset -- guest` does the same with 50 real QEMUs that run Linux in
+//! `cargo bench --workspace --bench onset` uses simulated nodes and prints p50 and p95 for 50 calm VMs that become busy, each at
+//! another phase of the second. `cargo bench --workspace --bench onset -- guest` does the same with 50 real QEMUs that run Linux in
 //! software emulation; it has the same requirements as `tests/real` and reports a missing one. The agent has its
 //! default settings. In both cases `qm` is that of pve-sim: it waits as long as in Proxmox VE, but without the second
 //! that Perl needs to start. Emulation makes the part of the guest longer than on a real node.
@@ -18,8 +18,7 @@
     reason = "a figure that cannot be taken ends the benchmark"
 )]
 
-#[path = "../tests/support/mod.rs"]
-mod support;
+use vm_autoscale_support as support;
 
 use std::time::{Duration, Instant};
 

@@ -1,6 +1,6 @@
 //! The time of `vm-autoscale report` for 100 guests with a month of records. The goal is 30 s.
 //!
-//! `cargo bench --bench report`. It needs Debian's rrdcached and rrdtool. The simulated `pvesh` waits for its recorded
+//! `cargo bench --workspace --bench report`. It needs Debian's rrdcached and rrdtool. The simulated `pvesh` waits for its recorded
 //! 0.75 s; the real one computes in that time, so the fallback takes longer on a node with fewer than eight idle cores.
 
 #![allow(
@@ -9,10 +9,7 @@
     reason = "a figure that cannot be taken ends the benchmark"
 )]
 
-#[path = "../tests/node/report/records.rs"]
-mod records;
-#[path = "../tests/support/mod.rs"]
-mod support;
+use vm_autoscale_support::{self as support, records};
 
 use std::ops::Range;
 use std::time::Instant;

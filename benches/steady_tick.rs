@@ -1,6 +1,6 @@
 //! The cost of the agent on a quiet node: the whole daemon as a process, with recording, for 0, 100 and 1,000 VMs.
 //!
-//! `cargo bench --bench steady_tick [VMS…]`. The VMs are simulated, with the same files and monitors as on a node. The
+//! `cargo bench --workspace --bench steady_tick [VMS…]`. The VMs are simulated, with the same files and monitors as on a node. The
 //! CPU time is the time that the kernel reports for the process, so other load on the machine has little effect. The
 //! goals: 0.1 ms for each VM and tick, and 1 ms for the tick itself; 20 MiB of memory with 100 VMs, and 60 MiB with
 //! 1,000; at most 2 s for a tick with 5,000; no started process; 50 MB of writes a day with 100 VMs. The samples and the ledger add 27 MB:
@@ -18,8 +18,7 @@
     reason = "a figure that cannot be taken ends the benchmark"
 )]
 
-#[path = "../tests/support/mod.rs"]
-mod support;
+use vm_autoscale_support as support;
 
 use std::fs;
 use std::io::{Read, Write, copy, sink};

@@ -11,8 +11,7 @@ use openssl::ssl::{SslConnector, SslMethod, SslStream, SslVerifyMode};
 use tokio::runtime::Builder;
 use vm_autoscale_web::{self as web, Options};
 
-#[path = "../../tests/pve_sim/certificate.rs"]
-mod certificate;
+use pve_sim::certificate;
 
 /// The number of requests of one address. The page limits them.
 const OF_ONE: usize = 50;

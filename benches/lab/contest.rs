@@ -19,7 +19,7 @@ use super::simulate::{Setup, simulate};
 /// A policy or rule in the comparison. The agent's own policies run with the whole decision code: gates, cool-downs,
 /// limits and levers, with the default settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Contestant {
+pub enum Contestant {
     /// A policy of the agent.
     Ours(PolicyKind),
     /// Kubernetes' vertical autoscaler.
@@ -38,7 +38,7 @@ pub(crate) enum Contestant {
 
 impl Contestant {
     /// All contestants, in the order of the tables.
-    pub(crate) const ALL: [Self; 8] = [
+    pub const ALL: [Self; 8] = [
         Self::Ours(PolicyKind::Adaptive),
         Self::Ours(PolicyKind::Threshold),
         Self::Vpa,
@@ -50,7 +50,7 @@ impl Contestant {
     ];
 
     /// The name in tables.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Ours(PolicyKind::Adaptive) => "adaptive",
             Self::Ours(PolicyKind::Threshold) => "threshold",
@@ -67,18 +67,18 @@ impl Contestant {
 
 /// The levers that all contestants use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Levers {
-    pub(crate) kind: GuestKind,
-    pub(crate) cpu: CpuMethod,
-    pub(crate) memory: MemoryMethod,
+pub struct Levers {
+    pub kind: GuestKind,
+    pub cpu: CpuMethod,
+    pub memory: MemoryMethod,
 }
 
 /// One demand for the comparison.
 #[derive(Debug, Clone)]
-pub(crate) struct Race {
-    pub(crate) resource: Resource,
+pub struct Race {
+    pub resource: Resource,
     /// The demand.
-    pub(crate) demand: Demand,
+    pub demand: Demand,
     /// The VM's settings. The maximum is the ceiling of the trace.
     own: VmSettings,
     kind: GuestKind,
@@ -86,7 +86,7 @@ pub(crate) struct Race {
 
 impl Race {
     /// The races for a trace: one for CPU, and one for memory if the trace has memory.
-    pub(crate) fn from_trace(trace: &Trace, levers: Levers) -> Vec<Self> {
+    pub fn from_trace(trace: &Trace, levers: Levers) -> Vec<Self> {
         let memory_max = trace.max_memory.map_or(0.0, Mib::as_f64);
         let cpu = (Resource::Cpu, &trace.cpu, trace.max_cores.as_f64());
         let memory = trace.memory.as_ref();
@@ -98,7 +98,7 @@ impl Race {
     }
 
     /// A race for `demand` with at most `max` cores or mebibytes.
-    pub(crate) fn new(resource: Resource, demand: Demand, max: f64, levers: Levers) -> Self {
+    pub fn new(resource: Resource, demand: Demand, max: f64, levers: Levers) -> Self {
         let mut own = VmSettings::default();
         (own.cpu.method, own.memory.method) = (levers.cpu, levers.memory);
         own.memory.unplug = true;
@@ -118,13 +118,13 @@ impl Race {
     }
 
     /// The same race with another `patience` for the policy `adaptive`.
-    pub(crate) fn with_patience(mut self, patience: Duration) -> Self {
+    pub fn with_patience(mut self, patience: Duration) -> Self {
         (self.own.cpu.rule.patience, self.own.memory.rule.patience) = (patience, patience);
         self
     }
 
     /// The allocations of `contestant`. Those of the clairvoyant depend on the prices.
-    pub(crate) fn run(&self, contestant: Contestant, prices: Prices) -> SizeHistory {
+    pub fn run(&self, contestant: Contestant, prices: Prices) -> SizeHistory {
         let grid = Grid::within_limits(self.resource, &self.own);
         match contestant {
             Contestant::Ours(kind) => {
@@ -148,7 +148,7 @@ impl Race {
     }
 
     /// The time from a decision until the guest has the new size.
-    pub(crate) fn until_live(&self) -> Duration {
+    pub fn until_live(&self) -> Duration {
         self.replay(&self.own, &Settings::default()).until_live()
     }
 

@@ -11,12 +11,7 @@ use vm_autoscale_model::Resource;
 use super::prices::Prices;
 
 /// The cheapest allocations for `demand` on `grid`.
-pub(crate) fn oracle(
-    resource: Resource,
-    demand: &Demand,
-    grid: Grid,
-    prices: Prices,
-) -> SizeHistory {
+pub fn oracle(resource: Resource, demand: &Demand, grid: Grid, prices: Prices) -> SizeHistory {
     let sizes = grid.sizes();
     let hold = |allocation: f64, wanted: f64, ms: i64| {
         let rate = allocation + prices.unmet * (wanted - allocation).max(0.0);

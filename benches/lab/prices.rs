@@ -7,18 +7,18 @@ use vm_autoscale_model::Resource;
 
 /// The prices of one resource, as ratios: one core or GiB that is held for an hour costs 1.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Prices {
+pub struct Prices {
     /// The price of a core-hour or GiB-hour of unmet demand.
-    pub(crate) unmet: f64,
+    pub unmet: f64,
     /// The price of one change, in core-hours or GiB-hours.
-    pub(crate) change: f64,
+    pub change: f64,
 }
 
 /// The prices of both resources.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct PriceList {
-    pub(crate) cpu: Prices,
-    pub(crate) memory: Prices,
+pub struct PriceList {
+    pub cpu: Prices,
+    pub memory: Prices,
 }
 
 impl Default for PriceList {
@@ -41,7 +41,7 @@ impl Default for PriceList {
 
 impl PriceList {
     /// The prices of `resource`.
-    pub(crate) fn of_resource(&self, resource: Resource) -> Prices {
+    pub fn of_resource(&self, resource: Resource) -> Prices {
         match resource {
             Resource::Cpu => self.cpu,
             Resource::Memory => self.memory,
@@ -51,7 +51,7 @@ impl PriceList {
 
 impl Prices {
     /// The cost of `bill`.
-    pub(crate) fn cost(&self, bill: &Bill) -> f64 {
+    pub fn cost(&self, bill: &Bill) -> f64 {
         bill.allocated + self.unmet * bill.unmet + self.change * bill.changes as f64
     }
 }

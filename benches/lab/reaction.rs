@@ -9,7 +9,7 @@ use super::contest::{Contestant, Levers, Race};
 use super::prices::Prices;
 
 /// The number of rises. Each has another phase of the second, and follows another length of calm time.
-pub(crate) const ROUNDS: usize = 50;
+pub const ROUNDS: usize = 50;
 /// The VM's maximum, in cores.
 const MAX: f64 = 8.0;
 /// The usage of the VM in the calm time, between one and two cores, so that the VM has two cores.
@@ -25,17 +25,17 @@ const BUSY_MS: i64 = 30 * 60_000;
 
 /// The results of all rounds, sorted. Times are in seconds; infinite without a reaction.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Reaction {
+pub struct Reaction {
     /// The time from the rise to the decision to grow, when `qm set` starts.
-    pub(crate) decision: Vec<f64>,
+    pub decision: Vec<f64>,
     /// The time from the rise until the guest has all that it needs.
-    pub(crate) all_live: Vec<f64>,
+    pub all_live: Vec<f64>,
     /// The number of changes until then.
-    pub(crate) changes: Vec<f64>,
+    pub changes: Vec<f64>,
 }
 
 /// The reaction of `contestant` to a rise from one or two cores to all eight.
-pub(crate) fn reaction(contestant: Contestant, levers: Levers, prices: Prices) -> Reaction {
+pub fn reaction(contestant: Contestant, levers: Levers, prices: Prices) -> Reaction {
     let mut reaction = Reaction {
         decision: Vec::new(),
         all_live: Vec::new(),
@@ -85,7 +85,7 @@ fn demand(onset: i64) -> Option<Demand> {
 }
 
 /// The value that a share of `sorted` does not exceed; `None` for an empty list.
-pub(crate) fn percentile(sorted: &[f64], share: f64) -> Option<f64> {
+pub fn percentile(sorted: &[f64], share: f64) -> Option<f64> {
     let rank = (sorted.len() as f64 * share).ceil() as usize;
     sorted.get(rank.saturating_sub(1)).copied()
 }

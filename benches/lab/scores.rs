@@ -16,28 +16,28 @@ const FEW_CHANGES: f64 = 24.0;
 
 /// The results for the CPU of many VMs.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct CpuScore {
+pub struct CpuScore {
     /// The share of VMs that are short for at most 0.1 % of the time.
-    pub(crate) vms_hardly_short: f64,
+    pub vms_hardly_short: f64,
     /// The number of changes for each day and VM, as the mean of all VMs.
-    pub(crate) changes_a_day: f64,
+    pub changes_a_day: f64,
     /// The share of VMs with at most 24 changes a day.
-    pub(crate) vms_with_few_changes: f64,
+    pub vms_with_few_changes: f64,
     /// The ratio of allocation to usage, as the median of all VMs.
-    pub(crate) allocated_to_used: f64,
+    pub allocated_to_used: f64,
     /// The cost as a multiple of the lowest possible cost, as the mean of all VMs.
-    pub(crate) cost: f64,
+    pub cost: f64,
 }
 
 /// The results for the memory of many VMs.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct MemoryScore {
+pub struct MemoryScore {
     /// The number of shortages for each day and VM that a shrink in the ten minutes before caused.
-    pub(crate) caused_shortages_a_day: f64,
+    pub caused_shortages_a_day: f64,
     /// The ratio of allocation to usage, as the mean of all VMs.
-    pub(crate) allocated_to_used: f64,
+    pub allocated_to_used: f64,
     /// The cost as a multiple of the lowest possible cost, as the mean of all VMs.
-    pub(crate) cost: f64,
+    pub cost: f64,
 }
 
 /// The bill of one VM for one resource, and its cost as a multiple of the lowest possible cost.
@@ -48,7 +48,7 @@ struct Billed {
 }
 
 /// The results of `contestant` for the CPU in `races`; `None` if there is no such race.
-pub(crate) fn cpu(races: &[Race], contestant: Contestant, prices: &PriceList) -> Option<CpuScore> {
+pub fn cpu(races: &[Race], contestant: Contestant, prices: &PriceList) -> Option<CpuScore> {
     let all = bill(races, Resource::Cpu, contestant, prices);
     let mut ratios: Vec<f64> = all.iter().map(|one| ratio(&one.bill)).collect();
     ratios.sort_by(f64::total_cmp);
@@ -65,11 +65,7 @@ pub(crate) fn cpu(races: &[Race], contestant: Contestant, prices: &PriceList) ->
 }
 
 /// The results of `contestant` for the memory in `races`; `None` if there is no such race.
-pub(crate) fn memory(
-    races: &[Race],
-    contestant: Contestant,
-    prices: &PriceList,
-) -> Option<MemoryScore> {
+pub fn memory(races: &[Race], contestant: Contestant, prices: &PriceList) -> Option<MemoryScore> {
     let all = bill(races, Resource::Memory, contestant, prices);
     let days: f64 = all.iter().map(|one| one.bill.hours / 24.0).sum();
     let caused: usize = all.iter().map(|one| one.bill.regretted).sum();

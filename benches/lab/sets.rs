@@ -47,8 +47,8 @@ const SELECTION: [(&str, &[&str]); 4] = [
 const CALM: (&str, usize) = ("servers-60s/server-1-7.csv", 5 * 1440 + 2);
 
 /// The folder of the sets: `VM_AUTOSCALE_TRACES`, or `../shared/traces` beside the repository.
-pub(crate) fn folder() -> Result<PathBuf, String> {
-    let beside = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../shared/traces");
+pub fn folder() -> Result<PathBuf, String> {
+    let beside = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/traces");
     let folder = std::env::var_os("VM_AUTOSCALE_TRACES").map_or_else(beside, PathBuf::from);
     match folder.is_dir() {
         true => Ok(folder),
@@ -60,7 +60,7 @@ pub(crate) fn folder() -> Result<PathBuf, String> {
 }
 
 /// The selection from the sets in `folder`. The set `calm-servers-60s` comes first.
-pub(crate) fn read_selection(folder: &Path) -> Result<Vec<Set>, String> {
+pub fn read_selection(folder: &Path) -> Result<Vec<Set>, String> {
     let mut sets = vec![Set {
         name: "calm-servers-60s".to_owned(),
         traces: vec![read_trace(&folder.join(CALM.0), CALM.1)?],
@@ -77,13 +77,13 @@ pub(crate) fn read_selection(folder: &Path) -> Result<Vec<Set>, String> {
 
 /// A folder of traces.
 #[derive(Debug, Clone)]
-pub(crate) struct Set {
-    pub(crate) name: String,
-    pub(crate) traces: Vec<Trace>,
+pub struct Set {
+    pub name: String,
+    pub traces: Vec<Trace>,
 }
 
 /// The sets in `folder`, by name.
-pub(crate) fn read_sets(folder: &Path) -> Result<Vec<Set>, String> {
+pub fn read_sets(folder: &Path) -> Result<Vec<Set>, String> {
     let folders = entries(folder)?.into_iter().filter(|path| path.is_dir());
     folders.map(|path| read_set(&path)).collect()
 }

@@ -16,20 +16,20 @@ const TICK_MS: i64 = 1000;
 
 /// The settings of a simulation.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Setup {
-    pub(crate) resource: Resource,
+pub struct Setup {
+    pub resource: Resource,
     /// The possible sizes.
-    pub(crate) grid: Grid,
+    pub grid: Grid,
     /// The size at the start.
-    pub(crate) start: f64,
+    pub start: f64,
     /// The time from a decision until the guest has the new size.
-    pub(crate) until_live: Duration,
+    pub until_live: Duration,
 }
 
 /// The allocations of `rule` for `demand`.
 ///
 /// While the usage is constant and the answer of the rule stays valid, calls of the rule are skipped.
-pub(crate) fn simulate(demand: &Demand, setup: Setup, rule: &mut dyn Rule) -> SizeHistory {
+pub fn simulate(demand: &Demand, setup: Setup, rule: &mut dyn Rule) -> SizeHistory {
     let until_live = i64::try_from(setup.until_live.as_millis()).unwrap_or(i64::MAX);
     let mut meter = Meter::new(demand);
     let mut allocations = vec![(0, setup.start)];

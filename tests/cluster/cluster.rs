@@ -13,10 +13,8 @@
     reason = "what fails here fails the test"
 )]
 
-#[path = "../pve_sim/cluster_fs/mod.rs"]
-mod cluster_fs;
-#[path = "../support/seed.rs"]
-mod seed;
+use pve_sim::cluster_fs;
+use vm_autoscale_support::seed;
 
 mod agent;
 mod checks;

@@ -65,7 +65,7 @@ fn shared_bytes(simulation: &Simulation) -> usize {
 /// Lets the month pass. Returns the bytes of the shared files for each existing VM, after each day. The number of VMs
 /// varies: a VM that is locked or on a stopped node cannot be deleted.
 fn month(vms: u32) -> Vec<usize> {
-    let mut simulation = Simulation::new(crate::seed::seed(), vms);
+    let mut simulation = Simulation::new(crate::seed(), vms);
     let mut faults = 0;
     let mut shared = Vec::new();
     for day in 0..DAYS {

@@ -11,7 +11,7 @@ use crate::agent::Agent;
 use crate::checks::{COOL_DOWN, COOL_UP, Ledger};
 use crate::faults::ForAgents;
 use crate::schedule::{Fault, Step, schedule};
-use crate::seed::seed;
+use crate::seed;
 use crate::world::{Fate, NODES, World};
 
 /// The interval between the decisions of an agent.

@@ -7,8 +7,8 @@
 )]
 
 mod example;
-#[path = "../../benches/lab/mod.rs"]
-mod lab;
 mod policy_scores;
 mod predict;
 mod sizing;
+
+use vm_autoscale_lab as lab;

@@ -45,8 +45,7 @@ mod report;
 mod server;
 mod sessions;
 mod shared;
-#[path = "../support/mod.rs"]
-mod support;
+use vm_autoscale_support as support;
 mod true_state;
 mod upgrade;
 #[cfg(feature = "tls")]

@@ -11,7 +11,7 @@ use openssl::x509::extension::SubjectAlternativeName;
 use openssl::x509::{X509, X509NameBuilder};
 
 /// Creates a certificate for 127.0.0.1 with the name `name`, and its key, in PEM.
-pub(crate) fn made(name: &str) -> Result<(String, String), ErrorStack> {
+pub fn made(name: &str) -> Result<(String, String), ErrorStack> {
     let curve = EcGroup::from_curve_name(Nid::X9_62_PRIME256V1)?;
     let key = PKey::from_ec_key(EcKey::generate(&curve)?)?;
     let mut subject = X509NameBuilder::new()?;

@@ -12,15 +12,15 @@ use crate::node::clock::unix_millis;
 
 /// A command that was started.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Started {
+pub struct Started {
     /// Milliseconds since 1970.
-    pub(crate) at_ms: u64,
+    pub at_ms: u64,
     /// The command and its arguments.
-    pub(crate) argv: Vec<String>,
+    pub argv: Vec<String>,
 }
 
 /// Logs the start of `name` with `words`. Prints an error if the log cannot be written.
-pub(crate) fn remember(root: &Path, name: &str, words: &[String]) {
+pub fn remember(root: &Path, name: &str, words: &[String]) {
     let argv = std::iter::once(name.to_owned()).chain(words.iter().cloned());
     let started = Started {
         at_ms: unix_millis(),

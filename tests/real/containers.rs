@@ -125,12 +125,12 @@ fn with_agent(initrd: &Path, dir: &Path) -> PathBuf {
     let root = dir.join("root");
     fs::create_dir_all(root.join("bin")).unwrap();
     let programs = [
-        env!("CARGO_BIN_EXE_vm-autoscale"),
-        env!("CARGO_BIN_EXE_pve-sim"),
+        crate::support::programs::agent(),
+        crate::support::programs::simulator(),
     ];
     let mut libraries = BTreeSet::new();
-    for program in programs {
-        let name = Path::new(program).file_name().unwrap();
+    for program in &programs {
+        let name = program.file_name().unwrap();
         run(Command::new("strip")
             .args(["-o"])
             .arg(root.join("bin").join(name))
@@ -146,7 +146,7 @@ fn with_agent(initrd: &Path, dir: &Path) -> PathBuf {
         fs::copy(&library, copy).unwrap();
     }
     for script in ["node-up", "inside", "reaction"] {
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/guest");
+        let source = crate::support::repository().join("tests/guest");
         let copy = root.join("bin").join(script);
         fs::copy(source.join(script), &copy).unwrap();
         fs::set_permissions(copy, fs::Permissions::from_mode(0o755)).unwrap();

@@ -24,7 +24,7 @@ async fn a_kill_at_any_instant_loses_no_queued_event() {
     let dir = tempfile::tempdir().unwrap();
     // The server is slow, so that many processes die between the request and the answer.
     let url = server.url("later/25");
-    let seed = crate::seed::seed();
+    let seed = crate::seed();
     eprintln!("seed {seed}");
     let mut dice = fastrand::Rng::with_seed(seed);
     let mut ids = BTreeSet::new();

@@ -10,8 +10,7 @@ mod gotify;
 mod kill;
 mod notifier;
 mod programs;
-#[path = "../support/seed.rs"]
-mod seed;
+use vm_autoscale_support::seed;
 mod servers;
 mod smtp;
 #[cfg(feature = "tls")]

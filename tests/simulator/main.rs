@@ -2,6 +2,5 @@
 
 mod node;
 mod recordings;
-#[path = "../support/mod.rs"]
-mod support;
+use vm_autoscale_support as support;
 mod tools;

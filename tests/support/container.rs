@@ -10,7 +10,7 @@ use super::{Node, Run};
 /// The description of a container. The defaults are 2 CPUs, 2 GiB without swap, the tag `autoscale`, and an idle
 /// service.
 #[derive(Debug, Clone)]
-pub(crate) struct Ct {
+pub struct Ct {
     id: u32,
     keys: BTreeMap<String, String>,
     raw: String,
@@ -19,7 +19,7 @@ pub(crate) struct Ct {
 
 impl Ct {
     /// A container with the default options.
-    pub(crate) fn new(id: u32) -> Self {
+    pub fn new(id: u32) -> Self {
         let ct = Self {
             id,
             keys: BTreeMap::new(),
@@ -45,31 +45,31 @@ impl Ct {
     }
 
     /// Sets an option of the active configuration.
-    pub(crate) fn set(mut self, key: &str, value: impl ToString) -> Self {
+    pub fn set(mut self, key: &str, value: impl ToString) -> Self {
         self.keys.insert(key.to_owned(), value.to_string());
         self
     }
 
     /// Removes an option.
-    pub(crate) fn without(mut self, key: &str) -> Self {
+    pub fn without(mut self, key: &str) -> Self {
         self.keys.remove(key);
         self
     }
 
     /// Adds a raw line for LXC.
-    pub(crate) fn raw(mut self, line: &str) -> Self {
+    pub fn raw(mut self, line: &str) -> Self {
         self.raw += &format!("{line}\n");
         self
     }
 
     /// Changes the load.
-    pub(crate) fn load(mut self, change: impl FnOnce(&mut Load)) -> Self {
+    pub fn load(mut self, change: impl FnOnce(&mut Load)) -> Self {
         change(&mut self.spec.load);
         self
     }
 
     /// Sets the CPU demand in cores and the memory of the processes in MiB, with few files.
-    pub(crate) fn uses(self, cpu: f64, memory_mib: f64) -> Self {
+    pub fn uses(self, cpu: f64, memory_mib: f64) -> Self {
         self.load(|load| {
             (load.cpu, load.memory_mib) = (Curve::Constant(cpu), Curve::Constant(memory_mib));
             load.files_mib = 50.0;
@@ -77,29 +77,29 @@ impl Ct {
     }
 
     /// The container does not run.
-    pub(crate) fn stopped(mut self) -> Self {
+    pub fn stopped(mut self) -> Self {
         self.spec.running = false;
         self
     }
 
     /// The container runs on a Proxmox VE that does not set `memory.high`.
-    pub(crate) fn without_soft_limit(mut self) -> Self {
+    pub fn without_soft_limit(mut self) -> Self {
         self.spec.soft_limit = false;
         self
     }
 
     /// The VMID.
-    pub(crate) fn id(&self) -> u32 {
+    pub fn id(&self) -> u32 {
         self.id
     }
 
     /// The load of the processes.
-    pub(crate) fn wants(&self) -> Load {
+    pub fn wants(&self) -> Load {
         self.spec.load.clone()
     }
 
     /// The text of the configuration file.
-    pub(crate) fn config(&self) -> String {
+    pub fn config(&self) -> String {
         let lines = self
             .keys
             .iter()
@@ -108,7 +108,7 @@ impl Ct {
     }
 
     /// Adds the container to `scenario`.
-    pub(crate) fn on(self, scenario: &mut Scenario) {
+    pub fn on(self, scenario: &mut Scenario) {
         let spec = ContainerSpec {
             config: self.config(),
             ..self.spec
@@ -119,7 +119,7 @@ impl Ct {
 
 impl Node {
     /// A node with these containers and without VMs.
-    pub(crate) fn with_containers(containers: impl IntoIterator<Item = Ct>) -> Self {
+    pub fn with_containers(containers: impl IntoIterator<Item = Ct>) -> Self {
         Self::shaped(
             |scenario| containers.into_iter().for_each(|ct| ct.on(scenario)),
             [],
@@ -128,19 +128,19 @@ impl Node {
 
     /// The real state of a running container.
     #[track_caller]
-    pub(crate) fn ct(&self, id: u32) -> ContainerTruth {
+    pub fn ct(&self, id: u32) -> ContainerTruth {
         let truth = self.truth_now().containers.remove(&id);
         truth.unwrap_or_else(|| panic!("CT {id} does not run"))
     }
 
     /// The text of the container's configuration file on this node.
     #[track_caller]
-    pub(crate) fn ct_conf(&self, id: u32) -> String {
+    pub fn ct_conf(&self, id: u32) -> String {
         self.read(&format!("etc/pve/local/lxc/{id}.conf"))
     }
 
     /// Changes the load of a container.
-    pub(crate) fn load_ct(&self, id: u32, change: impl FnOnce(&mut Load)) {
+    pub fn load_ct(&self, id: u32, change: impl FnOnce(&mut Load)) {
         let load = {
             let mut scenario = self.scenario.borrow_mut();
             let spec = scenario.containers.entry(id).or_default();
@@ -151,7 +151,7 @@ impl Node {
     }
 
     /// Runs `pct` of the node.
-    pub(crate) fn pct<A: AsRef<str>>(&self, arguments: impl IntoIterator<Item = A>) -> Run {
+    pub fn pct<A: AsRef<str>>(&self, arguments: impl IntoIterator<Item = A>) -> Run {
         self.tool("usr/sbin/pct", arguments)
     }
 }

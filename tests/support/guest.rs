@@ -25,16 +25,16 @@ const DISK_MIB: u64 = 1100;
 static ALONE: Mutex<()> = Mutex::new(());
 
 /// The exclusive right to run a guest, and the files for its start. The files are removed when this value is dropped.
-pub(crate) struct Turn {
+pub struct Turn {
     /// The argument for [`super::Vm::real`].
-    pub(crate) spec: RealSpec,
+    pub spec: RealSpec,
     _dir: tempfile::TempDir,
     _alone: MutexGuard<'static, ()>,
 }
 
 /// Waits until no other guest runs. Fails if QEMU or the kernel is missing.
 #[track_caller]
-pub(crate) fn turn() -> Turn {
+pub fn turn() -> Turn {
     let alone = ALONE
         .lock()
         .unwrap_or_else(|poisoned| poisoned.into_inner());
@@ -57,7 +57,7 @@ fn build() -> Result<(RealSpec, tempfile::TempDir), String> {
         }
     }
     let home = std::env::var_os("VM_AUTOSCALE_GUEST").map(PathBuf::from);
-    let home = home.unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("target/guest"));
+    let home = home.unwrap_or_else(|| super::repository().join("target/guest"));
     let kernel = find(&home.join("boot"), "vmlinuz-")
         .ok_or_else(|| format!("there is no kernel under {}", home.display()))?;
     let modules = find(&home.join("lib/modules"), "").ok_or("there are no kernel modules")?;
@@ -118,7 +118,7 @@ fn pack(root: &Path, modules: &Path, initrd: &Path) -> std::io::Result<()> {
         let name = Path::new(&file).file_name().unwrap_or_default();
         fs::copy(drivers.join(&file), root.join("modules").join(name))?;
     }
-    let guest = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/guest");
+    let guest = super::repository().join("tests/guest");
     fs::copy(guest.join("init"), root.join("init"))?;
     fs::set_permissions(root.join("init"), fs::Permissions::from_mode(0o755))?;
     let rustc = std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
@@ -144,14 +144,14 @@ fn run(command: &mut Command) -> std::io::Result<()> {
 }
 
 /// The serial line of a guest.
-pub(crate) struct Serial {
+pub struct Serial {
     line: BufReader<UnixStream>,
 }
 
 impl Serial {
     /// Connects to the serial line and waits until the guest has booted.
     #[track_caller]
-    pub(crate) fn connect(socket: &Path) -> Self {
+    pub fn connect(socket: &Path) -> Self {
         let until = Instant::now() + BOOT;
         let stream = loop {
             match UnixStream::connect(socket) {
@@ -179,7 +179,7 @@ impl Serial {
 
     /// Runs a line in the guest's shell and returns its output.
     #[track_caller]
-    pub(crate) fn run(&mut self, line: &str) -> String {
+    pub fn run(&mut self, line: &str) -> String {
         let mark = format!("mark{}", line.len());
         self.send(&format!("echo {mark}; {line}"));
         while self.receive() != mark {}
@@ -195,7 +195,7 @@ impl Serial {
 
     /// Runs a line that prints a number, and returns the number.
     #[track_caller]
-    pub(crate) fn number(&mut self, line: &str) -> u64 {
+    pub fn number(&mut self, line: &str) -> u64 {
         let printed = self.run(line);
         printed
             .trim()
@@ -204,24 +204,24 @@ impl Serial {
     }
 
     /// The number of CPUs in the guest.
-    pub(crate) fn cpus(&mut self) -> u64 {
+    pub fn cpus(&mut self) -> u64 {
         self.number("grep -c ^processor /proc/cpuinfo")
     }
 
     /// The seconds since the start of the guest.
-    pub(crate) fn uptime(&mut self) -> u64 {
+    pub fn uptime(&mut self) -> u64 {
         self.number("cut -d. -f1 /proc/uptime")
     }
 
     /// A value of /proc/meminfo in MiB.
-    pub(crate) fn meminfo(&mut self, key: &str) -> u64 {
+    pub fn meminfo(&mut self, key: &str) -> u64 {
         self.number(&format!(
             "awk '/^{key}:/ {{print int($2/1024)}}' /proc/meminfo"
         ))
     }
 
     /// The number of programs that the guest's kernel killed because of missing memory.
-    pub(crate) fn oom_kills(&mut self) -> u64 {
+    pub fn oom_kills(&mut self) -> u64 {
         self.number("awk '/^oom_kill / {print $2}' /proc/vmstat")
     }
 

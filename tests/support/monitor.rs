@@ -12,22 +12,22 @@ const REPLY_WITHIN: Duration = Duration::from_secs(20);
 
 /// A connection to a monitor that accepts commands.
 #[derive(Debug)]
-pub(crate) struct Monitor {
+pub struct Monitor {
     lines: BufReader<UnixStream>,
     /// The greeting of QEMU.
-    pub(crate) greeting: Value,
+    pub greeting: Value,
     /// The events that have arrived.
-    pub(crate) events: Vec<Value>,
+    pub events: Vec<Value>,
 }
 
 impl Monitor {
     /// Connects, waits for the greeting, and ends the negotiation mode.
-    pub(crate) fn connect(path: &Path) -> io::Result<Self> {
+    pub fn connect(path: &Path) -> io::Result<Self> {
         Self::connect_within(path, REPLY_WITHIN)
     }
 
     /// The same with another time limit for each reply, for tests of a QEMU that sends no greeting.
-    pub(crate) fn connect_within(path: &Path, limit: Duration) -> io::Result<Self> {
+    pub fn connect_within(path: &Path, limit: Duration) -> io::Result<Self> {
         let stream = UnixStream::connect(path)?;
         stream.set_read_timeout(Some(limit))?;
         let mut monitor = Self {
@@ -41,7 +41,7 @@ impl Monitor {
     }
 
     /// Sends a command and returns the whole reply: `{"return": …}` or `{"error": …}`.
-    pub(crate) fn ask(&mut self, command: &str, arguments: Value) -> io::Result<Value> {
+    pub fn ask(&mut self, command: &str, arguments: Value) -> io::Result<Value> {
         let request = json!({"execute": command, "arguments": arguments});
         let stream = self.lines.get_mut();
         stream.write_all(format!("{request}\n").as_bytes())?;
@@ -56,7 +56,7 @@ impl Monitor {
 
     /// Sends a command that must succeed, and returns its value.
     #[track_caller]
-    pub(crate) fn get(&mut self, command: &str, arguments: Value) -> Value {
+    pub fn get(&mut self, command: &str, arguments: Value) -> Value {
         let reply = self.ask(command, arguments).unwrap();
         let value = reply.get("return").cloned();
         value.unwrap_or_else(|| panic!("{command}: {reply}"))
@@ -64,14 +64,14 @@ impl Monitor {
 
     /// Runs a command of the human monitor and returns its output.
     #[track_caller]
-    pub(crate) fn human(&mut self, line: &str) -> String {
+    pub fn human(&mut self, line: &str) -> String {
         let printed = self.get("human-monitor-command", json!({"command-line": line}));
         printed.as_str().unwrap().to_owned()
     }
 
     /// Waits for the next event.
     #[track_caller]
-    pub(crate) fn next_event(&mut self) -> Value {
+    pub fn next_event(&mut self) -> Value {
         if self.events.is_empty() {
             let event = self.receive().unwrap();
             self.events.push(event);

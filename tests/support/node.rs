@@ -20,7 +20,7 @@ const SPEED: f64 = 5.0;
 
 /// A running simulated node.
 #[derive(Debug)]
-pub(crate) struct Node {
+pub struct Node {
     dir: Scratch,
     child: Child,
     pub(super) scenario: RefCell<Scenario>,
@@ -30,12 +30,12 @@ pub(crate) struct Node {
 
 impl Node {
     /// Starts a node with 16 CPUs, 64 GiB and these VMs.
-    pub(crate) fn with(vms: impl IntoIterator<Item = Vm>) -> Self {
+    pub fn with(vms: impl IntoIterator<Item = Vm>) -> Self {
         Self::shaped(|_| {}, vms)
     }
 
     /// Starts the ordinary node of tests/data/fleet.yaml, on which no guest has opted in.
-    pub(crate) fn fleet() -> Self {
+    pub fn fleet() -> Self {
         let shape = |scenario: &mut Scenario| {
             *scenario = serde_yaml::from_str(include_str!("../data/fleet.yaml")).unwrap();
         };
@@ -43,16 +43,13 @@ impl Node {
     }
 
     /// Starts a node with these VMs. `shape` sets its hardware and the other nodes.
-    pub(crate) fn shaped(
-        shape: impl FnOnce(&mut Scenario),
-        vms: impl IntoIterator<Item = Vm>,
-    ) -> Self {
+    pub fn shaped(shape: impl FnOnce(&mut Scenario), vms: impl IntoIterator<Item = Vm>) -> Self {
         Self::under(Scratch::new(), &[], shape, vms)
     }
 
     /// The same, with a root directory that the test has prepared, and more variables in the environment of the node and
     /// the agent.
-    pub(crate) fn under(
+    pub fn under(
         dir: Scratch,
         variables: &[(&'static str, PathBuf)],
         shape: impl FnOnce(&mut Scenario),
@@ -86,7 +83,7 @@ impl Node {
         let text = serde_yaml::to_string(scenario).unwrap();
         fs::write(state.join("scenario.yaml"), text).unwrap();
         let log = fs::File::create(state.join("node.log")).unwrap();
-        Process::new(env!("CARGO_BIN_EXE_pve-sim"))
+        Process::new(super::programs::simulator())
             .args(["node", "--with-parent", "--root"])
             .arg(root)
             .envs(variables.iter().cloned())
@@ -113,28 +110,28 @@ impl Node {
     }
 
     /// The root directory.
-    pub(crate) fn root(&self) -> &Path {
+    pub fn root(&self) -> &Path {
         self.dir.path()
     }
 
     /// The path of `relative` in the root directory.
-    pub(crate) fn path(&self, relative: &str) -> PathBuf {
+    pub fn path(&self, relative: &str) -> PathBuf {
         self.root().join(relative)
     }
 
-    pub(crate) fn state(&self, relative: &str) -> PathBuf {
+    pub fn state(&self, relative: &str) -> PathBuf {
         self.root().join(STATE_DIR).join(relative)
     }
 
     /// The text of a file in the root directory.
     #[track_caller]
-    pub(crate) fn read(&self, relative: &str) -> String {
+    pub fn read(&self, relative: &str) -> String {
         fs::read_to_string(self.path(relative))
             .unwrap_or_else(|error| panic!("{relative}: {error}"))
     }
 
     /// Replaces a file in the root directory, and creates its directory if necessary.
-    pub(crate) fn write(&self, relative: &str, text: &str) {
+    pub fn write(&self, relative: &str, text: &str) {
         let path = self.path(relative);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         let made = self.state("tmp").join("by-test");
@@ -143,31 +140,31 @@ impl Node {
     }
 
     /// Writes the agent's configuration file, as an admin does.
-    pub(crate) fn write_config(&self, yaml: &str) {
+    pub fn write_config(&self, yaml: &str) {
         self.write("etc/vm-autoscale/config.yaml", yaml);
         let path = self.path("etc/vm-autoscale/config.yaml");
         fs::set_permissions(path, fs::Permissions::from_mode(0o640)).unwrap();
     }
 
     /// Sets the faults of `qm` and `pvesh` from now on. The format is in `tests/pve_sim/faults.rs`.
-    pub(crate) fn faults(&self, yaml: &str) {
+    pub fn faults(&self, yaml: &str) {
         self.write(&format!("{STATE_DIR}/faults.yaml"), yaml);
     }
 
     /// Sets the factor by which the commands wait for less time than in Proxmox VE.
-    pub(crate) fn speed(&self, times: f64) {
+    pub fn speed(&self, times: f64) {
         let yaml = format!("speed: {times}\n");
         self.write(&format!("{STATE_DIR}/delays.yaml"), &yaml);
     }
 
     /// The arguments of all `qm` and `pvesh` processes that were started.
-    pub(crate) fn commands(&self) -> Vec<Vec<String>> {
+    pub fn commands(&self) -> Vec<Vec<String>> {
         let started = self.commands_with_times().into_iter();
         started.map(|(_, argv)| argv).collect()
     }
 
     /// The same, with the time of each start in milliseconds.
-    pub(crate) fn commands_with_times(&self) -> Vec<(u64, Vec<String>)> {
+    pub fn commands_with_times(&self) -> Vec<(u64, Vec<String>)> {
         let log = fs::read_to_string(self.state("commands.log")).unwrap_or_default();
         let command = |line: &str| {
             let started: serde_json::Value = serde_json::from_str(line).unwrap();
@@ -180,13 +177,13 @@ impl Node {
     }
 
     /// The faults that have occurred: one line each, with the command.
-    pub(crate) fn fired(&self) -> String {
+    pub fn fired(&self) -> String {
         fs::read_to_string(self.state("faults.log")).unwrap_or_default()
     }
 
     /// The real state of the node, as last written.
     #[track_caller]
-    pub(crate) fn truth(&self) -> Truth {
+    pub fn truth(&self) -> Truth {
         let text = fs::read_to_string(self.state("truth.json")).unwrap_or_default();
         if text.is_empty() {
             return Truth::default();
@@ -197,7 +194,7 @@ impl Node {
     /// The real state of the node at this moment, from an update that began after this call. It includes all earlier
     /// actions of the agent.
     #[track_caller]
-    pub(crate) fn truth_now(&self) -> Truth {
+    pub fn truth_now(&self) -> Truth {
         let called = unix_millis();
         let mut truth = self.truth();
         eventually("the node takes a step", || {
@@ -209,30 +206,30 @@ impl Node {
 
     /// The real state of a running VM.
     #[track_caller]
-    pub(crate) fn vm(&self, id: u32) -> VmTruth {
+    pub fn vm(&self, id: u32) -> VmTruth {
         self.running_vm(id)
             .unwrap_or_else(|| panic!("VM {id} does not run"))
     }
 
     /// The real state of a VM; `None` if the VM does not run.
-    pub(crate) fn running_vm(&self, id: u32) -> Option<VmTruth> {
+    pub fn running_vm(&self, id: u32) -> Option<VmTruth> {
         self.truth_now().vms.remove(&id)
     }
 
     /// Connects to the QEMU of a VM and reads the greeting.
     #[track_caller]
-    pub(crate) fn monitor(&self, id: u32) -> Monitor {
+    pub fn monitor(&self, id: u32) -> Monitor {
         Monitor::connect(&self.path(&format!("run/qemu-server/{id}.qmp"))).unwrap()
     }
 
     /// The text of the VM's configuration file on this node.
     #[track_caller]
-    pub(crate) fn conf(&self, id: u32) -> String {
+    pub fn conf(&self, id: u32) -> String {
         self.read(&format!("etc/pve/local/qemu-server/{id}.conf"))
     }
 
     /// Sets or removes an option in the active part of the VM's configuration file, without Proxmox VE.
-    pub(crate) fn set_conf(&self, id: u32, key: &str, value: Option<&str>) {
+    pub fn set_conf(&self, id: u32, key: &str, value: Option<&str>) {
         let text = self.conf(id);
         let (active, sections) = match text.find("\n[") {
             Some(at) => text.split_at(at + 1),
@@ -255,7 +252,7 @@ impl Node {
     }
 
     /// Takes the lock of `qm` for the VM's configuration, until the file is dropped.
-    pub(crate) fn lock_config(&self, id: u32) -> fs::File {
+    pub fn lock_config(&self, id: u32) -> fs::File {
         let path = self.path(&format!("var/lock/qemu-server/lock-{id}.conf"));
         let file = fs::File::options().create(true).append(true).open(path);
         let file = file.unwrap();
@@ -264,7 +261,7 @@ impl Node {
     }
 
     /// Changes the load of a VM.
-    pub(crate) fn set_load(&self, vm: u32, change: impl FnOnce(&mut Load)) {
+    pub fn set_load(&self, vm: u32, change: impl FnOnce(&mut Load)) {
         let load = self.change_spec(vm, |spec| {
             change(&mut spec.load);
             spec.load.clone()
@@ -273,7 +270,7 @@ impl Node {
     }
 
     /// Changes the behaviour of a VM's guest.
-    pub(crate) fn behave(&self, vm: u32, change: impl FnOnce(&mut GuestSpec)) {
+    pub fn behave(&self, vm: u32, change: impl FnOnce(&mut GuestSpec)) {
         let guest = self.change_spec(vm, |spec| {
             change(&mut spec.guest);
             spec.guest.clone()
@@ -292,7 +289,7 @@ impl Node {
 
     /// Sends a command to the running node, and waits until it is carried out.
     #[track_caller]
-    pub(crate) fn control(&self, command: &Command) {
+    pub fn control(&self, command: &Command) {
         self.sent.set(self.sent.get() + 1);
         let name = format!("{:06}", self.sent.get());
         let file = format!("{STATE_DIR}/control/{name}.json");
@@ -310,32 +307,29 @@ impl Node {
     }
 
     /// Runs `vm-autoscale` with these arguments and waits for its end.
-    pub(crate) fn agent<A: AsRef<str>>(&self, arguments: impl IntoIterator<Item = A>) -> Run {
+    pub fn agent<A: AsRef<str>>(&self, arguments: impl IntoIterator<Item = A>) -> Run {
         Run::execute(self.agent_process(arguments), "vm-autoscale")
     }
 
     /// Starts the daemon (`vm-autoscale run`).
-    pub(crate) fn daemon(&self) -> Daemon {
+    pub fn daemon(&self) -> Daemon {
         self.daemon_with(std::iter::empty::<&str>())
     }
 
     /// Starts the daemon with additional arguments.
-    pub(crate) fn daemon_with<A: AsRef<str>>(
-        &self,
-        arguments: impl IntoIterator<Item = A>,
-    ) -> Daemon {
+    pub fn daemon_with<A: AsRef<str>>(&self, arguments: impl IntoIterator<Item = A>) -> Daemon {
         let run = std::iter::once("run".to_owned());
         let more = arguments.into_iter().map(|word| word.as_ref().to_owned());
         Daemon::start(self.agent_process(run.chain(more)), self.root())
     }
 
     /// Starts the daemon in a time zone in POSIX format: `X+5` is five hours behind UTC.
-    pub(crate) fn daemon_in(&self, zone: &str) -> Daemon {
+    pub fn daemon_in(&self, zone: &str) -> Daemon {
         self.daemon_where([("TZ", zone)])
     }
 
     /// Starts the daemon with more variables in its environment.
-    pub(crate) fn daemon_where<V: AsRef<OsStr>>(
+    pub fn daemon_where<V: AsRef<OsStr>>(
         &self,
         variables: impl IntoIterator<Item = (&'static str, V)>,
     ) -> Daemon {
@@ -345,16 +339,13 @@ impl Node {
     }
 
     /// Starts another command of `vm-autoscale` in the background.
-    pub(crate) fn beside<A: AsRef<str>>(&self, arguments: impl IntoIterator<Item = A>) -> Daemon {
+    pub fn beside<A: AsRef<str>>(&self, arguments: impl IntoIterator<Item = A>) -> Daemon {
         Daemon::start(self.agent_process(arguments), self.root())
     }
 
     /// The command line of `vm-autoscale` on this node.
-    pub(crate) fn agent_process<A: AsRef<str>>(
-        &self,
-        arguments: impl IntoIterator<Item = A>,
-    ) -> Process {
-        let mut process = process::bound(Path::new(env!("CARGO_BIN_EXE_vm-autoscale")));
+    pub fn agent_process<A: AsRef<str>>(&self, arguments: impl IntoIterator<Item = A>) -> Process {
+        let mut process = process::bound(&super::programs::agent());
         process.arg("--root").arg(self.root());
         let unit = include_str!("../../debian/vm-autoscale.service").lines();
         process.envs(unit.filter_map(|line| line.strip_prefix("Environment=")?.split_once('=')));
@@ -366,12 +357,12 @@ impl Node {
     }
 
     /// Runs `qm` of the node.
-    pub(crate) fn qm<A: AsRef<str>>(&self, arguments: impl IntoIterator<Item = A>) -> Run {
+    pub fn qm<A: AsRef<str>>(&self, arguments: impl IntoIterator<Item = A>) -> Run {
         self.tool("usr/sbin/qm", arguments)
     }
 
     /// Runs `pvesh` of the node.
-    pub(crate) fn pvesh<A: AsRef<str>>(&self, arguments: impl IntoIterator<Item = A>) -> Run {
+    pub fn pvesh<A: AsRef<str>>(&self, arguments: impl IntoIterator<Item = A>) -> Run {
         self.tool("usr/bin/pvesh", arguments)
     }
 

@@ -15,19 +15,19 @@ use super::{PATIENCE, POLL_INTERVAL, eventually, pause};
 
 /// The result of a command.
 #[derive(Debug, Clone)]
-pub(crate) struct Run {
+pub struct Run {
     /// The exit code; `None` if a signal ended the command.
-    pub(crate) code: Option<i32>,
+    pub code: Option<i32>,
     /// The stdout.
-    pub(crate) stdout: String,
+    pub stdout: String,
     /// The stderr.
-    pub(crate) stderr: String,
+    pub stderr: String,
 }
 
 impl Run {
     /// Runs `process` and waits for its end.
     #[track_caller]
-    pub(crate) fn execute(mut process: Process, name: &str) -> Self {
+    pub fn execute(mut process: Process, name: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let file = |stream: &str| fs::File::create(dir.path().join(stream)).unwrap();
         let mut child = process
@@ -50,14 +50,14 @@ impl Run {
 
     /// Checks that the command succeeded.
     #[track_caller]
-    pub(crate) fn succeeded(self) -> Self {
+    pub fn succeeded(self) -> Self {
         assert_eq!(self.code, Some(0), "{self:?}");
         self
     }
 
     /// The stdout as JSON.
     #[track_caller]
-    pub(crate) fn json(&self) -> serde_json::Value {
+    pub fn json(&self) -> serde_json::Value {
         serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 }
@@ -78,7 +78,7 @@ fn wait(child: &mut Child) -> Option<ExitStatus> {
 
 /// A process for `program` that ends with the test's thread, also if the test is killed. It runs without root's
 /// capability to override file permissions, because a read-only /etc/pve also refuses root on a real node.
-pub(crate) fn bound(program: &Path) -> Process {
+pub(super) fn bound(program: &Path) -> Process {
     let mut process = Process::new("setpriv");
     // Cargo sets TZ, but the agent does not pass its environment on to the commands that it starts.
     process.arg("--pdeathsig=KILL").env_remove("TZ");
@@ -91,7 +91,7 @@ pub(crate) fn bound(program: &Path) -> Process {
 
 /// The agent's daemon in the background. It ends when it is dropped.
 #[derive(Debug)]
-pub(crate) struct Daemon {
+pub struct Daemon {
     child: Child,
     root: PathBuf,
     log: PathBuf,
@@ -99,7 +99,7 @@ pub(crate) struct Daemon {
 
 impl Daemon {
     /// Starts `process` without waiting.
-    pub(crate) fn start(mut process: Process, root: &Path) -> Self {
+    pub fn start(mut process: Process, root: &Path) -> Self {
         let log = root.join("var/lib/pve-sim/agent.log");
         let output = fs::File::options()
             .create(true)
@@ -120,12 +120,12 @@ impl Daemon {
     }
 
     /// The process ID.
-    pub(crate) fn pid(&self) -> u32 {
+    pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
     /// Kills the child processes, such as a `qm` that hangs.
-    pub(crate) fn kill_commands(&self) {
+    pub fn kill_commands(&self) {
         let parent = format!("\nPPid:\t{}\n", self.pid());
         for process in fs::read_dir("/proc").unwrap().flatten() {
             let status = fs::read_to_string(process.path().join("status"));
@@ -138,28 +138,28 @@ impl Daemon {
     }
 
     /// A size from the `status` of the process in proc(5), such as `VmRSS`.
-    pub(crate) fn memory_kib(&self, key: &str) -> u64 {
+    pub fn memory_kib(&self, key: &str) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap();
         let line = status.lines().find(|line| line.starts_with(key)).unwrap();
         line.split_whitespace().nth(1).unwrap().parse().unwrap()
     }
 
     /// The log up to now.
-    pub(crate) fn log(&self) -> String {
+    pub fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
     /// Waits until the log contains `text`. The agent's log is written by a separate thread, possibly after the answer
     /// to a command.
     #[track_caller]
-    pub(crate) fn says(&self, text: &str) {
+    pub fn says(&self, text: &str) {
         eventually(&format!("the log says {text:?}"), || {
             self.log().contains(text)
         });
     }
 
     /// The state as `status` gets it: from the socket, or else from the file. `None` before the first decision.
-    pub(crate) fn state(&self) -> Option<serde_json::Value> {
+    pub fn state(&self) -> Option<serde_json::Value> {
         self.state_from_socket().or_else(|| self.state_file())
     }
 
@@ -183,36 +183,36 @@ impl Daemon {
     }
 
     /// The state file, which the agent writes every five seconds; `None` before the first one.
-    pub(crate) fn state_file(&self) -> Option<serde_json::Value> {
+    pub fn state_file(&self) -> Option<serde_json::Value> {
         let text = fs::read_to_string(self.root.join("run/vm-autoscale/state.json")).ok()?;
         Some(serde_json::from_str(&text).unwrap())
     }
 
     /// Waits until `is_so` returns true for the state.
     #[track_caller]
-    pub(crate) fn eventually(&self, what: &str, is_so: impl Fn(&serde_json::Value) -> bool) {
+    pub fn eventually(&self, what: &str, is_so: impl Fn(&serde_json::Value) -> bool) {
         eventually(what, || self.state().is_some_and(|state| is_so(&state)));
     }
 
     /// Sends a signal to the daemon.
-    pub(crate) fn signal(&self, signal: Signal) {
+    pub fn signal(&self, signal: Signal) {
         kill(Pid::from_raw(self.pid() as i32), signal).unwrap();
     }
 
     /// Whether the daemon is running.
-    pub(crate) fn is_alive(&mut self) -> bool {
+    pub fn is_alive(&mut self) -> bool {
         self.child.try_wait().unwrap().is_none()
     }
 
     /// Stops the daemon with SIGTERM and waits for its end.
     #[track_caller]
-    pub(crate) fn stop(mut self) -> ExitStatus {
+    pub fn stop(mut self) -> ExitStatus {
         self.signal(Signal::SIGTERM);
         wait(&mut self.child).unwrap_or_else(|| panic!("the daemon did not end: {}", self.log()))
     }
 
     /// Kills the daemon, as in a crash.
-    pub(crate) fn crash(mut self) {
+    pub fn crash(mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }

@@ -15,10 +15,11 @@ use super::{PATIENCE, POLL_INTERVAL, pause};
 /// all processes end that have its path in their command line, and then it is removed. Otherwise a late write of an
 /// agent, of a command or of a helper of Chromium would create the directory again.
 #[derive(Debug)]
-pub(crate) struct Scratch(tempfile::TempDir);
+pub struct Scratch(tempfile::TempDir);
 
 impl Scratch {
-    pub(crate) fn new() -> Self {
+    #[allow(clippy::new_without_default, reason = "the call creates a directory")]
+    pub fn new() -> Self {
         // .ci/run uses the name to find files that a test leaves behind.
         let mut dir = tempfile::Builder::new();
         dir.prefix("vm-autoscale-");
@@ -26,7 +27,7 @@ impl Scratch {
         Self(made.unwrap())
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    pub fn path(&self) -> &Path {
         self.0.path()
     }
 }

@@ -1,6 +1,6 @@
 //! The seed of all random stories.
 
 /// `VM_AUTOSCALE_SEED`, or else 1.
-pub(crate) fn seed() -> u64 {
+pub fn seed() -> u64 {
     std::env::var("VM_AUTOSCALE_SEED").map_or(1, |seed| seed.parse().unwrap())
 }

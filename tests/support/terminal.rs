@@ -12,15 +12,15 @@ const PROMPT: &str = "READY>";
 
 /// A shell in a terminal, with the completions that the package installs. It ends when it is dropped.
 #[derive(Debug)]
-pub(crate) struct Terminal {
+pub struct Terminal {
     home: tempfile::TempDir,
 }
 
 impl Terminal {
     /// Opens a terminal with this number of columns and lines.
-    pub(crate) fn open(shell: &str, (width, height): (u16, u16)) -> Self {
+    pub fn open(shell: &str, (width, height): (u16, u16)) -> Self {
         let home = tempfile::tempdir().unwrap();
-        let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("completions");
+        let scripts = super::repository().join("completions");
         let scripts = scripts.display();
         let write = |name: &str, text: &str| {
             let path = home.path().join(name);
@@ -52,7 +52,7 @@ impl Terminal {
         for data in [".local/share", ".cache"] {
             fs::create_dir_all(home.path().join(data).join("fish/generated_completions")).unwrap();
         }
-        let binary = Path::new(env!("CARGO_BIN_EXE_vm-autoscale"));
+        let binary = super::programs::agent();
         let path = format!("{}:/usr/bin:/bin", binary.parent().unwrap().display());
         let terminal = Self { home };
         let home = terminal.home.path().display();
@@ -67,7 +67,7 @@ impl Terminal {
     }
 
     /// The home directory of the shell.
-    pub(crate) fn home(&self) -> &Path {
+    pub fn home(&self) -> &Path {
         self.home.path()
     }
 
@@ -76,7 +76,7 @@ impl Terminal {
     }
 
     /// Runs a tmux command.
-    pub(crate) fn tmux(&self, args: &[&str]) -> String {
+    pub fn tmux(&self, args: &[&str]) -> String {
         let mut tmux = Process::new("tmux");
         tmux.env_remove("TMUX").args(["-f", "/dev/null", "-S"]);
         tmux.arg(self.socket()).args(args);
@@ -84,7 +84,7 @@ impl Terminal {
     }
 
     /// The text on the terminal. Lines that the terminal has wrapped are joined.
-    pub(crate) fn screen(&self) -> String {
+    pub fn screen(&self) -> String {
         self.tmux(&["capture-pane", "-p", "-J"])
     }
 
@@ -103,7 +103,7 @@ impl Terminal {
 
     /// Removes the typed text and clears the screen. A shell that is still drawing a list may use the first key for
     /// that list, so the keys are repeated.
-    pub(crate) fn clear(&self) {
+    pub fn clear(&self) {
         eventually("the command line is empty", || {
             self.tmux(&["send-keys", "C-c"]);
             self.tmux(&["send-keys", "C-l"]);
@@ -113,7 +113,7 @@ impl Terminal {
 
     /// Runs `command` and returns its output, with the prompt and the command in the first line. Lines that the
     /// terminal has wrapped are joined.
-    pub(crate) fn run(&self, command: &str) -> String {
+    pub fn run(&self, command: &str) -> String {
         self.clear();
         self.tmux(&["clear-history"]);
         self.tmux(&["send-keys", "-l", command]);
@@ -138,7 +138,7 @@ impl Terminal {
     }
 
     /// Checks that Tab after `typed` shows each of `words`.
-    pub(crate) fn offers<W: Into<String>>(&self, typed: &str, words: impl IntoIterator<Item = W>) {
+    pub fn offers<W: Into<String>>(&self, typed: &str, words: impl IntoIterator<Item = W>) {
         let words: BTreeSet<String> = words.into_iter().map(Into::into).collect();
         self.press_tab_after(typed);
         // fish shows a long list completely only after the second Tab.
@@ -155,7 +155,7 @@ impl Terminal {
     }
 
     /// Checks that Tab after `typed` changes the line to `whole`.
-    pub(crate) fn completes(&self, typed: &str, whole: &str) {
+    pub fn completes(&self, typed: &str, whole: &str) {
         self.press_tab_after(typed);
         eventually(&format!("{typed:?} becomes {whole:?}"), || {
             self.line() == whole
@@ -163,7 +163,7 @@ impl Terminal {
     }
 
     /// The line after Tab was pressed behind `typed`.
-    pub(crate) fn after_tab(&self, typed: &str) -> String {
+    pub fn after_tab(&self, typed: &str) -> String {
         self.press_tab_after(typed);
         // A typed character appears only after the shell has processed the Tab.
         self.tmux(&["send-keys", "-l", "#"]);

@@ -9,7 +9,7 @@ use super::scenario::{Curve, GuestSpec, Load, MonitorState, VmSpec};
 /// The default is a well-prepared VM: 4 cores, of which 1 is plugged; 4 GiB, which the balloon can reduce to 1 GiB;
 /// hotplug of CPU and memory; NUMA; the tag `autoscale`; and an idle Linux guest.
 #[derive(Debug, Clone)]
-pub(crate) struct Vm {
+pub struct Vm {
     id: u32,
     keys: BTreeMap<String, String>,
     sections: String,
@@ -18,7 +18,7 @@ pub(crate) struct Vm {
 
 impl Vm {
     /// A VM with the default options.
-    pub(crate) fn new(id: u32) -> Self {
+    pub fn new(id: u32) -> Self {
         let vm = Self {
             id,
             keys: BTreeMap::new(),
@@ -39,55 +39,55 @@ impl Vm {
     }
 
     /// Sets an option of the active configuration.
-    pub(crate) fn set(mut self, key: &str, value: impl ToString) -> Self {
+    pub fn set(mut self, key: &str, value: impl ToString) -> Self {
         self.keys.insert(key.to_owned(), value.to_string());
         self
     }
 
     /// Removes an option.
-    pub(crate) fn without(mut self, key: &str) -> Self {
+    pub fn without(mut self, key: &str) -> Self {
         self.keys.remove(key);
         self
     }
 
     /// Adds text after the active configuration: `[PENDING]`, snapshots.
-    pub(crate) fn section(mut self, text: &str) -> Self {
+    pub fn section(mut self, text: &str) -> Self {
         self.sections += &format!("\n{text}\n");
         self
     }
 
     /// Sets the name.
-    pub(crate) fn name(self, name: &str) -> Self {
+    pub fn name(self, name: &str) -> Self {
         self.set("name", name)
     }
 
     /// Sets the cores of the only socket, which is the maximum number of vCPUs.
-    pub(crate) fn cores(self, cores: u32) -> Self {
+    pub fn cores(self, cores: u32) -> Self {
         self.set("cores", cores)
     }
 
     /// Sets the number of plugged vCPUs.
-    pub(crate) fn vcpus(self, vcpus: u32) -> Self {
+    pub fn vcpus(self, vcpus: u32) -> Self {
         self.set("vcpus", vcpus)
     }
 
     /// Sets the memory in MiB.
-    pub(crate) fn memory(self, mib: u64) -> Self {
+    pub fn memory(self, mib: u64) -> Self {
         self.set("memory", mib)
     }
 
     /// Sets the minimum of the balloon, or its target with `shares: 0`, in MiB; 0 removes the device.
-    pub(crate) fn balloon(self, mib: u64) -> Self {
+    pub fn balloon(self, mib: u64) -> Self {
         self.set("balloon", mib)
     }
 
     /// Disables hotplug of CPU and memory, which is the default of Proxmox VE.
-    pub(crate) fn without_hotplug(self) -> Self {
+    pub fn without_hotplug(self) -> Self {
         self.without("hotplug").without("numa").without("vcpus")
     }
 
     /// Sets the tags, separated by semicolons; an empty text means no tags.
-    pub(crate) fn tags(self, tags: &str) -> Self {
+    pub fn tags(self, tags: &str) -> Self {
         if tags.is_empty() {
             self.without("tags")
         } else {
@@ -96,66 +96,66 @@ impl Vm {
     }
 
     /// Sets the CPU demand: a number of cores, or a curve.
-    pub(crate) fn cpu(self, cores: impl Into<Curve>) -> Self {
+    pub fn cpu(self, cores: impl Into<Curve>) -> Self {
         let cores = cores.into();
         self.load(|load| load.cpu = cores)
     }
 
     /// Sets the memory of the processes: a number of MiB, or a curve.
-    pub(crate) fn uses_memory(self, mib: impl Into<Curve>) -> Self {
+    pub fn uses_memory(self, mib: impl Into<Curve>) -> Self {
         let mib = mib.into();
         self.load(|load| load.memory_mib = mib)
     }
 
     /// Changes the load.
-    pub(crate) fn load(mut self, change: impl FnOnce(&mut Load)) -> Self {
+    pub fn load(mut self, change: impl FnOnce(&mut Load)) -> Self {
         change(&mut self.spec.load);
         self
     }
 
     /// Changes the behaviour of the guest.
-    pub(crate) fn guest(mut self, change: impl FnOnce(&mut GuestSpec)) -> Self {
+    pub fn guest(mut self, change: impl FnOnce(&mut GuestSpec)) -> Self {
         change(&mut self.spec.guest);
         self
     }
 
     /// Sets the initial state of the QEMU monitor.
-    pub(crate) fn monitor(mut self, state: MonitorState) -> Self {
+    pub fn monitor(mut self, state: MonitorState) -> Self {
         self.spec.monitor = state;
         self
     }
 
     /// Sets the uptime of the VM at the start of the node, in seconds.
-    pub(crate) fn up_for(mut self, seconds: f64) -> Self {
+    pub fn up_for(mut self, seconds: f64) -> Self {
         self.spec.uptime_s = seconds;
         self
     }
 
     /// Uses a real QEMU with a real Linux guest, in software emulation.
-    pub(crate) fn real(mut self, turn: &super::guest::Turn) -> Self {
+    pub fn real(mut self, turn: &super::guest::Turn) -> Self {
         self.spec.real = Some(turn.spec.clone());
         self.set("kvm", 0)
     }
 
     /// The VM does not run.
-    pub(crate) fn stopped(mut self) -> Self {
+    pub fn stopped(mut self) -> Self {
         self.spec.running = false;
         self
     }
 
     /// The VM is paused from the start.
-    pub(crate) fn paused(mut self) -> Self {
+    pub fn paused(mut self) -> Self {
         self.spec.paused = true;
         self
     }
 
     /// The VM is a template.
-    pub(crate) fn template(self) -> Self {
+    pub fn template(self) -> Self {
         self.set("template", 1).stopped()
     }
 
     /// The text of the configuration file, with the options in the order of Proxmox VE.
-    pub(crate) fn config(&self) -> String {
+    pub fn config(&self) -> String {
         let lines = self
             .keys
             .iter()
@@ -164,17 +164,17 @@ impl Vm {
     }
 
     /// The VMID.
-    pub(crate) fn id(&self) -> u32 {
+    pub fn id(&self) -> u32 {
         self.id
     }
 
     /// The CPU demand in cores.
-    pub(crate) fn wants(&self) -> Curve {
+    pub fn wants(&self) -> Curve {
         self.spec.load.cpu.clone()
     }
 
     /// The VMID, and the description for the scenario.
-    pub(crate) fn into_spec(self) -> (u32, VmSpec) {
+    pub fn into_spec(self) -> (u32, VmSpec) {
         let config = Some(self.config());
         (
             self.id,

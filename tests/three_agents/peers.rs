@@ -11,8 +11,7 @@ use super::stage::{Stage, busy};
 use crate::cluster_fs::address;
 use crate::support::{Daemon, eventually};
 
-#[path = "../pve_sim/certificate.rs"]
-mod certificate;
+use pve_sim::certificate;
 
 /// The ticket of root@pam in the recordings.
 const ROOT: &str = "PVE:root@pam:6B0E1F5D::c2ln";

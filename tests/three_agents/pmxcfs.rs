@@ -33,17 +33,15 @@ pub(crate) struct OneNode {
 /// The result of a request.
 pub(crate) type ChangeResult<T> = Result<T, Errno>;
 
-impl From<Refusal> for Errno {
-    fn from(refusal: Refusal) -> Self {
-        match refusal {
-            Refusal::Acces => Self::EACCES,
-            Refusal::Exist => Self::EEXIST,
-            Refusal::NoEnt => Self::ENOENT,
-            Refusal::NotEmpty => Self::ENOTEMPTY,
-            Refusal::NotDir => Self::ENOTDIR,
-            Refusal::IsDir => Self::EISDIR,
-            Refusal::FBig => Self::EFBIG,
-        }
+fn errno(refusal: Refusal) -> Errno {
+    match refusal {
+        Refusal::Acces => Errno::EACCES,
+        Refusal::Exist => Errno::EEXIST,
+        Refusal::NoEnt => Errno::ENOENT,
+        Refusal::NotEmpty => Errno::ENOTEMPTY,
+        Refusal::NotDir => Errno::ENOTDIR,
+        Refusal::IsDir => Errno::EISDIR,
+        Refusal::FBig => Errno::EFBIG,
     }
 }
 
@@ -135,7 +133,7 @@ impl OneNode {
             from: from.to_owned(),
             to: to.to_owned(),
         };
-        state.change(self.node, change)?;
+        state.change(self.node, change).map_err(errno)?;
         state.names[self.node].moved(from, to);
         Ok(())
     }
@@ -144,7 +142,7 @@ impl OneNode {
         let change = Change::Unlink {
             path: path.to_owned(),
         };
-        state.change(self.node, change)?;
+        state.change(self.node, change).map_err(errno)?;
         state.names[self.node].gone(path);
         Ok(())
     }
@@ -183,7 +181,7 @@ impl OneNode {
             FileType::Directory => Change::MakeDir { path: path.clone() },
             _ => Change::Create { path: path.clone() },
         };
-        state.change(self.node, change)?;
+        state.change(self.node, change).map_err(errno)?;
         let made = self.attributes(&mut state, &path)?;
         if kind != FileType::Directory {
             state.names[self.node].opened(made.ino.0);
@@ -205,7 +203,9 @@ impl OneNode {
     pub(crate) fn remove_dir(&self, directory: INodeNo, name: &OsStr) -> ChangeResult<()> {
         let mut state = self.enter();
         let path = self.below(&state, directory, name)?;
-        state.change(self.node, Change::RemoveDir { path: path.clone() })?;
+        state
+            .change(self.node, Change::RemoveDir { path: path.clone() })
+            .map_err(errno)?;
         state.names[self.node].gone(&path);
         Ok(())
     }
@@ -244,7 +244,9 @@ impl OneNode {
         let mut state = self.enter();
         let path = self.path(&state, file)?;
         let offset = usize::try_from(offset).map_err(|_| Errno::EFBIG)?;
-        Ok(state.change(self.node, Change::Write { path, offset, data })?)
+        state
+            .change(self.node, Change::Write { path, offset, data })
+            .map_err(errno)
     }
 
     /// A process closes a file. A hidden file is removed when the last process closes it.
@@ -277,14 +279,14 @@ impl OneNode {
                 path: path.clone(),
                 size,
             };
-            state.change(self.node, change)?;
+            state.change(self.node, change).map_err(errno)?;
         }
         if let Some(mtime_s) = wanted.mtime_s {
             let change = Change::SetTime {
                 path: path.clone(),
                 mtime_s,
             };
-            state.change(self.node, change)?;
+            state.change(self.node, change).map_err(errno)?;
         }
         self.attributes(&mut state, &path)
     }

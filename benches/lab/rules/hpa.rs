@@ -15,7 +15,7 @@ const TOLERANCE: f64 = 0.10;
 
 /// The rule of the horizontal pod autoscaler.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Hpa {
+pub struct Hpa {
     synced: Option<i64>,
     wishes: VecDeque<(i64, f64)>,
     wants: Option<f64>,

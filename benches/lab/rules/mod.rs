@@ -6,25 +6,25 @@ mod hpa;
 mod neon;
 mod vpa;
 
-pub(crate) use hpa::Hpa;
-pub(crate) use neon::Neon;
-pub(crate) use vpa::Vpa;
+pub use hpa::Hpa;
+pub use neon::Neon;
+pub use vpa::Vpa;
 
 use vm_autoscale_backtest::meter::Usage;
 use vm_autoscale_model::Resource;
 
 /// The input of a rule at one time. It contains no data of the future.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct View<'a> {
+pub struct View<'a> {
     /// Milliseconds since the start.
-    pub(crate) now: i64,
-    pub(crate) resource: Resource,
+    pub now: i64,
+    pub resource: Resource,
     /// The measurements since the previous call, oldest first; at least one.
-    pub(crate) usage: &'a [Usage],
+    pub usage: &'a [Usage],
     /// The present size of the VM, in cores or mebibytes.
-    pub(crate) allocation: f64,
+    pub allocation: f64,
     /// The step between two sizes.
-    pub(crate) grain: f64,
+    pub grain: f64,
 }
 
 impl View<'_> {
@@ -50,15 +50,15 @@ impl View<'_> {
 
 /// The answer of a rule.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Answer {
+pub struct Answer {
     /// The wanted size.
-    pub(crate) amount: f64,
+    pub amount: f64,
     /// While the usage does not change, the answer stays the same until this time, in milliseconds since the start.
-    pub(crate) valid_until: i64,
+    pub valid_until: i64,
 }
 
 /// A rule with its state.
-pub(crate) trait Rule {
+pub trait Rule {
     /// Adds the measurements and returns the wanted size.
     fn want(&mut self, view: &View<'_>) -> Answer;
 }

@@ -10,7 +10,7 @@ const LOAD_WINDOW_S: f64 = 60.0;
 
 /// The state of Neon's rule.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Neon {
+pub struct Neon {
     load: Option<f64>,
 }
 

@@ -17,7 +17,7 @@ const MARGIN: f64 = 1.15;
 
 /// The rule of the vertical pod autoscaler.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Vpa {
+pub struct Vpa {
     started: Option<i64>,
     sampled: Option<i64>,
     applied: Option<i64>,

@@ -1,6 +1,6 @@
 //! The scores that the default policy must reach on a selection of real workloads, with the levers' true delays.
 //!
-//! `cargo bench --bench policy_scores` prints the same figures for all policies and the rules of others.
+//! `cargo bench --workspace --bench policy_scores` prints the same figures for all policies and the rules of others.
 
 mod oracle;
 mod simulate;

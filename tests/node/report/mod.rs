@@ -1,6 +1,6 @@
 //! `vm-autoscale report`, and the samples of unmanaged guests.
 
-mod records;
+use crate::support::records;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -9,8 +9,7 @@ use openssl::ssl::{SslConnector, SslMethod, SslStream, SslVerifyMode};
 use crate::support::container::Ct;
 use crate::support::{Daemon, Node, Vm, eventually};
 
-#[path = "../../pve_sim/certificate.rs"]
-mod certificate;
+use pve_sim::certificate;
 
 /// Users of the recordings, as their browsers send them: alice sees VMs 101, 102 and 104 and may change 101, root may do
 /// everything.

@@ -3,12 +3,12 @@
 use super::{Change, Cluster, Message, address};
 
 impl Cluster {
-    pub(crate) fn is_up(&self, node: usize) -> bool {
+    pub fn is_up(&self, node: usize) -> bool {
         self.nodes[node].up
     }
 
     /// Whether `node` is in a partition of more than half of all nodes.
-    pub(crate) fn is_quorate(&self, node: usize) -> bool {
+    pub fn is_quorate(&self, node: usize) -> bool {
         self.nodes[node].up && self.reached(node) * 2 > self.nodes.len()
     }
 
@@ -21,13 +21,13 @@ impl Cluster {
     }
 
     /// Whether `a` and `b` can reach each other.
-    pub(crate) fn are_connected(&self, a: usize, b: usize) -> bool {
+    pub fn are_connected(&self, a: usize, b: usize) -> bool {
         let (a, b) = (&self.nodes[a], &self.nodes[b]);
         a.up && b.up && a.partition == b.partition
     }
 
     /// Moves `node` to a partition.
-    pub(crate) fn set_partition(&mut self, node: usize, partition: usize) {
+    pub fn set_partition(&mut self, node: usize, partition: usize) {
         self.nodes[node].partition = partition;
         self.resync();
     }
@@ -35,7 +35,7 @@ impl Cluster {
     /// Disconnects `node` at once, before the others receive its last changes: the changes succeeded on this node, but
     /// no other node will ever apply them (corosync delivers messages in an agreed order, also before all nodes have
     /// received them). Returns the number of lost renames, each of which replaced a file.
-    pub(crate) fn cut_off_abruptly(&mut self, node: usize, partition: usize) -> usize {
+    pub fn cut_off_abruptly(&mut self, node: usize, partition: usize) -> usize {
         let mut lost = 0;
         let others = (0..self.nodes.len())
             .filter(|other| *other != node && self.are_connected(node, *other));
@@ -53,7 +53,7 @@ impl Cluster {
     }
 
     /// Stops or starts pmxcfs on `node`. After a start, the node gets the state of the nodes with quorum.
-    pub(crate) fn set_up(&mut self, node: usize, up: bool) {
+    pub fn set_up(&mut self, node: usize, up: bool) {
         self.nodes[node].up = up;
         self.nodes[node].started_ms = self.now_ms;
         self.nodes[node].locks.clear();

@@ -9,14 +9,14 @@ mod tree;
 
 use std::collections::BTreeMap;
 
-pub(crate) use tree::{Entry, Errno, Tree};
+pub use tree::{Entry, Errno, Tree};
 
 /// A lock can be removed after this time without a refresh (CFS_LOCK_TIMEOUT).
-pub(crate) const LOCK_TIMEOUT_MS: u64 = 120_000;
+pub const LOCK_TIMEOUT_MS: u64 = 120_000;
 
 /// A change, in the form that is sent to all nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Change {
+pub enum Change {
     Create {
         path: String,
     },
@@ -82,7 +82,7 @@ struct Node {
 
 /// pmxcfs on all nodes of a cluster.
 #[derive(Debug, Clone)]
-pub(crate) struct Cluster {
+pub struct Cluster {
     nodes: Vec<Node>,
     order: Vec<Message>,
     now_ms: u64,
@@ -90,7 +90,7 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// A cluster of these nodes, all of them running and connected.
-    pub(crate) fn new(names: &[&str]) -> Self {
+    pub fn new(names: &[&str]) -> Self {
         let node = |name: &&str| Node {
             name: (*name).to_owned(),
             tree: Tree::new(names),
@@ -109,19 +109,19 @@ impl Cluster {
     }
 
     /// Sets the time; an earlier time is ignored.
-    pub(crate) fn set_time(&mut self, now_ms: u64) {
+    pub fn set_time(&mut self, now_ms: u64) {
         self.now_ms = self.now_ms.max(now_ms);
         for node in 0..self.nodes.len() {
             self.watch_locks(node);
         }
     }
 
-    pub(crate) fn name(&self, node: usize) -> &str {
+    pub fn name(&self, node: usize) -> &str {
         &self.nodes[node].name
     }
 
     /// Lets `node` apply up to `count` further changes. A node without quorum applies none.
-    pub(crate) fn deliver(&mut self, node: usize, count: usize) {
+    pub fn deliver(&mut self, node: usize, count: usize) {
         if self.is_quorate(node) {
             self.apply_up_to(
                 node,
@@ -131,7 +131,7 @@ impl Cluster {
     }
 
     /// Lets `node` apply the changes that are at least `delay_ms` old.
-    pub(crate) fn deliver_older(&mut self, node: usize, delay_ms: u64) {
+    pub fn deliver_older(&mut self, node: usize, delay_ms: u64) {
         let (now, applied) = (self.now_ms, self.nodes[node].applied.min(self.order.len()));
         let ripe = self.order[applied..]
             .iter()
@@ -181,12 +181,7 @@ impl Cluster {
 
     /// Sends a change from `node`, whose clock shows `stamp_s`. Returns the result after this node has applied the
     /// change, as the system call does.
-    pub(crate) fn change(
-        &mut self,
-        node: usize,
-        change: Change,
-        stamp_s: u64,
-    ) -> Result<(), Errno> {
+    pub fn change(&mut self, node: usize, change: Change, stamp_s: u64) -> Result<(), Errno> {
         if !self.is_quorate(node) {
             return Err(Errno::Acces);
         }
@@ -230,17 +225,17 @@ impl Cluster {
     }
 
     /// The entry at `path` on `node`.
-    pub(crate) fn entry(&self, node: usize, path: &str) -> Option<&Entry> {
+    pub fn entry(&self, node: usize, path: &str) -> Option<&Entry> {
         self.nodes[node].tree.get(path)
     }
 
     /// The names in a directory on `node`.
-    pub(crate) fn names(&self, node: usize, directory: &str) -> Vec<String> {
+    pub fn names(&self, node: usize, directory: &str) -> Vec<String> {
         self.nodes[node].tree.names(directory)
     }
 
     /// The state that all nodes will reach.
-    pub(crate) fn agreed(&self) -> Tree {
+    pub fn agreed(&self) -> Tree {
         let sound = self.nodes.iter().filter(|node| !node.diverged);
         let mut latest = sound
             .max_by_key(|node| node.applied)
@@ -259,7 +254,7 @@ impl Cluster {
     }
 
     /// The content of a file that pmxcfs generates, on `node`.
-    pub(crate) fn made_up(&self, node: usize, name: &str) -> Option<String> {
+    pub fn made_up(&self, node: usize, name: &str) -> Option<String> {
         let state = &self.nodes[node];
         match name {
             ".vmlist" => Some(vmlist(&state.tree)),
@@ -275,7 +270,7 @@ impl Cluster {
 }
 
 /// The address of a node. It is on this machine and differs between processes, so that servers of the nodes can use it.
-pub(crate) fn address(node: usize) -> String {
+pub fn address(node: usize) -> String {
     let [.., high, low] = std::process::id().to_be_bytes();
     format!("127.{high}.{low}.{}", node + 1)
 }

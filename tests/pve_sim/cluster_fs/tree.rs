@@ -10,7 +10,7 @@ const LOCKS: &str = "priv/lock/";
 
 /// The error of a refused change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Errno {
+pub enum Errno {
     Acces,
     Exist,
     NoEnt,
@@ -22,14 +22,14 @@ pub(crate) enum Errno {
 
 /// A file or directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Entry {
+pub struct Entry {
     /// `None` for a directory.
-    pub(crate) data: Option<Vec<u8>>,
-    pub(crate) mtime_s: u64,
+    pub data: Option<Vec<u8>>,
+    pub mtime_s: u64,
     /// The node that made the last change.
-    pub(crate) writer: usize,
+    pub writer: usize,
     /// The number of the last change.
-    pub(crate) version: u64,
+    pub version: u64,
 }
 
 impl Entry {
@@ -45,12 +45,12 @@ impl Entry {
 
 /// All files and directories by their path.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Tree {
+pub struct Tree {
     entries: BTreeMap<String, Entry>,
 }
 
 /// Whether `path` is a directory that works as a lock.
-pub(crate) fn is_lock(path: &str) -> bool {
+pub(super) fn is_lock(path: &str) -> bool {
     path.strip_prefix(LOCKS)
         .is_some_and(|name| !name.is_empty() && !name.contains('/'))
 }
@@ -72,7 +72,7 @@ fn parent(path: &str) -> Option<&str> {
 
 impl Tree {
     /// The directories that every cluster has.
-    pub(crate) fn new(nodes: &[&str]) -> Self {
+    pub fn new(nodes: &[&str]) -> Self {
         let mut tree = Self::default();
         let mut dirs: Vec<String> = ["priv", "priv/lock", "nodes", "ha"]
             .map(str::to_owned)
@@ -87,17 +87,17 @@ impl Tree {
         tree
     }
 
-    pub(crate) fn get(&self, path: &str) -> Option<&Entry> {
+    pub fn get(&self, path: &str) -> Option<&Entry> {
         self.entries.get(path)
     }
 
     /// The content of a file as text.
-    pub(crate) fn text(&self, path: &str) -> Option<String> {
+    pub fn text(&self, path: &str) -> Option<String> {
         let data = self.get(path)?.data.as_ref()?;
         Some(String::from_utf8_lossy(data).into_owned())
     }
 
-    pub(crate) fn names(&self, directory: &str) -> Vec<String> {
+    pub fn names(&self, directory: &str) -> Vec<String> {
         let prefix = if directory.is_empty() {
             String::new()
         } else {
@@ -115,7 +115,7 @@ impl Tree {
     }
 
     /// The lock directories.
-    pub(crate) fn locks(&self) -> impl Iterator<Item = (&String, &Entry)> {
+    pub fn locks(&self) -> impl Iterator<Item = (&String, &Entry)> {
         self.entries
             .range(LOCKS.to_owned()..)
             .take_while(|(path, _)| path.starts_with(LOCKS))
@@ -123,7 +123,7 @@ impl Tree {
     }
 
     /// Guests with their node, their kind and the version of their configuration.
-    pub(crate) fn guests(&self) -> impl Iterator<Item = (u32, &str, &str, u64)> {
+    pub fn guests(&self) -> impl Iterator<Item = (u32, &str, &str, u64)> {
         self.entries.iter().filter_map(|(path, entry)| {
             let (vm, node, kind) = vm_of(path)?;
             Some((vm, node, kind, entry.version))
@@ -131,7 +131,7 @@ impl Tree {
     }
 
     /// Applies a change from `writer`, whose clock shows `stamp_s`.
-    pub(crate) fn apply(
+    pub fn apply(
         &mut self,
         change: &Change,
         writer: usize,

@@ -12,7 +12,7 @@ use super::scenario::{GuestSpec, Load, MonitorState, OtherSpec};
 /// file after it has carried out the command, or renames it to `<anything>.rejected` and writes the reason into it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "snake_case", deny_unknown_fields)]
-pub(crate) enum Command {
+pub enum Command {
     /// Changes the load of a guest. The time of its curves starts again.
     Load {
         /// VMID.

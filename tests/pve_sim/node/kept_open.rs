@@ -4,7 +4,7 @@ use std::path::Path;
 
 /// Whether the agent keeps the file at `path` open. The kernel ends the reads of such a file when its thread or control group
 /// ends; the simulated node empties the file instead.
-pub(crate) fn is_kept_open(path: &Path) -> bool {
+pub fn is_kept_open(path: &Path) -> bool {
     let names = [
         "schedstat",
         "cpu.stat",

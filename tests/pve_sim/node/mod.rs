@@ -5,15 +5,15 @@
 //! model itself (`machine`, `guest`, `cpu`, `vm`, `ballooning`, `monitor`, `load`) has none.
 
 mod ballooning;
-pub(crate) mod clock;
-pub(crate) mod command;
+pub mod clock;
+pub mod command;
 pub(crate) mod container;
 mod control;
 mod cpu;
 mod files;
 mod guest;
 mod host;
-mod kept_open;
+pub mod kept_open;
 pub(crate) mod layout;
 mod load;
 mod machine;
@@ -24,10 +24,10 @@ mod pvedaemon;
 mod qmp;
 mod real;
 mod report;
-pub(crate) mod scenario;
+pub mod scenario;
 mod start;
 mod state;
-pub(crate) mod truth;
+pub mod truth;
 mod vm;
 
 use std::cell::RefCell;
@@ -57,7 +57,7 @@ impl Shared {
 }
 
 /// Runs the node under `root` until SIGTERM or SIGINT or, with `with_parent`, until standard input ends.
-pub(crate) fn run(root: &Path, scenario: Option<&Path>, with_parent: bool) -> Result<()> {
+pub fn run(root: &Path, scenario: Option<&Path>, with_parent: bool) -> Result<()> {
     let scenario = read_scenario(root, scenario)?;
     let binary = std::env::current_exe().context("the path of this binary")?;
     let layout = Layout::new(root, &scenario.node.name);

@@ -43,7 +43,7 @@ struct Recorded {
 
 /// Listens on `run/pvedaemon.sock` under `root`, where the agent expects it.
 pub(super) fn serve(root: &Path) -> Result<()> {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/recordings/auth");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../data/recordings/auth");
     let mut recorded = Vec::new();
     for entry in fs::read_dir(&directory).with_context(|| directory.display().to_string())? {
         recorded.extend(parse(&fs::read_to_string(entry?.path())?));

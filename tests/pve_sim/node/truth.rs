@@ -8,115 +8,115 @@ use serde::{Deserialize, Serialize};
 
 /// The state of the whole node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Truth {
+pub struct Truth {
     /// The start of the step that determined this state, in milliseconds since 1970.
-    pub(crate) at_ms: u64,
+    pub at_ms: u64,
     /// The number of control commands that were carried out.
-    pub(crate) commands: u64,
+    pub commands: u64,
     /// The running VMs by VMID.
-    pub(crate) vms: BTreeMap<u32, VmTruth>,
+    pub vms: BTreeMap<u32, VmTruth>,
     /// The running containers by VMID.
     #[serde(default)]
-    pub(crate) containers: BTreeMap<u32, ContainerTruth>,
+    pub containers: BTreeMap<u32, ContainerTruth>,
     /// The node itself.
-    pub(crate) node: NodeTruth,
+    pub node: NodeTruth,
 }
 
 /// A running container.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct ContainerTruth {
+pub struct ContainerTruth {
     /// The number of CPUs.
-    pub(crate) cpus: u32,
+    pub cpus: u32,
     /// The CPU quota in cores.
-    pub(crate) cpu_limit: Option<f64>,
+    pub cpu_limit: Option<f64>,
     /// The CPU demand of the processes, in cores.
-    pub(crate) cpu_wanted: f64,
+    pub cpu_wanted: f64,
     /// The CPU usage, in cores.
-    pub(crate) cpu_used: f64,
+    pub cpu_used: f64,
     /// The hard memory limit, in MiB.
-    pub(crate) memory_mib: f64,
+    pub memory_mib: f64,
     /// The soft memory limit in MiB; `None` means no limit.
-    pub(crate) soft_mib: Option<f64>,
+    pub soft_mib: Option<f64>,
     /// The memory that the kernel cannot drop, in MiB.
-    pub(crate) kept_mib: f64,
+    pub kept_mib: f64,
     /// The file cache, in MiB.
-    pub(crate) cache_mib: f64,
+    pub cache_mib: f64,
     /// The swapped-out memory, in MiB.
-    pub(crate) swapped_mib: f64,
+    pub swapped_mib: f64,
     /// The number of processes that were killed because of missing memory.
-    pub(crate) oom_kills: u64,
+    pub oom_kills: u64,
     /// The number of pages that were dropped and read again soon after.
-    pub(crate) refaults: u64,
+    pub refaults: u64,
 }
 
 /// A running VM.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct VmTruth {
+pub struct VmTruth {
     /// The name.
-    pub(crate) name: String,
+    pub name: String,
     /// The process ID.
-    pub(crate) pid: u32,
+    pub pid: u32,
     /// Whether the guest runs.
-    pub(crate) executing: bool,
+    pub executing: bool,
     /// The number of vCPUs in QEMU.
-    pub(crate) vcpus: u32,
+    pub vcpus: u32,
     /// The number of vCPUs that the guest uses.
-    pub(crate) vcpus_online: u32,
+    pub vcpus_online: u32,
     /// The maximum number of vCPUs.
-    pub(crate) vcpus_max: u32,
+    pub vcpus_max: u32,
     /// The quota of the control group in cores.
-    pub(crate) cpu_limit: Option<f64>,
+    pub cpu_limit: Option<f64>,
     /// The CPU demand of the guest, in cores.
-    pub(crate) cpu_wanted: f64,
+    pub cpu_wanted: f64,
     /// The CPU usage, in cores.
-    pub(crate) cpu_used: f64,
+    pub cpu_used: f64,
     /// The unmet CPU demand in core-seconds.
-    pub(crate) cpu_short_core_s: f64,
+    pub cpu_short_core_s: f64,
     /// The number of seconds in which more than a twentieth of the CPU demand was unmet.
-    pub(crate) cpu_short_s: f64,
+    pub cpu_short_s: f64,
     /// The memory in QEMU with all modules, including the memory in the balloon.
-    pub(crate) memory_mib: u64,
+    pub memory_mib: u64,
     /// The memory modules: the size in MiB by id.
-    pub(crate) modules: BTreeMap<String, u64>,
+    pub modules: BTreeMap<String, u64>,
     /// The memory outside of the balloon.
-    pub(crate) balloon_mib: u64,
+    pub balloon_mib: u64,
     /// The target for the memory outside of the balloon.
-    pub(crate) balloon_target_mib: u64,
+    pub balloon_target_mib: u64,
     /// The memory of the modules that the guest has brought online, in MiB.
-    pub(crate) modules_online_mib: u64,
+    pub modules_online_mib: u64,
     /// The number of hot-plug requests that the guest has not answered yet.
-    pub(crate) open_requests: usize,
+    pub open_requests: usize,
     /// The memory that the guest's processes use, including shared memory, in MiB.
-    pub(crate) memory_used_mib: f64,
+    pub memory_used_mib: f64,
     /// The guest's MemTotal in MiB.
-    pub(crate) total_mib: f64,
+    pub total_mib: f64,
     /// The guest's MemAvailable in MiB.
-    pub(crate) available_mib: f64,
+    pub available_mib: f64,
     /// The page cache without shared memory, in MiB.
-    pub(crate) cache_mib: f64,
+    pub cache_mib: f64,
     /// The memory that the guest has swapped out, in MiB.
-    pub(crate) swapped_mib: f64,
+    pub swapped_mib: f64,
     /// The number of major faults in the guest.
-    pub(crate) major_faults: u64,
+    pub major_faults: u64,
     /// The number of OOM kills in the guest.
-    pub(crate) oom_kills: u64,
+    pub oom_kills: u64,
     /// The number of seconds in which the guest was short of memory.
-    pub(crate) memory_short_s: f64,
+    pub memory_short_s: f64,
     /// The memory of the QEMU process on the node, in MiB.
-    pub(crate) resident_mib: u64,
+    pub resident_mib: u64,
 }
 
 /// The node itself.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct NodeTruth {
+pub struct NodeTruth {
     /// The number of logical CPUs.
-    pub(crate) cpus: u32,
+    pub cpus: u32,
     /// The CPU usage in cores.
-    pub(crate) cpu_used: f64,
+    pub cpu_used: f64,
     /// The whole memory in MiB.
-    pub(crate) memory_mib: u64,
+    pub memory_mib: u64,
     /// The free memory in MiB. The ARC counts as used.
-    pub(crate) memory_free_mib: u64,
+    pub memory_free_mib: u64,
     /// Whether /etc/pve is writable.
-    pub(crate) writable: bool,
+    pub writable: bool,
 }

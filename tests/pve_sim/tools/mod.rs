@@ -42,17 +42,17 @@ use crate::node::power::end_with_node;
 const BROKEN_SETUP: u8 = 70;
 
 /// Runs `qm ARGS` on the node under `root`.
-pub(crate) fn qm_main(root: PathBuf, args: Vec<String>) -> ExitCode {
+pub fn qm_main(root: PathBuf, args: Vec<String>) -> ExitCode {
     run(root, "qm", args, qm::run)
 }
 
 /// Runs `pct ARGS` on the node under `root`.
-pub(crate) fn pct_main(root: PathBuf, args: Vec<String>) -> ExitCode {
+pub fn pct_main(root: PathBuf, args: Vec<String>) -> ExitCode {
     run(root, "pct", args, pct::run)
 }
 
 /// Runs `pvesh ARGS` on the node under `root`.
-pub(crate) fn pvesh_main(root: PathBuf, args: Vec<String>) -> ExitCode {
+pub fn pvesh_main(root: PathBuf, args: Vec<String>) -> ExitCode {
     run(root, "pvesh", args, pvesh::run)
 }
 

@@ -17,7 +17,7 @@ use vm_autoscale_model::{Amount, Cores, Moment, Reason, Size};
 use super::window::{Demand, PeakWindow, Rule};
 use super::{FULL, Observation, Sample, Want, clamp_size, length, mean, with_headroom};
 
-/// The time of full usage before a growth. On the traces of `benches/policy_scores.rs`, VMs with bursts are short of
+/// The time of full usage before a growth. On the traces of `benches/policy_scores`, VMs with bursts are short of
 /// CPU for two thirds of the time that they would be with a value of 1.5 s.
 const FULL_FOR: Duration = Duration::from_secs(1);
 /// The factor of a growth if the need is unknown. With a factor of two, a growth from 2 to 8 cores would take two

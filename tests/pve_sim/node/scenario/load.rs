@@ -7,22 +7,22 @@ use serde::{Deserialize, Serialize};
 /// The demand of a guest without any limits.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct Load {
+pub struct Load {
     /// The CPU demand in cores.
-    pub(crate) cpu: Curve,
+    pub cpu: Curve,
     /// The number of threads with CPU demand; `None` means the number of vCPUs.
-    pub(crate) threads: Option<u32>,
+    pub threads: Option<u32>,
     /// The CPU demand of QEMU's own threads while the guest runs, in cores.
-    pub(crate) emulator_cpu: f64,
+    pub emulator_cpu: f64,
     /// The memory of the processes without page cache and shared memory, in MiB.
-    pub(crate) memory_mib: Curve,
+    pub memory_mib: Curve,
     /// The shared memory and tmpfs in MiB. The kernel counts them as page cache, but cannot reclaim them.
-    pub(crate) shmem_mib: Curve,
+    pub shmem_mib: Curve,
     /// The size of the files that are read again and again, in MiB. The page cache grows to this size if there is room.
-    pub(crate) files_mib: f64,
+    pub files_mib: f64,
     /// The rate at which the programs of a VM read these files, in MiB per second. The share that is not in the page cache
     /// comes from the disk.
-    pub(crate) reads_mib_per_s: f64,
+    pub reads_mib_per_s: f64,
 }
 
 impl Default for Load {
@@ -42,7 +42,7 @@ impl Default for Load {
 /// A value over time. The time starts when the curve is set, or when the node starts.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
-pub(crate) enum Curve {
+pub enum Curve {
     /// A constant value.
     Constant(f64),
     /// A change from one value to another.
@@ -62,31 +62,31 @@ impl From<f64> for Curve {
 /// A change from one value to another.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Ramp {
+pub struct Ramp {
     /// The value at the start.
-    pub(crate) from: f64,
+    pub from: f64,
     /// The value at the end, which then stays.
-    pub(crate) to: f64,
+    pub to: f64,
     /// The length of the change in seconds; 0 means a step.
-    pub(crate) over_s: f64,
+    pub over_s: f64,
     /// The seconds before the change starts.
     #[serde(default)]
-    pub(crate) after_s: f64,
+    pub after_s: f64,
 }
 
 /// A repeated change between two values. It starts with the high one.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Square {
+pub struct Square {
     /// The low value.
-    pub(crate) low: f64,
+    pub low: f64,
     /// The high value.
-    pub(crate) high: f64,
+    pub high: f64,
     /// The length of one high and one low phase together, in seconds.
-    pub(crate) period_s: f64,
+    pub period_s: f64,
     /// The share of the high phase.
     #[serde(default = "half")]
-    pub(crate) duty: f64,
+    pub duty: f64,
 }
 
 fn half() -> f64 {
@@ -96,20 +96,20 @@ fn half() -> f64 {
 /// A recorded demand: a CSV file with the header `time_s,cpu_cores[,memory_mib]`. A value applies until the next line.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TraceSpec {
+pub struct TraceSpec {
     /// The file.
-    pub(crate) trace: PathBuf,
+    pub trace: PathBuf,
     /// The column.
-    pub(crate) column: TraceColumn,
+    pub column: TraceColumn,
     /// The number of seconds of the trace in one second.
     #[serde(default = "one")]
-    pub(crate) speed: f64,
+    pub speed: f64,
     /// The position at which to start, in seconds of the trace.
     #[serde(default)]
-    pub(crate) skip_s: f64,
+    pub skip_s: f64,
     /// The factor for the values.
     #[serde(default = "one")]
-    pub(crate) scale: f64,
+    pub scale: f64,
 }
 
 fn one() -> f64 {
@@ -119,7 +119,7 @@ fn one() -> f64 {
 /// A column of a trace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum TraceColumn {
+pub enum TraceColumn {
     /// The CPU demand in cores.
     CpuCores,
     /// The memory demand in MiB.

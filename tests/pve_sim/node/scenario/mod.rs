@@ -11,66 +11,66 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 // Each test crate uses other types, so a list of names would have unused imports.
-pub(crate) use self::load::*;
+pub use self::load::*;
 
 /// The description of a node.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct Scenario {
+pub struct Scenario {
     /// The node itself.
-    pub(crate) node: NodeSpec,
+    pub node: NodeSpec,
     /// The VMs by VMID. A VM with a configuration file but without an entry here is stopped.
-    pub(crate) vms: BTreeMap<u32, VmSpec>,
+    pub vms: BTreeMap<u32, VmSpec>,
     /// The containers by VMID.
-    pub(crate) containers: BTreeMap<u32, ContainerSpec>,
+    pub containers: BTreeMap<u32, ContainerSpec>,
     /// The configuration files of VMs on other nodes: node, VMID and text.
-    pub(crate) elsewhere: BTreeMap<String, BTreeMap<u32, String>>,
+    pub elsewhere: BTreeMap<String, BTreeMap<u32, String>>,
     /// The other nodes of the cluster by name. A node that only has VMs in `elsewhere` is online, but reports no
     /// resources.
-    pub(crate) others: BTreeMap<String, OtherSpec>,
+    pub others: BTreeMap<String, OtherSpec>,
     /// The settings of pvestatd's auto-ballooning.
-    pub(crate) ballooning: Ballooning,
+    pub ballooning: Ballooning,
 }
 
 /// The hardware of the node, and the usage without guests.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct NodeSpec {
+pub struct NodeSpec {
     /// The name: one DNS label.
-    pub(crate) name: String,
+    pub name: String,
     /// The number of logical CPUs.
-    pub(crate) cpus: u32,
+    pub cpus: u32,
     /// The memory that the kernel manages.
-    pub(crate) memory_mib: u64,
+    pub memory_mib: u64,
     /// The swap space of the node.
-    pub(crate) swap_mib: u64,
+    pub swap_mib: u64,
     /// The CPU usage without guests, in cores.
-    pub(crate) base_cpu: f64,
+    pub base_cpu: f64,
     /// The memory usage without guests and without the ARC.
-    pub(crate) base_memory_mib: u64,
+    pub base_memory_mib: u64,
     /// The ZFS ARC; `None` means a node without ZFS.
-    pub(crate) arc: Option<Arc>,
+    pub arc: Option<Arc>,
     /// The name of the cluster; `None` means a standalone node.
-    pub(crate) cluster: Option<String>,
+    pub cluster: Option<String>,
     /// The interval at which files are updated, in milliseconds.
-    pub(crate) update_ms: u64,
+    pub update_ms: u64,
     /// Whether etc/pve is already mounted and shared with other nodes. The node then generates no files in it, and its
     /// pvestatd, which would hang with etc/pve, does not run.
-    pub(crate) shares_etc_pve: bool,
+    pub shares_etc_pve: bool,
 }
 
 /// The state of another node, as this node gets it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct OtherSpec {
+pub struct OtherSpec {
     /// Whether its pmxcfs is reachable.
-    pub(crate) online: bool,
+    pub online: bool,
     /// The number of logical CPUs.
-    pub(crate) cpus: u32,
+    pub cpus: u32,
     /// The memory that the kernel manages.
-    pub(crate) memory_mib: u64,
+    pub memory_mib: u64,
     /// The free memory for guests.
-    pub(crate) memory_free_mib: u64,
+    pub memory_free_mib: u64,
 }
 
 impl Default for OtherSpec {
@@ -87,11 +87,11 @@ impl Default for OtherSpec {
 /// The ZFS read cache.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Arc {
+pub struct Arc {
     /// The present size.
-    pub(crate) size_mib: u64,
+    pub size_mib: u64,
     /// The minimum to which ZFS shrinks it.
-    pub(crate) min_mib: u64,
+    pub min_mib: u64,
 }
 
 impl Default for NodeSpec {
@@ -114,11 +114,11 @@ impl Default for NodeSpec {
 /// pvestatd's auto-ballooning.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct Ballooning {
+pub struct Ballooning {
     /// The interval in seconds. pvestatd uses 10.
-    pub(crate) every_s: f64,
+    pub every_s: f64,
     /// The target of the memory usage in percent: `ballooning-target` in the node's configuration, 80 if not set.
-    pub(crate) target_percent: u64,
+    pub target_percent: u64,
 }
 
 impl Default for Ballooning {
@@ -133,37 +133,37 @@ impl Default for Ballooning {
 /// One VM of this node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct VmSpec {
+pub struct VmSpec {
     /// The text of the configuration file, which is written if the file does not exist.
-    pub(crate) config: Option<String>,
+    pub config: Option<String>,
     /// Whether the VM runs at the start of the node.
-    pub(crate) running: bool,
+    pub running: bool,
     /// Whether the VM is paused at the start.
-    pub(crate) paused: bool,
+    pub paused: bool,
     /// The uptime at the start of the node, in seconds.
-    pub(crate) uptime_s: f64,
+    pub uptime_s: f64,
     /// The load of the guest.
-    pub(crate) load: Load,
+    pub load: Load,
     /// The behaviour of the guest.
-    pub(crate) guest: GuestSpec,
+    pub guest: GuestSpec,
     /// The behaviour of the QEMU monitor.
-    pub(crate) monitor: MonitorState,
+    pub monitor: MonitorState,
     /// A real QEMU with a real Linux guest instead of the model. `load`, `guest` and `monitor` then have no effect.
-    pub(crate) real: Option<RealSpec>,
+    pub real: Option<RealSpec>,
 }
 
 /// One container of this node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct ContainerSpec {
+pub struct ContainerSpec {
     /// The text of the configuration file, which is written if the file does not exist.
-    pub(crate) config: String,
+    pub config: String,
     /// Whether the container runs at the start of the node.
-    pub(crate) running: bool,
+    pub running: bool,
     /// The load of the processes.
-    pub(crate) load: Load,
+    pub load: Load,
     /// Whether Proxmox VE sets `memory.high`, as versions 8 and 9 do.
-    pub(crate) soft_limit: bool,
+    pub soft_limit: bool,
 }
 
 impl Default for ContainerSpec {
@@ -180,13 +180,13 @@ impl Default for ContainerSpec {
 /// The files of a real guest.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct RealSpec {
+pub struct RealSpec {
     /// The kernel.
-    pub(crate) kernel: PathBuf,
+    pub kernel: PathBuf,
     /// The initial file system.
-    pub(crate) initrd: PathBuf,
+    pub initrd: PathBuf,
     /// A disk that the guest can read.
-    pub(crate) disk: PathBuf,
+    pub disk: PathBuf,
 }
 
 impl Default for VmSpec {
@@ -207,37 +207,37 @@ impl Default for VmSpec {
 /// The behaviour of the guest's kernel: its reactions to requests, and its statistics.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct GuestSpec {
+pub struct GuestSpec {
     /// Whether the guest brings plugged vCPUs online, through a udev rule or the kernel. If not, their threads never
     /// run.
-    pub(crate) onlines_vcpus: bool,
+    pub onlines_vcpus: bool,
     /// Whether the guest releases vCPUs.
-    pub(crate) releases_vcpus: bool,
+    pub releases_vcpus: bool,
     /// The seconds until the guest reacts to the plug or unplug of a vCPU.
-    pub(crate) vcpu_delay_s: f64,
+    pub vcpu_delay_s: f64,
     /// Whether the guest brings plugged memory online.
-    pub(crate) onlines_memory: bool,
+    pub onlines_memory: bool,
     /// Whether the guest releases memory modules.
-    pub(crate) releases_memory: bool,
+    pub releases_memory: bool,
     /// The seconds until the guest reacts to the plug or unplug of a memory module.
-    pub(crate) memory_delay_s: f64,
+    pub memory_delay_s: f64,
     /// Whether the guest has a balloon driver. Without one, the balloon never moves, and there are no statistics.
-    pub(crate) balloon_driver: bool,
+    pub balloon_driver: bool,
     /// Whether the balloon service runs in a guest with a Windows `ostype`. Without it, the balloon moves, but the
     /// statistics have no values.
-    pub(crate) balloon_service: bool,
+    pub balloon_service: bool,
     /// The speed of the balloon in MiB per second.
-    pub(crate) balloon_mib_per_s: f64,
+    pub balloon_mib_per_s: f64,
     /// Whether the guest sends new statistics. If not, the last ones stay.
-    pub(crate) fresh_statistics: bool,
+    pub fresh_statistics: bool,
     /// The contents of the statistics.
-    pub(crate) statistics: Statistics,
+    pub statistics: Statistics,
     /// A false memory usage that the kernel reports, in MiB.
-    pub(crate) claims_mib: Option<f64>,
+    pub claims_mib: Option<f64>,
     /// The swap space of the guest in MiB.
-    pub(crate) swap_mib: u64,
+    pub swap_mib: u64,
     /// The number of seconds until a service runs again after the OOM killer ended it.
-    pub(crate) recovers_from_oom_s: f64,
+    pub recovers_from_oom_s: f64,
 }
 
 impl Default for GuestSpec {
@@ -265,7 +265,7 @@ impl Default for GuestSpec {
 /// The available balloon statistics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Statistics {
+pub enum Statistics {
     /// QEMU 10 with a guest kernel that does not report the newer counters. They have the largest number (as recorded).
     NewQemu,
     /// QEMU 10 with a guest kernel that also reports OOM kills, allocation stalls and reclaim.
@@ -277,7 +277,7 @@ pub(crate) enum Statistics {
 /// The behaviour of a VM's QEMU on its QMP socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum MonitorState {
+pub enum MonitorState {
     /// QEMU answers normally.
     Answers,
     /// QEMU needs a tenth of a second for the greeting and for each answer, as on an overloaded node.
@@ -297,4 +297,4 @@ pub(crate) enum MonitorState {
 }
 
 /// The directory for scenario and control files, relative to the root directory.
-pub(crate) const STATE_DIR: &str = "var/lib/pve-sim";
+pub const STATE_DIR: &str = "var/lib/pve-sim";

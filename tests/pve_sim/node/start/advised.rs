@@ -22,7 +22,7 @@ const CPUS: u32 = 12;
 /// All VM configurations in tests/data: the files, and the outputs of recorded commands.
 fn recorded() -> Vec<String> {
     let mut all = BTreeSet::new();
-    let mut folders = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data")];
+    let mut folders = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("../data")];
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).unwrap() {
             let path = entry.unwrap().path();

@@ -12,7 +12,7 @@ use vm_autoscale_model::{Moment, Zone};
 use vm_autoscale_pve::VmConfig;
 
 use super::fleet;
-use crate::node::scenario::Scenario;
+use pve_sim::node::scenario::Scenario;
 
 /// Prices change how a guest shrinks, so the default profile has none.
 const PRICES: &str = "\

@@ -1,6 +1,6 @@
 //! Stories with a real QEMU and a real Linux, in software emulation.
 //!
-//! Ignored unless asked for (`cargo test --test real -- --ignored`): they need QEMU, busybox, cpio and a kernel, and fail
+//! Ignored unless asked for (`cargo test --workspace --test real -- --ignored`): they need QEMU, busybox, cpio and a kernel, and fail
 //! without. For the kernel, unpack Debian's linux-image-cloud-amd64 into `target/guest`. They want a machine of their own.
 
 #![allow(
@@ -12,8 +12,7 @@
 mod containers;
 mod guest_agent;
 mod guests;
-#[path = "../support/mod.rs"]
-mod support;
+use vm_autoscale_support as support;
 
 /// Software emulation is slow, and the machine may be busy.
 const PATIENCE: std::time::Duration = std::time::Duration::from_secs(240);

@@ -1,6 +1,6 @@
 //! The cost of API responses with 200 VMs, as multiples of the cheapest response in the same run.
 //!
-//! `cargo bench --features tls --bench api`. Each request on the socket has its own connection, as from the command line
+//! `cargo bench --workspace --features tls --bench api`. Each request on the socket has its own connection, as from the command line
 //! and from the process of the web page. The last line is for a browser, which keeps its connection to the page. The
 //! goals: half of the responses within 1 ms and 99 % within 10 ms, also through the page; metrics within 5 ms, with at
 //! most 25 series for each VM.
@@ -27,16 +27,15 @@ use vm_autoscale_model::{Mib, VmId, Zone};
 use vm_autoscale_record::State;
 
 #[cfg(feature = "tls")]
-#[path = "api/page.rs"]
 mod page;
 
 const VMS: u32 = 200;
 /// The number of requests for each line of the output.
 const REQUESTS: usize = 2000;
 /// A state file that an agent wrote.
-const STATE: &str = include_str!("../tests/data/fuzz/state/state");
+const STATE: &str = include_str!("../../tests/data/fuzz/state/state");
 /// Events that an agent wrote.
-const EVENTS: &str = include_str!("../tests/data/fuzz/history/events");
+const EVENTS: &str = include_str!("../../tests/data/fuzz/history/events");
 /// A ticket. The simulated pvedaemon grants its owner all permissions.
 const TICKET: &str = "X-Forwarded-For: 203.0.113.9\r\nCookie: PVEAuthCookie=PVE:a@pve:6B0E1F5E::c2ln\r\n\
     Origin: https://localhost\r\nContent-Type: application/json\r\n";

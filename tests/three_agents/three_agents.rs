@@ -5,7 +5,7 @@
 //! other nodes, changes come late, nothing is changed without a quorum, and any request can hang.
 //! `tests/cluster` tests the same modules with many more schedules, in one process and in simulated time.
 //!
-//! Ignored unless asked for (`cargo test --features tls --test three_agents -- --ignored`): they need FUSE and the right to
+//! Ignored unless asked for (`cargo test --workspace --features tls --test three_agents -- --ignored`): they need FUSE and the right to
 //! mount, and fail without. Each story mounts in a namespace of its own, so that nothing stays mounted however it ends.
 
 #![allow(
@@ -14,11 +14,8 @@
     reason = "what fails here fails the test"
 )]
 
-#[path = "../pve_sim/cluster_fs/mod.rs"]
-#[allow(dead_code, reason = "tests/cluster uses the rest")]
-mod cluster_fs;
-#[path = "../support/mod.rs"]
-mod support;
+use pve_sim::cluster_fs;
+use vm_autoscale_support as support;
 
 mod anything;
 mod containers;

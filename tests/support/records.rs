@@ -5,21 +5,21 @@ use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
 
-use crate::support::{Daemon, Node, Run, eventually};
+use crate::{Daemon, Node, Run, eventually};
 
 /// The directory, the minutes of a row of each archive, and the number of rows (pve-cluster: status.c).
-pub(crate) type Format = (&'static str, &'static [u32], u32);
-pub(crate) const PVE_9: Format = ("pve-vm-9.0", &[1, 30, 360], 1440);
+pub type Format = (&'static str, &'static [u32], u32);
+pub const PVE_9: Format = ("pve-vm-9.0", &[1, 30, 360], 1440);
 const BASE: &str = "var/lib/rrdcached/db";
 /// The minutes of a day.
-pub(crate) const DAY: i64 = 1440;
+pub const DAY: i64 = 1440;
 
 fn this_minute() -> i64 {
     vm_autoscale_host::clock::now().minute()
 }
 
 /// Records `days` with the same usage for the simulated `pvesh`.
-pub(crate) fn simulate(node: &Node, vm: u32, cpus: f64, cores: f64, days: i64) {
+pub fn simulate(node: &Node, vm: u32, cpus: f64, cores: f64, days: i64) {
     let (now, cpu) = (this_minute(), (cores / cpus).min(1.0));
     let line = |ago| {
         format!(
@@ -34,7 +34,7 @@ pub(crate) fn simulate(node: &Node, vm: u32, cpus: f64, cores: f64, days: i64) {
 }
 
 /// Creates the real file of a guest with four vCPUs. `cores` gives its usage for each number of minutes `ago`.
-pub(crate) fn create(
+pub fn create(
     node: &Node,
     vm: u32,
     (directory, steps, rows): Format,
@@ -77,7 +77,7 @@ fn rrdtool(command: &str, file: &Path, arguments: &[String]) {
 }
 
 /// Starts rrdcached below the root of `node`, restricted to its base directory as in Debian.
-pub(crate) fn rrdcached(node: &Node) -> Daemon {
+pub fn rrdcached(node: &Node) -> Daemon {
     let socket = node.path("run/rrdcached.sock");
     let mut command = Command::new("rrdcached");
     command

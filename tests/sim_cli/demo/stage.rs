@@ -12,9 +12,9 @@ use nix::unistd::mkdtemp;
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
-use crate::node::command::Command as Order;
-use crate::node::scenario::{ContainerSpec, Load, STATE_DIR, Scenario, VmSpec};
-use crate::node::truth::Truth;
+use pve_sim::node::command::Command as Order;
+use pve_sim::node::scenario::{ContainerSpec, Load, STATE_DIR, Scenario, VmSpec};
+use pve_sim::node::truth::Truth;
 
 /// The largest age of the node's files. The counters of a real kernel are exact, and the agent counts 99 % of a second
 /// as full use.

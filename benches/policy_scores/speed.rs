@@ -35,7 +35,7 @@ fn backtest(policy: &str, trace: &Path, copies: usize) -> std::io::Result<f64> {
     let config = folder.path().join("config.yaml");
     let text = format!("profiles: {{default: {{policy: {policy}}}}}\n");
     std::fs::write(&config, text)?;
-    let mut command = Command::new(env!("CARGO_BIN_EXE_vm-autoscale"));
+    let mut command = Command::new(vm_autoscale_support::programs::agent());
     command.args(["backtest", "--config"]).arg(config);
     command.arg("--trace").stdout(Stdio::null());
     for number in 0..copies {

@@ -12,7 +12,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 use tokio::process::{Child, Command};
 
-use crate::node::scenario::STATE_DIR;
+use pve_sim::node::scenario::STATE_DIR;
 
 /// The ticket of root@pam in the recordings of the simulated pvedaemon.
 const TICKET: &str = "PVE:root@pam:6B0E1F5D::c2ln";

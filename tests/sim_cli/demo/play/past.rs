@@ -12,7 +12,7 @@ use vm_autoscale_loads::{self as loads, DAY, Point, Shape};
 use vm_autoscale_model::{GuestKind, Mib, Moment, VmId};
 use vm_autoscale_pve::VmConfig;
 
-use crate::node::scenario::{Curve, Load, Scenario};
+use pve_sim::node::scenario::{Curve, Load, Scenario};
 
 /// `trends` needs 14 days of which at least a half was measured. The hour ensures that at any time of the day.
 const MINUTES: usize = 14 * DAY + 60;

@@ -1,13 +1,13 @@
 //! Compares the agent's policies with other rules and with the lowest possible cost, in the numbers for which there are
-//! goals: `cargo bench --bench policy_scores [-- FOLDER… [--only NAME]… [--memory-method METHOD] [--price-…=NUMBER]…]`.
+//! goals: `cargo bench --workspace --bench policy_scores [-- FOLDER… [--only NAME]… [--memory-method METHOD] [--price-…=NUMBER]…]`.
 //!
 //! FOLDER contains a folder for each set of traces. Without FOLDER, the selection of `lab/sets.rs` is used. The
 //! prices are `--price-cpu-unmet`, `--price-cpu-change`, `--price-memory-unmet` and `--price-memory-change`, in held
 //! core-hours or GiB-hours. `--patience 4h` sets `cpu.patience` and `memory.patience` for the scores of `adaptive`.
 
-mod lab;
-#[path = "lab/speed.rs"]
 mod speed;
+
+use vm_autoscale_lab as lab;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -22,8 +22,8 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_record::State;
 
 use super::stage::{Stage, set_load, truth};
-use crate::node::scenario::{Curve, Load, Ramp, STATE_DIR, Scenario};
-use crate::node::truth::Truth;
+use pve_sim::node::scenario::{Curve, Load, Ramp, STATE_DIR, Scenario};
+use pve_sim::node::truth::Truth;
 
 const WELCOME: &str = "\
 A simulated node with ordinary guests and two weeks of generated past. The agent
@@ -77,7 +77,7 @@ pub(crate) fn play(with_page: bool) -> Result<()> {
         .await?;
         #[cfg(feature = "tls")]
         {
-            let (certificate, key) = crate::certificate::made("pve1")?;
+            let (certificate, key) = pve_sim::certificate::made("pve1")?;
             fs::write(stage.path("etc/pve/nodes/pve1/pve-ssl.key"), key)?;
             fs::write(stage.path("etc/pve/nodes/pve1/pve-ssl.pem"), certificate)?;
         }

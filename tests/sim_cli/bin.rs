@@ -4,17 +4,10 @@
 //! If it is started through a link named `qm`, `pct` or `pvesh`, it is that command. `pve-sim node --root DIR` runs the
 //! node, `pve-sim demo` shows the benefit of the agent, and `pve-sim play` opens a shell on a node with the agent.
 
-#[cfg(feature = "tls")]
-mod certificate;
-mod commands;
 mod demo;
 mod event_sender;
-mod faults;
-mod node;
 mod recorder;
 mod shrinks;
-mod tools;
-mod vmconf;
 
 use std::env;
 use std::ffi::OsStr;
@@ -24,6 +17,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
+use pve_sim::{commands, node, tools};
 
 /// A simulated Proxmox VE node.
 #[derive(Debug, Parser)]

@@ -1,6 +1,6 @@
 //! The guests that fit on a node of 256 GiB, and their shortages and changes, with public traces as their needs.
 //!
-//! `cargo bench --bench node -- [WORD] [NODES]` prints the rows that contain WORD, as means of NODES random nodes. The traces
+//! `cargo bench --workspace --bench node -- [WORD] [NODES]` prints the rows that contain WORD, as means of NODES random nodes. The traces
 //! are in `VM_AUTOSCALE_TRACES`, or in `../shared/traces` beside the repository.
 
 use std::error::Error;
@@ -82,7 +82,7 @@ fn main() -> Result<()> {
             Err(_) => word = argument,
         }
     }
-    let beside = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/traces");
+    let beside = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/traces");
     let folder = std::env::var_os("VM_AUTOSCALE_TRACES").map_or_else(beside, PathBuf::from);
     if !folder.is_dir() {
         println!(

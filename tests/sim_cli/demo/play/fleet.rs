@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::Result;
 use vm_autoscale_pve::VmConfig;
 
-use crate::node::scenario::{Load, Scenario};
+use pve_sim::node::scenario::{Load, Scenario};
 
 /// The resource pools with their guests.
 const POOLS: [(&str, &[u32]); 3] = [

@@ -10,9 +10,9 @@ use tokio::time::sleep;
 
 use super::screen::{Screen, styled};
 use super::stage::{Stage, set_load, vm};
-use crate::commands::Started;
-use crate::node::scenario::{Curve, Load, STATE_DIR, VmSpec};
-use crate::node::truth::VmTruth;
+use pve_sim::commands::Started;
+use pve_sim::node::scenario::{Curve, Load, STATE_DIR, VmSpec};
+use pve_sim::node::truth::VmTruth;
 
 const VM: u32 = 101;
 /// The cores that the guest needs before and after the onset.

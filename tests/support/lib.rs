@@ -22,31 +22,22 @@
 //! refuses their writes as pmxcfs does.
 
 #![allow(
-    dead_code,
+    missing_docs,
     clippy::unwrap_used,
     clippy::expect_used,
-    reason = "each test crate uses a part of this; what fails here fails the test"
+    reason = "only tests use this library; what fails here fails the test"
 )]
 
-#[path = "../pve_sim/node/clock.rs"]
-mod clock;
-#[path = "../pve_sim/node/command.rs"]
-pub(crate) mod command;
-#[path = "../pve_sim/node/kept_open.rs"]
-pub(crate) mod kept_open;
-#[path = "../pve_sim/node/scenario/mod.rs"]
-pub(crate) mod scenario;
-#[path = "../pve_sim/node/truth.rs"]
-pub(crate) mod truth;
-
-pub(crate) mod container;
-pub(crate) mod guest;
+pub mod container;
+pub mod guest;
 mod monitor;
 mod node;
 mod process;
+pub mod programs;
+pub mod records;
 mod scratch;
 mod seed;
-pub(crate) mod terminal;
+pub mod terminal;
 mod vm;
 
 use std::path::{Path, PathBuf};
@@ -54,13 +45,14 @@ use std::process::Command as Process;
 use std::time::{Duration, Instant};
 
 use clock::unix_millis;
-pub(crate) use monitor::Monitor;
-pub(crate) use node::Node;
-pub(crate) use process::{Daemon, Run};
-pub(crate) use scratch::Scratch;
-#[allow(unused_imports, reason = "some test crates have no random story")]
-pub(crate) use seed::seed;
-pub(crate) use vm::Vm;
+pub use monitor::Monitor;
+pub use node::Node;
+pub use process::{Daemon, Run};
+use pve_sim::node::clock;
+pub use pve_sim::node::{command, kept_open, scenario, truth};
+pub use scratch::Scratch;
+pub use seed::seed;
+pub use vm::Vm;
 
 /// The longest time that a test waits for a condition. It is long, because a busy machine is not a fault.
 const PATIENCE: Duration = Duration::from_secs(180);
@@ -70,7 +62,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Settings for tests that are not about the default waiting times: the agent decides every second, shrinks VMs without
 /// a watch time or a full node, does not hold values that were set by hand, and has short cool-downs. The section of the default
 /// profile is open at the end, so that a test can add options.
-pub(crate) const QUICK: &str = "\
+pub const QUICK: &str = "\
 check_interval: 1s
 profiles:
   default:
@@ -81,22 +73,21 @@ profiles:
 ";
 /// Follows [`QUICK`]: unused resources are returned at once, while the policy `adaptive` first keeps the peaks of a
 /// window.
-pub(crate) const GIVES_BACK: &str =
-    "    policy: threshold\n    threshold: {stabilization: {down: 0s}}\n";
+pub const GIVES_BACK: &str = "    policy: threshold\n    threshold: {stabilization: {down: 0s}}\n";
 /// Follows [`QUICK`]: a VM can get more than its configuration, which requires preparation.
-pub(crate) const MORE_OF_BOTH: &str = "    cpu: {max: 8}\n    memory: {max: 16GiB}\n";
+pub const MORE_OF_BOTH: &str = "    cpu: {max: 8}\n    memory: {max: 16GiB}\n";
 /// Follows [`QUICK`]: a VM can get more memory than its configuration, through memory modules.
-pub(crate) const MORE_MEMORY: &str = "    memory: {max: 16GiB}\n";
+pub const MORE_MEMORY: &str = "    memory: {max: 16GiB}\n";
 
 /// Waits until `is_so` returns true. The test fails if this takes too long.
 #[track_caller]
-pub(crate) fn eventually(what: &str, is_so: impl FnMut() -> bool) {
+pub fn eventually(what: &str, is_so: impl FnMut() -> bool) {
     eventually_within(PATIENCE, what, is_so);
 }
 
 /// The same with another time limit.
 #[track_caller]
-pub(crate) fn eventually_within(time_limit: Duration, what: &str, mut is_so: impl FnMut() -> bool) {
+pub fn eventually_within(time_limit: Duration, what: &str, mut is_so: impl FnMut() -> bool) {
     let until = Instant::now() + time_limit;
     while !is_so() {
         assert!(
@@ -111,12 +102,12 @@ pub(crate) fn eventually_within(time_limit: Duration, what: &str, mut is_so: imp
     clippy::disallowed_methods,
     reason = "a test thread waits for another process; no runtime is blocked"
 )]
-pub(crate) fn pause(span: Duration) {
+pub fn pause(span: Duration) {
     std::thread::sleep(span);
 }
 
 /// Waits for the next month if it begins within five minutes. The command `ledger` shows only the present month.
-pub(crate) fn avoid_end_of_month() {
+pub fn avoid_end_of_month() {
     // The zone of the agent, which does not get the variable TZ of the tests.
     let zone = std::fs::read("/etc/localtime").map_or(jiff::tz::TimeZone::UTC, |zone| {
         jiff::tz::TimeZone::tzif("local", &zone).unwrap()
@@ -133,7 +124,7 @@ pub(crate) fn avoid_end_of_month() {
 
 /// Waits until the history of the guest `vm` contains `text`. The daemon writes an event after it has answered a command.
 #[track_caller]
-pub(crate) fn history_says(node: &Node, vm: u32, text: &str) {
+pub fn history_says(node: &Node, vm: u32, text: &str) {
     eventually(&format!("the history says: {text}"), || {
         let history = node.agent(["history", &vm.to_string()]).succeeded();
         history.stdout.contains(text)
@@ -142,20 +133,26 @@ pub(crate) fn history_says(node: &Node, vm: u32, text: &str) {
 
 /// Whether the time of `tests/campaign` is over. A test of many steps then begins no further one. `VM_AUTOSCALE_UNTIL` has the
 /// time, in seconds since 1970; without it there is no limit.
-pub(crate) fn time_is_over() -> bool {
+pub fn time_is_over() -> bool {
     let until = std::env::var("VM_AUTOSCALE_UNTIL").ok();
     let until: Option<u64> = until.and_then(|until| until.parse().ok());
     until.is_some_and(|until| unix_millis() / 1000 >= until)
 }
 
 /// Compiles `tests/node/NAME.c` into a library for `LD_PRELOAD` in `dir`, and returns its path.
-pub(crate) fn library(name: &str, dir: &Path) -> PathBuf {
-    let source = format!("{}/tests/node/{name}.c", env!("CARGO_MANIFEST_DIR"));
+pub fn library(name: &str, dir: &Path) -> PathBuf {
+    let source = repository().join(format!("tests/node/{name}.c"));
     let library = dir.join(format!("{name}.so"));
     let mut compiler = Process::new("cc");
     compiler
-        .args(["-shared", "-fPIC", &source, "-o"])
-        .arg(&library);
+        .args(["-shared", "-fPIC", "-o"])
+        .args([&library, &source]);
     Run::execute(compiler, "cc").succeeded();
     library
+}
+
+/// The top directory of the source tree.
+pub fn repository() -> &'static Path {
+    let support = Path::new(env!("CARGO_MANIFEST_DIR"));
+    support.ancestors().nth(2).unwrap()
 }
