@@ -141,11 +141,6 @@ impl Agent {
         }
     }
 
-    /// Whether the next tick must not wait for the check interval.
-    pub(super) fn needs_tick(&self) -> bool {
-        self.changes.need_tick() || self.commands.awaits_decision()
-    }
-
     /// Runs one tick, which was due at `due`: observes, decides, starts the changes, and publishes the result.
     pub(super) async fn tick(&mut self, due: Instant) {
         let began = Instant::now();

@@ -9,7 +9,8 @@ use tokio::time::Instant;
 use super::LONGEST_CHANGE;
 use crate::commands::Activity;
 use vm_autoscale_act::{Executor, Report, Slot, unplug_time};
-use vm_autoscale_model::{Change, ChangeResult, Outcome, Plan, Reason, Resource, VmId};
+use vm_autoscale_model::ticks::{Runner, SAMPLE_EVERY, Schedule};
+use vm_autoscale_model::{Change, ChangeResult, Plan, Resource, VmId};
 use vm_autoscale_observe::Observer;
 
 /// The executor, and the work that is in progress.
@@ -23,11 +24,8 @@ pub(super) struct Changes {
     ),
     /// The time at which the changes of each VM were started, and their [`unplug_time`].
     begun: BTreeMap<VmId, (Instant, Duration)>,
-    /// Whether an urgent change of the last plan was postponed. `None` if no change was postponed.
-    postponed: Option<bool>,
-    /// Whether a change has ended since the last plan. The agent then does not know whether the guest is short of
-    /// memory; after a failed growth, the guest waits for the next attempt.
-    has_news: bool,
+    /// The reasons for the next tick.
+    pub(super) schedule: Schedule,
 }
 
 impl Changes {
@@ -37,33 +35,16 @@ impl Changes {
             activity,
             reports: mpsc::unbounded_channel(),
             begun: BTreeMap::new(),
-            postponed: None,
-            has_news: false,
+            // The first decision needs two samples.
+            schedule: Schedule::new(SAMPLE_EVERY),
         }
     }
 
-    /// Starts the changes of `plan` in their order. Starts at most one change per VM, and none for VMs
-    /// on which a command is working.
-    ///
-    /// There is no queue. If no slot is free for a change, a later tick decides again, based on the need at that time.
+    /// Starts the changes of `plan` that the schedule admits.
     pub(super) fn begin_all(&mut self, plan: &mut Plan, guests: &Observer) {
-        (self.postponed, self.has_news) = (None, false);
-        for change in plan.changes.clone() {
-            if self.activity.is_reserved(change.vm) {
-                continue;
-            }
-            let urgent = plan.is_urgent(&change);
-            let why = if self.activity.is_changing(change.vm) {
-                Reason::InProgress
-            } else if let Some(slot) = self.executor.free_slot(urgent) {
-                self.begin(vec![change], Some(slot), guests);
-                continue;
-            } else {
-                Reason::WaitsForSlot
-            };
-            plan.postpone(&change, why);
-            self.postponed = self.postponed.max(Some(urgent));
-        }
+        let mut schedule = std::mem::take(&mut self.schedule);
+        schedule.begin_changes(plan, &mut Starter(self, guests));
+        self.schedule = schedule;
     }
 
     /// Starts the changes of one VM, which run one after the other. Without a `slot` they wait for one.
@@ -88,14 +69,13 @@ impl Changes {
         self.activity.end_change(&done.change);
         let running = self.activity.changes();
         self.begun.retain(|vm, _| running.contains_key(vm));
-        let was_tried = !matches!(done.outcome, Outcome::Skipped(_));
-        self.has_news |= done.outcome.moved() || (was_tried && done.change.grows());
+        self.schedule.record_end(done);
     }
 
-    /// Whether the next tick must not wait for the check interval: a change has ended, or a slot is free for a postponed one.
-    pub(super) fn need_tick(&self) -> bool {
+    /// Whether a tick follows the sample at `at`, whatever the sample shows.
+    pub(super) fn is_tick_due(&self, at: Duration) -> bool {
         let has_slot = |urgent| self.executor.free_slot(urgent).is_some();
-        self.has_news || self.postponed.is_some_and(has_slot)
+        self.schedule.is_due(at, has_slot)
     }
 
     /// The resources that are being changed.
@@ -108,7 +88,7 @@ impl Changes {
 
     /// Whether the last plan has changes that were not started.
     pub(super) fn are_postponed(&self) -> bool {
-        self.postponed.is_some()
+        self.schedule.has_postponed()
     }
 
     /// The time until which to wait for the changes in progress, if each may take `time_limit` and the time to unplug its
@@ -118,5 +98,26 @@ impl Changes {
             begun + (time_limit + unplug).min(LONGEST_CHANGE)
         };
         self.begun.values().map(end).max()
+    }
+}
+
+/// Starts the changes of a plan for the guests of an observer.
+struct Starter<'a>(&'a mut Changes, &'a Observer);
+
+impl Runner for Starter<'_> {
+    fn is_reserved(&self, vm: VmId) -> bool {
+        self.0.activity.is_reserved(vm)
+    }
+
+    fn is_changing(&self, vm: VmId) -> bool {
+        self.0.activity.is_changing(vm)
+    }
+
+    fn try_begin(&mut self, change: &Change, is_urgent: bool) -> bool {
+        let Some(slot) = self.0.executor.free_slot(is_urgent) else {
+            return false;
+        };
+        self.0.begin(vec![change.clone()], Some(slot), self.1);
+        true
     }
 }

@@ -36,6 +36,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until, timeout
 use vm_autoscale_config as config;
 use vm_autoscale_host::notify_systemd;
 use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::ticks::SAMPLE_EVERY;
 use vm_autoscale_record::State;
 
 use crate::commands::{NodeLock, reload};
@@ -43,8 +44,6 @@ use agent::Agent;
 
 pub use cluster::learn_from_cluster;
 
-/// The interval at which counters are sampled between decisions.
-const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 /// The shortest time between two samples that gives a useful CPU usage.
 const SHORTEST_SAMPLE: Duration = Duration::from_millis(250);
 /// The time after the start of a change for which a stopping agent waits for its end, in addition to the time to unplug
@@ -140,8 +139,6 @@ async fn serve(agent: &mut Agent, signals: &mut Signals) -> &'static str {
         interval_at(began, SAMPLE_EVERY)
     };
     beat.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    // The first decision needs two samples.
-    let mut next_tick = began + SAMPLE_EVERY;
     // Between two samples, at most one alarm starts a tick.
     let alarm = agent.inputs.observer.alarm();
     let mut answer_at = None;
@@ -154,9 +151,10 @@ async fn serve(agent: &mut Agent, signals: &mut Signals) -> &'static str {
             at = beat.tick() => {
                 agent.follow_cluster().await;
                 answer_at = Some(at + SHORTEST_SAMPLE);
-                if at >= next_tick || agent.needs_tick() || agent.inputs.sample().await {
-                    agent.tick(next_tick).await;
-                    next_tick = at + agent.config.settings.check_interval;
+                let is_due = agent.changes.is_tick_due(at - began) || agent.commands.awaits_decision();
+                if is_due || agent.inputs.sample().await {
+                    agent.tick(began + agent.changes.schedule.regular_tick()).await;
+                    agent.changes.schedule.record_tick(at - began, agent.config.settings.check_interval);
                 }
                 agent.begin_waiting();
                 agent.records.state.write_due();

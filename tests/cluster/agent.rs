@@ -10,6 +10,7 @@ use vm_autoscale_cluster::{
 };
 use vm_autoscale_decide::{self as decide, Learned, VmLearned};
 use vm_autoscale_levers::lever_states;
+use vm_autoscale_model::ticks::{Schedule, VirtualRunner};
 use vm_autoscale_model::{
     Amount, Balloon, Capabilities, Capability, Change, ChangeResult, Cores, CpuSample, CpuUsage,
     CpuView, Day, HostView, Membership, MemoryView, Mib, Moment, NodeName, Outcome, Power, Reading,
@@ -39,6 +40,7 @@ pub(crate) struct Agent {
     member: Member,
     pub(crate) learned: Learned,
     started: Moment,
+    pub(crate) schedule: Schedule,
     notes: Vec<AppliedChange>,
     /// The changes that the agent made and verified, by VM.
     pub(crate) verified: BTreeMap<VmId, Verified>,
@@ -57,6 +59,7 @@ impl Agent {
             name,
             learned: stored,
             started: now,
+            schedule: Schedule::default(),
             notes: Vec::new(),
             verified: BTreeMap::new(),
             settings,
@@ -103,8 +106,10 @@ impl Agent {
             verified.is_stored |= quorate && !world.borrow().is_frozen(self.node);
         }
         let snapshot = readings.assemble(view.findings(&vms, None));
-        let plan = decide::plan(&snapshot, &mut self.learned, &self.settings, snapshot.at);
-        for change in plan.changes {
+        let mut plan = decide::plan(&snapshot, &mut self.learned, &self.settings, snapshot.at);
+        let mut changes = VirtualRunner::default();
+        self.schedule.begin_changes(&mut plan, &mut changes);
+        while let Some(change) = changes.end_if_begun_by(changes.now) {
             if !self.carry_out(world, &files, change) {
                 return false;
             }
@@ -152,6 +157,7 @@ impl Agent {
             took: Duration::from_secs(1),
         };
         self.learned.record_outcome(&done);
+        self.schedule.record_end(&done);
         if done.outcome.moved() {
             let vm = done.change.vm;
             self.notes.push(AppliedChange {

@@ -1,6 +1,7 @@
 //! The simulation itself: time, ticks, faults in their order, and the judgement at the end.
 
 use std::cell::RefCell;
+use std::time::Duration;
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
@@ -24,7 +25,7 @@ pub(crate) struct Simulation {
     pub(crate) world: RefCell<World>,
     agents: [Option<Agent>; 3],
     disks: [Learned; 3],
-    next_tick_ms: [u64; 3],
+    next_start_ms: [u64; 3],
     ledger: Ledger,
     starts: u64,
     began_ms: u64,
@@ -66,7 +67,7 @@ impl Simulation {
             world: RefCell::new(world),
             agents: [None, None, None],
             disks: [Learned::default(), Learned::default(), Learned::default()],
-            next_tick_ms: [now, now + 1_700, now + 3_300],
+            next_start_ms: [now, now + 1_700, now + 3_300],
             ledger: Ledger::default(),
             starts: 0,
             began_ms: now,
@@ -80,7 +81,13 @@ impl Simulation {
             self.world.borrow_mut().advance((tick_ms / 5).max(1_000));
             for node in 0..NODES.len() {
                 self.bury(node);
-                if self.world.borrow().now_ms >= self.next_tick_ms[node] {
+                let now = self.world.borrow().now_ms;
+                // The changes of the last tick have ended, so all slots are free.
+                let is_due = match &self.agents[node] {
+                    Some(agent) => agent.schedule.is_due(Duration::from_millis(now), |_| true),
+                    None => now >= self.next_start_ms[node],
+                };
+                if is_due {
                     self.tick(node, tick_ms);
                 }
             }
@@ -92,18 +99,20 @@ impl Simulation {
         let dead = self.world.borrow().fate[node].dead;
         if let Some(agent) = self.agents[node].take_if(|_| dead) {
             self.ledger.died(&agent, &self.world.borrow());
-            self.next_tick_ms[node] = self.world.borrow().now_ms + RESTART_MS;
+            self.next_start_ms[node] = self.world.borrow().now_ms + RESTART_MS;
         }
     }
 
     fn tick(&mut self, node: usize, tick_ms: u64) {
-        self.next_tick_ms[node] = self.world.borrow().now_ms + tick_ms;
+        self.next_start_ms[node] = self.world.borrow().now_ms + tick_ms;
         if self.agents[node].is_none() && !self.start(node) {
             return;
         }
         let Some(agent) = &mut self.agents[node] else {
             return;
         };
+        let [now, interval] = [self.world.borrow().now_ms, tick_ms].map(Duration::from_millis);
+        agent.schedule.record_tick(now, interval);
         let alive = agent.tick(&self.world);
         self.ledger.read(agent);
         if alive {
@@ -135,7 +144,7 @@ impl Simulation {
         self.run_for(step.0.into(), TICK_MS);
         let for_agents = self.world.borrow_mut().happen(step.1);
         match for_agents {
-            Some(ForAgents::Stall { node, until_ms }) => self.next_tick_ms[node] = until_ms,
+            Some(ForAgents::Stall { node, until_ms }) => self.next_start_ms[node] = until_ms,
             Some(ForAgents::LosesDisk { node }) => self.disks[node] = Learned::default(),
             None => {}
         }

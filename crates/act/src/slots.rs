@@ -1,4 +1,4 @@
-//! The slots limit how many `qm` processes run at the same time. Each needs about 135 MiB and a second of CPU time.
+//! The slots for `qm` processes, as semaphores. [`SlotKind`] has their numbers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,17 +6,9 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
+use vm_autoscale_model::ticks::SlotKind;
 use vm_autoscale_model::{OutcomeCause, Slots};
 
-/// The number of slots for all purposes.
-const ORDINARY: usize = 3;
-/// The number of additional slots for urgent changes.
-const URGENT: usize = 1;
-/// The time after which a `qm` process counts as waiting, for a lock, for QEMU or for the guest. It uses no CPU then,
-/// so its slot is free again. An undisturbed change takes 1 to 1.5 s.
-const WAITS_AFTER: Duration = Duration::from_secs(10);
-/// The largest number of waiting `qm` processes without a slot. `MemoryHigh` of the unit has room for all processes.
-const WAITING: usize = 4;
 /// The time that a change waits for a slot: longer than a `qm` process keeps one.
 const SLOT_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -37,11 +29,11 @@ pub struct Slot {
 
 impl Default for QmSlots {
     fn default() -> Self {
-        let semaphore = |places| Arc::new(Semaphore::new(places));
+        let semaphore = |kind: SlotKind| Arc::new(Semaphore::new(kind.count()));
         Self {
-            ordinary: semaphore(ORDINARY),
-            urgent: semaphore(URGENT),
-            waiting: semaphore(WAITING),
+            ordinary: semaphore(SlotKind::Ordinary),
+            urgent: semaphore(SlotKind::Urgent),
+            waiting: semaphore(SlotKind::Waiting),
         }
     }
 }
@@ -49,10 +41,17 @@ impl Default for QmSlots {
 impl QmSlots {
     /// A slot, if one is free. The last one is reserved for urgent changes.
     pub(super) fn free_slot(&self, urgent: bool) -> Option<Slot> {
-        let ordinary = Arc::clone(&self.ordinary).try_acquire_owned().ok();
-        let kept = || Arc::clone(&self.urgent).try_acquire_owned().ok();
-        let permit = ordinary.or_else(|| urgent.then(kept).flatten())?;
+        let acquire = |kind: &SlotKind| Arc::clone(self.of(*kind)).try_acquire_owned().ok();
+        let permit = SlotKind::for_change(urgent).iter().find_map(acquire)?;
         Some(self.slot(permit))
+    }
+
+    fn of(&self, kind: SlotKind) -> &Arc<Semaphore> {
+        match kind {
+            SlotKind::Ordinary => &self.ordinary,
+            SlotKind::Urgent => &self.urgent,
+            SlotKind::Waiting => &self.waiting,
+        }
     }
 
     /// Waits for an ordinary slot.
@@ -72,11 +71,14 @@ impl QmSlots {
 
     /// The number of used slots.
     pub(super) fn in_use(&self) -> Slots {
-        let free = self.ordinary.available_permits() + self.urgent.available_permits();
+        let taken = |kind: SlotKind| {
+            kind.count()
+                .saturating_sub(self.of(kind).available_permits())
+        };
         Slots {
-            all: ORDINARY + URGENT,
-            taken: (ORDINARY + URGENT).saturating_sub(free),
-            waiting: WAITING.saturating_sub(self.waiting.available_permits()),
+            all: SlotKind::Ordinary.count() + SlotKind::Urgent.count(),
+            taken: taken(SlotKind::Ordinary) + taken(SlotKind::Urgent),
+            waiting: taken(SlotKind::Waiting),
         }
     }
 
@@ -92,7 +94,7 @@ impl Slot {
     /// Runs `work`, which starts `qm`. If it takes long, the slot is freed before its end.
     pub(super) async fn hold_during<T>(self, work: impl Future<Output = T>) -> T {
         tokio::pin!(work);
-        if let Ok(done) = timeout(WAITS_AFTER, &mut work).await {
+        if let Ok(done) = timeout(SlotKind::WAITS_AFTER, &mut work).await {
             return done;
         }
         tokio::select! {
@@ -109,6 +111,8 @@ impl Slot {
 #[cfg(test)]
 mod tests {
     use std::future::pending;
+
+    use vm_autoscale_model::ticks::VirtualSlots;
 
     use super::*;
 
@@ -136,13 +140,29 @@ mod tests {
             begun
         };
         assert_eq!(hang(), 4);
-        tokio::time::sleep(WAITS_AFTER / 2).await;
+        tokio::time::sleep(SlotKind::WAITS_AFTER / 2).await;
         assert_eq!(hang(), 0);
-        tokio::time::sleep(WAITS_AFTER).await;
+        tokio::time::sleep(SlotKind::WAITS_AFTER).await;
         assert_eq!(hang(), 4, "those that hang load nothing");
-        tokio::time::sleep(WAITS_AFTER * 10).await;
+        tokio::time::sleep(SlotKind::WAITS_AFTER * 10).await;
         assert_eq!(hang(), 0, "and there are never more than eight");
         let refused = slots.next_slot().await.unwrap_err();
         assert_eq!(refused, OutcomeCause::NoSlot { seconds: 15 });
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_virtual_slots_admit_the_same_commands() {
+        let (slots, mut model) = (QmSlots::default(), VirtualSlots::default());
+        for step in 0..30 {
+            let (vm, urgent) = ((100 + step).try_into().unwrap(), step % 3 == 0);
+            let at = Duration::from_millis(1300) * step;
+            model.advance(at);
+            let slot = slots.free_slot(urgent);
+            assert_eq!(model.take(vm, urgent, at), slot.is_some(), "at {at:?}");
+            if let Some(slot) = slot {
+                tokio::spawn(slot.hold_during(pending::<()>()));
+            }
+            tokio::time::sleep(Duration::from_millis(1300)).await;
+        }
     }
 }

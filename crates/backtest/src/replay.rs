@@ -1,9 +1,9 @@
 //! Runs the decision code of the daemon over a history: policies, gates, cool-downs, limits and levers.
 //!
-//! The need is constant between two samples of the trace. A tick takes place every `check_interval`. It gets CPU usage
-//! as means over seconds and memory usage at the time of the tick, both limited by the allocation, and no data of the
-//! future. A change is effective after the time that its lever needs; then the decision code gets the result, as in the
-//! daemon.
+//! The need is constant between two samples of the trace. Ticks and changes follow the daemon's [`Schedule`], but no
+//! sample of a guest that is short brings a tick forward. A tick gets CPU usage as means over seconds and memory usage at
+//! the time of the tick, both limited by the allocation, and no data of the future. A change is effective after the time
+//! that its lever needs; then the decision code gets the result, as in the daemon.
 //!
 //! Most ticks change nothing. While the size fits, the replay runs only the ticks that end a peak. Otherwise it runs the
 //! first ticks of each time span of constant usage, and then the last one. If this tick decides nothing, the ticks before
@@ -16,9 +16,10 @@ use std::io::Write;
 use std::time::Duration;
 
 use vm_autoscale_decide::{self as decide, Learned};
+use vm_autoscale_model::ticks::{Schedule, VirtualRunner};
 use vm_autoscale_model::{
-    Change, GuestKind, Lever, Moment, OwnerSettings, Plan, PolicyKind, ProgramQuestion, Reason,
-    Resource, Settings, VmSettings, milliseconds,
+    GuestKind, Lever, Moment, OwnerSettings, Plan, PolicyKind, ProgramQuestion, Reason, Resource,
+    Settings, VmSettings, milliseconds,
 };
 use vm_autoscale_pve::dialog::Dialog;
 
@@ -143,7 +144,8 @@ impl Replay<'_> {
             allocations: vec![(0, held)],
             held,
             last_tick: None,
-            in_flight: None,
+            schedule: Schedule::default(),
+            changes: VirtualRunner::default(),
             calm: None,
             constant: (0, 0),
             window_changes: None,
@@ -169,8 +171,8 @@ struct Run<'a> {
     held: f64,
     /// The time of the last tick.
     last_tick: Option<i64>,
-    /// A change in progress, and the time at which it is effective.
-    in_flight: Option<(Change, i64)>,
+    schedule: Schedule,
+    changes: VirtualRunner,
     /// The conditions under which the VM keeps its size, by the last tick.
     calm: Option<SteadyConditions>,
     /// The end of the current constant usage, and the time after which ticks can be skipped.
@@ -184,25 +186,36 @@ struct Run<'a> {
 impl Run<'_> {
     fn run_until(mut self, end: i64, longest_span: i64) -> (SizeHistory, Option<String>) {
         loop {
-            let next = self.last_tick.map_or(0, |last_tick| last_tick + self.tick);
+            let next = self.next_tick();
             if next >= end {
                 return (self.allocations, self.program.and_then(Result::err));
             }
-            let plan = if let Some(tick) = self.next_calm_tick(end, longest_span) {
+            let mut plan = if let Some(tick) = self.next_calm_tick(end, longest_span) {
                 self.decide_with(self.calm_settings, tick)
             } else {
                 let last = self.last_tick_of_span(next, longest_span).min(end - 1);
                 self.advance(next, next + (last - next).max(0) / self.tick * self.tick)
             };
-            if self.in_flight.is_none()
-                && let Some(change) = plan.changes.into_iter().next()
-            {
-                self.stage.begin(&change);
-                let decided = self.last_tick.unwrap_or(next);
-                let live = decided + milliseconds(lever_times::until_live(change.lever));
-                self.in_flight = Some((change, live));
+            let (decided, was_idle) = (span(self.last_tick.unwrap_or(next)), self.live().is_none());
+            self.changes.now = decided;
+            self.schedule.begin_changes(&mut plan, &mut self.changes);
+            self.schedule.record_tick(decided, span(self.tick));
+            if let (true, Some((change, _))) = (was_idle, self.changes.running().first()) {
+                self.stage.begin(change);
             }
         }
+    }
+
+    /// The time at which the change in progress is effective.
+    fn live(&self) -> Option<i64> {
+        let (change, begun) = self.changes.running().first()?;
+        Some(milliseconds(*begun + lever_times::until_live(change.lever)))
+    }
+
+    /// The next regular tick, or the earlier one that follows the end of a change.
+    fn next_tick(&self) -> i64 {
+        let regular = milliseconds(self.schedule.regular_tick());
+        self.live().map_or(regular, |live| live.min(regular))
     }
 
     /// The next tick that matters before `end`, if the VM keeps its size until then.
@@ -213,7 +226,7 @@ impl Run<'_> {
         let own = self.replay.own;
         let uses_clock =
             own.cpu.rule.predict || own.memory.rule.predict || !own.schedule.is_empty();
-        if self.in_flight.is_some() || !is_settled || uses_clock || longest_span <= self.tick {
+        if self.live().is_some() || !is_settled || uses_clock || longest_span <= self.tick {
             return None;
         }
         let latest = (last_tick + milliseconds(LONGEST_CALM_SPAN)).min(end - 1);
@@ -225,7 +238,7 @@ impl Run<'_> {
         let Some(last_tick) = self.last_tick else {
             return next;
         };
-        if self.in_flight.is_some() || longest_span <= self.tick {
+        if self.live().is_some() || longest_span <= self.tick {
             return next;
         }
         let constant = match self.replay.resource {
@@ -266,7 +279,7 @@ impl Run<'_> {
     }
 
     fn moment(&self, at: i64) -> Moment {
-        self.replay.begin + Duration::from_millis(u64::try_from(at).unwrap_or(0))
+        self.replay.begin + span(at)
     }
 
     /// Continues to the first tick from `next` to `last` that decides something, or to `last`. Returns the plan of that
@@ -310,7 +323,9 @@ impl Run<'_> {
         let resource = self.replay.resource;
         self.meter.clear();
         let mut measured = last_tick;
-        if let Some((change, live)) = self.in_flight.take_if(|(_, live)| *live <= now) {
+        if let Some(live) = self.live().filter(|live| *live <= now)
+            && let Some(change) = self.changes.end_if_begun_by(span(now))
+        {
             if resource == Resource::Cpu {
                 self.meter.cpu(last_tick, live, self.held);
                 self.meter.forget_throttling();
@@ -352,6 +367,11 @@ impl Run<'_> {
         }
         self.stage.record_answer(question, answer);
     }
+}
+
+/// The time from the start until the millisecond `at`.
+fn span(at: i64) -> Duration {
+    Duration::from_millis(u64::try_from(at).unwrap_or(0))
 }
 
 /// Whether a plan changes nothing and does not wait for a second low reading.

@@ -52,6 +52,7 @@ mod settings;
 mod size;
 mod sizing;
 mod snapshot;
+pub mod ticks;
 mod topic;
 mod user_settings;
 

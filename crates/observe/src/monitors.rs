@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::VmId;
+use vm_autoscale_model::ticks::{LOW_MEMORY_INTERVAL, NORMAL_INTERVAL, SHORT_INTERVAL};
 use vm_autoscale_pve::qmp::{self, Answers, Questions};
 
 /// The number of monitors that are queried at the same time.
@@ -22,13 +23,6 @@ const AT_A_TIME: usize = 16;
 const SLOW_AT_A_TIME: usize = 64;
 /// The time that a tick waits for all answers. Later answers are used in the next tick.
 const WITHIN: Duration = Duration::from_millis(250);
-/// The interval while a guest has enough memory: five ticks, which is half of the largest age of a reading.
-const NORMAL_INTERVAL: Duration = Duration::from_millis(4500);
-/// The interval while a guest has little memory. Proxmox VE polls guests every 2 s (QemuServer.pm: vm_start_nolock), so
-/// after new statistics the next ones come 2 s later.
-const LOW_MEMORY_INTERVAL: Duration = Duration::from_millis(1900);
-/// The interval while a guest is paused, or has little memory and its last statistics were not new.
-const SHORT_INTERVAL: Duration = Duration::from_millis(900);
 /// The shortest interval for a slow monitor.
 const SLOW_INTERVAL: Duration = Duration::from_millis(2900);
 /// The longest pause after a monitor did not answer. The first pause is one second, and each further one is twice as

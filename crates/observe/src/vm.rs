@@ -10,6 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use vm_autoscale_levers::lever_states;
+use vm_autoscale_model::ticks::has_little_memory;
 use vm_autoscale_model::{
     Balloon, Capabilities, Cores, CpuView, Membership, MemoryNeed, MemoryView, Mib, Moment,
     NodeName, Power, Reading, Source, VmId, VmView,
@@ -130,8 +131,6 @@ impl VmTracker {
 
     /// Whether the guest has so little memory that a program could use it up between two ticks.
     pub(super) fn is_tight(&self) -> bool {
-        /// The memory that a program with 100 MB a second allocates in ten seconds.
-        const LITTLE: Mib = Mib::gib(1);
         let Some((
             _,
             Ok(Answers {
@@ -142,7 +141,7 @@ impl VmTracker {
         else {
             return false;
         };
-        stats.available.is_some_and(|available| available < LITTLE)
+        stats.available.is_some_and(has_little_memory)
     }
 
     /// The need of the guest according to the last answers of QEMU.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use vm_autoscale_decide::{Learned, memory_margin, plan};
 use vm_autoscale_fixture as fixture;
 use vm_autoscale_levers::lever_state;
+use vm_autoscale_model::ticks::{Schedule, VirtualRunner};
 use vm_autoscale_model::{
     Amount, Change, ChangeResult, Cores, CpuMethod, Lever, MemoryNeed, Mib, Moment, Outcome,
     Reading, RunningChange, Settings, Shrink, Snapshot, Source, VmView,
@@ -18,9 +19,7 @@ const FIRST: u32 = 100;
 const UNTIL_LIVE: usize = 2;
 /// The seconds between two statistics of a guest.
 const STATISTICS: usize = 2;
-/// The changes that run at a time, as in the daemon. An urgent one has a further slot.
-const SLOTS: usize = 3;
-/// The daemon decides every second. To save time, the model waits for this many seconds while nothing is urgent.
+/// The daemon decides every second. To save time, the model has this check interval in seconds while nothing is urgent.
 const CALM_TICK: usize = 60;
 /// The same while guests wait for room, or give way in steps.
 const BUSY_TICK: usize = 10;
@@ -33,8 +32,8 @@ pub(super) struct Agent<'a> {
     snapshot: Snapshot,
     settings: Settings,
     learned: Learned,
-    /// The running changes with the seconds at which they are live.
-    running: Vec<(usize, Change)>,
+    schedule: Schedule,
+    changes: VirtualRunner,
     /// The vCPUs of each guest.
     vcpus: Vec<u32>,
     /// The guests that wanted more at the last tick.
@@ -70,7 +69,8 @@ impl<'a> Agent<'a> {
             snapshot,
             settings,
             learned: Learned::default(),
-            running: Vec::new(),
+            schedule: Schedule::new(span(CALM_TICK)),
+            changes: VirtualRunner::default(),
             vcpus: guests.iter().map(|guest| guest.vcpus).collect(),
             wanting: vec![false; guests.len()],
             last_tick: (0, 0.0),
@@ -91,16 +91,14 @@ impl<'a> Agent<'a> {
             self.decide(second);
             self.last_tick = (second, available);
         }
-        while self
-            .running
-            .first()
-            .is_some_and(|(live, _)| *live <= second + 1)
+        while let Some(begun) = (second + 1).checked_sub(UNTIL_LIVE)
+            && let Some(change) = self.changes.end_if_begun_by(span(begun))
         {
-            let (live, change) = self.running.remove(0);
-            self.finish(live, change, states, counts);
+            self.finish(second + 1, change, states, counts);
         }
     }
 
+    /// Whether the schedule has a tick in `second`, or one of the ticks that the long check interval leaves out matters.
     fn is_due(&mut self, second: usize, states: &[State], available: f64) -> bool {
         let (mut is_new, mut waits) = (false, false);
         for (index, (guest, state)) in self.guests.iter().zip(states).enumerate() {
@@ -114,9 +112,10 @@ impl<'a> Agent<'a> {
         }
         let (last, was_available) = self.last_tick;
         let is_busy = (waits && second >= WARM_UP) || second - self.last_change <= BUSY_TICK;
-        is_new
-            || second - last >= if is_busy { BUSY_TICK } else { CALM_TICK }
-            || (waits && second - self.last_change <= STATISTICS)
+        let has_slot = |is_urgent| self.changes.has_slot(is_urgent);
+        self.schedule.is_due(span(second), has_slot)
+            || is_new
+            || (is_busy && second - last >= BUSY_TICK)
             || was_available - available > self.snapshot.host.memory_total.as_f64() * NOTABLE_FALL
     }
 
@@ -153,21 +152,21 @@ impl<'a> Agent<'a> {
     }
 
     fn decide(&mut self, second: usize) {
-        let plan = plan(
+        let mut plan = plan(
             &self.snapshot,
             &mut self.learned,
             &self.settings,
             moment(second),
         );
-        for change in &plan.changes {
-            if self.running.len() < SLOTS + usize::from(plan.is_urgent(change))
-                && let Some(vm) = self.snapshot.vms.get_mut(&change.vm)
-            {
+        self.changes.now = span(second);
+        self.schedule.begin_changes(&mut plan, &mut self.changes);
+        self.schedule.record_tick(span(second), span(CALM_TICK));
+        for (change, _) in self.changes.running() {
+            if let Some(vm) = self.snapshot.vms.get_mut(&change.vm) {
                 let Change {
                     lever, from, to, ..
                 } = *change;
-                vm.running_changes.push(RunningChange { lever, from, to });
-                self.running.push((second + UNTIL_LIVE, change.clone()));
+                vm.running_changes = vec![RunningChange { lever, from, to }];
             }
         }
     }
@@ -193,18 +192,24 @@ impl<'a> Agent<'a> {
             vm.set_by_agent.push(change.lever);
         }
         self.last_change = second;
-        self.learned.record_outcome(&ChangeResult {
+        let done = ChangeResult {
             now: Reading::known(change.to, moment(second), Source::Qemu),
             change,
             outcome: Outcome::Applied,
             at: moment(second),
             took: Duration::from_secs(UNTIL_LIVE as u64),
-        });
+        };
+        self.learned.record_outcome(&done);
+        self.schedule.record_end(&done);
     }
 }
 
+fn span(seconds: usize) -> Duration {
+    Duration::from_secs(seconds as u64)
+}
+
 fn moment(second: usize) -> Moment {
-    fixture::NOW + Duration::from_secs(second as u64)
+    fixture::NOW + span(second)
 }
 
 /// The VM as its owner configured it.
