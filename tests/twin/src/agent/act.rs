@@ -1,0 +1,287 @@
+//! Carries changes out, with the steps and the time limits of the real executor.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use vm_autoscale_cluster::{Occasion, Rewrite, authorize, config_digest, record_intent};
+use vm_autoscale_model::ticks::{Runner, VirtualSlots};
+use vm_autoscale_model::{
+    Amount, ByHand, Change, ChangeResult, GuestKind, Lever, Outcome, OutcomeCause, Reading,
+    RunningChange, Source, VmId,
+};
+
+use super::span;
+use crate::day::Trouble;
+use crate::world::{Setting, World, moment, node, vm_id};
+
+/// The seconds of one `qm`, and of a slow one.
+const QM: u32 = 1;
+const SLOW_QM: u32 = 17;
+/// The time limit of `qm config`.
+const CHECK_LIMIT: u32 = 15;
+/// The seconds for which the executor waits until a lever has reached its target.
+const SETTLES: u32 = 10;
+
+/// The step of a change that ends at the second `Task::until`.
+#[derive(Debug)]
+enum Stage {
+    Begun,
+    /// `qm config` checks a file that another program has written.
+    Checks {
+        times_out: bool,
+    },
+    /// `qm set` runs for the file with this text.
+    Sets(String),
+    Settles,
+}
+
+#[derive(Debug)]
+struct Task {
+    change: Change,
+    begun: u32,
+    stage: Stage,
+    until: u32,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Executor {
+    pub(super) now: u32,
+    pub(super) slots: VirtualSlots,
+    /// The guests on which a command works.
+    pub(super) reserved: BTreeSet<VmId>,
+    /// The edits by others that were found when intents were stored.
+    pub(super) edits: Vec<ByHand>,
+    tasks: Vec<Task>,
+    /// The files that `qm` has checked or written.
+    checked: BTreeMap<u32, String>,
+}
+
+impl Runner for Executor {
+    fn is_reserved(&self, vm: VmId) -> bool {
+        self.reserved.contains(&vm)
+    }
+
+    fn is_changing(&self, vm: VmId) -> bool {
+        self.tasks.iter().any(|task| task.change.vm == vm)
+    }
+
+    fn try_begin(&mut self, change: &Change, is_urgent: bool) -> bool {
+        let begins = self.slots.take(change.vm, is_urgent, span(self.now));
+        if begins {
+            self.tasks.push(Task {
+                change: change.clone(),
+                begun: self.now,
+                stage: Stage::Begun,
+                until: self.now,
+            });
+        }
+        begins
+    }
+}
+
+impl Executor {
+    pub(super) fn is_idle(&self) -> bool {
+        self.tasks.is_empty()
+    }
+
+    pub(super) fn running_changes(&self, vm: VmId) -> Vec<RunningChange> {
+        let changes = self
+            .tasks
+            .iter()
+            .map(|task| &task.change)
+            .filter(|it| it.vm == vm);
+        changes
+            .map(
+                |&Change {
+                     lever, from, to, ..
+                 }| RunningChange { lever, from, to },
+            )
+            .collect()
+    }
+
+    /// Takes the steps that are due. Returns the changes that have ended.
+    pub(super) fn advance(&mut self, world: &mut World<'_>) -> Vec<ChangeResult> {
+        self.now = world.now;
+        self.slots.advance(span(world.now));
+        let mut ended = Vec::new();
+        for mut task in std::mem::take(&mut self.tasks) {
+            let Err(outcome) = self.step(&mut task, world) else {
+                self.tasks.push(task);
+                continue;
+            };
+            self.slots.free(task.change.vm);
+            let at = moment(world.now);
+            let position = position(world, &task.change);
+            ended.push(ChangeResult {
+                now: position.map_or(Reading::unknown("not running"), |it| {
+                    Reading::known(it, at, Source::Qemu)
+                }),
+                change: task.change,
+                outcome,
+                at,
+                took: span(world.now - task.begun),
+            });
+        }
+        ended
+    }
+
+    /// A `qm set` outlives the agent that has started it.
+    pub(super) fn abandon(self, world: &mut World<'_>) {
+        for task in self
+            .tasks
+            .iter()
+            .filter(|task| matches!(task.stage, Stage::Sets(_)))
+        {
+            let id = task.change.vm.get();
+            world.qm_set(id, &settings(world, &task.change)).ok();
+        }
+    }
+
+    /// Takes the next step of `task`, if it is due. The error is the outcome with which the change ends.
+    fn step(&mut self, task: &mut Task, world: &mut World<'_>) -> Result<(), Outcome> {
+        let (now, change) = (world.now, &task.change);
+        let id = change.vm.get();
+        let qm = if world.has(Trouble::SlowQm) {
+            SLOW_QM
+        } else {
+            QM
+        };
+        let skipped = |why: String| Outcome::Skipped(why.into());
+        let refused = |why: &str| Outcome::Refused(why.to_owned().into());
+        (task.stage, task.until) = match &task.stage {
+            Stage::Settles => {
+                let reached = position(world, change)
+                    .ok_or(Outcome::Unknown("not running".to_owned().into()))?;
+                let lacks =
+                    (change.to.value() - reached.value()) * if change.grows() { 1.0 } else { -1.0 };
+                return match (
+                    lacks <= f64::from(change.lever == Lever::Balloon),
+                    now < task.until,
+                ) {
+                    (true, _) => Err(Outcome::Applied),
+                    (false, true) => Ok(()),
+                    (false, false) if reached == change.from => Err(refused("no effect")),
+                    (false, false) => Err(Outcome::Partial(OutcomeCause::Reached {
+                        reached,
+                        wanted: change.to,
+                    })),
+                };
+            }
+            _ if now < task.until => return Ok(()),
+            Stage::Begun if self.checked.get(&id) != Some(&world.vm(id).text) => (
+                Stage::Checks {
+                    times_out: qm > CHECK_LIMIT,
+                },
+                now + qm.min(CHECK_LIMIT),
+            ),
+            Stage::Checks { times_out: true } => return Err(refused("qm config was killed")),
+            Stage::Checks { .. } | Stage::Sets(_) if world.has(Trouble::FailingQm) => {
+                return Err(refused("qm failed"));
+            }
+            Stage::Begun | Stage::Checks { .. } => {
+                if world.has(Trouble::Pause) || world.vm(id).qemu.is_none() {
+                    return Err(skipped("paused, or the guest does not run".to_owned()));
+                }
+                authorize(&world.files, &node(), change.vm, moment(now))
+                    .map_err(|why| skipped(why.to_string()))?;
+                self.record_intent(world, id, &settings(world, change))
+                    .map_err(skipped)?;
+                (Stage::Sets(world.vm(id).text.clone()), now + qm)
+            }
+            Stage::Sets(text) => {
+                if *text != world.vm(id).text || world.obstacle(id).is_some() {
+                    return Err(skipped("Proxmox VE declined the command".to_owned()));
+                }
+                self.run_qm(world, id, &settings(world, change))
+                    .map_err(|why| refused(&why))?;
+                self.slots.free(change.vm);
+                (Stage::Settles, now + SETTLES)
+            }
+        };
+        Ok(())
+    }
+
+    /// Stores the intent in the shared data, and the owner's sizes in the notes.
+    pub(super) fn record_intent(
+        &mut self,
+        world: &mut World<'_>,
+        id: u32,
+        settings: &[Setting<'_>],
+    ) -> Result<(), String> {
+        let options = Vec::from_iter(settings.iter().map(|(option, value)| match value {
+            Some(value) => (*option, value.clone()),
+            None => ("delete", (*option).to_owned()),
+        }));
+        let intent = record_intent(
+            &world.files,
+            &node(),
+            vm_id(id),
+            &options,
+            moment(world.now),
+        );
+        let edits = intent.map_err(|why| why.to_string())?.edits;
+        self.edits.extend(
+            edits
+                .into_iter()
+                .filter_map(|edit| edit.by_hand(vm_id(id), true)),
+        );
+        let digest = config_digest(&world.vm(id).text).unwrap();
+        update_notes(world, id, &Occasion::BeforeCommand(digest));
+        Ok(())
+    }
+
+    pub(super) fn run_qm(
+        &mut self,
+        world: &mut World<'_>,
+        id: u32,
+        settings: &[Setting<'_>],
+    ) -> Result<(), String> {
+        let set = world.qm_set(id, settings);
+        update_notes(world, id, &Occasion::AfterCommand);
+        self.checked.insert(id, world.vm(id).text.clone());
+        set
+    }
+}
+
+/// Writes the agent's line in the notes of a VM.
+pub(super) fn update_notes(world: &mut World<'_>, id: u32, occasion: &Occasion) {
+    let guest = (&node(), GuestKind::Qemu, vm_id(id));
+    if let Ok(Some(rewrite)) = Rewrite::plan(&world.files, guest, occasion, true, moment(world.now))
+    {
+        rewrite.write(&world.files).ok();
+        world.read_config(id);
+    }
+}
+
+/// The options of `qm set` for `change`.
+fn settings(world: &World<'_>, change: &Change) -> Vec<Setting<'static>> {
+    let (config, to) = (&world.vm(change.vm.get()).config, change.to.value() as u64);
+    match change.lever {
+        Lever::Vcpus => vec![("vcpus", Some(to.to_string()))],
+        Lever::Dimm => vec![("memory", Some(to.to_string()))],
+        Lever::Balloon => {
+            // Proxmox VE ignores a value that the file already has.
+            let to = match config.balloon.is_some_and(|it| it.0 == to) {
+                true if change.grows() => to - 1,
+                true => to + 1,
+                false => to,
+            };
+            let shares = (config.shares != Some(0)).then(|| ("shares", Some("0".to_owned())));
+            shares
+                .into_iter()
+                .chain([("balloon", Some(to.to_string()))])
+                .collect()
+        }
+        lever => unreachable!("no guest of the twin has the lever {lever}"),
+    }
+}
+
+/// The position of the lever of `change`, if the VM runs.
+fn position(world: &World<'_>, change: &Change) -> Option<Amount> {
+    let qemu = world.vm(change.vm.get()).qemu.as_ref()?;
+    let value = match change.lever {
+        Lever::Balloon => qemu.actual,
+        Lever::Dimm => qemu.memory,
+        _ => qemu.vcpus.into(),
+    };
+    Some(change.lever.resource().amount(value as f64))
+}

@@ -1,0 +1,144 @@
+//! The commands of vm-autoscale. Each makes the steps of the real one at once, with the real advice, records and rules.
+
+use vm_autoscale_cluster::restore::{Step, steps, steps_of_stopped};
+use vm_autoscale_cluster::{
+    Occasion, OwnedConfig, VmFacts, adopt_requested_values, is_only_record,
+};
+use vm_autoscale_model::{Limits, Mib, Settings, Start, memory_margin};
+use vm_autoscale_pve::advice::deflation;
+use vm_autoscale_pve::{Levers, StartNode, StartNodes, TargetSize, advise};
+
+use super::act::{Executor, update_notes};
+use super::{CPUS, MODULE_LIMITS, candidate};
+use crate::world::{Setting, World, moment, node, vm_id};
+
+/// The error of a command, as a sentence.
+type Done = Result<(), String>;
+
+fn text(error: impl ToString) -> String {
+    error.to_string()
+}
+
+pub(super) fn manage(world: &mut World<'_>, id: u32) -> Done {
+    let tag = world.vm(id).guest.tag;
+    tag.map_or(Ok(()), |tag| {
+        world.qm_set(id, &[("tags", Some(tag.to_owned()))])
+    })
+}
+
+/// An error is the condition for which the release waits.
+pub(super) fn release(executor: &mut Executor, world: &mut World<'_>, id: u32) -> Done {
+    let (vm, now) = (world.vm(id), moment(world.now));
+    if let Some(mut facts) =
+        VmFacts::find(&world.files, &node(), vm_id(id), &vm.text).map_err(text)?
+    {
+        facts.accept(&vm.text, now);
+        let own = &facts.baseline.own;
+        let (mut steps, _) = match &vm.qemu {
+            Some(qemu) => {
+                let need = Mib(qemu
+                    .statistics
+                    .ok_or("the guest does not report its need")?
+                    .need as u64);
+                let kept = Some(Mib(qemu.actual as u64)).filter(|has| own.balloon >= Some(*has));
+                steps(
+                    vm_id(id),
+                    &vm.config,
+                    own,
+                    kept.or(Some(need + memory_margin(need))),
+                )
+            }
+            None => steps_of_stopped(vm_id(id), &vm.config, own),
+        };
+        steps.retain(|step| {
+            !step
+                .options()
+                .iter()
+                .any(|option| vm.config.is_pending(option))
+        });
+        for step in &steps {
+            let settings: Vec<Setting<'_>> = match step {
+                Step::Set(options) => options
+                    .iter()
+                    .map(|(name, value)| (name.as_str(), Some(value.clone())))
+                    .collect(),
+                Step::Delete(option) => vec![(option, None)],
+            };
+            executor.record_intent(world, id, &settings)?;
+            // A value that Proxmox VE refuses causes only a warning.
+            executor.run_qm(world, id, &settings).ok();
+        }
+    }
+    world.qm_set(id, &[("tags", None)])?;
+    update_notes(world, id, &Occasion::Release);
+    if !is_only_record(&world.files, &node(), vm_id(id), now).map_err(text)? {
+        VmFacts::remove(&world.files, vm_id(id)).map_err(text)?;
+    }
+    Ok(())
+}
+
+pub(super) fn prepare(
+    executor: &mut Executor,
+    world: &mut World<'_>,
+    settings: &Settings,
+    id: u32,
+    deflates: bool,
+) -> Done {
+    let guest = OwnedConfig::read(&world.files, &node(), vm_id(id)).map_err(text)?;
+    let own = settings.after_opt_in(&candidate(world.vm(id)))?;
+    let next = guest.config.next_of_owner(&guest.owner);
+    let limits = Limits::widest(own, &next.owner_settings());
+    let wish = TargetSize {
+        cpu: limits.cpu_max,
+        memory: limits.memory_max,
+        host_cpus: CPUS,
+    };
+    let places = StartNodes {
+        here: StartNode {
+            cpus: Some(CPUS),
+            limits: MODULE_LIMITS,
+        },
+        others: Vec::new(),
+        memory: Some(Mib(world.day.memory as u64)),
+    };
+    let advice = advise(&next, &places, wish, Levers::wanted_by(own));
+    let next = advice.applied_to(&next);
+    let deflates = deflates
+        && next.deflate_on_oom != Some(true)
+        && !matches!(advice.start, Start::Refused | Start::Unknown)
+        && deflation::obstacle(&next).is_none();
+
+    let staged = advice.settings();
+    guest
+        .record_intent(&world.files, &staged, deflates)
+        .map_err(text)?;
+    let set = staged
+        .iter()
+        .filter(|it| guest.set_by_agent(&it.option).is_none());
+    let set = Vec::from_iter(set.map(|it| (it.option.as_str(), Some(it.value.clone()))));
+    if !set.is_empty() {
+        world.qm_set(id, &set)?;
+        let names = Vec::from_iter(set.iter().map(|(name, _)| *name));
+        adopt_requested_values(&world.files, &node(), vm_id(id), &names).map_err(text)?;
+        executor.run_qm(world, id, &[])?;
+    }
+    let values = staged
+        .iter()
+        .map(|it| (it.option.as_str(), Some(it.value.as_str())));
+    guest.set_baseline(&world.files, values).map_err(text)?;
+    if deflates {
+        let guest = OwnedConfig::read(&world.files, &node(), vm_id(id)).map_err(text)?;
+        guest
+            .add_deflation(&world.files, world.vm(id).qemu.is_some())
+            .map_err(text)?;
+    }
+    Ok(())
+}
+
+pub(super) fn undo(world: &World<'_>, id: u32) -> Done {
+    let guest = OwnedConfig::read(&world.files, &node(), vm_id(id)).map_err(text)?;
+    guest
+        .undo(&world.files, world.vm(id).qemu.is_some())
+        .map(drop)
+        .map_err(text)
+}

@@ -1,0 +1,299 @@
+//! The daemon in virtual time, with the real schedule, cluster protocol and decision.
+//!
+//! The daemon decides every second. To save time, this one leaves out the ticks in which the node is at rest, which can
+//! only make it slower than the real one.
+
+mod act;
+mod commands;
+mod observe;
+
+use std::time::Duration;
+
+use vm_autoscale_cluster::{AgentReport, AppliedChange, Member, Round};
+use vm_autoscale_decide::{Learned, plan};
+use vm_autoscale_model::ticks::{Runner, Schedule};
+use vm_autoscale_model::{Candidate, ChangeResult, ClusterFindings, Hold, Pause, Settings, Share};
+use vm_autoscale_observe::Readings;
+use vm_autoscale_pve::ladder::ModuleLimits;
+
+use crate::day::{Command, Trouble};
+use crate::world::{Vm, World, moment, node, vm_id};
+use act::Executor;
+use observe::Observer;
+
+const CPUS: u32 = 64;
+const MODULE_LIMITS: ModuleLimits = ModuleLimits {
+    address_bits: Some(46),
+    vhost_regions: Some(509),
+};
+/// The seconds after an event, a change of a need or a change of a size in which no tick is left out.
+const LIVELY: u32 = 12;
+/// The longest time without a tick: in the first minutes after that, and later.
+const SETTLING: (u32, u32) = (180, 15);
+const AT_REST: u32 = 150;
+/// A move of the node's available memory by this many MiB ends the rest.
+const NOTABLE: i64 = 192;
+/// The seconds after a write to /etc/pve in which each tick has a round of the cluster. An edit settles within them.
+const ROUNDS_FOR: u32 = 40;
+
+fn span(seconds: u32) -> Duration {
+    Duration::from_secs(seconds.into())
+}
+
+fn candidate<'a>(vm: &'a Vm<'_>) -> Candidate<'a> {
+    Candidate::new(vm_id(vm.guest.id), &vm.config.tags)
+}
+
+/// The state that a restart of the agent loses.
+#[derive(Debug)]
+struct Process {
+    schedule: Schedule,
+    observer: Observer,
+    executor: Executor,
+    member: Member,
+    notes: Vec<AppliedChange>,
+    /// The number of rounds, and the findings of the last one.
+    rounds: (u32, ClusterFindings),
+}
+
+#[derive(Debug)]
+pub(crate) struct Agent {
+    settings: Settings,
+    learned: Learned,
+    process: Option<Process>,
+    /// The commands that have not ended, oldest first.
+    orders: Vec<(u32, Command)>,
+    /// The second of the last tick, and the memory that was available then.
+    last_tick: (u32, i64),
+    /// The last second in which a change was in progress.
+    last_change: u32,
+    /// The version of /etc/pve, and the second since which it has not changed.
+    last_write: (u64, u32),
+    pub(crate) log: Vec<(u32, String)>,
+    pub(crate) ticks: usize,
+}
+
+impl Agent {
+    pub(crate) fn new() -> Self {
+        let mut settings = Settings::default();
+        let mut large = settings.profiles["default"].clone();
+        let twice = Share::try_from("200%".to_owned()).ok();
+        (
+            large.profile,
+            large.relative.cpu_max,
+            large.relative.memory_max,
+        ) = ("large".to_owned(), twice, twice);
+        settings.profiles.insert(large.profile.clone(), large);
+        Self {
+            settings,
+            learned: Learned::default(),
+            process: None,
+            orders: Vec::new(),
+            last_tick: (0, 0),
+            last_change: 0,
+            last_write: (0, 0),
+            log: Vec::new(),
+            ticks: 0,
+        }
+    }
+
+    pub(crate) fn order(&mut self, vm: u32, command: Command) {
+        self.orders.push((vm, command));
+    }
+
+    pub(crate) fn waits_with(&self, vm: u32, command: Command) -> bool {
+        self.orders.contains(&(vm, command))
+    }
+
+    /// Runs the second of `world`. Returns the changes that have ended.
+    pub(crate) fn step(&mut self, world: &mut World<'_>) -> Vec<ChangeResult> {
+        if world.has(Trouble::AgentDown) {
+            if let Some(process) = self.process.take() {
+                process.executor.abandon(world);
+            }
+            return Vec::new();
+        }
+        let now = world.now;
+        let is_due = self.process.is_none() || self.is_awake(world);
+        if !is_due && self.orders.is_empty() {
+            return Vec::new();
+        }
+        let mut process = self.process.take().unwrap_or_else(|| Process {
+            // The first decision needs two samples.
+            schedule: Schedule::new(span(now + 1)),
+            observer: Observer::default(),
+            executor: Executor::default(),
+            member: Member::new(node()),
+            notes: Vec::new(),
+            rounds: Default::default(),
+        });
+        let mut ended = process.executor.advance(world);
+        ended
+            .iter()
+            .for_each(|done| self.finish(&mut process, done, now));
+        self.run_commands(&mut process, world);
+        let has_slot = |is_urgent| process.executor.slots.has_slot(is_urgent);
+        if is_due && process.schedule.is_due(span(now), has_slot) {
+            self.tick(&mut process, world);
+            let at_once = process.executor.advance(world);
+            at_once
+                .iter()
+                .for_each(|done| self.finish(&mut process, done, now));
+            ended.extend(at_once);
+        }
+        if !process.executor.is_idle() {
+            self.last_change = now;
+        }
+        self.process = Some(process);
+        ended
+    }
+
+    fn is_awake(&self, world: &World<'_>) -> bool {
+        let (last, available) = self.last_tick;
+        let calm = world.now - world.stirred.max(self.last_change);
+        calm <= LIVELY
+            || world.now - last
+                >= if calm <= SETTLING.0 {
+                    SETTLING.1
+                } else {
+                    AT_REST
+                }
+            || (world.available() - available).abs() >= NOTABLE
+    }
+
+    fn tick(&mut self, process: &mut Process, world: &World<'_>) {
+        let now = world.now;
+        let changes = |vm| process.executor.running_changes(vm);
+        let readings = process.observer.read(world, &self.settings, changes);
+        let mut findings = self.cluster_round(process, world, &readings);
+        findings.by_hand.append(&mut process.executor.edits);
+        findings.pause = world
+            .has(Trouble::Pause)
+            .then(|| Pause::new("root", moment(0), "", false));
+        for vm in &process.executor.reserved {
+            findings.holds.insert(
+                *vm,
+                Hold::Release {
+                    why: "waits".to_owned(),
+                },
+            );
+        }
+        let snapshot = readings.assemble(findings);
+        let mut plan = plan(&snapshot, &mut self.learned, &self.settings, snapshot.at);
+        process
+            .schedule
+            .begin_changes(&mut plan, &mut process.executor);
+        process
+            .schedule
+            .record_tick(span(now), self.settings.check_interval);
+        self.last_tick = (now, world.available());
+        self.ticks += 1;
+    }
+
+    /// The findings of the cluster protocol. They stay the same while nobody writes to /etc/pve.
+    fn cluster_round(
+        &mut self,
+        process: &mut Process,
+        world: &World<'_>,
+        readings: &Readings,
+    ) -> ClusterFindings {
+        let version = world.files.version.get();
+        if version != self.last_write.0 || !process.notes.is_empty() || process.rounds.0 == 0 {
+            self.last_write = (version, world.now);
+        }
+        let (rounds, findings) = &mut process.rounds;
+        findings.by_hand.retain(|edit| !edit.settled);
+        if world.now - self.last_write.1 > ROUNDS_FOR && findings.by_hand.is_empty() {
+            return findings.clone();
+        }
+        *rounds += 1;
+        let vms = readings.presence();
+        let round = Round {
+            now: readings.at,
+            // The ticks that are left out are no gap.
+            at: span(*rounds),
+            quorate: readings.is_quorate(),
+            vms: vms.clone(),
+            notes: std::mem::take(&mut process.notes),
+            report: AgentReport::new("twin", moment(0), String::new(), None),
+        };
+        let view = process.member.round(&world.files, round).unwrap();
+        for arrival in view.arrivals.iter().filter(|it| it.from != readings.node) {
+            self.learned.take_over(
+                arrival.vm,
+                arrival.learned.clone(),
+                arrival.written,
+                readings.at,
+            );
+        }
+        for (vm, resource, began) in &view.cool_downs {
+            self.learned.start_cool_down(*vm, *resource, *began);
+        }
+        *findings = view.findings(&vms, None);
+        findings.clone()
+    }
+
+    fn finish(&mut self, process: &mut Process, done: &ChangeResult, now: u32) {
+        let change = &done.change;
+        self.learned.record_outcome(done);
+        process.schedule.record_end(done);
+        process.observer.changed(change.vm.get());
+        if done.outcome.moved() {
+            process.notes.push(AppliedChange {
+                done: done.clone(),
+                learned: None,
+            });
+        }
+        self.last_change = now;
+        let (vm, outcome) = (change.vm, done.outcome.word());
+        self.log.push((
+            now,
+            format!("VM {vm}: {change}, {outcome}: {}", change.reason),
+        ));
+    }
+
+    /// Runs the commands whose guests are free. A release waits for its guest, and any other command is tried once.
+    fn run_commands(&mut self, process: &mut Process, world: &mut World<'_>) {
+        let executor = &mut process.executor;
+        executor.reserved.clear();
+        for (id, command) in std::mem::take(&mut self.orders) {
+            let vm = vm_id(id);
+            let is_busy =
+                executor.is_changing(vm) || process.notes.iter().any(|it| it.done.change.vm == vm);
+            let obstacle = world
+                .obstacle(id)
+                .or(world.has(Trouble::FailingQm).then_some("qm fails"));
+            let done = match (command, obstacle) {
+                _ if !world.vm(id).is_here() => continue,
+                _ if is_busy || executor.is_reserved(vm) => {
+                    self.orders.push((id, command));
+                    executor
+                        .reserved
+                        .extend((command == Command::Release).then_some(vm));
+                    continue;
+                }
+                (_, Some(why)) => Err(why.to_owned()),
+                (Command::Manage, _) => commands::manage(world, id),
+                (Command::Release, _) => commands::release(executor, world, id),
+                (Command::Prepare { deflate_on_oom }, _) => {
+                    commands::prepare(executor, world, &self.settings, id, deflate_on_oom)
+                }
+                (Command::Undo, _) => commands::undo(world, id),
+                (Command::MakeRoom, _) => Err("there is no such command".to_owned()),
+            };
+            if command == Command::Release {
+                if done.is_err() {
+                    self.orders.push((id, command));
+                    executor.reserved.insert(vm);
+                    continue;
+                }
+                self.learned.retain(|other| other != vm);
+            }
+            world.read_config(id);
+            process.observer.changed(id);
+            self.last_change = world.now;
+            self.log
+                .push((world.now, format!("VM {id}: {command:?}: {done:?}")));
+        }
+    }
+}

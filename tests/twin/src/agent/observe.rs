@@ -1,0 +1,284 @@
+//! Turns the world into readings, with the delays of the real observer.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use vm_autoscale_fixture as fixture;
+use vm_autoscale_levers::lever_states;
+use vm_autoscale_model::ticks::{
+    LOW_MEMORY_INTERVAL, NORMAL_INTERVAL, SHORT_INTERVAL, has_little_memory,
+};
+use vm_autoscale_model::{
+    Capabilities, Cores, CpuSample, Limits, MemoryNeed, Mib, Power, Reading, RunningChange,
+    Selection, Settings, Source, Unselected, VmId, VmView,
+};
+use vm_autoscale_observe::{DaemonInputs, Readings};
+use vm_autoscale_pve::qmp::{Answers, Balloon, GuestStats, MemorySize};
+use vm_autoscale_pve::{Running, TargetSize, capabilities};
+
+use super::{CPUS, candidate, span};
+use crate::world::{Qemu, Statistics, Vm, World, moment, node, vm_id};
+
+/// The seconds between two readings of a control group's memory.
+const READ_EVERY: u32 = 5;
+/// The seconds for which the largest reading of a VM's memory counts as its peak.
+const PEAK_LASTS: u32 = 600;
+/// The reclaim between two statistics that counts as pressure.
+const RECLAIMED: i64 = 32;
+
+/// The readings of one QEMU process, each with its second.
+#[derive(Debug, Default)]
+struct Watch {
+    started: u32,
+    /// The last answers of the monitor: the size of the balloon, and the statistics.
+    answers: Option<(u32, i64, Option<Statistics>)>,
+    has_new_statistics: bool,
+    /// The last statistics that the observer has seen, and the need from them.
+    need: Option<(Statistics, MemoryNeed)>,
+    resident: Option<(u32, i64)>,
+    peak: (u32, i64),
+    /// The view without readings, for this file and for a guest with or without statistics. It is slow to make.
+    outline: Option<(String, bool, VmView)>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Observer {
+    watches: BTreeMap<u32, Watch>,
+    last_tick: u32,
+}
+
+fn mib(size: i64) -> Mib {
+    Mib(size.max(0) as u64)
+}
+
+impl Observer {
+    /// Drops the readings of a VM that was changed.
+    pub(super) fn changed(&mut self, id: u32) {
+        if let Some(watch) = self.watches.get_mut(&id) {
+            (watch.answers, watch.resident) = (None, None);
+        }
+    }
+
+    pub(super) fn read(
+        &mut self,
+        world: &World<'_>,
+        settings: &Settings,
+        changes: impl Fn(VmId) -> Vec<RunningChange>,
+    ) -> Readings {
+        let now = moment(world.now);
+        let since = span(world.now - std::mem::replace(&mut self.last_tick, world.now));
+        let (mut vms, mut unselected) = (BTreeMap::new(), Unselected::default());
+        for vm in world.vms.iter().filter(|vm| vm.is_here()) {
+            if settings.selection(&candidate(vm)) != Selection::No {
+                let watch = self.watches.entry(vm.guest.id).or_default();
+                let mut view = watch.view(vm, settings, world.now, since);
+                view.running_changes = changes(view.id);
+                vms.insert(view.id, view);
+            } else if let Some(qemu) = &vm.qemu {
+                unselected.cores = unselected.cores + Cores::whole(qemu.vcpus);
+                unselected.untouched = unselected.untouched
+                    + vm.config.memory_given().saturating_sub(mib(qemu.resident));
+            }
+        }
+        let mut host = fixture::node([]).host;
+        (host.cpus, host.memory_total) = (Cores::whole(CPUS), mib(world.day.memory));
+        host.cpu_used = Reading::known(Cores::whole(4), now, Source::Proc);
+        host.memory_available = Reading::known(mib(world.available()), now, Source::Proc);
+        host.unselected = Reading::known(unselected, now, Source::ConfigFile);
+        Readings {
+            at: now,
+            node: node(),
+            quorate: Reading::known(!world.files.lacks_quorum, now, Source::ConfigFile),
+            others: Reading::known(Vec::new(), now, Source::ConfigFile),
+            host,
+            vms,
+            added: DaemonInputs::default(),
+        }
+    }
+}
+
+impl Watch {
+    /// Queries the monitor and reads the control group, if they are due.
+    fn update(&mut self, vm: &Vm<'_>, qemu: &Qemu, now: u32) {
+        if self.started != qemu.started {
+            *self = Self {
+                started: qemu.started,
+                ..Self::default()
+            };
+        }
+        let is_due = self.answers.is_none_or(|(at, _, statistics)| {
+            let is_tight = statistics.is_some_and(|it| has_little_memory(mib(it.available)));
+            span(now - at)
+                >= match (is_tight, self.has_new_statistics) {
+                    (false, _) => NORMAL_INTERVAL,
+                    (true, true) => LOW_MEMORY_INTERVAL,
+                    (true, false) => SHORT_INTERVAL,
+                }
+        });
+        if is_due {
+            self.answers = Some((now, qemu.actual, qemu.statistics));
+            let before = self.need.as_ref().map(|(statistics, _)| *statistics);
+            let new = qemu
+                .statistics
+                .filter(|it| before.is_none_or(|before| before.at != it.at));
+            self.has_new_statistics = new.is_some();
+            if let Some(new) = new {
+                let before = before.filter(|_| vm.guest.reports_stalls).unwrap_or(new);
+                let need = MemoryNeed {
+                    need: mib(new.need),
+                    includes_cache: false,
+                    available: Some(mib(new.available)),
+                    pressure: new.kills > before.kills
+                        || new.reclaimed - before.reclaimed > RECLAIMED,
+                    out_of_memory: new.kills > before.kills,
+                };
+                self.need = Some((new, need));
+            }
+        }
+        if self.resident.is_none_or(|(at, _)| now - at >= READ_EVERY) {
+            self.resident = Some((now, qemu.resident));
+            if qemu.resident >= self.peak.1 || now - self.peak.0 >= PEAK_LASTS {
+                self.peak = (now, qemu.resident);
+            }
+        }
+    }
+
+    fn view(&mut self, vm: &Vm<'_>, settings: &Settings, now: u32, since: Duration) -> VmView {
+        let Some(qemu) = &vm.qemu else {
+            return outline(vm, None, settings);
+        };
+        self.update(vm, qemu, now);
+        let ((asked, actual, statistics), (read, resident)) =
+            self.answers.zip(self.resident).unwrap();
+        let reports = statistics.is_some();
+        self.outline
+            .take_if(|(text, reported, _)| *text != vm.text || *reported != reports);
+        let make = || {
+            (
+                vm.text.clone(),
+                reports,
+                outline(vm, Some((qemu, reports)), settings),
+            )
+        };
+        let mut view = self.outline.get_or_insert_with(make).2.clone();
+
+        let (at, guest) = (moment(now), vm.guest);
+        // The guests of midnight have run for an hour.
+        let uptime = now - qemu.started + if qemu.started == 0 { 3600 } else { 0 };
+        (view.uptime, view.resumed) = (
+            Reading::known(span(uptime), at, Source::Proc),
+            qemu.is_resumed,
+        );
+
+        let wanted = if now < qemu.busy_until {
+            f64::from(guest.cores * 2)
+        } else {
+            0.3
+        };
+        let mut usage = fixture::cpu_usage(wanted.min(qemu.vcpus.into()))
+            .value()
+            .cloned()
+            .unwrap();
+        usage.samples = vec![CpuSample {
+            span: since,
+            mean: usage.mean,
+        }];
+        view.cpu.usage = Reading::known(usage, at, Source::Cgroup);
+        view.cpu.vcpus = Reading::known(qemu.vcpus, at, Source::Proc);
+        view.cpu.limit = Reading::known(None, at, Source::Cgroup);
+
+        let memory = &mut view.memory;
+        memory.ceiling = Reading::known(mib(qemu.memory), moment(asked), Source::Qemu);
+        memory.balloon.actual = Reading::known(mib(actual), moment(asked), Source::Qemu);
+        memory.balloon.deflates_on_oom = qemu.deflates_on_oom;
+        memory.resident = Reading::known(mib(resident), moment(read), Source::Cgroup);
+        (memory.touched, memory.peak) = (memory.resident.clone(), Some(mib(self.peak.1)));
+        memory.offline = reports.then(|| mib(qemu.offline(guest)));
+        memory.killed = statistics
+            .filter(|_| guest.reports_stalls)
+            .map(|it| it.kills);
+        memory.need = match self.need.as_ref().filter(|_| reports) {
+            Some((statistics, need)) => {
+                Reading::known(need.clone(), moment(statistics.at), Source::Guest)
+            }
+            None => fixture::memory_need(resident as u64).map(|need| MemoryNeed {
+                includes_cache: true,
+                ..need
+            }),
+        };
+        if let (false, Reading::Known { at, .. }) = (reports, &mut memory.need) {
+            *at = moment(read);
+        }
+        view.levers = lever_states(&view, at);
+        view
+    }
+}
+
+/// The part of a VM's view that follows from its file. `running` is its QEMU, and whether the guest reports statistics.
+fn outline(vm: &Vm<'_>, running: Option<(&Qemu, bool)>, settings: &Settings) -> VmView {
+    let (config, mut view) = (&vm.config, fixture::vm(vm.guest.id));
+    (view.id, view.name) = (vm_id(vm.guest.id), config.name.clone());
+    (view.tags, view.lock, view.pending) = (
+        config.tags.clone(),
+        config.lock.clone(),
+        config.pending.clone(),
+    );
+    view.owner_settings = config.owner_settings();
+    view.cpu.ceiling = config.useful_vcpus().min(config.next().max_vcpus());
+    view.cpu.configured = config.plugged_vcpus();
+    view.memory.configured = config.memory;
+    let balloon = &mut view.memory.balloon;
+    (balloon.configured, balloon.shares, balloon.most) =
+        (config.balloon, config.shares, config.pending_memory);
+    let Some((qemu, reports)) = running else {
+        let why = "the guest does not run";
+        (view.power, view.can, view.uptime) = (
+            Power::Stopped,
+            Capabilities::none(why),
+            Reading::unknown(why),
+        );
+        (view.memory.resident, view.memory.touched) =
+            (Reading::unknown(why), Reading::unknown(why));
+        (view.memory.ceiling, view.memory.balloon.actual) =
+            (Reading::unknown(why), Reading::unknown(why));
+        view.memory.need = Reading::unknown(why);
+        return view;
+    };
+
+    let now = moment(0);
+    let base = if qemu.has_modules { 1024 } else { qemu.memory };
+    let answers = Answers {
+        balloon: Ok(Some(Balloon {
+            actual: mib(qemu.actual),
+            max_mem: Some(mib(qemu.memory)),
+        })),
+        guest_stats: Ok(Some(GuestStats {
+            last_update: reports.then_some(now),
+            total: Some(mib(qemu.actual)),
+            ..GuestStats::default()
+        })),
+        memory: Ok(MemorySize {
+            base: mib(base),
+            plugged: mib(qemu.memory - base),
+        }),
+        cut_off: None,
+        ..Answers::timed_out()
+    };
+    let running = Running {
+        answers: Ok(&answers),
+        vcpus: Some(qemu.vcpus),
+        now,
+        module_limits: super::MODULE_LIMITS,
+    };
+    let limits = Limits::widest(
+        settings.after_opt_in(&candidate(vm)).unwrap(),
+        &config.owner_settings(),
+    );
+    let wish = TargetSize {
+        cpu: limits.cpu_max,
+        memory: limits.memory_max,
+        host_cpus: CPUS,
+    };
+    view.can = capabilities(config, Some(running), wish);
+    view
+}

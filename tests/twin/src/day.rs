@@ -1,0 +1,250 @@
+//! The description of a day: a node, its guests and the events. Memory is in MiB, and time in seconds since midnight.
+
+use std::fmt;
+
+/// The second at which the admin releases all guests and takes their preparation back.
+pub const END: u32 = 24 * 3600;
+/// The memory that the node itself uses.
+pub const OWN_USE: i64 = 2048;
+/// The memory of a QEMU process beside that of its guest.
+pub const QEMU: i64 = 150;
+/// The tag of the profile whose guests may grow to twice their owner's size. All other settings are the built-in ones.
+pub const LARGE: &str = "autoscale-large";
+
+#[derive(Debug, Clone)]
+pub struct Day {
+    pub seed: u64,
+    /// Whether only the needs of the guests fit into the node, and not their configured sizes.
+    pub is_packed: bool,
+    pub memory: i64,
+    pub guests: Vec<Guest>,
+    /// The second from which the guests read their files.
+    pub caches_fill_at: u32,
+    /// The speed at which a page cache fills, in MiB a second.
+    pub cache_speed: i64,
+    /// In the order of their times.
+    pub events: Vec<Event>,
+    /// The commands for all guests at [`END`].
+    pub last_commands: [Command; 2],
+}
+
+/// A VM as its owner created it.
+#[derive(Debug, Clone)]
+pub struct Guest {
+    pub id: u32,
+    pub memory: i64,
+    /// The minimum of auto-ballooning.
+    pub balloon: Option<i64>,
+    pub cores: u32,
+    /// The tag by which the guest opts in.
+    pub tag: Option<&'static str>,
+    pub is_windows: bool,
+    /// Whether the kernel reports its stalls, reclaim and kills.
+    pub reports_stalls: bool,
+    pub onlines_modules: bool,
+    pub has_ha: bool,
+    /// The memory of the programs that always run.
+    pub base: i64,
+    /// The size of the files that the guest reads into its cache.
+    pub files: i64,
+    pub begins: Begins,
+}
+
+/// The place of a guest at midnight.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Begins {
+    Running,
+    Stopped,
+    /// On another node, whose agent can have reduced its balloon.
+    Elsewhere {
+        reduced_to: Option<i64>,
+    },
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct Event {
+    pub at: u32,
+    pub what: What,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub enum What {
+    /// A program allocates `mib` at `speed` MiB a second, keeps it for `lasts` seconds, and ends.
+    Rise {
+        vm: u32,
+        mib: i64,
+        speed: i64,
+        lasts: u32,
+    },
+    /// The guest wants twice its owner's cores.
+    Busy {
+        vm: u32,
+        lasts: u32,
+    },
+    Start {
+        vm: u32,
+    },
+    PowerCycle {
+        vm: u32,
+    },
+    /// The guest reboots, and its QEMU goes on.
+    RebootInside {
+        vm: u32,
+    },
+    NodeReboot,
+    /// High availability starts a guest of a failed node here.
+    Failover {
+        vm: u32,
+    },
+    /// A live migration to this node, at `speed` MiB a second.
+    MigrateIn {
+        vm: u32,
+        speed: i64,
+    },
+    MigrateOut {
+        vm: u32,
+    },
+    Trouble {
+        trouble: Trouble,
+        lasts: u32,
+    },
+    /// Another tool calls `qm set`.
+    Edit {
+        vm: u32,
+        edit: Edit,
+    },
+    /// A command of vm-autoscale. The twin ignores it.
+    Command {
+        vm: u32,
+        command: Command,
+    },
+}
+
+/// A condition that hinders the agent for a while.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Trouble {
+    Backup {
+        vm: u32,
+    },
+    NoQuorum,
+    HaFreeze,
+    /// Each `qm` takes 17 s.
+    SlowQm,
+    FailingQm,
+    AgentDown,
+    Pause,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Edit {
+    /// As each update by Telmate's Terraform provider does.
+    DeleteShares,
+    /// A playbook sets `cores` to the number in its inventory.
+    PutCoresBack,
+    Memory(i64),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Command {
+    Manage,
+    Release,
+    Prepare { deflate_on_oom: bool },
+    Undo,
+    MakeRoom,
+}
+
+impl Guest {
+    /// The configuration file.
+    pub fn config(&self) -> String {
+        let Self {
+            id, memory, cores, ..
+        } = self;
+        let balloon = self
+            .balloon
+            .map_or(String::new(), |least| format!("balloon: {least}\n"));
+        let ostype = if self.is_windows { "win11" } else { "l26" };
+        let tags = self
+            .tag
+            .map_or(String::new(), |tag| format!("tags: {tag}\n"));
+        format!("{balloon}cores: {cores}\nmemory: {memory}\nname: vm{id}\nostype: {ostype}\n{tags}")
+    }
+
+    /// The memory that the kernel of a guest with `memory` uses or reserves: 160 MiB and its page structures, as recorded.
+    pub fn kernel(memory: i64) -> i64 {
+        160 + memory / 64
+    }
+}
+
+impl Edit {
+    /// The option of `qm set` for `guest`; without a value, it is deleted.
+    pub fn option(self, guest: &Guest) -> (&'static str, Option<String>) {
+        match self {
+            Self::DeleteShares => ("shares", None),
+            Self::PutCoresBack => ("cores", Some(guest.cores.to_string())),
+            Self::Memory(mib) => ("memory", Some(mib.to_string())),
+        }
+    }
+}
+
+impl Event {
+    /// The second at which a rise or a trouble has ended.
+    pub fn end(&self) -> u32 {
+        self.at
+            + match self.what {
+                What::Rise {
+                    mib, speed, lasts, ..
+                } => (mib / speed) as u32 + lasts,
+                What::Busy { lasts, .. } | What::Trouble { lasts, .. } => lasts,
+                _ => 0,
+            }
+    }
+}
+
+/// The time of day of `second`.
+pub fn time(second: u32) -> String {
+    format!(
+        "{:02}:{:02}:{:02}",
+        second / 3600,
+        second / 60 % 60,
+        second % 60
+    )
+}
+
+impl fmt::Display for Day {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let configured: i64 = self.guests.iter().map(|guest| guest.memory).sum();
+        let (seed, memory, fills) = (self.seed, self.memory, time(self.caches_fill_at));
+        writeln!(
+            f,
+            "VM_AUTOSCALE_SEED={seed}: {configured} MiB of guests on a node of {memory} MiB"
+        )?;
+        for guest in &self.guests {
+            let config = guest.config().replace('\n', ", ");
+            let Guest {
+                id,
+                base,
+                files,
+                begins,
+                ..
+            } = guest;
+            writeln!(
+                f,
+                "  VM {id}: {config}needs {base}, files {files}, {begins:?}"
+            )?;
+        }
+        writeln!(
+            f,
+            "  {fills} the caches begin to fill, at {} MiB/s",
+            self.cache_speed
+        )?;
+        for event in &self.events {
+            writeln!(f, "  {} {:?}", time(event.at), event.what)?;
+        }
+        writeln!(
+            f,
+            "  {} for all guests: {:?}",
+            time(END),
+            self.last_commands
+        )
+    }
+}
