@@ -188,9 +188,9 @@ fn a_guest_that_does_not_online_modules_is_found_out() {
     let vm = Vm::new(101)
         .memory(2048)
         .balloon(2048)
-        .uses_memory(1700.0)
-        .guest(|guest| guest.onlines_memory = false);
+        .uses_memory(1700.0);
     let node = Node::with([vm]);
+    node.behave(101, |guest| guest.onlines_memory = false);
     node.write_config(&format!("{QUICK}{MORE_MEMORY}"));
     let daemon = node.daemon();
     // The outcome of the change reports the module, or the next decision if the guest's statistics came too late.

@@ -48,7 +48,8 @@ fn guest(place: u32) -> Vm {
         .balloon(4096)
         .set("shares", 0)
         .cpu(8.0)
-        .uses_memory(400.0);
+        .uses_memory(400.0)
+        .guest(|guest| guest.boot_s = 0.0);
     vm.guest(|guest| match place {
         6 => guest.onlines_vcpus = false,
         7 => guest.releases_vcpus = false,
@@ -207,7 +208,13 @@ fn worker(root: PathBuf, vm: u32, seed: u64, made: &AtomicUsize, record: &Mutex<
     );
     while made.fetch_add(1, Ordering::SeqCst) < CHANGES {
         // A late answer to the last change could move the lever between an outcome and the next truth.
-        let is_calm = || truth(&root).vms[&vm].open_requests == 0;
+        let is_calm = || {
+            let now = truth(&root).vms.remove(&vm).unwrap();
+            if now.hung {
+                revive(&root, vm);
+            }
+            now.open_requests == 0 && !now.hung && !now.booting
+        };
         eventually_within(Duration::from_secs(60), "the guest answers", is_calm);
         let before = truth(&root).vms.remove(&vm).unwrap();
         let change = change(&mut dice, vm, &before);
@@ -224,6 +231,14 @@ fn worker(root: PathBuf, vm: u32, seed: u64, made: &AtomicUsize, record: &Mutex<
             }
         }
     }
+}
+
+/// Resets a guest whose balloon has taken its last memory, which random sizes do now and then.
+fn revive(root: &Path, vm: u32) {
+    let socket = root.join(format!("run/qemu-server/{vm}.qmp"));
+    let mut monitor = crate::support::Monitor::connect(&socket).unwrap();
+    monitor.get("balloon", serde_json::json!({"value": 1_u64 << 40}));
+    monitor.get("system_reset", serde_json::json!({}));
 }
 
 /// The first truth that was read in whole after `done`: the second one that is written after it, since the node reads

@@ -23,6 +23,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use serde::Deserialize;
 
+/// The file with the seconds that each command needs on an overloaded node.
+pub(crate) const OVERLOAD_FILE: &str = "var/lib/pve-sim/overload";
+
 /// Reads a file that a fault test can have replaced by a pipe or by gigabytes. Both are errors here.
 pub(crate) fn read_plain(path: impl AsRef<Path>) -> std::io::Result<String> {
     let file = fs::metadata(&path)?;

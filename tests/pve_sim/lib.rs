@@ -10,6 +10,7 @@ pub mod certificate;
 pub mod cluster_fs;
 pub mod commands;
 mod faults;
+pub mod ha;
 pub mod node;
 pub mod tools;
 mod vmconf;

@@ -16,6 +16,8 @@
 //! - [`Node::monitor`] connects to the QEMU of a VM.
 //! - [`Node::qm`] and [`Node::pvesh`] run the simulated commands, as an admin does.
 //! - [`Node::set_load`], [`Node::behave`] and [`Node::control`] change the behaviour of guests and of the running node.
+//! - [`Node::reboot`], [`Node::take_over`], [`Node::migrate_in`] and [`Node::slow_commands`] make a bad day. The node's OOM
+//!   killer is on, and [`Node::killed`] names its victims.
 //! - [`eventually`] waits for a condition. No test sleeps for a fixed time.
 //!
 //! The agent and the commands run without root's capability to override file permissions, so that a node without quorum
@@ -28,6 +30,7 @@
     reason = "only tests use this library; what fails here fails the test"
 )]
 
+mod bad_days;
 pub mod container;
 pub mod guest;
 mod monitor;
@@ -44,6 +47,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command as Process;
 use std::time::{Duration, Instant};
 
+pub use bad_days::{MIGRATION_MIB_PER_S, SLOW_QM};
 use clock::unix_millis;
 pub use monitor::Monitor;
 pub use node::Node;

@@ -38,6 +38,7 @@ impl Node {
     pub fn fleet() -> Self {
         let shape = |scenario: &mut Scenario| {
             *scenario = serde_yaml::from_str(include_str!("../data/fleet.yaml")).unwrap();
+            scenario.node.oom_killer = true;
         };
         Self::shaped(shape, [])
     }
@@ -58,6 +59,7 @@ impl Node {
         let mut scenario = Scenario {
             node: NodeSpec {
                 update_ms: 50,
+                oom_killer: true,
                 ..NodeSpec::default()
             },
             vms: vms.into_iter().map(Vm::into_spec).collect(),
@@ -384,6 +386,10 @@ impl Drop for Node {
         if std::thread::panicking() {
             let log = fs::read_to_string(self.state("node.log")).unwrap_or_default();
             eprintln!("the simulated node wrote:\n{log}");
+            let truth = fs::read_to_string(self.state("truth.json")).unwrap_or_default();
+            if let Ok(Truth { node, .. }) = serde_json::from_str(&truth) {
+                eprintln!("its last state: {node:?}");
+            }
         }
         self.child.kill().ok();
         self.child.wait().ok();

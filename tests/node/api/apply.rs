@@ -63,7 +63,8 @@ fn a_guest_with_offline_memory_keeps_the_recommended_size() {
         .balloon(2048)
         .set("shares", 0)
         .uses_memory(1700.0);
-    let node = Node::with([vm.guest(|guest| guest.onlines_memory = false)]);
+    let node = Node::with([vm]);
+    node.behave(101, |guest| guest.onlines_memory = false);
     let configure = |own: &str| node.write_config(&format!("{QUICK}vms: {{101: {{{own}}}}}\n"));
     configure("memory: {max: 8GiB}");
     let daemon = node.daemon();

@@ -8,7 +8,10 @@ use super::*;
 /// A node with one VM of 4 GiB, whose balloon follows `qm set`.
 fn node_with_modules(onlines_memory: bool) -> Node {
     let vm = Vm::new(101).memory(4096).balloon(4096).set("shares", 0);
-    Node::with([vm.guest(|guest| guest.onlines_memory = onlines_memory)])
+    let node = Node::with([vm]);
+    // The modules that the guest has are online in either case.
+    node.behave(101, |guest| guest.onlines_memory = onlines_memory);
+    node
 }
 
 /// Makes changes of memory (lever, from and to in MiB) with a new executor, which knows of no earlier change.

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use super::scenario::{GuestSpec, Load, MonitorState, OtherSpec};
+pub use crate::ha::HaState;
 
 /// A command to a running node. Each is a file `<anything>.json` in `var/lib/pve-sim/control/`. The node removes the
 /// file after it has carried out the command, or renames it to `<anything>.rejected` and writes the reason into it.
@@ -34,15 +35,66 @@ pub enum Command {
         /// The new behaviour.
         state: MonitorState,
     },
-    /// Starts QEMU with the active part of the VM's configuration file.
+    /// Starts QEMU with the active part of the VM's configuration file. The guest boots.
     Start {
         /// VMID.
         vm: u32,
     },
-    /// Starts QEMU as the target of a live migration.
+    /// Starts QEMU as it is at the end of a live migration. The configuration file must be on this node.
     Receive {
         /// VMID.
         vm: u32,
+    },
+    /// Reboots a guest from inside. QEMU keeps running.
+    Reboot {
+        /// VMID.
+        vm: u32,
+    },
+    /// Begins the live migration of a VM from the node that has its configuration file: locks the file, runs the hookscript,
+    /// and starts the QEMU that receives the memory. The file stays on the other node.
+    Incoming {
+        /// VMID.
+        vm: u32,
+        /// The speed of the transfer.
+        mib_per_s: f64,
+        /// The balloon's target on the other node, if it is not the one in the file.
+        #[serde(default)]
+        balloon_mib: Option<u64>,
+    },
+    /// Ends the transfer, which must be complete: the file moves to this node, and the guest runs here. The lock stays until
+    /// `qm unlock`.
+    SwitchOver {
+        /// VMID.
+        vm: u32,
+    },
+    /// Moves the configuration file of a VM from another node to this one and starts the VM, as high availability does.
+    Recover {
+        /// VMID.
+        vm: u32,
+    },
+    /// Puts a guest under high availability, or changes its state there. Its node is the one with its configuration file.
+    Ha {
+        /// VMID.
+        vm: u32,
+        /// The state.
+        state: HaState,
+        /// The node to which the guest moves, in the states `migrate` and `relocate`.
+        #[serde(default)]
+        target: Option<String>,
+    },
+    /// Ends all guests and commands of the node at once. The agent is not a process of the node, and must be ended before.
+    PowerOff,
+    /// Boots the node, without guests.
+    PowerOn,
+    /// Starts the guests that ran before [`Command::PowerOff`] in the order of their VMIDs, as `qm start` does.
+    StartAll {
+        /// The seconds between the end of a start and the next one. Proxmox VE waits 3.
+        apart_s: f64,
+    },
+    /// Makes each later `qm`, `pct` and `pvesh` slower, as on an overloaded node.
+    Overload {
+        /// The additional time in real seconds, which the speed factor does not change.
+        seconds: f64,
     },
     /// Ends QEMU, as after a shutdown or a crash, which look the same from outside.
     Stop {

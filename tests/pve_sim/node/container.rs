@@ -13,12 +13,11 @@ use anyhow::{Context, Result};
 
 use super::cpu::{Claim, CpuStat, Pressure, parse_cpu_max};
 use super::files::Quota;
-use super::layout::Layout;
+use super::layout::{Layout, read_limit};
 use super::load::Demand;
 use super::machine::{Config, MIB};
 use super::scenario::ContainerSpec;
 use super::truth::ContainerTruth;
-use crate::faults::read_plain;
 
 /// The kernel memory of a container, in MiB.
 const KERNEL_MIB: f64 = 4.0;
@@ -185,11 +184,12 @@ impl Container {
     /// Removes the control group, as LXC does.
     pub(crate) fn stop(&self, layout: &Layout) {
         fs::remove_dir_all(group(layout, self.id)).ok();
+        layout.forget(&group(layout, self.id));
     }
 
     /// Reads the limits that other processes have set. If a file is being written, its last value stays.
     pub(crate) fn read_limits(&mut self, layout: &Layout, host_swap: f64) {
-        let read = |name: &str| read_plain(group(layout, self.id).join(name)).ok();
+        let read = |name: &str| read_limit(&group(layout, self.id).join(name));
         let mebibytes = |name: &str| match read(name)?.trim() {
             "max" => Some(None),
             bytes => bytes
@@ -309,7 +309,7 @@ impl Container {
             ("cpu.pressure", self.cpu_pressure.text()),
             ("cpu.stat", self.cpu_stat.text()),
         ] {
-            layout.replace_at(&group.join(name), &text)?;
+            layout.update_at(group.join(name), text)?;
         }
         Ok(())
     }

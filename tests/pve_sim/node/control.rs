@@ -3,11 +3,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use super::command::Command;
 use super::load::Demand;
 use super::state::Node;
+use super::vm::Beginning;
+use crate::faults::OVERLOAD_FILE;
 
 impl Node {
     /// Carries out all commands in the control directory.
@@ -46,13 +48,34 @@ impl Node {
             }
             Command::Monitor { vm, state } => self.running(vm)?.monitor = state,
             Command::Start { vm } if self.is_container(vm) => self.start_container(vm)?,
-            Command::Start { vm } => self.start(vm, 0.0, &[])?,
-            // qemu-server: QemuServer/StateFile.pm: statefile_cmdline_option
-            Command::Receive { vm } => self.start(vm, 0.0, &["-incoming", "defer", "-S"])?,
-            Command::Stop { vm } => match self.containers.remove(&vm) {
-                Some(container) => container.stop(&self.layout),
-                None => self.stop(vm),
-            },
+            Command::Start { vm } => self.start(vm, Beginning::Boot)?,
+            Command::Receive { vm } => self.start(vm, Beginning::Received)?,
+            Command::Reboot { vm } => {
+                let vm = self.running(vm)?;
+                vm.guest.reboot(&mut vm.machine);
+            }
+            Command::Incoming {
+                vm,
+                mib_per_s,
+                balloon_mib,
+            } => {
+                ensure!(mib_per_s > 0.0, "the speed must be positive");
+                let beginning = Beginning::Incoming {
+                    mib_per_s,
+                    balloon_mib,
+                };
+                self.begin_migration(vm, beginning)?;
+            }
+            Command::SwitchOver { vm } => self.switch_over(vm)?,
+            Command::Recover { vm } => self.recover(vm)?,
+            Command::Ha { vm, state, target } => self.set_ha(vm, state, target)?,
+            Command::PowerOff => self.power_off()?,
+            Command::PowerOn => self.power_on()?,
+            Command::StartAll { apart_s } => self.start_all(apart_s),
+            Command::Overload { seconds } => {
+                self.layout.replace(OVERLOAD_FILE, &seconds.to_string())?;
+            }
+            Command::Stop { vm } => self.stop(vm),
             Command::Pause { vm } => self.running(vm)?.machine.running = false,
             Command::Resume { vm } => self.running(vm)?.machine.running = true,
             Command::Quorum { quorate } => {

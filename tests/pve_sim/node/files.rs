@@ -6,10 +6,9 @@ use std::path::Path;
 use anyhow::{Context, Result};
 
 use super::cpu::parse_cpu_max;
-use super::layout::{Layout, remove_ended};
-use super::machine::Config;
+use super::layout::{Layout, read_limit, remove_ended};
+use super::machine::{Config, MIB, Machine};
 use super::vm::Vm;
-use crate::faults::read_plain;
 
 /// The number of clock ticks per second (USER_HZ).
 pub(crate) const HZ: f64 = 100.0;
@@ -38,7 +37,15 @@ impl Default for Quota {
     }
 }
 
-/// Creates the files that exist while the VM runs. QEMU's command line ends with `options`.
+/// The files of a VM that exist only at times.
+#[derive(Debug, Default)]
+pub(crate) struct Written {
+    /// The threads that have a directory.
+    threads: Vec<u32>,
+    has_pid_file: bool,
+}
+
+/// Creates the files that do not change while the VM runs. QEMU's command line ends with `options`.
 pub(crate) fn appear(layout: &Layout, vm: &Vm, config: &Config, options: &[&str]) -> Result<()> {
     let scope = layout.scope(vm.id);
     let process = layout.path(&format!("proc/{}", vm.pid));
@@ -68,12 +75,10 @@ pub(crate) fn appear(layout: &Layout, vm: &Vm, config: &Config, options: &[&str]
         ("cpu.weight", format!("{weight}\n")),
         ("cgroup.procs", format!("{}\n", vm.pid)),
         ("memory.max", "max\n".to_owned()),
-        ("memory.swap.current", "0\n".to_owned()),
     ] {
         layout.replace_at(&scope.join(name), &text)?;
     }
-    // The pid file is the last one, so that all other files exist when a process finds it.
-    layout.replace_at(&pidfile, &format!("{}\n", vm.pid))
+    Ok(())
 }
 
 /// Removes the files.
@@ -81,15 +86,20 @@ pub(crate) fn vanish(layout: &Layout, vm: &Vm) {
     for file in ["pid", "qmp"] {
         fs::remove_file(layout.runtime(vm.id, file)).ok();
     }
-    remove_ended(&layout.path(&format!("proc/{}", vm.pid))).ok();
-    remove_ended(&layout.scope(vm.id)).ok();
+    for dir in [
+        layout.path(&format!("proc/{}", vm.pid)),
+        layout.scope(vm.id),
+    ] {
+        remove_ended(&dir).ok();
+        layout.forget(&dir);
+    }
 }
 
 /// The present quota and weight of a VM's scope; `None` if a file is being written.
 pub(crate) fn quota(layout: &Layout, vm: u32) -> Option<Quota> {
     let scope = layout.scope(vm);
-    let (limit, period) = parse_cpu_max(&read_plain(scope.join("cpu.max")).ok()?)?;
-    let weight = read_plain(scope.join("cpu.weight")).ok()?;
+    let (limit, period) = parse_cpu_max(&read_limit(&scope.join("cpu.max"))?)?;
+    let weight = read_limit(&scope.join("cpu.weight"))?;
     Some(Quota {
         limit,
         period,
@@ -98,7 +108,7 @@ pub(crate) fn quota(layout: &Layout, vm: u32) -> Option<Quota> {
 }
 
 /// Updates the files that change continuously.
-pub(crate) fn refresh(layout: &Layout, vm: &Vm, node_started: f64) -> Result<()> {
+pub(crate) fn refresh(layout: &Layout, vm: &mut Vm, node_started: f64) -> Result<()> {
     let scope = layout.scope(vm.id);
     let charged = vm.charged();
     for (name, text) in [
@@ -106,13 +116,25 @@ pub(crate) fn refresh(layout: &Layout, vm: &Vm, node_started: f64) -> Result<()>
         ("memory.current", format!("{charged}\n")),
         ("memory.peak", format!("{}\n", vm.peak())),
         ("memory.stat", memory_stat(charged)),
+        ("memory.swap.current", format!("{}\n", vm.swapped())),
         ("cpu.pressure", vm.cpu_pressure.text()),
         ("memory.pressure", vm.memory_pressure.text()),
         ("io.pressure", vm.io_pressure.text()),
     ] {
-        layout.update_at(&scope.join(name), &text)?;
+        layout.update_at(scope.join(name), text)?;
     }
-    refresh_process(layout, vm, node_started)
+    refresh_process(layout, vm, node_started)?;
+    vm.written.threads = threads(vm).collect();
+    // The pid file is the last one, so that all other files exist when a process finds it.
+    if !vm.written.has_pid_file && vm.machine.incoming.is_none_or(|it| it.age_s >= 0.0) {
+        vm.written.has_pid_file = true;
+        layout.replace_at(&layout.runtime(vm.id, "pid"), &format!("{}\n", vm.pid))?;
+    }
+    Ok(())
+}
+
+fn threads(vm: &Vm) -> impl Iterator<Item = u32> {
+    std::iter::once(vm.pid).chain(vm.machine.vcpus.iter().map(|vcpu| vcpu.tid))
 }
 
 fn refresh_process(layout: &Layout, vm: &Vm, node_started: f64) -> Result<()> {
@@ -126,15 +148,19 @@ fn refresh_process(layout: &Layout, vm: &Vm, node_started: f64) -> Result<()> {
         used_s: vcpu_time + vm.emulator_s,
         waited_s: 0.0,
     };
-    let threads = vm.machine.vcpus.len() + 1;
-    let stat = |thread: &Thread<'_>| stat_line(thread, (threads, started), vm);
-    layout.replace_at(&process.join("stat"), &stat(&whole))?;
-    layout.update_at(&process.join("status"), &status(vm, threads))?;
+    let count = threads(vm).count();
+    let stat = |thread: &Thread<'_>| stat_line(thread, (count, started), vm);
+    layout.update_at(process.join("stat"), stat(&whole))?;
+    layout.update_at(process.join("status"), status(vm, count))?;
+    let write = |thread: &Thread<'_>| {
+        let is_new = !vm.written.threads.contains(&thread.id);
+        write_task(layout, &tasks, (thread, is_new), stat(thread))
+    };
     let main = Thread {
         used_s: vm.emulator_s,
         ..whole
     };
-    write_task(layout, &tasks, &main, &stat(&main))?;
+    write(&main)?;
     for vcpu in &vm.machine.vcpus {
         let name = format!("CPU {}/KVM", vcpu.index);
         let thread = Thread {
@@ -143,9 +169,15 @@ fn refresh_process(layout: &Layout, vm: &Vm, node_started: f64) -> Result<()> {
             used_s: vcpu.used_s,
             waited_s: vcpu.waited_s,
         };
-        write_task(layout, &tasks, &thread, &stat(&thread))?;
+        write(&thread)?;
     }
-    remove_ended_tasks(&tasks, vm)
+    let has_ended = |id: &&u32| threads(vm).all(|alive| alive != **id);
+    for id in vm.written.threads.iter().filter(has_ended) {
+        let dir = tasks.join(id.to_string());
+        remove_ended(&dir)?;
+        layout.forget(&dir);
+    }
+    Ok(())
 }
 
 /// One thread in /proc.
@@ -157,9 +189,14 @@ struct Thread<'a> {
     waited_s: f64,
 }
 
-fn write_task(layout: &Layout, tasks: &Path, thread: &Thread<'_>, stat: &str) -> Result<()> {
+fn write_task(
+    layout: &Layout,
+    tasks: &Path,
+    (thread, is_new): (&Thread<'_>, bool),
+    stat: String,
+) -> Result<()> {
     let dir = tasks.join(thread.id.to_string());
-    if !dir.exists() {
+    if is_new {
         fs::create_dir_all(&dir).with_context(|| format!("making {}", dir.display()))?;
         layout.replace_at(&dir.join("comm"), &format!("{}\n", thread.name))?;
     }
@@ -169,26 +206,11 @@ fn write_task(layout: &Layout, tasks: &Path, thread: &Thread<'_>, stat: &str) ->
         nanoseconds(thread.used_s) + 100_000,
         nanoseconds(thread.waited_s),
     );
-    layout.replace_at(
-        &dir.join("schedstat"),
-        &format!("{ran} {waited} {}\n", ran / 4_000_000),
+    layout.update_at(
+        dir.join("schedstat"),
+        format!("{ran} {waited} {}\n", ran / 4_000_000),
     )?;
-    layout.update_at(&dir.join("stat"), stat)
-}
-
-fn remove_ended_tasks(tasks: &Path, vm: &Vm) -> Result<()> {
-    for entry in fs::read_dir(tasks)? {
-        let entry = entry?;
-        let id: Option<u32> = entry
-            .file_name()
-            .to_str()
-            .and_then(|name| name.parse().ok());
-        let alive = |id| id == vm.pid || vm.machine.vcpus.iter().any(|vcpu| vcpu.tid == id);
-        if !id.is_some_and(alive) {
-            remove_ended(&entry.path())?;
-        }
-    }
-    Ok(())
+    layout.update_at(dir.join("stat"), stat)
 }
 
 /// The 52 fields of `proc_pid_stat(5)`. Guest time counts as user time, as with KVM.
@@ -211,8 +233,9 @@ fn status(vm: &Vm, threads: usize) -> String {
         "Name:\tkvm\nUmask:\t0022\nState:\tS (sleeping)\nTgid:\t{pid}\nNgid:\t0\nPid:\t{pid}\nPPid:\t1\n\
          TracerPid:\t0\nUid:\t0\t0\t0\t0\nGid:\t0\t0\t0\t0\nFDSize:\t256\nGroups:\t\n\
          VmPeak:\t{size} kB\nVmSize:\t{size} kB\nVmLck:\t0 kB\nVmPin:\t0 kB\nVmHWM:\t{kib} kB\nVmRSS:\t{kib} kB\n\
-         RssAnon:\t{kib} kB\nRssFile:\t0 kB\nRssShmem:\t0 kB\nVmSwap:\t0 kB\nThreads:\t{threads}\n",
+         RssAnon:\t{kib} kB\nRssFile:\t0 kB\nRssShmem:\t0 kB\nVmSwap:\t{swapped} kB\nThreads:\t{threads}\n",
         pid = vm.pid,
+        swapped = vm.swapped() / 1024,
         size = vm.machine.ram() / 1024 + (1 << 20),
     )
 }
@@ -267,5 +290,27 @@ fn command_line(vm: &Vm, pidfile: &Path, options: &[&str]) -> String {
         &smp,
         "-nodefaults",
     ];
-    [&words, options].concat().join("\0") + "\0"
+    let memory = memory_options(machine);
+    let memory = Vec::from_iter(memory.iter().map(String::as_str));
+    [&words[..], &memory, options].concat().join("\0") + "\0"
+}
+
+/// The options for the boot memory and the modules (`qemu-server: QemuServer/Memory.pm: config`).
+fn memory_options(machine: &Machine) -> Vec<String> {
+    let boot = machine.boot_memory / MIB;
+    let size = match machine.memory_hotplug {
+        true => format!("size={boot},slots=255,maxmem=4194304M"),
+        false => boot.to_string(),
+    };
+    let mut words = vec!["-m".to_owned(), size];
+    for module in &machine.modules {
+        let (id, memdev, mib) = (&module.id, &module.memdev, module.size / MIB);
+        words.extend([
+            "-object".to_owned(),
+            format!("memory-backend-ram,id={memdev},size={mib}M"),
+            "-device".to_owned(),
+            format!("pc-dimm,id={id},memdev={memdev},node={}", module.node),
+        ]);
+    }
+    words
 }

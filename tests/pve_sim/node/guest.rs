@@ -5,6 +5,10 @@
 //! MemTotal, the idle system uses 60 MiB, and MemAvailable is MemFree minus the kernel's reserve of 74 MiB. Windows uses
 //! its memory in the same way, but reports it as the balloon service of virtio-win does.
 
+mod boot;
+
+pub(crate) use boot::Phase;
+
 use super::load::Demand;
 use super::machine::{BOOT_S, GuestStatistics, MIB, Machine, Wish};
 use super::scenario::GuestSpec;
@@ -21,6 +25,8 @@ const SWAP_MIB_PER_S: f64 = 100.0;
 const AFTER_OOM: f64 = 0.3;
 /// The most that Windows reports as cache, in MiB. The rest is on its standby list.
 const CACHE_BYTES_MIB: f64 = 128.0;
+/// The cache that the balloon takes for each allocation that stalls, in MiB. One recorded step caused 47 stalls.
+const MIB_PER_STALL: f64 = 16.0;
 /// The number of disk reads for one MiB of a file.
 const READS_PER_MIB: f64 = 16.0;
 
@@ -31,6 +37,8 @@ pub(crate) struct Guest {
     pub(crate) spec: GuestSpec,
     /// Whether the guest is Windows.
     pub(crate) is_windows: bool,
+    /// The stage of its life.
+    pub(crate) phase: Phase,
     /// The used anonymous memory.
     pub(crate) anonymous: f64,
     /// The used shared memory.
@@ -39,7 +47,7 @@ pub(crate) struct Guest {
     pub(crate) cache: f64,
     /// The swapped-out memory.
     pub(crate) swapped: f64,
-    /// The number of OOM kills.
+    /// The number of OOM kills since the start of QEMU.
     pub(crate) oom_kills: u64,
     /// The most resident memory so far, in MiB.
     pub(crate) peak: f64,
@@ -47,6 +55,11 @@ pub(crate) struct Guest {
     pub(crate) down_until: Option<f64>,
     /// The number of seconds with a shortage of memory: an OOM kill, swapping, or no free memory.
     pub(crate) short_s: f64,
+    /// The seconds for which the balloon has wanted more than the guest can free.
+    pressed_s: f64,
+    /// Whether the balloon has done so since the scenario began. A scenario describes a guest that is alive.
+    is_spared: bool,
+    /// The counters of the kernel since its boot.
     counters: Counters,
     polled_at: Option<f64>,
     /// The statistics that the balloon service of Windows has collected for the next poll.
@@ -60,6 +73,7 @@ struct Counters {
     major_faults: f64,
     minor_faults: f64,
     stalls: f64,
+    oom_kills: u64,
     reclaimed_pages: f64,
     disk_reads_mib: f64,
 }
@@ -95,7 +109,8 @@ impl Guest {
         };
         guest.anonymous = demand.memory_mib(0.0);
         guest.shared = demand.shmem_mib(0.0);
-        guest.move_balloon(machine, f64::INFINITY);
+        guest.find_modules(machine);
+        guest.is_spared = guest.move_balloon(machine, f64::INFINITY);
         let room = guest.room(machine) - guest.anonymous - guest.shared;
         guest.cache = demand.files_mib.min(room).max(0.0);
         guest
@@ -111,9 +126,14 @@ impl Guest {
         if !machine.running {
             return Vec::new();
         }
+        if !self.is_awake() {
+            self.boot(machine, dt);
+            return Vec::new();
+        }
         let reactions = self.react(machine, now);
-        self.move_balloon(machine, dt);
+        let presses = self.move_balloon(machine, dt);
         self.use_memory(machine, demand, (now, dt, age));
+        self.endure(machine, presses, (now, dt));
         reactions
     }
 
@@ -147,15 +167,15 @@ impl Guest {
     }
 
     /// Inflates or deflates the balloon for `dt` seconds. The guest releases its free memory; beyond that, it must
-    /// swap.
-    fn move_balloon(&mut self, machine: &mut Machine, dt: f64) {
+    /// swap. Returns whether the balloon wants more than that.
+    fn move_balloon(&mut self, machine: &mut Machine, dt: f64) -> bool {
         let memory = self.memory(machine);
         let ram = machine.ram() as f64;
         let Some(balloon) = machine.balloon.as_mut() else {
-            return;
+            return false;
         };
         if !self.spec.balloon_driver {
-            return;
+            return false;
         }
         let step = (self.spec.balloon_mib_per_s * dt).min(1e9) * MIB as f64;
         let (wanted, inflated) = (balloon.wanted as f64, balloon.inflated as f64);
@@ -168,6 +188,9 @@ impl Guest {
             wanted.max(inflated - step)
         };
         balloon.inflated = next.min(ram) as u64;
+        let reclaimed = (next - inflated) / MIB as f64 - (memory.free - MIN_FREE_MIB).max(0.0);
+        self.counters.stalls += reclaimed.max(0.0) / MIB_PER_STALL;
+        wanted > most + MIB as f64 && next >= most && self.swap_room() < 1.0
     }
 
     /// Changes the used memory according to the demand, as far as there is room.
@@ -177,11 +200,13 @@ impl Guest {
         demand: &Demand,
         (now, dt, age): (f64, f64, f64),
     ) {
-        let struck = self.down_until.is_some_and(|until| now < until);
+        let struck = self.is_struck(now);
         let share = if struck { AFTER_OOM } else { 1.0 };
         let before = self.anonymous;
-        self.anonymous = demand.memory_mib(age) * share;
-        self.shared = demand.shmem_mib(age);
+        let (anonymous, shared) = (demand.memory_mib(age), demand.shmem_mib(age));
+        let started = self.start_programs(anonymous + shared, dt);
+        self.anonymous = anonymous * started * share;
+        self.shared = shared * started;
         let room = self.room(machine);
         let missing = self.anonymous + self.shared - room;
         self.swap(missing.max(0.0), dt);
@@ -192,12 +217,7 @@ impl Guest {
             self.short_s += dt;
             self.counters.stalls += 50.0 * dt;
             if !struck {
-                // At least one allocation stalls before each kill, however short the step is.
-                self.counters.stalls += 1.0;
-                self.oom_kills += 1;
-                self.peak = self.peak.max(Self::total(machine));
-                self.down_until = Some(now + self.spec.recovers_from_oom_s);
-                self.anonymous *= AFTER_OOM;
+                self.kill(machine, now);
             }
         } else if self.swapped > 0.0 {
             self.short_s += dt;
@@ -213,6 +233,22 @@ impl Guest {
         }
         self.count(evicted, (self.anonymous - before).max(0.0), left, dt);
         self.peak = self.peak.max(self.memory(machine).resident);
+    }
+
+    /// Whether a killed service does not run yet.
+    pub(crate) fn is_struck(&self, now: f64) -> bool {
+        self.down_until.is_some_and(|until| now < until)
+    }
+
+    /// The OOM killer ends the service.
+    fn kill(&mut self, machine: &Machine, now: f64) {
+        // At least one allocation stalls before each kill, however short the step is.
+        self.counters.stalls += 1.0;
+        self.counters.oom_kills += 1;
+        self.oom_kills += 1;
+        self.peak = self.peak.max(self.total(machine));
+        self.down_until = Some(now + self.spec.recovers_from_oom_s);
+        self.anonymous *= AFTER_OOM;
     }
 
     /// With `deflate-on-oom`, Linux takes `missing` MiB out of the balloon before it kills a program
@@ -271,7 +307,7 @@ impl Guest {
     }
 
     /// MemTotal in MiB: the online memory without the balloon, minus the memory that the kernel reserved at boot.
-    fn total(machine: &Machine) -> f64 {
+    fn total(&self, machine: &Machine) -> f64 {
         let modules: u64 = machine
             .modules
             .iter()
@@ -281,6 +317,7 @@ impl Guest {
         let inflated = machine
             .balloon
             .as_ref()
+            .filter(|_| !self.is_booting())
             .map_or(0, |balloon| balloon.inflated);
         let boot = machine.boot_memory as f64;
         let reserved = 100.0 * MIB as f64 + 0.016 * boot;
@@ -295,12 +332,12 @@ impl Guest {
 
     /// The memory that is available for processes and page cache.
     fn room(&self, machine: &Machine) -> f64 {
-        (Self::total(machine) - Self::kernel(machine) - MIN_FREE_MIB).max(0.0)
+        (self.total(machine) - Self::kernel(machine) - MIN_FREE_MIB).max(0.0)
     }
 
     /// The present memory.
     pub(crate) fn memory(&self, machine: &Machine) -> Memory {
-        let total = Self::total(machine);
+        let total = self.total(machine);
         let used = Self::kernel(machine) + self.anonymous + self.shared - self.swapped;
         let free = (total - used - self.cache).max(0.0);
         let reserve = 64.0 + 0.005 * machine.ram() as f64 / MIB as f64;
@@ -308,10 +345,11 @@ impl Guest {
             total,
             free,
             available: (free + self.cache - reserve).max(0.0).min(total),
-            // Windows writes zeroes to its free pages.
-            resident: match self.is_windows {
-                true => total,
-                false => (used + self.cache).min(total).max(0.0),
+            resident: match self.phase {
+                Phase::Booting { touched, .. } => touched.max(used),
+                // Windows writes zeroes to its free pages.
+                _ if self.is_windows => total,
+                _ => (used + self.cache).min(total).max(0.0),
             },
         }
     }
@@ -322,7 +360,8 @@ impl Guest {
         let Some(balloon) = machine.balloon.as_mut() else {
             return;
         };
-        let talks = machine.running && self.spec.balloon_driver && self.spec.fresh_statistics;
+        let is_awake = machine.running && self.is_awake();
+        let talks = is_awake && self.spec.balloon_driver && self.spec.fresh_statistics;
         let due = self
             .polled_at
             .is_none_or(|at| now - at >= balloon.polling_s as f64);
@@ -363,7 +402,7 @@ impl Guest {
             swap_out: bytes(counters.swap_out_mib),
             major_faults: counters.major_faults as u64,
             minor_faults: counters.minor_faults as u64,
-            oom_kills: self.oom_kills,
+            oom_kills: counters.oom_kills,
             alloc_stalls: counters.stalls as u64,
             direct_reclaims: (counters.reclaimed_pages * PAGE) as u64,
         };
@@ -422,7 +461,7 @@ mod tests {
     use crate::node::machine::Config;
     use crate::node::scenario::Load;
 
-    fn machine(lines: &[(&str, &str)]) -> Machine {
+    pub(super) fn machine(lines: &[(&str, &str)]) -> Machine {
         let config: Config = lines
             .iter()
             .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
@@ -430,7 +469,7 @@ mod tests {
         Machine::start(&config, 20_000, 16).unwrap()
     }
 
-    fn demand(memory_mib: f64) -> Demand {
+    pub(super) fn demand(memory_mib: f64) -> Demand {
         Demand::new(&Load {
             memory_mib: memory_mib.into(),
             files_mib: 0.0,
@@ -455,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn a_balloon_takes_free_memory_and_no_more() {
+    fn a_guest_that_a_scenario_describes_keeps_its_programs_beside_its_balloon() {
         let mut machine = machine(&[("memory", "4096"), ("balloon", "512")]);
         let mut guest = Guest::settled(GuestSpec::default(), &mut machine, &demand(1500.0));
         for step in 0..100 {

@@ -2,6 +2,7 @@
 
 use super::cpu::Pressure;
 use super::files::HZ;
+use super::memory::Memory;
 use super::scenario::NodeSpec;
 
 /// The node's counters.
@@ -21,12 +22,24 @@ pub(crate) struct Host {
     pub(crate) memory_pressure: Pressure,
     /// I/O pressure.
     pub(crate) io_pressure: Pressure,
-    /// The memory that VMs use, in KiB.
-    pub(crate) vm_kib: u64,
+    /// The memory and the swap space.
+    pub(crate) memory: Memory,
+    /// The number of QEMUs that the OOM killer has ended since the boot.
+    pub(crate) oom_kills: u64,
 }
 
 impl Host {
-    /// Adds `dt` seconds.
+    /// A node without guests that has run for `uptime_s`.
+    pub(crate) fn new(spec: &NodeSpec, uptime_s: f64) -> Self {
+        Self {
+            uptime_s,
+            own_s: uptime_s * spec.base_cpu,
+            memory: Memory::new(spec),
+            ..Self::default()
+        }
+    }
+
+    /// Adds `dt` seconds of CPU time.
     pub(crate) fn advance(&mut self, spec: &NodeSpec, vms_used: f64, wanted: f64, dt: f64) {
         self.guest_s += vms_used * dt;
         self.own_s += spec.base_cpu * dt;
@@ -34,17 +47,12 @@ impl Host {
         self.cpu_used = vms_used + spec.base_cpu;
         let missing = (wanted - vms_used).max(0.0) / wanted.max(1e-9);
         self.cpu_pressure.advance(missing, 0.0, dt);
-        let short = self.memory_free_kib(spec) == 0;
-        let stalled = if short { 0.5 } else { 0.0 };
-        self.memory_pressure.advance(stalled, stalled / 2.0, dt);
         self.io_pressure.advance(0.0, 0.0, dt);
     }
 
     /// MemFree in KiB: the memory without the node, its VMs and the ARC.
     pub(crate) fn memory_free_kib(&self, spec: &NodeSpec) -> u64 {
-        let arc = spec.arc.map_or(0, |arc| arc.size_mib);
-        let own = (spec.base_memory_mib + arc) * 1024;
-        (spec.memory_mib * 1024).saturating_sub(own + self.vm_kib)
+        kib(self.memory.free(spec))
     }
 
     /// /proc/stat.
@@ -74,9 +82,8 @@ impl Host {
     pub(crate) fn meminfo(&self, spec: &NodeSpec) -> String {
         let total = spec.memory_mib * 1024;
         let free = self.memory_free_kib(spec);
-        // The kernel counts page cache as available. The node's own files are a fifth of its base memory.
-        let cached = (spec.base_memory_mib * 1024 / 5).min(total - free);
-        let available = (free + cached * 3 / 4).min(total);
+        let cached = kib(self.memory.cached(spec));
+        let available = kib(self.memory.available(spec));
         let values = [
             ("MemTotal", total),
             ("MemFree", free),
@@ -89,10 +96,10 @@ impl Host {
             ("Unevictable", 0),
             ("Mlocked", 0),
             ("SwapTotal", spec.swap_mib * 1024),
-            ("SwapFree", spec.swap_mib * 1024),
+            ("SwapFree", kib(self.memory.swap_free(spec))),
             ("Dirty", 0),
             ("Writeback", 0),
-            ("AnonPages", self.vm_kib),
+            ("AnonPages", kib(self.memory.of_guests())),
             ("Mapped", cached / 4),
             ("Shmem", 0),
             ("KReclaimable", cached / 8),
@@ -121,6 +128,22 @@ impl Host {
             .collect()
     }
 
+    /// /proc/vmstat with the counters of swap, in pages, and of the OOM killer.
+    pub(crate) fn vmstat(&self) -> String {
+        format!(
+            "pswpin {}\npswpout {}\noom_kill {}\n",
+            kib(self.memory.swapped_in) / 4,
+            kib(self.memory.swapped_out) / 4,
+            self.oom_kills
+        )
+    }
+
+    /// `memory.events` of `qemu.slice`. The slice has no limit, so only the kills count.
+    pub(crate) fn events_of_vms(&self) -> String {
+        let kills = self.oom_kills;
+        format!("low 0\nhigh 0\nmax 0\noom 0\noom_kill {kills}\noom_group_kill 0\n")
+    }
+
     /// /proc/loadavg.
     pub(crate) fn loadavg(&self) -> String {
         format!("{0:.2} {0:.2} {0:.2} 1/800 20000\n", self.cpu_used)
@@ -131,6 +154,10 @@ impl Host {
         let idle = self.uptime_s * f64::from(spec.cpus) - self.guest_s - self.own_s;
         format!("{:.2} {:.2}\n", self.uptime_s, idle.max(0.0))
     }
+}
+
+fn kib(mib: f64) -> u64 {
+    (mib * 1024.0) as u64
 }
 
 /// /proc/cpuinfo with the lines that the tools read.
@@ -152,14 +179,14 @@ pub(crate) const VERSION: &str = "Linux version 6.17.2-1-pve (build@proxmox) (gc
     GNU ld (GNU Binutils for Debian) 2.44) #1 SMP PREEMPT_DYNAMIC PMX 6.17.2-1 (2025-10-21T11:55Z)\n";
 
 /// /proc/spl/kstat/zfs/arcstats with the lines for the size and the limits of the ARC.
-pub(crate) fn arcstats(spec: &NodeSpec) -> Option<String> {
+pub(crate) fn arcstats(spec: &NodeSpec, size_mib: f64) -> Option<String> {
     let arc = spec.arc?;
     let bytes = |mib: u64| mib * 1024 * 1024;
     Some(format!(
         "10 1 0x01 147 39984 5000000000 900000000000000\nname                            type data\n\
          c                               4    {size}\nc_min                           4    {min}\n\
          c_max                           4    {max}\nsize                            4    {size}\n",
-        size = bytes(arc.size_mib),
+        size = bytes(size_mib as u64),
         min = bytes(arc.min_mib),
         max = bytes(spec.memory_mib / 2),
     ))

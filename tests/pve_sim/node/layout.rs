@@ -1,17 +1,22 @@
 //! The paths under the root directory, and the replacement of files. Files are replaced atomically, so a reader gets
 //! either the old or the new text, as from the kernel. The counters of CPU time are written in place, because the agent
-//! keeps their files open.
+//! keeps their files open, and because there is one for each thread.
 
+use std::collections::HashMap;
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, OpenOptionsExt, symlink};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result};
 use nix::fcntl::OFlag;
 
 use super::kept_open::is_kept_open;
 use super::scenario::STATE_DIR;
+
+/// The number of updated files beyond which no further one stays open. A process may have only 1,024 descriptors.
+const MOST_OPEN: usize = 800;
 
 /// A root directory.
 #[derive(Debug, Clone)]
@@ -20,6 +25,15 @@ pub(crate) struct Layout {
     node: String,
     /// Files that are not replaced, because a test has damaged them.
     left_alone: Arc<Mutex<Vec<PathBuf>>>,
+    /// The files of [`Layout::update_at`].
+    updated: Arc<Mutex<HashMap<OsString, Updated>>>,
+}
+
+#[derive(Debug)]
+struct Updated {
+    text: String,
+    /// The open file of a counter.
+    file: Option<File>,
 }
 
 impl Layout {
@@ -29,6 +43,7 @@ impl Layout {
             root: root.to_owned(),
             node: node.to_owned(),
             left_alone: Arc::default(),
+            updated: Arc::default(),
         }
     }
 
@@ -39,6 +54,18 @@ impl Layout {
             .left_alone
             .lock()
             .unwrap_or_else(PoisonError::into_inner) = files;
+        self.updated().clear();
+    }
+
+    fn updated(&self) -> MutexGuard<'_, HashMap<OsString, Updated>> {
+        self.updated.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Forgets the texts of the files under `directory`, which is removed.
+    pub(crate) fn forget(&self, directory: &Path) {
+        let start = directory.join("").into_os_string();
+        let start = start.as_encoded_bytes();
+        (self.updated()).retain(|path, _| !path.as_encoded_bytes().starts_with(start));
     }
 
     /// The root directory.
@@ -132,26 +159,47 @@ impl Layout {
         self.replace_at(&self.root.join(relative), text)
     }
 
-    /// As [`Self::replace_at`], unless the file has this text already. Reading costs much less than replacing.
-    pub(crate) fn update_at(&self, path: &Path, text: &str) -> Result<()> {
-        let mut present = vec![0; text.len() + 1];
-        // A test can have put a pipe in the place of the file.
-        let file = (File::options().read(true))
-            .custom_flags(OFlag::O_NONBLOCK.bits())
-            .open(path);
-        match file.and_then(|file| file.read_at(&mut present, 0)) {
-            Ok(length) if present[..length] == *text.as_bytes() => Ok(()),
-            _ => self.replace_at(path, text),
+    /// As [`Self::replace`], unless the last update had the same text.
+    pub(crate) fn update(&self, relative: &str, text: String) -> Result<()> {
+        self.update_at(self.root.join(relative), text)
+    }
+
+    /// As [`Self::replace_at`], unless the last update had the same text. That case needs no system call.
+    pub(crate) fn update_at(&self, path: PathBuf, text: String) -> Result<()> {
+        let mut updated = self.updated();
+        match updated.get_mut(path.as_os_str()) {
+            Some(last) if last.text == text => return Ok(()),
+            Some(Updated {
+                text: last,
+                file: Some(file),
+            }) if last.len() <= text.len() => {
+                file.write_all_at(text.as_bytes(), 0)?;
+                *last = text;
+                return Ok(());
+            }
+            _ => self.replace_at(&path, &text)?,
         }
+        let is_of_thread = path
+            .ancestors()
+            .nth(2)
+            .is_some_and(|it| it.ends_with("task"));
+        let is_counter = is_of_thread || is_kept_open(&path);
+        let stays_open = is_counter && updated.len() < MOST_OPEN && !self.is_left_alone(&path);
+        let file = stays_open.then(|| File::options().write(true).open(&path).ok());
+        let file = file.flatten();
+        updated.insert(path.into_os_string(), Updated { text, file });
+        Ok(())
+    }
+
+    fn is_left_alone(&self, path: &Path) -> bool {
+        let files = self.left_alone.lock();
+        let files = files.unwrap_or_else(PoisonError::into_inner);
+        files.iter().any(|file| file == path)
     }
 
     /// Replaces the file at `path`, which must be under the root directory, atomically.
     pub(crate) fn replace_at(&self, path: &Path, text: &str) -> Result<()> {
-        let left_alone = self
-            .left_alone
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        if left_alone.iter().any(|file| file == path) {
+        if self.is_left_alone(path) {
             return Ok(());
         }
         let old = is_kept_open(path).then(|| File::options().write(true).open(path).ok());
@@ -168,6 +216,15 @@ impl Layout {
         };
         written.with_context(|| format!("replacing {}", path.display()))
     }
+}
+
+/// Reads a limit of a control group, which the node does in each step. A test can have put a pipe in the place of the file.
+pub(crate) fn read_limit(path: &Path) -> Option<String> {
+    let mut options = File::options();
+    let options = options.read(true).custom_flags(OFlag::O_NONBLOCK.bits());
+    let mut text = [0; 256];
+    let length = options.open(path).ok()?.read_at(&mut text, 0).ok()?;
+    String::from_utf8(text[..length].to_vec()).ok()
 }
 
 /// Removes the directory of a process, a thread or a control group. Files that are still open give no more values, as in

@@ -57,6 +57,8 @@ pub(crate) struct Module {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Balloon {
     /// The requested size of the balloon: the memory that the guest must return, in bytes.
+    pub(crate) asked: u64,
+    /// The size that the guest's driver aims at. It is below the requested one after a deflation on OOM.
     pub(crate) wanted: u64,
     /// The memory that the guest has returned, in bytes.
     pub(crate) inflated: u64,
@@ -147,6 +149,22 @@ pub(crate) enum Wish {
     Release,
 }
 
+/// A live migration into a QEMU.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Incoming {
+    /// The speed of the transfer.
+    pub(crate) mib_per_s: f64,
+    /// The seconds since the transfer began. They are negative until QEMU has written its pid file.
+    pub(crate) age_s: f64,
+}
+
+impl Incoming {
+    /// The memory that can have arrived, in MiB.
+    pub(crate) fn received_mib(self) -> f64 {
+        self.age_s.max(0.0) * self.mib_per_s
+    }
+}
+
 /// The QEMU of a VM.
 #[derive(Debug, Clone)]
 pub(crate) struct Machine {
@@ -176,6 +194,8 @@ pub(crate) struct Machine {
     pub(crate) balloon: Option<Balloon>,
     /// Whether the guest runs.
     pub(crate) running: bool,
+    /// The migration for which QEMU waits. The devices get their state at its end.
+    pub(crate) incoming: Option<Incoming>,
     /// The requests to the guest that are not answered yet.
     pub(crate) requests: Vec<Request>,
     /// The thread ID of the next vCPU.
@@ -195,8 +215,18 @@ impl Machine {
 
     /// The memory outside of the balloon, in bytes.
     pub(crate) fn actual(&self) -> u64 {
-        let inflated = self.balloon.as_ref().map_or(0, |balloon| balloon.inflated);
+        let balloon = self.balloon.as_ref().filter(|_| self.incoming.is_none());
+        let inflated = balloon.map_or(0, |balloon| balloon.inflated);
         self.ram().saturating_sub(inflated)
+    }
+
+    /// Sets the target for the memory outside of the balloon. QEMU stores the whole pages that the guest must return from its
+    /// present memory, so a later module increases the memory of the guest (`virtio-balloon.c: virtio_balloon_to_target`).
+    pub(crate) fn set_balloon(&mut self, bytes: u64) {
+        let size = self.ram().saturating_sub(bytes) / 4096 * 4096;
+        if let (Some(balloon), None) = (&mut self.balloon, self.incoming) {
+            (balloon.asked, balloon.wanted) = (size, size);
+        }
     }
 
     /// The number of vCPUs that the guest uses.

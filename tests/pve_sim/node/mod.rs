@@ -2,7 +2,7 @@
 //! provide on a real node. It shares no code with the product, so that both cannot have the same error.
 //!
 //! `run` has the side effects: it advances the model by the elapsed time, writes files, and answers on sockets. The
-//! model itself (`machine`, `guest`, `cpu`, `vm`, `ballooning`, `monitor`, `load`) has none.
+//! model itself (`machine`, `guest`, `cpu`, `memory`, `vm`, `ballooning`, `monitor`, `load`) has none.
 
 mod ballooning;
 pub mod clock;
@@ -17,8 +17,9 @@ pub mod kept_open;
 pub(crate) mod layout;
 mod load;
 mod machine;
+mod memory;
 mod monitor;
-mod pmxcfs;
+pub mod pmxcfs;
 pub(crate) mod power;
 mod pvedaemon;
 mod qmp;
@@ -65,7 +66,6 @@ pub fn run(root: &Path, scenario: Option<&Path>, with_parent: bool) -> Result<()
     if !scenario.node.shares_etc_pve {
         layout.create_etc_pve()?;
     }
-    let _power = power::on(&layout)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -119,7 +119,7 @@ async fn take_step(shared: &Shared) -> Result<()> {
     const AT_ONCE: usize = 32;
     let running = shared.0.borrow_mut().advance()?;
     for (count, id) in running.into_iter().enumerate() {
-        shared.0.borrow().write_vm(id)?;
+        shared.0.borrow_mut().write_vm(id)?;
         if count >= AT_ONCE {
             tokio::task::yield_now().await;
         }

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 
 use super::layout::Layout;
+use super::scenario::NodeSpec;
 
 /// Identifies the state of a file without reading it.
 type Stamp = (u64, i64, i64, u64);
@@ -138,27 +139,22 @@ fn file_name(path: &Path) -> String {
         .into_owned()
 }
 
-/// The text of `.members`. On a standalone node it is short; in a cluster it has the quorum and the `others`, each with
+/// The text of `.members`. On a standalone node it is short; in a cluster it has the quorum and all `nodes`, each with
 /// whether it is online.
-pub(crate) fn members(
-    node: &str,
-    cluster: Option<&str>,
-    others: &BTreeMap<&String, bool>,
-    quorate: bool,
-) -> String {
-    let Some(cluster) = cluster else {
+pub(crate) fn members(spec: &NodeSpec, nodes: &BTreeMap<String, bool>, quorate: bool) -> String {
+    let (node, subnet) = (&spec.name, &spec.subnet);
+    let Some(cluster) = &spec.cluster else {
         return format!("{{\n\"nodename\": \"{node}\",\n\"version\": 0\n}}\n");
     };
-    let nodes: Vec<(&str, bool)> = std::iter::once((node, true))
-        .chain(others.iter().map(|(name, online)| (name.as_str(), *online)))
-        .collect();
+    // A cluster that lost its quorum while most of its nodes run has a split network.
+    let is_cut_off = !quorate && nodes.values().filter(|online| **online).count() * 2 > nodes.len();
     let list: Vec<String> = nodes
         .iter()
         .enumerate()
         .map(|(at, (name, online))| {
-            let online = u8::from(*online && (quorate || *name == node));
+            let online = u8::from(*online && (!is_cut_off || name == node));
             format!(
-                "  \"{name}\": {{ \"id\": {}, \"online\": {online}, \"ip\": \"10.0.0.{}\"}}",
+                "  \"{name}\": {{ \"id\": {}, \"online\": {online}, \"ip\": \"{subnet}.{}\"}}",
                 at + 1,
                 at + 1
             )
@@ -177,7 +173,7 @@ pub(crate) fn members(
 ///
 /// The permissions apply to a process without the capability to override them, and tests run the agent and the commands
 /// in this way. The real pmxcfs also refuses root.
-pub(crate) fn set_writable(dir: &Path, writable: bool) -> Result<()> {
+pub fn set_writable(dir: &Path, writable: bool) -> Result<()> {
     let (for_dirs, for_files) = if writable {
         (0o755, 0o640)
     } else {
@@ -200,4 +196,47 @@ pub(crate) fn set_writable(dir: &Path, writable: bool) -> Result<()> {
     }
     fs::set_permissions(dir, fs::Permissions::from_mode(for_dirs))?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_members_are_those_of_the_recordings() {
+        for (name, online, quorate, recorded) in [
+            (
+                "pve1",
+                [true; 3],
+                true,
+                include_str!("../../data/recordings/bad-days/cluster-members-quorate.txt"),
+            ),
+            (
+                "pve2",
+                [false, true, true],
+                true,
+                include_str!("../../data/recordings/bad-days/cluster-members-one-offline.txt"),
+            ),
+            (
+                "pve1",
+                [true; 3],
+                false,
+                include_str!("../../data/recordings/bad-days/cluster-members-no-quorum.txt"),
+            ),
+        ] {
+            let spec = NodeSpec {
+                name: name.to_owned(),
+                cluster: Some("lab".to_owned()),
+                subnet: "192.0.2".to_owned(),
+                ..NodeSpec::default()
+            };
+            let names = ["pve1", "pve2", "pve3"].map(str::to_owned);
+            let ours = members(&spec, &names.into_iter().zip(online).collect(), quorate);
+            let without_counter = |text: &str| {
+                let lines = text.lines().filter(|line| !line.starts_with("\"version\""));
+                Vec::from_iter(lines.map(str::to_owned))
+            };
+            assert_eq!(without_counter(&ours), without_counter(recorded));
+        }
+    }
 }

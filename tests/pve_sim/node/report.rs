@@ -1,8 +1,12 @@
 //! The reports of the node: `.rrd` in the format of pvestatd, and the real state for the tests.
 
+use std::fs;
+use std::path::Path;
+
 use anyhow::Result;
 
 use super::clock::unix_millis;
+use super::guest::Phase;
 use super::machine::{Balloon, Config, MIB};
 use super::scenario::OtherSpec;
 use super::start::memory_mib;
@@ -28,16 +32,26 @@ impl Node {
             spec.cpus,
             self.host.cpu_used / f64::from(spec.cpus),
             total - free,
-            spec.arc.map_or(0, |arc| arc.size_mib * MIB),
+            self.host.memory.arc as u64 * MIB,
             self.host.cpu_pressure.avg10().0,
         );
-        for (name, other) in &self.scenario.others {
-            text += &other_line(name, other, now);
-        }
         text += &format!("pve-storage-9.0/{}/local:{now}:{DISK}\n", spec.name);
         for id in self.registry.of_node(&spec.name) {
             if let Ok(config) = self.config(id) {
                 text += &rrd_line(id, &config, self.vms.get(&id), (self.at, now));
+            }
+        }
+        match &spec.broadcasts {
+            Some(dir) => {
+                self.layout.replace_at(&dir.join(&spec.name), &text)?;
+                for name in self.scenario.others.keys() {
+                    text += &broadcast(&dir.join(name)).unwrap_or_default();
+                }
+            }
+            None => {
+                for (name, other) in &self.scenario.others {
+                    text += &other_line(name, other, now);
+                }
             }
         }
         self.make_up(".rrd", &text)
@@ -64,10 +78,23 @@ impl Node {
                 cpu_used: self.host.cpu_used,
                 memory_mib: spec.memory_mib,
                 memory_free_mib: self.host.memory_free_kib(spec) / 1024,
+                memory_available_mib: self.host.memory.available(spec) as u64,
+                overflow_mib: self.host.memory.overflow(spec) as u64,
+                swap_used_mib: spec.swap_mib - self.host.memory.swap_free(spec) as u64,
+                arc_mib: self.host.memory.arc as u64,
+                killed: self.killed.clone(),
+                failed_starts: self.arrivals.failed.clone(),
                 writable: self.quorate && self.writable,
             },
         }
     }
+}
+
+/// The lines that another node has sent. pmxcfs keeps them for five minutes (`pve-cluster: status.c: cfs_rrd_dump`).
+fn broadcast(file: &Path) -> Option<String> {
+    let age = file.metadata().ok()?.modified().ok()?.elapsed();
+    let is_fresh = age.unwrap_or_default().as_secs() < 300;
+    is_fresh.then(|| fs::read_to_string(file).ok())?
 }
 
 /// The line of another node, of which only the free resources matter here; empty if the node is offline.
@@ -124,6 +151,9 @@ fn vm_truth(vm: &Vm) -> VmTruth {
         name: vm.name.clone(),
         pid: vm.pid,
         executing: machine.running,
+        booting: vm.guest.is_booting(),
+        hung: vm.guest.phase == Phase::Hung,
+        outstanding_mib: vm.outstanding_mib(),
         vcpus: machine.vcpus.len() as u32,
         vcpus_online: machine.online_vcpus(),
         vcpus_max: machine.max_vcpus(),

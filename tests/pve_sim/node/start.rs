@@ -94,6 +94,7 @@ impl Machine {
             backends: BTreeMap::new(),
             balloon: None,
             running: true,
+            incoming: None,
             requests: Vec::new(),
             next_tid: pid + 1,
         };
@@ -154,15 +155,15 @@ impl Machine {
         if target == Some(0) {
             return;
         }
-        let ram = self.ram();
-        let wanted = target.map_or(0, |mib| ram.saturating_sub(mib * MIB));
         self.balloon = Some(Balloon {
-            wanted,
             polling_s: 2,
             deflates_on_oom: extra_arguments(config)
                 .any(|word| word == "virtio-balloon-pci.deflate-on-oom=on"),
             ..Balloon::default()
         });
+        if let Some(mib) = target {
+            self.set_balloon(mib * MIB);
+        }
     }
 }
 

@@ -1,11 +1,12 @@
 //! The state of the node: starts and stops its guests, and updates the files.
 
+mod arrivals;
 mod step;
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
@@ -18,12 +19,15 @@ use super::host::{Host, VERSION, arcstats, cpuinfo};
 use super::layout::Layout;
 use super::machine::Config;
 use super::pmxcfs::{self, Registry};
+use super::power;
 use super::real::RealVm;
 use super::scenario::{MonitorState, Scenario};
 use super::start::{VHOST_REGIONS, VHOST_REGIONS_FILE};
-use super::vm::{Habits, Vm};
+use super::vm::{Beginning, Habits, Vm};
 use crate::faults::read_plain;
+use crate::ha::Manager;
 use crate::vmconf::VmConfig;
+use arrivals::Arrivals;
 
 /// The uptime of the node at the start of the simulation, in seconds.
 const UP_ALREADY: f64 = 100_000.0;
@@ -50,8 +54,18 @@ pub(crate) struct Node {
     sockets: BTreeMap<u32, AbortHandle>,
     pub(crate) registry: Registry,
     pub(crate) host: Host,
+    /// The VMs that the OOM killer has ended, in their order.
+    pub(crate) killed: Vec<u32>,
+    pub(crate) arrivals: Arrivals,
+    ha: Manager,
+    /// The lock of [`power::on`]; `None` while the node is off.
+    power: Option<fs::File>,
     began: Instant,
     began_unix_s: u64,
+    /// The boot of the node, in seconds since the start of the simulation.
+    booted_at: f64,
+    /// The start of pmxcfs, in seconds since 1970.
+    mounted_unix_s: u64,
     pub(crate) at: f64,
     /// The start of the last step, in milliseconds since 1970.
     pub(crate) step_began_ms: u64,
@@ -73,13 +87,15 @@ impl Node {
             commands: 0,
             sockets: BTreeMap::new(),
             registry: Registry::default(),
-            host: Host {
-                uptime_s: UP_ALREADY,
-                own_s: UP_ALREADY * scenario.node.base_cpu,
-                ..Host::default()
-            },
+            host: Host::new(&scenario.node, UP_ALREADY),
+            killed: Vec::new(),
+            arrivals: Arrivals::default(),
+            ha: Manager::default(),
+            power: Some(power::on(&layout)?),
             began: Instant::now(),
             began_unix_s: unix_millis() / 1000,
+            booted_at: -UP_ALREADY,
+            mounted_unix_s: unix_millis() / 1000,
             at: 0.0,
             step_began_ms: unix_millis(),
             ballooned_at: 0.0,
@@ -96,6 +112,9 @@ impl Node {
             fs::create_dir_all(folder)?;
             fs::write(&regions, format!("{VHOST_REGIONS}\n"))?;
         }
+        if node.scenario.node.arc.is_some() {
+            fs::create_dir_all(node.layout.path("proc/spl/kstat/zfs"))?;
+        }
         for (id, spec) in node.scenario.vms.clone() {
             let habits = Habits {
                 load: spec.load,
@@ -103,7 +122,8 @@ impl Node {
             };
             node.habits.insert(id, habits);
             if spec.running {
-                node.start(id, spec.uptime_s, &[])?;
+                let age_s = spec.uptime_s;
+                node.start(id, Beginning::Settled { age_s })?;
                 if let Some(vm) = node.vms.get_mut(&id) {
                     vm.monitor = spec.monitor;
                     vm.machine.running = !spec.paused;
@@ -156,25 +176,35 @@ impl Node {
 
     /// The active part of a VM's configuration file.
     pub(crate) fn config(&self, id: u32) -> Result<Config> {
-        let file = self.layout.configs().join(format!("{id}.conf"));
-        let text = read_plain(&file).with_context(|| format!("{}", file.display()))?;
-        Ok(VmConfig::parse(id, &text).0.active)
+        read_config(id, &self.config_file(id))
     }
 
-    /// Starts QEMU for a stopped VM. The guest has already run for `age` seconds.
-    /// The command line of a simulated QEMU ends with `options`.
-    pub(crate) fn start(&mut self, id: u32, age: f64, options: &[&str]) -> Result<()> {
+    fn config_file(&self, id: u32) -> PathBuf {
+        self.layout.configs().join(format!("{id}.conf"))
+    }
+
+    /// Starts QEMU for a stopped VM of this node.
+    pub(crate) fn start(&mut self, id: u32, beginning: Beginning) -> Result<()> {
+        self.start_from(id, &self.config_file(id), beginning)
+    }
+
+    /// Starts QEMU with the configuration in `file`.
+    fn start_from(&mut self, id: u32, file: &Path, beginning: Beginning) -> Result<()> {
+        if self.power.is_none() {
+            bail!("the node is off");
+        }
         if self.vms.contains_key(&id) || self.real.contains_key(&id) {
             bail!("VM {id} already running");
         }
-        let config = self.config(id)?;
+        let config = read_config(id, file)?;
         let spec = self
             .scenario
             .vms
             .get(&id)
             .and_then(|spec| spec.real.as_ref());
         if let Some(spec) = spec {
-            let at = (self.scenario.node.cpus, UP_ALREADY + self.now(), age);
+            let uptime = self.now() - self.booted_at;
+            let at = (self.scenario.node.cpus, uptime, beginning.age_s());
             let vm = RealVm::start(&self.layout, id, &config, spec, at)?;
             self.real.insert(id, vm);
             return Ok(());
@@ -184,12 +214,12 @@ impl Node {
         self.next_pid += PIDS_PER_VM;
         let now = self.now();
         let cpus = self.scenario.node.cpus;
-        let mut vm = Vm::start(id, &config, &habits, (pid, cpus), (now, age))?;
+        let mut vm = Vm::start(id, &config, &habits, (pid, cpus), (now, beginning))?;
         let regions = read_plain(self.layout.path(VHOST_REGIONS_FILE)).unwrap_or_default();
         let regions = regions.trim().parse().unwrap_or(VHOST_REGIONS);
         vm.machine.connect_vhost(&config, regions)?;
-        files::appear(&self.layout, &vm, &config, options)?;
-        files::refresh(&self.layout, &vm, -UP_ALREADY)?;
+        files::appear(&self.layout, &vm, &config, beginning.options())?;
+        files::refresh(&self.layout, &mut vm, self.booted_at)?;
         self.vms.insert(id, vm);
         Ok(())
     }
@@ -220,8 +250,11 @@ impl Node {
         Ok(pairs.map(|(k, v)| (k.to_owned(), v.to_owned())).collect())
     }
 
-    /// Ends QEMU.
+    /// Ends a QEMU or a container.
     pub(crate) fn stop(&mut self, id: u32) {
+        if let Some(container) = self.containers.remove(&id) {
+            container.stop(&self.layout);
+        }
         if let Some(handle) = self.sockets.remove(&id) {
             handle.abort();
         }
@@ -267,9 +300,9 @@ impl Node {
     }
 
     /// Writes the files of the VM `id`, if it runs.
-    pub(crate) fn write_vm(&self, id: u32) -> Result<()> {
-        let refresh = |vm| files::refresh(&self.layout, vm, -UP_ALREADY);
-        self.vms.get(&id).map_or(Ok(()), refresh)
+    pub(crate) fn write_vm(&mut self, id: u32) -> Result<()> {
+        let refresh = |vm| files::refresh(&self.layout, vm, self.booted_at);
+        self.vms.get_mut(&id).map_or(Ok(()), refresh)
     }
 
     /// Writes all other files.
@@ -279,7 +312,7 @@ impl Node {
             container.write(layout)?;
         }
         // If QEMU has ended, the VM is stopped.
-        let up = UP_ALREADY + self.at;
+        let up = self.at - self.booted_at;
         let ended =
             |(id, vm): (&u32, &mut RealVm)| vm.refresh(&self.layout, up).is_err().then_some(*id);
         for id in self.real.iter_mut().filter_map(ended).collect::<Vec<_>>() {
@@ -293,24 +326,26 @@ impl Node {
         }
         let layout = &self.layout;
         let spec = &self.scenario.node;
-        let boot = self.began_unix_s.saturating_sub(UP_ALREADY as u64);
+        let boot = (self.began_unix_s).saturating_add_signed(self.booted_at as i64);
         layout.replace("proc/stat", &self.host.stat(spec, boot))?;
-        layout.replace("proc/meminfo", &self.host.meminfo(spec))?;
+        layout.update("proc/meminfo", self.host.meminfo(spec))?;
+        layout.update("proc/vmstat", self.host.vmstat())?;
+        let events = "sys/fs/cgroup/qemu.slice/memory.events";
+        layout.update(events, self.host.events_of_vms())?;
         layout.replace("proc/uptime", &self.host.uptime(spec))?;
-        layout.replace("proc/loadavg", &self.host.loadavg())?;
+        layout.update("proc/loadavg", self.host.loadavg())?;
         for (name, pressure) in [
             ("cpu", &self.host.cpu_pressure),
             ("memory", &self.host.memory_pressure),
             ("io", &self.host.io_pressure),
         ] {
-            layout.replace(&format!("proc/pressure/{name}"), &pressure.text())?;
+            layout.update(&format!("proc/pressure/{name}"), pressure.text())?;
         }
-        if let Some(text) = arcstats(spec) {
-            fs::create_dir_all(layout.path("proc/spl/kstat/zfs"))?;
-            layout.replace("proc/spl/kstat/zfs/arcstats", &text)?;
+        if let Some(text) = arcstats(spec, self.host.memory.arc) {
+            layout.update("proc/spl/kstat/zfs/arcstats", text)?;
         }
         if !spec.shares_etc_pve && self.registry.refresh(layout) {
-            let version = self.registry.version(&spec.name, self.began_unix_s);
+            let version = self.registry.version(&spec.name, self.mounted_unix_s);
             // As in pmxcfs, the list is never older than its counter. Readers rely on that.
             self.make_up(".vmlist", &self.registry.vmlist())?;
             self.make_up(".version", &version)?;
@@ -339,13 +374,24 @@ impl Node {
         if spec.shares_etc_pve {
             return Ok(());
         }
-        let silent = self.scenario.elsewhere.keys().map(|name| (name, true));
-        let others = self.scenario.others.iter();
-        let others: BTreeMap<&String, bool> = silent
-            .chain(others.map(|(name, other)| (name, other.online)))
-            .collect();
-        let text = pmxcfs::members(&spec.name, spec.cluster.as_deref(), &others, self.quorate);
+        let text = pmxcfs::members(spec, &self.nodes(), self.quorate);
         self.make_up(".members", &text)?;
         pmxcfs::set_writable(&self.layout.path("etc/pve"), self.quorate && self.writable)
     }
+
+    /// All nodes of the cluster, each with whether it is online.
+    fn nodes(&self) -> BTreeMap<String, bool> {
+        let scenario = &self.scenario;
+        let silent = scenario.elsewhere.keys().chain([&scenario.node.name]);
+        let others = scenario.others.iter();
+        (silent.map(|name| (name.clone(), true)))
+            .chain(others.map(|(name, other)| (name.clone(), other.online)))
+            .collect()
+    }
+}
+
+/// The active part of the configuration of VM `id` in `file`.
+fn read_config(id: u32, file: &Path) -> Result<Config> {
+    let text = read_plain(file).with_context(|| format!("{}", file.display()))?;
+    Ok(VmConfig::parse(id, &text).0.active)
 }

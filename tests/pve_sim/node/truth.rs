@@ -58,6 +58,12 @@ pub struct VmTruth {
     pub pid: u32,
     /// Whether the guest runs.
     pub executing: bool,
+    /// Whether the guest boots and has not loaded its balloon driver yet.
+    pub booting: bool,
+    /// Whether the balloon has taken so much that the guest hangs.
+    pub hung: bool,
+    /// The memory that an incoming migration has not transferred yet, in MiB; `None` after the switch-over.
+    pub outstanding_mib: Option<u64>,
     /// The number of vCPUs in QEMU.
     pub vcpus: u32,
     /// The number of vCPUs that the guest uses.
@@ -117,6 +123,18 @@ pub struct NodeTruth {
     pub memory_mib: u64,
     /// The free memory in MiB. The ARC counts as used.
     pub memory_free_mib: u64,
+    /// MemAvailable in MiB.
+    pub memory_available_mib: u64,
+    /// The memory of guests that fits neither in memory nor in swap, in MiB. With the OOM killer, there is none.
+    pub overflow_mib: u64,
+    /// The used swap space in MiB.
+    pub swap_used_mib: u64,
+    /// The size of the ARC in MiB.
+    pub arc_mib: u64,
+    /// The VMs that the node's OOM killer has ended, in their order, also before a reboot.
+    pub killed: Vec<u32>,
+    /// The reasons why starts after a reboot, by a failover or by a migration have failed, by VMID.
+    pub failed_starts: BTreeMap<u32, String>,
     /// Whether /etc/pve is writable.
     pub writable: bool,
 }

@@ -3,10 +3,10 @@
 use anyhow::Result;
 
 use super::cpu::{Claim, CpuStat, Pressure};
-use super::files::Quota;
-use super::guest::{Guest, Reaction};
+use super::files::{Quota, Written};
+use super::guest::{Guest, Phase, Reaction};
 use super::load::Demand;
-use super::machine::{Config, MIB, Machine};
+use super::machine::{Config, Incoming, MIB, Machine};
 use super::scenario::{GuestSpec, Load, MonitorState};
 
 /// The memory of QEMU itself in MiB. The recorded process had 170 MiB more than its guest.
@@ -19,6 +19,43 @@ pub(crate) struct Habits {
     pub(crate) load: Load,
     /// The behaviour of the guest.
     pub(crate) guest: GuestSpec,
+}
+
+/// The seconds by which the control group of a migration's target precedes its pid file, as recorded.
+const PID_FILE_AFTER_S: f64 = 1.0;
+
+/// The state of the guest when QEMU starts.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Beginning {
+    /// The guest boots.
+    Boot,
+    /// The guest has run on this node for `age_s` seconds.
+    Settled { age_s: f64 },
+    /// The guest has run on another node, and is here at once.
+    Received,
+    /// The guest still runs on another node, with `balloon_mib` or else the size in its configuration.
+    Incoming {
+        mib_per_s: f64,
+        balloon_mib: Option<u64>,
+    },
+}
+
+impl Beginning {
+    /// The uptime of QEMU in seconds.
+    pub(crate) fn age_s(self) -> f64 {
+        match self {
+            Self::Settled { age_s } => age_s,
+            _ => 0.0,
+        }
+    }
+
+    /// The end of QEMU's command line (`qemu-server: QemuServer/StateFile.pm: statefile_cmdline_option`).
+    pub(crate) fn options(self) -> &'static [&'static str] {
+        match self {
+            Self::Boot | Self::Settled { .. } => &[],
+            Self::Received | Self::Incoming { .. } => &["-incoming", "defer", "-S"],
+        }
+    }
 }
 
 /// A VM with a QEMU process.
@@ -66,26 +103,46 @@ pub(crate) struct Vm {
     pub(crate) cpu_short_s: f64,
     /// The CPU time of QEMU's own threads, in seconds.
     pub(crate) emulator_s: f64,
+    /// The share of the VM's memory that the node has swapped out.
+    pub(crate) swapped_share: f64,
+    /// The state of its files.
+    pub(crate) written: Written,
 }
 
 impl Vm {
-    /// Starts QEMU with `config`. The guest has already run for `age` seconds.
+    /// Starts QEMU with `config`.
     pub(crate) fn start(
         id: u32,
         config: &Config,
         habits: &Habits,
         (pid, host_cpus): (u32, u32),
-        (now, age): (f64, f64),
+        (now, beginning): (f64, Beginning),
     ) -> Result<Self> {
         let mut machine = Machine::start(config, pid, host_cpus)?;
         let demand = Demand::new(&habits.load)?;
-        let mut guest = Guest::settled(habits.guest.clone(), &mut machine, &demand);
         // The names of all versions of Windows begin with a w, and no other name does.
-        guest.is_windows = config.get("ostype").is_some_and(|os| os.starts_with('w'));
+        let is_windows = config.get("ostype").is_some_and(|os| os.starts_with('w'));
+        if let Beginning::Incoming {
+            mib_per_s,
+            balloon_mib,
+        } = beginning
+        {
+            if let Some(mib) = balloon_mib {
+                machine.set_balloon(mib.saturating_mul(MIB));
+            }
+            let age_s = -PID_FILE_AFTER_S;
+            (machine.incoming, machine.running) = (Some(Incoming { mib_per_s, age_s }), false);
+        }
+        let spec = habits.guest.clone();
+        let mut guest = match beginning {
+            Beginning::Boot => Guest::booting(spec, is_windows, &mut machine),
+            _ => Guest::settled(spec, &mut machine, &demand),
+        };
+        guest.is_windows = is_windows;
         Ok(Self {
             id,
             pid,
-            started: now - age,
+            started: now - beginning.age_s(),
             name: config
                 .get("name")
                 .cloned()
@@ -107,6 +164,8 @@ impl Vm {
             cpu_short_core_s: 0.0,
             cpu_short_s: 0.0,
             emulator_s: 0.0,
+            swapped_share: 0.0,
+            written: Written::default(),
         })
     }
 
@@ -117,11 +176,12 @@ impl Vm {
             .demand
             .threads
             .map_or(cpu, |threads| cpu.min(f64::from(threads)));
-        // A paused guest has no demand, and a killed service has less.
-        match (self.machine.running, self.guest.down_until) {
+        // A paused or hung guest has no demand, and a killed service has less.
+        let executes = self.machine.running && self.guest.phase != Phase::Hung;
+        match (executes, self.guest.is_struck(now)) {
             (false, _) => 0.0,
-            (true, Some(until)) if now < until => cpu * 0.3,
-            (true, _) => cpu,
+            (true, true) => cpu * 0.3,
+            (true, false) => cpu,
         }
     }
 
@@ -143,6 +203,10 @@ impl Vm {
     /// Simulates `dt` seconds, in which the VM had this demand and used `used` cores.
     pub(crate) fn advance(&mut self, now: f64, dt: f64, claim: Claim, used: f64) {
         let age = now - self.demand_since;
+        if let Some(incoming) = &mut self.machine.incoming {
+            // The step in which QEMU started began before it.
+            incoming.age_s += dt.min((now - self.started).max(0.0));
+        }
         for reaction in self
             .guest
             .advance(&mut self.machine, &self.demand, (now, dt, age))
@@ -162,8 +226,7 @@ impl Vm {
         }
         let held_back = (claim.runnable - used).max(0.0) / claim.runnable.max(1e-9);
         self.cpu_pressure.advance(held_back, held_back, dt);
-        // The scope has no memory or I/O limit, so the node sees no stall of either kind.
-        self.memory_pressure.advance(0.0, 0.0, dt);
+        // The scope has no I/O limit, so the node sees no such stall.
         self.io_pressure.advance(0.0, 0.0, dt);
     }
 
@@ -181,14 +244,31 @@ impl Vm {
         }
     }
 
-    /// The memory that is charged to the control group, in bytes, without huge pages.
-    pub(crate) fn charged(&self) -> u64 {
-        let guest = if self.machine.hugepages {
-            0.0
-        } else {
-            self.guest.memory(&self.machine).resident
+    /// The memory of a migration that has not arrived yet, in MiB; `None` without a migration.
+    pub(crate) fn outstanding_mib(&self) -> Option<u64> {
+        let received = self.machine.incoming?.received_mib();
+        Some((self.guest.memory(&self.machine).resident - received).ceil() as u64)
+    }
+
+    /// The memory that QEMU and the guest have touched, in bytes, without huge pages. It is in memory or in swap.
+    pub(crate) fn touched(&self) -> u64 {
+        let resident = self.guest.memory(&self.machine).resident;
+        let guest = match self.machine.incoming {
+            _ if self.machine.hugepages => 0.0,
+            Some(incoming) => resident.min(incoming.received_mib()),
+            None => resident,
         };
         ((guest + EMULATOR_MIB) * MIB as f64) as u64 / 4096 * 4096
+    }
+
+    /// The memory that the node has swapped out, in bytes.
+    pub(crate) fn swapped(&self) -> u64 {
+        (self.touched() as f64 * self.swapped_share) as u64 / 4096 * 4096
+    }
+
+    /// The memory that is charged to the control group, in bytes, without huge pages.
+    pub(crate) fn charged(&self) -> u64 {
+        self.touched().saturating_sub(self.swapped())
     }
 
     /// The largest `memory.current` so far, in bytes.
@@ -200,14 +280,17 @@ impl Vm {
         }
     }
 
+    /// The memory in huge pages, in bytes.
+    pub(crate) fn in_huge_pages(&self) -> u64 {
+        match self.machine.hugepages {
+            true => self.machine.ram(),
+            false => 0,
+        }
+    }
+
     /// The memory of the node that the VM occupies, in bytes.
     pub(crate) fn resident(&self) -> u64 {
-        let huge = if self.machine.hugepages {
-            self.machine.ram()
-        } else {
-            0
-        };
-        self.charged() + huge
+        self.charged() + self.in_huge_pages()
     }
 }
 

@@ -10,6 +10,7 @@ mod cluster_log;
 mod copies;
 mod cpus;
 mod failure;
+mod hookscript;
 mod hotplug;
 mod identity;
 mod lxcfs;
@@ -24,6 +25,7 @@ mod pvesh;
 mod qm;
 mod resources;
 mod rrd;
+pub(crate) mod services;
 mod session;
 mod status;
 mod store;
@@ -70,7 +72,7 @@ fn run(
             return ExitCode::from(BROKEN_SETUP);
         }
     };
-    session.sleep(session.delays().startup_s);
+    session.sleep(session.delays().start_s());
     match session
         .reach(Point::Start)
         .and_then(|()| command(&session, &args))

@@ -10,6 +10,7 @@ use std::time::Instant;
 use serde_json::json;
 
 use super::failure::{Done, Failure};
+use super::hookscript;
 use super::memory;
 use super::monitor::Monitor;
 use super::session::Session;
@@ -89,6 +90,7 @@ fn start(session: &Session, vmid: u32, mut config: VmConfig, skiplock: bool) -> 
         return Err(Failure::died(format!("VM {vmid} already running")));
     }
     apply_pending_cold(session, vmid, &mut config)?;
+    hookscript::before_start(session, (vmid, &config), None)?;
     let (sockets, cores) = config.topology();
     let allowed = status::host_cpus(session);
     if sockets * cores > allowed {
@@ -109,7 +111,9 @@ fn start(session: &Session, vmid: u32, mut config: VmConfig, skiplock: bool) -> 
     wait_until(session, || {
         store::running_pid(session, vmid).is_some() && socket.exists()
     })
-    .map_err(|()| Failure::died("start failed: QEMU exited with code 1"))
+    .map_err(|()| Failure::died("start failed: QEMU exited with code 1"))?;
+    hookscript::notify(session, (vmid, &config), "post-start");
+    Ok(())
 }
 
 fn stop(session: &Session, vmid: u32, config: &VmConfig, skiplock: bool) -> Done<()> {
@@ -119,12 +123,15 @@ fn stop(session: &Session, vmid: u32, config: &VmConfig, skiplock: bool) -> Done
     if !skiplock {
         check_config_lock(config)?;
     }
+    hookscript::notify(session, (vmid, config), "pre-stop");
     notify_node(session, vmid, "stop")?;
     wait_until(session, || store::running_pid(session, vmid).is_none())
         .map_err(|()| Failure::died("VM quit/powerdown failed - got timeout"))?;
     // After the end of QEMU, Proxmox VE cleans up and applies the pending changes.
     let (mut config, _) = store::load(session, vmid)?;
-    apply_pending_cold(session, vmid, &mut config)
+    apply_pending_cold(session, vmid, &mut config)?;
+    hookscript::notify(session, (vmid, &config), "post-stop");
+    Ok(())
 }
 
 fn resume(session: &Session, vmid: u32, config: &VmConfig, skiplock: bool) -> Done<()> {

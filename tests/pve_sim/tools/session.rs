@@ -15,7 +15,7 @@ use nix::unistd::Pid;
 use serde::Deserialize;
 
 use super::failure::{Done, Failure};
-use crate::faults::{Effect, Faults, Point};
+use crate::faults::{Effect, Faults, OVERLOAD_FILE, Point};
 
 /// The waiting times of Proxmox VE in real time, and the factor by which the simulation is faster.
 ///
@@ -31,6 +31,9 @@ pub(crate) struct Delays {
     pub(crate) flock_s: f64,
     /// Fixes the order of Perl's hashes. Without it, the order differs in each run, as in Perl.
     pub(crate) hash_seed: Option<u64>,
+    /// The real seconds that each command needs in addition, from the file [`OVERLOAD_FILE`].
+    #[serde(skip)]
+    overload_s: f64,
 }
 
 impl Default for Delays {
@@ -40,6 +43,7 @@ impl Default for Delays {
             startup_s: 0.0,
             flock_s: 10.0,
             hash_seed: None,
+            overload_s: 0.0,
         }
     }
 }
@@ -60,6 +64,9 @@ impl Delays {
         if let Ok(speed) = env::var("PVE_SIM_SPEED") {
             delays.speed = speed.parse().context("PVE_SIM_SPEED")?;
         }
+        if let Ok(text) = fs::read_to_string(root.join(OVERLOAD_FILE)) {
+            delays.overload_s = text.parse().context(OVERLOAD_FILE)?;
+        }
         ensure!(
             delays.speed.is_finite() && delays.speed > 0.0,
             "the speed must be a positive number"
@@ -69,6 +76,11 @@ impl Delays {
                 .context("a delay must be a number of seconds")?;
         }
         Ok(delays)
+    }
+
+    /// The time before a command does anything, in seconds of a real node.
+    pub(crate) fn start_s(&self) -> f64 {
+        self.startup_s + self.overload_s * self.speed
     }
 
     /// The simulated time for a wait that takes `seconds` on a real node.

@@ -59,6 +59,10 @@ const LEFT_OUT: &[(&str, &str)] = &[
         "answers of pvedaemon: crates/api/src/access/tests.rs reads them",
     ),
     (
+        "bad-days/",
+        "boots, HA and migrations: tests/pve_sim and tests/simulator/node compare them",
+    ),
+    (
         "copies/",
         "clones and restored VMs: tests/node/hand/copies.rs starts them",
     ),

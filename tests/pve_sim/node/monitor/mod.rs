@@ -88,8 +88,12 @@ pub(crate) fn execute(vm: &mut Vm, command: &str, arguments: &Value, now: f64) -
         }
         "stop" => Ok(set_running(vm, false)),
         "cont" => Ok(set_running(vm, true)),
-        "quit" | "system_reset" | "system_powerdown" => {
-            vm.quitting |= command != "system_reset";
+        "system_reset" => {
+            vm.guest.reboot(&mut vm.machine);
+            Ok(json!({}))
+        }
+        "quit" | "system_powerdown" => {
+            vm.quitting = true;
             Ok(json!({}))
         }
         _ => Err(Failure {
@@ -127,18 +131,13 @@ fn balloon(machine: &Machine) -> Result<&Balloon, Failure> {
     })
 }
 
-/// The target is stored as the memory that the guest must return from its present memory, so a later module increases
-/// the memory of the guest.
 fn set_balloon(machine: &mut Machine, arguments: &Value) -> Reply {
-    let ram = machine.ram();
     balloon(machine)?;
     let value = integer(arguments, "value")?;
     if value == 0 {
         return Err(Failure::generic("Parameter 'target' expects a size"));
     }
-    if let Some(balloon) = &mut machine.balloon {
-        balloon.wanted = ram - value.min(ram);
-    }
+    machine.set_balloon(value);
     Ok(json!({}))
 }
 
@@ -183,7 +182,7 @@ fn no_property(property: &str) -> Failure {
 }
 
 fn set_running(vm: &mut Vm, running: bool) -> Value {
-    if vm.machine.running != running {
+    if vm.machine.running != running && vm.machine.incoming.is_none() {
         vm.machine.running = running;
         let name = if running { "RESUME" } else { "STOP" };
         vm.events.push(json!({"event": name}));

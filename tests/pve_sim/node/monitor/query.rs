@@ -7,7 +7,11 @@ use super::super::scenario::Statistics;
 use super::{Reply, balloon};
 
 pub(crate) fn query_status(machine: &Machine) -> Value {
-    let status = if machine.running { "running" } else { "paused" };
+    let status = match (machine.incoming, machine.running) {
+        (Some(_), _) => "inmigrate",
+        (None, true) => "running",
+        (None, false) => "paused",
+    };
     json!({"status": status, "running": machine.running})
 }
 

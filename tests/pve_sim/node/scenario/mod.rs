@@ -44,6 +44,9 @@ pub struct NodeSpec {
     pub memory_mib: u64,
     /// The swap space of the node.
     pub swap_mib: u64,
+    /// Whether the kernel ends the largest QEMU when memory and swap are used up. If not, the VMs can occupy more memory
+    /// than the node has.
+    pub oom_killer: bool,
     /// The CPU usage without guests, in cores.
     pub base_cpu: f64,
     /// The memory usage without guests and without the ARC.
@@ -52,6 +55,10 @@ pub struct NodeSpec {
     pub arc: Option<Arc>,
     /// The name of the cluster; `None` means a standalone node.
     pub cluster: Option<String>,
+    /// The first three numbers of the addresses of the cluster's nodes.
+    pub subnet: String,
+    /// A directory through which the running nodes of a cluster exchange their lines of `.rrd`.
+    pub broadcasts: Option<PathBuf>,
     /// The interval at which files are updated, in milliseconds.
     pub update_ms: u64,
     /// Whether etc/pve is already mounted and shared with other nodes. The node then generates no files in it, and its
@@ -88,7 +95,7 @@ impl Default for OtherSpec {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Arc {
-    /// The present size.
+    /// The size while the node has memory to spare.
     pub size_mib: u64,
     /// The minimum to which ZFS shrinks it.
     pub min_mib: u64,
@@ -101,10 +108,13 @@ impl Default for NodeSpec {
             cpus: 16,
             memory_mib: 64 * 1024,
             swap_mib: 0,
+            oom_killer: false,
             base_cpu: 0.2,
             base_memory_mib: 2048,
             arc: None,
             cluster: None,
+            subnet: "10.0.0".to_owned(),
+            broadcasts: None,
             update_ms: 100,
             shares_etc_pve: false,
         }
@@ -215,7 +225,7 @@ pub struct GuestSpec {
     pub releases_vcpus: bool,
     /// The seconds until the guest reacts to the plug or unplug of a vCPU.
     pub vcpu_delay_s: f64,
-    /// Whether the guest brings plugged memory online.
+    /// Whether the guest brings memory modules online: plugged ones, and those that it finds at its boot.
     pub onlines_memory: bool,
     /// Whether the guest releases memory modules.
     pub releases_memory: bool,
@@ -228,6 +238,10 @@ pub struct GuestSpec {
     pub balloon_service: bool,
     /// The speed of the balloon in MiB per second.
     pub balloon_mib_per_s: f64,
+    /// The seconds from a start or a reboot until the balloon driver loads and the programs start.
+    pub boot_s: f64,
+    /// The speed at which a booting guest touches memory, in MiB per second: Windows all of it, then the programs theirs.
+    pub touches_mib_per_s: f64,
     /// Whether the guest sends new statistics. If not, the last ones stay.
     pub fresh_statistics: bool,
     /// The contents of the statistics.
@@ -241,7 +255,7 @@ pub struct GuestSpec {
 }
 
 impl Default for GuestSpec {
-    /// A current Linux cloud image without faults.
+    /// A current Linux cloud image without faults. Its speeds are estimates for KVM, of which there is no recording.
     fn default() -> Self {
         Self {
             onlines_vcpus: true,
@@ -252,12 +266,26 @@ impl Default for GuestSpec {
             memory_delay_s: 0.5,
             balloon_driver: true,
             balloon_service: true,
-            balloon_mib_per_s: 2048.0,
+            balloon_mib_per_s: 1024.0,
+            boot_s: 5.0,
+            touches_mib_per_s: 1024.0,
             fresh_statistics: true,
             statistics: Statistics::NewQemu,
             claims_mib: None,
             swap_mib: 0,
             recovers_from_oom_s: 10.0,
+        }
+    }
+}
+
+impl GuestSpec {
+    /// The recorded guest: Linux 6.12 in software emulation on a busy node.
+    pub fn emulated() -> Self {
+        Self {
+            balloon_mib_per_s: 200.0,
+            boot_s: 13.0,
+            statistics: Statistics::NewQemuNewKernel,
+            ..Self::default()
         }
     }
 }

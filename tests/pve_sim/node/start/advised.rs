@@ -146,6 +146,10 @@ fn followed(text: &str) -> Option<(Config, usize)> {
         all,
     );
     let mut config = options(text);
+    // Advice that does not claim to know the start need not repair a VM that does not start.
+    if advice.start == vm_autoscale_model::Start::Unknown && start(&config).is_err() {
+        return None;
+    }
     for line in &advice.lines {
         config.insert(line.setting.option.clone(), line.setting.value.clone());
     }

@@ -1,9 +1,11 @@
-//! One step of the simulation: shares out the CPU, advances the guests, and runs pvestatd's auto-ballooning.
+//! One step of the simulation: shares out the CPU, advances the guests, finds room for their memory, and runs
+//! pvestatd's auto-ballooning.
 
 use super::*;
 use crate::node::ballooning::{self, Participant};
 use crate::node::cpu::{Claim, share_out};
 use crate::node::machine::MIB;
+use crate::node::memory::Usage;
 
 impl Node {
     /// Advances the model to the present. Returns the running VMs, whose files are then outdated.
@@ -13,9 +15,11 @@ impl Node {
         self.at = now;
         self.step_began_ms = unix_millis();
         self.obey_control()?;
+        self.attend_arrivals(now);
         self.move_vms(now, dt);
         self.end_those_that_quit();
-        let pvestatd_runs = !self.scenario.node.shares_etc_pve;
+        self.find_room(dt);
+        let pvestatd_runs = !self.scenario.node.shares_etc_pve && self.power.is_some();
         if pvestatd_runs && now - self.ballooned_at >= self.scenario.ballooning.every_s {
             self.ballooned_at = now;
             self.balloon();
@@ -58,11 +62,42 @@ impl Node {
             .iter()
             .map(|claim| claim.runnable.min(claim.limit.unwrap_or(f64::INFINITY)))
             .sum();
-        let modelled: u64 = self.vms.values().map(|vm| vm.resident() / 1024).sum();
-        let real: u64 = self.real.values().map(|vm| vm.resident / 1024).sum();
-        let containers: u64 = self.containers.values().map(Container::resident_kib).sum();
-        self.host.vm_kib = modelled + real + containers;
         self.host.advance(node, used, wanted, dt);
+    }
+
+    /// Places the memory of the guests. While some does not fit, the OOM killer ends the largest QEMU, whichever VM has
+    /// allocated last (Linux: `mm/oom_kill.c: oom_badness`).
+    fn find_room(&mut self, dt: f64) {
+        let stalled = self.place_memory(dt);
+        while self.scenario.node.oom_killer
+            && self.host.memory.overflow(&self.scenario.node) >= 1.0
+            && let Some(id) = (self.vms.values().max_by_key(|vm| vm.touched())).map(|vm| vm.id)
+        {
+            self.stop(id);
+            self.killed.push(id);
+            self.host.oom_kills += 1;
+            self.place_memory(0.0);
+        }
+        let pressure = &mut self.host.memory_pressure;
+        pressure.advance(stalled, stalled / 2.0, dt);
+        for vm in self.vms.values_mut() {
+            vm.swapped_share = self.host.memory.swapped_share();
+            vm.memory_pressure.advance(stalled, stalled / 2.0, dt);
+        }
+    }
+
+    fn place_memory(&mut self, dt: f64) -> f64 {
+        let mib = |bytes: u64| bytes as f64 / MIB as f64;
+        let huge: u64 = self.vms.values().map(Vm::in_huge_pages).sum();
+        let real: u64 = self.real.values().map(|vm| vm.resident).sum();
+        let containers = || self.containers.values();
+        let of_containers: u64 = containers().map(|ct| ct.resident_kib() * 1024).sum();
+        let usage = Usage {
+            swappable: mib(self.vms.values().map(Vm::touched).sum()),
+            fixed: mib(huge + real + of_containers),
+            swap_of_containers: containers().map(|ct| ct.memory.swapped).sum(),
+        };
+        self.host.memory.advance(&self.scenario.node, usage, dt)
     }
 
     fn end_those_that_quit(&mut self) {
@@ -84,12 +119,8 @@ impl Node {
             .filter_map(|vm| participant(vm, &self.config(vm.id).ok()?))
             .collect();
         for (id, size) in ballooning::targets(goal, &participants) {
-            let Some(vm) = self.vms.get_mut(&id) else {
-                continue;
-            };
-            let ram = vm.machine.ram();
-            if let Some(balloon) = &mut vm.machine.balloon {
-                balloon.wanted = ram.saturating_sub(size as u64);
+            if let Some(vm) = self.vms.get_mut(&id) {
+                vm.machine.set_balloon(size as u64);
             }
         }
     }
