@@ -1,10 +1,35 @@
-//! `pve-sim play` is a shell on an ordinary node, which has a past and whose loads can be turned up.
+//! `pve-sim play` is a shell on an ordinary node, which has a past and whose loads can be turned up, or on a
+//! cluster, in which a node can fail.
 
 use std::fs::File;
 use std::io::Write;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use crate::support;
+
+/// Runs `script` in the shell of `play`, and returns its stdout and its stderr.
+fn play(options: &[&str], script: &str) -> (String, String) {
+    let mut input = tempfile::tempfile().unwrap();
+    input.write_all(script.as_bytes()).unwrap();
+    std::io::Seek::rewind(&mut input).unwrap();
+    let output = tempfile::tempdir().unwrap();
+    let file = |name: &str| File::create(output.path().join(name)).unwrap();
+    let mut play = Command::new(env!("CARGO_BIN_EXE_pve-sim"));
+    play.arg("play")
+        .args(options)
+        .stdin(Stdio::from(input))
+        .stdout(file("out"))
+        .stderr(file("err"));
+    let mut child = play.spawn().unwrap();
+    let mut ended = None;
+    support::eventually_within(Duration::from_secs(400), "the shell ends", || {
+        ended = child.try_wait().unwrap();
+        ended.is_some()
+    });
+    let read = |name: &str| std::fs::read_to_string(output.path().join(name)).unwrap();
+    (read("out"), read("err"))
+}
 
 #[test]
 fn the_node_has_a_past_its_commands_and_loads_to_turn_up() {
@@ -30,24 +55,7 @@ fn the_node_has_a_past_its_commands_and_loads_to_turn_up() {
         load 101 disk 8
         load 999 cpu 1
     ";
-    let mut input = tempfile::tempfile().unwrap();
-    input.write_all(script.as_bytes()).unwrap();
-    std::io::Seek::rewind(&mut input).unwrap();
-    let output = tempfile::tempdir().unwrap();
-    let file = |name: &str| File::create(output.path().join(name)).unwrap();
-    let mut play = Command::new(env!("CARGO_BIN_EXE_pve-sim"));
-    play.arg("play")
-        .stdin(Stdio::from(input))
-        .stdout(file("out"))
-        .stderr(file("err"));
-    let mut child = play.spawn().unwrap();
-    let mut ended = None;
-    support::eventually("the shell ends", || {
-        ended = child.try_wait().unwrap();
-        ended.is_some()
-    });
-    let read = |name: &str| std::fs::read_to_string(output.path().join(name)).unwrap();
-    let (text, complained) = (read("out"), read("err"));
+    let (text, complained) = play(&[], script);
     for expected in [
         "name: shop-web\n",
         "hostname: proxy\n",
@@ -74,4 +82,57 @@ fn the_node_has_a_past_its_commands_and_loads_to_turn_up() {
         complained.contains("VM 999 does not run on this node"),
         "{complained}"
     );
+}
+
+#[test]
+fn in_a_cluster_a_node_fails_and_its_vms_start_on_the_others() {
+    let script = r#"
+        await() { for _ in $(seq 400); do eval "$1" >/dev/null 2>&1 && return; sleep 0.3; done; echo "never: $1"; power; exit; }
+        pve=$PVE_SIM_ROOT/etc/pve
+        echo 'qm config 202 | grep ^name' | ssh pve2
+        ssh pve3 vm-autoscale manage 301 >/dev/null
+        await 'vm-autoscale status --cluster | grep ^pve3'
+        vm-autoscale report --cluster | grep -o wiki3 | head -1
+        echo 'max_workers: 2' >$pve/datacenter.cfg
+        await 'ssh pve2 "grep max_workers \$PVE_SIM_ROOT/etc/pve/datacenter.cfg"'
+        load 301 cpu 3
+        power off pve3
+        grep -o '"pve3.*"online": .' $pve/.members
+        ssh pve3 true || echo "ssh ends with $?"
+        await 'load | grep "^301 web3 *3.0"'
+        await 'ssh pve2 qm status 302 | grep running'
+        await 'vm-autoscale status | grep ^301'
+        await 'power | grep "OOM killer"'
+        power off pve2
+        grep -o '"quorate": .' $pve/.members
+        qm set 106 --name x
+        power on pve3
+        grep -o '"quorate": .' $pve/.members
+        await 'power | grep "^pve3 *on .* 350"'
+        power off pve1
+        qm list
+        ssh example.org
+        echo "root $PVE_SIM_ROOT"
+    "#;
+    let (text, complained) = play(&["--nodes", "3"], script);
+    let (text, root) = text.split_once("root ").unwrap_or((&text, ""));
+    let expected = r#"name: db2
+wiki3
+"pve3": { "id": 3, "online": 0
+ssh ends with 255
+"quorate": 0
+update VM 106: -name x
+"quorate": 1
+"#;
+    assert_eq!(text, expected, "{complained}");
+    for expected in [
+        "connect to host pve3 port 22: No route to host",
+        "Permission denied",
+        "pve1 is off",
+        "no node of the simulated cluster, which has pve1, pve2, pve3",
+    ] {
+        assert!(complained.contains(expected), "{expected}: {complained}");
+    }
+    let cluster = std::path::Path::new(root.trim()).parent().unwrap();
+    assert!(!cluster.exists(), "{root}");
 }

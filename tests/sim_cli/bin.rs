@@ -19,6 +19,9 @@ use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
 use pve_sim::{commands, node, tools};
 
+/// The exit code of OpenSSH if it cannot run the command.
+const SSH_FAILED: u8 = 255;
+
 /// A simulated Proxmox VE node.
 #[derive(Debug, Parser)]
 #[command(name = "pve-sim")]
@@ -49,6 +52,9 @@ enum Command {
     },
     /// Opens a shell on a simulated node with the agent. The command `load` changes the loads.
     Play {
+        /// The number of nodes. Several are a cluster, in which `ssh` goes to another node and `power` lets one fail.
+        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=9))]
+        nodes: u32,
         /// Also serves the web page on 127.0.0.1, and prints a secret link that logs in.
         #[arg(long)]
         page: bool,
@@ -104,14 +110,25 @@ fn range(text: &str) -> Result<std::ops::RangeInclusive<u32>, String> {
 fn main() -> ExitCode {
     let called_as = PathBuf::from(env::args_os().next().unwrap_or_default());
     let name = called_as.file_name().and_then(OsStr::to_str);
+    let needs_power = ["qm", "pct", "pvesh", "vm-autoscale", "load", "systemctl"];
+    if name.is_some_and(|name| needs_power.contains(&name))
+        && let Err(error) = demo::check_power(&root_of(&called_as))
+    {
+        return ended(Err(error));
+    }
     match name {
         Some("qm") => as_command("qm", &called_as, tools::qm_main),
         Some("pct") => as_command("pct", &called_as, tools::pct_main),
         Some("pvesh") => as_command("pvesh", &called_as, tools::pvesh_main),
         // The agent starts its own program as /proc/self/exe.
         Some("vm-autoscale" | "exe") => as_agent(&called_as),
-        Some("load") => as_load(&called_as),
-        Some("systemctl") => as_systemctl(&called_as),
+        Some("load") => ended(in_shell(&called_as, demo::load)),
+        Some("systemctl") => ended(in_shell(&called_as, demo::reload)),
+        Some("power") => ended(in_shell(&called_as, demo::power)),
+        Some("ssh") => {
+            ended(in_shell(&called_as, demo::ssh));
+            ExitCode::from(SSH_FAILED)
+        }
         _ => as_node(),
     }
 }
@@ -126,16 +143,15 @@ fn as_agent(called_as: &Path) -> ExitCode {
     vm_autoscale::cli::main(args)
 }
 
-/// Runs the command `load`, which changes the load of a VM.
-fn as_load(called_as: &Path) -> ExitCode {
-    let words: Vec<String> = env::args().skip(1).collect();
-    ended(demo::load(&root_of(called_as), &words))
-}
-
-/// Runs the command `systemctl`, which reloads the agent's configuration.
-fn as_systemctl(called_as: &Path) -> ExitCode {
-    let words: Vec<String> = env::args().skip(1).collect();
-    ended(demo::reload(&root_of(called_as), &words))
+/// Runs a command that only the shell of `play` has.
+fn in_shell(
+    called_as: &Path,
+    command: fn(&Path, &[String]) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let words = env::args_os()
+        .skip(1)
+        .map(|word| word.display().to_string());
+    command(&root_of(called_as), &Vec::from_iter(words))
 }
 
 /// Runs a command of the node.
@@ -162,7 +178,7 @@ fn as_node() -> ExitCode {
             with_parent,
         } => node::run(&root, scenario.as_deref(), with_parent),
         Command::Demo { plain } => demo::run(plain),
-        Command::Play { page } => demo::play(page),
+        Command::Play { nodes, page } => demo::play(nodes, page),
         Command::SendEvents {
             spool,
             url,

@@ -18,6 +18,7 @@ use anyhow::{Result, bail, ensure};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
+pub(crate) use play::remote::{check_power, power, ssh};
 pub(crate) use play::{load, play, reload, with_root};
 
 use day::{Day, MINUTES};

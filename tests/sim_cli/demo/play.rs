@@ -1,26 +1,28 @@
 //! `pve-sim play`: runs a simulated node with a shell, in which `qm`, `pct`, `pvesh`, `vm-autoscale` and `load` are
-//! available.
+//! available. With `--nodes` it runs a cluster, which also has `ssh` and `power`.
 
 mod bill;
+mod cluster;
 mod fleet;
 mod page;
 mod past;
+pub(super) mod remote;
 
 use std::env;
 use std::ffi::OsString;
 use std::fs;
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_record::State;
 
+use self::cluster::Cluster;
 use super::stage::{Stage, set_load, truth};
 use pve_sim::node::scenario::{Curve, Load, Ramp, STATE_DIR, Scenario};
 use pve_sim::node::truth::Truth;
@@ -47,15 +49,32 @@ The agent's journal:       $PVE_SIM_ROOT/var/lib/pve-sim/agent.log
 `exit` ends everything. `pve-sim play --page` also serves the web page.
 ";
 
+const WELCOME_TO_CLUSTER: &str = "\
+A simulated cluster with an agent on each node. Each node has 64 GiB and six VMs
+of 8 GiB under high availability. No guest is opted in. This machine is not
+touched.
+
+  power                          the nodes and the guests that run on them
+  power off pve3                 pve3 fails; its VMs start on the others in 10 s
+  power on pve3                  it comes back
+  ssh pve2                       a shell on pve2; `exit` returns
+  vm-autoscale report --cluster  which guests are starved or too large
+  vm-autoscale manage --all      opt the guests of this node in
+  vm-autoscale status --cluster  the agents of all nodes
+  load 201 memory 6GiB           the programs in VM 201 take 6 GiB
+  qm config 101                  Proxmox VE's own commands: qm, pct, pvesh
+
+Settings for all nodes: $PVE_SIM_ROOT/etc/pve/vm-autoscale/config.yaml
+This agent's journal:   $PVE_SIM_ROOT/var/lib/pve-sim/agent.log
+`exit` in the first shell ends everything.
+";
+
 /// The rate at which programs allocate memory, in MiB a second. The agent can follow it before the guest's kernel kills
 /// a program.
 const RATE: f64 = 100.0;
 
-/// The start file of bash: the prompt, and the completion for `vm-autoscale`.
-const BASHRC: &str = "PS1='root@pve1 (simulated)# '\neval \"$(vm-autoscale completions bash)\"\n";
-
-/// Runs the node until its shell ends.
-pub(crate) fn play(with_page: bool) -> Result<()> {
+/// Runs one node, or a cluster of `nodes`, until the shell ends.
+pub(crate) fn play(nodes: u32, with_page: bool) -> Result<()> {
     ensure!(
         !with_page || cfg!(feature = "tls"),
         "the web page needs a build with `--features tls`"
@@ -68,51 +87,89 @@ pub(crate) fn play(with_page: bool) -> Result<()> {
         let _interrupts = signal(SignalKind::interrupt())?;
         let mut terminate = signal(SignalKind::terminate())?;
         let mut hang_up = signal(SignalKind::hangup())?;
-        let scenario = fleet::scenario()?;
-        let stage = Stage::start(&scenario, |root| {
-            fleet::write_pools(root)?;
-            past::write(root, &scenario)?;
-            bill::write(root, &scenario)
-        })
-        .await?;
-        #[cfg(feature = "tls")]
-        {
-            let (certificate, key) = pve_sim::certificate::made("pve1")?;
-            fs::write(stage.path("etc/pve/nodes/pve1/pve-ssl.key"), key)?;
-            fs::write(stage.path("etc/pve/nodes/pve1/pve-ssl.pem"), certificate)?;
-        }
-        let _web = match with_page {
-            true => Some(page::serve(stage.root()).await?),
-            false => None,
+        let played = async {
+            match nodes {
+                1 => play_node(with_page).await,
+                _ => play_cluster(nodes, with_page).await,
+            }
         };
-        let mut shell = shell(stage.root())?
-            .kill_on_drop(true)
-            .spawn()
-            .context("starting bash")?;
         tokio::select! {
-            ended = shell.wait() => ended.map(|_| ()).context("waiting for bash"),
+            ended = Box::pin(played) => ended,
             _ = terminate.recv() => Ok(()),
             _ = hang_up.recv() => Ok(()),
         }
     })
 }
 
+async fn play_node(with_page: bool) -> Result<()> {
+    let scenario = fleet::scenario()?;
+    let stage = Stage::start(&scenario, |root| {
+        fleet::write_pools(root)?;
+        past::write(root, &scenario)?;
+        bill::write(root, &scenario)
+    })
+    .await?;
+    visit(stage.root(), WELCOME, with_page).await
+}
+
+async fn play_cluster(nodes: u32, with_page: bool) -> Result<()> {
+    let mut cluster = Cluster::start(nodes).await?;
+    let root = cluster.first_root();
+    tokio::select! {
+        ended = visit(&root, WELCOME_TO_CLUSTER, with_page) => ended,
+        failed = cluster.run() => failed,
+    }
+}
+
+/// Runs the user's shell on the node pve1 under `root`, and its web page.
+async fn visit(root: &Path, welcome: &str, with_page: bool) -> Result<()> {
+    #[cfg(feature = "tls")]
+    {
+        let (certificate, key) = pve_sim::certificate::made("pve1")?;
+        fs::write(root.join("etc/pve/nodes/pve1/pve-ssl.key"), key)?;
+        fs::write(root.join("etc/pve/nodes/pve1/pve-ssl.pem"), certificate)?;
+    }
+    let _web = match with_page {
+        true => Some(page::serve(root).await?),
+        false => None,
+    };
+    let mut shell = bash(root)?;
+    if interactive(&mut shell, root)? {
+        anstream::print!("{welcome}\n");
+    }
+    let mut shell = tokio::process::Command::from(shell);
+    let mut shell = shell.kill_on_drop(true).spawn().context("starting bash")?;
+    shell.wait().await.map(drop).context("waiting for bash")
+}
+
 /// A bash that finds the commands of the node first.
-fn shell(root: &Path) -> Result<Command> {
+fn bash(root: &Path) -> Result<Command> {
     let places = [root.join("usr/sbin"), root.join("usr/bin")];
-    let others = env::var_os("PATH").unwrap_or_default();
+    let others = env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
     let path = env::join_paths(places.into_iter().chain(env::split_paths(&others)))?;
     let mut bash = Command::new("bash");
-    bash.env("PATH", path)
-        .env("PVE_SIM_ROOT", root)
-        .stdin(Stdio::inherit());
-    if std::io::stdin().is_terminal() {
-        anstream::print!("{WELCOME}\n");
-        let rc = root.join(STATE_DIR).join("bashrc");
-        fs::write(&rc, BASHRC)?;
-        bash.arg("--rcfile").arg(rc).arg("-i");
-    }
+    bash.env("PATH", path).env("PVE_SIM_ROOT", root);
     Ok(bash)
+}
+
+/// On a terminal, gives `bash` the prompt of the node and the completion for `vm-autoscale`. Returns whether there is one.
+fn interactive(bash: &mut Command, root: &Path) -> Result<bool> {
+    if !std::io::stdin().is_terminal() {
+        return Ok(false);
+    }
+    let (rc, name) = (root.join(STATE_DIR).join("bashrc"), node_name(root)?);
+    let completion = "eval \"$(vm-autoscale completions bash)\"";
+    fs::write(
+        &rc,
+        format!("PS1='root@{name} (simulated)# '\n{completion}\n"),
+    )?;
+    bash.arg("--rcfile").arg(rc).arg("-i");
+    Ok(true)
+}
+
+fn node_name(root: &Path) -> Result<String> {
+    let local = fs::read_link(root.join("etc/pve/local"))?;
+    Ok(local.file_name().unwrap_or_default().display().to_string())
 }
 
 /// `load`: shows or changes the loads of the VMs on the node under `root`.
@@ -161,12 +218,15 @@ fn show(root: &Path) -> Result<()> {
 
 fn change(root: &Path, vm: &str, what: &str, amount: &str) -> Result<()> {
     let id: u32 = vm.parse().with_context(|| format!("{vm:?} is no VMID"))?;
-    let Truth {
-        vms, containers, ..
-    } = truth(root)?;
-    let of_vm = vms.get(&id).map(|vm| vm.memory_used_mib);
-    let used = of_vm.or_else(|| containers.get(&id).map(|ct| ct.kept_mib));
-    let used = used.with_context(|| format!("VM {id} does not run on this node"))?;
+    let roots = remote::roots(root);
+    let used = roots.iter().find_map(|root| {
+        let truth = truth(root).ok()?;
+        let of_vm = truth.vms.get(&id).map(|vm| vm.memory_used_mib);
+        let used = of_vm.or_else(|| truth.containers.get(&id).map(|ct| ct.kept_mib));
+        Some((root, used?))
+    });
+    let place = if roots.len() > 1 { "any" } else { "this" };
+    let (root, used) = used.with_context(|| format!("VM {id} does not run on {place} node"))?;
     let mut load = last_load(root, id)?;
     let mut memory = asked(&load);
     match what {
@@ -183,8 +243,12 @@ fn change(root: &Path, vm: &str, what: &str, amount: &str) -> Result<()> {
             after_s: 0.0,
         });
     }
-    fs::write(kept(root, id), serde_yaml::to_string(&load)?)?;
-    set_load(root, id, load)
+    // The load follows the guest to another node.
+    for root in &roots {
+        fs::write(kept(root, id), serde_yaml::to_string(&load)?)?;
+        set_load(root, id, load.clone())?;
+    }
+    Ok(())
 }
 
 /// The file with the last load that was set. The node itself does not report it.
@@ -253,7 +317,7 @@ pub(crate) fn reload(root: &Path, words: &[String]) -> Result<()> {
         "the simulated node has only `systemctl reload vm-autoscale`"
     );
     let agent = root.join("usr/bin/vm-autoscale");
-    let checked = std::process::Command::new(agent)
+    let checked = Command::new(agent)
         .args(["check-config", "--quiet"])
         .status()?;
     ensure!(checked.success(), "the configuration was not reloaded");

@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use nix::unistd::mkdtemp;
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
 use pve_sim::node::command::Command as Order;
+use pve_sim::node::pmxcfs::set_writable;
 use pve_sim::node::scenario::{ContainerSpec, Load, STATE_DIR, Scenario, VmSpec};
 use pve_sim::node::truth::Truth;
 
@@ -41,7 +42,8 @@ pub(crate) struct Stage {
     // The directory is dropped last, after the processes that use it.
     node: Child,
     agent: Child,
-    dir: TemporaryDir,
+    root: PathBuf,
+    _dir: Option<TemporaryDir>,
 }
 
 impl Stage {
@@ -65,7 +67,19 @@ impl Stage {
         before_agent: impl FnOnce(&Path) -> Result<()>,
     ) -> Result<Self> {
         let dir = TemporaryDir::new()?;
-        let root = dir.0.as_path();
+        let stage = Self::under(dir.0.clone(), scenario, before_agent).await?;
+        Ok(Self {
+            _dir: Some(dir),
+            ..stage
+        })
+    }
+
+    /// The same under a root directory that the caller removes.
+    pub(crate) async fn under(
+        root: PathBuf,
+        scenario: &Scenario,
+        before_agent: impl FnOnce(&Path) -> Result<()>,
+    ) -> Result<Self> {
         let binary = std::env::current_exe().context("the path of this binary")?;
         let config = root.join("etc/vm-autoscale/config.yaml");
         write(&config, AGENT_CONFIG)?;
@@ -79,7 +93,7 @@ impl Stage {
         )?;
         let node = start(
             Command::new(&binary).args(["node", "--with-parent", "--root"]),
-            root,
+            &root,
             &state.join("node.log"),
         )?;
         let log = || fs::read_to_string(state.join("node.log")).unwrap_or_default();
@@ -90,25 +104,47 @@ impl Stage {
         for name in ["vm-autoscale", "load", "systemctl"] {
             symlink(&binary, root.join("usr/bin").join(name))?;
         }
-        before_agent(root)?;
-        let agent = start(
-            Command::new(root.join("usr/bin/vm-autoscale")).args(["run", "--root"]),
+        before_agent(&root)?;
+        Ok(Self {
+            node,
+            agent: start_agent(&root).await?,
             root,
-            &state.join("agent.log"),
-        )?;
-        let stage = Self { node, agent, dir };
-        appears(&stage.path("run/vm-autoscale/state.json")).await?;
-        Ok(stage)
+            _dir: None,
+        })
+    }
+
+    /// Ends the agent at once, as a loss of power does.
+    pub(crate) async fn kill_agent(&mut self) -> Result<()> {
+        Ok(self.agent.kill().await?)
+    }
+
+    /// Starts the agent again after a boot of the node.
+    pub(crate) async fn start_agent(&mut self) -> Result<()> {
+        self.agent = start_agent(&self.root).await?;
+        Ok(())
+    }
+
+    /// Sends a command to the node, and waits until it is carried out.
+    pub(crate) async fn order(&self, order: &Order) -> Result<()> {
+        let file = send(&self.root, "stage", order)?;
+        let is_taken = within_20_s(|| !file.exists()).await;
+        ensure!(is_taken, "the node did not take {order:?} within 20 s");
+        let rejected = file.with_extension("rejected");
+        if let Ok(reason) = fs::read_to_string(&rejected) {
+            fs::remove_file(rejected)?;
+            bail!("{}", reason.trim());
+        }
+        Ok(())
     }
 
     /// The root directory.
     pub(crate) fn root(&self) -> &Path {
-        &self.dir.0
+        &self.root
     }
 
     /// The path of `relative` in the root directory.
     pub(crate) fn path(&self, relative: &str) -> PathBuf {
-        self.dir.0.join(relative)
+        self.root.join(relative)
     }
 
     /// The real state of the node.
@@ -123,7 +159,7 @@ impl Stage {
             ("the agent", &mut self.agent, "agent.log"),
         ] {
             if let Ok(Some(status)) = child.try_wait() {
-                let log = self.dir.0.join(STATE_DIR).join(log);
+                let log = self.root.join(STATE_DIR).join(log);
                 let log = fs::read_to_string(log).unwrap_or_default();
                 return Some(format!("{name} ended ({status}):\n{log}"));
             }
@@ -141,49 +177,86 @@ pub(crate) fn truth(root: &Path) -> Result<Truth> {
 
 /// Changes the load of the VM or container `vm` on the node under `root`.
 pub(crate) fn set_load(root: &Path, vm: u32, load: Load) -> Result<()> {
-    let order = serde_json::to_string(&Order::Load { vm, load })?;
+    send(root, &vm.to_string(), &Order::Load { vm, load }).map(drop)
+}
+
+/// Sends a command to the node under `root`, and returns its file. Each process sends one for a `subject` at a time.
+fn send(root: &Path, subject: &str, order: &Order) -> Result<PathBuf> {
     let state = root.join(STATE_DIR);
-    // The name contains the process ID, because each process sets one load of a VM at a time. The file is renamed, so
-    // that the node reads it completely.
-    let name = format!("{:010}-{vm}.json", std::process::id());
-    let made = state.join("tmp").join(&name);
-    fs::write(&made, order)?;
-    fs::rename(&made, state.join("control").join(&name)).context("the node takes no load")
+    let name = format!("{:010}-{subject}.json", std::process::id());
+    let (made, file) = (
+        state.join("tmp").join(&name),
+        state.join("control").join(&name),
+    );
+    // The file is renamed, so that the node reads it completely.
+    fs::write(&made, serde_json::to_string(order)?)?;
+    fs::rename(&made, &file).context("the node takes no command")?;
+    Ok(file)
+}
+
+/// Starts the agent on the node under `root`. Returns after its first decision.
+async fn start_agent(root: &Path) -> Result<Child> {
+    let agent = start(
+        Command::new(root.join("usr/bin/vm-autoscale")).args(["run", "--root"]),
+        root,
+        &root.join(STATE_DIR).join("agent.log"),
+    )?;
+    appears(&root.join("run/vm-autoscale/state.json")).await?;
+    Ok(agent)
 }
 
 /// Waits until `file` exists.
 async fn appears(file: &Path) -> Result<()> {
+    let has_appeared = within_20_s(|| file.exists()).await;
+    ensure!(
+        has_appeared,
+        "{} did not appear within 20 s",
+        file.display()
+    );
+    Ok(())
+}
+
+async fn within_20_s(is_so: impl Fn() -> bool) -> bool {
     for _ in 0..1000 {
-        if file.exists() {
-            return Ok(());
+        if is_so() {
+            return true;
         }
         sleep(Duration::from_millis(20)).await;
     }
-    bail!("{} did not appear within 20 s", file.display())
+    false
 }
 
 /// A directory that is removed when this value is dropped.
 #[derive(Debug)]
-struct TemporaryDir(PathBuf);
+pub(crate) struct TemporaryDir(PathBuf);
 
 impl TemporaryDir {
     /// Creates the directory in memory if possible, because a node replaces hundreds of files a second.
-    fn new() -> Result<Self> {
+    pub(crate) fn new() -> Result<Self> {
         let made = mkdtemp("/dev/shm/pve-sim-XXXXXX")
             .or_else(|_| mkdtemp(&std::env::temp_dir().join("pve-sim-XXXXXX")));
         Ok(Self(made.context("making a temporary directory")?))
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.0
     }
 }
 
 impl Drop for TemporaryDir {
     fn drop(&mut self) {
-        // If some files cannot be removed, they are small and in memory.
-        fs::remove_dir_all(&self.0).ok();
+        // A cluster without quorum has read-only directories, and a process that was just killed can still create a file.
+        for _ in 0..3 {
+            if fs::remove_dir_all(&self.0).is_ok() {
+                return;
+            }
+            set_writable(&self.0, true).ok();
+        }
     }
 }
 
 fn start(command: &mut Command, root: &Path, log: &Path) -> Result<Child> {
-    let log = File::create(log)?;
+    let log = File::options().create(true).append(true).open(log)?;
     command
         .arg(root)
         // The process has its own process group, so Ctrl-C ends only the demo, and the demo ends the process.
