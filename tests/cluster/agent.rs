@@ -214,6 +214,7 @@ pub(crate) fn readings(
             memory_total: Mib::gib(64),
             memory_available: Reading::known(Mib::gib(48), now, Source::Proc),
             unselected: Reading::known(Unselected::default(), now, Source::ConfigFile),
+            demand: Default::default(),
         },
         vms,
         added: DaemonInputs::default(),

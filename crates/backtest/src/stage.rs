@@ -160,6 +160,7 @@ impl SimulatedNode {
                 memory_total: Mib::gib(u64::from(ENDLESS)),
                 memory_available: trace_reading(Mib::gib(u64::from(ENDLESS)), now),
                 unselected: trace_reading(Unselected::default(), now),
+                demand: Default::default(),
             },
             vms: BTreeMap::from([(id, vm)]),
             hints: Vec::new(),

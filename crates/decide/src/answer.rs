@@ -11,6 +11,7 @@ use super::learned::ResourceLearned;
 use super::levers::UsableLever;
 use super::policy::SHORTAGE_FACTOR;
 use super::range::{Range, is_moved_by_proxmox};
+use super::stake::Wish;
 use super::usage::{self, Usage};
 
 /// The time after the start of a VM in which it gets the size that its owner configured. Databases, Java and kubelet
@@ -23,6 +24,10 @@ pub(super) struct PolicyAnswer {
     pub(super) wanted: Size,
     /// See [`super::policy::Want::enough`].
     pub(super) enough: Size,
+    /// See [`Measurement::keeps`].
+    pub(super) keeps: Size,
+    /// A larger size that the guest gets only from spare memory, and its purpose.
+    pub(super) wish: Option<(Size, Wish)>,
     /// The need, as the policy measures it.
     pub(super) need: Size,
     /// The reason for the wanted size.
@@ -56,6 +61,8 @@ impl Evaluation<'_> {
         let mut answer = PolicyAnswer {
             wanted: want.amount,
             enough: want.enough,
+            keeps: measured.keeps,
+            wish: None,
             need: want.need,
             reason: want.reason,
             outlook: want.outlook,
@@ -115,17 +122,9 @@ impl Evaluation<'_> {
             answer.wanted = answer.wanted.max(range.top.min(limits.memory_min.into()));
         }
 
-        self.follow_start(
-            vm,
-            lever,
-            (state.last_change_here(), range.top),
-            &mut answer,
-        );
+        self.follow_start(vm, lever, (state, range.top), &mut answer);
         self.follow_hint(vm, lever, &mut answer);
-        // Any other guest gets the spare memory of the node anyway.
-        if let Some(until) = state.keep_cache_until
-            && self.shrinks_always(resource)
-        {
+        if let Some(until) = state.keep_cache_until {
             self.follow_cache(vm, lever, until, &mut answer);
         }
         answer
@@ -164,13 +163,13 @@ impl Evaluation<'_> {
         };
     }
 
-    /// If the VM was started with a smaller size from an earlier change, raises the wanted size to the owner's size,
-    /// but not above `top`. Proxmox VE starts a VM with the sizes that the agent set last.
+    /// If the VM was started with a smaller size from an earlier change, asks for the owner's size, but not above
+    /// `top`. Proxmox VE starts a VM with the sizes that the agent set last.
     fn follow_start(
         &self,
         vm: &VmView,
         lever: &UsableLever,
-        (last_change, top): (Option<Moment>, Size),
+        (state, top): (&ResourceLearned, Size),
         answer: &mut PolicyAnswer,
     ) {
         let Some(uptime) = vm.uptime.get().filter(|_| !vm.resumed) else {
@@ -179,9 +178,11 @@ impl Evaluation<'_> {
         let started = self.now - uptime;
         let resource = lever.lever.resource();
         let is_set_by_agent = (vm.set_by_agent.iter()).any(|set| set.resource() == resource);
-        let is_from_before = match last_change {
+        let is_from_before = match state.last_change_here() {
             Some(at) if at < started => true,
-            // The return can take several changes. No shrink comes between them while the VM is watched.
+            // A VM that has given way since its start waits like any other.
+            Some(_) if state.last_shrink > Some(started) => false,
+            // The return can take several changes.
             Some(_) => is_set_by_agent && uptime < self.vm_settings().watch_first,
             // The VM comes from another node, or is a copy.
             None => is_set_by_agent,
@@ -195,8 +196,13 @@ impl Evaluation<'_> {
         if !lever.grows_to(own) || own <= answer.wanted {
             return;
         }
-        (answer.wanted, answer.enough) = (own, own);
-        answer.reason = Reason::JustStarted;
+        match resource {
+            Resource::Cpu => {
+                (answer.wanted, answer.enough) = (own, own);
+                answer.reason = Reason::JustStarted;
+            }
+            Resource::Memory => answer.wish = Some((own, Wish::Start)),
+        }
     }
 }
 

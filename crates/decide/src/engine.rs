@@ -5,18 +5,19 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use vm_autoscale_model::{
-    CurrentSettings, HostLimits, Limits, Moment, OpenWindow, Plan, Reason, Resource,
+    CurrentSettings, HostLimits, Limits, Mib, Moment, OpenWindow, Plan, Reason, Resource,
     ResourceSettings, Selection, Settings, Size, Snapshot, VmSettings, VmView, Zone,
 };
 
-use super::balance;
-use super::full_node::full_node;
+use super::cpu_room;
+use super::full_node::{full_node, memory_room};
 use super::gates;
 use super::learn::hold_levers_moved_by_hand;
 use super::learned::Learned;
 use super::levers::UsableLever;
-use super::node_room::{NodeRoom, Pool};
-use super::page_cache::{grant_caches, room_for_cache};
+use super::memory_rule;
+use super::node_memory::{self, NodeMemory};
+use super::page_cache::explain_refused_caches;
 use super::proposal::{self, Proposal};
 use super::range::as_configured;
 
@@ -27,10 +28,25 @@ use super::range::as_configured;
 pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now: Moment) -> Plan {
     learned.begin(now);
     let by_hand = hold_levers_moved_by_hand(snapshot, learned, settings, now);
-    let mut room = NodeRoom::new(snapshot, &settings.host);
-    let mut proposals = learn_and_judge(snapshot, learned, settings, &room, now);
-    grant(&mut proposals, &mut room, snapshot, learned, now);
-    for proposal in &proposals {
+    let mut memory = NodeMemory::new(snapshot, &settings.host);
+    let mut proposals = learn_and_judge(snapshot, learned, settings, memory.as_ref().ok(), now);
+
+    let (mut of_cpu, mut of_memory): (Vec<_>, Vec<_>) =
+        (proposals.iter_mut()).partition(|p| p.verdict.resource == Resource::Cpu);
+    cpu_room::apply(&mut of_cpu, snapshot, &settings.host);
+    match &mut memory {
+        Ok(memory) => {
+            memory_rule::apply(&mut of_memory, memory);
+            explain_refused_caches(&mut of_memory);
+        }
+        Err(why) => proposal::refuse_all(&mut of_memory, &Reason::Unmeasured { why: why.clone() }),
+    }
+    let memory = memory.as_ref().ok();
+    let room = memory.map(|memory| memory_room(&of_memory, memory));
+    let full = memory.and_then(|memory| full_node(&of_memory, memory, snapshot, &settings.host));
+
+    for proposal in &mut proposals {
+        proposal.verdict.target = (proposal.target.as_ref()).map(|(lever, to)| lever.amount(*to));
         learned.record_proposal(proposal, now);
     }
     Plan {
@@ -41,8 +57,9 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
             .collect(),
         urgent: proposal::urgent(&proposals, learned, now),
         by_hand,
-        memory_promised: room.memory_promised(),
-        full: full_node(&proposals, &room, snapshot, &settings.host),
+        memory_promised: memory.map_or(Mib::ZERO, |memory| memory.untouched.to_mib()),
+        room,
+        full,
         questions: (proposals.iter_mut())
             .filter_map(|p| p.question.take())
             .collect(),
@@ -55,10 +72,9 @@ fn learn_and_judge(
     snapshot: &Snapshot,
     learned: &mut Learned,
     settings: &Settings,
-    room: &NodeRoom,
+    memory: Option<&NodeMemory>,
     now: Moment,
 ) -> Vec<Proposal> {
-    let room_for_cache = room_for_cache(room, learned, now);
     let mut proposals = Vec::with_capacity(snapshot.vms.len() * Resource::ALL.len());
     for vm in snapshot.vms.values() {
         let held =
@@ -89,13 +105,16 @@ fn learn_and_judge(
                     oldest: gates::oldest_reading(settings),
                     longest_gap: gates::longest_gap(settings),
                     host: &settings.host,
-                    room_for_cache,
-                    pool: room.pool(),
+                    memory,
                     shrinks_always,
                 };
                 for resource in Resource::ALL {
                     let findings = evaluation.learn(vm, resource, learned);
                     let mut proposal = evaluation.judge(vm, resource, findings, learned);
+                    proposal.priority = evaluation.vm_settings().priority;
+                    if resource == Resource::Memory && vm.owner == snapshot.node {
+                        proposal.lent = node_memory::lent(vm, evaluation.widest.memory_max);
+                    }
                     proposal.verdict.windows = evaluation.open_windows();
                     proposal.verdict.misses_own_size =
                         evaluation.misses_own_size(vm, &proposal.verdict);
@@ -106,21 +125,6 @@ fn learn_and_judge(
         }
     }
     proposals
-}
-
-/// Divides the room of the node: needs come first, and VMs give way for them and for the pool. The rest goes back to the
-/// guests that gave way, and then to caches.
-fn grant(
-    proposals: &mut [Proposal],
-    room: &mut NodeRoom,
-    snapshot: &Snapshot,
-    learned: &Learned,
-    now: Moment,
-) {
-    proposal::share_out(proposals, room);
-    balance::take(proposals, room, learned, now);
-    balance::give_back(proposals, room, snapshot, learned, now);
-    grant_caches(proposals, room);
 }
 
 /// The inputs that all evaluations of one VM share in one tick.
@@ -140,10 +144,8 @@ pub(super) struct Evaluation<'a> {
     pub(super) oldest: Duration,
     pub(super) longest_gap: Duration,
     pub(super) host: &'a HostLimits,
-    /// See [`room_for_cache`].
-    pub(super) room_for_cache: Option<Size>,
-    /// The pool before the growths of this tick.
-    pub(super) pool: Option<Pool>,
+    /// The memory of the node before the growths of this tick; `None` if it is unknown.
+    pub(super) memory: Option<&'a NodeMemory>,
     /// [`VmSettings::shrinks_always`] for CPU and for memory.
     shrinks_always: [bool; 2],
 }

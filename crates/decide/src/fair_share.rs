@@ -8,10 +8,13 @@ use vm_autoscale_model::Size;
 /// The halvings in the search for the fair sizes. They leave an error of less than a mebibyte in 16 TiB.
 const HALVINGS: u32 = 24;
 
+type Rank = (u32, bool);
+
 /// The claim of one guest.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Claim {
-    pub(super) priority: u32,
+    /// The priority, and whether the guest uses its page cache. A lower rank gives first and gets last.
+    pub(super) rank: Rank,
     /// The size that the guest keeps on a full node.
     pub(super) keeps: Size,
     /// The size of the guest on a node with room.
@@ -31,24 +34,19 @@ impl Claim {
 }
 
 /// Divides `total`. Each guest gets the size that it keeps, even if `total` is less than their sum. The rest goes to the
-/// highest priority first, and within a priority in proportion to what each guest lacks.
+/// highest rank first, and within a rank in proportion to what each guest lacks.
 pub(super) fn fair_sizes(claims: &[Claim], total: Size) -> Vec<Size> {
-    let sizes = |priority: u32, level: f64| {
-        claims
-            .iter()
-            .map(move |claim| match claim.priority.cmp(&priority) {
-                Ordering::Greater => claim.size_at(1.0),
-                Ordering::Equal => claim.size_at(level),
-                Ordering::Less => claim.size_at(0.0),
-            })
+    let sizes = |rank: Rank, level: f64| {
+        claims.iter().map(move |claim| match claim.rank.cmp(&rank) {
+            Ordering::Greater => claim.size_at(1.0),
+            Ordering::Equal => claim.size_at(level),
+            Ordering::Less => claim.size_at(0.0),
+        })
     };
-    let fits = |priority, level| sizes(priority, level).sum::<Size>() <= total;
-    let priorities: BTreeSet<u32> = claims.iter().map(|c| c.priority).collect();
-    let Some(short) = priorities
-        .into_iter()
-        .rfind(|priority| !fits(*priority, 1.0))
-    else {
-        return sizes(0, 1.0).collect();
+    let fits = |rank, level| sizes(rank, level).sum::<Size>() <= total;
+    let ranks: BTreeSet<Rank> = claims.iter().map(|c| c.rank).collect();
+    let Some(short) = ranks.into_iter().rfind(|rank| !fits(*rank, 1.0)) else {
+        return sizes(Rank::default(), 1.0).collect();
     };
     let (mut level, mut step) = (0.0, 1.0);
     for _ in 0..HALVINGS {
@@ -68,7 +66,7 @@ mod tests {
     fn the_rest_goes_by_priority_and_in_proportion_to_what_each_lacks() {
         let claims = [(2, 10.0, 20.0), (1, 10.0, 30.0), (1, 20.0, 80.0)];
         let claims = claims.map(|(priority, keeps, rests_at)| Claim {
-            priority,
+            rank: (priority, false),
             keeps: Size(keeps),
             rests_at: Size(rests_at),
             least: Size(keeps),

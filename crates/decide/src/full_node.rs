@@ -1,38 +1,56 @@
-//! The memory that a full node lacks, and the migration that would relieve it.
+//! The figures about the node's memory for admins: what can start, what is lacking, and the migration that would help.
 
 use vm_autoscale_model::{
-    Cores, FullNode, GuestKind, HostLimits, Migration, Resource, Size, Snapshot, VmView,
+    Cores, FullNode, GuestKind, HostLimits, MemoryRoom, Migration, Resource, Size, Snapshot, VmView,
 };
 
 use super::failover_fit;
-use super::node_room::{NodeRoom, Supply, running};
+use super::memory_rule::{refused_below_owners_size, room_for};
+use super::node_memory::NodeMemory;
+use super::node_room::{Demand, Room, running};
 use super::proposal::Proposal;
+use super::stake::{Lends, Stake};
 
-/// `None` unless the node has refused memory to a guest, or runs managed guests and has nearly used up its pool.
+/// The room for starts after the `proposals` for memory were granted.
+pub(super) fn memory_room(proposals: &[&mut Proposal], memory: &NodeMemory) -> MemoryRoom {
+    let given = |size: fn(&Stake) -> Size| -> Size {
+        let stakes = proposals.iter().filter_map(|p| p.stake.as_ref());
+        let lending = stakes.filter(|stake| stake.lends != Lends::No);
+        let amounts = lending.map(|stake| (size(stake) - stake.least).max(Size::ZERO));
+        memory.being_freed + amounts.sum()
+    };
+    let lacks = refused_below_owners_size(proposals) - memory.after_starts;
+    let mib = |size: Size| size.max(Size::ZERO).to_mib();
+    MemoryRoom {
+        can_start: mib(memory.unpromised()),
+        can_start_after_giving_way: mib(memory.unpromised() + given(|stake| stake.has)),
+        lacks: mib(lacks),
+        lacks_after_giving_way: mib(lacks - given(|stake| stake.holds)),
+    }
+}
+
+/// `None` unless the node has refused memory to a guest, or runs managed guests and its buffer is gone.
 pub(super) fn full_node(
-    proposals: &[Proposal],
-    room: &NodeRoom,
+    proposals: &[&mut Proposal],
+    memory: &NodeMemory,
     snapshot: &Snapshot,
     limits: &HostLimits,
 ) -> Option<FullNode> {
     running(snapshot).next()?;
-    let refused = |supply| {
-        let requests = proposals.iter().filter_map(|p| p.refused);
-        let requests = requests.filter(|request| request.supply == supply);
-        requests
-            .map(|request| request.extra)
-            .reduce(|sum, extra| sum + extra)
-    };
-    let pool = room.pool()?;
-    let for_pool = refused(Supply::AvailableMemory)
-        .or(pool.is_exhausted().then_some(Size::ZERO))
-        .map(|refused| refused - pool.spare());
-    let for_limits = refused(Supply::Memory)
-        .zip(room.shortage(Supply::Memory))
-        .map(|(refused, shortage)| refused + shortage.hysteresis - shortage.available);
-    let lacks = for_pool
-        .unwrap_or_default()
-        .max(for_limits.unwrap_or_default());
+    let refused = refused_below_owners_size(proposals);
+    let mut lacks = Size::ZERO;
+    if refused > Size::ZERO || memory.buffer.is_gone(memory.after_starts) {
+        // The available memory ends at zero. The rest of the shortage is in swap.
+        let swapped = Size::from(snapshot.host.demand.swapped);
+        lacks = refused + (memory.buffer.size - memory.after_starts).max(Size::ZERO) + swapped;
+    }
+    let extras = (proposals.iter()).filter_map(|p| Some((p.priority, p.refused?)));
+    let extras = extras.filter(|(_, request)| request.demand == Demand::Extra);
+    let extras = extras.map(|(priority, request)| (priority, request.extra));
+    if let Some((priority, extra)) = extras.reduce(|a, b| (a.0.min(b.0), a.1 + b.1)) {
+        let (left, _) = room_for(Demand::Extra, priority, proposals, memory);
+        lacks = lacks.max(extra + Room::new(Resource::Memory, memory.total).hysteresis - left);
+    }
     (lacks > Size::ZERO).then(|| FullNode {
         lacks: lacks.to_mib(),
         migration: migration(lacks, snapshot, limits),

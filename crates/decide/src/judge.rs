@@ -8,7 +8,6 @@ use vm_autoscale_model::{
 };
 
 use super::answer::{PolicyAnswer, STARTS};
-use super::balance::is_held_below;
 use super::engine::Evaluation;
 use super::failover_fit::{self, LargestFit};
 use super::gates::{self, LOW_READINGS};
@@ -17,7 +16,9 @@ use super::learned::{HandHold, Learned, ReachedCap};
 use super::levers::{Levers, UsableLever};
 use super::proposal::Proposal;
 use super::range::Range;
+use super::stake::{Lends, StakeSizes, is_held_below};
 use super::usage::{self, WITHOUT_CPU_LEVER};
+use super::watchdog;
 
 impl Evaluation<'_> {
     /// The proposal for the `findings` of [`Self::learn`].
@@ -40,7 +41,6 @@ impl Evaluation<'_> {
 
         // Fill in the lever and the limits first, so that the verdict has them even if a reading is missing.
         let mut proposal = Proposal::for_lever(vm, levers.first().lever);
-        proposal.priority = self.vm_settings().priority;
         if resource == Resource::Memory {
             proposal.own_room = vm.memory.huge_pages_free.into();
         }
@@ -132,12 +132,7 @@ impl Evaluation<'_> {
         proposal.repeated_skip = state.repeated_skip(self.now);
         proposal.was_refused = state.was_refused(self.now);
 
-        // A VM that wants to grow has nothing to spare for others.
-        let enough = if answer.wanted > levers.first().allocation {
-            Size::INFINITE
-        } else {
-            answer.enough
-        };
+        let sizes = StakeSizes::of(&answer, levers.first().allocation);
         let (short, read, ends_shortage) = (answer.short, answer.read, answer.ends_shortage);
         proposal.starved = ends_shortage.is_some() || answer.is_tight || answer.follows_kill;
 
@@ -145,7 +140,8 @@ impl Evaluation<'_> {
         // The policy knows only the lowest minimum of the schedule, and the present one can need the second lever.
         let min = proposal.verdict.min.map_or(Size::ZERO, Size::from);
         let highest = levers.ceiling();
-        let lever = levers.lever_towards(answer.wanted.max(min));
+        let wish = answer.wish.map(|(size, _)| size);
+        let lever = levers.lever_towards(answer.wanted.max(min).max(wish.unwrap_or_default()));
         proposal.verdict.lever = Some(lever.lever);
         proposal.verdict.wanted = Some(lever.amount(answer.wanted.max(least)));
         if resource == Resource::Memory && lever.grows_to(lever.owners_size(vm)) {
@@ -153,17 +149,16 @@ impl Evaluation<'_> {
         }
         let range = Range::for_change(&self.limits(vm, &lever), &lever, highest);
         let to = wanted_stop(vm, &lever, &range, &answer).max(least);
-        let to = match rests_at {
-            Some(size) if lever.grows_to(to) && self.returns_at_once(vm, &lever, size) => {
-                to.max(size.min(range.top))
-            }
-            _ => to,
-        };
         proposal.low_reading = lever.shrinks_to(to).then_some(read);
         match self.evaluate_change(vm, &lever, &range, to, answer, learned) {
             Ok((to, reason)) if self.vm_settings().mode == Mode::Auto => {
                 proposal.urgent = short || matches!(reason.cause(), Reason::OutsideLimits { .. });
                 proposal.target = Some((lever.clone(), to));
+                if lever.grows_to(to) {
+                    let size = rests_at.filter(|_| lever.lever.moves_balloon()).or(wish);
+                    let sizes = (to, size.map(|size| size.min(range.top)));
+                    proposal.stake = self.stake_in_rise(vm, &lever, sizes, learned);
+                }
                 proposal.verdict.reason = reason;
             }
             Ok((size, why)) => {
@@ -186,29 +181,24 @@ impl Evaluation<'_> {
                     }
                     _ => reason,
                 };
-                proposal.stake = self.stake(vm, &lever, &range, enough, learned);
+                proposal.stake = self.stake(vm, &lever, &range, &sizes, learned);
             }
         }
 
-        // Other VMs can reclaim the spare amount only after consecutive readings have shown it.
+        // Other VMs can reclaim the spare amount only after consecutive readings have shown it. Without a buffer,
+        // a VM that has begun to give way continues at once.
         if let Some(stake) = &mut proposal.stake {
-            proposal.reclaimable_reading = stake.shrinks_to.map(|_| read);
+            proposal.reclaimable_reading = (stake.lends != Lends::No).then_some(read);
             let calm = state.calm.after(proposal.reclaimable_reading);
-            stake.shrinks_to.take_if(|_| calm.readings < LOW_READINGS);
+            let continues = self.is_buffer_gone(resource)
+                && state
+                    .last_shrink
+                    .is_some_and(|at| Some(at) == state.last_change);
+            stake
+                .shrinks_to
+                .take_if(|_| calm.readings < LOW_READINGS && !continues);
         }
         proposal
-    }
-
-    /// Whether the node has so much room that a growing balloon goes to `rests_at` in one change. The guest would get this
-    /// size with the next change anyway, which can be too late in a fast rise.
-    fn returns_at_once(&self, vm: &VmView, lever: &UsableLever, rests_at: Size) -> bool {
-        let lacks = rests_at - lever.allocation;
-        lever.lever.moves_balloon()
-            && self.vm_settings().mode == Mode::Auto
-            && self.used_up_budget(vm, Resource::Memory).is_none()
-            && self
-                .pool
-                .is_some_and(|pool| pool.spare() >= lacks + pool.size)
     }
 
     /// The reason for no change of a guest that is below `rests_at` for the node, or that only this size keeps from a shrink.
@@ -275,7 +265,11 @@ impl Evaluation<'_> {
         if low.after(Some(answer.read)).readings < LOW_READINGS {
             return Err(Reason::FirstLowReading);
         }
-        let to = self.shrink(vm, lever, to, self.vm_settings().cooldown.down, learned)?;
+        let (cooldown, watch) = (
+            self.vm_settings().cooldown.down,
+            self.watch_end(vm, resource, learned),
+        );
+        let to = self.shrink(vm, lever, to, cooldown, watch, learned)?;
         let reason = range.out_of_range_reason(lever, &self.current);
         Ok((to, reason.unwrap_or(answer.reason)))
     }
@@ -449,6 +443,7 @@ impl Evaluation<'_> {
         lever: &UsableLever,
         to: Size,
         cooldown: Duration,
+        watch_end: Option<Moment>,
         learned: &Learned,
     ) -> Result<Size, Reason> {
         let resource = lever.lever.resource();
@@ -463,7 +458,7 @@ impl Evaluation<'_> {
         {
             return Err(Reason::MemoryInUse { until });
         }
-        if let Some(until) = self.watch_end(vm, resource, learned) {
+        if let Some(until) = watch_end {
             return Err(Reason::Watching { until });
         }
         self.check_cooldown(vm, lever, false, cooldown, learned)?;
@@ -484,7 +479,8 @@ impl Evaluation<'_> {
     /// The least memory that a shrink leaves to the guest. An error says why memory must not be taken.
     pub(super) fn memory_floor(&self, vm: &VmView) -> Result<Mib, Reason> {
         let need = gates::fresh_value(&vm.memory.need, self.now, self.oldest);
-        gates::memory_floor(&need.map_err(|why| Reason::Unmeasured { why })?)
+        let need = need.map_err(|why| Reason::Unmeasured { why })?;
+        Ok(gates::memory_floor(&need)?.max(watchdog::least_size(vm, need.need)))
     }
 
     /// The end of the time in which the VM is only observed and does not shrink; `None` if it has ended. The time

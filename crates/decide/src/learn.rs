@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use vm_autoscale_model::{
     CpuMethod, HeldByHand, Lever, LeverObstacle, MemoryMethod, Missing, Moment, PolicyKind,
-    ProgramQuestion, Reason, Resource, Selection, Settings, SizeOption, Snapshot, VmSettings,
+    ProgramQuestion, Reason, Resource, Selection, Settings, Size, SizeOption, Snapshot, VmSettings,
     VmView,
 };
 
@@ -12,11 +12,11 @@ use super::engine::Evaluation;
 use super::gates;
 use super::learned::{Learned, ResourceLearned};
 use super::levers::{self, Levers, UsableLever, usable_lever};
-use super::node_room::Pool;
 use super::page_cache::record_cache_misses;
 use super::policy::{Observation, Policy, Want, program};
 use super::range::{Range, as_configured, is_moved_by_proxmox};
 use super::usage::{self, Usage};
+use super::watchdog;
 
 /// The result of this stage for a resource that has a lever.
 pub(super) struct Findings {
@@ -34,6 +34,8 @@ pub(super) struct Measurement {
     /// The widest range of all schedule windows.
     pub(super) range: Range,
     pub(super) want: Want,
+    /// The size that the guest keeps while other VMs have idle memory. After that, [`Want::enough`] applies.
+    pub(super) keeps: Size,
     /// The next question to the VM's policy program.
     pub(super) question: Option<ProgramQuestion>,
 }
@@ -122,6 +124,8 @@ impl Evaluation<'_> {
         state.watch(self.now, self.longest_gap);
         let mut short = usage.short;
         if resource == Resource::Memory {
+            let need = usage.samples.last().map(|sample| sample.value.to_mib());
+            usage.least = (usage.least).max(watchdog::least_size(vm, need.unwrap_or_default()));
             let kills = state.kills.get_or_insert_default();
             kills.ignore_outdated_signs(&mut usage, lever.allocation);
             usage.short |= state.deflation.record(vm);
@@ -129,18 +133,19 @@ impl Evaluation<'_> {
             usage.short |= kills.record(self.now, &usage, lever.allocation, range.top);
             record_cache_misses(vm, state, self.now);
         }
-        let (want, question) = self.run_policy(vm, levers, &range, &usage, state);
+        let (want, keeps, question) = self.run_policy(vm, levers, &range, &usage, state);
         Ok(Measurement {
             usage,
             short,
             range,
             want,
+            keeps,
             question,
         })
     }
 
-    /// Gives the measurements to the policy of the VM. Returns its answer, and the next question to the policy program if
-    /// the VM has one.
+    /// Gives the measurements to the policy of the VM. Returns its answer, [`Measurement::keeps`], and the next question
+    /// to the policy program if the VM has one.
     fn run_policy(
         &self,
         vm: &VmView,
@@ -148,7 +153,7 @@ impl Evaluation<'_> {
         range: &Range,
         usage: &Usage,
         state: &mut ResourceLearned,
-    ) -> (Want, Option<ProgramQuestion>) {
+    ) -> (Want, Size, Option<ProgramQuestion>) {
         let lever = levers.first();
         let resource = lever.lever.resource();
         let observation = Observation {
@@ -174,20 +179,24 @@ impl Evaluation<'_> {
         // A built-in policy runs even for a VM with a policy program: its answer is the fallback.
         let policy = state.policy(self.vm_settings().policy);
         let mut want = policy.want(&observation);
-        if !self.shrinks_always(resource)
-            && let Some(size) = policy.memory_for_peak(&observation)
+        let mut keeps = want.enough;
+        // With `predict`, the policy's size includes the expected peak.
+        let predicts = observation.settings.predict;
+        if let Some(size) = policy.memory_for_peak(&observation) {
+            if !self.shrinks_always(resource) {
+                keeps = size;
+            }
+            if !predicts && self.vm_settings().policy != PolicyKind::Command {
+                want.enough = want.enough.min(size);
+            }
+        }
+        if let Some(most) = self.size_by_pvestatd(vm, usage.least)
+            && resource == Resource::Memory
         {
-            let is_exhausted = self.pool.is_some_and(Pool::is_exhausted);
-            // With `predict`, the policy's size includes the expected peak.
-            want.enough = match (is_exhausted, observation.settings.predict) {
-                (false, false) => size,
-                (false, true) => size.max(want.enough),
-                (true, false) => size.min(want.enough),
-                (true, true) => want.enough,
-            };
+            (keeps, want.enough) = (keeps.min(most), want.enough.min(most));
         }
         if self.vm_settings().policy != PolicyKind::Command {
-            return (want, None);
+            return (want, keeps, None);
         }
 
         // The program decides within the limits of this moment, not within the widest ones.
@@ -196,7 +205,8 @@ impl Evaluation<'_> {
         let question = program::question(vm, self.vm_settings(), &observation, limits);
         let answer = vm.answers.get(&resource);
         let want = program::answered(answer, &observation, self.oldest, want);
-        (want, Some(question))
+        let keeps = want.enough;
+        (want, keeps, Some(question))
     }
 
     /// The lever of a previous method, if it can grow now or `is_only_limit` of the guest. It never shrinks, and its

@@ -5,6 +5,7 @@
 
 mod answer;
 mod balance;
+mod cpu_room;
 mod deflation;
 mod engine;
 mod failover_fit;
@@ -16,15 +17,19 @@ mod kills;
 mod learn;
 mod learned;
 mod levers;
+mod memory_rule;
+mod node_memory;
 mod node_room;
 mod outlook;
 mod page_cache;
 pub mod policy;
 mod proposal;
 mod range;
+mod stake;
 #[cfg(test)]
 mod tests;
 mod usage;
+mod watchdog;
 
 pub use engine::plan;
 pub use gates::{is_tight, least_memory, memory_margin, oldest_reading};

@@ -2,20 +2,20 @@
 //!
 //! A guest that keeps reading from its disks while its cache is full grows by half, up to the memory that its owner
 //! configured. The guest keeps this memory for three hours after the last such reads, or for a day if they followed a
-//! shrink. The cache gets only spare room of the node, and gives way to the need of other guests.
+//! shrink. On a full node, [`super::memory_rule`] serves this cache after needs and before idle caches.
 
 use std::time::Duration;
 
-use vm_autoscale_model::{Amount, Mib, Moment, Reason, Resource, Size, VmView};
+use vm_autoscale_model::{Mib, Moment, Reason, Resource, Size, VmView};
 
 use super::answer::PolicyAnswer;
 use super::engine::Evaluation;
-use super::learned::{Learned, ResourceLearned};
+use super::learned::ResourceLearned;
 use super::levers::UsableLever;
-use super::node_room::NodeRoom;
 use super::policy::SHORTAGE_FACTOR;
 use super::proposal::Proposal;
 use super::range::is_moved_by_proxmox;
+use super::stake::Wish;
 
 /// The reads per second at which a full cache is too small: 256 pages of a database, which keep a hard disk busy.
 const MANY_MISSES: Mib = Mib(2);
@@ -49,34 +49,20 @@ pub(super) fn record_cache_misses(vm: &VmView, state: &mut ResourceLearned, now:
         .map(|until| until.min(now + KEPT_AFTER_SHRINK));
 }
 
-/// The memory of the node by which caches may grow. `None` if the node is above its limits or a guest waits for room: no
-/// guest keeps its cache then.
-pub(super) fn room_for_cache(room: &NodeRoom, learned: &Learned, now: Moment) -> Option<Size> {
-    room.spare_memory()
-        .filter(|_| !learned.has_refused_memory(now))
-}
-
-/// Grants the growths of caches from the `room` that the needs have left, the highest priority first.
-pub(super) fn grant_caches(proposals: &mut [Proposal], room: &NodeRoom) {
-    let waits = |p: &Proposal| p.verdict.resource == Resource::Memory && p.refused.is_some();
-    let spare = room.spare_memory().filter(|_| !proposals.iter().any(waits));
-    let mut spare = spare.unwrap_or_default();
-    let mut caches: Vec<&mut Proposal> =
-        proposals.iter_mut().filter(|p| p.is_for_cache()).collect();
-    caches.sort_by_key(|p| std::cmp::Reverse(p.priority));
-    for cache in caches {
-        if cache.allocation_delta() <= spare {
-            spare -= cache.allocation_delta();
-        } else {
-            // The next tick asks for the room that is left then.
-            (cache.target, cache.verdict.target) = (None, None);
-            cache.verdict.reason = Reason::NoRoomForCache;
+/// Gives its reason to each cache that could grow and got no memory.
+pub(super) fn explain_refused_caches(proposals: &mut [&mut Proposal]) {
+    for proposal in proposals.iter_mut().filter(|p| p.target.is_none()) {
+        if let Some(stake) = &proposal.stake
+            && matches!(stake.wish, Wish::Cache(_))
+            && stake.grows_to.is_some()
+        {
+            proposal.verdict.reason = Reason::NoRoomForCache;
         }
     }
 }
 
 impl Evaluation<'_> {
-    /// Raises the wanted memory for a guest whose cache is too small, or was so recently and is kept until `until`.
+    /// Asks for spare memory if the cache of the guest is too small, and keeps a cache that was so recently until `until`.
     pub(super) fn follow_cache(
         &self,
         vm: &VmView,
@@ -92,39 +78,38 @@ impl Evaluation<'_> {
         let most = Size::from(owners.min(self.limits(vm, lever).memory_max));
         let most = lever.stops.stop_at_most(most.min(lever.ceiling));
 
-        // A growth would end auto-ballooning, which gives the guest the spare memory of the node anyway.
-        let misses = many_misses(vm).filter(|_| lever.grows_to(most) && !is_moved_by_proxmox(vm));
-        if misses.is_some() && answer.reason == Reason::Fits {
-            answer.reason = Reason::NoRoomForCache;
-        }
         // A growth for the need keeps its own size and reason.
-        if self.room_for_cache.is_none() || answer.wanted > has {
+        if answer.wanted > has {
             return;
         }
-        if let Some(reads) = misses.map(Amount::Memory) {
-            (answer.wanted, answer.reason) = match self.size_for_cache(vm, lever, most) {
-                Some(size) => (size, Reason::CacheTooSmall { reads }),
-                None => (has, Reason::NoRoomForCache),
-            };
-        } else if has > most {
-            answer.wanted = answer.wanted.max(most);
-        } else if answer.wanted < has {
-            (answer.wanted, answer.reason) = (has, Reason::KeepsCache { until });
+        // Any other guest keeps its owner's size anyway.
+        if self.shrinks_always(Resource::Memory) {
+            if has > most {
+                answer.wanted = answer.wanted.max(most);
+            } else if answer.wanted < has {
+                (answer.wanted, answer.reason) = (has, Reason::KeepsCache { until });
+            }
+            answer.limit_next_shrink(lever, most, Some(until));
         }
-        answer.limit_next_shrink(lever, most, Some(until));
+        // A growth would end auto-ballooning, which gives the guest the spare memory of the node anyway.
+        let misses = many_misses(vm).filter(|_| lever.grows_to(most) && !is_moved_by_proxmox(vm));
+        match misses.map(|reads| (reads, size_for_cache(vm, lever, most))) {
+            Some((reads, Some(size))) => {
+                answer.wish.get_or_insert((size, Wish::Cache(reads)));
+            }
+            Some((_, None)) => answer.reason = Reason::NoRoomForCache,
+            None => {}
+        }
     }
+}
 
-    /// The next size of a guest whose cache is too small, up to `most`; `None` if there is no room for it.
-    fn size_for_cache(&self, vm: &VmView, lever: &UsableLever, most: Size) -> Option<Size> {
-        let mut room = self.room_for_cache?;
-        if let Some(free) = &vm.memory.bound_free {
-            room = room.min(free.get()?.saturating_sub(NUMA_RESERVE).into());
-        }
-        let (has, stops) = (lever.allocation, &lever.stops);
-        let size = stops
-            .stop_at_least(has * SHORTAGE_FACTOR)
-            .min(stops.stop_at_most(has + room));
-        let size = size.min(most);
-        (size >= most.min(has + LEAST_ROOM.into())).then_some(size)
+/// The next size of a guest whose cache is too small, up to `most`; `None` if its NUMA nodes have no room for it.
+fn size_for_cache(vm: &VmView, lever: &UsableLever, most: Size) -> Option<Size> {
+    let (has, stops) = (lever.allocation, &lever.stops);
+    let mut size = stops.stop_at_least(has * SHORTAGE_FACTOR).min(most);
+    if let Some(free) = &vm.memory.bound_free {
+        let room = free.get()?.saturating_sub(NUMA_RESERVE);
+        size = size.min(stops.stop_at_most(has + room.into()));
     }
+    (size >= most.min(has + LEAST_ROOM.into())).then_some(size)
 }

@@ -7,10 +7,10 @@ use vm_autoscale_model::{
     Reason, Resource, Size, Verdict, VmId, VmView,
 };
 
-use super::balance::Stake;
 use super::learned::{Failures, Learned};
 use super::levers::UsableLever;
-use super::node_room::{NodeRoom, Request, Supply};
+use super::node_room::{Demand, Grant, Request};
+use super::stake::Stake;
 use super::usage::{WITHOUT_CPU_LEVER, cpu_need};
 
 /// The proposal for one resource of one VM, made without regard to the other VMs.
@@ -38,6 +38,8 @@ pub(super) struct Proposal {
     pub(super) own_room: Size,
     /// The memory that the guest lacks of its owner's size. Zero for CPU.
     pub(super) owed: Size,
+    /// The part of its owner's size that the agent has taken from the VM, even if it is not measured now. Zero for CPU.
+    pub(super) lent: Size,
     /// The allocation that the guest can give to the node, or get back from it.
     pub(super) stake: Option<Stake>,
     /// The time of the reading, if this reading calls for a shrink.
@@ -109,6 +111,7 @@ impl Proposal {
             refused: None,
             own_room: Size::ZERO,
             owed: Size::ZERO,
+            lent: Size::ZERO,
             stake: None,
             low_reading: None,
             reclaimable_reading: None,
@@ -119,11 +122,6 @@ impl Proposal {
     /// Whether the VM grows by less than it requested, because the node has no room for the rest.
     pub(super) fn is_cut(&self) -> bool {
         self.refused.is_some() && self.allocation_delta() > Size::ZERO
-    }
-
-    /// Whether the growth is for the page cache, which is served after all needs.
-    pub(super) fn is_for_cache(&self) -> bool {
-        matches!(self.verdict.reason.cause(), Reason::CacheTooSmall { .. })
     }
 
     /// Whether the VM shrinks for the node.
@@ -158,31 +156,36 @@ impl Proposal {
         }
     }
 
-    /// The part of the growth that draws on `supply`, if any.
-    fn request(&self, supply: Supply) -> Option<Request> {
+    /// The part of the growth that is of the kind `demand`, if any.
+    fn request(&self, demand: Demand) -> Option<Request> {
         let (lever, _) = self.target.as_ref()?;
         let growth = self.allocation_delta();
-        let extra = match supply {
-            Supply::AvailableMemory => growth.min(self.owed),
-            Supply::Memory | Supply::Cpu => growth - self.owed,
+        let is_announced = matches!(
+            self.verdict.reason.cause(),
+            Reason::Hinted { .. } | Reason::PeakAhead { .. } | Reason::OutsideLimits { .. }
+        );
+        let extra = match (demand, is_announced && !self.starved) {
+            (Demand::Need, false) | (Demand::Announced, true) => growth.min(self.owed),
+            (Demand::Need | Demand::Announced, _) => Size::ZERO,
+            (Demand::Extra, _) => growth - self.owed,
         };
         // A growth that fits into the VM's own room (free huge pages) needs nothing from the node.
-        let asks = growth > self.own_room && extra > Size::ZERO && !self.is_for_cache();
-        (asks && self.verdict.resource == supply.resource()).then(|| Request {
-            supply,
+        (growth > self.own_room && extra > Size::ZERO).then(|| Request {
+            demand,
             extra,
             grain: lever.grain(),
             kind: self.kind,
             urgent: self.urgent,
-            was_refused: self.was_refused,
+            // A guest in need takes any memory that the node has.
+            was_refused: self.was_refused && demand != Demand::Need,
         })
     }
 
     /// Cuts the target to the grant for `request`, and records the part that was refused.
-    fn accept(&mut self, request: Request, grant: Result<Size, Reason>) {
-        let earlier = match request.supply {
-            Supply::AvailableMemory => Size::ZERO,
-            Supply::Memory | Supply::Cpu => self.owed,
+    fn accept(&mut self, request: Request, grant: Grant) {
+        let earlier = match request.demand {
+            Demand::Need | Demand::Announced => Size::ZERO,
+            Demand::Extra => self.owed,
         };
         let granted = match grant {
             Err(reason) if earlier == Size::ZERO => {
@@ -210,34 +213,37 @@ impl Proposal {
     }
 }
 
-/// Grants growths from the room of the node: memory up to the owners' sizes first, then by priority, with equal parts
-/// within a priority.
-pub(super) fn share_out(proposals: &mut [Proposal], room: &mut NodeRoom) {
-    let growing = proposals
-        .iter()
-        .filter(|p| p.allocation_delta() > Size::ZERO);
-    let mut priorities: Vec<u32> = growing.map(|p| p.priority).collect();
-    priorities.sort_unstable_by(|a, b| b.cmp(a));
-    priorities.dedup();
-    for supply in Supply::ALL {
-        for priority in &priorities {
-            let (requests, served): (Vec<_>, Vec<_>) = proposals
-                .iter_mut()
-                .filter(|p| p.priority == *priority)
-                .filter_map(|p| Some((p.request(supply)?, p)))
-                .unzip();
-            let grants = room.share(supply, &requests);
-            for ((proposal, request), grant) in served.into_iter().zip(requests).zip(grants) {
-                proposal.accept(request, grant);
-            }
-        }
-    }
+/// The priorities of the proposals that grow, the highest first.
+pub(super) fn growing_priorities(proposals: &[&mut Proposal]) -> Vec<u32> {
+    let growing = (proposals.iter()).filter(|p| p.allocation_delta() > Size::ZERO);
+    let priorities: BTreeSet<u32> = growing.map(|p| p.priority).collect();
+    priorities.into_iter().rev().collect()
+}
 
-    for proposal in proposals.iter_mut() {
-        proposal.verdict.target = proposal
-            .target
-            .as_ref()
-            .map(|(lever, to)| lever.amount(*to));
+/// Cuts the growths of the kind `demand` and of one `priority` to the amounts that `share` grants them.
+pub(super) fn serve(
+    proposals: &mut [&mut Proposal],
+    demand: Demand,
+    priority: u32,
+    share: impl FnOnce(&[Request]) -> Vec<Grant>,
+) {
+    let (requests, served): (Vec<_>, Vec<_>) = proposals
+        .iter_mut()
+        .filter(|p| p.priority == priority)
+        .filter_map(|p| Some((p.request(demand)?, p)))
+        .unzip();
+    let grants = share(&requests);
+    for ((proposal, request), grant) in served.into_iter().zip(requests).zip(grants) {
+        proposal.accept(request, grant);
+    }
+}
+
+/// Refuses all growths that need room of the node.
+pub(super) fn refuse_all(proposals: &mut [&mut Proposal], why: &Reason) {
+    for proposal in proposals {
+        if proposal.allocation_delta() > proposal.own_room {
+            (proposal.target, proposal.verdict.reason) = (None, why.clone());
+        }
     }
 }
 

@@ -11,6 +11,7 @@ mod hints;
 mod holds;
 mod kills;
 mod levers;
+mod memory_rule;
 mod methods;
 mod modules;
 mod page_cache;

@@ -15,6 +15,8 @@ pub struct NodeMemory {
     /// The part of the ZFS cache (ARC) that ZFS frees under memory pressure: its size above its minimum. Zero without
     /// ZFS.
     pub arc_reclaimable: Mib,
+    /// The swap space in use.
+    pub swapped: Mib,
 }
 
 impl NodeMemory {
@@ -44,12 +46,21 @@ impl NodeMemory {
         }
     }
 
+    /// The number of pages that the kernel has swapped out since the boot; `None` if it does not report them.
+    pub fn pages_swapped_out(proc: &Path) -> Option<u64> {
+        let text = read_text(&proc.join("vmstat")).ok()?;
+        let mut lines = text.lines();
+        lines.find_map(|line| line.strip_prefix("pswpout ")?.parse().ok())
+    }
+
     fn parse(meminfo: &str, arc_reclaimable: Mib) -> Result<Self, String> {
         let field = |name: &str| kib(meminfo, name).ok_or_else(|| format!("expected {name}"));
+        let swap = |name| kib(meminfo, name).unwrap_or_default();
         Ok(Self {
             total: field("MemTotal")?,
             available: field("MemAvailable")?,
             arc_reclaimable,
+            swapped: swap("SwapTotal").saturating_sub(swap("SwapFree")),
         })
     }
 

@@ -21,6 +21,28 @@ pub enum GrowthLimit {
     Text(String),
 }
 
+/// The purpose for which a VM gives way.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ReclaimCause {
+    /// The node has little available memory.
+    Buffer,
+    /// A VM starts or migrates in, or an admin has asked for room.
+    Start,
+    /// The node had no memory for the growth of another guest.
+    Growth,
+    /// The node swaps or stalls.
+    Swapping,
+    /// Another VM has far less than its fair size, or too little page cache.
+    FairShare,
+    /// The ZFS ARC is nearly at its minimum.
+    Arc,
+    /// pvestatd would shrink a VM that did not opt in.
+    AutoBallooning,
+    /// `host.cpu_overcommit` has refused vCPUs to another VM.
+    CpuOvercommit,
+}
+
 /// The way in which a policy program fails to answer.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "snake_case")]

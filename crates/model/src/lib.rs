@@ -26,6 +26,7 @@ mod ledger;
 mod lever;
 mod lever_state;
 mod limits;
+mod memory_demand;
 mod moment;
 mod mutex;
 mod ordinary;
@@ -62,6 +63,7 @@ pub use capability::{Capabilities, Capability, Setting, Start};
 pub use capability_cause::CapabilityCause;
 pub use cause::{
     BudgetUnit, FixedBy, GrowthLimit, HandOverGap, LeverObstacle, Missing, NoAnswer, Per,
+    ReclaimCause,
 };
 pub use cluster::{ClusterFindings, VmPresence};
 pub use cluster_warning::ClusterWarning;
@@ -86,6 +88,7 @@ pub use ledger::{
 pub use lever::{Lever, QEMU_THREADS};
 pub use lever_state::{LeverState, Stops};
 pub use limits::Limits;
+pub use memory_demand::{AutoBallooned, MemoryDemand, RoomRequest};
 pub use moment::{Moment, milliseconds};
 pub use mutex::lock;
 pub use outcome::{ChangeResult, Outcome};
@@ -93,7 +96,9 @@ pub use outcome_cause::{OutcomeCause, PendingOption};
 pub use outlook::{NextShrink, Outlook};
 pub use owner::{OwnerSettings, SizeOption, SizeValue};
 pub use peak::KnownPeak;
-pub use plan::{ByHand, Change, FullNode, HeldByHand, Migration, OpenWindow, Plan, Verdict};
+pub use plan::{
+    ByHand, Change, FullNode, HeldByHand, MemoryRoom, Migration, OpenWindow, Plan, Verdict,
+};
 pub use preparation::{DeflateOnOom, GrowthRange, TerraformLines, Undone};
 pub use problem::{Problem, ProblemEnd};
 pub use program::{Argv, ProgramAnswer, ProgramQuestion, command_line};

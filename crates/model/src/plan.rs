@@ -28,6 +28,9 @@ pub struct Plan {
     pub by_hand: Vec<HeldByHand>,
     /// The memory that guests of the node may use but do not occupy yet.
     pub memory_promised: Mib,
+    /// The room for starts; `None` if the available memory is unknown.
+    #[serde(skip)]
+    pub room: Option<MemoryRoom>,
     /// The memory that the node lacks, if it is full.
     #[serde(skip)]
     pub full: Option<FullNode>,
@@ -66,10 +69,25 @@ impl Plan {
     }
 }
 
+/// The memory above the reserve that the node has for starts, or lacks.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema,
+)]
+pub struct MemoryRoom {
+    /// The memory that is left after all that guests have and have not yet touched, and after the room requests.
+    pub can_start: Mib,
+    /// The same if all VMs gave way as far as they can.
+    pub can_start_after_giving_way: Mib,
+    /// The memory that is still missing for starts, room requests and refused growths.
+    pub lacks: Mib,
+    /// The part of `lacks` that no VM can give.
+    pub lacks_after_giving_way: Mib,
+}
+
 /// A node that has too little memory for its guests.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FullNode {
-    /// The memory that is missing for the refused growths and for the next ones.
+    /// The memory that is missing for starts, refused growths, the buffer, and what the node has swapped out.
     pub lacks: Mib,
     /// A migration that would help, if one is known.
     pub migration: Option<Migration>,

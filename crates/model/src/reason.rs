@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Amount, BudgetUnit, FixedBy, GrowthLimit, HandOverGap, Lever, LeverObstacle, Mib, Missing,
-    Mode, Moment, NoAnswer, NodeName, Per, Percent, Resource,
+    Mode, Moment, NoAnswer, NodeName, Per, Percent, ReclaimCause, Resource,
 };
 
 /// The reason for a change, or for no change.
@@ -128,6 +128,9 @@ pub enum Reason {
     GivesWay {
         /// The size that is enough now.
         enough: Amount,
+        /// The purpose of the room. The events of earlier releases lack it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        cause: Option<ReclaimCause>,
     },
     /// The guest is below its owner's size, and the node has room for more.
     GetsBack {

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Amount, BudgetUse, ByHand, Candidate, Capabilities, Cores, GuestKind, HandOverGap, Hint, Lever,
-    LeverState, Membership, Mib, Moment, NodeName, OwnerSettings, Percent, ProgramAnswer, Reading,
-    Resource, UserLimits, VmId, VmName,
+    LeverState, Membership, MemoryDemand, Mib, Moment, NodeName, OwnerSettings, Percent,
+    ProgramAnswer, Reading, Resource, UserLimits, VmId, VmName,
 };
 
 /// The readings of one tick.
@@ -128,6 +128,8 @@ pub struct HostView {
     pub memory_available: Reading<Mib>,
     /// The resources of running guests that are not selected or have an unreadable configuration.
     pub unselected: Reading<Unselected>,
+    /// The further demands on the memory.
+    pub demand: MemoryDemand,
 }
 
 /// The resources of running guests that are not selected, or whose configuration is not readable

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use vm_autoscale_model::{
     BudgetUse, ClusterFindings, ClusterView, Hint, HostView, Lever, Moment, NodeName, OtherNode,
-    OwnerSettings, Power, Reading, SizeOption, Snapshot, UserLimits, VmId, VmPresence, VmView,
+    OwnerSettings, Power, Reading, RoomRequest, SizeOption, Snapshot, UserLimits, VmId, VmPresence,
+    VmView,
 };
 
 /// The readings of /etc/pve, the node and its guests, before the findings of the cluster are added.
@@ -31,6 +32,8 @@ pub struct Readings {
 pub struct DaemonInputs {
     /// See [`Snapshot::hints`].
     pub hints: Vec<Hint>,
+    /// The room that admins have asked for.
+    pub room_requests: Vec<RoomRequest>,
     /// See [`Snapshot::limits`].
     pub limits: BTreeMap<VmId, UserLimits>,
     /// See [`Snapshot::spent`].
@@ -78,6 +81,8 @@ impl Readings {
             Some(why) => Reading::Unknown(why),
             None => self.quorate,
         };
+        let mut host = self.host;
+        host.demand.requests = self.added.room_requests;
         Snapshot {
             at: self.at,
             node: self.node,
@@ -87,7 +92,7 @@ impl Readings {
                 others: self.others,
                 by_hand: cluster.by_hand,
             },
-            host: self.host,
+            host,
             vms,
             hints: self.added.hints,
             limits: self.added.limits,

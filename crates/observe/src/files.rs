@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use vm_autoscale_host::clock;
+use vm_autoscale_host::file::read_text;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{GuestKind, NodeName, OtherNode, Reading, Source, VmId};
+use vm_autoscale_model::{GuestKind, NodeName, OtherNode, Percent, Reading, Source, VmId};
 use vm_autoscale_pve::pmxcfs::{self, Counters};
 use vm_autoscale_pve::vmlist::VmList;
 use vm_autoscale_pve::{Datacenter, VmConfig};
@@ -17,6 +18,10 @@ use super::other_nodes::OtherNodes;
 const DATACENTER_EVERY: Duration = Duration::from_secs(10);
 /// The time for which the last known pools and tags stand in for unreadable ones.
 const DATACENTER_KEPT: Duration = Duration::from_secs(30);
+
+/// The memory usage that auto-ballooning aims at, unless the node's configuration has `ballooning-target`
+/// (pvestatd.pm: auto_balloning).
+pub(super) const DEFAULT_BALLOONING_TARGET: Percent = Percent::whole(80);
 
 /// The parts of /etc/pve that only some settings need.
 #[derive(Debug, Clone, Copy, Default)]
@@ -37,6 +42,8 @@ pub(super) struct Listing {
     pub(super) vms: Result<Arc<BTreeMap<VmId, GuestEntry>>, String>,
     /// The pools and registered tags.
     pub(super) datacenter: Datacenter,
+    /// The memory usage of this node that auto-ballooning aims at.
+    pub(super) ballooning_target: Percent,
     /// The other online nodes; empty if they are not needed.
     pub(super) others: Reading<Vec<OtherNode>>,
 }
@@ -76,6 +83,7 @@ pub(super) struct Files {
     known: BTreeMap<VmId, (NodeName, Option<u64>, Arc<VmConfig>)>,
     others: OtherNodes,
     datacenter: Option<(Instant, Datacenter)>,
+    ballooning_target: Percent,
 }
 
 impl Files {
@@ -87,6 +95,7 @@ impl Files {
             known: BTreeMap::new(),
             others: OtherNodes::default(),
             datacenter: None,
+            ballooning_target: DEFAULT_BALLOONING_TARGET,
         }
     }
 
@@ -105,6 +114,7 @@ impl Files {
         }
         Listing {
             datacenter,
+            ballooning_target: self.ballooning_target,
             others: if needed.other_nodes {
                 self.others.read_nodes(&self.layout)
             } else {
@@ -115,7 +125,7 @@ impl Files {
         }
     }
 
-    /// Reads the pools and registered tags again if they are due.
+    /// Reads the pools, the registered tags and the ballooning target again if they are due.
     ///
     /// # Errors
     /// They were not read within [`DATACENTER_KEPT`], so it is unknown which guests are excluded.
@@ -123,6 +133,11 @@ impl Files {
         let age = (self.datacenter.as_ref()).map_or(Duration::MAX, |(at, _)| at.elapsed());
         if age < DATACENTER_EVERY {
             return Ok(());
+        }
+        match read_text(&self.layout.pve_local().join("config")) {
+            Ok(text) => self.ballooning_target = ballooning_target(&text),
+            Err(e) if e.is_missing() => self.ballooning_target = DEFAULT_BALLOONING_TARGET,
+            Err(_) => {}
         }
         match Datacenter::read(&self.layout) {
             Ok(read) => self.datacenter = Some((Instant::now(), read)),
@@ -210,6 +225,29 @@ impl Files {
                 "the guest's configuration is not under node {owner} any more"
             )),
             Err(e) => Err(e.to_string()),
+        }
+    }
+}
+
+/// The ballooning target in the configuration of a node.
+fn ballooning_target(config: &str) -> Percent {
+    let value = |line: &str| line.strip_prefix("ballooning-target:")?.trim().parse().ok();
+    let percent = config.lines().find_map(value).filter(|n: &u32| *n <= 100);
+    percent.map_or(DEFAULT_BALLOONING_TARGET, Percent::whole)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_or_invalid_ballooning_target_is_the_default() {
+        for (config, percent) in [
+            ("#ballooning-target: 5\nballooning-target: 95\n", 95),
+            ("wakeonlan: BC:24:11:00:00:01\n", 80),
+            ("ballooning-target: 900\n", 80),
+        ] {
+            assert_eq!(ballooning_target(config), Percent::whole(percent));
         }
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! This crate selects the best source for each reading. It does not decide or write.
 
+mod arrivals;
 mod assemble;
 mod blocking_worker;
 mod clock;
@@ -18,6 +19,7 @@ mod other_guests;
 mod other_nodes;
 mod reader;
 mod recent;
+mod strain;
 mod survey;
 mod unreadable_items;
 mod vm;

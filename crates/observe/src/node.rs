@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{CpuTimes, NodeMemory, in_fast_cpus};
-use vm_autoscale_model::{Cores, HostView, Mib, Moment, Reading, Source, Unselected};
+use vm_autoscale_model::{Cores, HostView, MemoryDemand, Mib, Moment, Reading, Source, Unselected};
 
 use super::recent::RecentCounters;
+use super::strain::Strain;
 
 /// The time over which CPU usage is averaged. One idle second on a busy node is no room for growth.
 const CPU_MEAN_SPAN: Duration = Duration::from_secs(10);
@@ -18,6 +19,7 @@ pub(super) struct Node {
     recent: RecentCounters<CpuTimes>,
     /// The number of logical CPUs, and their capacity in performance cores.
     capacity: Option<(Cores, Cores)>,
+    strain: Strain,
 }
 
 impl Default for Node {
@@ -26,6 +28,7 @@ impl Default for Node {
             last: None,
             recent: RecentCounters::spanning(CPU_MEAN_SPAN),
             capacity: None,
+            strain: Strain::default(),
         }
     }
 }
@@ -38,6 +41,7 @@ impl Node {
         at: Duration,
         now: Moment,
         unselected: Reading<Unselected>,
+        mut demand: MemoryDemand,
     ) -> HostView {
         // CPU and memory are read independently, so a failure of one leaves the other known.
         let times = CpuTimes::read(&layout.proc()).map_err(|e| e.to_string());
@@ -54,18 +58,23 @@ impl Node {
             Err(why) => Reading::Unknown(why),
         };
         let (memory_total, memory_available) = match NodeMemory::read(&layout.proc()) {
-            Ok(memory) => (
-                memory.total,
-                Reading::known(memory.free(), now, Source::Proc),
-            ),
+            Ok(memory) => {
+                (demand.arc, demand.swapped) = (memory.arc_reclaimable, memory.swapped);
+                (
+                    memory.total,
+                    Reading::known(memory.free(), now, Source::Proc),
+                )
+            }
             Err(e) => (Mib::ZERO, Reading::unknown(e.to_string())),
         };
+        demand.is_strained = self.strain.read(&layout.proc(), at);
         HostView {
             cpus,
             cpu_used,
             memory_total,
             memory_available,
             unselected,
+            demand,
         }
     }
 

@@ -12,22 +12,23 @@ use tokio::sync::Notify;
 use vm_autoscale_host::Job;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    Boundary, Candidate, Cores, FailoverFit, HostView, Limits, MemoryNeed, Mib, NodeName,
-    OtherNode, Power, Reading, RunningChange, Selection, Settings, Source, UnresponsiveParts,
-    Unselected, VmId, VmRef, VmView,
+    Boundary, Candidate, Cores, FailoverFit, HostView, Limits, MemoryDemand, MemoryNeed, Mib,
+    NodeName, OtherNode, Percent, Power, Reading, RunningChange, Selection, Settings, Source,
+    UnresponsiveParts, Unselected, VmId, VmRef, VmView,
 };
 use vm_autoscale_pve::ladder::ModuleLimits;
 use vm_autoscale_pve::{CommandLimits, Datacenter, GuestResources, Pvesh, VmConfig};
 
+use super::arrivals::Arrivals;
 use super::assemble::{DaemonInputs, Readings};
 use super::blocking_worker::BlockingWorker;
 use super::clock::{OwnClock, TimePoint};
 use super::container::{ContainerReading, WatchedContainer};
-use super::files::{Files, GuestEntry, Listing, OptionalFiles};
+use super::files::{DEFAULT_BALLOONING_TARGET, Files, GuestEntry, Listing, OptionalFiles};
 use super::late::Undelivered;
 use super::monitors::{Monitors, Question};
 use super::node::Node;
-use super::other_guests::OtherGuest;
+use super::other_guests::{OtherGuest, OtherReading};
 use super::reader::{Depth, Numbers, Reader};
 use super::survey::LocalGuest;
 use super::vm::{NodeFacts, Subject, VmTracker};
@@ -60,8 +61,11 @@ pub struct Observer {
     readers: Workers<VmId, Reader, (Duration, Depth, Numbers)>,
     undelivered: Undelivered,
     /// The guests of this node that `decide` does not see, their resources, and whether they run.
-    other_guests: Workers<VmId, OtherGuest, (Unselected, bool)>,
-    other_resources: BTreeMap<VmId, (Unselected, bool)>,
+    other_guests: Workers<VmId, OtherGuest, OtherReading>,
+    other_resources: BTreeMap<VmId, OtherReading>,
+    arrivals: Arrivals,
+    /// `ballooning-target` at the last reading of /etc/pve.
+    ballooning_target: Percent,
     monitors: Monitors,
     /// The failures since the last call of `take_failures`.
     failures: Vec<(Boundary, String)>,
@@ -92,6 +96,8 @@ impl Observer {
             undelivered: Undelivered::default(),
             other_guests: Workers::default(),
             other_resources: BTreeMap::new(),
+            arrivals: Arrivals::default(),
+            ballooning_target: DEFAULT_BALLOONING_TARGET,
             monitors: Monitors::new(Handle::current()),
             failures: Vec::new(),
             host: Node::default(),
@@ -195,7 +201,7 @@ impl Observer {
 
     /// The running guests of this node that `decide` does not see.
     pub fn running_others(&self) -> impl Iterator<Item = (&VmConfig, Candidate<'_>)> {
-        let running = self.other_resources.iter().filter(|(_, (_, runs))| *runs);
+        let running = self.other_resources.iter().filter(|(_, guest)| guest.runs);
         running
             .filter_map(|(vm, _)| Some((self.listed.get(vm)?.last_config()?, self.candidate(*vm)?)))
     }
@@ -310,10 +316,14 @@ impl Observer {
     }
 
     /// The view of the node. `unselected` are the resources of the guests that `decide` does not see.
-    fn view_of_host(&mut self, point: TimePoint, unselected: Unselected) -> HostView {
+    fn view_of_host(
+        &mut self,
+        point: TimePoint,
+        (unselected, demand): (Unselected, MemoryDemand),
+    ) -> HostView {
         let unselected = Reading::known(unselected, point.now, Source::ConfigFile);
         self.host
-            .read_host(&self.layout, point.at, point.now, unselected)
+            .read_host(&self.layout, point.at, point.now, unselected, demand)
     }
 
     /// The view of a VM of this node from its `numbers`. An error is the reason why its files are not readable.

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{Cores, GuestKind, Mib, Unselected, VmId};
+use vm_autoscale_model::{Cores, GuestKind, Mib, Unselected, VmId, VmView};
 use vm_autoscale_pve::cgroup::{Cgroup, MemoryUse};
 use vm_autoscale_pve::container::ContainerRunState;
 use vm_autoscale_pve::process::QemuProcess;
@@ -16,39 +16,86 @@ use vm_autoscale_pve::{ContainerCgroup, VmConfig};
 use super::files::GuestEntry;
 use super::reader::{FileId, READ_EVERY, file_id};
 
+/// The time after its start in which Windows has written to all of its `memory`, whatever its `balloon`.
+const WINDOWS_BOOT: Duration = Duration::from_secs(60);
+
+/// One reading of such a guest.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct OtherReading {
+    pub(super) resources: Unselected,
+    pub(super) runs: bool,
+    /// Whether the guest is a VM that has just started or migrated in.
+    pub(super) is_starting: bool,
+    /// The memory that a running auto-ballooned VM occupies above its `balloon`.
+    pub(super) above_minimum: Option<Mib>,
+}
+
 /// The state of one such guest between readings.
 #[derive(Debug, Default)]
 pub(super) struct OtherGuest {
     pid_file: Option<FileId>,
-    read: Option<(Duration, Unselected)>,
+    read: Option<(Duration, OtherReading)>,
     /// The control group of a VM whose process was found with this pid file. Its files stay open.
     group: Option<Cgroup>,
-    /// Whether the guest ran at the last reading.
-    pub(super) runs: bool,
+    /// The time at which the process was found, and its uptime then.
+    found: Option<(Duration, Duration)>,
 }
 
 impl OtherGuest {
-    /// The resources of the guest. They are read every few seconds and after each start and stop. `at` is the time
-    /// since the observer started.
+    /// The resources of the guest. They are read every few seconds, and at every tick during a start. `at` is the
+    /// time since the observer started.
     pub(super) fn read_resources(
         &mut self,
         layout: &Layout,
         vm: VmId,
         listed: &GuestEntry,
         at: Duration,
-    ) -> Unselected {
+    ) -> OtherReading {
         let pid_file = file_id(&layout.pid_file(vm));
         let is_same = pid_file == std::mem::replace(&mut self.pid_file, pid_file);
-        match self.read {
-            Some((then, resources)) if is_same && at.saturating_sub(then) < READ_EVERY => resources,
-            _ => {
-                self.group.take_if(|_| !is_same);
-                let resources = resources_of(layout, vm, listed, &mut self.group);
-                self.read = Some((at, resources));
-                self.runs = runs(layout, vm, listed.kind, resources);
-                resources
-            }
+        if let Some((then, reading)) = self.read
+            && is_same
+            && !reading.is_starting
+            && at.saturating_sub(then) < READ_EVERY
+        {
+            return reading;
         }
+        if !is_same {
+            (self.group, self.found) = (None, None);
+        }
+        let resources = resources_of(layout, vm, listed, &mut self.group);
+        let mut reading = OtherReading {
+            resources,
+            runs: runs(layout, vm, listed.kind, resources),
+            ..OtherReading::default()
+        };
+        if let (true, Some(group), Ok(config)) = (reading.runs, &self.group, &listed.config) {
+            let uptime = || QemuProcess::find(layout, vm).ok()??.uptime().ok();
+            self.found = self.found.or_else(|| Some((at, uptime()?)));
+            let uptime = (self.found).map(|(then, uptime)| uptime + at.saturating_sub(then));
+            reading.add_memory(config, group, uptime.unwrap_or(Duration::MAX));
+        }
+        self.read = Some((at, reading));
+        reading
+    }
+}
+
+impl OtherReading {
+    /// Adds what the start and the auto-ballooning of a running VM mean for the node.
+    fn add_memory(&mut self, config: &VmConfig, group: &Cgroup, uptime: Duration) {
+        let may_start = uptime < VmView::LONGEST_BOOT;
+        let is_auto_ballooned = config.is_auto_ballooned() && !config.is_pinned();
+        if !may_start && !is_auto_ballooned {
+            return;
+        }
+        let Ok(used) = group.memory() else { return };
+        self.is_starting = may_start;
+        if config.is_windows() && uptime < WINDOWS_BOOT {
+            self.resources.untouched =
+                unoccupied_memory(Some(used), config, config.is_pinned(), config.memory);
+        }
+        let above_minimum = used.occupied(config).saturating_sub(config.memory_given());
+        self.above_minimum = is_auto_ballooned.then_some(above_minimum);
     }
 }
 
@@ -164,7 +211,7 @@ fn by_process(
 
 /// The part of `may_use` that the guest does not occupy yet. If its control group is not readable, it counts as
 /// occupying nothing.
-fn unoccupied_memory(
+pub(super) fn unoccupied_memory(
     memory: Option<MemoryUse>,
     config: &VmConfig,
     pinned: bool,

@@ -38,9 +38,9 @@ pub struct Learned {
     #[serde(default)]
     decided: Moment,
     vms: BTreeMap<VmId, VmLearned>,
-    /// The last decision in which VMs gave way, and their highest priority.
+    /// The last decision in which VMs gave way.
     #[serde(skip)]
-    gave_way: BTreeMap<Resource, (Moment, u32)>,
+    gave_way: BTreeMap<Resource, Moment>,
 }
 
 impl Default for Learned {
@@ -147,8 +147,7 @@ impl Learned {
     pub(super) fn record_proposal(&mut self, proposal: &Proposal, now: Moment) {
         let verdict = &proposal.verdict;
         if proposal.gives_way() {
-            let last = self.gave_way.entry(verdict.resource).or_default();
-            *last = (*last).max((now, proposal.priority));
+            self.gave_way.insert(verdict.resource, now);
         }
         let Some(vm) = self.vms.get_mut(&verdict.vm) else {
             return;
@@ -165,15 +164,9 @@ impl Learned {
         }
     }
 
-    /// The highest priority of the VMs that last gave way with `resource`, if that was less than `span` ago.
-    pub(super) fn gave_way(&self, resource: Resource, span: Duration, now: Moment) -> Option<u32> {
-        let (at, priority) = self.gave_way.get(&resource)?;
-        (now.since(*at) < span).then_some(*priority)
-    }
-
-    /// Whether the node had no room for the memory of any guest recently.
-    pub(super) fn has_refused_memory(&self, now: Moment) -> bool {
-        self.vms.values().any(|vm| vm.memory.was_refused(now))
+    /// Whether a VM gave way with `resource` less than `span` ago.
+    pub(super) fn gave_way(&self, resource: Resource, span: Duration, now: Moment) -> bool {
+        (self.gave_way.get(&resource)).is_some_and(|at| now.since(*at) < span)
     }
 
     /// Stores the outcome of a change. Returns the end of the back-off if repeated failures start one now.
@@ -219,7 +212,7 @@ impl Learned {
     pub(super) fn begin(&mut self, now: Moment) {
         let was_set_back = self.decided > now + CLOCKS_AGREE;
         self.decided = now;
-        self.gave_way.retain(|_, (at, _)| *at <= now);
+        self.gave_way.retain(|_, at| *at <= now);
         for vm in self.vms.values_mut() {
             for resource in [&mut vm.cpu, &mut vm.memory] {
                 resource.last_change = resource.last_change.map(|at| at.min(now));

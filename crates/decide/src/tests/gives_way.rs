@@ -1,6 +1,6 @@
 //! Tests of calm VMs that give way on a full node.
 
-use super::room::{holding, leave, nearly_full};
+use super::room::{LOW, above_reserve, holding, nearly_full};
 use super::*;
 use vm_autoscale_model::{Change, PolicyKind, Reason, VmSettings};
 
@@ -19,6 +19,13 @@ fn a_calm_vm_on_a_full_node() -> Story {
         "the peak is still in its window: {held}"
     );
     story
+}
+
+/// VM 101, which needs more than its 2 GiB and is below its owner's size.
+fn needy() -> VmView {
+    let mut vm = holding(101, Mib::gib(2), 1900);
+    vm.owner_settings.balloon = None;
+    vm
 }
 
 /// Adds a VM that needs more than it has.
@@ -46,7 +53,8 @@ fn wait(story: &mut Story, minutes: u64) {
 #[test]
 fn calm_vms_give_way_before_a_vm_in_need_is_refused() {
     let mut story = a_calm_vm_on_a_full_node();
-    joins(&mut story, holding(101, Mib::gib(2), 1900));
+    joins(&mut story, needy());
+    above_reserve(&mut story, 0);
     let plan = story.step();
     let given: Vec<_> = plan
         .changes
@@ -57,11 +65,7 @@ fn calm_vms_give_way_before_a_vm_in_need_is_refused() {
         panic!("{:?}", plan.verdicts);
     };
     let given = plan.changes[0].from.value() - plan.changes[0].to.value();
-    story.snapshot.host.memory_available = Reading::known(
-        Mib(64 * 1024 / 10) + Mib::from_f64(given),
-        story.snapshot.at,
-        Source::Proc,
-    );
+    above_reserve(&mut story, given as u64);
     let plan = story.step();
     assert!(
         plan.changes.iter().any(|c| c.vm.get() == 101 && c.grows()),
@@ -70,45 +74,28 @@ fn calm_vms_give_way_before_a_vm_in_need_is_refused() {
 }
 
 #[test]
-fn no_vm_gives_way_to_a_vm_of_lower_priority() {
-    for (priority, gives_way) in [(100, true), (99, false)] {
-        let mut story = a_calm_vm_on_a_full_node();
-        let mut lower = story.settings.profiles["default"].clone();
-        lower.priority = priority;
-        story.settings.profiles.insert("lower".into(), lower);
-        let mut needy = holding(101, Mib::gib(2), 1900);
-        needy.tags = vec!["autoscale-lower".into()];
-        joins(&mut story, needy);
-        let gave = story.tick().changes.iter().any(|c| c.vm.get() == 102);
-        assert_eq!(gave, gives_way, "priority {priority}");
-    }
-}
-
-#[test]
 fn the_shortage_of_a_node_is_made_good_once() {
     let mut story = a_calm_vm_on_a_full_node();
-    for id in 110..113 {
-        story
-            .snapshot
-            .vms
-            .insert(id.try_into().unwrap(), holding(id, Mib::gib(2), 1900));
-    }
+    joins(&mut story, holding(103, Mib::gib(8), 1500));
+    wait(&mut story, 11);
+    above_reserve(&mut story, LOW);
+    let [
+        Change {
+            vm,
+            lever,
+            from,
+            to,
+            ..
+        },
+    ] = story.tick().changes[..]
+    else {
+        panic!("one VM gives way");
+    };
+    // The rest of the buffer, in whole steps.
+    assert_eq!(from.value() - to.value(), 1152.0);
+    story.vm(vm.get()).running_changes = vec![RunningChange { lever, from, to }];
     story.snapshot = later(story.snapshot.clone(), TICK);
-    leave(&mut story, 0);
-    let before = story.vm(102).memory.balloon.actual.get().unwrap();
-    let plan = story.step();
-    let asked: f64 = plan
-        .verdicts
-        .iter()
-        .filter(|v| matches!(v.reason, Reason::HostFull { .. }))
-        .map(|v| v.wanted.unwrap().value() - 2048.0)
-        .sum();
-    assert!(asked > 1000.0, "{asked}");
-    let given = plan.changes[0].from.value() - plan.changes[0].to.value();
-    assert_eq!(plan.changes[0].from.value(), before.as_f64());
-    // The requested memory, the hysteresis of one GiB, and the rounding to whole steps.
-    let expected = asked + 1024.0..asked + 1024.0 + 4.0 * 64.0;
-    assert!(expected.contains(&given), "{given} of {expected:?}");
+    assert_eq!(story.tick().changes, []);
 }
 
 #[test]
@@ -129,12 +116,10 @@ fn the_least_important_give_way_first() {
         story.snapshot.at,
     );
     story.snapshot.vms.insert(twin.id, twin);
-    joins(&mut story, holding(101, Mib::gib(2), 1900));
     story.snapshot = later(story.snapshot.clone(), Duration::from_secs(60));
-    leave(&mut story, 0);
     story.tick();
     story.snapshot = later(story.snapshot.clone(), TICK);
-    leave(&mut story, 0);
+    above_reserve(&mut story, LOW);
     let plan = story.tick();
     let gave: Vec<u32> = plan.changes.iter().map(|change| change.vm.get()).collect();
     assert_eq!(gave, [104], "{:?}", plan.verdicts);
@@ -190,24 +175,25 @@ fn change_balloon(story: &mut Story, from: Mib, to: Mib) {
     story.apply(&change);
 }
 
-/// Whether VM 102 gives way to a VM that needs more, after `change` changed its settings and the story.
+/// Whether VM 102 gives way for the buffer, after `change` changed its settings and the story.
 fn gives_way(change: impl FnOnce(&mut VmSettings, &mut Story)) -> bool {
     let mut story = a_calm_vm_on_a_full_node();
     let mut own = story.settings.profiles["default"].clone();
     change(&mut own, &mut story);
     story.settings.profiles.insert("calm".into(), own);
     story.vm(102).tags = vec!["autoscale-calm".into()];
-    joins(&mut story, holding(101, Mib::gib(2), 1900));
-    leave(&mut story, 0);
+    story.snapshot = later(story.snapshot.clone(), TICK);
+    above_reserve(&mut story, LOW);
     let plan = story.tick();
-    plan.changes.iter().any(|change| change.vm.get() == 102)
+    let gives = |change: &Change| change.vm.get() == 102 && !change.grows();
+    plan.changes.iter().any(gives)
 }
 
 #[test]
 fn only_a_vm_that_may_be_shrunk_gives_way() {
     assert!(gives_way(|_, _| {}));
     assert!(!gives_way(|own, _| own.mode = Mode::Recommend));
-    assert!(!gives_way(|own, _| own.memory.min = Some(Mib::gib(9))));
+    assert!(!gives_way(|own, _| own.memory.min = Some(Mib::gib(11))));
     for (hours, gives) in [(0, true), (24, false)] {
         let just_changed = |own: &mut VmSettings, story: &mut Story| {
             own.cooldown.down = Duration::from_secs(hours * 3600);
@@ -232,8 +218,8 @@ fn a_calm_vm_gives_way_under_every_policy() {
     wait(&mut story, 11);
     let held = story.vm(102).memory.balloon.actual.clone();
     assert_eq!(held.get(), Some(Mib::gib(10)), "it fits of itself");
-    joins(&mut story, holding(101, Mib::gib(2), 1900));
-    leave(&mut story, 0);
+    story.snapshot = later(story.snapshot.clone(), TICK);
+    above_reserve(&mut story, LOW);
     let plan = story.tick();
     assert!(plan.changes.iter().any(|c| c.vm.get() == 102), "{plan:?}");
 }
@@ -242,8 +228,8 @@ fn a_calm_vm_gives_way_under_every_policy() {
 fn a_calm_vm_also_gives_way_when_a_growth_fits_only_in_part() {
     for (free, gives_way) in [(300, true), (4000, false)] {
         let mut story = a_calm_vm_on_a_full_node();
-        joins(&mut story, holding(101, Mib::gib(2), 1900));
-        leave(&mut story, free);
+        joins(&mut story, needy());
+        above_reserve(&mut story, free);
         let plan = story.tick();
         let moves = |vm| plan.changes.iter().any(|change| change.vm.get() == vm);
         assert!(moves(101), "{free} MiB free: {plan:?}");
@@ -258,8 +244,8 @@ fn memory_that_one_vm_returns_anyway_is_not_also_taken_from_other_vms() {
         joins(&mut story, holding(103, Mib::gib(8), need));
         under_the_classic_rule(&mut story, 103);
         story.tick();
-        joins(&mut story, holding(101, Mib::gib(2), 1900));
-        leave(&mut story, 0);
+        story.snapshot = later(story.snapshot.clone(), TICK);
+        above_reserve(&mut story, LOW - 300);
         let plan = story.tick();
         [102, 103].map(|vm| {
             let change = plan.changes.iter().find(|change| change.vm.get() == vm);
@@ -284,8 +270,6 @@ fn a_vm_that_was_short_in_the_last_ten_minutes_does_not_give_way() {
             story.step();
             story.vm(102).memory.need = calm;
             story.snapshot = later(story.snapshot.clone(), TICK);
-            // The memory that became free is in use again.
-            leave(story, 0);
             wait(story, minutes_ago);
         };
         assert_eq!(gives_way(short), gives, "{minutes_ago} minutes ago");
@@ -293,28 +277,10 @@ fn a_vm_that_was_short_in_the_last_ten_minutes_does_not_give_way() {
 }
 
 #[test]
-fn no_vm_gives_way_if_all_spare_memory_is_too_little_for_a_growth() {
-    for (spare, gives) in [(1000, false), (1200, true)] {
-        let least = |own: &mut VmSettings, story: &mut Story| {
-            let held = story.vm(102).memory.balloon.actual.get().unwrap();
-            own.memory.min = Some(held.saturating_sub(Mib(spare)));
-        };
-        assert_eq!(gives_way(least), gives, "{spare} MiB to spare");
-    }
-}
-
-#[test]
 fn one_low_reading_is_not_enough_to_give_way() {
     let mut story = nearly_full([holding(102, Mib::gib(10), 1500)], Mib::ZERO);
     under_the_classic_rule(&mut story, 102);
-    // The VM is short of memory, so its request needs no hysteresis.
-    let mut needy = holding(101, Mib::gib(2), 1900);
-    needy.memory.need = needy.memory.need.map(|mut need| {
-        need.pressure = true;
-        need
-    });
-    joins(&mut story, needy);
-    leave(&mut story, 0);
+    above_reserve(&mut story, LOW);
     let first = story.tick();
     assert!(first.changes.iter().all(|change| change.vm.get() != 102));
     story.snapshot = later(story.snapshot.clone(), TICK);

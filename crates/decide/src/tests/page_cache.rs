@@ -1,6 +1,7 @@
 //! Tests of guests that depend on their page cache.
 
-use super::room::{holding, leave, nearly_full};
+use super::room::{LOW, above_reserve, holding};
+use super::when_needed::BUFFER;
 use super::*;
 use vm_autoscale_model::PolicyKind;
 
@@ -18,6 +19,13 @@ fn sizes(story: &mut Story, minutes: u64) -> Vec<f64> {
     let changes = ticks.flat_map(|_| story.step().changes);
     let of_memory = changes.filter(|change| change.lever == Lever::Balloon);
     of_memory.map(|change| change.to.value()).collect()
+}
+
+/// A node with `spare` MiB beyond its buffer.
+fn with_spare(vms: impl IntoIterator<Item = VmView>, spare: u64) -> Story {
+    let mut story = Story::with_vms(vms);
+    above_reserve(&mut story, BUFFER + 1 + spare);
+    story
 }
 
 const NO_CHANGE: [f64; 0] = [];
@@ -74,24 +82,24 @@ fn a_cache_stays_for_three_hours_after_its_reads_and_for_a_day_if_a_shrink_cause
 }
 
 #[test]
-fn caches_get_only_spare_memory_and_take_none_from_other_guests() {
-    let calm = holding(103, Mib::gib(10), 1000);
-    let mut story = nearly_full([reading(101, 4), reading(102, 4), calm], Mib::gib(2));
+fn two_caches_share_the_spare_memory() {
+    let mut story = with_spare([reading(101, 4), reading(102, 4)], 0);
     assert_eq!(sizes(&mut story, 30), NO_CHANGE);
     assert_eq!(story.reason(101, Resource::Memory), Reason::NoRoomForCache);
-    leave(&mut story, 5000);
+    above_reserve(&mut story, BUFFER + 2100);
     let changes = story.step().changes;
     let grown = changes
         .iter()
         .filter(|change| change.lever == Lever::Balloon);
     let grown: Vec<f64> = grown.map(|change| change.to.value()).collect();
-    assert_eq!(grown, [6144.0]);
+    assert_eq!(grown, [5120.0; 2]);
 }
 
 #[test]
 fn a_need_is_served_before_a_cache_of_the_same_tick() {
-    let needy = holding(102, Mib::gib(8), 8190);
-    let mut story = nearly_full([reading(101, 4), needy], Mib(5000));
+    let mut needy = holding(102, Mib::gib(8), 8190);
+    needy.owner_settings.balloon = None;
+    let mut story = with_spare([reading(101, 4), needy], 4096);
     let changes = story.step().changes;
     let changes: Vec<_> = changes.iter().map(|c| (c.vm.get(), c.to.value())).collect();
     assert_eq!(changes, [(102, 12_288.0)]);
@@ -105,7 +113,7 @@ fn a_cache_leaves_a_reserve_on_the_numa_nodes_of_its_vm() {
 }
 
 #[test]
-fn a_node_above_its_limits_keeps_no_cache() {
+fn a_node_below_its_reserve_keeps_no_cache() {
     let mut story = Story::with_vms([reading(101, 8)]);
     assert_eq!(sizes(&mut story, 240), NO_CHANGE);
     story.snapshot.host.memory_available =
@@ -114,17 +122,15 @@ fn a_node_above_its_limits_keeps_no_cache() {
 }
 
 #[test]
-fn a_cache_that_has_just_grown_gives_way_to_the_need_of_another_guest() {
-    let mut story = nearly_full([reading(101, 6)], Mib(100));
+fn a_cache_that_has_just_grown_gives_way_on_a_full_node() {
+    let mut story = with_spare([reading(101, 6)], 100);
     story.profile().cooldown.down = Duration::from_secs(300);
     assert_eq!(sizes(&mut story, 240), NO_CHANGE);
-    leave(&mut story, 5000);
+    above_reserve(&mut story, 5000);
     assert_eq!(sizes(&mut story, 1), [8192.0]);
 
     story.vm(101).memory.resident = Reading::known(Mib::gib(8), story.snapshot.at, Source::Cgroup);
-    leave(&mut story, 10);
-    let needy = holding(102, Mib::gib(2), 1900);
-    story.snapshot.vms.insert(needy.id, needy);
+    above_reserve(&mut story, LOW);
     story.snapshot = later(story.snapshot, TICK);
     let reason = story.reason(101, Resource::Memory);
     assert!(matches!(reason, Reason::GivesWay { .. }), "{reason:?}");
@@ -140,11 +146,11 @@ fn a_balloon_of_zero_is_no_limit_for_the_cache() {
 
 #[test]
 fn the_last_allowed_growth_of_a_cache_also_gets_only_spare_memory() {
-    let mut story = nearly_full([reading(101, 2)], Mib::gib(8));
+    let mut story = with_spare([reading(101, 2)], 8192);
     let own = story.profile();
     own.changes.per_day = Some(2);
     assert_eq!(story.step().changes.len(), 1);
-    leave(&mut story, 1024);
+    above_reserve(&mut story, BUFFER);
     assert_eq!(sizes(&mut story, 10), NO_CHANGE);
     assert_eq!(story.reason(101, Resource::Memory), Reason::NoRoomForCache);
 }

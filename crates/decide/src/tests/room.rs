@@ -112,6 +112,16 @@ pub(super) fn leave(story: &mut Story, mib: u64) {
     story.snapshot.host.memory_available = Reading::known(Mib(KEPT + mib), at, Source::Proc);
 }
 
+/// Sets the memory that is available above the reserve. The buffer of the node is 2621 MiB.
+pub(super) fn above_reserve(story: &mut Story, mib: u64) {
+    let available = story.settings.host.reserve_memory + Mib(mib);
+    let at = story.snapshot.at;
+    story.snapshot.host.memory_available = Reading::known(available, at, Source::Proc);
+}
+
+/// An amount above the reserve at which VMs give way, although the buffer is not gone.
+pub(super) const LOW: u64 = 1500;
+
 /// A tenth of 64 GiB must stay free.
 const KEPT: u64 = 64 * 1024 / 10;
 

@@ -4,22 +4,31 @@ use super::room::holding;
 use super::*;
 use vm_autoscale_model::{Hours, OtherNode, PolicyKind, Price, Prices, Shrink};
 
-/// The reserve and the pool of the node, in MiB.
+/// The reserve and the buffer of the node, in MiB.
 const RESERVE: u64 = 2048;
-const POOL: u64 = 2621;
+pub(super) const BUFFER: u64 = 2621;
 
-/// A node of 64 GiB whose VMs occupy all memory that they have.
-struct Node {
-    story: Story,
+/// A node of 64 GiB whose VMs occupy all memory that they have, unless a test says otherwise.
+pub(super) struct Node {
+    pub(super) story: Story,
     /// The memory that the VMs can occupy above the reserve, in MiB.
-    room: u64,
+    pub(super) room: u64,
     /// The need of each VM, in MiB.
-    needs: Vec<u64>,
+    pub(super) needs: Vec<u64>,
+    /// The most memory that each VM occupies, in MiB.
+    pub(super) touched: Vec<u64>,
 }
 
 impl Node {
     /// Idle VMs from 101 on with these GiB, which have needed 1 GiB for two hours.
-    fn with(gib: &[u64]) -> Self {
+    pub(super) fn with(gib: &[u64]) -> Self {
+        let mut node = Self::new(gib);
+        assert_eq!(node.run(120), []);
+        node
+    }
+
+    /// The same VMs before the first tick.
+    pub(super) fn new(gib: &[u64]) -> Self {
         let vms = (101..).zip(gib).map(|(id, gib)| {
             let mut vm = holding(id, Mib::gib(*gib), 1024);
             let owner = &mut vm.owner_settings;
@@ -29,34 +38,41 @@ impl Node {
         });
         let mut story = Story::with_vms(vms);
         story.settings = Settings::default();
-        let mut node = Self {
+        Self {
             story,
             room: 56 * 1024,
             needs: vec![1024; gib.len()],
-        };
-        assert_eq!(node.run(120), []);
-        node
+            touched: vec![u64::MAX; gib.len()],
+        }
     }
 
-    fn sizes(&self) -> Vec<u64> {
+    pub(super) fn sizes(&self) -> Vec<u64> {
         let vms = self.story.snapshot.vms.values();
         vms.map(|vm| vm.memory.balloon.actual.get().unwrap().0)
             .collect()
     }
 
-    fn step(&mut self) -> Plan {
-        let available = (RESERVE + self.room).saturating_sub(self.sizes().iter().sum());
+    pub(super) fn step(&mut self) -> Plan {
+        let mut available = Mib(RESERVE + self.room);
         let snapshot = &mut self.story.snapshot;
-        snapshot.host.memory_available = Reading::known(Mib(available), NOW, Source::Proc);
-        for (vm, need) in snapshot.vms.values_mut().zip(&self.needs) {
-            vm.memory.resident = vm.memory.balloon.actual.clone();
-            vm.memory.need = memory_need(*need);
+        for (index, vm) in snapshot.vms.values_mut().enumerate() {
+            let has = vm.memory.balloon.actual.clone();
+            vm.memory.resident = has.map(|has| has.min(Mib(self.touched[index])));
+            vm.memory.need = memory_need(self.needs[index]);
+            if vm.power == Power::Running {
+                available = available.saturating_sub(vm.memory.resident.get().unwrap());
+            }
         }
+        snapshot.host.memory_available = Reading::known(available, NOW, Source::Proc);
         *snapshot = later(snapshot.clone(), Duration::ZERO);
-        self.story.step()
+        let plan = self.story.step();
+        for change in plan.changes.iter().filter(|c| c.lever == Lever::Balloon) {
+            self.story.vm(change.vm.get()).set_by_agent = vec![Lever::Balloon];
+        }
+        plan
     }
 
-    fn run(&mut self, minutes: u64) -> Vec<Change> {
+    pub(super) fn run(&mut self, minutes: u64) -> Vec<Change> {
         (0..minutes * 12)
             .flat_map(|_| self.step().changes)
             .collect()
@@ -125,9 +141,9 @@ fn a_guest_grows_above_its_owners_size_and_comes_back_to_it() {
 #[test]
 fn vms_give_just_enough_in_proportion_and_get_it_back() {
     let mut node = Node::with(&[8, 16]);
-    node.room = 24 * 1024 + POOL / 2 + 10;
+    node.room = 24 * 1024 + BUFFER * 3 / 4 + 10;
     assert_eq!(node.run(10), []);
-    node.room = 15 * 1024 + POOL;
+    node.room = 15 * 1024 + BUFFER;
     let changes = node.run(60);
     assert!(
         changes
@@ -140,7 +156,7 @@ fn vms_give_just_enough_in_proportion_and_get_it_back() {
         "{sizes:?}"
     );
     assert_eq!(node.run(300), []);
-    node.room = 24 * 1024 + POOL + 10;
+    node.room = 24 * 1024 + BUFFER + 10;
     node.run(10);
     assert_eq!(node.sizes(), [8192, 16_384]);
 }
@@ -158,16 +174,19 @@ fn a_higher_priority_gives_last_and_gets_back_first() {
         node.room = room * 1024;
         node.run(2);
         let sizes = node.sizes();
-        assert!(sizes[0] == 8192 || sizes[1] < 2048 + POOL / 4, "{sizes:?}");
+        assert!(
+            sizes[0] == 8192 || sizes[1] < 2048 + BUFFER / 4,
+            "{sizes:?}"
+        );
     }
     assert!(node.sizes()[0] < 8192);
-    node.room = 11 * 1024 + POOL + 10;
+    node.room = 11 * 1024 + BUFFER + 10;
     node.run(10);
     assert_eq!(node.sizes(), [8192, 3072]);
 }
 
 #[test]
-fn a_vm_keeps_its_peak_until_the_pool_is_exhausted() {
+fn a_vm_keeps_its_peak_until_the_buffer_is_gone() {
     let mut node = Node::with(&[8]);
     for need in [6000, 1024] {
         node.needs[0] = need;
@@ -187,7 +206,7 @@ fn a_vm_keeps_its_peak_until_the_pool_is_exhausted() {
 #[test]
 fn a_vm_whose_need_rises_grows_before_it_is_short() {
     let mut node = Node::with(&[16, 16, 16]);
-    node.room = 24 * 1024 + POOL;
+    node.room = 24 * 1024 + BUFFER;
     node.run(30);
     node.needs[0] = node.sizes()[0] - 1024;
     node.run(30);
@@ -200,7 +219,7 @@ fn memory_that_a_guest_got_back_and_does_not_occupy_yet_is_given_only_once() {
     let mut node = Node::with(&[16]);
     node.room = 4096;
     node.run(30);
-    node.room = 8192 + POOL + 10;
+    node.room = 8192 + BUFFER + 10;
     node.step();
     for _ in 0..600 {
         node.story.step();
@@ -244,14 +263,14 @@ fn only_a_vm_that_deflates_goes_below_a_quarter_and_it_keeps_what_it_takes() {
     node.story.vm(102).memory.balloon.deflates_on_oom = true;
     node.room = 4096;
     node.run(30);
-    assert_eq!(node.sizes(), [4096, 1536]);
+    assert_eq!(node.sizes(), [4096, 2944]);
     // The program that needed the memory has already ended.
-    node.story.vm(102).memory.balloon.actual = Reading::known(Mib(2000), NOW, Source::Qemu);
+    node.story.vm(102).memory.balloon.actual = Reading::known(Mib(3400), NOW, Source::Qemu);
     node.room = 10 * 1024;
     let changes = node.run(120);
     assert_eq!(changes[0].reason, Reason::Deflated);
     assert!(
-        changes.iter().all(|change| change.to.value() >= 2512.0),
+        changes.iter().all(|change| change.to.value() >= 3912.0),
         "{changes:?}"
     );
 }
@@ -271,14 +290,14 @@ fn a_full_node_names_what_it_lacks_and_a_vm_that_fits_elsewhere() {
         };
         node.story.snapshot.cluster.others = Reading::known(vec![other], NOW, Source::Pvestatd);
         let full = node.step().full.unwrap();
-        assert!(full.lacks.0.abs_diff(POOL) < 256, "{full}");
+        assert!(full.lacks.0.abs_diff(BUFFER) < 256, "{full}");
         assert_eq!(full.migration.map(|to| to.vm.get()), moves);
     }
 }
 
 #[test]
 fn on_a_node_with_room_a_guest_in_need_gets_its_owners_size_in_one_change() {
-    for (available, to) in [(48, 16_384.0), (16, 4608.0)] {
+    for (available, to) in [(48, 16_384.0), (5, 4608.0)] {
         let mut story = Story::with_vms([vm(101)]);
         story.settings = Settings::default();
         story.vm(101).memory.need = memory_need(3700);

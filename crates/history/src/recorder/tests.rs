@@ -62,6 +62,7 @@ fn decision(after: Duration, cpu: Option<f64>, memory: Option<f64>) -> (Snapshot
         recommended: Vec::new(),
         full: None,
         memory_promised: Mib::ZERO,
+        room: None,
         at: snapshot.at,
         changes: Vec::new(),
         urgent: std::collections::BTreeSet::new(),

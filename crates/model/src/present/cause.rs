@@ -2,7 +2,10 @@
 
 use std::fmt;
 
-use crate::{BudgetUnit, FixedBy, GrowthLimit, HandOverGap, LeverObstacle, Missing, NoAnswer, Per};
+use crate::{
+    BudgetUnit, FixedBy, GrowthLimit, HandOverGap, LeverObstacle, Missing, NoAnswer, Per,
+    ReclaimCause,
+};
 
 impl fmt::Display for GrowthLimit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -12,6 +15,21 @@ impl fmt::Display for GrowthLimit {
             Self::Node => f.write_str("the room of the node"),
             Self::Text(text) => f.write_str(text),
         }
+    }
+}
+
+impl fmt::Display for ReclaimCause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Buffer => "the node is low on memory",
+            Self::Start => "the node makes room for a start",
+            Self::Growth => "another guest waits for memory",
+            Self::Swapping => "the node swaps or stalls",
+            Self::FairShare => "another VM has too little page cache or free memory",
+            Self::Arc => "the ZFS ARC has little memory left",
+            Self::AutoBallooning => "Proxmox VE would shrink an auto-ballooned VM otherwise",
+            Self::CpuOvercommit => "another VM waits for vCPUs at host.cpu_overcommit",
+        })
     }
 }
 

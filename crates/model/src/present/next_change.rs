@@ -164,7 +164,7 @@ impl Reason {
                 )
             }
             Self::NoRoomForCache => {
-                format!("the need grows, or the node, the {guest}'s NUMA nodes and a failover node all have spare memory")
+                format!("the need grows, other VMs give up idle memory, or the node and the {guest}'s NUMA nodes have spare memory")
             }
             Self::Unlimited => {
                 format!("a limit is set (`pct set {vm} --cpulimit N`), or cpu.method is cpulimit")

@@ -145,9 +145,8 @@ impl Reason {
                 };
                 format!("needs {need}, peak of the last {} {peak}", span(*within))
             }
-            Self::GivesWay { enough } => format!(
-                "needs no more than {enough} now, and another VM needs the rest because the node is full"
-            ),
+            Self::GivesWay { enough, cause: Some(cause) } => format!("needs no more than {enough} now, and gives way: {cause}"),
+            Self::GivesWay { enough, cause: None } => format!("needs no more than {enough} now, and gives way"),
             Self::GetsBack { original } => format!("the node has room, so the guest grows towards its original {original}"),
             Self::Deflated => "the guest ran out of memory and took some from its balloon".to_owned(),
             Self::BelowThreshold { usage, low } => {

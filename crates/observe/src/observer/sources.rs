@@ -9,11 +9,12 @@ use crate::clock::TimePoint;
 use crate::container::{ContainerReading, HostSize, WatchedContainer};
 use crate::files::{Files, GuestEntry, OptionalFiles};
 use crate::monitors::Question;
-use crate::other_guests::{self, OtherGuest};
+use crate::other_guests::{self, OtherGuest, OtherReading};
 use crate::reader::{Depth, Numbers, Reader};
 use crate::workers::Results;
 use vm_autoscale_model::{
-    Boundary, HostView, OtherNode, Power, Reading, Source, Unselected, VmId, VmView,
+    AutoBallooned, Boundary, HostView, MemoryDemand, Mib, OtherNode, Power, Reading, Source,
+    Unselected, VmId, VmView,
 };
 use vm_autoscale_pve::VmConfig;
 
@@ -118,7 +119,10 @@ impl Observer {
     }
 
     /// The resources of all running guests of this node that `decide` does not see. `own` are the managed ones.
-    pub(super) async fn unselected(&mut self, own: &BTreeMap<VmId, Arc<VmConfig>>) -> Unselected {
+    pub(super) async fn unselected(
+        &mut self,
+        own: &BTreeMap<VmId, Arc<VmConfig>>,
+    ) -> (Unselected, MemoryDemand) {
         // `decide` counts guests with a readable configuration. All others count with the most that they can use.
         let is_decided = |vm| own.get(vm).is_some_and(|config| config.problems.is_empty());
         let others = self.listed.iter();
@@ -126,7 +130,7 @@ impl Observer {
         let others: Vec<(VmId, GuestEntry)> = others.map(|(vm, l)| (*vm, l.clone())).collect();
         let (layout, at) = (Arc::clone(&self.layout), self.clock.elapsed());
         let read = move |vm, guest: &mut OtherGuest, listed: GuestEntry| {
-            (guest.read_resources(&layout, vm, &listed, at), guest.runs)
+            guest.read_resources(&layout, vm, &listed, at)
         };
         let read = self.other_guests.run(others.clone(), read).await;
         let mut latest = std::mem::take(&mut self.other_resources);
@@ -135,17 +139,37 @@ impl Observer {
             let known = latest.get(vm).copied();
             (
                 *vm,
-                known.unwrap_or_else(|| (other_guests::configured_maximum(listed), false)),
+                known.unwrap_or_else(|| OtherReading {
+                    resources: other_guests::configured_maximum(listed),
+                    ..OtherReading::default()
+                }),
             )
         };
         self.other_resources = others.iter().map(resources).collect();
-        let sum = |all: Unselected, (guest, _): &(Unselected, bool)| Unselected {
-            cores: all.cores + guest.cores,
-            untouched: all.untouched + guest.untouched,
-        };
-        self.other_resources
-            .values()
-            .fold(Unselected::default(), sum)
+
+        let (mut all, mut demand) = (Unselected::default(), MemoryDemand::default());
+        for (vm, guest) in &self.other_resources {
+            all.cores = all.cores + guest.resources.cores;
+            all.untouched = all.untouched + guest.resources.untouched;
+            demand.running.extend(guest.runs.then_some(*vm));
+            if guest.is_starting {
+                demand.starting = demand.starting + guest.resources.untouched;
+            }
+            if let Some(above_minimum) = guest.above_minimum {
+                let sum = demand.auto_ballooned.get_or_insert(AutoBallooned {
+                    target: self.ballooning_target,
+                    vms: 0,
+                    above_minimum: Mib::ZERO,
+                });
+                (sum.vms, sum.above_minimum) = (sum.vms + 1, sum.above_minimum + above_minimum);
+            }
+        }
+        for (vm, untouched) in self.arrivals.read(&self.layout, &self.node, &self.listed) {
+            all.untouched = all.untouched + untouched;
+            demand.starting = demand.starting + untouched;
+            demand.running.insert(vm);
+        }
+        (all, demand)
     }
 
     /// Queries the monitors of all running VMs that are due.
@@ -196,6 +220,7 @@ impl Observer {
             self.failures.push((Boundary::EtcPve, why.clone()));
             return (Reading::Unknown(why.clone()), Reading::Unknown(why));
         };
+        self.ballooning_target = listing.ballooning_target;
         // Without a readable list, the previous guests stay listed and the quorum counts as unknown.
         let (quorate, others) = match listing.vms {
             Err(why) => (Err(why), listing.others),

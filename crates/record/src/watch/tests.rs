@@ -68,6 +68,7 @@ impl Life {
                 by_hand: Vec::new(),
                 full: None,
                 memory_promised: vm_autoscale_model::Mib::ZERO,
+                room: None,
                 verdicts: self.verdicts(),
             };
             let events = self

@@ -1,0 +1,133 @@
+//! The room that the node has for more CPU, and the vCPUs that VMs give for `cpu_overcommit`.
+
+use std::cmp::Reverse;
+
+use vm_autoscale_model::{
+    Cores, GuestKind, HostLimits, Missing, Reading, Reason, ReclaimCause, Resource, Size, Snapshot,
+    VmView,
+};
+
+use super::balance::{self, Depth};
+use super::node_room::{
+    Demand, Grant, Request, Room, merge, pending_growth, pending_release, running, unselected,
+};
+use super::proposal::{self, Proposal};
+
+/// The CPU under the limits of the node.
+struct CpuRoom {
+    room: Room,
+    /// The CPU time under `max_cpu`, if `cpu_overcommit` is the tighter limit. Only then does giving way create room:
+    /// removing an idle vCPU does not lower the node's CPU usage.
+    idle: Option<Size>,
+    /// The vCPUs that the running changes will free.
+    being_freed: Size,
+}
+
+/// Grants the `proposals` for CPU. VMs give vCPUs for the refused ones, or else get back what is spare.
+pub(super) fn apply(proposals: &mut [&mut Proposal], snapshot: &Snapshot, limits: &HostLimits) {
+    let mut cpu = match CpuRoom::new(snapshot, limits) {
+        Ok(cpu) => cpu,
+        Err(why) => return proposal::refuse_all(proposals, &Reason::Unmeasured { why }),
+    };
+    for priority in proposal::growing_priorities(proposals) {
+        proposal::serve(proposals, Demand::Extra, priority, |all| cpu.share(all));
+    }
+    if proposals.iter().any(|p| p.refused.is_some()) {
+        cpu.reclaim(proposals);
+    } else {
+        // What a VM gave up for another one is not spare.
+        let spare = cpu.room.left - cpu.room.hysteresis * 2.0;
+        balance::share_spare(proposals, spare, Cores::whole(1).into());
+    }
+}
+
+impl CpuRoom {
+    fn new(snapshot: &Snapshot, limits: &HostLimits) -> Result<Self, Missing> {
+        let host = &snapshot.host;
+        let whole = Size::from(host.cpus);
+        // Containers share the CPUs of the node: no CPU is allocated to them.
+        let vms = || running(snapshot).filter(|vm| vm.container.is_none());
+        let growth = |vm| pending_growth(vm, Resource::Cpu);
+        let used = match &host.cpu_used {
+            Reading::Known { value, .. } => Size::from(*value),
+            Reading::Unknown(why) => return Err(Missing::NodeCpu(why.clone())),
+        };
+        let mut room = Room::new(Resource::Cpu, whole);
+        room.left = limits.max_cpu.share_of(whole) - used - running(snapshot).map(growth).sum();
+        let mut idle = None;
+        if let Some(ratio) = limits.cpu_overcommit {
+            let allocated: Cores = vms().map(allocated_cores).sum();
+            let allocated =
+                Size::from(allocated + unselected(host)?.cores) + vms().map(growth).sum();
+            let left = ratio.times(whole) - allocated;
+            if left < room.left {
+                idle = Some(room.left);
+                (room.left, room.promised) = (left, allocated);
+            }
+        }
+        Ok(Self {
+            room,
+            idle,
+            being_freed: vms().map(|vm| pending_release(vm, Resource::Cpu)).sum(),
+        })
+    }
+
+    /// `cpu_overcommit` does not apply to containers: they share the part of the idle CPU time that the VMs leave.
+    fn share(&mut self, requests: &[Request]) -> Vec<Grant> {
+        let Some(idle) = self.idle else {
+            return self.room.share(requests);
+        };
+        let is_vm = |request: &Request| request.kind == GuestKind::Qemu;
+        let (vms, containers): (Vec<_>, Vec<_>) = requests.iter().copied().partition(is_vm);
+        let before = self.room.left;
+        let vms = self.room.share(&vms);
+        let mut rest = self.room.with_only(idle - (before - self.room.left));
+        let containers = rest.share(&containers);
+        (self.room.left, self.idle) = (self.room.left.min(rest.left), Some(rest.left));
+        merge(requests, is_vm, [vms, containers])
+    }
+
+    /// Takes the missing vCPUs for each refused VM from VMs up to its priority. Nothing is taken if all unused vCPUs
+    /// together are not enough for one step.
+    fn reclaim(&self, proposals: &mut [&mut Proposal]) {
+        let Some(mut idle) = self.idle else { return };
+        let mut free = self.room.left + self.being_freed + balance::planned_shrinks(proposals);
+        let refused = proposals
+            .iter()
+            .filter_map(|p| Some((p.priority, p.refused?)));
+        let mut refused: Vec<_> = refused.filter(|(_, r)| r.kind == GuestKind::Qemu).collect();
+        refused.sort_by_key(|(priority, _)| Reverse(*priority));
+        for (priority, request) in refused {
+            let wanted = request.extra.min(idle);
+            let hysteresis = match request.urgent {
+                true => Size::ZERO,
+                false => self.room.hysteresis,
+            };
+            let gives = |p: &Proposal| {
+                let is_ready = p.stake.as_ref().is_some_and(|s| s.shrinks_to.is_some());
+                p.priority <= priority && is_ready
+            };
+            let donors = proposals.iter().filter(|p| gives(p));
+            let unused: Size = donors.map(|p| p.reclaimable(Depth::Idle)).sum();
+            if wanted < request.grain || free + unused < request.grain + hysteresis {
+                continue;
+            }
+            let amount = (wanted + hysteresis - free, Depth::Idle);
+            free += balance::give_way(proposals, gives, amount, ReclaimCause::CpuOvercommit);
+            // The next request must not count on the same room.
+            free -= wanted.min(free.max(Size::ZERO));
+            idle -= wanted;
+        }
+    }
+}
+
+/// The cores that are allocated to a VM, from its configuration if QEMU does not report them. A VM with an unreadable
+/// configuration counts with the VMs that are not selected.
+fn allocated_cores(vm: &VmView) -> Cores {
+    if vm.unreadable.is_some() {
+        return Cores::ZERO;
+    }
+    let vcpus = Cores::whole(vm.cpu.vcpus.get().unwrap_or(vm.cpu.configured));
+    let limit = vm.cpu.limit.get().flatten();
+    limit.map_or(vcpus, |limit| limit.min(vcpus))
+}

@@ -1,0 +1,139 @@
+//! The rule by which the node's memory is divided.
+//!
+//! The node keeps a buffer free above its reserve, so that a growth need not wait for a shrink. Each tick has three
+//! steps, on the figures of [`NodeMemory`]:
+//!
+//! 1. **Grant.** A guest in need gets the memory that is really available, up to its owner's size. Every other growth
+//!    gets only memory that is not promised: not in any guest's allocation, touched or not. Above the owner's size, the
+//!    limits under `host` apply too, and the buffer and all that guests of the same or a higher priority have lent stay
+//!    free.
+//! 2. **Return.** Unpromised memory beyond the buffer goes to the guests that have lent, towards their fair sizes. A guest
+//!    that is far below its fair size, or whose page cache is too small, claims the difference from the others.
+//! 3. **Reclaim.** When a quarter of the buffer is used, VMs give idle memory until it is full. Starts, refused needs and
+//!    claims count as used; limits never do. When the buffer is gone, VMs that are still being watched give way too, and
+//!    if all idle memory is too little, VMs keep only the peak of their last minutes.
+//!
+//! Reclaim follows the memory in use and ends at the full buffer. A return follows the promised memory, which is never
+//! less, and begins above the full buffer. So under a constant load, no guest shrinks and grows again.
+//!
+//! [`super::stake`] says what each guest can give and get, and [`super::balance`] who is first.
+
+use vm_autoscale_model::{Reason, ReclaimCause, Resource, Size};
+
+use super::balance::{self, Depth};
+use super::node_memory::NodeMemory;
+use super::node_room::{Demand, Room};
+use super::proposal::{self, Proposal};
+
+/// Applies the rule to the `proposals` for memory.
+pub(super) fn apply(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
+    grant(proposals, memory);
+    let refused = refused_below_owners_size(proposals);
+    let claimed = match refused > Size::ZERO {
+        true => Size::ZERO,
+        false => give_back(proposals, memory),
+    };
+    reclaim(proposals, memory, refused, claimed);
+}
+
+/// The memory that the node has refused to guests below their owner's size.
+pub(super) fn refused_below_owners_size(proposals: &[&mut Proposal]) -> Size {
+    let refused = proposals.iter().filter_map(|p| p.refused);
+    let owed = refused.filter(|request| request.demand != Demand::Extra);
+    owed.map(|request| request.extra).sum()
+}
+
+fn grant(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
+    let priorities = proposal::growing_priorities(proposals);
+    for demand in [Demand::Need, Demand::Announced, Demand::Extra] {
+        let mut room = Room::new(Resource::Memory, memory.total);
+        for &priority in &priorities {
+            let left = room_for(demand, priority, proposals, memory);
+            proposal::serve(proposals, demand, priority, |requests| {
+                if let Some(why) = memory.unknown.clone().filter(|_| demand != Demand::Need) {
+                    return vec![Err(Reason::Unmeasured { why }); requests.len()];
+                }
+                (room.left, room.promised) = left;
+                let grants = room.share(requests);
+                memory.hand_out(grants.iter().flatten().copied().sum());
+                grants
+            });
+        }
+    }
+}
+
+/// The memory for a `demand` of this `priority`, and the promises that have reduced it.
+pub(super) fn room_for(
+    demand: Demand,
+    priority: u32,
+    proposals: &[&mut Proposal],
+    memory: &NodeMemory,
+) -> (Size, Size) {
+    match demand {
+        Demand::Need => (memory.available, Size::ZERO),
+        Demand::Announced => (memory.unpromised(), memory.untouched),
+        Demand::Extra => {
+            let equal_or_higher = proposals.iter().filter(|p| p.priority >= priority);
+            let lent: Size = equal_or_higher.map(|p| p.lent).sum();
+            let lower = proposals.iter().filter(|p| p.priority < priority);
+            let idle: Size = lower.map(|p| p.reclaimable(Depth::Idle)).sum();
+            (memory.for_extra(lent - idle), memory.untouched + lent)
+        }
+    }
+}
+
+/// Returns the memory that VMs must give for the claims that remain.
+fn give_back(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) -> Size {
+    let buffer = memory.buffer;
+    memory.hand_out(balance::share_spare(
+        proposals,
+        memory.spare(),
+        buffer.size * 0.5,
+    ));
+    let slack = buffer.size - buffer.low();
+    let (given, claimed) = balance::serve_claims(proposals, memory.spare(), slack);
+    memory.hand_out(given);
+
+    // A claim is served from unpromised memory. If much is promised, reclaim would take more than the claim gains.
+    let promised = memory.after_starts - memory.unpromised();
+    match claimed > Size::ZERO && promised <= buffer.size + claimed {
+        true => claimed + promised,
+        false => Size::ZERO,
+    }
+}
+
+fn reclaim(proposals: &mut [&mut Proposal], memory: &NodeMemory, refused: Size, claimed: Size) {
+    let buffer = memory.buffer;
+    let free =
+        memory.after_starts + memory.being_freed + balance::planned_shrinks(proposals) - refused;
+    let wanted = claimed + memory.set_aside;
+    if free - wanted >= buffer.low() {
+        return;
+    }
+    let idle: Size = proposals.iter().map(|p| p.reclaimable(Depth::Idle)).sum();
+    let (amount, depth, cause) = if memory.is_buffer_gone && buffer.is_gone(free + idle) {
+        (
+            buffer.size * 0.5 - free,
+            Depth::Peaks,
+            memory.cause(refused),
+        )
+    } else if free < buffer.low() {
+        (buffer.size - free, Depth::Idle, memory.cause(refused))
+    } else {
+        let cause = match claimed > Size::ZERO {
+            true => ReclaimCause::FairShare,
+            false => memory.set_aside_for,
+        };
+        (buffer.size + wanted - free, Depth::Idle, cause)
+    };
+
+    let gives = |p: &Proposal| {
+        p.stake.as_ref().is_some_and(|stake| {
+            // pvestatd shrinks such a VM together with those that did not opt in.
+            let is_pvestatds = stake.is_auto_ballooned && cause == ReclaimCause::AutoBallooning;
+            // Below the reserve, the node does not wait for the next step of a lower priority.
+            !is_pvestatds && (stake.shrinks_to.is_some() || memory.available >= Size::ZERO)
+        })
+    };
+    balance::give_way(proposals, gives, (amount, depth), cause);
+}

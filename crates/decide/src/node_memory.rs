@@ -1,0 +1,284 @@
+//! The figures of the node's memory on which [`super::memory_rule`] works.
+
+use vm_autoscale_model::{
+    GuestKind, HostLimits, Lever, Mib, Missing, Power, Reading, ReclaimCause, Resource,
+    RoomRequest, Size, Snapshot, VmView,
+};
+
+use super::answer::STARTS;
+use super::node_room::{pending_growth, pending_release, remaining_changes, running, unselected};
+
+/// The size of the [`Buffer`] as a share of the node, and its range.
+const BUFFER: f64 = 0.04;
+const BUFFER_RANGE: (Mib, Mib) = (Mib::gib(1), Mib::gib(16));
+/// With this share of the node available, swapping and stalls come from a container at its own limit.
+const CLEARLY_AVAILABLE: f64 = 0.2;
+
+/// The memory that the node keeps available above its reserve.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) struct Buffer {
+    pub(super) size: Size,
+}
+
+impl Buffer {
+    /// A VM with `deflate-on-oom` takes the memory in its balloon without asking, so the buffer grows by the largest such
+    /// balloon, up to twice its size.
+    fn of(snapshot: &Snapshot) -> Self {
+        let usual = Size::from(snapshot.host.memory_total) * BUFFER;
+        let usual = usual.clamp(BUFFER_RANGE.0.into(), BUFFER_RANGE.1.into());
+        let deflating = running(snapshot).filter(|vm| vm.memory.balloon.deflates_on_oom);
+        let in_balloon = |vm: &VmView| {
+            let actual = vm.memory.balloon.actual.get()?;
+            Some(vm.memory.configured.saturating_sub(actual))
+        };
+        let largest = deflating.filter_map(in_balloon).max().unwrap_or_default();
+        Self {
+            size: usual + usual.min(largest.into()),
+        }
+    }
+
+    /// The level below which VMs give way.
+    pub(super) fn low(self) -> Size {
+        self.size * 0.75
+    }
+
+    /// Whether so little is `free` that the next growth can be refused.
+    pub(super) fn is_gone(self, free: Size) -> bool {
+        free < self.size * 0.25
+    }
+}
+
+/// The memory of the node in this tick. Free amounts are above the reserve, and negative below it.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct NodeMemory {
+    pub(super) total: Size,
+    pub(super) buffer: Buffer,
+    /// The available memory, without the growths that are running.
+    pub(super) available: Size,
+    /// The same after the starts have touched their memory. At most zero on a node that swaps or stalls.
+    pub(super) after_starts: Size,
+    /// The same after all guests have touched their memory.
+    after_all: Size,
+    /// The memory that `max_memory` and `memory_overcommit` leave.
+    under_limits: Size,
+    /// The promises beyond the node's memory that `memory_overcommit` allows.
+    overcommit: Size,
+    /// The memory that guests may use but do not occupy yet.
+    pub(super) untouched: Size,
+    /// The reason why `untouched` is incomplete.
+    pub(super) unknown: Option<Missing>,
+    /// The memory that the running shrinks will free.
+    pub(super) being_freed: Size,
+    /// The memory beyond the buffer for which only idle memory is reclaimed, and its purpose.
+    pub(super) set_aside: Size,
+    pub(super) set_aside_for: ReclaimCause,
+    /// The memory of the stopped VMs that are likely to start next.
+    next_starts: Size,
+    /// Whether the buffer was gone before the growths of this tick.
+    pub(super) is_buffer_gone: bool,
+    /// The memory above its `balloon` that pvestatd would give each auto-ballooned VM without the agent. `None` unless
+    /// such a VM did not opt in.
+    pub(super) pvestatd_share: Option<Size>,
+    /// The cause of a low buffer, apart from refused growths.
+    cause: ReclaimCause,
+}
+
+impl NodeMemory {
+    /// An error says why the available memory is unknown.
+    pub(super) fn new(snapshot: &Snapshot, limits: &HostLimits) -> Result<Self, Missing> {
+        let (host, demand) = (&snapshot.host, &snapshot.host.demand);
+        let reported = match &host.memory_available {
+            Reading::Known { value, .. } => Size::from(*value),
+            Reading::Unknown(why) => return Err(Missing::NodeMemory(why.clone())),
+        };
+        let (total, reserve) = (Size::from(host.memory_total), limits.reserve_memory.into());
+        let buffer = Buffer::of(snapshot);
+
+        let others = unselected(host);
+        let requested = requested(snapshot);
+        let mut untouched = requested + others.as_ref().map_or(Mib::ZERO, |o| o.untouched).into();
+        let mut starting = requested + demand.starting.into();
+        let (mut growing, mut being_freed) = (Size::ZERO, Size::ZERO);
+        for vm in running(snapshot) {
+            let (promised, growth) = (promised(vm), pending_growth(vm, Resource::Memory));
+            let release = pending_release(vm, Resource::Memory);
+            untouched += promised;
+            growing += growth;
+            if is_starting(vm) {
+                starting += (promised - growth).max(Size::ZERO);
+                being_freed += release;
+            } else if vm.kind() == GuestKind::Qemu {
+                being_freed += (release - promised).max(Size::ZERO);
+            }
+        }
+
+        let available = reported - reserve - growing;
+        let is_strained = demand.is_strained && reported < total * CLEARLY_AVAILABLE;
+        let (after_starts, cause) = if is_strained && available > Size::ZERO {
+            (-starting, ReclaimCause::Swapping)
+        } else if starting > Size::ZERO && available >= buffer.low() {
+            (available - starting, ReclaimCause::Start)
+        } else {
+            (available - starting, ReclaimCause::Buffer)
+        };
+
+        let most = limits.max_memory.share_of(total).min(total - reserve);
+        let most_promised = (limits.memory_overcommit).map_or(Size::INFINITE, |r| r.times(most));
+        let used = total - reported;
+
+        // pvestatd counts the ARC as used. It fills the node up to its target, so VMs must give way a little before it.
+        let arc = Size::from(demand.arc);
+        let above_target =
+            (demand.auto_ballooned).map(|vms| used + arc - vms.target.share_of(total));
+        let for_pvestatd = above_target.map_or(Size::ZERO, |above| {
+            reported - reserve + above - buffer.size * 0.5
+        });
+        let for_arc = arc.min(buffer.size);
+
+        Ok(Self {
+            total,
+            buffer,
+            available,
+            after_starts,
+            after_all: reported - reserve - untouched,
+            under_limits: (most - used - growing).min(most_promised - used - untouched),
+            overcommit: (most_promised - most).max(Size::ZERO),
+            untouched,
+            unknown: others.err(),
+            being_freed,
+            set_aside: for_arc.max(for_pvestatd),
+            set_aside_for: match for_pvestatd > for_arc {
+                true => ReclaimCause::AutoBallooning,
+                false => ReclaimCause::Arc,
+            },
+            next_starts: next_starts(snapshot),
+            is_buffer_gone: buffer.is_gone(after_starts),
+            pvestatd_share: above_target.and_then(|above| pvestatd_share(snapshot, above)),
+            cause,
+        })
+    }
+
+    /// The memory that is left after all that guests have and have not yet touched.
+    pub(super) fn unpromised(&self) -> Size {
+        match self.unknown {
+            Some(_) => self.after_starts.min(self.after_all).min(Size::ZERO),
+            None => self.after_starts.min(self.after_all),
+        }
+    }
+
+    /// The memory that can go back to guests; negative if the node has none.
+    pub(super) fn spare(&self) -> Size {
+        self.unpromised() - self.buffer.size - self.set_aside - self.next_starts
+    }
+
+    /// The memory for growths above the owner's size, if `owed` must stay free for other guests.
+    pub(super) fn for_extra(&self, owed: Size) -> Size {
+        let free = self.after_starts.min(self.after_all + self.overcommit);
+        let without_loans = free - self.buffer.size - self.set_aside - owed;
+        without_loans.min(free).min(self.under_limits)
+    }
+
+    /// Subtracts a growth from all free amounts.
+    pub(super) fn hand_out(&mut self, amount: Size) {
+        self.available -= amount;
+        self.after_starts -= amount;
+        self.after_all -= amount;
+        self.under_limits -= amount;
+    }
+
+    /// The cause of a low buffer, if the node has `refused` this much to guests.
+    pub(super) fn cause(&self, refused: Size) -> ReclaimCause {
+        match refused > Size::ZERO {
+            true => ReclaimCause::Growth,
+            false => self.cause,
+        }
+    }
+}
+
+/// Whether `vm` has just started or migrated in, so that it is expected to touch its memory soon.
+pub(super) fn is_starting(vm: &VmView) -> bool {
+    vm.kind() == GuestKind::Qemu
+        && vm.memory.resident.value().is_some()
+        && vm.uptime.get().is_some_and(|uptime| uptime < STARTS)
+}
+
+/// The memory of the room requests whose guests do not run yet.
+fn requested(snapshot: &Snapshot) -> Size {
+    let demand = &snapshot.host.demand;
+    let runs = |id| demand.running.contains(&id) || running(snapshot).any(|vm| vm.id == id);
+    let is_open = |request: &&RoomRequest| !request.vm.is_some_and(runs);
+    let open = demand.requests.iter().filter(is_open);
+    open.map(|request| Size::from(request.memory)).sum()
+}
+
+/// While a VM starts, the memory of the stopped VMs that had given way. After a reboot, they start one after the other.
+fn next_starts(snapshot: &Snapshot) -> Size {
+    if !running(snapshot).any(is_starting) {
+        return Size::ZERO;
+    }
+    let own = snapshot.vms.values().filter(|vm| vm.owner == snapshot.node);
+    let stopped = own.filter(|vm| vm.power == Power::Stopped);
+    let reduced = stopped.filter(|vm| vm.set_by_agent.iter().any(|lever| lever.moves_balloon()));
+    let balloons = reduced.filter_map(|vm| vm.memory.balloon.configured);
+    balloons.map(Size::from).sum()
+}
+
+/// The owner's `balloon`, if pvestatd would move the balloon of `vm` without the agent.
+pub(super) fn auto_ballooning_minimum(vm: &VmView) -> Option<Mib> {
+    let owner = &vm.owner_settings;
+    let has_range = |least: &Mib| Mib::ZERO < *least && *least < owner.most_memory();
+    owner.balloon.filter(has_range)
+}
+
+/// See [`NodeMemory::pvestatd_share`]. The node uses `above_target` more than pvestatd aims at. All VMs count with equal
+/// `shares` (AutoBalloon.pm: compute_alg1).
+fn pvestatd_share(snapshot: &Snapshot, above_target: Size) -> Option<Size> {
+    let others = snapshot.host.demand.auto_ballooned?;
+    let (mut vms, mut shared) = (others.vms, Size::from(others.above_minimum) - above_target);
+    for vm in running(snapshot) {
+        if let Some((least, resident)) = auto_ballooning_minimum(vm).zip(vm.memory.resident.get()) {
+            vms += 1;
+            shared += Size::from(resident) - least.into();
+        }
+    }
+    Some((shared / f64::from(vms.max(1))).max(Size::ZERO))
+}
+
+/// The memory that a guest may use but does not occupy yet. If a value is unknown, a VM counts with its configured
+/// memory as unoccupied. A VM with an unreadable configuration counts with the VMs that are not selected.
+fn promised(vm: &VmView) -> Size {
+    if let Some(container) = &vm.container {
+        return container.growth_room.into();
+    }
+    let modules = remaining_changes(vm, Lever::plugs_modules);
+    let modules: Size = modules.map(|distance| distance.max(Size::ZERO)).sum();
+    if vm.memory.pinned || vm.unreadable.is_some() {
+        return modules;
+    }
+    let occupies = Size::from(vm.memory.resident.get().unwrap_or_default());
+    (may_use(vm) + modules - occupies).max(Size::ZERO)
+}
+
+/// The largest size that the balloon of a VM has or is moving to.
+fn may_use(vm: &VmView) -> Size {
+    let memory = &vm.memory;
+    let has = memory.balloon.actual.get().or(memory.ceiling.get());
+    let has = has.unwrap_or(memory.configured);
+    // The balloon can still move to its configured size, even after the agent stopped waiting for it.
+    let configured = memory.balloon.configured.unwrap_or_default();
+    let will_have = Size::from(has.max(configured.min(memory.configured)));
+    let balloons = (vm.running_changes.iter()).filter(|change| change.lever.moves_balloon());
+    let targets = balloons.map(|change| Size::from(change.to));
+    targets.fold(will_have, Size::max)
+}
+
+/// The memory below its owner's size that the agent has taken from a running VM, and can return within `max`.
+pub(super) fn lent(vm: &VmView, max: Mib) -> Size {
+    let is_taken = (vm.set_by_agent.iter()).any(|lever| lever.resource() == Resource::Memory);
+    match is_taken && vm.kind() == GuestKind::Qemu && vm.power != Power::Stopped {
+        true => {
+            (Size::from(vm.owner_settings.most_memory().min(max)) - may_use(vm)).max(Size::ZERO)
+        }
+        false => Size::ZERO,
+    }
+}

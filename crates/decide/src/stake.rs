@@ -1,0 +1,285 @@
+//! The allocation that one guest can give to the node, or get from it without being in need.
+
+use std::time::Duration;
+
+use vm_autoscale_model::{GuestKind, Mib, Mode, Reason, Resource, Size, VmView};
+
+use super::answer::PolicyAnswer;
+use super::engine::Evaluation;
+use super::learned::{HandHold, Learned};
+use super::levers::UsableLever;
+use super::node_memory::{auto_ballooning_minimum, is_starting};
+use super::node_room::{pending_growth, pending_release};
+use super::range::{Range, is_moved_by_proxmox};
+use super::usage::current_usage;
+
+/// The cool-down after a shrink for a VM that gives way: two readings of its memory at the new size.
+const BETWEEN_STEPS: Duration = Duration::from_secs(10);
+/// The shortest time after a VM gave way in which nothing is returned.
+const LEAST_CALM: Duration = Duration::from_secs(30);
+/// The memory beyond its margin that a VM keeps for pvestatd's target, so that a small rise causes no growth.
+const ABOVE_MARGIN: Mib = Mib(512);
+
+/// The allocation that a guest can give to the node, or get from it.
+pub(super) struct Stake {
+    pub(super) lever: UsableLever,
+    /// The allocation after the running changes, or after the growth that the guest has asked for.
+    pub(super) has: Size,
+    /// The part of `has` whose removal frees room on the node.
+    pub(super) holds: Size,
+    /// The size for the guest's peak. The rest is idle.
+    pub(super) keeps: Size,
+    /// The size for the peak of the last minutes.
+    pub(super) least: Size,
+    /// The size of the guest on a node with room.
+    pub(super) rests_at: Size,
+    /// The present need.
+    pub(super) need: Size,
+    pub(super) lends: Lends,
+    /// The smallest size that one change can reach, if the VM can give way now.
+    pub(super) shrinks_to: Option<Size>,
+    /// The largest size that one change can reach, if the guest can get allocation now.
+    pub(super) grows_to: Option<Size>,
+    pub(super) wish: Wish,
+    /// Whether the page cache of the guest was too small recently.
+    pub(super) uses_cache: bool,
+    /// Whether pvestatd moves the balloon.
+    pub(super) is_auto_ballooned: bool,
+}
+
+/// Whether a guest gives way.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Lends {
+    /// Now, or after its running change or its cool-down.
+    Yes,
+    /// When the buffer is gone: the VM is still being watched.
+    AsLastResort,
+    No,
+}
+
+/// The purpose for which a guest takes spare room.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Wish {
+    /// It gets back what it has lent. This `waits` for a while after any VM gave way.
+    Repayment { waits: bool },
+    /// It grows for its need anyway, and the next growth can be too late in a fast rise.
+    Rise,
+    /// It has just started with less than its owner's size.
+    Start,
+    /// It reads this much each second because its page cache is too small.
+    Cache(Mib),
+}
+
+impl Evaluation<'_> {
+    /// The stake of a guest that does not change for itself. `None` if it can neither give nor get anything.
+    pub(super) fn stake(
+        &self,
+        vm: &VmView,
+        lever: &UsableLever,
+        range: &Range,
+        sizes: &StakeSizes,
+        learned: &Learned,
+    ) -> Option<Stake> {
+        let (settings, resource) = (self.vm_settings(), lever.lever.resource());
+        // A VM above its maximum shrinks anyway.
+        if settings.mode != Mode::Auto || lever.shrinks_to(range.top) {
+            return None;
+        }
+        let floor = match resource {
+            Resource::Memory => self.memory_floor(vm).map_or(Size::ZERO, Size::from),
+            Resource::Cpu => Size::ZERO,
+        };
+        let stop = |size| (range.stop_for(lever, size)).max(lever.stops.stop_at_least(floor));
+        let least = stop(sizes.least);
+        let (lends, shrinks_to) = self.next_step_down(vm, lever, least, learned);
+
+        let resting = self.resting_size(vm, lever, range.top);
+        let calm = settings.cooldown.down.max(LEAST_CALM);
+        let waits = learned.gave_way(resource, calm, self.now);
+        let owed = resting.filter(|size| is_held_below(vm, lever, *size));
+        let wish = (sizes.wish).or(owed.map(|size| (size, Wish::Repayment { waits })));
+        let grows_to = wish.and_then(|(size, _)| self.next_step_up(vm, lever, size, learned));
+        if lends == Lends::No && grows_to.is_none() {
+            return None;
+        }
+
+        let has = lever.allocation + pending_growth(vm, resource) - pending_release(vm, resource);
+        let mut stake = Stake {
+            keeps: stop(sizes.keeps),
+            least,
+            rests_at: (resting.unwrap_or_default().max(has)).max(grows_to.unwrap_or_default()),
+            lends,
+            shrinks_to,
+            grows_to,
+            wish: wish.map_or(Wish::Repayment { waits }, |(_, wish)| wish),
+            uses_cache: learned.state(vm.id, resource).keep_cache_until.is_some(),
+            ..Stake::fixed(vm, lever, has)
+        };
+        if resource == Resource::Memory {
+            // Above the owner's size, a VM keeps only what it uses: the others must not lend for its old peak.
+            let own = lever.owners_size(vm).max(least);
+            (stake.keeps, stake.rests_at) = (stake.keeps.min(own), stake.rests_at.min(own));
+            if let Some(resident) = vm.memory.resident.get().filter(|_| !is_starting(vm)) {
+                stake.holds = has.min(resident.into());
+            }
+        }
+        Some(stake)
+    }
+
+    /// The stake of a VM whose balloon grows to `to` for its need: the same change can return all that it has lent.
+    pub(super) fn stake_in_rise(
+        &self,
+        vm: &VmView,
+        lever: &UsableLever,
+        (to, size): (Size, Option<Size>),
+        learned: &Learned,
+    ) -> Option<Stake> {
+        let size = size.filter(|size| *size > to && lever.lever.resource() == Resource::Memory)?;
+        if self.used_up_budget(vm, Resource::Memory).is_some() {
+            return None;
+        }
+        Some(Stake {
+            rests_at: size,
+            grows_to: Some(self.grow(vm, lever, size, true, learned).ok()?),
+            ..Stake::fixed(vm, lever, to)
+        })
+    }
+
+    /// The most that a VM keeps of its peaks if its owner chose auto-ballooning, and a VM that did not opt in would pay for
+    /// them: the size that pvestatd would give it. `least` is its need plus the margin.
+    pub(super) fn size_by_pvestatd(&self, vm: &VmView, least: Mib) -> Option<Size> {
+        let share = self.memory?.pvestatd_share? + auto_ballooning_minimum(vm)?.into();
+        Some(share.max((least + ABOVE_MARGIN).into()))
+    }
+
+    /// Whether `resource` is memory, and the node has hardly any left.
+    pub(super) fn is_buffer_gone(&self, resource: Resource) -> bool {
+        resource == Resource::Memory && self.memory.is_some_and(|memory| memory.is_buffer_gone)
+    }
+
+    /// Whether the guest gives way down to `least`, and its next size on that way if it can shrink now.
+    fn next_step_down(
+        &self,
+        vm: &VmView,
+        lever: &UsableLever,
+        least: Size,
+        learned: &Learned,
+    ) -> (Lends, Option<Size>) {
+        // A container counts with its usage, so a lower limit frees no room.
+        if !lever.shrinks_to(least) || lever.no_shrink.is_some() || vm.kind() == GuestKind::Lxc {
+            return (Lends::No, None);
+        }
+        let resource = lever.lever.resource();
+        let is_urgent = self.is_buffer_gone(resource);
+
+        // The cool-down prevents flapping, and a further shrink is no flapping. A cache does not grow into the freed room.
+        let state = learned.state(vm.id, resource);
+        let continues = state.last_shrink == state.last_change;
+        let usual = self.vm_settings().cooldown.down;
+        let cooldown = if is_urgent && (continues || is_starting(vm)) {
+            Duration::ZERO
+        } else if is_urgent || continues || state.keep_cache_until.is_some() {
+            usual.min(BETWEEN_STEPS)
+        } else {
+            usual
+        };
+
+        // A balloon takes the memory that the guest has never touched first, so the guest does not notice that part.
+        let mut lever = lever.clone();
+        if let Some(touched) = vm
+            .memory
+            .touched
+            .get()
+            .filter(|_| lever.lever.moves_balloon())
+        {
+            let untouched = lever.allocation - touched.into();
+            lever.shrink_at_most = lever.shrink_at_most.max(untouched);
+        }
+
+        let step = (self.check_obstacles(vm, &lever, false, learned))
+            .and_then(|()| self.shrink(vm, &lever, least, cooldown, None, learned));
+        let is_watched = !is_urgent && self.watch_end(vm, resource, learned).is_some();
+        match step {
+            Ok(_) | Err(Reason::InProgress | Reason::CoolingDown { .. }) if is_watched => {
+                (Lends::AsLastResort, None)
+            }
+            Ok(to) => (Lends::Yes, Some(to)),
+            Err(Reason::InProgress | Reason::CoolingDown { .. }) => (Lends::Yes, None),
+            Err(_) => (Lends::No, None),
+        }
+    }
+
+    /// The next size on the way up to `size`; `None` if the guest cannot grow now.
+    fn next_step_up(
+        &self,
+        vm: &VmView,
+        lever: &UsableLever,
+        size: Size,
+        learned: &Learned,
+    ) -> Option<Size> {
+        let resource = lever.lever.resource();
+        let is_cut = |hold: HandHold| hold.forbids(true);
+        if !lever.grows_to(size)
+            || (learned.hand_hold(vm.id, resource, self.now, is_cut)).is_some()
+            || self.used_up_budget(vm, resource).is_some()
+        {
+            return None;
+        }
+        self.grow(vm, lever, size, false, learned).ok()
+    }
+}
+
+/// The sizes of a [`PolicyAnswer`] from which a stake follows.
+pub(super) struct StakeSizes {
+    keeps: Size,
+    least: Size,
+    wish: Option<(Size, Wish)>,
+}
+
+impl StakeSizes {
+    /// The sizes for a guest with the allocation `has`.
+    pub(super) fn of(answer: &PolicyAnswer, has: Size) -> Self {
+        // A VM that wants to grow has nothing to spare for others.
+        let least = match answer.wanted > has {
+            true => Size::INFINITE,
+            false => answer.enough,
+        };
+        Self {
+            keeps: answer.keeps.max(least),
+            least,
+            wish: answer.wish,
+        }
+    }
+}
+
+impl Stake {
+    /// The stake of a guest that keeps the size `has`.
+    fn fixed(vm: &VmView, lever: &UsableLever, has: Size) -> Self {
+        Self {
+            lever: lever.clone(),
+            has,
+            holds: has,
+            keeps: has,
+            least: has,
+            rests_at: has,
+            need: current_usage(vm, lever.lever),
+            lends: Lends::No,
+            shrinks_to: None,
+            grows_to: None,
+            wish: Wish::Rise,
+            uses_cache: false,
+            is_auto_ballooned: lever.lever.moves_balloon() && is_moved_by_proxmox(vm),
+        }
+    }
+}
+
+/// Whether the agent, and not an admin or Proxmox VE, holds the guest below `size`.
+pub(super) fn is_held_below(vm: &VmView, lever: &UsableLever, size: Size) -> bool {
+    // The agent can have stopped auto-ballooning just at the owner's minimum.
+    let is_agents = match lever.lever.moves_balloon() {
+        true if is_moved_by_proxmox(vm) => false,
+        true if vm.memory.balloon.shares != vm.owner_settings.shares => true,
+        _ => vm.set_by_agent.contains(&lever.lever),
+    };
+    is_agents && lever.grows_to(size)
+}

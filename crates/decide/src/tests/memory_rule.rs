@@ -1,0 +1,281 @@
+//! Tests of the memory rule on the bad days of a packed node.
+
+use proptest::prelude::*;
+use vm_autoscale_model::{AutoBallooned, Percent, ReclaimCause, RoomRequest};
+
+use super::when_needed::{BUFFER, Node};
+use super::*;
+
+const GIB: u64 = 1024;
+
+/// Four VMs of 8 GiB on a node that has its full buffer and nothing more.
+fn just_fitting() -> Node {
+    let mut node = Node::with(&[8; 4]);
+    node.room = 32 * GIB + BUFFER + 10;
+    assert_eq!(node.run(5), []);
+    node
+}
+
+/// Four VMs of 8 GiB that share 16 GiB.
+fn packed() -> Node {
+    let mut node = Node::with(&[8; 4]);
+    node.room = 16 * GIB + BUFFER;
+    node.run(30);
+    node
+}
+
+fn total(node: &Node) -> u64 {
+    node.sizes().iter().sum()
+}
+
+/// The one cause for which all `changes` give way.
+fn cause(changes: &[Change]) -> ReclaimCause {
+    let cause = |change: &Change| match change.reason {
+        Reason::GivesWay { cause, .. } => cause.unwrap(),
+        _ => panic!("{change:?}"),
+    };
+    let first = cause(&changes[0]);
+    assert!(changes.iter().all(|c| cause(c) == first), "{changes:?}");
+    first
+}
+
+fn set_uptime(node: &mut Node, vm: u32, seconds: u64) {
+    node.story.vm(vm).uptime = Reading::known(Duration::from_secs(seconds), NOW, Source::Proc);
+}
+
+fn set_untouched(node: &mut Node, untouched: Mib) {
+    let cores = Cores::ZERO;
+    node.story.snapshot.host.unselected =
+        Reading::known(Unselected { cores, untouched }, NOW, Source::ConfigFile);
+}
+
+fn set_priority(node: &mut Node, vm: u32, priority: u32) {
+    let own = VmSettings {
+        priority,
+        ..node.story.profile().clone()
+    };
+    node.story.settings.profiles.insert("other".into(), own);
+    node.story.vm(vm).tags = vec!["autoscale-other".into()];
+}
+
+#[test]
+fn after_a_reboot_the_vms_get_only_memory_that_nobody_was_promised() {
+    let mut node = packed();
+    let before = total(&node);
+    node.touched = vec![GIB; 4];
+    for vm in 101..=104 {
+        node.story.vm(vm).power = Power::Stopped;
+    }
+    node.run(6);
+    for vm in 101..=104 {
+        node.story.vm(vm).power = Power::Running;
+        set_uptime(&mut node, vm, 1);
+        node.run(1);
+        assert!(total(&node) <= before.max(16 * GIB), "{:?}", node.sizes());
+    }
+    node.room += 20 * GIB;
+    assert_eq!(node.run(1)[0].reason, Reason::JustStarted);
+    assert_eq!(node.sizes(), [8192; 4]);
+}
+
+#[test]
+fn untouched_memory_makes_vms_give_way_only_during_a_start() {
+    let mut node = just_fitting();
+    set_untouched(&mut node, Mib::gib(8));
+    assert_eq!(node.run(10), []);
+    node.story.snapshot.host.demand.starting = Mib::gib(8);
+    assert_eq!(cause(&node.run(1)), ReclaimCause::Start);
+    assert!(total(&node).abs_diff(24 * GIB) < BUFFER / 4);
+    node.story.snapshot.host.demand.starting = Mib::ZERO;
+    assert_eq!(node.run(120), [], "the memory is still promised");
+}
+
+#[test]
+fn a_room_request_counts_as_a_start_until_its_vm_runs() {
+    let mut node = just_fitting();
+    let room = node.step().room.unwrap();
+    assert_eq!(room.can_start, Mib(BUFFER + 10));
+    assert_eq!(room.can_start_after_giving_way, Mib(BUFFER + 10 + 24 * GIB));
+
+    let vm = Some(300.try_into().unwrap());
+    let memory = Mib::gib(16);
+    node.story.snapshot.host.demand.requests = vec![RoomRequest { memory, vm }];
+    let room = node.step().room.unwrap();
+    assert_eq!(room.lacks, Mib(16 * GIB - BUFFER - 10));
+    assert_eq!(room.lacks_after_giving_way, Mib::ZERO);
+    node.run(1);
+    assert_eq!(node.step().room.unwrap().lacks, Mib::ZERO);
+
+    node.story.snapshot.host.demand.running.extend(vm);
+    node.room -= 16 * GIB;
+    assert_eq!(node.run(10), []);
+}
+
+#[test]
+fn the_lack_of_a_node_has_no_upper_end() {
+    let mut node = just_fitting();
+    let demand = &mut node.story.snapshot.host.demand;
+    let memory = Mib::gib(100);
+    (demand.requests, demand.swapped) = (vec![RoomRequest { memory, vm: None }], Mib::gib(3));
+    node.run(5);
+    let plan = node.step();
+    let lacks = Mib(76 * GIB - BUFFER - 10);
+    assert_eq!(plan.room.unwrap().lacks_after_giving_way, lacks);
+    assert_eq!(plan.full.unwrap().lacks, lacks + Mib(BUFFER + 3 * GIB));
+}
+
+#[test]
+fn a_watched_vm_gives_way_only_when_the_buffer_is_gone() {
+    let causes: [fn(&mut Node); 2] = [
+        |node| node.story.learned = Learned::default(),
+        |node| set_uptime(node, 101, 30),
+    ];
+    for watch in causes {
+        let mut node = Node::with(&[8]);
+        watch(&mut node);
+        node.room = 8 * GIB + BUFFER / 2;
+        assert_eq!(node.run(2), []);
+        node.room = 8 * GIB;
+        assert_eq!(cause(&node.run(1)), ReclaimCause::Buffer);
+    }
+}
+
+#[test]
+fn a_node_that_swaps_has_no_buffer_unless_it_clearly_has_memory() {
+    for (more, gives_way) in [(0, true), (12 * GIB, false)] {
+        let mut node = just_fitting();
+        node.room += more;
+        node.story.snapshot.host.demand.is_strained = true;
+        let changes = node.run(1);
+        assert!(changes.is_empty() || cause(&changes) == ReclaimCause::Swapping);
+        assert_eq!(!changes.is_empty(), gives_way);
+    }
+}
+
+#[test]
+fn only_a_higher_priority_grows_above_its_owners_size_into_lent_memory() {
+    for (priority, grows) in [(100, false), (200, true)] {
+        let mut node = Node::with(&[8; 4]);
+        node.story.profile().memory.max = Some(Mib::gib(16));
+        node.story.profile().cooldown.down = Duration::from_secs(86_400);
+        set_priority(&mut node, 101, priority);
+        node.needs[0] = 7200;
+        node.room = 20 * GIB;
+        node.run(30);
+        // The others have lent 14 GiB, and do not have it back yet.
+        (node.room, node.needs[0]) = (32 * GIB, 8000);
+        node.run(5);
+        assert_eq!(node.sizes()[0] > 8192, grows, "{:?}", node.sizes());
+    }
+}
+
+#[test]
+fn a_limit_refuses_a_growth_and_takes_nothing_from_others() {
+    let mut node = Node::with(&[8; 4]);
+    node.story.profile().memory.max = Some(Mib::gib(16));
+    node.story.settings.host.max_memory = Percent::whole(35);
+    node.needs[0] = 8000;
+    assert_eq!(node.run(60), []);
+    let reason = node.story.reason(101, Resource::Memory);
+    assert!(matches!(reason, Reason::HostFull { .. }), "{reason:?}");
+}
+
+#[test]
+fn a_cache_in_use_takes_idle_cache_of_the_same_priority_only() {
+    for (priority, grows) in [(100, true), (50, false)] {
+        let mut node = Node::with(&[8; 4]);
+        set_priority(&mut node, 101, priority);
+        node.room = 16 * GIB + BUFFER;
+        node.run(30);
+        node.story.vm(101).memory.cache_misses = Some(Mib(40));
+        let changes = node.run(10);
+        if grows {
+            assert_eq!(cause(&changes[..1]), ReclaimCause::FairShare);
+            assert_eq!(node.sizes()[0], 8192);
+        } else {
+            assert_eq!(changes, []);
+            let reason = node.story.reason(101, Resource::Memory);
+            assert_eq!(reason, Reason::NoRoomForCache);
+        }
+        node.story.vm(101).memory.cache_misses = None;
+        assert_eq!(node.run(120), []);
+    }
+}
+
+#[test]
+fn idle_cache_goes_before_the_last_of_the_arc_but_a_peak_does_not() {
+    for (need, gives_way) in [(1024, true), (7200, false)] {
+        let mut node = just_fitting();
+        for need in [need, 1024] {
+            node.needs = vec![need; 4];
+            node.run(20);
+        }
+        node.story.snapshot.host.demand.arc = Mib::gib(2);
+        let changes = node.run(10);
+        assert!(changes.is_empty() || cause(&changes) == ReclaimCause::Arc);
+        assert_eq!(!changes.is_empty(), gives_way);
+    }
+}
+
+#[test]
+fn idle_cache_goes_before_pvestatd_shrinks_a_vm_that_did_not_opt_in() {
+    let mut node = just_fitting();
+    // pvestatd shrinks this one itself.
+    let balloon = &mut node.story.vm(104).memory.balloon;
+    (balloon.configured, balloon.shares) = (Some(Mib::gib(2)), None);
+    node.story.snapshot.host.demand.auto_ballooned = Some(AutoBallooned {
+        target: Percent::whole(80),
+        vms: 1,
+        above_minimum: Mib::gib(1),
+    });
+    assert_eq!(cause(&node.run(10)), ReclaimCause::AutoBallooning);
+    let available = node.story.snapshot.host.memory_available.get().unwrap();
+    assert!((13 * GIB..15 * GIB).contains(&available.0), "{available}");
+    assert_eq!(node.sizes()[3], 8192);
+    assert_eq!(node.run(120), []);
+}
+
+#[test]
+fn a_guest_whose_total_includes_its_balloon_keeps_a_tenth_of_it_available() {
+    let mut node = Node::with(&[16]);
+    node.story.vm(101).memory.balloon.deflates_on_oom = true;
+    node.room = 2 * GIB;
+    node.run(30);
+    assert_eq!(node.sizes(), [2944]);
+    (node.room, node.needs[0]) = (5 * GIB, 1500);
+    node.run(1);
+    assert!(node.sizes()[0] > 1500 + 1639, "{:?}", node.sizes());
+}
+
+#[test]
+fn under_a_constant_load_no_guest_shrinks_and_grows_again() {
+    let vm = (2_u64..=16, 0.05..0.7_f64, 0.0..1.5_f64, 0_u8..8);
+    let nodes = (prop::collection::vec(vm, 2..6), 0.3..1.2_f64, 0_u64..4096);
+    let shrinks = std::cell::Cell::new(0);
+    proptest!(ProptestConfig::with_cases(96), |((vms, fits, arc) in nodes)| {
+        let gib: Vec<u64> = vms.iter().map(|vm| vm.0).collect();
+        let mut node = Node::new(&gib);
+        node.story.profile().memory.max = Some(Mib::gib(16));
+        for (index, (id, (gib, need, cache, odd))) in (101..).zip(&vms).enumerate() {
+            let size = (gib * GIB) as f64;
+            node.needs[index] = (size * need) as u64;
+            node.touched[index] = (size * (need + cache)) as u64;
+            match odd {
+                0 => set_priority(&mut node, id, 200),
+                1 => node.story.vm(id).memory.cache_misses = Some(Mib(40)),
+                _ => {}
+            }
+        }
+        node.room = 256 * GIB;
+        node.run(65);
+        node.room = (total(&node) as f64 * fits) as u64;
+        node.story.snapshot.host.demand.arc = Mib(arc.saturating_sub(2048));
+        let mut shrunk = std::collections::BTreeSet::new();
+        for change in node.run(30) {
+            prop_assert!(!change.grows() || !shrunk.contains(&change.vm), "{change:?}");
+            shrunk.extend((!change.grows()).then_some(change.vm));
+        }
+        shrinks.set(shrinks.get() + shrunk.len());
+    });
+    assert!(shrinks.get() > 50, "{shrinks:?}");
+}

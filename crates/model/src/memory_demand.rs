@@ -1,0 +1,47 @@
+//! The demands on the node's memory that the views of the managed guests do not show.
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+
+use crate::{Mib, Percent, VmId};
+
+/// The demands on the node's memory beside those of the managed guests.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct MemoryDemand {
+    /// The part of [`Unselected::untouched`](crate::Unselected::untouched) that belongs to VMs that have just started
+    /// or are migrating in.
+    pub starting: Mib,
+    /// The guests that run or are migrating in, and are not among the managed guests of this node.
+    pub running: BTreeSet<VmId>,
+    /// The room that admins have asked for.
+    pub requests: Vec<RoomRequest>,
+    /// The part of the available memory that is in the ZFS ARC.
+    pub arc: Mib,
+    /// The swap space in use.
+    pub swapped: Mib,
+    /// Whether the node has swapped out or stalled on memory in the last seconds.
+    pub is_strained: bool,
+    /// The auto-ballooned VMs that did not opt in, if any runs.
+    pub auto_ballooned: Option<AutoBallooned>,
+}
+
+/// Memory that is held free for a start. It counts as a VM that has started and touched nothing yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub struct RoomRequest {
+    /// The amount.
+    pub memory: Mib,
+    /// The guest that is to start. While it runs on this node, the guest counts instead of the request.
+    pub vm: Option<VmId>,
+}
+
+/// The running VMs that did not opt in and whose balloons pvestatd moves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub struct AutoBallooned {
+    /// The memory usage of the node above which pvestatd shrinks them: `ballooning-target`.
+    pub target: Percent,
+    /// The number of these VMs.
+    pub vms: u32,
+    /// The memory that they occupy above their `balloon`.
+    pub above_minimum: Mib,
+}
