@@ -18,6 +18,8 @@ const OWN: u64 = 8192;
 fn node(unmanaged_mib: f64) -> Node {
     let shape = |scenario: &mut Scenario| {
         scenario.node.memory_mib = 32 * 1024;
+        // A node that is overfull from the start must stay so.
+        scenario.node.oom_killer = unmanaged_mib < 4096.0;
         scenario.node.cluster = Some("lab".to_owned());
         let empty = OtherSpec {
             online: true,

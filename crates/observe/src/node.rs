@@ -12,6 +12,9 @@ use super::strain::Strain;
 /// The time over which CPU usage is averaged. One idle second on a busy node is no room for growth.
 const CPU_MEAN_SPAN: Duration = Duration::from_secs(10);
 
+/// A smaller rise of the available memory can wait for the next regular reading of the guests.
+const NOTABLY_FREED: Mib = Mib(256);
+
 /// The state between readings.
 #[derive(Debug)]
 pub(super) struct Node {
@@ -20,6 +23,8 @@ pub(super) struct Node {
     /// The number of logical CPUs, and their capacity in performance cores.
     capacity: Option<(Cores, Cores)>,
     strain: Strain,
+    /// The least available memory since [`Self::has_freed_memory`] was last true.
+    least_available: Option<Mib>,
 }
 
 impl Default for Node {
@@ -29,6 +34,7 @@ impl Default for Node {
             recent: RecentCounters::spanning(CPU_MEAN_SPAN),
             capacity: None,
             strain: Strain::default(),
+            least_available: None,
         }
     }
 }
@@ -76,6 +82,19 @@ impl Node {
             unselected,
             demand,
         }
+    }
+
+    /// Whether the available memory has risen notably. A guest may have freed it and may touch it again, so the memory of
+    /// all guests must be read now: with their older readings, it would count as promised to nobody.
+    pub(super) fn has_freed_memory(&mut self, layout: &Layout) -> bool {
+        let Ok(memory) = NodeMemory::read(&layout.proc()) else {
+            return false;
+        };
+        let now = memory.free();
+        let least = self.least_available.map_or(now, |least| least.min(now));
+        let has_freed = now >= least + NOTABLY_FREED;
+        self.least_available = Some(if has_freed { now } else { least });
+        has_freed
     }
 
     /// The number of logical CPUs at the last reading.
@@ -132,6 +151,19 @@ mod tests {
     fn a_calm_second_on_a_busy_node_is_no_room_and_a_busy_one_shows_at_once() {
         let seen = used(&[0, 100, 0, 100, 0]);
         assert_eq!(seen, [None, Some(1.0), Some(0.5), Some(1.0), Some(0.5)]);
+    }
+
+    #[test]
+    fn a_notable_rise_of_the_available_memory_is_reported_once() {
+        let root = tempfile::tempdir().unwrap();
+        let (layout, mut node) = (Layout::new(root.path()), Node::default());
+        std::fs::create_dir_all(layout.proc()).unwrap();
+        let seen = [4000, 3000, 3200, 3300, 3400].map(|mib: u64| {
+            let meminfo = format!("MemTotal: 8388608 kB\nMemAvailable: {} kB\n", mib * 1024);
+            std::fs::write(layout.proc().join("meminfo"), meminfo).unwrap();
+            node.has_freed_memory(&layout)
+        });
+        assert_eq!(seen, [false, false, false, true, false]);
     }
 
     #[test]

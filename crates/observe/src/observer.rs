@@ -240,8 +240,12 @@ impl Observer {
         let selected_guests = self.selected_guests(settings);
         let own = self.own_configs(&selected_guests);
         // 2. The kernel, and the QEMU monitors that are due.
-        let numbers = self.read_vms(&own).await;
-        let unselected = self.unselected(&own).await;
+        let depth = match self.host.has_freed_memory(&self.layout) {
+            true => Depth::All,
+            false => Depth::Usual,
+        };
+        let numbers = self.read_vms(&own, depth).await;
+        let unselected = self.unselected(&own, depth).await;
         // 3. The views of the node and its guests.
         let point = self.clock.now();
         let host = self.view_of_host(point, unselected);
@@ -304,12 +308,16 @@ impl Observer {
     }
 
     /// Reads the processes and the monitors of the VMs in `own`, and forgets all other VMs.
-    async fn read_vms(&mut self, own: &BTreeMap<VmId, Arc<VmConfig>>) -> BTreeMap<VmId, Numbers> {
+    async fn read_vms(
+        &mut self,
+        own: &BTreeMap<VmId, Arc<VmConfig>>,
+        depth: Depth,
+    ) -> BTreeMap<VmId, Numbers> {
         let vms = own.iter().filter(|(_, config)| config.container.is_none());
         let vms: Vec<VmId> = vms.map(|(vm, _)| *vm).collect();
         self.watched.retain(|vm, _| vms.binary_search(vm).is_ok());
         self.undelivered.retain(|vm| own.contains_key(vm));
-        let numbers = self.read_numbers(vms, Depth::Usual).await;
+        let numbers = self.read_numbers(vms, depth).await;
         self.ask_all(&numbers).await;
         self.take_fallback();
         numbers

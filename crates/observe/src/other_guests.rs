@@ -14,7 +14,7 @@ use vm_autoscale_pve::process::QemuProcess;
 use vm_autoscale_pve::{ContainerCgroup, VmConfig};
 
 use super::files::GuestEntry;
-use super::reader::{FileId, READ_EVERY, file_id};
+use super::reader::{Depth, FileId, READ_EVERY, file_id};
 
 /// The time after its start in which Windows has written to all of its `memory`, whatever its `balloon`.
 const WINDOWS_BOOT: Duration = Duration::from_secs(60);
@@ -50,11 +50,13 @@ impl OtherGuest {
         vm: VmId,
         listed: &GuestEntry,
         at: Duration,
+        depth: Depth,
     ) -> OtherReading {
         let pid_file = file_id(&layout.pid_file(vm));
         let is_same = pid_file == std::mem::replace(&mut self.pid_file, pid_file);
         if let Some((then, reading)) = self.read
             && is_same
+            && depth != Depth::All
             && !reading.is_starting
             && at.saturating_sub(then) < READ_EVERY
         {

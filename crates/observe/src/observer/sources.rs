@@ -122,6 +122,7 @@ impl Observer {
     pub(super) async fn unselected(
         &mut self,
         own: &BTreeMap<VmId, Arc<VmConfig>>,
+        depth: Depth,
     ) -> (Unselected, MemoryDemand) {
         // `decide` counts guests with a readable configuration. All others count with the most that they can use.
         let is_decided = |vm| own.get(vm).is_some_and(|config| config.problems.is_empty());
@@ -130,7 +131,7 @@ impl Observer {
         let others: Vec<(VmId, GuestEntry)> = others.map(|(vm, l)| (*vm, l.clone())).collect();
         let (layout, at) = (Arc::clone(&self.layout), self.clock.elapsed());
         let read = move |vm, guest: &mut OtherGuest, listed: GuestEntry| {
-            guest.read_resources(&layout, vm, &listed, at)
+            guest.read_resources(&layout, vm, &listed, at, depth)
         };
         let read = self.other_guests.run(others.clone(), read).await;
         let mut latest = std::mem::take(&mut self.other_resources);
