@@ -1,37 +1,37 @@
-//! The guests that fit on a node of 256 GiB, and their shortages and changes, with public traces as their needs.
+//! The guests that fit on a node of 256 GiB through a bad day, and their shortages and changes, with public traces as their needs.
 //!
-//! `cargo bench --workspace --bench node -- [WORD] [NODES]` prints the rows that contain WORD, as means of NODES random nodes. The traces
+//! `cargo bench --workspace --bench node -- [WORD] [NODES]` prints the rows that contain WORD, for NODES random nodes. The traces
 //! are in `VM_AUTOSCALE_TRACES`, or in `../shared/traces` beside the repository.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
 use fastrand::Rng;
-use vm_autoscale_density::{Counts, Guest, Node, WARM_UP, Way};
+use vm_autoscale_density::{Counts, DAY, Guest, Node, Way};
 use vm_autoscale_model::Shrink;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-const DAY: usize = 86_400;
 const GIB: f64 = 1024.0;
 const NODE: Node = Node {
     memory: 256.0 * GIB,
     own_use: 8.0 * GIB,
     cache: 1.0,
-    seconds: 2 * DAY,
 };
 /// The number of random nodes.
-const NODES: u64 = 2;
+const NODES: u64 = 8;
 /// More guests than any way fits.
-const GUESTS: usize = 128;
+const GUESTS: usize = 160;
 /// The sets of traces, each with the distance between the series that are used: the larger sets have many similar ones.
 const SETS: [(&str, usize); 5] = [
     ("gcd-300s", 1),
     ("openstack-1s", 2),
-    ("pools-30s", 1),
+    (POOLS, 1),
     ("servers-60s", 2),
     ("services-60s", 3),
 ];
+/// The set of resource pools. They use a tenth of their peak on average, far less than a single VM does.
+const POOLS: &str = "pools-30s";
 /// The ranges of the configured memory, as multiples of a guest's peak.
 const GENEROUS: (f64, f64) = (1.5, 4.0);
 const TIGHT: (f64, f64) = (1.1, 1.5);
@@ -62,7 +62,9 @@ const fn agent(shrink: Shrink, deflate_on_oom: bool) -> Way {
 }
 
 /// A trace: the seconds between its samples, and the cores and MiB of each.
+#[derive(Clone)]
 struct Series {
+    set: &'static str,
     step: usize,
     samples: Vec<(f64, f64)>,
 }
@@ -93,11 +95,11 @@ fn main() -> Result<()> {
     }
     let series = read_sets(&folder)?;
     println!(
-        "A simulated node of 256 GiB for two days: {} series, means of {nodes} random nodes",
+        "A simulated node of 256 GiB for a bad day: {} series, {nodes} random nodes",
         series.len()
     );
-    print_harm(&series, nodes, &word);
     print_capacity(&series, nodes, &word);
+    print_harm(&series, nodes, &word);
     Ok(())
 }
 
@@ -115,10 +117,12 @@ fn on_each_node<T: Send>(nodes: u64, run: impl Fn(u64) -> T + Sync) -> Vec<T> {
 
 fn print_harm(series: &[Series], nodes: u64, word: &str) {
     println!(
-        "\n{:<40}{:>16}{:>16}{:>16}",
-        "Rises of 1 GiB/s, for each guest", "shortages", "memory changes", "CPU changes"
+        "\nRises of 1 GiB/s: nodes that kill a VM; for each guest, shortages a month and changes a day"
     );
-    println!("{:<40}{:>16}{:>16}{:>16}", "", "a month", "a day", "a day");
+    println!(
+        "{:<44}{:>8}{:>12}{:>12}{:>12}",
+        "", "kills", "shortages", "memory", "CPU"
+    );
     for load in [0.8, 1.5, 2.0, 2.5] {
         for (name, way) in AGENTS {
             let row = format!("{load:.1} × the guests, {name}");
@@ -131,15 +135,13 @@ fn print_harm(series: &[Series], nodes: u64, word: &str) {
                 (guests.len(), NODE.run(&guests, way))
             };
             let runs: Vec<(usize, Counts)> = on_each_node(nodes, run);
-            let days: usize = runs
-                .iter()
-                .map(|(guests, _)| guests * NODE.seconds / DAY)
-                .sum();
+            let guests: usize = runs.iter().map(|(guests, _)| guests).sum();
             let daily = |count: fn(&Counts) -> usize| {
-                runs.iter().map(|(_, counts)| count(counts)).sum::<usize>() as f64 / days as f64
+                runs.iter().map(|(_, counts)| count(counts)).sum::<usize>() as f64 / guests as f64
             };
             println!(
-                "{row:<40}{:>16.2}{:>16.2}{:>16.2}",
+                "{row:<44}{:>8}{:>12.2}{:>12.2}{:>12.2}",
+                runs.iter().filter(|(_, c)| c.host_kills > 0).count(),
                 daily(|c| c.shortages) * 30.0,
                 daily(|c| c.memory_changes),
                 daily(|c| c.cpu_changes)
@@ -149,11 +151,15 @@ fn print_harm(series: &[Series], nodes: u64, word: &str) {
 }
 
 fn print_capacity(series: &[Series], nodes: u64, word: &str) {
-    println!("\nGuests that fit, with slow rises and a shortage in at most 0.1 % of the time");
-    for (case, sizes, cache) in [
-        ("sized at 1.5–4 × peak", GENEROUS, 1.0),
-        ("sized at 1.1–1.5 × peak", TIGHT, 1.0),
-        ("caches fill half", GENEROUS, 0.5),
+    println!(
+        "\nGuests that fit with slow rises: no kill by the node, and a shortage in at most 0.1 % of the time"
+    );
+    let without_pools = Vec::from_iter(series.iter().filter(|s| s.set != POOLS).cloned());
+    for (case, series, sizes, cache) in [
+        ("sized at 1.5–4 × peak", series, GENEROUS, 1.0),
+        ("without resource pools", &without_pools[..], GENEROUS, 1.0),
+        ("sized at 1.1–1.5 × peak", series, TIGHT, 1.0),
+        ("caches fill half", series, GENEROUS, 0.5),
     ] {
         let node = Node { cache, ..NODE };
         let print = |name: &str, count: &(dyn Fn(&[Guest]) -> usize + Sync)| {
@@ -166,7 +172,14 @@ fn print_capacity(series: &[Series], nodes: u64, word: &str) {
                 [count(&guests) as f64, static_count(&guests)]
             });
             let [fit, fixed] = [0, 1].map(|i| counts.iter().map(|pair| pair[i]).sum::<f64>());
-            println!("{row:<60}{:>6.1}{:>7.2} ×", fit / nodes as f64, fit / fixed);
+            let ratios = || counts.iter().map(|[fit, fixed]| fit / fixed);
+            println!(
+                "{row:<60}{:>6.1}{:>7.2} × ({:.2} to {:.2})",
+                fit / nodes as f64,
+                fit / fixed,
+                ratios().fold(f64::INFINITY, f64::min),
+                ratios().fold(0.0, f64::max)
+            );
         };
         print("static", &|guests| static_count(guests) as usize);
         print("static at the peak + 512 MiB", &|guests| {
@@ -187,7 +200,7 @@ fn static_count(guests: &[Guest]) -> f64 {
 fn guests(series: &[Series], seed: u64, (least, most): (f64, f64), rise: Rise) -> Vec<Guest> {
     let mut random = Rng::with_seed(seed);
     let guest = |_| {
-        let Series { step, samples } = &series[random.usize(..series.len())];
+        let Series { step, samples, .. } = &series[random.usize(..series.len())];
         let peak = GIB * 8_f64.powf(random.f64());
         let memory = (peak * (least + (most - least) * random.f64()) / 512.0).ceil() * 512.0;
         let highest = samples.iter().fold((f64::MIN_POSITIVE, 1.0_f64), |a, b| {
@@ -204,7 +217,7 @@ fn guests(series: &[Series], seed: u64, (least, most): (f64, f64), rise: Rise) -
             (cores / highest.0 * 3.0, mib / highest.1 * peak)
         };
         let (mut need, mut cores) = (Vec::new(), Vec::new());
-        for index in 0..(WARM_UP + NODE.seconds).div_ceil(*step) {
+        for index in 0..DAY.div_ceil(*step) {
             let ((_, from), (busy, to)) = (sample(index), sample(index + 1));
             need.extend((1..=*step).map(|second| match rise {
                 Rise::StraightLine => (from + (to - from) * second as f64 / *step as f64) as f32,
@@ -226,15 +239,15 @@ fn guests(series: &[Series], seed: u64, (least, most): (f64, f64), rise: Rise) -
 
 fn read_sets(folder: &Path) -> Result<Vec<Series>> {
     let mut series = Vec::new();
-    for (set, every) in SETS {
-        let set = folder.join(set);
+    for (name, every) in SETS {
+        let set = folder.join(name);
         let entries = std::fs::read_dir(&set).map_err(|e| format!("{}: {e}", set.display()))?;
         let mut files = entries
             .map(|entry| Ok(entry?.path()))
             .collect::<Result<Vec<_>>>()?;
         files.sort();
         for file in files.iter().step_by(every) {
-            series.push(read_series(file).map_err(|e| format!("{}: {e}", file.display()))?);
+            series.push(read_series(name, file).map_err(|e| format!("{}: {e}", file.display()))?);
         }
     }
     match series.is_empty() {
@@ -244,7 +257,7 @@ fn read_sets(folder: &Path) -> Result<Vec<Series>> {
 }
 
 /// Reads `# step_s=…`, a header, and lines of `time_s,cpu_cores,memory_mib`. A sample lasts until the next one.
-fn read_series(file: &Path) -> Result<Series> {
+fn read_series(set: &'static str, file: &Path) -> Result<Series> {
     let text = std::fs::read_to_string(file)?;
     let step = text
         .split_whitespace()
@@ -266,5 +279,5 @@ fn read_series(file: &Path) -> Result<Series> {
         samples.push(sample);
     }
     samples.first().ok_or("there is no sample")?;
-    Ok(Series { step, samples })
+    Ok(Series { set, step, samples })
 }

@@ -7,11 +7,11 @@ use vm_autoscale_fixture as fixture;
 use vm_autoscale_levers::lever_state;
 use vm_autoscale_model::ticks::{Schedule, VirtualRunner};
 use vm_autoscale_model::{
-    Amount, Change, ChangeResult, Cores, CpuMethod, Lever, MemoryNeed, Mib, Moment, Outcome,
+    Amount, Change, ChangeResult, Cores, CpuMethod, Lever, MemoryNeed, Mib, Moment, Outcome, Power,
     Reading, RunningChange, Settings, Shrink, Snapshot, Source, VmView,
 };
 
-use super::{Counts, Guest, Node, State, WARM_UP};
+use super::{BOOT, Counts, Guest, Node, QEMU, State};
 
 /// The number of the first VM.
 const FIRST: u32 = 100;
@@ -106,12 +106,14 @@ impl<'a> Agent<'a> {
             let is_busy = (guest.cores.as_ref()).is_some_and(|cores| cores[second] >= vcpus as f32);
             let is_tight = state.has - state.need < memory_margin(Mib(state.need as u64)).as_f64();
             let wants = (is_tight && state.has < guest.memory) || (is_busy && vcpus < guest.vcpus);
-            is_new |= wants && !self.wanting[index];
+            let wants = wants && state.uptime.is_some();
+            let has_started = state.uptime.is_some_and(|uptime| uptime < STATISTICS);
+            is_new |= has_started || (wants && !self.wanting[index]);
             waits |= wants;
             self.wanting[index] = wants;
         }
         let (last, was_available) = self.last_tick;
-        let is_busy = (waits && second >= WARM_UP) || second - self.last_change <= BUSY_TICK;
+        let is_busy = waits || second - self.last_change <= BUSY_TICK;
         let has_slot = |is_urgent| self.changes.has_slot(is_urgent);
         self.schedule.is_due(span(second), has_slot)
             || is_new
@@ -126,6 +128,13 @@ impl<'a> Agent<'a> {
         self.snapshot.host.memory_available = mib(available);
         for (index, vm) in self.snapshot.vms.values_mut().enumerate() {
             let (guest, state) = (&self.guests[index], states[index]);
+            let Some(uptime) = state.uptime else {
+                vm.power = Power::Stopped;
+                continue;
+            };
+            vm.power = Power::Running;
+            vm.uptime = Reading::known(span(uptime), now, Source::Proc);
+            vm.lock = state.is_locked.then(|| "backup".to_owned());
             let need = MemoryNeed {
                 need: Mib::from_f64(state.need.min(state.has)),
                 includes_cache: false,
@@ -133,10 +142,14 @@ impl<'a> Agent<'a> {
                 pressure: state.is_short,
                 out_of_memory: false,
             };
-            vm.memory.need = Reading::known(need, now, Source::Guest);
+            vm.memory.need = match uptime < BOOT.0 {
+                true => Reading::unknown("the guest boots"),
+                false => Reading::known(need, now, Source::Guest),
+            };
             vm.memory.ceiling = mib(guest.memory);
             vm.memory.balloon.actual = mib(state.has);
-            (vm.memory.resident, vm.memory.touched) = (mib(state.occupies), mib(state.occupies));
+            vm.memory.resident = mib(state.occupies + QEMU);
+            vm.memory.touched = mib(state.occupies + QEMU);
             vm.levers = vec![lever_state(vm, Lever::Balloon, now)];
             if let Some(cores) = &guest.cores {
                 let vcpus = self.vcpus[index];
@@ -179,7 +192,7 @@ impl<'a> Agent<'a> {
         match change.to {
             Amount::Memory(to) => {
                 (vm.memory.balloon.configured, vm.memory.balloon.shares) = (Some(to), Some(0));
-                states[index].has = to.as_f64();
+                states[index].target = to.as_f64();
                 counts.memory_changes += 1;
             }
             Amount::Cpu(to) => {

@@ -1,26 +1,34 @@
-//! The memory of a whole node, second by second in virtual time, under the agent's decisions and under other ways to size
+//! The memory of a whole node, second by second through a bad day in virtual time, under the agent's decisions and under other ways to size
 //! its guests.
 //!
 //! The model has no KSM, swap or ARC. Balloons always obey, a lost page cache costs nothing, and a guest that is short
 //! keeps its demand.
 
 mod agent;
+mod day;
 
 use std::sync::Arc;
 
 use vm_autoscale_model::Shrink;
 
 use agent::Agent;
+pub use day::DAY;
+use day::Events;
 
-/// The seconds before the counting begins: the agent watches a new guest first, and the caches fill.
-pub const WARM_UP: usize = 6 * 3600;
-/// The share of the time in which a node that holds its guests may be short.
+/// The memory of each QEMU process beside that of its guest, in MiB.
+const QEMU: f64 = 128.0;
+/// The seconds after a start until the balloon driver loads, and until the programs have their whole need.
+const BOOT: (usize, usize) = (10, 60);
+/// The share of the time in which a guest may be short on a node that holds its guests.
 const TOLERATED: f64 = 0.001;
 /// The speed at which a page cache grows, in MiB a second.
 const CACHE_FILL: f64 = 20.0;
 /// The seconds between two rounds of auto-ballooning, and the largest step of a round in MiB (pvestatd.pm:
 /// auto_ballooning).
 const AUTO_BALLOONING: (usize, f64) = (10, 100.0);
+
+/// The step in the search for the number of guests that the agent holds.
+const SEARCH_STEP: usize = 4;
 
 /// A VM. Memory is in MiB.
 #[derive(Debug, Clone)]
@@ -65,28 +73,41 @@ pub struct Node {
     pub own_use: f64,
     /// The share of a guest's spare configured memory that its page cache fills.
     pub cache: f64,
-    /// The seconds that are counted, after [`WARM_UP`].
-    pub seconds: usize,
 }
 
 /// The counts of a run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// The seconds in which a guest needed more memory than it had, or the guests occupied more than the node has.
+    /// The seconds in which a guest needed more memory than it had.
     pub short_seconds: usize,
-    /// The times at which a guest or the node became short of memory.
+    /// The times at which a guest became short of memory.
     pub shortages: usize,
+    /// The times at which the guests came to occupy more than the node has. A real node kills a VM then.
+    pub host_kills: usize,
     /// The agent's changes of memory.
     pub memory_changes: usize,
     /// The agent's changes of CPU.
     pub cpu_changes: usize,
 }
 
+impl Counts {
+    /// Whether the node does not hold its guests.
+    fn fails(&self) -> bool {
+        self.host_kills > 0 || self.short_seconds as f64 > DAY as f64 * TOLERATED
+    }
+}
+
 /// The state of a guest in one second.
 #[derive(Debug, Clone, Copy, Default)]
 struct State {
+    /// `None` while the guest is stopped.
+    uptime: Option<usize>,
+    is_locked: bool,
     need: f64,
+    /// The size that the agent set last, which a start keeps.
+    target: f64,
     has: f64,
+    /// The memory of the guest on the node, without [`QEMU`].
     occupies: f64,
     is_short: bool,
 }
@@ -96,43 +117,50 @@ impl Node {
     pub fn static_count(&self, sizes: impl IntoIterator<Item = f64>) -> usize {
         let mut left = self.memory - self.own_use;
         let fits = |size: &f64| {
-            left -= size;
+            left -= size + QEMU;
             left >= 0.0
         };
         sizes.into_iter().take_while(fits).count()
     }
 
-    /// The number of the first `guests` with which the node is short in at most a thousandth of the time.
+    /// The number of the first `guests` with which the node kills no VM, and a guest is short in at most a thousandth of
+    /// the time.
     pub fn capacity(&self, guests: &[Guest], way: Way) -> usize {
-        let tolerated = (self.seconds as f64 * TOLERATED) as usize;
         let fits = |count: &usize| {
             let some = guests.get(..*count);
-            some.is_some_and(|some| self.run_until(some, way, tolerated).short_seconds <= tolerated)
+            some.is_some_and(|some| !self.run_until(some, way, Counts::fails).fails())
         };
-        // Runs of the agent are slow, most of all on an overfull node, so the search climbs from below the likely count.
-        let first = match way {
-            Way::Agent { .. } => self.capacity(guests, Way::Clairvoyant) * 4 / 5,
-            _ => guests.len(),
-        };
-        let (mut fitting, mut too_many) = (0, first.max(1));
-        while fits(&too_many) {
-            (fitting, too_many) = (too_many, too_many + 4);
+        if !matches!(way, Way::Agent { .. }) {
+            return Vec::from_iter(1..=guests.len()).partition_point(fits);
         }
-        fitting + Vec::from_iter(fitting + 1..too_many).partition_point(fits)
+        // Runs of the agent are slow, so the search begins at the likely count.
+        let mut fitting = self.capacity(guests, Way::Clairvoyant) * 17 / 20;
+        if fits(&fitting) {
+            while fits(&(fitting + SEARCH_STEP)) {
+                fitting += SEARCH_STEP;
+            }
+        } else {
+            fitting = fitting.saturating_sub(SEARCH_STEP);
+            while !fits(&fitting) {
+                fitting = fitting.saturating_sub(SEARCH_STEP);
+            }
+        }
+        fitting + Vec::from_iter(fitting + 1..fitting + SEARCH_STEP).partition_point(fits)
     }
 
     /// Runs the node with `guests`.
     pub fn run(&self, guests: &[Guest], way: Way) -> Counts {
-        self.run_until(guests, way, usize::MAX)
+        self.run_until(guests, way, |_| false)
     }
 
-    /// Runs the node to its end, or until it was short for more than `tolerated` seconds.
-    fn run_until(&self, guests: &[Guest], way: Way, tolerated: usize) -> Counts {
+    /// Runs the node to the end of the day, or until it `is_over`.
+    fn run_until(&self, guests: &[Guest], way: Way, is_over: fn(&Counts) -> bool) -> Counts {
         let start = |guest: &Guest| State {
-            has: guest.memory,
+            target: guest.memory,
             ..State::default()
         };
         let mut states: Vec<State> = guests.iter().map(start).collect();
+        let events = Vec::from_iter((0..guests.len()).map(|i| Events::of(i, guests.len())));
         let mut agent = match way {
             Way::Agent {
                 shrink,
@@ -141,22 +169,30 @@ impl Node {
             _ => None,
         };
         let largest = guests.iter().map(|guest| guest.memory).fold(0.0, f64::max);
-        let (mut counts, mut above_minimum, mut was_over) = (Counts::default(), 0.0, false);
-        for second in 0..WARM_UP + self.seconds {
-            if second == WARM_UP {
-                counts = Counts::default();
-            }
+        let (mut counts, mut above_minimum, mut was_overfull) = (Counts::default(), 0.0, false);
+        for second in 0..DAY {
             let (mut used, mut is_short) = (self.own_use, false);
-            for (guest, state) in guests.iter().zip(&mut states) {
-                let need = f64::from(guest.need[second]);
+            for ((guest, state), events) in guests.iter().zip(&mut states).zip(&events) {
+                let Some(uptime) = events.uptime(second) else {
+                    *state = State {
+                        target: state.target,
+                        ..State::default()
+                    };
+                    continue;
+                };
+                let mut need = f64::from(guest.need[second]);
+                if uptime < BOOT.1 {
+                    need *= uptime as f64 / BOOT.1 as f64;
+                }
                 let has = match way {
+                    _ if uptime < BOOT.0 => guest.memory,
                     Way::AutoBallooning { .. } => guest.memory / 2.0 + above_minimum,
                     Way::Agent {
                         deflate_on_oom: true,
                         ..
-                    } => state.has.max(need),
+                    } => state.target.max(need),
                     Way::Clairvoyant => need + 512.0,
-                    Way::Static | Way::Agent { .. } => state.has,
+                    Way::Static | Way::Agent { .. } => state.target,
                 };
                 let has = has.min(guest.memory);
                 let with_cache = need + (guest.memory - need) * self.cache;
@@ -166,19 +202,23 @@ impl Node {
                     .min(has);
                 counts.shortages += usize::from(need > has && !state.is_short);
                 *state = State {
+                    uptime: Some(uptime),
+                    is_locked: events.is_locked(second),
                     need,
+                    // A guest keeps what it has taken from its balloon.
+                    target: if uptime < BOOT.0 { state.target } else { has },
                     has,
                     occupies,
                     is_short: need > has,
                 };
-                used += occupies;
+                used += occupies + QEMU;
                 is_short |= state.is_short;
             }
-            let is_over = used > self.memory;
-            counts.shortages += usize::from(is_over && !was_over);
-            counts.short_seconds += usize::from(is_short || is_over);
-            was_over = is_over;
-            if second >= WARM_UP && counts.short_seconds > tolerated {
+            let is_overfull = used > self.memory;
+            counts.host_kills += usize::from(is_overfull && !was_overfull);
+            counts.short_seconds += usize::from(is_short);
+            was_overfull = is_overfull;
+            if is_over(&counts) {
                 break;
             }
 
@@ -199,23 +239,22 @@ mod tests {
     use super::*;
 
     const NODE: Node = Node {
-        memory: 36.0 * 1024.0,
+        memory: 37.0 * 1024.0,
         own_use: 4096.0,
         cache: 1.0,
-        seconds: 6 * 3600,
     };
     const AGENT: Way = Way::Agent {
         shrink: Shrink::Auto,
         deflate_on_oom: false,
     };
 
-    /// VMs of 8 GiB that need 1.5 GiB. The first one rises to 7 GiB in the eighth hour, by 50 MiB a second.
+    /// VMs of 8 GiB that need 1.5 GiB. The first one rises to 7 GiB in the tenth hour, by 50 MiB a second.
     fn guests(count: usize) -> Vec<Guest> {
         let guest = |index| {
             let most = if index == 0 { 7168 } else { 1536 };
             let need =
-                |second: usize| (1536 + second.saturating_sub(8 * 3600) * 50).min(most) as f32;
-            let need = (0..WARM_UP + NODE.seconds).map(need).collect();
+                |second: usize| (1536 + second.saturating_sub(9 * 3600) * 50).min(most) as f32;
+            let need = (0..DAY).map(need).collect();
             Guest {
                 memory: 8192.0,
                 vcpus: 4,
@@ -232,10 +271,11 @@ mod tests {
     }
 
     #[test]
-    fn the_agent_holds_twice_the_static_guests_through_a_rise() {
+    fn the_agent_holds_twice_the_static_guests_through_a_bad_day() {
         assert_eq!(NODE.capacity(&guests(8), Way::Static), 4);
         let counts = NODE.run(&guests(8), AGENT);
-        assert_eq!(counts.short_seconds, 0);
-        assert!((1..40).contains(&counts.memory_changes), "{counts:?}");
+        assert_eq!((counts.short_seconds, counts.host_kills), (0, 0));
+        assert_ne!(NODE.run(&guests(8), Way::Static).host_kills, 0);
+        assert!((1..120).contains(&counts.memory_changes), "{counts:?}");
     }
 }

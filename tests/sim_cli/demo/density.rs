@@ -1,9 +1,9 @@
-//! The same node without the agent and with it: the number of VMs that it holds for a generated day.
+//! The same node without the agent and with it: the number of VMs that it holds through a generated bad day.
 
 use std::time::Duration;
 
 use anstyle::Style;
-use vm_autoscale_density::{Guest, Node, WARM_UP, Way};
+use vm_autoscale_density::{Counts, DAY, Guest, Node, Way};
 use vm_autoscale_loads::{Load, Shape};
 use vm_autoscale_model::present::span;
 use vm_autoscale_model::{Amount, GuestKind, Mib, Shrink, sufficient_size};
@@ -15,7 +15,6 @@ const NODE: Node = Node {
     memory: 64.0 * GIB,
     own_use: 4.0 * GIB,
     cache: 1.0,
-    seconds: 86_400,
 };
 /// The configured memory of each VM, and the most that its load can want.
 const CONFIGURED: f64 = 8.0 * GIB;
@@ -27,8 +26,8 @@ const AGENT: Way = Way::Agent {
     deflate_on_oom: false,
 };
 
-/// The rows of the comparison: the way, its number of VMs, and the seconds in which memory was short.
-pub(crate) struct Density([(&'static str, usize, usize); 4]);
+/// The rows of the comparison: the way, its number of VMs, and the counts of its day.
+pub(crate) struct Density([(&'static str, usize, Counts); 4]);
 
 impl Density {
     /// Runs the node in each way.
@@ -58,11 +57,7 @@ impl Density {
             ("  overcommitted", &guests[..with_agent], Way::Static),
             ("with the agent", &guests[..with_agent], AGENT),
         ];
-        Self(
-            rows.map(|(name, guests, way)| {
-                (name, guests.len(), NODE.run(guests, way).short_seconds)
-            }),
-        )
+        Self(rows.map(|(name, guests, way)| (name, guests.len(), NODE.run(guests, way))))
     }
 
     /// Whether the node holds more VMs with the agent.
@@ -74,7 +69,7 @@ impl Density {
     /// The comparison as a bar chart.
     pub(crate) fn picture(&self) -> String {
         let heading = format!(
-            "A simulated node of {} GiB for a day, with VMs of {} GiB that need up to {}",
+            "A simulated node of {} GiB on a bad day, with VMs of {} GiB that need up to {}",
             NODE.memory / GIB,
             CONFIGURED / GIB,
             PEAK / GIB
@@ -85,14 +80,16 @@ impl Density {
             "",
             "VMs"
         );
-        for (name, vms, short) in self.0 {
-            let short = match short {
+        for (name, vms, counts) in self.0 {
+            let short = match counts.short_seconds {
+                _ if counts.host_kills > 0 => "a VM is killed".to_owned(),
                 0 => "never".to_owned(),
                 seconds => span(Duration::from_secs(seconds as u64)),
             };
             text += &format!("{name:<26}{vms:>3} {:<32}{short}\n", "█".repeat(vms));
         }
-        text + "\nPage caches fill all memory that a VM has. The agent has its default settings:\n\
+        text + "\nThe day has a backup, a failover that brings a tenth more VMs, and a reboot.\n\
+                Page caches fill all memory that a VM has. The agent has its default settings:\n\
                 it takes memory only when the node needs it.\n"
     }
 }
@@ -110,7 +107,7 @@ fn guest((seed, shape): (u64, Shape)) -> Guest {
     Guest {
         memory: CONFIGURED,
         vcpus: 1,
-        need: seconds.take(WARM_UP + NODE.seconds).collect(),
+        need: seconds.take(DAY).collect(),
         cores: None,
     }
 }
