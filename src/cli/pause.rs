@@ -4,12 +4,13 @@ use hyper::Method;
 use serde_json::json;
 
 use super::output::OutputFormat;
+use super::status::read_state;
 use super::{CommandResult, agent, block_on, show};
 use crate::commands::offline;
 use vm_autoscale_api::{Paused, Resumed};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{Pause, PauseScope};
-use vm_autoscale_record::logging;
+use vm_autoscale_record::{VmState, logging};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -52,8 +53,30 @@ pub(super) fn pause(args: &Args, layout: &Layout, format: OutputFormat) -> Comma
         let (what, resume) = names(&paused.pause);
         format!(
             "{what} is paused: no VM is changed until `{resume}`; a change in progress will finish\n"
-        )
+        ) + &below_their_size(layout)
     }))
+}
+
+/// The lines about the guests of this node that have lent memory; none if the agent does not run.
+fn below_their_size(layout: &Layout) -> String {
+    let guests = read_state(layout)
+        .map(|state| state.vms)
+        .unwrap_or_default();
+    let line = |vm: &VmState| {
+        let (has, size) = (vm.memory.allocation.get()?, vm.owners_memory?);
+        Some(format!(
+            "  {} {} ({}) has {has} of its {size}\n",
+            vm.kind, vm.vmid, vm.name
+        ))
+    };
+    let lines: String = guests.iter().filter_map(line).collect();
+    match lines.is_empty() {
+        true => lines,
+        false => format!(
+            "These guests get no memory back during the pause, and lose programs if they need it:\n{lines}\
+             `vm-autoscale release VMID` gives a guest its size, also during a pause.\n"
+        ),
+    }
 }
 
 pub(super) fn resume(args: &ResumeArgs, layout: &Layout, format: OutputFormat) -> CommandResult {

@@ -139,7 +139,8 @@ impl Activity {
 
     pub(crate) fn end_change(&mut self, change: &Change) {
         if let Some(running) = self.changes.get_mut(&change.vm) {
-            running.retain(|other| other.lever != change.lever);
+            // A repayment can run beside another change of its lever.
+            running.retain(|other| (other.lever, other.to) != (change.lever, change.to));
             if running.is_empty() {
                 self.changes.remove(&change.vm);
             }

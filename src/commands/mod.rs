@@ -38,7 +38,7 @@ pub(crate) use lock::{LockError, NodeLock};
 pub(crate) use prepare::PrepareOrder;
 pub(crate) use queue::{Queue, Step, close, decided, start_waiting};
 pub(crate) use release::{accept_requests, stored_releases};
-pub(crate) use repair::repair;
+pub(crate) use repair::{record_repayment, repair};
 pub(crate) use users::Users;
 
 /// Starts the command of `request`. No command waits here: work that can block runs in a task of the [`Queue`].

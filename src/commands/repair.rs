@@ -1,4 +1,5 @@
-//! The command that the agent gives itself: reverts the pending values that an interrupted change left.
+//! The commands that the agent gives itself: they revert the pending values that an interrupted change left, and write
+//! repayments to the configuration.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Daemon, queue};
-use vm_autoscale_model::VmId;
+use vm_autoscale_model::{Repayment, VmId};
 use vm_autoscale_record::{HourlyWarnings, without_numbers};
 
 /// The pause between two repairs of a guest.
@@ -16,6 +17,8 @@ const REPAIR_AGAIN: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub(super) struct Repairs {
     started: BTreeMap<VmId, Instant>,
+    /// The last failures to write a repayment.
+    unrecorded: BTreeMap<VmId, Instant>,
     results: HourlyWarnings,
 }
 
@@ -39,6 +42,34 @@ pub(crate) fn repair(daemon: &mut dyn Daemon, vm: VmId) {
             tracing::info!(
                 VMID = vm.get(),
                 "{kind} {vm}: an interrupted change had left a pending value: {result}"
+            );
+        }
+    });
+}
+
+/// Writes `repayment` to the configuration, unless a command is working on the guest or the last attempt has just failed.
+pub(crate) fn record_repayment(daemon: &mut dyn Daemon, repayment: Repayment) {
+    let Repayment { vm, size, .. } = repayment;
+    let is_busy = daemon.activity().is_reserved(vm) || daemon.activity().is_changing(vm);
+    let failed = &mut daemon.queue().repairs.unrecorded;
+    failed.retain(|_, at| at.elapsed() < REPAIR_AGAIN);
+    if is_busy || failed.contains_key(&vm) {
+        return;
+    }
+    let executor = daemon.context().executor;
+    // Nothing waits for the file, so a change with a slot comes first.
+    let Some(slot) = executor.free_slot(false) else {
+        return;
+    };
+    let work = async move { executor.record_repayment(repayment, slot).await };
+    queue::spawn_setting_options(daemon, vm, work, move |daemon, result| {
+        let Err(why) = result else { return };
+        let (kind, repairs) = (daemon.kind_of(vm), &mut daemon.queue().repairs);
+        repairs.unrecorded.insert(vm, Instant::now());
+        if (repairs.results).is_new(&format!("{vm} {}", without_numbers(&why.to_string()))) {
+            tracing::info!(
+                VMID = vm.get(),
+                "{kind} {vm} has {size}, but its configuration has less: {why}; the agent tries again every minute"
             );
         }
     });

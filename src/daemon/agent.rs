@@ -22,8 +22,8 @@ use vm_autoscale_decide as decide;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    Change, ChangeResult, ClusterFindings, EventKind, Moment, NodeName, Outcome, Plan, Snapshot,
-    VmId,
+    Change, ChangeResult, ClusterFindings, EventKind, Loans, Moment, NodeName, Outcome, Plan,
+    Snapshot, VmId,
 };
 use vm_autoscale_observe::Readings;
 use vm_autoscale_pve::{CommandLimits, Qm};
@@ -150,6 +150,10 @@ impl Agent {
                 .executor
                 .bring_online(&snapshot, &self.config.settings);
             self.changes.begin_all(&mut plan, &self.inputs.observer);
+            self.follow_loans(&plan.loans);
+            if snapshot.cluster.quorate.get() == Some(true) && snapshot.cluster.pause.is_none() {
+                self.changes.check_lines(&plan, &self.inputs.observer);
+            }
         }
         self.publish(&snapshot, &plan);
         commands::decided(self, plan.recommended);
@@ -158,6 +162,16 @@ impl Agent {
         records
             .ticks
             .record_tick(due, began, settings.check_interval);
+    }
+
+    /// Watches the guests that have lent memory closely, and writes repayments to their files.
+    fn follow_loans(&mut self, loans: &Loans) {
+        self.inputs
+            .observer
+            .watch_loans(|vm| loans.lent.contains_key(&vm));
+        for repayment in &loans.unrecorded {
+            commands::record_repayment(self, *repayment);
+        }
     }
 
     /// Gathers all inputs into a snapshot, and computes its plan.
@@ -291,7 +305,15 @@ impl Agent {
                 let what = baseline.to_string();
                 self.record_event(Some(vm), EventKind::BaselineStored { what });
             }
-            Input::Report(Report::Done(done)) => self.finish_change(*done),
+            Input::Report(Report::Done(done)) => {
+                let backoff_until = self.learning.record_outcome(&done);
+                self.finish_change(*done, backoff_until);
+            }
+            // No back-off holds the next repayment.
+            Input::Report(Report::Repaid(done)) => {
+                self.learning.record_outcome(&done);
+                self.finish_change(*done, None);
+            }
             Input::Command(step) => step(self),
         }
         self.begin_waiting();
@@ -305,11 +327,10 @@ impl Agent {
         }
     }
 
-    fn finish_change(&mut self, done: ChangeResult) {
+    fn finish_change(&mut self, done: ChangeResult, backoff_until: Option<Moment>) {
         let vm = done.change.vm;
         self.changes.end(&done);
         self.drop_readings(vm);
-        let backoff_until = self.learning.record_outcome(&done);
         if done.outcome.moved() {
             let (done, learned) = (done.clone(), self.learning.packed(vm));
             self.inputs
@@ -368,6 +389,15 @@ impl Agent {
             let begun = self.changes.resources();
             tried.extend(begun.iter().copied());
             self.finish(super::LONGEST_CHANGE).await;
+            // No later tick writes the repayments to the files.
+            for repayment in plan
+                .changes
+                .iter()
+                .filter_map(|it| plan.loans.repayment(it))
+            {
+                commands::record_repayment(self, repayment);
+                self.finish(super::LONGEST_CHANGE).await;
+            }
             if begun.is_empty() || !self.changes.are_postponed() {
                 let state = self.records.state.get().cloned().unwrap_or(decided);
                 self.inputs.programs.stop().await;

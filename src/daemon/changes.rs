@@ -1,4 +1,4 @@
-//! Starts the changes of a plan. A change starts only if a slot is free, and reports its result when it ends.
+//! Starts the changes of a plan. A change other than a repayment starts only if a slot is free. Each reports its result when it ends.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,10 +7,11 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::LONGEST_CHANGE;
+use super::line_checks::LineChecks;
 use crate::commands::Activity;
 use vm_autoscale_act::{Executor, Report, Slot, unplug_time};
 use vm_autoscale_model::ticks::{Runner, SAMPLE_EVERY, Schedule};
-use vm_autoscale_model::{Change, ChangeResult, Plan, Resource, VmId};
+use vm_autoscale_model::{Change, ChangeResult, Loans, Plan, Repayment, Resource, VmId};
 use vm_autoscale_observe::Observer;
 
 /// The executor, and the work that is in progress.
@@ -26,6 +27,9 @@ pub(super) struct Changes {
     begun: BTreeMap<VmId, (Instant, Duration)>,
     /// The reasons for the next tick.
     pub(super) schedule: Schedule,
+    /// The loans of the last plan.
+    pub(super) loans: Loans,
+    line_checks: LineChecks,
 }
 
 impl Changes {
@@ -35,6 +39,8 @@ impl Changes {
             activity,
             reports: mpsc::unbounded_channel(),
             begun: BTreeMap::new(),
+            loans: Loans::default(),
+            line_checks: LineChecks::default(),
             // The first decision needs two samples.
             schedule: Schedule::new(SAMPLE_EVERY),
         }
@@ -45,10 +51,37 @@ impl Changes {
         let mut schedule = std::mem::take(&mut self.schedule);
         schedule.begin_changes(plan, &mut Starter(self, guests));
         self.schedule = schedule;
+        self.loans = plan.loans.clone();
+        for &keeps in &plan.loans.outdated_shrinks {
+            let executor = self.executor.clone();
+            tokio::spawn(async move { executor.stop_shrink(keeps).await });
+        }
+    }
+
+    /// See [`LineChecks::follow`].
+    pub(super) fn check_lines(&mut self, plan: &Plan, guests: &Observer) {
+        self.line_checks
+            .follow(plan, guests, &self.activity, &self.executor);
+    }
+
+    /// Starts the changes of one VM that an admin has ordered.
+    pub(super) fn begin_ordered(&mut self, mut changes: Vec<Change>, guests: &Observer) {
+        changes.retain(|change| {
+            let repayment = self.loans.repayment(change);
+            repayment.map(|it| self.repay(change.clone(), it)).is_none()
+        });
+        self.begin(changes, None, guests);
+    }
+
+    fn repay(&mut self, change: Change, repayment: Repayment) {
+        self.activity.begin_change(&change);
+        (self.begun.entry(change.vm)).or_insert((Instant::now(), Duration::ZERO));
+        let (executor, reports) = (self.executor.clone(), self.reports.0.clone());
+        tokio::spawn(async move { executor.repay(change, repayment, reports).await });
     }
 
     /// Starts the changes of one VM, which run one after the other. Without a `slot` they wait for one.
-    pub(super) fn begin(&mut self, changes: Vec<Change>, slot: Option<Slot>, guests: &Observer) {
+    fn begin(&mut self, changes: Vec<Change>, slot: Option<Slot>, guests: &Observer) {
         let Some(first) = changes.first() else { return };
         for change in &changes {
             self.activity.begin_change(change);
@@ -119,5 +152,9 @@ impl Runner for Starter<'_> {
         };
         self.0.begin(vec![change.clone()], Some(slot), self.1);
         true
+    }
+
+    fn repay(&mut self, change: &Change, repayment: Repayment) {
+        self.0.repay(change.clone(), repayment);
     }
 }

@@ -71,16 +71,18 @@ type RoundResult = (Result<View, FilesError>, Option<Pause>);
 #[derive(Debug)]
 struct LastRound {
     at: Instant,
-    findings: ClusterFindings,
     /// The guests that the round could claim, without those that the agent has changed since.
     covered: BTreeSet<VmId>,
 }
 
 impl LastRound {
-    /// The findings while the next round runs. That round can find more about guests that the last one did not cover,
+    /// The `findings` of this round while the next one runs. That round can find more about guests that the last one did not cover,
     /// so the agent does not change these guests.
-    fn findings_for(&self, vms: &BTreeMap<VmId, VmPresence>) -> ClusterFindings {
-        let mut findings = self.findings.clone();
+    fn findings_for(
+        &self,
+        mut findings: ClusterFindings,
+        vms: &BTreeMap<VmId, VmPresence>,
+    ) -> ClusterFindings {
         // Each settled edit counts once.
         findings.by_hand.retain(|edit| !edit.settled);
         let new = vms.iter().filter(|(_, seen)| seen.free);
@@ -101,6 +103,8 @@ pub(super) struct ClusterWorker {
     /// Whether the last round failed and no earlier findings are valid.
     silent: bool,
     last: Option<LastRound>,
+    /// The findings of the last round without an error, however old. Loans are repaid by them while /etc/pve is silent.
+    known: ClusterFindings,
     /// [`LastRound::covered`] for the current round.
     covers: BTreeSet<VmId>,
     /// Changes that were not passed to the worker yet.
@@ -133,6 +137,7 @@ impl ClusterWorker {
             pause: None,
             silent: false,
             last: None,
+            known: ClusterFindings::default(),
             covers: BTreeSet::new(),
             notes: Vec::new(),
             new_holds: BTreeMap::new(),
@@ -157,7 +162,7 @@ impl ClusterWorker {
     }
 
     /// Runs one round with the result of `readings`. `busy` are the VMs on which the agent itself is working. If the
-    /// findings are `silent`, nothing must be changed.
+    /// findings are `silent`, only loans are repaid.
     pub(super) async fn round(
         &mut self,
         readings: &Readings,
@@ -206,9 +211,9 @@ impl ClusterWorker {
                     Ok(view) => {
                         self.silent = false;
                         let findings = view.findings(&self.vms, self.pause.clone());
+                        self.known = findings.clone();
                         self.last = Some(LastRound {
                             at: Instant::now(),
-                            findings: findings.clone(),
                             covered: self.covers.clone(),
                         });
                         return (view, findings);
@@ -221,7 +226,12 @@ impl ClusterWorker {
             }
             // The worker is late. The previous findings apply while they are valid.
             None => match self.last_round() {
-                Some(last) => return (View::default(), last.findings_for(&self.vms)),
+                Some(last) => {
+                    return (
+                        View::default(),
+                        last.findings_for(self.known.clone(), &self.vms),
+                    );
+                }
                 None => format!(
                     "the cluster file system has not answered for {} s",
                     FIRST_LIMIT.as_secs()
@@ -232,7 +242,9 @@ impl ClusterWorker {
         self.silent = true;
         let findings = ClusterFindings {
             silent: Some(silent),
-            pause: self.pause.clone(),
+            pause: (self.pause.clone()).or(self.known.pause.clone().filter(|it| it.cluster)),
+            owners: self.known.owners.clone(),
+            agent_values: self.known.agent_values.clone(),
             ..ClusterFindings::default()
         };
         (View::default(), findings)

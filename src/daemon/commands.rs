@@ -47,7 +47,7 @@ impl Daemon for Agent {
     }
 
     fn begin_changes(&mut self, changes: Vec<Change>) {
-        self.changes.begin(changes, None, &self.inputs.observer);
+        self.changes.begin_ordered(changes, &self.inputs.observer);
     }
 
     fn state(&self) -> Option<&State> {

@@ -14,6 +14,7 @@ mod figures;
 mod inputs;
 mod interrupted;
 mod learning;
+mod line_checks;
 mod past_peaks;
 mod peers;
 mod programs;

@@ -185,10 +185,7 @@ fn guests_of_pve_8_and_pve_9_grow_alike() {
 
 #[test]
 fn a_guest_that_does_not_online_modules_is_found_out() {
-    let vm = Vm::new(101)
-        .memory(2048)
-        .balloon(2048)
-        .uses_memory(1700.0);
+    let vm = Vm::new(101).memory(2048).balloon(2048).uses_memory(1700.0);
     let node = Node::with([vm]);
     node.behave(101, |guest| guest.onlines_memory = false);
     node.write_config(&format!("{QUICK}{MORE_MEMORY}"));

@@ -30,6 +30,7 @@ mod identity;
 mod kills;
 mod ledger;
 mod levers;
+mod loans;
 mod manual;
 mod matrix;
 mod methods;

@@ -174,7 +174,8 @@ fn a_guest_that_deflates_its_balloon_loses_no_program_and_keeps_the_memory() {
     });
     println!("idle: need {:?} of {} MiB", need(&daemon), actual(&node));
 
-    // An emulated guest fills up so slowly that the agent would be first. A backup's lock lets the agent only watch.
+    // An emulated guest fills up so slowly that the agent would be first. Under a backup's lock, it gives no more than the
+    // owner's size.
     node.set_conf(101, "lock", Some("backup"));
     guest.run("hog 1500 100000 > /tmp/hog &");
     eventually("the guest deflates its balloon", || actual(&node) > 1200);
@@ -428,4 +429,29 @@ fn a_backup_job_in_qemu_is_no_need_of_the_guest() {
     println!("needs: {needs:?}; QEMU uses {cores:.2} cores");
     assert!(needs[3] < 0.5, "{needs:?}");
     assert!(node.conf(101).contains("vcpus: 1\n"), "{}", daemon.log());
+}
+
+#[test]
+#[ignore = "needs QEMU, busybox, cpio and a kernel in target/guest"]
+fn a_reduced_guest_gets_its_memory_back_during_a_backup_and_the_file_follows() {
+    let turn = turn();
+    let vm = Vm::new(101).cores(1).without_hotplug().without("balloon");
+    let (node, mut guest) = booted(vm.memory(2048).real(&turn));
+    node.write_config(&MEMORY.replace("min: 512MiB, max: 16GiB", "min: 1GiB"));
+    let daemon = node.daemon();
+    eventually("the guest is small", || actual(&node) == 1024);
+    node.qm(["set", "101", "--lock", "backup"]).succeeded();
+    guest.run("hog 1200 40 > /tmp/hog &");
+    eventually("the hog has all it wants", || {
+        assert_eq!(guest.oom_kills(), 0, "{}", daemon.log());
+        guest.run("cat /tmp/hog") == "has 1200 MiB"
+    });
+    assert!(node.conf(101).contains("balloon: 1024\n"));
+    node.qm(["unlock", "101"]).succeeded();
+    eventually("the file has the size", || {
+        node.conf(101)
+            .contains(&format!("balloon: {}\n", actual(&node)))
+    });
+    assert!(!daemon.log().contains("by hand"), "{}", daemon.log());
+    daemon.stop();
 }

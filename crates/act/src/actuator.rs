@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use vm_autoscale_model::{Amount, Change, Lever, Outcome, Reading, VmId};
+use vm_autoscale_model::{Amount, Change, Lever, Mib, Outcome, OutcomeCause, Reading, VmId};
 use vm_autoscale_pve::VmConfig;
 
 use super::guest::GuestReaction;
@@ -28,6 +28,17 @@ pub(super) trait Actuator {
 
     /// Makes `change`. The result is only the result of the command; the caller must read the value back.
     async fn set(&self, change: &Change, config: &VmConfig) -> CommandResult;
+
+    /// Gives the running guest the memory `size` without a command. `config` is its configuration, if that is at hand.
+    ///
+    /// # Errors
+    /// The guest has more, or cannot be reached.
+    fn raise(
+        &self,
+        guest: VmId,
+        size: Mib,
+        config: Option<&VmConfig>,
+    ) -> impl Future<Output = Result<(), OutcomeCause>> + Send;
 
     /// Corrects the result `ran` of [`Self::set`] by the configurations `before` and `after` the command.
     fn confirm(

@@ -3,6 +3,7 @@
 
 mod decision;
 mod preparation;
+mod repayment;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,12 +12,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use vm_autoscale_cluster::{self as cluster, Baseline, Mounted, pause};
+use vm_autoscale_cluster::{self as cluster, Authorization, Baseline, Mounted, pause};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{clock, pools};
 use vm_autoscale_model::{
-    Amount, ByHand, Change, ChangeResult, GuestKind, NodeName, Outcome, OutcomeCause, Reading,
-    Settings, Slots, Snapshot, VmId,
+    Amount, ByHand, Change, ChangeResult, GuestKind, Lever, NodeName, Outcome, OutcomeCause,
+    Reading, Settings, Slots, Snapshot, VmId,
 };
 use vm_autoscale_pve::guest_agent::GuestAgents;
 use vm_autoscale_pve::{CommandLimits, Qm, VmConfig, pmxcfs};
@@ -45,6 +46,8 @@ pub enum Report {
     },
     /// A change ended.
     Done(Box<ChangeResult>),
+    /// A repayment ended. The configuration file does not have its size yet.
+    Repaid(Box<ChangeResult>),
 }
 
 /// Makes changes on this node.
@@ -141,6 +144,7 @@ impl Executor {
     ) {
         let at = Instant::now();
         let Some(first) = changes.first() else { return };
+        let _floor = self.setter(first.lever.guest()).floors.hold(first.vm);
         let config = self.config(first.vm).await;
         let decision = Decision {
             at,
@@ -218,7 +222,21 @@ impl Executor {
             was_written,
         } = made;
         // Read back: first the value of the lever, then whether the guest uses it.
-        let read_back = read_until_target(actuator, change).await;
+        let floor = self.setter(change.lever.guest()).floors.hold(change.vm);
+        let overtaken = async {
+            match (change.lever, change.to) {
+                (Lever::Balloon, Amount::Memory(to)) => floor.until_above(to).await,
+                _ => std::future::pending().await,
+            }
+        };
+        let (read_back, is_moving) = tokio::select! {
+            biased;
+            () = overtaken => {
+                let now = actuator.read(change.vm, change.lever).await;
+                return (Outcome::Skipped(OutcomeCause::Overtaken), now);
+            }
+            settled = read_until_target(actuator, change) => settled,
+        };
         self.onliner.after(change);
         let guest = await_guest(actuator, change, &read_back, &before).await;
         // Proxmox VE can store the option as pending, and an admin can overwrite it meanwhile.
@@ -236,6 +254,7 @@ impl Executor {
         let mut outcome = after
             .and_then(|after| unrecorded_modules(change, &ran, &read_back, after.memory))
             .unwrap_or_else(|| judge(change, &ran, &read_back, &guest, pending));
+        outcome = unless_moving(outcome, is_moving);
         // A value that stays pending would take effect at the next start, so it is reverted.
         if pending {
             self.revert(change, &mut outcome).await;
@@ -302,13 +321,19 @@ impl Executor {
         change: &Change,
         reports: &mpsc::UnboundedSender<Report>,
     ) -> Result<VmConfig, OutcomeCause> {
-        let (files, layout, node, vm) = (
-            self.files.clone(),
-            self.layout.clone(),
-            self.node.clone(),
-            change.vm,
-        );
-        let authorization = blocking(move || {
+        let authorization = self.authorize(change.vm).await?;
+        if let Some(baseline) = authorization.new_baseline {
+            let _ = reports.send(Report::BaselineStored {
+                vm: change.vm,
+                baseline: Box::new(baseline),
+            });
+        }
+        Ok(authorization.config)
+    }
+
+    async fn authorize(&self, vm: VmId) -> Result<Authorization, OutcomeCause> {
+        let (files, layout, node) = (self.files.clone(), self.layout.clone(), self.node.clone());
+        blocking(move || {
             let _lock = files.lock_shared_data();
             match pause::for_node(&layout.pause_file()) {
                 Ok(None) => cluster::authorize(&files, &node, vm, clock::now())
@@ -319,15 +344,14 @@ impl Executor {
                     error.to_string(),
                 )),
             }
-        });
-        let authorization = authorization.await?;
-        if let Some(baseline) = authorization.new_baseline {
-            let _ = reports.send(Report::BaselineStored {
-                vm,
-                baseline: Box::new(baseline),
-            });
-        }
-        Ok(authorization.config)
+        })
+        .await
+    }
+
+    /// Has Proxmox VE check the lines of a guest's configuration, so that its next change need not. That change also
+    /// reports a fault.
+    pub async fn check_lines(&self, kind: GuestKind, vm: VmId) {
+        let _ = self.setter(kind).check_lines(vm).await;
     }
 
     /// Whether `vm` is on this node.
@@ -375,16 +399,32 @@ impl Executor {
     }
 }
 
-/// Reads the value until it reaches the target or the time is over.
-async fn read_until_target(actuator: &impl Actuator, change: &Change) -> Reading<Amount> {
-    let deadline = Instant::now() + actuator.settle_time(change.lever);
+/// Reads the value until it reaches the target or the time is over. Also returns whether a balloon is still on its way.
+async fn read_until_target(actuator: &impl Actuator, change: &Change) -> (Reading<Amount>, bool) {
+    let settle_time = actuator.settle_time(change.lever);
+    let deadline = Instant::now() + settle_time;
+    let distance = |at: Amount| (change.to.value() - at.value()).abs();
+    let (mut closest, mut came_closer) = (distance(change.from), None);
     loop {
         let read_back = actuator.read(change.vm, change.lever).await;
-        let settled = levers::is_at_target(change, &read_back);
-        if settled || Instant::now() >= deadline {
-            return read_back;
+        if let Some(left) = read_back.get().map(distance).filter(|left| *left < closest) {
+            (closest, came_closer) = (left, Some(Instant::now()));
+        }
+        if levers::is_at_target(change, &read_back) || Instant::now() >= deadline {
+            let is_moving = came_closer.is_some_and(|at| at.elapsed() < settle_time / 3);
+            return (read_back, is_moving && change.lever.moves_balloon());
         }
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// `outcome`, unless it only says that a balloon which `is_moving` has not arrived.
+fn unless_moving(outcome: Outcome, is_moving: bool) -> Outcome {
+    match outcome {
+        Outcome::Partial(OutcomeCause::Reached { reached, .. }) if is_moving => {
+            Outcome::Partial(OutcomeCause::StillMoving { reached })
+        }
+        outcome => outcome,
     }
 }
 

@@ -5,6 +5,7 @@
 mod actuator;
 mod blocking;
 mod executor;
+mod floors;
 mod guest;
 mod guest_lock;
 mod judge;

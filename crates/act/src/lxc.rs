@@ -359,6 +359,20 @@ impl Actuator for Lxc {
         }
     }
 
+    async fn raise(
+        &self,
+        guest: VmId,
+        size: Mib,
+        _: Option<&VmConfig>,
+    ) -> Result<(), OutcomeCause> {
+        let group = self.group(guest);
+        if group.has_more_than(size).await {
+            return Err(OutcomeCause::Edited);
+        }
+        let raised = group.raise_limits(size).await;
+        raised.map_err(|e| OutcomeCause::LimitNotSet(e.to_string()))
+    }
+
     /// The agent raises the limit of a container in the kernel itself, so the limit does not prove that `pct` worked.
     fn confirm(
         &self,

@@ -10,7 +10,7 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
     Amount, Change, Lever, Mib, Outcome, OutcomeCause, Reading, Resource, VmId, lock,
 };
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_pve::{Hotplug, VmConfig, qmp};
 
 use super::actuator::Actuator;
 use super::guest::{self, GuestReaction, MemoryReading};
@@ -54,6 +54,21 @@ impl Qemu {
         let mut balloons = lock(&self.balloons);
         balloons.retain(|_, moved| moved.at.elapsed() < BALLOON_MOVES);
         balloons
+    }
+
+    /// The memory of the guest from before its balloon began to move.
+    async fn memory_at_rest(&self, vm: VmId) -> Option<MemoryReading> {
+        let moved = self.moving_balloons().get(&vm).copied();
+        match moved {
+            Some(moved) => moved.before,
+            None => guest::plausible_memory(&self.layout, vm).await,
+        }
+    }
+
+    fn note_move(&self, vm: VmId, before: Option<MemoryReading>) {
+        let at = Instant::now();
+        self.moving_balloons()
+            .insert(vm, BalloonMove { at, before });
     }
 
     /// Runs `qm` for `change`.
@@ -151,19 +166,29 @@ impl Actuator for Qemu {
         if change.lever.resource() != Resource::Memory {
             return None;
         }
-        let moved = self.moving_balloons().get(&change.vm).copied();
-        let before = match moved {
-            Some(moved) => moved.before,
-            None => guest::plausible_memory(&self.layout, change.vm).await,
-        };
+        let before = self.memory_at_rest(change.vm).await;
         if change.lever == Lever::Dimm && change.grows() {
             return guest::memory_before_growth(&self.layout, change, before).await;
         }
         // The guest's statistics also lag after a shrink by modules.
-        let at = Instant::now();
-        self.moving_balloons()
-            .insert(change.vm, BalloonMove { at, before });
+        self.note_move(change.vm, before);
         None
+    }
+
+    async fn raise(
+        &self,
+        guest: VmId,
+        size: Mib,
+        config: Option<&VmConfig>,
+    ) -> Result<(), OutcomeCause> {
+        // Modules that follow need this reading, and would otherwise wait for the next statistics.
+        if config.is_some_and(|config| config.hotplug.contains(&Hotplug::Memory)) {
+            self.note_move(guest, self.memory_at_rest(guest).await);
+        }
+        match qmp::raise_balloon(&self.layout.qmp_socket(guest), size).await? {
+            has if has > size => Err(OutcomeCause::MovedMeanwhile(Amount::Memory(has))),
+            _ => Ok(()),
+        }
     }
 
     async fn set(&self, change: &Change, config: &VmConfig) -> CommandResult {

@@ -401,6 +401,7 @@ impl Executor {
                 continue;
             };
             // A change or a release can have set another limit during these waits.
+            let _floor = self.pct.floors.hold(vm);
             if !group.has_limit(size).await {
                 continue;
             }

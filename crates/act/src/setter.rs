@@ -12,12 +12,14 @@ use vm_autoscale_cluster::{self as cluster, IntentResult, Mounted, Occasion, Rew
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    ByHand, GuestKind, NodeName, OutcomeCause, OwnerSettings, PendingOption, VmId, lock,
+    ByHand, GuestKind, Mib, NodeName, OutcomeCause, OwnerSettings, PendingOption, SizeOption, VmId,
+    lock,
 };
 use vm_autoscale_pve::qm::QmOutput;
 use vm_autoscale_pve::{Cause, CommandError, Qm, VmConfig};
 
 use super::blocking::blocking;
+use super::floors::Floors;
 use super::guest_lock::{LOCK_TIMEOUT, lock_guest};
 
 /// The reason why options were not set completely.
@@ -79,6 +81,7 @@ pub(super) struct Setter {
     /// The edits by people that were found when intents were stored.
     edits: Arc<Mutex<Vec<ByHand>>>,
     checked: Arc<Mutex<HashMap<VmId, ConfigCheck>>>,
+    pub(super) floors: Floors,
 }
 
 impl Setter {
@@ -92,6 +95,7 @@ impl Setter {
             records_in_notes: Arc::new(true.into()),
             edits: Arc::default(),
             checked: Arc::default(),
+            floors: Floors::default(),
         }
     }
 
@@ -143,9 +147,7 @@ impl Setter {
     /// # Errors
     /// [`SetError`]: some options may be set nevertheless.
     pub(super) async fn set(&self, vm: VmId, options: &[(&str, String)]) -> Result<(), SetError> {
-        let with_digest = self.record_intent(vm, options).await?;
-        let set = self.run(vm, options, self.qm.set_once(vm, &with_digest));
-        self.finish(vm, set.await).await
+        self.set_above_floor(vm, options, false).await
     }
 
     /// Restores `options` of `vm` in one call, with retries after temporary errors.
@@ -157,18 +159,49 @@ impl Setter {
         vm: VmId,
         options: &[(&str, String)],
     ) -> Result<(), SetError> {
-        let with_digest = self.record_intent(vm, options).await?;
-        let set = self.run(vm, options, self.qm.set(vm, &with_digest));
-        self.finish(vm, set.await).await
+        self.set_above_floor(vm, options, true).await
     }
 
-    /// Ends a command on `vm` with the result `set`.
-    async fn finish(&self, vm: VmId, set: Result<(), CommandError>) -> Result<(), SetError> {
-        if set.is_ok() {
-            self.note_written(vm).await;
-        }
+    /// Sets `options` of `vm`, unless a repayment gives the guest more memory before the command does its work.
+    async fn set_above_floor(
+        &self,
+        vm: VmId,
+        options: &[(&str, String)],
+        retries: bool,
+    ) -> Result<(), SetError> {
+        let lent_by = match self.kind {
+            GuestKind::Qemu => SizeOption::Balloon,
+            GuestKind::Lxc => SizeOption::Memory,
+        };
+        let size = options.iter().find(|(name, _)| *name == lent_by.name());
+        let size = size.and_then(|(_, value)| lent_by.parse(value)).map(Mib);
+        let floor = self.floors.hold(vm);
+        let with_digest = self.record_intent(vm, options).await?;
+        let command = async {
+            let _running = size.map(|_| floor.enforced.subscribe());
+            let stop = async {
+                match size {
+                    Some(size) => floor.until_above(size).await,
+                    None => std::future::pending().await,
+                }
+            };
+            match retries {
+                true => self.qm.set_until(vm, &with_digest, stop).await,
+                false => self.qm.set_once(vm, &with_digest, stop).await,
+            }
+        };
+        let set = match self.run(vm, options, command).await {
+            Ok(()) => {
+                self.note_written(vm).await;
+                Ok(())
+            }
+            Err(_) if size.is_some_and(|size| floor.exceeds(size)) => {
+                Err(SetError::NotStarted(OutcomeCause::Overtaken))
+            }
+            Err(error) => Err(error.into()),
+        };
         self.update_line(vm, Occasion::AfterCommand).await;
-        Ok(set?)
+        set
     }
 
     /// Updates the line in the notes of `vm`, and returns the new digest if the file was written. An error stops no

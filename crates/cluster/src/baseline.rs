@@ -11,7 +11,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use vm_autoscale_model::{Change, GuestKind, Lever, Moment, OwnerSettings, SizeOption, SizeValue};
+use vm_autoscale_model::{
+    Amount, Change, GuestKind, Lever, Mib, Moment, OwnerSettings, SizeOption, SizeValue,
+};
 
 use super::edits::Edit;
 use recent::RecentValues;
@@ -261,6 +263,15 @@ impl Baseline {
     /// Stores a change that the agent made and that ended at `at`. Its intent can be lost, because a delayed write of
     /// the previous owner can have overwritten it. `is` is the present configuration, if the VM is still on this node.
     pub(super) fn note_change(&mut self, change: &Change, at: Moment, is: Option<&OwnerSettings>) {
+        // A repayment is not in the configuration until a command of its own, which has its own intent.
+        let is_in_file = |to: Mib| is.is_some_and(|is| is.balloon.unwrap_or(is.memory) == to);
+        if let (Lever::Balloon | Lever::Limit, Amount::Memory(to)) = (change.lever, change.to)
+            && change.grows()
+            && to <= self.own.memory
+            && !is_in_file(to)
+        {
+            return;
+        }
         // Translate the lever into options of the configuration. `cpulimit` is stored in thousandths of a core.
         let [from, to] = [change.from, change.to].map(|amount| amount.value());
         let made = match change.lever {

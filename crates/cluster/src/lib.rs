@@ -26,6 +26,7 @@ mod report;
 pub mod restore;
 mod round;
 mod settings;
+mod unclaimed;
 mod user_settings;
 
 pub use authorization::{

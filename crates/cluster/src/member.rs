@@ -20,6 +20,7 @@ use super::ha::HaStatus;
 use super::janitor::{Clock, Janitor};
 use super::report::{AgentReport, Reporter};
 use super::round::{AppliedChange, Arrival, Round, View};
+use super::unclaimed::Unclaimed;
 use super::{pause, release_requests};
 
 /// The time between two readings of the shared data of an own VM. A delayed write of the previous owner can overwrite
@@ -34,6 +35,7 @@ pub struct Member {
     node: NodeName,
     /// The VMs of this agent, with their shared data as last read or written.
     own: BTreeMap<VmId, OwnedVm>,
+    unclaimed: Unclaimed,
     /// Changes that are not stored in the shared data yet.
     unstored: BTreeMap<VmId, UnstoredChange>,
     pause: Option<Pause>,
@@ -66,6 +68,7 @@ impl Member {
         Self {
             node,
             own: BTreeMap::new(),
+            unclaimed: Unclaimed::default(),
             unstored: BTreeMap::new(),
             pause: None,
             last_round: None,
@@ -117,13 +120,21 @@ impl Member {
         }
         self.claim_all(files, &round.vms, clock, round.quorate, &mut view);
 
-        for (&vm, own) in &self.own {
-            if let Some(baseline) = own.baseline() {
-                view.owners.insert(vm, baseline.own);
-                let values = baseline.agent_values();
-                view.agent_values
-                    .extend(values.map(|(option, value)| ((vm, option), value)));
-            }
+        let unclaimed = round.vms.iter().filter(|(vm, seen)| {
+            let is_claimed = seen.free && round.quorate && !view.holds.contains_key(vm);
+            seen.owner == self.node
+                && (!is_claimed || seen.settings.is_none())
+                && self.own.get(vm).is_none_or(|own| own.baseline().is_none())
+        });
+        self.unclaimed
+            .refresh(files, &self.node, unclaimed, clock.at);
+        let own = self.own.iter();
+        let own = own.filter_map(|(vm, own)| Some((*vm, own.baseline()?)));
+        for (vm, baseline) in own.chain(self.unclaimed.baselines()) {
+            view.owners.insert(vm, baseline.own);
+            let values = baseline.agent_values();
+            view.agent_values
+                .extend(values.map(|(option, value)| ((vm, option), value)));
         }
         if round.quorate {
             view.problem = self
@@ -248,7 +259,8 @@ impl Member {
             });
         };
         own.edits.track_identity(&seen.uuid);
-        self.unstored.contains_key(&vm).then_some(Hold::HandOver {
+        // Without quorum, a repayment cannot be stored, and no other change is made anyway.
+        (quorate && self.unstored.contains_key(&vm)).then_some(Hold::HandOver {
             why: HandOverGap::NotStored,
         })
     }

@@ -101,7 +101,7 @@ impl Evaluation<'_> {
         }
 
         // The target of the balloon follows the guest, whose driver would otherwise give the memory up again.
-        if state.deflation.is_above_target() && lever.grows_to(range.top) {
+        if state.trace.has_deflated() && lever.grows_to(range.top) {
             let reserve = Size::from(least_free(vm.kind(), usage.least));
             answer.wanted = answer.wanted.max(range.top.min(lever.allocation + reserve));
             (answer.short, answer.reason) = (true, Reason::Deflated);

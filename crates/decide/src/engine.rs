@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use vm_autoscale_model::{
-    CurrentSettings, HostLimits, Limits, Mib, Moment, OpenWindow, Plan, Reason, Resource,
-    ResourceSettings, Selection, Settings, Size, Snapshot, VmSettings, VmView, Zone,
+    CurrentSettings, Hold, HostLimits, Lever, Limits, Mib, Moment, OpenWindow, Plan, Reason,
+    Resource, ResourceSettings, Selection, Settings, Size, Snapshot, VmSettings, VmView, Zone,
 };
 
 use super::cpu_room;
@@ -15,6 +15,7 @@ use super::gates;
 use super::learn::hold_levers_moved_by_hand;
 use super::learned::Learned;
 use super::levers::UsableLever;
+use super::loans::loans;
 use super::memory_rule;
 use super::node_memory::{self, NodeMemory};
 use super::page_cache::explain_refused_caches;
@@ -49,6 +50,16 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
         proposal.verdict.target = (proposal.target.as_ref()).map(|(lever, to)| lever.amount(*to));
         learned.record_proposal(proposal, now);
     }
+    let has_memory_lever = |lever: Lever| lever.resource() == Resource::Memory;
+    let with_memory_lever = (proposals.iter().map(|p| &p.verdict))
+        .filter(|verdict| verdict.lever.is_some_and(has_memory_lever))
+        .filter_map(|verdict| snapshot.vms.get(&verdict.vm));
+    let loans = loans(
+        with_memory_lever,
+        snapshot,
+        learned,
+        (now, gates::oldest_reading(settings)),
+    );
     Plan {
         at: now,
         changes: proposal::changes(&proposals, learned, now),
@@ -56,6 +67,7 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
             .filter_map(|p| Some(*p.recommended.take()?))
             .collect(),
         urgent: proposal::urgent(&proposals, learned, now),
+        loans,
         by_hand,
         memory_promised: memory.map_or(Mib::ZERO, |memory| memory.untouched.to_mib()),
         room,
@@ -114,6 +126,12 @@ fn learn_and_judge(
                     proposal.priority = evaluation.vm_settings().priority;
                     if resource == Resource::Memory && vm.owner == snapshot.node {
                         proposal.lent = node_memory::lent(vm, evaluation.widest.memory_max);
+                    }
+                    if let (Some(Hold::Release { why }), None) = (&vm.hold, &proposal.target)
+                        && proposal.verdict.lever.is_some()
+                    {
+                        proposal.verdict.reason = Reason::Releasing { why: why.clone() };
+                        proposal.stake = None;
                     }
                     proposal.verdict.windows = evaluation.open_windows();
                     proposal.verdict.misses_own_size =

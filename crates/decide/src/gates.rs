@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use vm_autoscale_model::{
     GuestKind, Hold, LONGEST_GAP, MemoryNeed, Mib, Missing, Moment, Power, Reading, Reason,
-    Settings, Snapshot, VmView,
+    Resource, Settings, Snapshot, VmView,
 };
 
 pub use vm_autoscale_model::memory_margin;
@@ -77,8 +77,8 @@ pub(super) fn fresh_value<T: Clone>(
     }
 }
 
-/// The reason why the VM cannot be managed now: it is on another node, not running, a template or unreadable.
-pub(super) fn unmanageable(vm: &VmView, snapshot: &Snapshot) -> Option<Reason> {
+/// The reason why `resource` of the VM cannot be managed now: the VM is on another node, not running, a template or unreadable.
+pub(super) fn unmanageable(vm: &VmView, resource: Resource, snapshot: &Snapshot) -> Option<Reason> {
     if vm.owner != snapshot.node {
         return Some(Reason::OtherNode {
             node: vm.owner.clone(),
@@ -87,7 +87,12 @@ pub(super) fn unmanageable(vm: &VmView, snapshot: &Snapshot) -> Option<Reason> {
     if vm.template {
         return Some(Reason::Template);
     }
-    if let Some(Hold::Release { why }) = &vm.hold {
+    // A release can wait for hours, so a guest that needs its loan gets it sooner.
+    let has = vm.memory.balloon.actual.get().or(vm.memory.ceiling.get());
+    let has_lent = has.is_some_and(|has| has < vm.owner_settings.most_memory());
+    if let Some(Hold::Release { why }) = &vm.hold
+        && !(resource == Resource::Memory && has_lent)
+    {
         return Some(Reason::Releasing { why: why.clone() });
     }
     if let Some(why) = &vm.unreadable {

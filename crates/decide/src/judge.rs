@@ -14,6 +14,7 @@ use super::gates::{self, LOW_READINGS};
 use super::learn::Findings;
 use super::learned::{HandHold, Learned, ReachedCap};
 use super::levers::{Levers, UsableLever};
+use super::loans;
 use super::proposal::Proposal;
 use super::range::Range;
 use super::stake::{Lends, StakeSizes, is_held_below};
@@ -347,10 +348,17 @@ impl Evaluation<'_> {
         if let Some(reason) = &lever.no_grow {
             return Err(reason.clone());
         }
-        self.check_obstacles(vm, lever, true, learned)?;
-        // The cool-down prevents flapping. It does not apply to a VM that is short.
-        if !at_once {
-            self.check_cooldown(vm, lever, true, self.vm_settings().cooldown.up, learned)?;
+        // A guest gets its loan back first, in a change of its own.
+        let repaid_at = loans::repaid_at(vm, lever, self.snapshot);
+        let to = to.min(repaid_at.unwrap_or(to));
+        if repaid_at.is_some() {
+            loans::check_repayment((vm, lever), (to, at_once), self.snapshot, learned, self.now)?;
+        } else {
+            self.check_obstacles(vm, lever, true, learned)?;
+            // The cool-down prevents flapping. It does not apply to a VM that is short.
+            if !at_once {
+                self.check_cooldown(vm, lever, true, self.vm_settings().cooldown.up, learned)?;
+            }
         }
         let has = lever.allocation;
         let to = self.limit_to_failover_fit(vm, lever, to)?;

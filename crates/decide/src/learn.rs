@@ -90,7 +90,7 @@ impl Evaluation<'_> {
 
     /// The levers that can be moved now. An error says why there are none.
     fn levers(&self, vm: &VmView, resource: Resource, learned: &Learned) -> Result<Levers, Reason> {
-        if let Some(reason) = gates::unmanageable(vm, self.snapshot) {
+        if let Some(reason) = gates::unmanageable(vm, resource, self.snapshot) {
             return Err(reason);
         }
         let levers = levers::usable(resource, vm, self.vm_settings(), self.now, self.oldest);
@@ -113,7 +113,11 @@ impl Evaluation<'_> {
         let resource = lever.lever.resource();
         let widest = as_configured(self.widest, self.vm_settings(), vm, lever);
         let range = Range::within_limits(&widest, lever, levers.ceiling());
-        let mut usage = usage::measure(vm, lever.lever, self.now, self.oldest, state.undone)?;
+        if resource == Resource::Memory {
+            let given = vm.memory.balloon.actual.get().or(vm.memory.ceiling.get());
+            state.trace.record_size(vm, given, self.now);
+        }
+        let mut usage = usage::measure(vm, lever.lever, self.now, self.oldest, Some(state))?;
         // The usage of a VM also drops when the VM gets a new QEMU process. After a gap, a drop need not be sudden.
         let started = vm.uptime.get().map(|uptime| self.now - uptime);
         let last_measured = state.last_measured();
@@ -128,7 +132,7 @@ impl Evaluation<'_> {
             usage.least = (usage.least).max(watchdog::least_size(vm, need.unwrap_or_default()));
             let kills = state.kills.get_or_insert_default();
             kills.ignore_outdated_signs(&mut usage, lever.allocation);
-            usage.short |= state.deflation.record(vm);
+            usage.short |= state.trace.confirm_deflation(&usage, self.now);
             short = usage.short;
             usage.short |= kills.record(self.now, &usage, lever.allocation, range.top);
             record_cache_misses(vm, state, self.now);

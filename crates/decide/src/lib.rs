@@ -6,7 +6,6 @@
 mod answer;
 mod balance;
 mod cpu_room;
-mod deflation;
 mod engine;
 mod failover_fit;
 mod fair_share;
@@ -17,7 +16,9 @@ mod kills;
 mod learn;
 mod learned;
 mod levers;
+mod loans;
 mod memory_rule;
+mod memory_trace;
 mod node_memory;
 mod node_room;
 mod outlook;

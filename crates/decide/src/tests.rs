@@ -11,6 +11,7 @@ mod hints;
 mod holds;
 mod kills;
 mod levers;
+mod loans;
 mod memory_rule;
 mod methods;
 mod modules;

@@ -8,6 +8,7 @@ use vm_autoscale_model::{
 };
 
 use super::gates;
+use super::learned::ResourceLearned;
 use super::levers::UsableLever;
 use super::policy::Sample;
 
@@ -46,14 +47,14 @@ fn has_pressure_from_shrink(vm: &VmView, undone: Option<Moment>, now: Moment) ->
         || undone.is_some_and(|at| at <= now && now.since(at) < CACHE_REFILL)
 }
 
-/// The measurements since the previous tick. `undone` is the time at which the agent last undid a shrink. An error says
+/// The measurements since the previous tick. With the learned `state`, the traces of a shrink are no shortage. An error says
 /// which reading is missing.
 pub(super) fn measure(
     vm: &VmView,
     lever: Lever,
     now: Moment,
     oldest: Duration,
-    undone: Option<Moment>,
+    state: Option<&ResourceLearned>,
 ) -> Result<Usage, Missing> {
     match lever.resource() {
         Resource::Cpu => {
@@ -75,8 +76,11 @@ pub(super) fn measure(
         }
         Resource::Memory => {
             let mut need = gates::fresh_value(&vm.memory.need, now, oldest)?;
-            let by_shrink = has_pressure_from_shrink(vm, undone, now);
-            need.pressure &= !by_shrink;
+            let read = reading_time(&vm.memory.need, now);
+            let by_shrink = has_pressure_from_shrink(vm, state.and_then(|it| it.undone), now);
+            let by_balloon = vm.container.is_none()
+                && state.is_some_and(|state| state.trace.explains_reclaim(read));
+            need.pressure &= !by_shrink && !by_balloon;
             if need.includes_cache {
                 return Err(Missing::PageCache);
             }
@@ -93,7 +97,7 @@ pub(super) fn measure(
             let was_full = believed == claim && has_used_all(vm, most);
             Ok(Usage {
                 samples: vec![sample],
-                read: reading_time(&vm.memory.need, now),
+                read,
                 short: gates::is_short(&need) && was_full,
                 was_full,
                 waiting: None,

@@ -208,6 +208,7 @@ impl Event {
     pub fn severity(&self) -> Severity {
         match &self.kind {
             EventKind::Changed(done) => match done.outcome {
+                Outcome::Partial(_) if done.outcome.is_on_course() => Severity::Info,
                 Outcome::Applied | Outcome::Skipped(_) => Severity::Info,
                 Outcome::Partial(_)
                 | Outcome::Pending(_)

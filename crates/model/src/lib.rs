@@ -26,6 +26,7 @@ mod ledger;
 mod lever;
 mod lever_state;
 mod limits;
+mod loans;
 mod memory_demand;
 mod moment;
 mod mutex;
@@ -88,6 +89,7 @@ pub use ledger::{
 pub use lever::{Lever, QEMU_THREADS};
 pub use lever_state::{LeverState, Stops};
 pub use limits::Limits;
+pub use loans::{Loans, Repayment};
 pub use memory_demand::{AutoBallooned, MemoryDemand, RoomRequest};
 pub use moment::{Moment, milliseconds};
 pub use mutex::lock;

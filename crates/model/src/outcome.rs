@@ -36,6 +36,14 @@ impl Outcome {
         self.into()
     }
 
+    /// Whether the value has reached its target, or is on its way there.
+    pub fn is_on_course(&self) -> bool {
+        matches!(
+            self,
+            Self::Applied | Self::Partial(OutcomeCause::StillMoving { .. })
+        )
+    }
+
     /// Whether the real value changed.
     pub fn moved(&self) -> bool {
         matches!(self, Self::Applied | Self::Partial(_))

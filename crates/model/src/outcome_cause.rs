@@ -20,6 +20,8 @@ pub enum OutcomeCause {
     EarlierCommandRuns,
     /// The lever has moved to this position since the decision.
     MovedMeanwhile(Amount),
+    /// The guest has needed more memory than the change leaves it, and has got it.
+    Overtaken,
     /// The guest has other tags, as after an opt-out, a release or the choice of another profile.
     Retagged,
     /// The agent has got other settings since the decision.
@@ -68,6 +70,13 @@ pub enum OutcomeCause {
         /// The requested value.
         wanted: Amount,
     },
+    /// The balloon is still on its way.
+    StillMoving {
+        /// The value that was read back.
+        reached: Amount,
+    },
+    /// QEMU has the new target of the balloon, and the guest has not followed it.
+    TargetIgnored,
     /// The command for this kind of guest reported success, and the value did not move.
     NoEffect(GuestKind),
     /// The command did not finish, for this cause, and can still have an effect.

@@ -10,7 +10,7 @@ use crate::{
     VmName,
 };
 
-use super::{GrowthLimit, KnownPeak, Outlook, ProgramQuestion, Reason, Size};
+use super::{GrowthLimit, KnownPeak, Loans, Outlook, ProgramQuestion, Reason, Size};
 
 /// The changes and verdicts of one tick.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -24,6 +24,9 @@ pub struct Plan {
     pub recommended: Vec<Change>,
     /// The growths of guests that are short. They can use the reserved slot.
     pub urgent: BTreeSet<(VmId, Resource)>,
+    /// The guests below their owner's size.
+    #[serde(skip)]
+    pub loans: Loans,
     /// The options that people changed by hand, with the time for which the agent keeps them. Each edit appears once.
     pub by_hand: Vec<HeldByHand>,
     /// The memory that guests of the node may use but do not occupy yet.

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use crate::{Change, ChangeResult, Mib, Outcome, Plan, Reason, VmId};
+use crate::{Change, ChangeResult, Mib, Outcome, Plan, Reason, Repayment, VmId};
 
 /// The interval of the samples, and so the shortest time between two ticks.
 pub const SAMPLE_EVERY: Duration = Duration::from_secs(1);
@@ -20,7 +20,7 @@ pub const NORMAL_INTERVAL: Duration = Duration::from_millis(4500);
 /// The interval while a guest has little memory. Proxmox VE polls guests every 2 s (QemuServer.pm: vm_start_nolock), so
 /// after new statistics the next ones come 2 s later.
 pub const LOW_MEMORY_INTERVAL: Duration = Duration::from_millis(1900);
-/// The interval while a guest is paused, or has little memory and its last statistics were not new.
+/// The interval while a guest is paused, has lent memory, or has little memory and its last statistics were not new.
 pub const SHORT_INTERVAL: Duration = Duration::from_millis(900);
 
 /// Whether a program could use up the `available` memory of a guest between two ticks. The samples then include the guest.
@@ -38,6 +38,8 @@ pub trait Runner {
     fn is_changing(&self, vm: VmId) -> bool;
     /// Starts `change` if a slot is free for it. Returns whether it has started.
     fn try_begin(&mut self, change: &Change, is_urgent: bool) -> bool;
+    /// Starts `change`, which is `repayment`. It needs no slot.
+    fn repay(&mut self, change: &Change, repayment: Repayment);
 }
 
 /// The reasons for the next tick.
@@ -78,10 +80,14 @@ impl Schedule {
     }
 
     /// Starts the changes of `plan` in their order: at most one for each guest, and none for a guest on which a command is
-    /// working. The verdict of a postponed change gets the reason.
+    /// working. A repayment always starts. The verdict of a postponed change gets the reason.
     pub fn begin_changes(&mut self, plan: &mut Plan, runner: &mut impl Runner) {
         (self.postponed, self.has_news) = (None, false);
         for change in plan.changes.clone() {
+            if let Some(repayment) = plan.loans.repayment(&change) {
+                runner.repay(&change, repayment);
+                continue;
+            }
             if runner.is_reserved(change.vm) {
                 continue;
             }
@@ -234,5 +240,9 @@ impl Runner for VirtualRunner {
             self.running.push((change.clone(), self.now));
         }
         begins
+    }
+
+    fn repay(&mut self, change: &Change, _: Repayment) {
+        self.running.push((change.clone(), self.now));
     }
 }

@@ -136,11 +136,27 @@ impl Observer {
         self.has_short_container
     }
 
-    /// Reads the memory of guests that have little of it. Returns their needs.
+    /// Reads the memory of the VMs for which `has_lent` is true every second from now on, and has QEMU poll them as often.
+    pub fn watch_loans(&mut self, has_lent: impl Fn(VmId) -> bool) {
+        for (vm, watched) in &mut self.watched {
+            watched.has_lent = has_lent(*vm);
+        }
+    }
+
+    /// The configuration of `vm`, if it is readable. It is the same allocation until the file changes.
+    pub fn config(&self, vm: VmId) -> Option<&Arc<VmConfig>> {
+        self.listed.get(&vm)?.config.as_ref().ok()
+    }
+
+    /// Reads the memory of guests that have little of it, or have lent some. Returns their needs.
     pub async fn tight_memory(&mut self) -> Vec<MemoryNeed> {
-        let tight = self.watched.iter().filter(|(_, vm)| vm.is_tight());
+        let tight = self
+            .watched
+            .iter_mut()
+            .filter(|(_, vm)| vm.has_lent || vm.is_tight());
         let questions = tight.filter_map(|(vm, watched)| {
-            Some(watched.question(*vm, watched.pid()?, !watched.names_vcpus()))
+            let (pid, vcpus) = (watched.pid()?, !watched.names_vcpus());
+            Some(watched.question(*vm, pid, vcpus))
         });
         let questions: Vec<Question> = questions.collect();
         if questions.is_empty() {
@@ -148,7 +164,10 @@ impl Observer {
         }
         self.ask_monitors(questions).await;
         let point = self.clock.now();
-        let tight = self.watched.values().filter(|vm| vm.is_tight());
+        let tight = self
+            .watched
+            .values()
+            .filter(|vm| vm.has_lent || vm.is_tight());
         tight.filter_map(|vm| vm.memory_need(point)).collect()
     }
 

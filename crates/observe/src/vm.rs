@@ -48,6 +48,10 @@ pub(super) struct VmTracker {
     stamp_time: Option<(Moment, Option<Moment>)>,
     /// Whether the last query returned new statistics.
     has_new_statistics: bool,
+    /// Whether the guest is below its owner's size.
+    pub(super) has_lent: bool,
+    /// Whether QEMU polls the guest every second, and whether it does after the last question.
+    polls_every_second: (bool, bool),
     /// The report of `pvesh`, if direct readings are missing.
     pub(super) reported: Option<(Moment, GuestResources)>,
 }
@@ -91,13 +95,16 @@ impl VmTracker {
 
     /// The query to the QEMU process `pid` of `vm`. `vcpus` says whether it includes the vCPUs, which is necessary only if
     /// QEMU does not report their threads.
-    pub(super) fn question(&self, vm: VmId, pid: u32, vcpus: bool) -> Question {
+    pub(super) fn question(&mut self, vm: VmId, pid: u32, vcpus: bool) -> Question {
         let memory = match &self.answers {
             Some((_, Ok(answers))) if self.pid == Some(pid) => {
                 answers.memory.as_ref().ok().copied()
             }
             _ => None,
         };
+        // The interval of Proxmox VE is 2 s (QemuServer.pm: vm_start_nolock).
+        let seconds = if self.has_lent { 1 } else { 2 };
+        self.polls_every_second.1 = self.has_lent;
         Question {
             vm,
             guest_state: self.guest_state(pid),
@@ -105,6 +112,7 @@ impl VmTracker {
                 vcpus,
                 disk_reads: self.cache_misses.is_due,
                 memory,
+                statistics_every: (self.polls_every_second.0 != self.has_lent).then_some(seconds),
             },
         }
     }
@@ -119,6 +127,7 @@ impl VmTracker {
     fn guest_state(&self, pid: u32) -> GuestState {
         match &self.answers {
             Some((_, Ok(_))) if self.pid == Some(pid) => match self.is_tight() {
+                _ if self.has_lent => GuestState::Lent,
                 true => GuestState::Tight {
                     has_new_statistics: self.has_new_statistics,
                 },
@@ -167,6 +176,9 @@ impl VmTracker {
     /// Stores the answers of QEMU.
     pub(super) fn answered(&mut self, point: TimePoint, answers: Result<Answers, String>) {
         let answers = answers.map(|mut answers| {
+            if !answers.are_cut_off() {
+                self.polls_every_second.0 = self.polls_every_second.1;
+            }
             self.cache_misses
                 .record(point.own, &answers, self.tracker.system());
             answers.guest_stats = answers.guest_stats.and_then(|stats| match stats {

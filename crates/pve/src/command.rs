@@ -15,7 +15,7 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The size limit of the stored stdout. `/cluster/resources` has about 400 bytes per guest, so 10,000 guests fit.
 const STDOUT_MAX: usize = 4 << 20;
@@ -93,22 +93,26 @@ impl fmt::Display for CommandLine<'_> {
 /// The caller must await this future to its end. If it is dropped, the command continues, but ends with SIGPIPE at its
 /// next output.
 pub async fn run(program: &Path, args: &[String], limit: Duration) -> CommandOutput {
-    start(program, args, Ok(Stdio::null()), &[], limit).await
+    start(program, args, Ok(Stdio::null()), &[], sleep(limit)).await
 }
 
 /// As [`run`], with `input` as the program's standard input.
 pub async fn feed(program: &Path, args: &[String], input: &[u8], limit: Duration) -> CommandOutput {
-    start(program, args, Ok(Stdio::piped()), input, limit).await
+    start(program, args, Ok(Stdio::piped()), input, sleep(limit)).await
 }
 
 /// As [`run`], with `marker` as the program's standard input, so that the file stays open while the program runs. If
-/// `marker` is an error, the program is not started.
+/// `marker` is an error, the program is not started. The end of `stop` ends the program as the time limit does.
 pub async fn run_holding(
     program: &Path,
     args: &[String],
     marker: io::Result<File>,
     limit: Duration,
+    stop: impl Future<Output = ()>,
 ) -> CommandOutput {
+    let limit = async {
+        let _ = timeout(limit, stop).await;
+    };
     start(program, args, marker.map(Stdio::from), &[], limit).await
 }
 
@@ -117,7 +121,7 @@ async fn start(
     args: &[String],
     stdin: io::Result<Stdio>,
     input: &[u8],
-    limit: Duration,
+    limit: impl Future<Output = ()>,
 ) -> CommandOutput {
     let started = Instant::now();
     let mut stdout = Capture::new(STDOUT_MAX);
@@ -167,7 +171,7 @@ async fn wait(
     input: &[u8],
     stdout: &mut Capture,
     stderr: &mut Capture,
-    limit: Duration,
+    limit: impl Future<Output = ()>,
 ) -> Termination {
     let (out, err) = (child.stdout.take(), child.stderr.take());
     let stdin = child.stdin.take();
@@ -195,10 +199,15 @@ async fn wait(
         status
     };
 
-    match timeout(limit, to_the_end).await {
-        Ok(Ok(status)) => ended(status),
-        Ok(Err(error)) => Termination::WaitFailed(error.to_string()),
-        Err(_) => {
+    let status = tokio::select! {
+        biased;
+        status = to_the_end => Some(status),
+        () = limit => None,
+    };
+    match status {
+        Some(Ok(status)) => ended(status),
+        Some(Err(error)) => Termination::WaitFailed(error.to_string()),
+        None => {
             kill_group(child).await;
             if !read {
                 let _ = timeout(DRAIN_WITHIN, &mut reading).await;

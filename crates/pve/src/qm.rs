@@ -86,10 +86,23 @@ impl Qm {
         vm: VmId,
         options: &[(&str, String)],
     ) -> Result<QmOutput, CommandError> {
-        self.run(vm, options, Tries::new(&self.limits)).await
+        self.set_until(vm, options, std::future::pending()).await
     }
 
-    /// As [`Qm::set`], but without a retry after a lock: the wait for it takes 10 s, and the change can be outdated then.
+    /// As [`Qm::set`]. The end of `stop` kills the command, which then fails with [`Cause::TimedOut`].
+    ///
+    /// # Errors
+    /// As [`Qm::set`].
+    pub async fn set_until(
+        &self,
+        vm: VmId,
+        options: &[(&str, String)],
+        stop: impl Future<Output = ()>,
+    ) -> Result<QmOutput, CommandError> {
+        self.run(vm, options, Tries::new(&self.limits), stop).await
+    }
+
+    /// As [`Qm::set_until`], but without a retry after a lock: the wait for it takes 10 s, and the change can be outdated then.
     /// If QEMU was busy for a moment, the call is repeated once.
     ///
     /// # Errors
@@ -98,23 +111,24 @@ impl Qm {
         &self,
         vm: VmId,
         options: &[(&str, String)],
+        stop: impl Future<Output = ()>,
     ) -> Result<QmOutput, CommandError> {
         let tries = Tries {
             most: 2,
             waits_for_lock: false,
             ..Tries::new(&self.limits)
         };
-        self.run(vm, options, tries).await
+        self.run(vm, options, tries, stop).await
     }
 
     /// The first error that Proxmox VE reports about a line of the guest's configuration. Proxmox VE deletes such a
-    /// line when it writes the file again.
+    /// line when it writes the file again. A change waits for this check, so both have the same time limit.
     ///
     /// # Errors
     /// When the command failed.
     pub async fn first_config_error(&self, vm: VmId) -> Result<Option<String>, CommandError> {
         let args = ["config".to_owned(), vm.to_string()];
-        let done = check(command::run(&self.program, &args, self.limits.read).await)?;
+        let done = check(command::run(&self.program, &args, self.limits.change).await)?;
         // QemuServer.pm: parse_vm_config; LXC/Config.pm: parse_pct_config.
         let complaint =
             |line: &str| Some(sanitize(line.strip_prefix(&format!("vm {vm} - "))?, 200));
@@ -160,7 +174,9 @@ impl Qm {
         vm: VmId,
         options: &[(&str, String)],
         mut tries: Tries,
+        stop: impl Future<Output = ()>,
     ) -> Result<QmOutput, CommandError> {
+        tokio::pin!(stop);
         let sets_memory = options.iter().any(|(option, _)| *option == "memory");
         let mut options = options.to_vec();
         loop {
@@ -171,7 +187,9 @@ impl Qm {
                     .flat_map(|(option, value)| [format!("--{option}"), value.clone()]),
             );
             let marker = self.running.marker(vm);
-            let done = command::run_holding(&self.program, &args, marker, self.limits.change).await;
+            let done =
+                command::run_holding(&self.program, &args, marker, self.limits.change, &mut stop)
+                    .await;
             match check(done) {
                 Ok(done) => {
                     let lines: Vec<&str> = done.stderr.lines().map(str::trim).collect();

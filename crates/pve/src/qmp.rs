@@ -2,7 +2,7 @@
 //! waits for the greeting, sends the queries and closes within a fraction of a second. A monitor without a greeting is
 //! busy. A slow QEMU gets the queries over several connections, and up to a second for each after it missed that twice.
 //!
-//! This module only reads. Changes are made through `qm`.
+//! This module sets only the target of a balloon and the interval of its statistics. All else is changed through `qm`.
 
 mod answers;
 mod connection;
@@ -19,7 +19,7 @@ pub use answers::{
     Answer, Answers, Balloon, CutOff, GuestStats, MemorySize, Questions, Status, Vcpu,
 };
 use connection::Connection;
-pub use single::{query_balloon, query_memory, query_vcpus};
+pub use single::{query_balloon, query_memory, query_vcpus, raise_balloon};
 
 /// The usual time limit of one connection to the monitor. Measured on small shared machines: a whole visit takes 1.5 to
 /// 3.5 ms, and 44 ms at the 99th percentile of a busy one. The clients of Proxmox VE wait at least 3 s for the monitor

@@ -18,8 +18,8 @@ use vm_autoscale_host::ReadError;
 use vm_autoscale_host::file::read_own;
 use vm_autoscale_model::{
     Actor, Allow, Amount, Capabilities, ChangeResult, Cores, Figures, Format, GuestKind, Hint,
-    KnownPeak, Lever, Mib, Moment, NodeName, OpenWindow, Outlook, Pause, Plan, Reading, Reason,
-    Resource, Snapshot, Stored, UserLimits, Verdict, VmId, VmName,
+    KnownPeak, Lever, Loans, Mib, Moment, NodeName, OpenWindow, Outlook, Pause, Plan, Reading,
+    Reason, Resource, Snapshot, Stored, UserLimits, Verdict, VmId, VmName,
 };
 
 pub use recommendation::Recommendation;
@@ -158,6 +158,9 @@ pub struct VmState {
     /// Whether Proxmox VE also changes the balloon (auto-ballooning).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub auto_ballooning: bool,
+    /// The owner's size of the memory, while the guest has less.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owners_memory: Option<Mib>,
     /// The open windows of the schedule.
     #[serde(default)]
     pub windows: Vec<OpenWindow>,
@@ -226,6 +229,7 @@ impl VmState {
     fn new(
         snapshot: &Snapshot,
         verdicts: &[Verdict],
+        loans: &Loans,
         last: impl Fn(VmId, Resource) -> Option<ChangeResult>,
     ) -> Option<Self> {
         let [cpu, memory] = verdicts else { return None };
@@ -254,6 +258,7 @@ impl VmState {
             },
             auto_ballooning: view.memory.balloon.is_automatic()
                 && view.memory.balloon.configured < Some(view.memory.configured),
+            owners_memory: (loans.lent.get(&vm)).map(|size| view.memory.usable(*size)),
             windows: cpu.windows.clone(),
             hints: hints.cloned().collect(),
             limits: limits
@@ -277,7 +282,9 @@ impl State {
         let host = &snapshot.host;
         let by_vm = plan.verdicts.chunk_by(|a, b| a.vm == b.vm);
         let mut vms = Vec::with_capacity(plan.verdicts.len() / Resource::ALL.len());
-        vms.extend(by_vm.filter_map(|verdicts| VmState::new(snapshot, verdicts, &last)));
+        vms.extend(
+            by_vm.filter_map(|verdicts| VmState::new(snapshot, verdicts, &plan.loans, &last)),
+        );
         Self {
             version: STATE_VERSION,
             at: snapshot.at,

@@ -117,6 +117,7 @@ impl ProblemTracker {
         let mut events: Vec<Event> = ended.map(|(vm, kind)| event(vm, kind)).collect();
 
         // Report each problem once, after it has lasted long enough.
+        let is_paused = snapshot.cluster.pause.is_some();
         for (what, (vm, kind)) in found {
             // The problem of a guest can become one of the node.
             if let (None, Some(problem)) = (&vm, self.problems.get_mut(&what)) {
@@ -124,6 +125,10 @@ impl ProblemTracker {
             }
             let delay = match may_be_booting(&what, snapshot) {
                 true => VmView::LONGEST_BOOT,
+                // Only the admin can end a pause, and the guest can lose a program within seconds.
+                false if is_paused && matches!(what, Problem::KeptSmall(_, Resource::Memory)) => {
+                    Duration::ZERO
+                }
                 false => report_delay(&what),
             };
             let returned = self.ended.contains_key(&what);

@@ -56,14 +56,14 @@ fn while_a_round_runs_the_last_one_counts_for_the_guests_that_it_covered() {
     };
     let last = LastRound {
         at: Instant::now(),
-        findings: ClusterFindings {
-            by_hand: vec![edit(true), edit(false)],
-            ..ClusterFindings::default()
-        },
         covered: [known].into(),
     };
+    let findings = ClusterFindings {
+        by_hand: vec![edit(true), edit(false)],
+        ..ClusterFindings::default()
+    };
     let vms = [(known, seen(true)), (new, seen(true)), (away, seen(false))];
-    let findings = last.findings_for(&vms.into());
+    let findings = last.findings_for(findings, &vms.into());
     assert_eq!(findings.holds.keys().collect::<Vec<_>>(), [&new]);
     assert_eq!(findings.by_hand, [edit(false)]);
     assert_eq!(findings.silent, None);

@@ -95,7 +95,7 @@ impl Failures {
 fn has_worked(done: &ChangeResult) -> bool {
     let change = &done.change;
     match done.outcome {
-        Outcome::Applied => true,
+        _ if done.outcome.is_on_course() => true,
         // No module is plugged while one is offline. A back-off would only delay a guest that brings them online late.
         Outcome::Partial(OutcomeCause::MemoryOffline { online, .. }) => online == Mib::ZERO,
         // The agent raises the memory limit of a container in the kernel, even while `pct set` fails.

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::deflation::Deflation;
 use crate::kills::Kills;
+use crate::memory_trace::MemoryTrace;
 use vm_autoscale_model::{Caps, ChangeResult, MOST_CHANGES, Moment, Outcome, Per, PolicyKind};
 
 use crate::policy;
@@ -56,9 +56,9 @@ pub(crate) struct ResourceLearned {
     /// The killed programs of the guest. `None` for CPU.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) kills: Option<Kills>,
-    /// The memory that the guest has taken from its balloon.
+    /// The recent sizes of the guest's memory.
     #[serde(skip)]
-    pub(crate) deflation: Deflation,
+    pub(crate) trace: MemoryTrace,
     /// The minutes since 1970 of the last changes, oldest first; at most [`MOST_CHANGES`].
     #[serde(default)]
     pub(crate) changes: VecDeque<i64>,
@@ -177,6 +177,7 @@ impl ResourceLearned {
 
     pub(crate) fn forget_policies(&mut self) {
         (self.policy, self.parked, self.kills) = (None, None, None);
+        self.trace = MemoryTrace::default();
     }
 
     pub(crate) fn take_policies(&mut self, from: Self) {
@@ -199,13 +200,16 @@ impl ResourceLearned {
     /// Stores the times that follow from the result of a change.
     pub(super) fn record_change(&mut self, done: &ChangeResult) {
         let skips = self.skipped.take().map_or(0, |(in_a_row, _)| in_a_row);
+        self.trace.record_change(done);
         if done.outcome.moved() {
             self.last_change = Some(done.at);
             self.reset_readings();
             self.count_change(done.at);
         }
         match done.outcome {
-            Outcome::Applied if !done.change.grows() => self.last_shrink = Some(done.at),
+            _ if done.outcome.is_on_course() && !done.change.grows() => {
+                self.last_shrink = Some(done.at);
+            }
             Outcome::Skipped(_) => self.skipped = Some((skips.saturating_add(1), done.at)),
             Outcome::Undone(_) => self.undone = Some(done.at),
             _ => {}

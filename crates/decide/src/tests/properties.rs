@@ -262,7 +262,8 @@ fn no_plan_leaves_the_limits_or_the_budget() {
                     };
                     prop_assert!(others.is_empty() || others.iter().any(could_take), "{change:?}");
                 }
-                prop_assert!(vm.lock.is_none() && vm.power == Power::Running && vm.owner == before.node);
+                prop_assert!(vm.lock.is_none() || plan.loans.repayment(change).is_some());
+                prop_assert!(vm.power == Power::Running && vm.owner == before.node);
             }
             let (cores, mib) = room(&before, &story.settings.host);
             prop_assert!(cpu <= cores.max(0.0) + 1e-6, "{cpu} cores granted of {cores}");

@@ -13,6 +13,7 @@ impl fmt::Display for OutcomeCause {
             Self::Outdated => f.write_str("the guest's configuration has changed meanwhile, so the agent set nothing: run the command again"),
             Self::EarlierCommandRuns => f.write_str("an earlier `pct set` for this container has not ended"),
             Self::MovedMeanwhile(now) => write!(f, "the size has changed to {now} since the decision"),
+            Self::Overtaken => f.write_str("the guest needed more memory before this change had finished"),
             Self::Retagged => f.write_str("the guest's tags were changed after the decision"),
             Self::SettingsChanged => f.write_str("the settings of the agent were changed after the decision"),
             Self::Expired { seconds } => write!(f, "the change was decided more than {seconds} s ago, so the need may be different now; apply the change again"),
@@ -32,6 +33,8 @@ impl fmt::Display for OutcomeCause {
 
             Self::NotReadBack(why) => write!(f, "the value cannot be read back: {why}"),
             Self::Reached { reached, wanted } => write!(f, "reached {reached} instead of {wanted}"),
+            Self::StillMoving { reached } => write!(f, "the balloon has reached {reached} and is still moving"),
+            Self::TargetIgnored => f.write_str("QEMU has the new target, but the guest's balloon driver has not followed it"),
             Self::NoEffect(kind) => write!(f, "{} reported success, but the value did not change", kind.program()),
             Self::Unfinished(why) => write!(f, "{why}; the change can still take effect"),
             Self::WaitsForPowerCycle => f.write_str("the value waits for the next power cycle"),

@@ -104,7 +104,12 @@ pub fn kept_small(kind: GuestKind, verdict: &Verdict) -> Option<String> {
         | Reason::Unmeasured { .. } => {
             format!("`vm-autoscale release {vm}` restores the original settings")
         }
-        Reason::Locked { .. } | Reason::Paused { .. } | Reason::GuestIgnores { .. } => {
+        Reason::Paused { .. } => {
+            format!(
+                "`vm-autoscale resume` ends the pause, and `vm-autoscale release {vm}` restores the original settings"
+            )
+        }
+        Reason::Locked { .. } | Reason::GuestIgnores { .. } => {
             format!("see `vm-autoscale explain {vm}`")
         }
         _ => return None,

@@ -100,7 +100,10 @@ async fn a_change_of_the_moment_is_not_tried_again_and_an_order_is() {
         let log = std::fs::read_to_string(dir.path().join("usr/sbin/qm.log")).unwrap();
         log.lines().count()
     };
-    let error = qm.set_once(vm, &options).await.unwrap_err();
+    let error = qm
+        .set_once(vm, &options, std::future::pending())
+        .await
+        .unwrap_err();
     assert_eq!((error.cause, calls()), (Cause::LockTimeout, 1));
     assert!(qm.set(vm, &options).await.is_err());
     assert_eq!(calls(), 1 + 3);
@@ -112,7 +115,11 @@ async fn a_change_is_tried_again_once_if_qemu_was_busy() {
         node_with_complaint("VM 101 qmp command 'device_add' failed - got timeout", 255);
     let vm = "101".parse().unwrap();
     let options = [("delete", "vcpus".to_owned()), ("digest", "5a".to_owned())];
-    assert!(qm.set_once(vm, &options).await.is_err());
+    assert!(
+        qm.set_once(vm, &options, std::future::pending())
+            .await
+            .is_err()
+    );
     let log = std::fs::read_to_string(dir.path().join("usr/sbin/qm.log")).unwrap();
     assert_eq!(
         log,

@@ -22,6 +22,8 @@ pub struct Questions {
     /// The last answer of the same QEMU process about its memory. The memory is queried again only if `max_mem` of the
     /// balloon, which includes the modules (pve-qemu: virtio-balloon-improve-query-balloon.patch), differs from this total.
     pub memory: Option<MemorySize>,
+    /// A new interval in seconds at which QEMU asks the guest for its statistics.
+    pub statistics_every: Option<u8>,
 }
 
 impl Questions {
@@ -30,6 +32,7 @@ impl Questions {
         vcpus: true,
         disk_reads: false,
         memory: None,
+        statistics_every: None,
     };
 }
 
@@ -211,6 +214,13 @@ pub(super) async fn collect(mut connection: Connection<'_>, questions: Questions
         )),
         false => None,
     };
+    if let Some(seconds) = questions.statistics_every {
+        let interval = format!(
+            r#"{{"path":"/machine/peripheral/balloon0","property":"guest-stats-polling-interval","value":{seconds}}}"#
+        );
+        // After a failure, the guest is read at the earlier interval.
+        let _ = connection.next_query("qom-set", Some(&interval)).await;
+    }
     Answers {
         disk_reads: disks.map(|disks| {
             disks

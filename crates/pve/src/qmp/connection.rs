@@ -85,7 +85,7 @@ impl<'a> Connection<'a> {
     pub(super) async fn next_query(
         &mut self,
         command: &'static str,
-        arguments: Option<&'static str>,
+        arguments: Option<&str>,
     ) -> Result<Box<RawValue>, Refusal> {
         self.renew_if_slow().await;
         self.query(command, arguments).await
@@ -95,7 +95,7 @@ impl<'a> Connection<'a> {
     pub(super) async fn query(
         &mut self,
         command: &'static str,
-        arguments: Option<&'static str>,
+        arguments: Option<&str>,
     ) -> Result<Box<RawValue>, Refusal> {
         let session = self
             .session

@@ -69,7 +69,7 @@ impl Session {
     pub(super) async fn command(
         &mut self,
         name: &'static str,
-        arguments: Option<&'static str>,
+        arguments: Option<&str>,
     ) -> Result<Box<RawValue>, Refusal> {
         // QEMU repeats the id in its answer, which shows that the answer belongs to this command. The id is short,
         // because QEMU reads a request byte by byte (monitor/monitor.c: monitor_can_read).

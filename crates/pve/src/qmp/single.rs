@@ -1,9 +1,11 @@
-//! Visits with a single query, to read back one size. A slow QEMU can answer one query in time, although not all.
+//! Visits for a single size. A slow QEMU can answer one query in time, although not all.
 //! A visit that runs out of time is repeated, see [`super::borrow_after`].
 
 use std::path::Path;
 
 use serde_json::value::RawValue;
+
+use vm_autoscale_model::Mib;
 
 use super::answers::{Answer, Balloon, MemorySize, Vcpu, parse_answer, unless_no_device};
 use super::connection::Connection;
@@ -32,6 +34,26 @@ pub async fn query_balloon(socket: &Path) -> Answer<Option<Balloon>> {
 /// As [`query_vcpus`].
 pub async fn query_memory(socket: &Path) -> Answer<MemorySize> {
     parse_answer(query(socket, "query-memory-size-summary").await)
+}
+
+/// Gives the balloon of the QEMU at `socket` the target `size`, as pvestatd does (pvestatd.pm: auto_ballooning), unless the
+/// guest has more. Returns the memory that the guest had.
+///
+/// # Errors
+/// As [`query_vcpus`]. QEMU can have the target nevertheless.
+pub async fn raise_balloon(socket: &Path, size: Mib) -> Answer<Mib> {
+    let target = &format!(r#"{{"value":{}}}"#, size.bytes());
+    let visit = |limit| async move {
+        let opened = Connection::open(socket, limit).await;
+        let mut connection = opened.map_err(|error| error.to_string())?;
+        let balloon: Balloon = parse_answer(connection.query("query-balloon", None).await)?;
+        if balloon.actual <= size {
+            let set = connection.next_query("balloon", Some(target)).await;
+            parse_answer::<serde::de::IgnoredAny>(set)?;
+        }
+        Ok(balloon.actual)
+    };
+    until_whole(visit, Result::is_ok).await
 }
 
 async fn query(socket: &Path, command: &'static str) -> Result<Box<RawValue>, Refusal> {

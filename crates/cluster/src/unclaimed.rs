@@ -1,0 +1,55 @@
+//! The baselines of the guests on this node that the agent cannot claim: without quorum, under a lock, or while high
+//! availability holds them. Such a guest still gets its loan back, so the agent must know its owner's size.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use vm_autoscale_model::{NodeName, VmId, VmPresence};
+use vm_autoscale_pve::VmConfig;
+
+use super::authorization::read_config_text;
+use super::baseline::Baseline;
+use super::facts::VmFacts;
+use super::files::SharedFiles;
+
+/// The time between two readings. No agent changes the shared data of such a guest.
+const READ_EVERY: Duration = Duration::from_secs(60);
+
+/// The last readings, with their times.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Unclaimed(BTreeMap<VmId, (Duration, Option<Baseline>)>);
+
+impl Unclaimed {
+    /// Reads the baselines of `guests` that are due at `at`, and forgets all others. Nothing is written.
+    pub(super) fn refresh<'a>(
+        &mut self,
+        files: &impl SharedFiles,
+        node: &NodeName,
+        guests: impl Iterator<Item = (&'a VmId, &'a VmPresence)>,
+        at: Duration,
+    ) {
+        let mut known = std::mem::take(&mut self.0);
+        for (&vm, seen) in guests {
+            // The first change of a guest stores its baseline.
+            let is_valid = |(read, baseline): &(Duration, Option<Baseline>)| {
+                at.saturating_sub(*read) < READ_EVERY
+                    && (baseline.is_some() || seen.settings.is_some())
+            };
+            let last = known.remove(&vm).filter(is_valid);
+            let read = || (at, read_baseline(files, node, vm));
+            self.0.insert(vm, last.unwrap_or_else(read));
+        }
+    }
+
+    pub(super) fn baselines(&self) -> impl Iterator<Item = (VmId, &Baseline)> {
+        let all = self.0.iter();
+        all.filter_map(|(vm, (_, baseline))| Some((*vm, baseline.as_ref()?)))
+    }
+}
+
+/// The baseline of `vm`; `None` also after an error, which the claim of the guest reports.
+fn read_baseline(files: &impl SharedFiles, node: &NodeName, vm: VmId) -> Option<Baseline> {
+    let facts = VmFacts::read(files, vm).ok()??;
+    let config = VmConfig::parse(&read_config_text(files, node, vm).ok()?);
+    facts.matches_config(&config).then_some(facts.baseline)
+}
