@@ -159,6 +159,7 @@ pub(super) fn state() -> State {
         quorate: Reading::known(true, ago(1), Source::ConfigFile),
         pause: None,
         host: HostState {
+            room: None,
             cpus: Cores::whole(16),
             cpu_used: Reading::known(Cores::from_f64(6.2), ago(1), Source::Proc),
             memory_total: Mib::gib(64),

@@ -15,6 +15,7 @@ mod history;
 mod import_config;
 mod ledger;
 mod limits;
+mod make_room;
 mod manage;
 mod metrics;
 mod notify_test;
@@ -195,6 +196,8 @@ enum Command {
     Prepare(prepare::Args),
     /// Restore the guests' own settings, and stop managing them
     Release(release::Args),
+    /// Have VMs give way before a guest starts, and hold the memory for five minutes
+    MakeRoom(make_room::Args),
     /// Give a VM at least a certain size for a time, within its limits
     Hint(hint::Args),
     /// Set limits for a VM, within the range that its profile allows
@@ -240,6 +243,7 @@ impl Command {
             | Self::Trends(_)
             | Self::Metrics
             | Self::Manage(_)
+            | Self::MakeRoom(_)
             | Self::Hint(_)
             | Self::Limits(_)
             | Self::Web(_)
@@ -329,6 +333,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Command::Manage(args) => manage::run(&args, &layout, cli.output_format).into(),
         Command::Prepare(args) => prepare::run(&args, &layout, cli.output_format).into(),
         Command::Release(args) => release::run(&args, &layout, cli.output_format).into(),
+        Command::MakeRoom(args) => make_room::run(&args, &layout, cli.output_format).into(),
         Command::Hint(args) => hint::run(&args, &layout, cli.output_format).into(),
         Command::Limits(args) => limits::run(&args, &layout, cli.output_format).into(),
         Command::Pause(args) => pause::pause(&args, &layout, cli.output_format).into(),

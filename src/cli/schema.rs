@@ -48,6 +48,7 @@ pub fn definitions() -> Definitions {
     all.add::<super::import_config::Report>("import-config");
     all.add::<super::ledger::WithHints>("ledger");
     all.add::<api::LimitsSet>("limits");
+    all.add::<super::make_room::Room>("make-room");
     all.add::<api::Managed>("manage");
     all.add::<super::manage::ManagedGuests>("manage-selection");
     all.add::<Vec<super::notify_test::ChannelResult>>("notify-test");

@@ -19,7 +19,7 @@ use vm_autoscale_cluster::pause;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::present::{counted, span};
-use vm_autoscale_model::{ChangeResult, GuestKind, Mib, Moment, Viewer, VmId};
+use vm_autoscale_model::{ChangeResult, GuestKind, MemoryRoom, Mib, Moment, Viewer, VmId};
 use vm_autoscale_record::{State, VmState};
 
 pub(super) use next_step::unmet_need;
@@ -214,6 +214,7 @@ fn screen(state: &State, now: Moment, width: usize, last_day: &LastDay) -> Strin
         Mib::ZERO => "\n".to_owned(),
         promised => format!("; guests may still fill {promised}\n"),
     };
+    text.extend(state.host.room.map(room_for_starts));
     if state.vms.is_empty() {
         return text;
     }
@@ -230,6 +231,19 @@ fn screen(state: &State, now: Moment, width: usize, last_day: &LastDay) -> Strin
     };
     let dim = Style::new().dimmed();
     format!("{text}\n{}\n{dim}{legend}{dim:#}\n", table.render(width))
+}
+
+/// The line about the memory with which guests can start.
+fn room_for_starts(room: MemoryRoom) -> String {
+    let (now, later) = (room.can_start, room.can_start_after_giving_way);
+    let mut line = format!("Room for starts: {now} now");
+    if later > now {
+        line += &format!(", {later} after VMs have given way");
+    }
+    if room.lacks > Mib::ZERO {
+        line += &format!("; the node lacks {}", room.lacks);
+    }
+    line + "\n"
 }
 
 /// The line about the VMs whose sizes or levers change with their next power cycle.

@@ -8,6 +8,7 @@ mod admin_limits;
 mod apply;
 mod configure;
 mod lock;
+mod make_room;
 mod manage;
 pub(crate) mod offline;
 mod pause;
@@ -71,6 +72,7 @@ fn start(daemon: &mut dyn Daemon, request: Request) {
             release::start(daemon, request, vmid)
         }
         Command::OrderRelease { vmid } => release::order(daemon, request, vmid),
+        Command::MakeRoom { vmid, memory } => make_room::start(daemon, request, vmid, memory),
         Command::Hint { vmid, .. }
         | Command::Withdraw { vmid, .. }
         | Command::Limit { vmid, .. }

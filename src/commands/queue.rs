@@ -6,6 +6,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::apply::Applying;
+use super::make_room::RoomRequests;
 use super::repair::Repairs;
 use super::{Daemon, records, release};
 use vm_autoscale_api::{Answer, ApiProblem, ProblemCode, Request};
@@ -48,6 +49,7 @@ pub(crate) struct Queue {
     latest_start: Instant,
     pub(super) applying: Applying,
     pub(super) repairs: Repairs,
+    pub(crate) room_requests: RoomRequests,
 }
 
 impl Default for Queue {
@@ -63,6 +65,7 @@ impl Default for Queue {
             latest_start: Instant::now(),
             applying: Applying::default(),
             repairs: Repairs::default(),
+            room_requests: RoomRequests::default(),
         }
     }
 }

@@ -23,7 +23,7 @@ use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
     Change, ChangeResult, ClusterFindings, EventKind, Loans, Moment, NodeName, Outcome, Plan,
-    Snapshot, VmId,
+    Power, Snapshot, VmId,
 };
 use vm_autoscale_observe::Readings;
 use vm_autoscale_pve::{CommandLimits, Qm};
@@ -181,6 +181,13 @@ impl Agent {
         let (settings, samples) = (&self.config.settings, self.records.samples.as_ref());
         self.inputs
             .complete(&mut readings, &self.process.layout, settings, samples);
+        let managed = readings
+            .vms
+            .values()
+            .filter(|vm| vm.power == Power::Running);
+        let others = self.inputs.observer.running_others();
+        let running = (managed.map(|vm| vm.id)).chain(others.map(|(_, guest)| guest.id));
+        readings.added.room_requests = self.commands.room_requests.valid(running);
         let snapshot = readings.assemble(findings);
         let mut plan = self.learning.plan(&snapshot, settings);
         if samples.is_some() {

@@ -38,6 +38,7 @@ mod month;
 mod next_start;
 mod nth_call;
 mod output;
+mod packed_node;
 mod page;
 mod play;
 mod prometheus;

@@ -455,3 +455,41 @@ fn a_reduced_guest_gets_its_memory_back_during_a_backup_and_the_file_follows() {
     assert!(!daemon.log().contains("by hand"), "{}", daemon.log());
     daemon.stop();
 }
+
+#[test]
+#[ignore = "needs QEMU, busybox, cpio and a kernel in target/guest"]
+fn a_real_guest_gives_its_page_cache_before_another_one_starts() {
+    let turn = turn();
+    let vm = |id| {
+        Vm::new(id)
+            .cores(1)
+            .without_hotplug()
+            .without("balloon")
+            .memory(2048)
+            .real(&turn)
+    };
+    let shape = |scenario: &mut support::scenario::Scenario| {
+        (scenario.node.memory_mib, scenario.node.base_memory_mib) = (4608, 512);
+    };
+    let node = Node::shaped(shape, [vm(101), vm(102).tags("").stopped()]);
+    let mut guest = Serial::connect(&node.path("run/qemu-server/101.serial0"));
+    guest.run("sleep 100000 < /dev/vda & dd if=/dev/vda of=/dev/null bs=1M");
+    node.write_config("host: {reserve_memory: 512MiB}\nprofiles: {default: {watch_first: 0s}}\n");
+    let daemon = node.daemon();
+    eventually("the need is known", || need(&daemon).is_some());
+    let occupied = || node.vm(101).resident_mib;
+    let before = occupied();
+    assert_eq!(actual(&node), 2048);
+
+    let made = node.agent(["make-room", "102"]).succeeded().stdout;
+    println!(
+        "{made}QEMU occupied {before} MiB, and now {} MiB",
+        occupied()
+    );
+    assert!(occupied() + 100 < before && actual(&node) < 2048);
+    node.qm(["start", "102"]).succeeded();
+    let mut newcomer = Serial::connect(&node.path("run/qemu-server/102.serial0"));
+    assert!(newcomer.meminfo("MemTotal") > 1900);
+    assert_eq!((guest.oom_kills(), node.killed()), (0, vec![]));
+    daemon.stop();
+}

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::access::{AccessError, MINUTE};
 use vm_autoscale_history::HistoryError;
 use vm_autoscale_model::{
-    Allow, ChangeResult, DeflateOnOom, GrowthRange, GuestKind, Hint, Moment, NodeName, Pause,
+    Allow, ChangeResult, DeflateOnOom, GrowthRange, GuestKind, Hint, Mib, Moment, NodeName, Pause,
     ReleaseWarning, Setting, Start, TerraformLines, Undone, UserLimits, VmId,
 };
 
@@ -34,12 +34,25 @@ pub enum Answer {
     ReleaseCancelled(Cancelled),
     /// The request to release a VM is stored for the agent of its node.
     ReleaseRequested(ReleaseRequested),
+    /// VMs give way for a start.
+    RoomHeld(RoomHeld),
     /// Hints were added or withdrawn.
     Hinted(Hinted),
     /// The limits of users were set or removed.
     Limited(Box<LimitsSet>),
     /// The command is not finished.
     Waiting(Waiting),
+}
+
+/// The memory that the agent frees and holds for a start. `host.room` of the node's state says when it is free.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct RoomHeld {
+    /// The guest that is to start, if one was named.
+    pub vmid: Option<VmId>,
+    /// The memory.
+    pub memory: Mib,
+    /// The time at which the agent stops holding the memory, unless the guest starts before.
+    pub until: Moment,
 }
 
 /// The hints that are valid for a VM after the command.

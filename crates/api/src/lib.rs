@@ -24,7 +24,7 @@ mod visible;
 
 pub use answer::{
     Answer, ApiProblem, Cancelled, Hinted, LimitsSet, Managed, Paused, Prepared, ProblemCode,
-    ReleaseRequested, Released, Reloaded, Resumed, Waiting,
+    ReleaseRequested, Released, Reloaded, Resumed, RoomHeld, Waiting,
 };
 pub use caller::CallerRights;
 pub use client::{Client, ClientError, Reply};

@@ -149,6 +149,15 @@ pub enum Command {
         /// The VM, on any node.
         vmid: VmId,
     },
+    /// Free memory for the start of a guest, and hold it for some minutes.
+    MakeRoom {
+        /// The guest, on any node.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        vmid: Option<VmId>,
+        /// The memory; without it, that of the guest.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        memory: Option<Mib>,
+    },
     /// Give a VM at least a certain size for a limited time.
     Hint {
         /// The VM.
@@ -213,6 +222,7 @@ impl Command {
             | Self::Withdraw { vmid, .. }
             | Self::Limit { vmid, .. }
             | Self::Unlimit { vmid, .. } => Some(*vmid),
+            Self::MakeRoom { vmid, .. } => *vmid,
             Self::Pause { .. } | Self::Resume { .. } | Self::Reload | Self::Configure { .. } => {
                 None
             }
@@ -235,6 +245,7 @@ impl Command {
             Self::Release { .. } => "release",
             Self::CancelRelease { .. } => "cancel release",
             Self::OrderRelease { .. } => "request release",
+            Self::MakeRoom { .. } => "make room",
             Self::Hint { .. } => "hint",
             Self::Withdraw { .. } => "withdraw hint",
             Self::Limit { .. } => "set limits",

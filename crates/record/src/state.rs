@@ -18,8 +18,8 @@ use vm_autoscale_host::ReadError;
 use vm_autoscale_host::file::read_own;
 use vm_autoscale_model::{
     Actor, Allow, Amount, Capabilities, ChangeResult, Cores, Figures, Format, GuestKind, Hint,
-    KnownPeak, Lever, Loans, Mib, Moment, NodeName, OpenWindow, Outlook, Pause, Plan, Reading,
-    Reason, Resource, Snapshot, Stored, UserLimits, Verdict, VmId, VmName,
+    KnownPeak, Lever, Loans, MemoryRoom, Mib, Moment, NodeName, OpenWindow, Outlook, Pause, Plan,
+    Reading, Reason, Resource, Snapshot, Stored, UserLimits, Verdict, VmId, VmName,
 };
 
 pub use recommendation::Recommendation;
@@ -129,6 +129,9 @@ pub struct HostState {
     /// The memory that VMs may use but do not occupy yet.
     #[serde(default)]
     pub memory_promised: Mib,
+    /// The memory for guests that start; absent while the node's memory is unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub room: Option<MemoryRoom>,
 }
 
 /// One managed VM.
@@ -301,6 +304,7 @@ impl State {
                 memory_total: host.memory_total,
                 memory_available: host.memory_available.clone(),
                 memory_promised: plan.memory_promised,
+                room: plan.room,
             },
             vms,
         }

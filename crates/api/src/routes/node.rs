@@ -5,13 +5,13 @@ use std::sync::Arc;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::answer::{ApiProblem, Reloaded};
+use crate::answer::{ApiProblem, Reloaded, RoomHeld};
 use crate::call::Call;
 use crate::fields::NoFields;
 use crate::response::{ApiResult, encode};
 use crate::route::{Needs, Output, Route};
 use crate::visible;
-use vm_autoscale_model::{Command, PauseScope, Subject};
+use vm_autoscale_model::{Command, Mib, PauseScope, Subject, VmId};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -26,6 +26,9 @@ pub(super) fn routes() -> Vec<Route> {
         Route::post("node/resume", Needs::Node(&["Sys.Modify"]))
             .summary("Ends the pause of this node")
             .commands(Output::Printed("resumed"), resume),
+        Route::post("node/room", Needs::Node(&["Sys.Modify"]))
+            .summary("Frees memory for the start of a guest, and holds it for five minutes")
+            .commands(Output::own::<RoomHeld>("room-held"), make_room),
         Route::post("node/reload", Needs::Node(&["Sys.Modify"]))
             .summary("Reads the configuration again")
             .action("reload")
@@ -62,4 +65,16 @@ fn pause(_: &Call, PauseBody { reason }: PauseBody) -> Result<Command, ApiProble
 fn resume(_: &Call, _: NoFields) -> Result<Command, ApiProblem> {
     let scope = PauseScope::Node;
     Ok(Command::Resume { scope })
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct RoomBody {
+    /// The guest that is to start on this node.
+    vmid: Option<VmId>,
+    /// MiB; without this field, the memory of the guest.
+    memory: Option<Mib>,
+}
+
+fn make_room(_: &Call, RoomBody { vmid, memory }: RoomBody) -> Result<Command, ApiProblem> {
+    Ok(Command::MakeRoom { vmid, memory })
 }

@@ -1,0 +1,110 @@
+//! `vm-autoscale make-room 120`: has VMs give way before a guest starts, and waits until the memory is free.
+
+use std::time::{Duration, Instant};
+
+use hyper::Method;
+use serde::Serialize;
+use serde_json::json;
+
+use super::output::OutputFormat;
+use super::status::read_state;
+use super::{CommandResult, Failure, agent, show, sleep};
+use vm_autoscale_api::RoomHeld;
+use vm_autoscale_config::Scalar;
+use vm_autoscale_host::clock;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::present::span;
+use vm_autoscale_model::{Mib, VmId};
+use vm_autoscale_record::State;
+
+/// The longest wait for the memory.
+const LONGEST_WAIT: Duration = Duration::from_secs(120);
+/// The time without progress after which no more memory is expected: a VM gives way in steps that are ten seconds apart.
+const STALLED_AFTER: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    /// The guest that is to start on this node, such as 120, or its memory, such as 16GiB
+    #[arg(value_name = "VMID|SIZE", value_parser = start)]
+    start: Start,
+}
+
+/// The guest or its memory.
+#[derive(Debug, Clone, Copy)]
+enum Start {
+    Guest(VmId),
+    Memory(Mib),
+}
+
+fn start(text: &str) -> Result<Start, String> {
+    let size = || Mib::read(text).ok().filter(|size| *size > Mib::ZERO);
+    let start = text.parse().ok().map(Start::Guest);
+    (start.or_else(|| size().map(Start::Memory))).ok_or_else(|| {
+        "expected a VMID such as 120, or a size with its unit such as 16GiB".to_owned()
+    })
+}
+
+/// The result of `make-room`.
+#[derive(Debug, Serialize, schemars::JsonSchema)]
+pub(super) struct Room {
+    #[serde(flatten)]
+    held: RoomHeld,
+    /// The memory that the node still lacks; 0 if the guest can start.
+    lacks: Mib,
+}
+
+pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
+    let fields = match args.start {
+        Start::Guest(vmid) => json!({ "vmid": vmid }),
+        Start::Memory(memory) => json!({ "memory": memory }),
+    };
+    if agent::is_absent(layout) {
+        return Err(
+            "the agent does not run, so no VM gives way: `systemctl start vm-autoscale`".into(),
+        );
+    }
+    let held = agent::send_command(layout, Method::POST, "node/room", fields)?;
+    let (state, lacks) = wait_for_room(layout)?;
+    let room = Room { held, lacks };
+    Ok(show(format, &room, || text(&room, &state)).or_attention(lacks > Mib::ZERO))
+}
+
+/// Waits until the node lacks nothing, or no VM gives more. Returns the state then, and the memory that the node lacks.
+fn wait_for_room(layout: &Layout) -> Result<(State, Mib), Failure> {
+    let began = Instant::now();
+    let (mut least, mut progressed) = (Mib(u64::MAX), began);
+    loop {
+        let state = read_state(layout)?;
+        let unknown = "the agent cannot read the node's memory: see `vm-autoscale doctor`";
+        let room = state.host.room.ok_or(unknown)?;
+        if room.lacks < least {
+            (least, progressed) = (room.lacks, Instant::now());
+        }
+        let is_stalled =
+            room.lacks_after_giving_way > Mib::ZERO && progressed.elapsed() >= STALLED_AFTER;
+        let is_held = state.pause.is_some() || state.quorate.get() != Some(true);
+        if room.lacks == Mib::ZERO || is_stalled || is_held || began.elapsed() >= LONGEST_WAIT {
+            return Ok((state, room.lacks));
+        }
+        sleep(POLL_INTERVAL);
+    }
+}
+
+fn text(Room { held, lacks }: &Room, state: &State) -> String {
+    let (memory, left) = (held.memory, span(held.until.since(clock::now())));
+    let purpose = held
+        .vmid
+        .map_or("the next start".to_owned(), |vm| format!("guest {vm}"));
+    if *lacks == Mib::ZERO {
+        return format!("{memory} are free for {purpose}, and held for {left}.\n");
+    }
+    let why = match (&state.pause, state.quorate.get()) {
+        (Some(_), _) => "the agent is paused; `vm-autoscale resume` lets VMs give way",
+        (_, Some(true)) => {
+            "the managed VMs have given no more; stop or migrate a guest, or opt more VMs in"
+        }
+        _ => "no VM gives way without quorum",
+    };
+    format!("The node lacks {lacks} of the memory for {purpose} ({memory}): {why}.\n")
+}
