@@ -3,6 +3,8 @@
 //! A guest loses its opt-in tags, and a guest of `select.vms` gets a mark in /etc/pve. Every daemon of the cluster sees
 //! that at its next tick. `manage` opts the guest in again.
 
+mod room;
+
 use hyper::Method;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -15,15 +17,14 @@ use super::{
 };
 use crate::commands::{NodeLock, offline};
 use vm_autoscale_api::{ReleaseRequested, Released, Reply};
-use vm_autoscale_host::NodeMemory;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::present::counted;
-use vm_autoscale_model::{GuestKind, Mib, NodeName, VmId};
-use vm_autoscale_pve::{QemuProcess, VmConfig, VmList, pmxcfs};
+use vm_autoscale_model::{GuestKind, VmId};
 use vm_autoscale_record::logging;
 
 const AFTER_HELP: &str = "The emergency stop is `vm-autoscale pause`, then `vm-autoscale release --all`. A guest stays \
-    released until `vm-autoscale manage`, also if select.vms has it. The settings of `prepare` stay.";
+    released until `vm-autoscale manage`, also if select.vms has it. The settings of `prepare` stay. A VM whose own size \
+    does not fit into the node stays managed until there is room; the exit code is then 3.";
 
 #[derive(Debug, clap::Args)]
 // Without this, clap creates a group for the struct that contains every argument.
@@ -35,6 +36,9 @@ pub(super) struct Args {
     /// Also the guests of the other nodes of the cluster
     #[arg(long, conflicts_with = "cancel")]
     cluster: bool,
+    /// Also give back memory that the node does not have; its OOM killer can then end VMs
+    #[arg(long, conflicts_with = "cancel")]
+    force: bool,
     /// Cancel a release that is not finished
     #[arg(long, conflicts_with = "offline")]
     pub(super) cancel: bool,
@@ -63,6 +67,13 @@ pub(super) enum GuestResult {
         #[serde(flatten)]
         request: ReleaseRequested,
     },
+}
+
+/// How far the command got with one guest.
+enum Progress {
+    Ended(GuestResult),
+    /// The release waits for memory of the node.
+    LacksRoom,
 }
 
 impl GuestResult {
@@ -99,7 +110,10 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         let cancelled = cancel(vm, kind, layout)?;
         return Ok(show(format, &cancelled, || cancelled_line(kind, vm)));
     }
-    let result = release(vm, kind, offline, layout)?;
+    let Progress::Ended(result) = release(vm, kind, args.force, offline, layout)? else {
+        let advice = room::advice(layout, &[vm], offline.is_some());
+        return Err(Failure::attention(advice));
+    };
     Ok(show(format, &result, || result.text(true)).or_attention(result.needs_attention()))
 }
 
@@ -109,6 +123,8 @@ struct Summary {
     results: Vec<GuestResult>,
     /// The guests whose release the agent has not finished.
     unfinished: Vec<VmId>,
+    /// Those of them for which the node lacks memory.
+    lack_room: Vec<VmId>,
     failed: Vec<VmId>,
     /// The number of selected guests that needed no release.
     unmanaged: usize,
@@ -217,11 +233,17 @@ fn release_many(
     for (vm, kind, owner) in guests {
         // The owner of a guest releases it, so a guest of another node needs a request.
         let result = match owner == node {
-            true => release(vm, kind, offline, layout),
-            false => request_remote_release(vm, kind, offline, layout),
+            true => release(vm, kind, args.force, offline, layout),
+            false => {
+                request_remote_release(vm, kind, args.force, offline, layout).map(Progress::Ended)
+            }
         };
         match result {
-            Ok(result) => {
+            Ok(Progress::LacksRoom) => {
+                summary.unfinished.push(vm);
+                summary.lack_room.push(vm);
+            }
+            Ok(Progress::Ended(result)) => {
                 // A person sees each result at once. A program gets one list at the end.
                 if format == OutputFormat::Text {
                     print_wrapped(&result.text(false));
@@ -245,50 +267,24 @@ fn release_many(
         }
     }
     let shown = show(format, &summary.results, || summary.text());
-
-    // The restored sizes together can exceed the memory of the node.
-    let layout = layout.clone();
-    match etc_pve::with_deadline(move || overfull(&layout, &node)) {
-        Ok(None) => {}
-        Ok(Some(warning)) => print_stderr(warning),
-        Err(why) => print_stderr(format_args!(
-            "WARN it is unknown whether the running VMs fit into the memory of this node: {why}"
-        )),
+    if !summary.lack_room.is_empty() {
+        print_stderr(room::advice(layout, &summary.lack_room, offline.is_some()));
     }
     Ok(summary.exit(shown))
-}
-
-/// The warning that the running VMs of the node can use more memory together than it has. Before their release, the
-/// agent kept them below.
-fn overfull(layout: &Layout, node: &NodeName) -> Option<String> {
-    let total = NodeMemory::read(&layout.proc()).ok()?.total;
-    let list = VmList::read(layout).ok()?;
-    let given = |vm: VmId| {
-        QemuProcess::find(layout, vm).ok()??;
-        let text = pmxcfs::read_vm_config(layout, node, vm).ok()??;
-        Some(VmConfig::parse(&text).memory_given())
-    };
-    let own = list.valid_guests().filter(|(_, guest)| guest.node == *node);
-    let sum: Mib = own.filter_map(|(vm, _)| given(vm)).sum();
-    (sum > total).then(|| {
-        format!(
-            "WARN the running VMs of this node can now use {sum} of memory together, but the node has {total}: move \
-             or stop some VMs"
-        )
-    })
 }
 
 /// Requests the release of a VM from the agent of the VM's node.
 fn request_remote_release(
     vm: VmId,
     kind: GuestKind,
+    force: bool,
     offline: Option<&NodeLock>,
     layout: &Layout,
 ) -> Result<GuestResult, Failure> {
     let request: ReleaseRequested = if let Some(lock) = offline {
-        block_on(offline::request_release(lock, layout, vm, kind))??
+        block_on(offline::request_release(lock, layout, vm, kind, force))??
     } else {
-        let fields = json!({ "vmid": vm });
+        let fields = fields(json!({ "vmid": vm }), force);
         agent::send_command(layout, Method::POST, "cluster/releases", fields)?
     };
     Ok(GuestResult::Requested { kind, request })
@@ -297,28 +293,41 @@ fn request_remote_release(
 fn release(
     vm: VmId,
     kind: GuestKind,
+    force: bool,
     offline: Option<&NodeLock>,
     layout: &Layout,
-) -> Result<GuestResult, Failure> {
-    let released: Released = if let Some(lock) = offline {
-        block_on(offline::release(lock, layout, vm, kind))??
-    } else {
-        match agent::send(layout, Method::POST, &path(kind, vm), json!({}))? {
-            Reply::Done(released) => released,
-            Reply::Waiting(waiting) => {
-                let steps = match kind {
-                    GuestKind::Lxc => " (memory is taken from a container in small steps)",
-                    GuestKind::Qemu => "",
-                };
-                return Err(Failure::attention(format!(
-                    "{kind} {vm} is not released yet: {}{steps}; the agent retries and makes no other change to the guest. \
-                     `vm-autoscale release {vm} --cancel` cancels the release",
-                    waiting.why
-                )));
-            }
-        }
+) -> Result<Progress, Failure> {
+    let reply = match offline {
+        Some(lock) => block_on(offline::release(lock, layout, vm, kind, force))??,
+        None => agent::send(
+            layout,
+            Method::POST,
+            &path(kind, vm),
+            fields(json!({}), force),
+        )?,
     };
-    Ok(GuestResult::Released(released))
+    let waiting = match reply {
+        Reply::Done(released) => return Ok(Progress::Ended(GuestResult::Released(released))),
+        Reply::Waiting(waiting) if waiting.lacks.is_some() => return Ok(Progress::LacksRoom),
+        Reply::Waiting(waiting) => waiting,
+    };
+    let steps = match kind {
+        GuestKind::Lxc => " (memory is taken from a container in small steps)",
+        GuestKind::Qemu => "",
+    };
+    Err(Failure::attention(format!(
+        "{kind} {vm} is not released yet: {}{steps}; the agent retries and makes no other change to the guest. \
+         `vm-autoscale release {vm} --cancel` cancels the release",
+        waiting.why
+    )))
+}
+
+/// Adds `force` only if it is set: an agent that was not restarted since an upgrade refuses the field.
+fn fields(mut fields: Value, force: bool) -> Value {
+    if force {
+        fields["force"] = true.into();
+    }
+    fields
 }
 
 fn path(kind: GuestKind, vm: VmId) -> String {

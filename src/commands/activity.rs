@@ -48,7 +48,7 @@ impl Activity {
 
     /// Whether a tick must leave `vm` to a command, a repair or an earlier process.
     pub(crate) fn is_reserved(&self, vm: VmId) -> bool {
-        self.is_setting_options(vm) || self.releases.contains(vm)
+        self.is_setting_options(vm) || self.releases.holds(vm)
     }
 
     /// Whether `qm` or `pct` may be running for `vm`, other than for its release.
@@ -62,7 +62,7 @@ impl Activity {
 
     /// Checks that nothing is changing or releasing `vm`.
     pub(super) fn check_free(&self, kind: GuestKind, vm: VmId) -> Result<(), ApiProblem> {
-        let why = if self.releases.contains(vm) {
+        let why = if self.releases.holds(vm) {
             "is being released"
         } else if self.is_changing(vm) {
             "is being changed; try again when that has ended"
@@ -77,7 +77,7 @@ impl Activity {
 
     /// The guests whose new values the round of the cluster must not take for edits by hand.
     pub(crate) fn unsettled(&self, executor: &Executor) -> BTreeSet<VmId> {
-        let releases = self.releases.open().map(|(vm, ..)| vm);
+        let releases = self.releases.holding().map(|(vm, _)| vm);
         let others = self.setting_options.union(&self.earlier_changes).copied();
         releases
             .chain(others)
@@ -101,7 +101,7 @@ impl Activity {
             .just_released
             .keys()
             .map(|vm| (*vm, detail::RELEASE_RUNS));
-        let releases = ended.chain(self.releases.open().map(|(vm, _, why)| (vm, why)));
+        let releases = ended.chain(self.releases.holding());
         let releases = releases.map(|(vm, why)| (vm, Hold::Release { why: why.into() }));
         releases.chain(self.earlier_changes.iter().map(|vm| {
             let why = HandOverGap::EarlierChange;

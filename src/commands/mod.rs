@@ -38,6 +38,7 @@ pub(crate) use configure::{Reread, reload};
 pub(crate) use lock::{LockError, NodeLock};
 pub(crate) use prepare::PrepareOrder;
 pub(crate) use queue::{Queue, Step, close, decided, start_waiting};
+pub(crate) use release::room::{Shortfall, shortfall, sizes_in};
 pub(crate) use release::{accept_requests, stored_releases};
 pub(crate) use repair::{record_repayment, repair};
 pub(crate) use users::Users;
@@ -68,11 +69,11 @@ fn start(daemon: &mut dyn Daemon, request: Request) {
             };
             prepare::start(daemon, request, order, dry_run)
         }
-        Command::Release { vmid } | Command::CancelRelease { vmid } => {
+        Command::Release { vmid, .. } | Command::CancelRelease { vmid } => {
             release::start(daemon, request, vmid)
         }
-        Command::OrderRelease { vmid } => release::order(daemon, request, vmid),
         Command::MakeRoom { vmid, memory } => make_room::start(daemon, request, vmid, memory),
+        Command::OrderRelease { vmid, force } => release::order(daemon, request, vmid, force),
         Command::Hint { vmid, .. }
         | Command::Withdraw { vmid, .. }
         | Command::Limit { vmid, .. }

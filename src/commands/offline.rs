@@ -6,19 +6,22 @@ use std::sync::Arc;
 use tokio::time::timeout;
 
 use super::records::{command_event, command_record};
-use super::release::{Place, attempt, requests};
+use super::release::room::{Promises, Room, Sizes};
+use super::release::{Place, StoredRelease, attempt, requests};
 use super::{Context, LockError, NodeLock, PrepareOrder, pause, prepare};
 use vm_autoscale_act::Executor;
 use vm_autoscale_api::{
-    Answer, ApiProblem, Paused, Prepared, ProblemCode, ReleaseRequested, Released, Resumed,
+    Answer, ApiProblem, Paused, Prepared, ProblemCode, ReleaseRequested, Released, Reply, Resumed,
+    Waiting,
 };
 use vm_autoscale_cluster::{self as cluster, Mounted, SharedSettings, Sources, VmFacts};
 use vm_autoscale_config::LoadError;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{NoAnswer, clock, pools};
+use vm_autoscale_model::present::detail;
 use vm_autoscale_model::{
-    Actor, Command, Event, EventKind, GuestKind, NodeName, PauseScope, ReleaseWarning, Selection,
-    Settings, VmId, VmName, VmRef,
+    Actor, Command, Event, EventKind, GuestKind, Mib, NodeName, PauseScope, ReleaseWarning,
+    Selection, Settings, VmId, VmName, VmRef,
 };
 use vm_autoscale_notify as notify;
 use vm_autoscale_pve::{CommandLimits, Datacenter, Qm, VmConfig, VmList, pmxcfs};
@@ -92,6 +95,14 @@ fn settings_for_release(layout: &Layout) -> Result<(Settings, Option<ReleaseWarn
     Ok((rest.loaded.settings, Some(why)))
 }
 
+/// The memory that a release leaves to the node.
+///
+/// # Errors
+/// The settings cannot be read.
+pub(crate) fn reserve_memory(layout: &Layout) -> Result<Mib, LoadError> {
+    Ok(settings_for_release(layout)?.0.host.reserve_memory)
+}
+
 fn context(layout: &Layout, settings: Settings) -> Result<Context, OfflineError> {
     let node = node(layout)?;
     let qm = Qm::new(layout, CommandLimits::default());
@@ -116,7 +127,8 @@ async fn vm_ref(executor: &Executor, vm: VmId) -> VmRef {
     }
 }
 
-/// Releases the guest `vm` of this `kind`, in one attempt.
+/// Releases the guest `vm` of this `kind`, in one attempt. Without `force`, a release for which the node lacks memory is
+/// left to the next agent.
 ///
 /// # Errors
 /// The guest is not managed, or the attempt failed.
@@ -125,7 +137,8 @@ pub(crate) async fn release(
     layout: &Layout,
     vm: VmId,
     kind: GuestKind,
-) -> Result<Released, OfflineError> {
+    force: bool,
+) -> Result<Reply<Released>, OfflineError> {
     let (settings, faulty) = settings_for_release(layout)?;
     let context = context(layout, settings)?;
     let about = VmRef {
@@ -134,17 +147,21 @@ pub(crate) async fn release(
     };
     let released = match refusal(&context, kind, vm).await {
         Ok(Some(why)) | Err(why) => Err(ApiProblem::new(ProblemCode::Conflict, why)),
-        Ok(None) => restore(&context, &about)
+        Ok(None) => restore_or_store(&context, &about, force)
             .await
             .map_err(|why| ApiProblem::new(ProblemCode::Failed, why)),
     };
-    let (order, answer) = (
-        Command::Release { vmid: vm },
-        released.clone().map(Answer::Released),
-    );
+    let answer = match &released {
+        Ok(Reply::Done(released)) => Ok(Answer::Released(released.clone())),
+        Ok(Reply::Waiting(waiting)) => Ok(Answer::Waiting(waiting.clone())),
+        Err(problem) => Err(problem.clone()),
+    };
+    let order = Command::Release { vmid: vm, force };
     record(layout, &context.node, Some(about), order, &answer);
     let mut released = released.map_err(|problem| OfflineError::Failed(problem.message))?;
-    released.warn(faulty);
+    if let Reply::Done(released) = &mut released {
+        released.warn(faulty);
+    }
     Ok(released)
 }
 
@@ -160,6 +177,34 @@ async fn refusal(context: &Context, kind: GuestKind, vm: VmId) -> Result<Option<
         None => attempt::nothing_to_release(context, vm).await,
         absent => Ok(absent),
     }
+}
+
+async fn restore_or_store(
+    context: &Context,
+    guest: &VmRef,
+    force: bool,
+) -> Result<Reply<Released>, String> {
+    if !force
+        && let Room::Lacks(lacks) = Promises::default()
+            .check(context, guest.id, Sizes::new())
+            .await?
+    {
+        let id = command_id();
+        let request = StoredRelease {
+            id,
+            by: Actor::Root,
+            since: clock::now(),
+            force,
+        };
+        requests::store(&context.layout, guest.id, request).await?;
+        return Ok(Reply::Waiting(Waiting {
+            id,
+            why: detail::release_lacks_memory(lacks),
+            next_try: None,
+            lacks: Some(lacks),
+        }));
+    }
+    restore(context, guest).await.map(Reply::Done)
 }
 
 async fn restore(context: &Context, guest: &VmRef) -> Result<Released, String> {
@@ -192,16 +237,17 @@ pub(crate) async fn request_release(
     layout: &Layout,
     vm: VmId,
     kind: GuestKind,
+    force: bool,
 ) -> Result<ReleaseRequested, OfflineError> {
     let node = node(layout)?;
-    let ordered = requests::send_to_owner(layout.clone(), vm, Actor::Root).await;
+    let ordered = requests::send_to_owner(layout.clone(), vm, Actor::Root, force).await;
     let about = VmRef {
         id: vm,
         name: VmName::default(),
         tags: Vec::new(),
         kind,
     };
-    let order = Command::OrderRelease { vmid: vm };
+    let order = Command::OrderRelease { vmid: vm, force };
     let answer = ordered.clone().map(Answer::ReleaseRequested);
     record(layout, &node, Some(about), order, &answer);
     ordered.map_err(|problem| OfflineError::Failed(problem.message))
@@ -302,6 +348,10 @@ fn node(layout: &Layout) -> Result<NodeName, OfflineError> {
     vm_autoscale_pve::node_name(layout).map_err(|e| OfflineError::Failed(e.to_string()))
 }
 
+fn command_id() -> u64 {
+    u64::try_from(clock::now().as_millis()).unwrap_or(0)
+}
+
 fn record(
     layout: &Layout,
     node: &NodeName,
@@ -309,8 +359,7 @@ fn record(
     order: Command,
     result: &Result<Answer, ApiProblem>,
 ) {
-    let id = u64::try_from(clock::now().as_millis()).unwrap_or(0);
-    let record = command_record(id, Actor::Root, order, result);
+    let record = command_record(command_id(), Actor::Root, order, result);
     add(layout, node, vm, command_event(record));
 }
 

@@ -7,11 +7,12 @@ use tokio::time::Instant;
 
 use super::apply::Applying;
 use super::make_room::RoomRequests;
+use super::release::room::Promises;
 use super::repair::Repairs;
 use super::{Daemon, records, release};
 use vm_autoscale_api::{Answer, ApiProblem, ProblemCode, Request};
 use vm_autoscale_model::present::detail;
-use vm_autoscale_model::{Change, VmId};
+use vm_autoscale_model::{Change, Command, VmId};
 
 /// The longest time for which an answer waits for a decision. A tick notices a newly registered tag within 10 s.
 const HELD_AT_MOST: Duration = Duration::from_secs(12);
@@ -50,6 +51,7 @@ pub(crate) struct Queue {
     pub(super) applying: Applying,
     pub(super) repairs: Repairs,
     pub(crate) room_requests: RoomRequests,
+    pub(super) promises: Promises,
 }
 
 impl Default for Queue {
@@ -66,6 +68,7 @@ impl Default for Queue {
             applying: Applying::default(),
             repairs: Repairs::default(),
             room_requests: RoomRequests::default(),
+            promises: Promises::default(),
         }
     }
 }
@@ -135,7 +138,14 @@ pub(super) fn spawn_setting_options<T: Send + 'static>(
 /// Returns `request` if `vm` is free. During a change the command waits and starts again later; during a release it is
 /// refused.
 pub(super) fn when_free(daemon: &mut dyn Daemon, request: Request, vm: VmId) -> Option<Request> {
-    match daemon.activity().check_free(daemon.kind_of(vm), vm) {
+    let (kind, activity) = (daemon.kind_of(vm), daemon.activity());
+    // A release that waits for memory lets other commands run, but it would undo an opt-in later.
+    if matches!(request.command, Command::Manage { .. }) && activity.releases.contains(vm) {
+        let problem = ApiProblem::new(ProblemCode::Conflict, detail::being_released(kind, vm));
+        finish(daemon, request, Err(problem));
+        return None;
+    }
+    match activity.check_free(kind, vm) {
         Ok(()) => return Some(request),
         Err(_) if daemon.activity().is_changing(vm) => daemon.queue().waiting.push(request),
         Err(problem) => finish(daemon, request, Err(problem)),

@@ -1,18 +1,21 @@
 //! `release`: restores the owner's settings of a guest, and stops managing it.
 //!
-//! [`machine`] decides what happens next, [`attempt`] changes the guest, and [`requests`] keeps the request. This file
-//! connects them to the daemon, which repeats a release until it succeeds or is cancelled, also after a restart.
+//! [`machine`] decides what happens next, [`room`] checks the node's memory, [`attempt`] changes the guest, and [`requests`]
+//! keeps the request. This file connects them to the daemon,
+//! which repeats a release until it succeeds or is cancelled, also after a restart.
 
 pub(super) mod attempt;
 mod machine;
 pub(super) mod requests;
+pub(super) mod room;
 
 use tokio::time::Instant;
 
 use super::queue::{self, Reply};
 use super::{Context, Daemon, records, tag_rights};
 use machine::{Attempt, AttemptEnd, Effect, Input, Obstacle, Sender, Situation};
-use vm_autoscale_api::{Answer, CallerRights, Request};
+use room::{Promises, Room, Sizes};
+use vm_autoscale_api::{Answer, ApiProblem, CallerRights, ProblemCode, Request};
 use vm_autoscale_cluster::ReleaseRequest;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
@@ -27,6 +30,11 @@ pub(crate) use requests::stored_releases;
 pub(super) fn start(daemon: &mut dyn Daemon, request: Request, vm: VmId) {
     if request.rights == CallerRights::Admin {
         return accept(daemon, request, vm);
+    }
+    if matches!(request.command, Command::Release { force: true, .. }) {
+        let why = "force needs Sys.Modify on /, because a node without enough memory kills VMs of other users";
+        let problem = ApiProblem::new(ProblemCode::Forbidden, why);
+        return queue::finish(daemon, request, Err(problem));
     }
     let (context, rights) = (daemon.context(), request.rights.clone());
     let check = async move {
@@ -48,15 +56,15 @@ fn accept(daemon: &mut dyn Daemon, request: Request, vm: VmId) {
         caller: Some(request.reply),
     };
     match request.command {
-        Command::CancelRelease { .. } => step(daemon, vm, Input::Cancel(sender)),
-        _ => step(daemon, vm, Input::Request(sender)),
+        Command::Release { force, .. } => step(daemon, vm, Input::Request { sender, force }),
+        _ => step(daemon, vm, Input::Cancel(sender)),
     }
 }
 
 /// Asks the agent of the guest's node to release `vm`.
-pub(super) fn order(daemon: &mut dyn Daemon, request: Request, vm: VmId) {
+pub(super) fn order(daemon: &mut dyn Daemon, request: Request, vm: VmId, force: bool) {
     records::record_start(daemon, &request);
-    let work = requests::send_to_owner(daemon.context().layout, vm, request.by.clone());
+    let work = requests::send_to_owner(daemon.context().layout, vm, request.by.clone(), force);
     queue::spawn(daemon, work, |daemon, result| {
         queue::finish(daemon, request, result.map(Answer::ReleaseRequested));
     });
@@ -106,9 +114,15 @@ fn step(daemon: &mut dyn Daemon, vm: VmId, input: Input<Reply>) {
     for effect in effects {
         match effect {
             Effect::Attempt(attempt) => {
-                let work = run_attempt(daemon.context(), at, attempt);
+                let room = (
+                    daemon.queue().promises.clone(),
+                    room::sizes_in(daemon.state()),
+                );
+                let work = run_attempt(daemon.context(), at, attempt, room);
                 queue::spawn(daemon, work, move |daemon, end| {
-                    daemon.drop_readings(vm);
+                    if !matches!(end, Ok(AttemptEnd::NoRoom(_))) {
+                        daemon.drop_readings(vm);
+                    }
                     step(
                         daemon,
                         vm,
@@ -148,6 +162,7 @@ async fn run_attempt(
     context: Context,
     at: Situation,
     attempt: Attempt,
+    (promises, sizes): (Promises, Sizes),
 ) -> Result<AttemptEnd, String> {
     let (layout, vm) = (&context.layout, at.vm);
     if let Some(why) = attempt.obstacle {
@@ -169,9 +184,17 @@ async fn run_attempt(
         }
         Ok(None) | Err(_) => {}
     }
+    let force = attempt.request.force;
     // A request of another node moves to the disk.
     requests::store(layout, vm, attempt.request).await?;
     remove_request(layout.clone(), at, Place::Cluster).await;
+    let room = match force {
+        true => None,
+        false => Some(promises.check(&context, vm, sizes).await?),
+    };
+    if let Some(Room::Lacks(lacks)) = room {
+        return Ok(AttemptEnd::NoRoom(lacks));
+    }
     attempt::attempt(&context, vm)
         .await
         .map(AttemptEnd::Released)

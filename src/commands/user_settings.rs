@@ -8,6 +8,7 @@ use super::{Context, Daemon, queue, records};
 use checks::{check_here, check_hint, check_limits, on_other_node};
 use vm_autoscale_api::{Answer, ApiProblem, CallerRights, Hinted, LimitsSet, ProblemCode, Request};
 use vm_autoscale_host::{clock, pools};
+use vm_autoscale_model::present::detail;
 use vm_autoscale_model::{
     Actor, Amount, Command, Hint, Moment, REASON_MAX, RequestKey, RequestedLimits, Resource,
     UserLimit, UserLimits, UserSettings, VmId, sanitize,
@@ -99,10 +100,8 @@ fn check_command(
 ) -> Result<(), ApiProblem> {
     let (kind, state) = (daemon.kind_of(vm), daemon.state());
     let is_removal = matches!(command, Command::Withdraw { .. } | Command::Unlimit { .. });
-    if daemon.activity().releases.contains(vm) && !is_removal {
-        let why = format!(
-            "{kind} {vm} is being released: `vm-autoscale release {vm} --cancel` cancels the release"
-        );
+    if daemon.activity().releases.holds(vm) && !is_removal {
+        let why = detail::being_released(kind, vm);
         return Err(ApiProblem::new(ProblemCode::Conflict, why));
     }
     match command {

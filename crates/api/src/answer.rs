@@ -224,6 +224,9 @@ pub struct Waiting {
     pub why: String,
     /// The time of the next attempt, if it is known.
     pub next_try: Option<Moment>,
+    /// The MiB that the node lacks, if a release waits for memory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lacks: Option<Mib>,
 }
 
 /// The stable name of a kind of problem, with its HTTP status.

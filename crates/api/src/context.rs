@@ -178,6 +178,7 @@ impl ServerContext {
                     OUTCOME_WITHIN.as_secs()
                 ),
                 next_try: None,
+                lacks: None,
             }),
         }
     }

@@ -16,6 +16,9 @@ pub struct ReleaseRequest {
     pub by: Actor,
     /// The time of the request.
     pub since: Moment,
+    /// Whether the VM also gets memory back that its node does not have.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 impl Stored for ReleaseRequest {
@@ -82,6 +85,7 @@ pub(super) fn for_node(
             Err(DecodeError::Damaged(_)) => ReleaseRequest {
                 by: Actor::Root,
                 since: Moment::default(),
+                force: false,
             },
         };
         requests.push((vm, request));

@@ -69,6 +69,8 @@ pools! {
         CONFIGURE: 1, SHARED_WRITE;
         /// Writes hints and limits, one command at a time.
         USER_SETTINGS: 1, SHARED_WRITE;
+        /// Reads the memory of the node and of its guests for a release.
+        RELEASE_ROOM: 2, 10;
         /// Asks another node for a release.
         RELEASE_ORDERS: 1, SHARED_WRITE;
         /// Hands over and removes release requests in /etc/pve.

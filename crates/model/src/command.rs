@@ -138,6 +138,9 @@ pub enum Command {
     Release {
         /// The VM.
         vmid: VmId,
+        /// Also give back memory that the node does not have.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        force: bool,
     },
     /// Cancel a release that is not finished.
     CancelRelease {
@@ -148,6 +151,9 @@ pub enum Command {
     OrderRelease {
         /// The VM, on any node.
         vmid: VmId,
+        /// Also give back memory that the node does not have.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        force: bool,
     },
     /// Free memory for the start of a guest, and hold it for some minutes.
     MakeRoom {
@@ -215,9 +221,9 @@ impl Command {
             Self::Apply { vmid, .. }
             | Self::Manage { vmid, .. }
             | Self::Prepare { vmid, .. }
-            | Self::Release { vmid }
+            | Self::Release { vmid, .. }
             | Self::CancelRelease { vmid }
-            | Self::OrderRelease { vmid }
+            | Self::OrderRelease { vmid, .. }
             | Self::Hint { vmid, .. }
             | Self::Withdraw { vmid, .. }
             | Self::Limit { vmid, .. }

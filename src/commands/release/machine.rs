@@ -11,6 +11,9 @@
 //! ```
 //!
 //! A sender gets one answer, after the next attempt. The release then goes on without the sender.
+//!
+//! A release holds its guest, so that no tick changes it. One that waits for memory of the node does not: the VM is below
+//! its size, perhaps for days, and must be able to grow.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +27,7 @@ use vm_autoscale_api::{Answer, ApiProblem, Cancelled, ProblemCode, Waiting};
 use vm_autoscale_cluster::ReleaseRequest;
 use vm_autoscale_model::present::detail;
 use vm_autoscale_model::{
-    Actor, Command, CommandOutcome, CommandRecord, Format, GuestKind, Moment, Stored, VmId,
+    Actor, Command, CommandOutcome, CommandRecord, Format, GuestKind, Mib, Moment, Stored, VmId,
     sanitize,
 };
 use vm_autoscale_record::without_numbers;
@@ -50,6 +53,9 @@ pub(crate) struct StoredRelease {
     pub(crate) by: Actor,
     /// The time of the request.
     pub(crate) since: Moment,
+    /// Whether the VM also gets memory back that the node does not have.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) force: bool,
 }
 
 impl Stored for StoredRelease {
@@ -78,7 +84,10 @@ pub(super) struct Sender<C> {
 
 #[derive(Debug)]
 pub(super) enum Input<C> {
-    Request(Sender<C>),
+    Request {
+        sender: Sender<C>,
+        force: bool,
+    },
     Cancel(Sender<C>),
     /// /etc/pve has this request. Each round lists it until it is removed.
     Listed(ReleaseRequest),
@@ -103,6 +112,8 @@ pub(super) enum Obstacle {
 pub(super) enum AttemptEnd {
     Released(ReleaseResult),
     Failed(String),
+    /// The node lacks this much memory. The guest is unchanged.
+    NoRoom(Mib),
     NotManaged(String),
     NotHere(String),
 }
@@ -157,6 +168,8 @@ struct Release<C> {
     is_new: bool,
     /// The reason why the last attempt failed.
     failure: Option<String>,
+    /// Whether the last attempt found too little memory on the node.
+    lacks_room: bool,
     /// The reasons that were recorded within [`QUIET`].
     recorded: BTreeMap<String, Instant>,
     /// The pause after the next attempt that fails.
@@ -185,6 +198,17 @@ impl<C> Releases<C> {
         self.open.contains_key(&vm)
     }
 
+    /// Whether a release keeps ticks and other commands from changing `vm`.
+    pub(crate) fn holds(&self, vm: VmId) -> bool {
+        self.open.get(&vm).is_some_and(Release::holds_guest)
+    }
+
+    /// The guests that releases hold, each with the condition that its release waits for.
+    pub(crate) fn holding(&self) -> impl Iterator<Item = (VmId, &str)> {
+        let held = self.open().filter(|(vm, ..)| self.holds(*vm));
+        held.map(|(vm, _, why)| (vm, why))
+    }
+
     /// The guests that are being released, each with its request and the condition that the release waits for.
     pub(crate) fn open(&self) -> impl Iterator<Item = (VmId, &StoredRelease, &str)> {
         self.open.iter().map(|(vm, release)| {
@@ -197,11 +221,12 @@ impl<C> Releases<C> {
     pub(super) fn step(&mut self, at: Situation, input: Input<C>) -> Vec<Effect<C>> {
         let mut step = Transition {
             at,
+            is_forced: self.open.get(&at.vm).is_some_and(|open| open.request.force),
             accepted: &mut self.accepted,
             effects: Vec::new(),
         };
         let next = match (self.open.remove(&at.vm), input) {
-            (open, Input::Request(sender)) => Some(step.request(open, sender)),
+            (open, Input::Request { sender, force }) => Some(step.request(open, sender, force)),
             (open, Input::Listed(request)) => step.listed(open, request),
             (open, Input::Cancel(sender)) => step.cancel(open, sender),
             (Some(release), Input::Due(obstacle)) => Some(step.due(release, obstacle)),
@@ -221,9 +246,14 @@ impl<C> Release<C> {
             is_new: sender.is_some(),
             unanswered: sender,
             failure: None,
+            lacks_room: false,
             recorded: BTreeMap::new(),
             pause: FIRST_PAUSE,
         }
+    }
+
+    fn holds_guest(&self) -> bool {
+        !self.lacks_room || self.unanswered.is_some() || matches!(self.phase, Phase::Running { .. })
     }
 
     /// The sender of the request; with its caller only the first time.
@@ -250,25 +280,35 @@ impl<C> Release<C> {
 /// One step for one guest. Its methods take the guest's release, and return it unless it has ended.
 struct Transition<'a, C> {
     at: Situation,
+    /// Whether the release was forced before this step.
+    is_forced: bool,
     accepted: &'a mut BTreeMap<(VmId, Moment), Instant>,
     effects: Vec<Effect<C>>,
 }
 
 impl<C> Transition<'_, C> {
-    fn request(&mut self, open: Option<Release<C>>, sender: Sender<C>) -> Release<C> {
+    fn request(&mut self, open: Option<Release<C>>, sender: Sender<C>, force: bool) -> Release<C> {
         let (id, by) = (sender.id, sender.by.clone());
         let Some(mut release) = open else {
             let since = self.at.wall_clock;
-            return Release::new(StoredRelease { id, by, since }, Some(sender), self.at.now);
+            let request = StoredRelease {
+                id,
+                by,
+                since,
+                force,
+            };
+            return Release::new(request, Some(sender), self.at.now);
         };
         // The next attempt starts at once, and the new sender gets its result.
         let replaced = Waiting {
             id: release.request.id,
             why: detail::RELEASE_REPLACED.to_owned(),
             next_try: None,
+            lacks: None,
         };
         self.answer_request(release.take_sender(), Ok(Answer::Waiting(replaced)));
         (release.request.id, release.request.by) = (id, by);
+        release.request.force |= force;
         release.unanswered = Some(sender);
         if let Phase::Waiting { until } = &mut release.phase {
             *until = self.at.now.min(*until);
@@ -280,10 +320,11 @@ impl<C> Transition<'_, C> {
         let Situation { vm, now, .. } = self.at;
         self.accepted.retain(|_, listed| now - *listed < UNLISTED);
         let was_accepted = self.accepted.insert((vm, request.since), now).is_some();
-        if open.is_some() {
+        let is_newly_forced = |open: &Release<C>| request.force && !open.request.force;
+        if open.as_ref().is_some_and(|open| !is_newly_forced(open)) {
             return open;
         }
-        if was_accepted {
+        if was_accepted && open.is_none() {
             // The release has ended, but its request could not be removed.
             self.remove_shared_request();
             return None;
@@ -293,7 +334,7 @@ impl<C> Transition<'_, C> {
             by: request.by,
             caller: None,
         };
-        Some(self.request(None, sender))
+        Some(self.request(open, sender, request.force))
     }
 
     fn cancel(&mut self, open: Option<Release<C>>, sender: Sender<C>) -> Option<Release<C>> {
@@ -322,6 +363,7 @@ impl<C> Transition<'_, C> {
         };
         let obstacle = match obstacle {
             None => None,
+            Some(_) if !release.holds_guest() => return release,
             Some(Obstacle::EtcPve(why)) => Some(why),
             // A request whose sender has an answer is already stored.
             Some(_) if release.unanswered.is_none() => return release,
@@ -347,13 +389,18 @@ impl<C> Transition<'_, C> {
         };
         let cancelled = match end {
             AttemptEnd::Failed(why) if cancels.is_empty() => {
-                return Some(self.retry(release, &why));
+                return Some(self.retry(release, &why, None));
+            }
+            AttemptEnd::NoRoom(lacks) if cancels.is_empty() => {
+                let why = detail::release_lacks_memory(lacks);
+                return Some(self.retry(release, &why, Some(lacks)));
             }
             AttemptEnd::Failed(why) => {
-                if let Some(sender) = release.unanswered {
-                    let problem = ApiProblem::new(ProblemCode::Failed, sanitize(&why, DETAIL_MAX));
-                    self.answer_request(sender, Err(problem));
-                }
+                self.fail(release, &why);
+                Ok(())
+            }
+            AttemptEnd::NoRoom(lacks) => {
+                self.fail(release, &detail::release_lacks_memory(lacks));
                 Ok(())
             }
             AttemptEnd::Released(ReleaseResult { released, settings }) => {
@@ -376,7 +423,16 @@ impl<C> Transition<'_, C> {
         None
     }
 
-    fn retry(&mut self, mut release: Release<C>, why: &str) -> Release<C> {
+    /// Tells the sender why the last attempt of a cancelled release has failed.
+    fn fail(&mut self, release: Release<C>, why: &str) {
+        if let Some(sender) = release.unanswered {
+            let problem = ApiProblem::new(ProblemCode::Failed, sanitize(why, DETAIL_MAX));
+            self.answer_request(sender, Err(problem));
+        }
+    }
+
+    fn retry(&mut self, mut release: Release<C>, why: &str, lacks: Option<Mib>) -> Release<C> {
+        release.lacks_room = lacks.is_some();
         let (why, pause) = (sanitize(why, DETAIL_MAX), release.pause);
         release.phase = Phase::Waiting {
             until: self.at.now + pause,
@@ -387,6 +443,7 @@ impl<C> Transition<'_, C> {
                 id: release.request.id,
                 why,
                 next_try: Some(self.at.wall_clock + pause),
+                lacks,
             };
             self.answer_request(release.take_sender(), Ok(Answer::Waiting(waiting)));
         }
@@ -428,7 +485,8 @@ impl<C> Transition<'_, C> {
     }
 
     fn answer_request(&mut self, sender: Sender<C>, result: Result<Answer, ApiProblem>) {
-        self.answer(sender, Command::Release { vmid: self.at.vm }, result);
+        let (vmid, force) = (self.at.vm, self.is_forced);
+        self.answer(sender, Command::Release { vmid, force }, result);
     }
 
     fn answer_cancel(&mut self, sender: Sender<C>, result: Result<Answer, ApiProblem>) {

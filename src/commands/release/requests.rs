@@ -70,7 +70,7 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// Stores the request on the disk, so that the release continues after a restart.
-pub(super) async fn store(layout: &Layout, vm: VmId, stored: StoredRelease) -> Result<(), String> {
+pub(crate) async fn store(layout: &Layout, vm: VmId, stored: StoredRelease) -> Result<(), String> {
     let file = file(layout, vm);
     let write = move || {
         host::save(&file, &stored).map_err(|e| format!("{} cannot be written: {e}", file.display()))
@@ -104,6 +104,7 @@ pub(crate) async fn send_to_owner(
     layout: Layout,
     vm: VmId,
     by: Actor,
+    force: bool,
 ) -> Result<ReleaseRequested, ApiProblem> {
     let failed = move |why: String| {
         let why = format!("the request to release guest {vm} is not confirmed: {why}");
@@ -112,6 +113,7 @@ pub(crate) async fn send_to_owner(
     let request = ReleaseRequest {
         by,
         since: clock::now(),
+        force,
     };
     let write = move || {
         let list = VmList::read(&layout).map_err(|e| failed(e.to_string()))?;
@@ -139,6 +141,7 @@ pub(super) async fn hand_over(layout: &Layout, vm: VmId, stored: &StoredRelease)
     let request = ReleaseRequest {
         by: stored.by.clone(),
         since: stored.since,
+        force: stored.force,
     };
     let write = move || {
         if VmList::read(&layout).is_ok_and(|list| list.has(vm))
@@ -164,6 +167,7 @@ mod tests {
             id: 7,
             by: Actor::Root,
             since: Moment::from_millis(1_800_000_000_000),
+            force: true,
         };
         assert!(stored_releases(&layout, true).is_empty());
         store(&layout, vm, stored.clone()).await.unwrap();

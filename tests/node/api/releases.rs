@@ -1,6 +1,7 @@
 //! A release that cannot finish: it is visible everywhere, the agent retries it, and a user can cancel it.
 
-use super::http::ask;
+use super::access::{ALICE, BOB, send};
+use super::http::{ask, ask_as};
 use super::{QUICK, last_command};
 use crate::support::command::Command;
 use crate::support::scenario::MonitorState;
@@ -298,4 +299,21 @@ fn an_order_is_stored_only_for_a_guest_that_exists_and_is_recorded() {
     eventually("the agent carries the order out", || {
         node.vm(101).vcpus == 1
     });
+}
+
+#[test]
+fn only_an_administrator_can_force_a_release() {
+    let node = Node::with([Vm::new(102)]);
+    let daemon = node.daemon();
+    super::decided(&daemon);
+    // Bob administers VM 102.
+    let (path, body) = ("guests/qemu/102/release", r#"{"force": true}"#);
+    let refused = send(&node, BOB, "POST", path, body);
+    let message = refused.body["message"].as_str().unwrap_or_default();
+    assert!(
+        refused.status == 403 && message.starts_with("force needs"),
+        "{refused:?}"
+    );
+    assert_eq!(ask(&node, "POST", path, body).status, 200);
+    last_command(&node, "/order/force", true);
 }

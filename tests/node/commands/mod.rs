@@ -11,6 +11,7 @@ mod doctor;
 mod prepare_and_release;
 mod prepare_fleet;
 mod release;
+mod release_room;
 mod selection;
 
 use crate::support;

@@ -148,18 +148,15 @@ fn a_guest_that_gives_no_vcpu_back_is_released_and_has_its_own_after_a_power_cyc
 
 #[test]
 fn a_vm_that_the_file_selects_is_released_offline_and_stays_released() {
+    // The node is too small for the VM, but the release adds no memory to it.
     let node = Node::shaped(
-        |scenario| scenario.node.memory_mib = 4096,
+        |scenario| scenario.node.memory_mib = 6144,
         [Vm::new(101).tags("").memory(8192).without("balloon")],
     );
     node.write_config("select: {vms: [101]}\n");
     let run = node.agent(["release", "--all", "--offline"]);
     assert_eq!(run.code, Some(0), "{run:?}");
     assert!(run.stdout.contains("stay released until"), "{run:?}");
-    // After the release the VMs may use more memory than the node has.
-    let room = "can now use 8 GiB of memory together, but the node has 4 GiB";
-    let text = run.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
-    assert!(text.contains(room), "{run:?}");
 }
 
 #[test]

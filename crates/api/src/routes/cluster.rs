@@ -48,8 +48,11 @@ fn resume(_: &Call, _: NoFields) -> Result<Command, ApiProblem> {
 #[derive(Deserialize, JsonSchema)]
 struct ReleaseBody {
     vmid: VmId,
+    /// Also give back memory that the guest's node does not have.
+    #[serde(default)]
+    force: bool,
 }
 
-fn release(_: &Call, ReleaseBody { vmid }: ReleaseBody) -> Result<Command, ApiProblem> {
-    Ok(Command::OrderRelease { vmid })
+fn release(_: &Call, ReleaseBody { vmid, force }: ReleaseBody) -> Result<Command, ApiProblem> {
+    Ok(Command::OrderRelease { vmid, force })
 }

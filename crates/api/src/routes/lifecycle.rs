@@ -100,8 +100,16 @@ fn prepare(
     })
 }
 
-fn release(call: &Call, _: NoFields) -> Result<Command, ApiProblem> {
-    Ok(Command::Release { vmid: call.vm()? })
+#[derive(Deserialize, JsonSchema)]
+struct ReleaseBody {
+    /// Also give back memory that the node does not have. Needs Sys.Modify on /.
+    #[serde(default)]
+    force: bool,
+}
+
+fn release(call: &Call, ReleaseBody { force }: ReleaseBody) -> Result<Command, ApiProblem> {
+    let vmid = call.vm()?;
+    Ok(Command::Release { vmid, force })
 }
 
 fn cancel(call: &Call, _: NoFields) -> Result<Command, ApiProblem> {

@@ -1,6 +1,6 @@
 //! The texts that an event stores as its detail.
 
-use crate::{Actor, ChangeResult, Hint, NodeName, OwnerSettings, VmId};
+use crate::{Actor, ChangeResult, GuestKind, Hint, Mib, NodeName, OwnerSettings, VmId};
 
 /// The result of a `manage` that changed nothing.
 pub const ALREADY_MANAGED: &str = "the guest was already managed";
@@ -23,6 +23,18 @@ pub const RELEASE_POSTPONED: &str =
     "the agent is stopping, and continues the release at its next start";
 /// The result of a `release` that a newer `release` of the same guest replaced.
 pub const RELEASE_REPLACED: &str = "a newer release command replaced this one";
+
+/// The state of a release for which the node `lacks` memory. Users of the guest read it, so it names no other guest.
+pub fn release_lacks_memory(lacks: Mib) -> String {
+    format!("the node lacks {lacks} of memory for the VM's own size")
+}
+
+/// The reason why a command is refused during the release of its guest.
+pub fn being_released(kind: GuestKind, vm: VmId) -> String {
+    format!(
+        "{kind} {vm} is being released: `vm-autoscale release {vm} --cancel` cancels the release"
+    )
+}
 
 /// The result of an `apply`: `vCPUs 1 → 4 applied, balloon 4 GiB → 6 GiB refused: the guest is locked`.
 pub fn applied(changes: &[ChangeResult]) -> String {

@@ -413,6 +413,7 @@ mod tests {
         assert_eq!(text, "pause by root@pam (storage maintenance)");
         let release = Command::Release {
             vmid: "101".parse().unwrap(),
+            force: false,
         };
         let text = record(release, CommandOutcome::Waiting, "locked (backup)").to_string();
         assert_eq!(text, "release by root@pam: waiting: locked (backup)");

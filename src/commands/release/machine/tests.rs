@@ -16,6 +16,9 @@ enum Action {
     Tick(Option<Obstacle>),
     Succeed,
     Fail(&'static str),
+    /// The attempt finds the node full.
+    NoRoom,
+    ForceOnOtherNode,
     Migrate,
     Manage,
     /// The agent is killed and starts again. Its attempt has done either nothing, or all but the report of its end.
@@ -24,6 +27,9 @@ enum Action {
     },
     Wait(u64),
 }
+
+/// The failure of an attempt on a full node.
+const FULL: &str = "full";
 
 struct World {
     machine: Releases<u64>,
@@ -86,15 +92,19 @@ impl World {
 
     fn act(&mut self, action: Action) {
         match action {
-            Action::Request => self.send(Input::Request),
+            Action::Request => self.send(|sender| Input::Request {
+                sender,
+                force: false,
+            }),
             Action::Cancel => {
                 // A request that no round has listed yet can be cancelled too.
                 self.is_promised &= self.machine.contains(self.at.vm) || !self.at.is_here;
                 self.send(Input::Cancel);
             }
-            Action::RequestOnOtherNode => {
+            Action::RequestOnOtherNode | Action::ForceOnOtherNode => {
+                let force = matches!(action, Action::ForceOnOtherNode);
                 let (by, since) = (Actor::Root, self.at.wall_clock);
-                self.cluster = Some(ReleaseRequest { by, since });
+                self.cluster = Some(ReleaseRequest { by, since, force });
                 self.is_promised = true;
             }
             Action::Tick(obstacle) => {
@@ -107,6 +117,7 @@ impl World {
             }
             Action::Succeed => self.end_attempt(None),
             Action::Fail(why) => self.end_attempt(Some(why)),
+            Action::NoRoom => self.end_attempt(Some(FULL)),
             Action::Migrate => self.at.is_here = !self.at.is_here,
             Action::Manage => self.is_managed |= !self.machine.contains(self.at.vm),
             Action::Restart { after_work } => {
@@ -143,17 +154,22 @@ impl World {
         }
         if !self.at.is_here {
             if !attempt.is_first {
-                let StoredRelease { by, since, .. } = attempt.request;
-                self.cluster = Some(ReleaseRequest { by, since });
+                let StoredRelease {
+                    by, since, force, ..
+                } = attempt.request;
+                self.cluster = Some(ReleaseRequest { by, since, force });
             }
             return AttemptEnd::NotHere(String::new());
         }
         if attempt.is_first && !self.is_managed {
             return AttemptEnd::NotManaged(String::new());
         }
+        let force = attempt.request.force;
         (self.disk, self.cluster) = (Some(attempt.request), None);
-        if let Some(why) = failure {
-            return AttemptEnd::Failed(why.to_owned());
+        match failure {
+            Some(FULL) if !force => return AttemptEnd::NoRoom(Mib::gib(3)),
+            Some(FULL) | None => {}
+            Some(why) => return AttemptEnd::Failed(why.to_owned()),
         }
         self.is_managed = false;
         let released = Released {
@@ -215,6 +231,8 @@ fn action() -> impl Strategy<Value = Action> {
         5 => prop::option::weighted(0.3, obstacle).prop_map(Action::Tick),
         1 => Just(Action::Succeed),
         3 => Just(Action::Fail("locked")),
+        2 => Just(Action::NoRoom),
+        1 => Just(Action::ForceOnOtherNode),
         1 => Just(Action::Migrate),
         1 => Just(Action::Manage),
         1 => any::<bool>().prop_map(|after_work| Action::Restart { after_work }),
@@ -290,4 +308,25 @@ fn a_cancelled_request_that_could_not_be_removed_does_not_start_again() {
     world.cluster = request;
     world.run([Action::Tick(None)]);
     assert!(world.attempt.is_none() && world.cluster.is_none());
+}
+
+#[test]
+fn a_release_that_waits_for_memory_leaves_its_guest_to_the_ticks_until_it_is_forced() {
+    let mut world = World::new();
+    let holds = |world: &World| world.machine.holds(world.at.vm);
+    world.run([Action::Request, Action::Tick(None), Action::NoRoom]);
+    assert!(world.is_promised && !holds(&world));
+
+    let no_quorum = Obstacle::EtcPve("no quorum".to_owned());
+    world.run([Action::Wait(60), Action::Tick(Some(no_quorum))]);
+    assert!(world.attempt.is_none() && !holds(&world));
+    world.run([Action::Tick(None)]);
+    assert!(holds(&world), "the attempt can change the guest");
+    world.run([Action::NoRoom]);
+    assert_eq!(world.records.len(), 1);
+
+    world.run([Action::ForceOnOtherNode, Action::Tick(None), Action::NoRoom]);
+    assert!(!world.is_managed);
+    let order = &world.records.last().unwrap().order;
+    assert!(matches!(order, Command::Release { force: true, .. }));
 }

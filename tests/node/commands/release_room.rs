@@ -1,0 +1,112 @@
+//! Stories of a release on a node that lacks the memory for the owners' sizes.
+
+use crate::support::{Daemon, Node, Run, Vm, eventually};
+
+const VMS: [u32; 4] = [101, 102, 103, 104];
+const OWN: u64 = 4096;
+const REDUCED: u64 = 2048;
+
+/// A node whose agent has reduced four VMs to half their size. It has room for the other half of one.
+fn packed() -> (Node, Daemon) {
+    let vm = |id| {
+        let plain = Vm::new(id).set("hotplug", "cpu").without("balloon");
+        plain.memory(OWN).uses_memory(300.0)
+    };
+    let node = Node::shaped(|it| it.node.memory_mib = 15 * 1024, VMS.map(vm));
+    node.write_config(
+        "check_interval: 1s
+profiles:
+  default: {shrink: always, watch_first: 0s, cooldown: {up: 1s, down: 1s}, memory: {max: 2GiB}}
+",
+    );
+    let daemon = node.daemon();
+    eventually("the VMs are reduced", || sizes(&node) == [REDUCED; 4]);
+    for vm in VMS {
+        crate::hand::applied(&daemon, vm, "memory");
+    }
+    (node, daemon)
+}
+
+fn sizes(node: &Node) -> Vec<u64> {
+    let vms = node.truth_now().vms;
+    vms.values().map(|vm| vm.balloon_target_mib).collect()
+}
+
+#[track_caller]
+fn says(run: &Run, text: &str) {
+    let words = Vec::from_iter(run.stderr.split_whitespace()).join(" ");
+    assert!(run.code == Some(3) && words.contains(text), "{run:?}");
+}
+
+#[test]
+fn a_release_gives_back_what_fits_and_the_rest_is_served_until_there_is_room() {
+    let (node, daemon) = packed();
+    let run = node.agent(["release", "--all"]);
+    assert!(
+        run.stdout.ends_with("Not released yet: 102, 103, 104\n"),
+        "{run:?}"
+    );
+    says(&run, "VMs 102-104 are not released yet: the node lacks ");
+    says(&run, "Stop or migrate VM 101 (vm101)");
+    assert_eq!(sizes(&node), [OWN, REDUCED, REDUCED, REDUCED]);
+
+    node.set_load(102, |load| load.cpu = 2.5.into());
+    eventually("a VM that waits still grows", || node.vm(102).vcpus > 1);
+    node.set_load(102, |load| load.cpu = 0.1.into());
+    let managed = node.agent(["manage", "102"]);
+    assert!(managed.stderr.contains("is being released"), "{managed:?}");
+
+    node.qm(["stop", "101"]).succeeded();
+    daemon.eventually("two more VMs fit", |state| {
+        state["releases"]
+            .as_array()
+            .is_some_and(|all| all.len() == 1)
+    });
+    let mut now = sizes(&node);
+    now.sort();
+    assert_eq!(now, [REDUCED, OWN, OWN]);
+
+    node.agent(["release", "--all", "--force"]).succeeded();
+    assert_eq!(sizes(&node), [OWN; 3]);
+}
+
+#[test]
+fn a_release_without_the_agent_leaves_the_rest_to_the_next_agent() {
+    let (node, daemon) = packed();
+    daemon.stop();
+    let run = node.agent(["release", "--all", "--offline"]);
+    says(&run, "Without the agent, nothing gives them more memory");
+    assert_eq!(sizes(&node), [OWN, REDUCED, REDUCED, REDUCED]);
+    says(
+        &node.agent(["release", "102"]),
+        "VM 102 is not released yet",
+    );
+
+    node.agent(["release", "102", "--force"]).succeeded();
+    node.qm(["stop", "101"]).succeeded();
+    node.qm(["stop", "103"]).succeeded();
+    let _daemon = node.daemon();
+    eventually("the agent finishes the releases", || {
+        VMS.iter().all(|vm| !node.conf(*vm).contains("autoscale"))
+    });
+    assert_eq!(sizes(&node), [OWN; 2]);
+}
+
+#[test]
+fn releases_that_another_node_requests_at_once_do_not_count_on_the_same_room() {
+    let (node, daemon) = packed();
+    let request = |vm: u32, more: &str| {
+        let text = format!(r#"{{"by": "root@pam", "since": "2027-01-01T00:00:00Z"{more}}}"#);
+        node.write(&format!("etc/pve/vm-autoscale/releases/{vm}.json"), &text);
+    };
+    VMS.into_iter().for_each(|vm| request(vm, ""));
+    daemon.eventually("three releases wait", |state| {
+        let lacks = |it: &serde_json::Value| it["why"].to_string().contains("the node lacks");
+        let open = state["releases"].as_array();
+        open.is_some_and(|all| all.len() == 3 && all.iter().all(lacks))
+    });
+    assert_eq!(sizes(&node).iter().sum::<u64>(), OWN + 3 * REDUCED);
+    VMS.into_iter()
+        .for_each(|vm| request(vm, r#", "force": true"#));
+    eventually("all have their size", || sizes(&node) == [OWN; 4]);
+}
