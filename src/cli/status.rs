@@ -19,7 +19,7 @@ use vm_autoscale_cluster::pause;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::present::{counted, span};
-use vm_autoscale_model::{ChangeResult, GuestKind, MemoryRoom, Mib, Moment, Viewer, VmId};
+use vm_autoscale_model::{ChangeResult, GuestKind, MemoryRoom, Mib, Moment, Problem, Viewer, VmId};
 use vm_autoscale_record::{State, VmState};
 
 pub(super) use next_step::unmet_need;
@@ -178,6 +178,13 @@ pub(super) fn notices(state: &State, now: Moment) -> Vec<String> {
 /// The conditions that need attention, one line each.
 fn warnings(state: &State, now: Moment) -> Vec<String> {
     let mut lines = agent_warnings(state, now);
+    for problem in &state.problems {
+        match Problem::from(problem.what.clone()) {
+            Problem::Killed(Some(vm)) => lines.push(format!("VM {vm}: {}", problem.why)),
+            Problem::Killed(None) => lines.push(format!("Node {}: {}", state.node, problem.why)),
+            _ => {}
+        }
+    }
     if !state.problems.is_empty() {
         let problems = counted(state.problems.len(), "problem");
         lines.push(format!("{problems}: see `vm-autoscale doctor`"));

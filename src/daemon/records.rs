@@ -1,6 +1,7 @@
 //! Everything that the daemon records: the events, the samples and the ledger, the state, and its own figures.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -12,12 +13,14 @@ use super::figures::{self, FailureLog, TickMeter};
 use super::publish::StatePublisher;
 use vm_autoscale_cluster::View;
 use vm_autoscale_history::{self as history, Recorder};
+use vm_autoscale_host::file::{read_counters, unless_missing};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{clock, notify_systemd};
 use vm_autoscale_model::present::{counted, detail, outdated_shared_files};
 use vm_autoscale_model::{
-    Boundary, ChangeResult, Event, EventKind, Figures, HeldByHand, Moment, NodeName, Outcome, Plan,
-    Problem, Reading, Resource, Settings, Slots, Snapshot, UnresponsiveParts, VmId, VmRef,
+    Boundary, ChangeResult, Event, EventKind, Figures, GuestKind, HeldByHand, Moment, NodeName,
+    Outcome, Plan, Power, Problem, Reading, Resource, Settings, Slots, Snapshot, UnresponsiveParts,
+    VmId, VmRef,
 };
 use vm_autoscale_observe::Observer;
 use vm_autoscale_record::{self as record, AgentState, ProblemTracker, State};
@@ -30,6 +33,8 @@ pub(super) struct Records {
     /// The samples and the ledger; `None` for a single decision or a dry run.
     pub(super) samples: Option<Recorder>,
     sampler: Sampler,
+    /// The file in which the kernel counts the OOM kills among the VMs.
+    memory_events: PathBuf,
     pub(super) state: StatePublisher,
     pub(super) problems: ProblemTracker,
     pub(super) ticks: TickMeter,
@@ -55,6 +60,7 @@ impl Records {
             events: EventSinks::new(layout, !writes, &failures),
             samples: None,
             sampler: Sampler::new(layout.clone()),
+            memory_events: layout.qemu_slice().join("memory.events"),
             state: StatePublisher::new(writes.then(|| layout.state_file()), &failures),
             problems: resumed.problems,
             ticks: TickMeter::default(),
@@ -183,6 +189,7 @@ impl Records {
             };
             self.record_event(Some(guests.vm_ref(change.vm)), kind);
         }
+        self.note_host_kills(snapshot, guests);
         for event in self.problems.events(snapshot, plan, settings) {
             self.events.dispatch_event(&event);
         }
@@ -190,6 +197,31 @@ impl Records {
         if let Some(samples) = &mut self.samples {
             self.sampler.tick(snapshot, settings, guests, samples);
         }
+    }
+
+    /// Looks for VMs, managed or not, that the node's OOM killer has ended.
+    fn note_host_kills(&mut self, snapshot: &Snapshot, guests: &Observer) {
+        let count = match unless_missing(read_counters(&self.memory_events)) {
+            Ok(Some(text)) => text
+                .lines()
+                .find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok()),
+            // The control group exists from the start of the first VM on.
+            Ok(None) => Some(0),
+            Err(_) => None,
+        };
+        let managed = snapshot.vms.values().filter(|vm| {
+            vm.owner == self.node && vm.kind() == GuestKind::Qemu && vm.power != Power::Stopped
+        });
+        let others = guests
+            .running_others()
+            .filter(|(config, _)| config.kind() == GuestKind::Qemu);
+        let others = others.map(|(_, vm)| (vm.id, None));
+        let running = others
+            .chain(managed.map(|vm| (vm.id, vm.uptime.get())))
+            .collect();
+        let guest = |vm| guests.is_here(vm).then(|| guests.vm_ref(vm));
+        self.problems
+            .note_host_kills(snapshot.at, count, running, guest);
     }
 
     /// Adds the tick to the samples and to the ledger, and notes whether they can be written.

@@ -12,6 +12,7 @@ mod report;
 mod restrict;
 mod scaling;
 mod secrets;
+mod swap;
 mod tagged;
 mod unused;
 

@@ -6,6 +6,7 @@ use super::agent::check_agent;
 use super::formats::unknown_formats;
 use super::guest::{VmFindings, examine, managed_vms};
 use super::opt_in::{name_opt_in_hint, tag_opt_in_hint};
+use super::swap::packed_without_swap;
 use super::{failed, failure, leftovers};
 use vm_autoscale_cluster::{self as cluster, HaStatus, Mounted};
 use vm_autoscale_host::paths::Layout;
@@ -23,7 +24,7 @@ pub(crate) struct Report {
     pub(crate) node: Vec<Check>,
     /// Hints about the node, one sentence each.
     pub(crate) notes: Vec<Finding>,
-    /// The pause and the unfinished releases, one sentence each.
+    /// The pause, the unfinished releases and the warnings about the node, one sentence each.
     pub(crate) attention: Vec<Finding>,
     pub(crate) vms: Vec<VmFindings>,
     pub(crate) summary: Summary,
@@ -74,11 +75,12 @@ impl Report {
         let settings = settings.unwrap_or_default();
 
         // Check the agent, then the node (unless one VM was requested), then each VM.
-        let (mut checks, attention, troubled) = check_agent(state, only);
+        let (mut checks, mut attention, troubled) = check_agent(state, only);
         checks.extend(unread.into_iter().map(|why| failed(Subject::Unknown, why)));
         let mut notes = Vec::new();
         if only.is_none() {
             checks.extend(check_node(layout, node, &vms).await);
+            attention.extend(packed_without_swap(layout, node));
             check_settings(layout, &settings, &datacenter, &mut checks, &mut notes);
         }
         let mut findings = Vec::new();

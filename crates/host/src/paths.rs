@@ -109,10 +109,14 @@ impl Layout {
         self.below_root("sys")
     }
 
-    /// The control group of `vm`, a systemd scope in `qemu.slice` (QemuServer.pm: vm_start_nolock).
-    pub fn scope(&self, vm: VmId) -> PathBuf {
+    /// The control group that contains all VMs (QemuServer.pm: vm_start_nolock).
+    pub fn qemu_slice(&self) -> PathBuf {
         self.below_root("sys/fs/cgroup/qemu.slice")
-            .join(format!("{vm}.scope"))
+    }
+
+    /// The control group of `vm`, a systemd scope.
+    pub fn scope(&self, vm: VmId) -> PathBuf {
+        self.qemu_slice().join(format!("{vm}.scope"))
     }
 
     /// The control group of the container `vm`, which holds its limits (pve-container: LXC.pm).

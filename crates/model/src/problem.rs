@@ -43,6 +43,8 @@ pub enum Problem {
     Facts(VmId),
     /// A decided change cannot be made.
     ChangeBlocked(VmId, Resource),
+    /// The node's OOM killer has lately ended this VM, or a process of an unknown VM.
+    Killed(Option<VmId>),
     /// A notification channel does not work.
     Channel(String),
     /// A problem that another version of the agent has recorded under this name.
@@ -101,6 +103,8 @@ impl fmt::Display for Problem {
             Self::SharedFiles => f.write_str("shared-files"),
             Self::Facts(vm) => write!(f, "vm-{vm}-facts"),
             Self::ChangeBlocked(vm, resource) => write!(f, "vm-{vm}-{}-blocked", resource.key()),
+            Self::Killed(Some(vm)) => write!(f, "vm-{vm}-killed"),
+            Self::Killed(None) => f.write_str("oom-kill"),
             Self::Channel(name) => write!(f, "notify-{name}"),
             Self::Other(name) => f.write_str(name),
         }
@@ -126,6 +130,7 @@ impl Problem {
             | Self::Pause
             | Self::SharedFiles
             | Self::Facts(_)
+            | Self::Killed(_)
             | Self::Channel(_)
             | Self::Other(_) => None,
         }
@@ -153,6 +158,8 @@ impl Problem {
             ["vm", id, key, "reduced"] => Some(Self::KeptSmall(vm(id)?, resource(key)?)),
             ["vm", id, "unreadable"] => Some(Self::Unreadable(vm(id)?)),
             ["vm", id, "program"] => Some(Self::Program(vm(id)?)),
+            ["vm", id, "killed"] => Some(Self::Killed(Some(vm(id)?))),
+            ["oom", "kill"] => Some(Self::Killed(None)),
             ["pause"] => Some(Self::Pause),
             ["shared", "files"] => Some(Self::SharedFiles),
             ["vm", id, "facts"] => Some(Self::Facts(vm(id)?)),
@@ -197,6 +204,8 @@ mod tests {
             (Problem::KeptSmall(vm, Resource::Cpu), "vm-101-cpu-reduced"),
             (Problem::Unreadable(vm), "vm-101-unreadable"),
             (Problem::Program(vm), "vm-101-program"),
+            (Problem::Killed(Some(vm)), "vm-101-killed"),
+            (Problem::Killed(None), "oom-kill"),
             (Problem::History, "history"),
             (Problem::PveApi, "pve-api"),
             (Problem::Pause, "pause"),

@@ -2,6 +2,7 @@
 
 mod absence;
 mod earlier;
+mod host_kills;
 mod ordinary;
 
 use std::collections::BTreeMap;
@@ -16,6 +17,7 @@ use vm_autoscale_model::{
 use super::state::LastingProblem;
 use absence::{Absence, absence};
 use earlier::EarlierProblems;
+use host_kills::HostKills;
 use ordinary::{is_ordinary, is_short};
 
 /// The shortest time between two events about killed programs of a guest. The guest itself reports their number.
@@ -71,6 +73,7 @@ pub struct ProblemTracker {
     noted: BTreeMap<Problem, String>,
     /// The number of programs that the kernel of each guest had killed at its last event, and the time of that event.
     killed: BTreeMap<VmId, (u64, Option<Moment>)>,
+    host_kills: HostKills,
     /// Whether the cluster was seen without quorum since [`Problem::Quorum`] began. Otherwise /etc/pve was unreadable.
     has_lost_quorum: bool,
     /// The time of the last evaluation.
@@ -98,6 +101,24 @@ impl ProblemTracker {
             Some(why) => self.noted.insert(problem, why),
             None => self.noted.remove(&problem),
         };
+    }
+
+    /// Stores the kernel's `count` of OOM kills among the VMs, and the `running` VMs of this node with their uptimes. `guest`
+    /// describes a VM that is still on this node.
+    pub fn note_host_kills(
+        &mut self,
+        now: Moment,
+        count: Option<u64>,
+        running: BTreeMap<VmId, Option<Duration>>,
+        guest: impl Fn(VmId) -> Option<VmRef>,
+    ) {
+        // Each kill is reported, also the second one of a VM.
+        for victim in self.host_kills.follow(now, count, running, guest) {
+            let problem = Problem::Killed(victim);
+            self.problems.remove(&problem);
+            self.ended.remove(&problem);
+            self.earlier.confirm(&problem);
+        }
     }
 
     /// Compares an evaluation with the earlier ones, and returns the events to report.
@@ -296,6 +317,9 @@ impl ProblemTracker {
         }
 
         // Problems of single VMs.
+        for (victim, kill) in &self.host_kills.recent {
+            degraded(Problem::Killed(*victim), kill.vm.clone(), kill.why.clone());
+        }
         for vm in snapshot.vms.values() {
             if let (Some(Hold::HandOver { why }), true) = (&vm.hold, vm.owner == snapshot.node) {
                 degraded(
@@ -370,6 +394,7 @@ fn report_delay(problem: &Problem) -> Duration {
     match problem {
         // The parts that report the last two problems have already waited.
         Problem::Quorum | Problem::Pause | Problem::History | Problem::PveApi => Duration::ZERO,
+        Problem::Killed(_) => Duration::ZERO,
         Problem::Unmeasured(..) | Problem::Unreadable(_) => UNMEASURED,
         Problem::KeptSmall(..) => KEPT_SMALL,
         _ => SUSTAINED,

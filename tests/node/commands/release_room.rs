@@ -1,5 +1,6 @@
-//! Stories of a release on a node that lacks the memory for the owners' sizes.
+//! Stories of a node that lacks the memory for the owners' sizes: its release, its swap and its OOM killer.
 
+use crate::support::command::Command;
 use crate::support::{Daemon, Node, Run, Vm, eventually};
 
 const VMS: [u32; 4] = [101, 102, 103, 104];
@@ -109,4 +110,50 @@ fn releases_that_another_node_requests_at_once_do_not_count_on_the_same_room() {
     VMS.into_iter()
         .for_each(|vm| request(vm, r#", "force": true"#));
     eventually("all have their size", || sizes(&node) == [OWN; 4]);
+}
+
+#[test]
+fn doctor_warns_about_missing_swap_only_while_the_node_is_packed() {
+    let (node, _daemon) = packed();
+    let warns = || {
+        let text = node.agent(["doctor"]).stdout;
+        Vec::from_iter(text.split_whitespace())
+            .join(" ")
+            .contains("and no swap")
+    };
+    assert!(warns());
+    node.qm(["stop", "104"]).succeeded();
+    eventually("the other VMs fit", || !warns());
+}
+
+#[test]
+fn a_vm_that_the_node_killed_is_an_error_with_its_name_also_if_it_is_not_managed() {
+    let node = Node::with([
+        Vm::new(101),
+        Vm::new(102).name("payroll").tags(""),
+        Vm::new(103),
+    ]);
+    node.write_config("check_interval: 1s\n");
+    let daemon = node.daemon();
+    crate::hand::decides(&daemon, 2);
+    node.control(&Command::Stop { vm: 103 });
+    crate::hand::decides(&daemon, 4);
+    assert!(!daemon.log().contains("OOM"), "a stop is no kill");
+
+    node.write(
+        "sys/fs/cgroup/qemu.slice/memory.events",
+        "oom 0\noom_kill 1\n",
+    );
+    node.control(&Command::Stop { vm: 102 });
+    daemon.says("VM 102 (payroll): the node ran out of memory");
+    let log = daemon.log();
+    let is_error = |line: &str| line.contains("ERROR") && line.contains("QEMU of payroll");
+    assert!(
+        log.lines().any(is_error) && !log.contains("VM 103 (vm103): the node"),
+        "{log}"
+    );
+    eventually("status names the VM", || {
+        let status = node.agent(["status"]);
+        status.code == Some(3) && status.stdout.contains("payroll")
+    });
 }

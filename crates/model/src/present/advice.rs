@@ -1,6 +1,6 @@
 //! The advice that a message gives for an [`Event`].
 
-use crate::{Event, EventKind, GuestKind, Outcome};
+use crate::{Event, EventKind, GuestKind, Outcome, Problem};
 
 /// The recommended action for an event.
 pub fn advice(event: &Event) -> String {
@@ -32,6 +32,9 @@ pub fn advice(event: &Event) -> String {
             format!("`vm-autoscale explain {vm}` shows the limit.")
         }
         EventKind::BreakerOpened { .. } => format!("`vm-autoscale doctor {vm}` shows the obstacle."),
+        EventKind::Degraded { what: Problem::Killed(_), .. } => "move a VM to another node or give this node swap, then start the \
+             killed VM. `journalctl -k` has the report of the OOM killer."
+            .to_owned(),
         EventKind::Degraded { .. } if event.vm.is_some() => {
             format!("`vm-autoscale doctor {vm}` shows what to repair.")
         }

@@ -54,6 +54,10 @@ impl EventKind {
             }
             Self::ConfigLoaded { .. } => "new configuration".to_owned(),
             Self::ConfigRejected { .. } => "faulty configuration".to_owned(),
+            Self::Degraded {
+                what: Problem::Killed(_),
+                ..
+            } => "OOM kill on the node".to_owned(),
             Self::Degraded { what, .. } => format!("new problem ({what})"),
             Self::Recovered { what, .. } => format!("end of a problem ({what})"),
             Self::Daily(day) => format!("daily report, {}", counted(day.faults, "problem")),
@@ -238,6 +242,7 @@ fn solved(problem: &Problem, guest: &str) -> String {
         Problem::ChangeBlocked(_, resource) => {
             format!("the {guest}'s {resource} can be changed again")
         }
+        Problem::Killed(_) => "the OOM kill is no longer recent".to_owned(),
         Problem::Channel(name) => format!("the notification channel {name} works again"),
         Problem::Other(name) => format!("the problem {name} has ended"),
     }

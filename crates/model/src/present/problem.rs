@@ -4,8 +4,8 @@ use std::fmt::Display;
 
 use super::reason::promised_suffix;
 use crate::{
-    Argv, GuestKind, HostLimits, Lever, LeverObstacle, Reading, Reason, Resource, Verdict, VmId,
-    command_line,
+    Argv, GuestKind, HostLimits, Lever, LeverObstacle, Moment, Reading, Reason, Resource, Verdict,
+    VmId, VmName, command_line,
 };
 
 /// The reason why the agent changes no VM of the cluster; `None` if the cluster has quorum.
@@ -47,6 +47,29 @@ pub fn failed_heartbeat(why: &str) -> String {
 /// The notification channel `name`, which fails because of `why`.
 pub fn failed_channel(name: &str, why: &str) -> String {
     format!("notification channel {name}: {why}")
+}
+
+/// The OOM kill of the VM `name`. It is not `certain` if more VMs have stopped than the kernel has killed processes.
+pub fn killed_vm(name: &VmName, at: Moment, is_certain: bool) -> String {
+    let vm = match name.as_str() {
+        "" => "this VM",
+        name => name,
+    };
+    match is_certain {
+        true => {
+            format!("the node ran out of memory at {at}, and its OOM killer ended the QEMU of {vm}")
+        }
+        false => format!(
+            "the node ran out of memory at {at}, and its OOM killer ended the QEMU of {vm}, or of another VM that stopped at the same time"
+        ),
+    }
+}
+
+/// An OOM kill in the control group of a VM, after which no VM was seen to stop.
+pub fn killed_process(at: Moment) -> String {
+    format!(
+        "the node ran out of memory at {at}, and its OOM killer ended a process of a VM; `journalctl -k` names it"
+    )
 }
 
 /// A guest that the cluster does not have.

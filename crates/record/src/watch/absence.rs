@@ -23,7 +23,10 @@ pub(super) fn absence(
     snapshot: &Snapshot,
     plan: &Plan,
 ) -> Absence {
-    let Some(vm) = vm else { return Absence::Solved };
+    let is_judged = !matches!(problem, Problem::Killed(_));
+    let Some(vm) = vm.filter(|_| is_judged) else {
+        return Absence::Solved;
+    };
     if !snapshot.vms.contains_key(&vm.id) {
         return Absence::NotJudged(ProblemEnd::NotManaged);
     }

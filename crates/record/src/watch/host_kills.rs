@@ -1,0 +1,189 @@
+//! Finds the VMs that the node's OOM killer has ended.
+//!
+//! The control group of a killed VM disappears with it, so only the counter of all VMs shows the kill. The victim is the VM
+//! that stops at about the same time.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use vm_autoscale_model::{Moment, VmId, VmRef, present};
+
+/// The longest time between a kill and the reading that finds its VM stopped. The kernel frees the memory first.
+const STOPS_WITHIN: Duration = Duration::from_secs(30);
+/// The time for which a kill is a problem: while the VM is stopped, and if it runs again. High availability restarts a VM
+/// before an admin can see it stopped.
+const SHOWN_STOPPED: Duration = Duration::from_secs(24 * 3600);
+const SHOWN_RUNNING: Duration = Duration::from_secs(3600);
+
+/// The VMs that run on this node, each with its uptime if that is known.
+type RunningVms = BTreeMap<VmId, Option<Duration>>;
+
+/// A recent kill.
+#[derive(Debug)]
+pub(super) struct Kill {
+    pub(super) vm: Option<VmRef>,
+    pub(super) why: String,
+    at: Moment,
+}
+
+/// The kills of the last day.
+#[derive(Debug, Default)]
+pub(super) struct HostKills {
+    count: Option<u64>,
+    running: RunningVms,
+    /// The number of kills without a known victim, and the time of the last one.
+    unexplained: Option<(u64, Moment)>,
+    /// The VMs that have stopped in the previous tick. The counter can be read before a kill, and the VM after it.
+    just_stopped: Vec<VmRef>,
+    pub(super) recent: BTreeMap<Option<VmId>, Kill>,
+}
+
+impl HostKills {
+    /// Compares the kernel's `count` of kills and the `running` VMs with those of the previous tick. `guest` describes a VM
+    /// that is still on this node. Returns the new victims.
+    pub(super) fn follow(
+        &mut self,
+        now: Moment,
+        count: Option<u64>,
+        running: RunningVms,
+        guest: impl Fn(VmId) -> Option<VmRef>,
+    ) -> Vec<Option<VmId>> {
+        let has_stopped = |(vm, before): &(&VmId, &Option<Duration>)| {
+            let is_restarted = |now: &Option<Duration>| now.is_some() && now < *before;
+            running.get(*vm).is_none_or(is_restarted)
+        };
+        let stopped = self.running.iter().filter(has_stopped);
+        let stopped = Vec::from_iter(stopped.filter_map(|(vm, _)| guest(*vm)));
+        self.recent.retain(|vm, kill| match vm {
+            Some(vm) if !running.contains_key(vm) => now.since(kill.at) < SHOWN_STOPPED,
+            _ => now.since(kill.at) < SHOWN_RUNNING,
+        });
+        self.running = running;
+
+        // The counter starts at zero again if systemd has removed the empty control group.
+        let new = count
+            .zip(self.count)
+            .map_or(0, |(now, before)| now.saturating_sub(before));
+        self.count = count.or(self.count);
+        if new > 0 {
+            self.unexplained = Some((new + self.unexplained.map_or(0, |(count, _)| count), now));
+        }
+        let earlier = std::mem::take(&mut self.just_stopped);
+        let Some((kills, at)) = self.unexplained else {
+            self.just_stopped = stopped;
+            return Vec::new();
+        };
+
+        let victims = Vec::from_iter(earlier.into_iter().chain(stopped));
+        let (is_certain, left) = (
+            victims.len() as u64 <= kills,
+            kills.saturating_sub(victims.len() as u64),
+        );
+        let is_overdue = now.since(at).max(at.since(now)) >= STOPS_WITHIN;
+        self.unexplained = (left > 0 && !is_overdue).then_some((left, at));
+        let mut found = Vec::from_iter(victims.into_iter().map(|vm| Kill {
+            why: present::killed_vm(&vm.name, at, is_certain),
+            vm: Some(vm),
+            at,
+        }));
+        found.extend((left > 0 && is_overdue).then(|| Kill {
+            vm: None,
+            why: present::killed_process(at),
+            at,
+        }));
+        let id = |kill: &Kill| kill.vm.as_ref().map(|vm| vm.id);
+        let new_victims = found.iter().map(id).collect();
+        self.recent
+            .extend(found.into_iter().map(|kill| (id(&kill), kill)));
+        new_victims
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use vm_autoscale_model::VmName;
+
+    /// A node on which VM 199 is the only one that leaves when it stops running.
+    #[derive(Default)]
+    struct Story {
+        kills: HostKills,
+        now: Moment,
+    }
+
+    impl Story {
+        /// A tick after `seconds`, with the VMs that run and their uptimes. Returns the new victims; 0 is an unknown one.
+        fn tick(&mut self, seconds: u64, count: u64, running: &[(u32, u64)]) -> Vec<u32> {
+            self.now = self.now + Duration::from_secs(seconds);
+            let vm = |(vm, up): &(u32, u64)| {
+                (VmId::try_from(*vm).unwrap(), Some(Duration::from_secs(*up)))
+            };
+            let guest = |id: VmId| {
+                (id.get() != 199).then(|| VmRef {
+                    id,
+                    name: VmName::new("db"),
+                    tags: Vec::new(),
+                    kind: Default::default(),
+                })
+            };
+            let found = self.kills.follow(
+                self.now,
+                Some(count),
+                running.iter().map(vm).collect(),
+                guest,
+            );
+            found.iter().map(|vm| vm.map_or(0, VmId::get)).collect()
+        }
+
+        fn sentences(&self) -> String {
+            self.kills
+                .recent
+                .values()
+                .map(|kill| kill.why.as_str())
+                .collect()
+        }
+    }
+
+    #[test]
+    fn the_victim_is_the_vm_that_stops_with_the_kill() {
+        let mut story = Story::default();
+        assert!(
+            story
+                .tick(5, 7, &[(101, 9), (102, 9), (103, 9), (199, 9)])
+                .is_empty(),
+            "old kills"
+        );
+        assert!(
+            story.tick(5, 7, &[(102, 9), (103, 9), (199, 9)]).is_empty(),
+            "a shutdown"
+        );
+        assert!(story.tick(5, 7, &[(102, 9), (103, 9), (199, 9)]).is_empty());
+        assert!(
+            story.tick(5, 8, &[(102, 9), (103, 9)]).is_empty(),
+            "a migration"
+        );
+        assert_eq!(story.tick(5, 8, &[(103, 9)]), [102]);
+        assert!(story.sentences().ends_with("ended the QEMU of db"));
+        assert_eq!(
+            story.tick(5, 9, &[(103, 2)]),
+            [103],
+            "it was restarted at once"
+        );
+
+        story.tick(3600, 9, &[(103, 3602)]);
+        assert_eq!(story.kills.recent.len(), 1, "VM 102 is still stopped");
+        story.tick(24 * 3600, 9, &[]);
+        assert!(story.kills.recent.is_empty());
+    }
+
+    #[test]
+    fn an_unclear_kill_is_reported_as_such() {
+        let mut story = Story::default();
+        story.tick(5, 0, &[(101, 9), (102, 9)]);
+        assert!(story.tick(5, 1, &[(101, 9), (102, 9)]).is_empty());
+        assert_eq!(story.tick(30, 1, &[(101, 9), (102, 9)]), [0]);
+        story.tick(5, 1, &[(102, 9)]);
+        assert_eq!(story.tick(5, 2, &[]), [101, 102]);
+        assert!(story.sentences().contains("or of another VM"));
+    }
+}
