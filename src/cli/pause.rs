@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::output::OutputFormat;
 use super::status::read_state;
-use super::{CommandResult, agent, block_on, show};
+use super::{CommandResult, agent, block_on, print_stderr, show};
 use crate::commands::offline;
 use vm_autoscale_api::{Paused, Resumed};
 use vm_autoscale_host::paths::Layout;
@@ -49,6 +49,11 @@ pub(super) fn pause(args: &Args, layout: &Layout, format: OutputFormat) -> Comma
         let fields = json!({ "reason": reason });
         agent::send_command(layout, Method::POST, &format!("{scope}/pause"), fields)?
     };
+    if let Some(why) = &paused.until_reboot {
+        print_stderr(format_args!(
+            "WARN the pause ends with a reboot of the node, because the disk does not take it: {why}"
+        ));
+    }
     Ok(show(format, &paused, || {
         let (what, resume) = names(&paused.pause);
         format!(

@@ -107,7 +107,7 @@ pub(super) fn read_state(layout: &Layout) -> Result<State, Failure> {
         Ok(mut state) => {
             // Without a daemon, only the file shows a `pause --offline`.
             if !state.has_process()
-                && let Some(pause) = pause::effective_for_node(&layout.pause_file())
+                && let Some(pause) = pause::effective_for_node(layout)
             {
                 state.pause = Some(pause);
             }

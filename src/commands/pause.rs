@@ -49,22 +49,25 @@ pub(super) async fn begin(
     // The write can hang, so it runs on a thread that may block.
     let write = move || {
         let files = Mounted::new(layout.clone());
-        match scope {
+        let refusal = match scope {
             PauseScope::Cluster => {
                 pause::pause_cluster(&files, &order).map_err(|e| e.to_string())?;
+                None
             }
             PauseScope::Node => {
-                let path = layout.pause_file();
-                pause::pause_node(&path, &order).map_err(|e| format!("{}: {e}", path.display()))?;
+                pause::pause_node(&layout, &order).map_err(|e| of_file(&layout, &e))?
             }
-        }
+        };
         // Only a pause that can be read back is confirmed.
-        active_pause(&layout, scope)?.ok_or_else(|| "another command ended the pause".to_owned())
+        let pause = active_pause(&layout, scope)?.ok_or("another command ended the pause")?;
+        let until_reboot = refusal.map(|error| of_file(&layout, &error));
+        Ok(Paused {
+            pause,
+            until_reboot,
+        })
     };
     let paused = blocking(scope, write).await;
-    paused
-        .map(|pause| Paused { pause })
-        .map_err(|why| failed(format!("the pause of the {scope} is not confirmed: {why}")))
+    paused.map_err(|why| failed(format!("the pause of the {scope} is not confirmed: {why}")))
 }
 
 /// Ends the pause of `scope`. Returns whether `scope` was paused, and the pause of the other scope, if any.
@@ -73,12 +76,10 @@ pub(super) async fn end(layout: Layout, scope: PauseScope) -> Result<Resumed, Ap
         PauseScope::Cluster => PauseScope::Node,
         PauseScope::Node => PauseScope::Cluster,
     };
-    let (files, path) = (Mounted::new(layout.clone()), layout.pause_file());
+    let (files, own) = (Mounted::new(layout.clone()), layout.clone());
     let remove = move || match scope {
         PauseScope::Cluster => pause::resume_cluster(&files).map_err(|e| e.to_string()),
-        PauseScope::Node => {
-            pause::resume_node(&path).map_err(|e| format!("{}: {e}", path.display()))
-        }
+        PauseScope::Node => pause::resume_node(&own).map_err(|e| of_file(&own, &e)),
     };
     let unknown = |why| failed(format!("the {scope} may still be paused: {why}"));
     let was_paused = blocking(scope, remove).await.map_err(unknown)?;
@@ -96,11 +97,12 @@ fn active_pause(layout: &Layout, scope: PauseScope) -> Result<Option<Pause>, Str
         PauseScope::Cluster => {
             pause::for_cluster(&Mounted::new(layout.clone())).map_err(|e| e.to_string())
         }
-        PauseScope::Node => {
-            let path = layout.pause_file();
-            pause::for_node(&path).map_err(|e| format!("{}: {e}", path.display()))
-        }
+        PauseScope::Node => pause::for_node(layout).map_err(|e| of_file(layout, &e)),
     }
+}
+
+fn of_file(layout: &Layout, error: &std::io::Error) -> String {
+    format!("{}: {error}", layout.pause_file().display())
 }
 
 fn failed(why: String) -> ApiProblem {

@@ -1,7 +1,6 @@
 //! Runs the rounds of the crate `cluster` in a thread that may block. A tick waits for a round only for a limited time.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use super::spent::RemoteBudgetUse;
@@ -58,8 +57,7 @@ struct Worker {
     files: Mounted,
     /// The changes that a dry run keeps in memory; `None` in the daemon.
     unwritten: Option<DryRunChanges>,
-    /// The file with the pause of this node.
-    pause_file: PathBuf,
+    layout: Layout,
     users: Users,
     spent: RemoteBudgetUse,
 }
@@ -128,7 +126,7 @@ impl ClusterWorker {
             member: Member::new(node.clone()),
             files: Mounted::new(layout.clone()),
             unwritten: (!writes).then(DryRunChanges::default),
-            pause_file: layout.pause_file(),
+            layout: layout.clone(),
             users,
             spent,
         };
@@ -299,7 +297,7 @@ impl Worker {
     fn round(&mut self, mut round: Round, new_holds: BTreeMap<VmId, LearnedState>) -> RoundResult {
         self.note_holds(new_holds);
         let _lock = self.files.lock_shared_data();
-        let pause = pause::effective_for_node(&self.pause_file);
+        let pause = pause::effective_for_node(&self.layout);
         round.report.paused = pause.as_ref().map(|pause| pause.by.clone());
         let node = self.member.node();
         let is_here = |vm| round.vms.get(&vm).is_some_and(|vm| vm.owner == *node);

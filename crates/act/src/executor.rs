@@ -335,7 +335,7 @@ impl Executor {
         let (files, layout, node) = (self.files.clone(), self.layout.clone(), self.node.clone());
         blocking(move || {
             let _lock = files.lock_shared_data();
-            match pause::for_node(&layout.pause_file()) {
+            match pause::for_node(&layout) {
                 Ok(None) => cluster::authorize(&files, &node, vm, clock::now())
                     .map_err(OutcomeCause::from_error),
                 Ok(Some(_)) => Err(OutcomeCause::Paused),

@@ -80,6 +80,9 @@ pub struct LimitsSet {
 pub struct Paused {
     /// The pause.
     pub pause: Pause,
+    /// The error of the node's disk, if the pause is only in memory and ends with a reboot of the node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until_reboot: Option<String>,
 }
 
 /// The end of a pause.

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use vm_autoscale_host::ReadError;
 use vm_autoscale_host::file::read_text_up_to;
+use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{DecodeError, Format, Moment, Pause, REASON_MAX, Stored, sanitize};
 
 use super::files::{FilesError, PAUSE, SharedFiles, check_format};
@@ -43,11 +44,20 @@ pub fn resume_cluster(files: &impl SharedFiles) -> Result<bool, FilesError> {
     files.remove(PAUSE)
 }
 
-/// The pause of this node, from the file `path` on its own disk.
+/// The pause of this node, from its own disk or from the spare of that file.
 ///
 /// # Errors
 /// It is unknown whether there is a pause.
-pub fn for_node(path: &Path) -> io::Result<Option<Pause>> {
+pub fn for_node(layout: &Layout) -> io::Result<Option<Pause>> {
+    // The spare comes first: a node that has one can have a broken disk.
+    let [path, spare] = layout.with_spare(layout.pause_file());
+    match in_file(&spare) {
+        Ok(Some(pause)) => Ok(Some(pause)),
+        in_spare => in_file(&path)?.map_or(in_spare, |pause| Ok(Some(pause))),
+    }
+}
+
+fn in_file(path: &Path) -> io::Result<Option<Pause>> {
     let name = path.display().to_string();
     let pause = |text: &str| Pause {
         cluster: false,
@@ -63,28 +73,40 @@ pub fn for_node(path: &Path) -> io::Result<Option<Pause>> {
     }
 }
 
-/// The pause that applies to this node: a file `path` that cannot be read also counts as a pause.
-pub fn effective_for_node(path: &Path) -> Option<Pause> {
-    for_node(path).unwrap_or_else(|e| {
-        let by = format!("the unreadable file {} ({e})", path.display());
+/// The pause that applies to this node: a file that cannot be read also counts as a pause.
+pub fn effective_for_node(layout: &Layout) -> Option<Pause> {
+    for_node(layout).unwrap_or_else(|e| {
+        let by = format!(
+            "the unreadable file {} ({e})",
+            layout.pause_file().display()
+        );
         Some(assumed_pause(&by))
     })
 }
 
-/// Pauses this node.
+/// Pauses this node. Returns the error of the disk if the pause is only in memory, until the node reboots.
 ///
 /// # Errors
 /// The file cannot be written.
-pub fn pause_node(path: &Path, pause: &Pause) -> io::Result<()> {
-    vm_autoscale_host::save(path, pause)
+pub fn pause_node(layout: &Layout, pause: &Pause) -> io::Result<Option<io::Error>> {
+    let save = |path: &Path| vm_autoscale_host::save(path, pause);
+    let refusal = layout.write_or_spare(layout.pause_file(), save)?;
+    if refusal.is_none() {
+        let [_, spare] = layout.with_spare(layout.pause_file());
+        // A spare that stays only hides the new author and reason.
+        let _ = vm_autoscale_host::remove_stored(&spare, Format::Pause);
+    }
+    Ok(refusal)
 }
 
 /// Resumes this node. Returns whether it was paused.
 ///
 /// # Errors
 /// The file cannot be removed: the pause continues.
-pub fn resume_node(path: &Path) -> io::Result<bool> {
-    file_existed(vm_autoscale_host::remove_stored(path, Format::Pause))
+pub fn resume_node(layout: &Layout) -> io::Result<bool> {
+    let remove = |path: &Path| file_existed(vm_autoscale_host::remove_stored(path, Format::Pause));
+    let [path, spare] = layout.with_spare(layout.pause_file());
+    Ok(remove(&path)? | remove(&spare)?)
 }
 
 /// The pause that the agent assumes because of a file. Its `description` is longer than the name of a user.
@@ -112,42 +134,49 @@ mod tests {
     #[test]
     fn a_node_stays_paused_until_it_is_resumed() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("pause.json");
-        assert_eq!(for_node(&path).unwrap(), None);
+        let layout = Layout::new(dir.path());
+        assert_eq!(for_node(&layout).unwrap(), None);
         let pause = Pause::new(
             "root@pam",
             Moment::from_millis(1_800_000_000_000),
             "maintenance\u{1b}[2J",
             false,
         );
-        pause_node(&path, &pause).unwrap();
-        let seen = for_node(&path).unwrap().unwrap();
+        pause_node(&layout, &pause).unwrap();
+        let seen = for_node(&layout).unwrap().unwrap();
         assert_eq!(
             (seen.by.as_str(), seen.reason.as_str()),
             ("root@pam", "maintenance?[2J")
         );
-        assert!(resume_node(&path).unwrap());
-        assert!(!resume_node(&path).unwrap(), "nothing is left to take back");
-        assert_eq!(for_node(&path).unwrap(), None);
+        assert!(resume_node(&layout).unwrap());
+        assert!(
+            !resume_node(&layout).unwrap(),
+            "nothing is left to take back"
+        );
+        assert_eq!(for_node(&layout).unwrap(), None);
     }
 
     #[test]
     fn an_unreadable_file_is_named_with_its_whole_error() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let by = effective_for_node(&file.path().join("pause.json"))
-            .unwrap()
-            .by;
+        let by = effective_for_node(&Layout::new(file.path())).unwrap().by;
         assert!(by.ends_with("(os error 20))"), "{by}");
     }
 
     #[test]
     fn a_pause_file_that_makes_no_sense_is_still_a_pause() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("pause.json");
+        let layout = Layout::new(dir.path());
+        let path = layout.pause_file();
+        std::fs::create_dir_all(layout.data_dir()).unwrap();
         for text in ["", "{\"by\": ", "touched by hand"] {
             std::fs::write(&path, text).unwrap();
             assert!(
-                for_node(&path).unwrap().unwrap().by.contains("pause.json"),
+                for_node(&layout)
+                    .unwrap()
+                    .unwrap()
+                    .by
+                    .contains("pause.json"),
                 "{text:?}"
             );
         }

@@ -1,6 +1,7 @@
 //! The paths of all files. Every system path is relative to one root, so that tests, the demo and a rescue system can
 //! run the whole agent on another tree.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use vm_autoscale_model::{GuestKind, NodeName, VmId};
@@ -223,6 +224,34 @@ impl Layout {
     /// The directory for files that the agent keeps permanently.
     pub fn data_dir(&self) -> PathBuf {
         self.below_root("var/lib/vm-autoscale")
+    }
+
+    /// The two places of `path` in the data directory: itself, and its spare in the directory of [`Self::run_dir`]. The
+    /// emergency stop uses the spare if the disk is full or read-only. It is in memory, and lasts until the node reboots.
+    pub fn with_spare(&self, path: PathBuf) -> [PathBuf; 2] {
+        let spare = self
+            .run_dir()
+            .join(path.strip_prefix(self.data_dir()).unwrap_or(&path));
+        [path, spare]
+    }
+
+    /// Calls `write` for `path` in the data directory, and for its spare if the system refuses that. Returns the refusal if
+    /// the spare was written.
+    ///
+    /// # Errors
+    /// The error for `path`, if neither place was written.
+    pub fn write_or_spare(
+        &self,
+        path: PathBuf,
+        write: impl Fn(&Path) -> io::Result<()>,
+    ) -> io::Result<Option<io::Error>> {
+        let [path, spare] = self.with_spare(path);
+        match write(&path) {
+            Err(error) if error.raw_os_error().is_some() && write(&spare).is_ok() => {
+                Ok(Some(error))
+            }
+            written => written.map(|()| None),
+        }
     }
 
     /// The metrics file for node_exporter, in the directory that Debian's package reads.

@@ -95,6 +95,8 @@ pub fn save<T: Stored>(path: &Path, value: &T) -> io::Result<()> {
 /// Removes the file at `path`. A file of an unknown format stays, which is an error.
 pub fn remove_stored(path: &Path, format: Format) -> io::Result<()> {
     check_format(path, format).map_err(io::Error::other)?;
+    // A read-only file system refuses the removal even of a file that does not exist.
+    fs::symlink_metadata(path)?;
     fs::remove_file(path)
 }
 

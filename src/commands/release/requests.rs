@@ -24,7 +24,8 @@ fn file(layout: &Layout, vm: VmId) -> PathBuf {
 pub(crate) fn stored_releases(layout: &Layout, writes: bool) -> BTreeMap<VmId, StoredRelease> {
     let on_damage = OnDamage::for_writer(writes);
     let mut open = BTreeMap::new();
-    for path in files(&layout.releases_dir()) {
+    let directories = layout.with_spare(layout.releases_dir());
+    for path in directories.iter().flat_map(|directory| files(directory)) {
         let vm = path
             .file_stem()
             .and_then(|name| name.to_str()?.parse().ok());
@@ -69,11 +70,14 @@ fn files(directory: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Stores the request on the disk, so that the release continues after a restart.
+/// Stores the request on the disk or in its spare, so that the release continues after a restart of the agent.
 pub(crate) async fn store(layout: &Layout, vm: VmId, stored: StoredRelease) -> Result<(), String> {
-    let file = file(layout, vm);
+    let (layout, file) = (layout.clone(), file(layout, vm));
     let write = move || {
-        host::save(&file, &stored).map_err(|e| format!("{} cannot be written: {e}", file.display()))
+        let written = layout.write_or_spare(file.clone(), |path| host::save(path, &stored));
+        written
+            .map(drop)
+            .map_err(|e| format!("{} cannot be written: {e}", file.display()))
     };
     let written = pools::LOCAL_RELEASES.run(write).await;
     written.map_err(|e| e.to_string())?
@@ -81,13 +85,11 @@ pub(crate) async fn store(layout: &Layout, vm: VmId, stored: StoredRelease) -> R
 
 /// Removes the request for `vm` from `place`, if it is there.
 pub(crate) async fn remove(layout: &Layout, vm: VmId, place: Place) -> Result<(), String> {
-    let (file, files) = (file(layout, vm), Mounted::new(layout.clone()));
-    let from_disk = move || match host::remove_stored(&file, Format::Release) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => {
-            Err(format!("{} cannot be removed: {e}", file.display()))
-        }
-        _ => Ok(()),
-    };
+    let ([file, spare], files) = (
+        layout.with_spare(file(layout, vm)),
+        Mounted::new(layout.clone()),
+    );
+    let from_disk = move || remove_file(&spare).and(remove_file(&file));
     let from_cluster = move || match cluster::end_release(&files, vm) {
         Err(e) => Err(format!("the release request cannot be removed: {e}")),
         Ok(_) => Ok(()),
@@ -97,6 +99,15 @@ pub(crate) async fn remove(layout: &Layout, vm: VmId, place: Place) -> Result<()
         Place::Cluster => pools::SHARED_RELEASES.run(from_cluster).await,
     };
     removed.map_err(|e| e.to_string())?
+}
+
+fn remove_file(file: &Path) -> Result<(), String> {
+    match host::remove_stored(file, Format::Release) {
+        Err(e) if e.kind() != io::ErrorKind::NotFound => {
+            Err(format!("{} cannot be removed: {e}", file.display()))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Stores the request to release `vm` for the agent of the VM's node.

@@ -1,5 +1,8 @@
 //! The release of many guests, and of guests that `select.vms` has.
 
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+
 use crate::support::{Daemon, Node, QUICK, Vm, eventually};
 
 fn manages(daemon: &Daemon, guests: &[u64]) {
@@ -111,4 +114,34 @@ fn on_an_ordinary_node_an_impossible_hint_is_refused_and_the_emergency_stop_ends
     assert!(screen.contains("\n19 guests released.\n"), "{screen}");
     assert!(screen.lines().all(|line| line.len() <= 80), "{screen}");
     manages(&daemon, &[]);
+}
+
+#[test]
+fn the_emergency_stop_works_while_the_data_directory_takes_no_file() {
+    let node = Node::with([101, 102].map(|id| Vm::new(id).cores(8).cpu(2.5)));
+    node.write_config(QUICK);
+    let daemon = node.daemon();
+    for vm in [101, 102] {
+        crate::hand::applied(&daemon, vm, "cpu");
+    }
+    let data = node.path("var/lib/vm-autoscale");
+    fs::set_permissions(&data, Permissions::from_mode(0o500)).unwrap();
+
+    let paused = node.agent(["pause"]).succeeded();
+    assert!(paused.stderr.contains("ends with a reboot"), "{paused:?}");
+    node.agent(["release", "101"]).succeeded();
+    assert_eq!(node.vm(101).vcpus, 1);
+    node.set_conf(102, "lock", Some("backup"));
+    assert_eq!(node.agent(["release", "102"]).code, Some(3));
+
+    daemon.crash();
+    node.set_conf(102, "lock", None);
+    let daemon = node.daemon();
+    daemon.eventually("the pause outlasts the agent", |state| {
+        state["agent"]["pid"] == daemon.pid() && state["pause"].is_object()
+    });
+    eventually("so does the release", || node.vm(102).vcpus == 1);
+    node.agent(["resume"]).succeeded();
+    daemon.eventually("the pause has ended", |state| state["pause"].is_null());
+    fs::set_permissions(&data, Permissions::from_mode(0o700)).unwrap();
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
@@ -38,8 +38,11 @@ fn had_soft_limit(note: &[u8]) -> Result<bool, UnknownFormat> {
 impl Lxc {
     /// Restores the soft limits of containers whose shrink was interrupted because the agent was killed.
     pub(crate) fn recover(&self) {
-        let entries = fs::read_dir(self.layout.lowered_dir());
-        for entry in entries.into_iter().flatten().flatten() {
+        let directories = self
+            .layout
+            .with_spare(self.layout.lowered_dir())
+            .map(fs::read_dir);
+        for entry in directories.into_iter().flatten().flatten().flatten() {
             let name = entry.file_name();
             let Some(vm) = name.to_str().and_then(|name| name.parse().ok()) else {
                 continue;
@@ -63,7 +66,6 @@ impl Lxc {
 
     /// Stores on disk that the soft limit of `vm` is about to be lowered, and whether it had one.
     pub(super) fn note_lowered(&self, vm: VmId, had_soft_limit: bool) -> io::Result<()> {
-        fs::create_dir_all(self.layout.lowered_dir())?;
         check_format(&self.lowered(vm), Format::Lowered).map_err(io::Error::other)?;
         let note = Note { had_soft_limit }.encode()?;
         // A power failure also ends the container and its limits, so the note need not reach the disk.
@@ -72,12 +74,20 @@ impl Lxc {
             to_disk: false,
             replace: true,
         };
-        write_atomic(&self.lowered(vm), note.as_bytes(), how)
+        let write = |path: &Path| {
+            path.parent().map_or(Ok(()), fs::create_dir_all)?;
+            write_atomic(path, note.as_bytes(), how)
+        };
+        self.layout
+            .write_or_spare(self.lowered(vm), write)
+            .map(drop)
     }
 
     pub(super) fn forget_lowered(&self, vm: VmId) {
         // The next start handles a note that could not be removed, and restores the same limit again.
-        let _ = remove_stored(&self.lowered(vm), Format::Lowered);
+        for path in self.layout.with_spare(self.lowered(vm)) {
+            let _ = remove_stored(&path, Format::Lowered);
+        }
     }
 
     fn lowered(&self, vm: VmId) -> PathBuf {
