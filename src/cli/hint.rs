@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::output::OutputFormat;
 use super::times::span_from;
-use super::{CommandResult, agent, show};
+use super::{CommandResult, agent, print_stderr, show};
 use vm_autoscale_api::Hinted;
 use vm_autoscale_config::Scalar;
 use vm_autoscale_host::clock;
@@ -72,6 +72,9 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     };
     let hinted: Hinted = agent::send_command(layout, method, &path, fields)?;
     let kind = agent::kind(layout, args.vm);
+    for why in &hinted.refused {
+        print_stderr(format_args!("WARN a part of the hint is not stored: {why}"));
+    }
     Ok(show(format, &hinted, || text(kind, &hinted)))
 }
 

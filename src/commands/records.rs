@@ -102,7 +102,7 @@ fn outcome(result: &Result<Answer, ApiProblem>) -> (CommandOutcome, String) {
         }
         Ok(Answer::ReleaseRequested(order)) => done(detail::release_requested(&order.node)),
         Ok(Answer::RoomHeld(held)) => done(held.memory.to_string()),
-        Ok(Answer::Hinted(hinted)) => done(detail::hints(&hinted.hints)),
+        Ok(Answer::Hinted(hinted)) => done(detail::hints(&hinted.hints, &hinted.refused)),
         Ok(Answer::Limited(limited)) => done(limited.limits.to_string()),
         Ok(Answer::Resumed(resumed)) if !resumed.was_paused => done(detail::NOT_PAUSED.to_owned()),
         Ok(_) => done(String::new()),

@@ -22,12 +22,14 @@ const REQUESTS: usize = 200;
 /// Stores or removes hints or limits. The next decision follows them.
 pub(super) fn start(daemon: &mut dyn Daemon, request: Request, vm: VmId) {
     let now = clock::now();
-    if let Err(problem) = check_command(daemon, &request.command, vm, now) {
-        return refuse(daemon, request, vm, problem);
-    }
+    let mut command = request.command.clone();
+    let refused = match check_command(daemon, &mut command, vm, now) {
+        Ok(refused) => refused,
+        Err(problem) => return refuse(daemon, request, vm, problem),
+    };
     records::record_start(daemon, &request);
     let users = daemon.users().clone();
-    let (command, by) = (request.command.clone(), request.by.clone());
+    let by = request.by.clone();
     let (key, rights) = (request.key.clone(), request.rights.clone());
     let work = pools::USER_SETTINGS.run(move || {
         let mut is_copy = false;
@@ -49,13 +51,25 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, vm: VmId) {
             );
             ApiProblem::new(ProblemCode::Unavailable, why)
         };
-        finish(daemon, request, vm, changed.map_err(unavailable).flatten());
+        finish(
+            daemon,
+            request,
+            vm,
+            changed.map_err(unavailable).flatten(),
+            refused,
+        );
     });
 }
 
 /// Shows the settings that are valid now, and answers with them. `changed` is `Ok(true)` if the request was a copy of an
 /// earlier one and so changed nothing.
-fn finish(daemon: &mut dyn Daemon, request: Request, vm: VmId, changed: Result<bool, ApiProblem>) {
+fn finish(
+    daemon: &mut dyn Daemon,
+    request: Request,
+    vm: VmId,
+    changed: Result<bool, ApiProblem>,
+    refused: Vec<String>,
+) {
     let UserSettings { hints, limits, .. } = daemon.users().settings_of(vm, clock::now());
     daemon.change_state(&|state| {
         for shown in state.vms.iter_mut().filter(|shown| shown.vmid == vm) {
@@ -74,7 +88,11 @@ fn finish(daemon: &mut dyn Daemon, request: Request, vm: VmId, changed: Result<b
                 allow,
             }))
         }
-        _ => Answer::Hinted(Hinted { vmid: vm, hints }),
+        _ => Answer::Hinted(Hinted {
+            vmid: vm,
+            hints,
+            refused,
+        }),
     };
     daemon.queue().needs_decision |= changed.is_ok();
     match changed {
@@ -91,13 +109,14 @@ fn finish(daemon: &mut dyn Daemon, request: Request, vm: VmId, changed: Result<b
     }
 }
 
-/// Checks that the agent can follow the command.
+/// Checks that the agent can follow the command. Removes the sizes of a hint that the guest cannot get, and returns the
+/// reasons.
 fn check_command(
     daemon: &dyn Daemon,
-    command: &Command,
+    command: &mut Command,
     vm: VmId,
     now: Moment,
-) -> Result<(), ApiProblem> {
+) -> Result<Vec<String>, ApiProblem> {
     let (kind, state) = (daemon.kind_of(vm), daemon.state());
     let is_removal = matches!(command, Command::Withdraw { .. } | Command::Unlimit { .. });
     if daemon.activity().releases.holds(vm) && !is_removal {
@@ -107,14 +126,11 @@ fn check_command(
     match command {
         Command::Hint {
             at_least, lasts, ..
-        } => {
-            let mut sizes = at_least.iter();
-            sizes.try_for_each(|size| check_hint(kind, vm, *size, *lasts, state))
-        }
+        } => check_hint(kind, vm, at_least, *lasts, state),
         Command::Limit {
             cpu, memory, until, ..
-        } => check_limits(kind, vm, (*cpu, *memory), *until, state, now),
-        _ => check_here(vm, state),
+        } => check_limits(kind, vm, (*cpu, *memory), *until, state, now).map(|()| Vec::new()),
+        _ => check_here(vm, state).map(|()| Vec::new()),
     }
 }
 

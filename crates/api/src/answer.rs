@@ -62,6 +62,9 @@ pub struct Hinted {
     pub vmid: VmId,
     /// All valid hints.
     pub hints: Vec<Hint>,
+    /// The reason for each size of the request that the VM cannot get, and that is not stored.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub refused: Vec<String>,
 }
 
 /// The limits that users set for a VM, and the ranges in which they can.

@@ -49,15 +49,31 @@ fn managed(kind: GuestKind, vm: VmId, state: Option<&State>) -> Result<&VmState,
     }
 }
 
-/// Checks a hint of the size `at_least` for `vm`.
+/// Checks a hint for `vm`. Removes the `sizes` that the guest cannot get, and returns the reasons.
+///
+/// # Errors
+/// The hint is malformed, or the guest can get none of its sizes.
 pub(super) fn check_hint(
     kind: GuestKind,
     vm: VmId,
-    at_least: Amount,
+    sizes: &mut Vec<Amount>,
     lasts: Duration,
     state: Option<&State>,
-) -> Result<(), ApiProblem> {
-    // These checks need no state, so they also work before the first tick.
+) -> Result<Vec<String>, ApiProblem> {
+    sizes.iter().try_for_each(|size| check_form(*size, lasts))?;
+    let mut problems = Vec::new();
+    sizes.retain(|size| {
+        let checked = check_size(kind, vm, *size, state);
+        checked.map_err(|problem| problems.push(problem)).is_ok()
+    });
+    match problems.first() {
+        Some(problem) if sizes.is_empty() => Err(problem.clone()),
+        _ => Ok(problems.into_iter().map(|it| it.message).collect()),
+    }
+}
+
+/// These checks need no state, so they also work before the first tick.
+fn check_form(at_least: Amount, lasts: Duration) -> Result<(), ApiProblem> {
     if at_least.value() <= 0.0 {
         let why = "a hint needs a size above 0";
         return refused(ProblemCode::BadRequest, why.to_owned());
@@ -74,7 +90,16 @@ pub(super) fn check_hint(
         let why = format!("a hint lasts up to {} h", LONGEST_HINT.as_secs() / 3600);
         return refused(ProblemCode::BadRequest, why);
     }
-    // A hint that the VM cannot follow is refused, so that the user learns it at once.
+    Ok(())
+}
+
+/// A size that the VM cannot get is refused, so that the user learns it at once.
+fn check_size(
+    kind: GuestKind,
+    vm: VmId,
+    at_least: Amount,
+    state: Option<&State>,
+) -> Result<(), ApiProblem> {
     let known = managed(kind, vm, state)?;
     let resource = known.resource(at_least.resource());
     if resource.reason == Reason::NotRunning {

@@ -340,3 +340,27 @@ fn a_signed_request_gives_the_hint_of_its_hook_once() {
     let log = daemon.log();
     assert!(!log.contains("top secret"), "{log}");
 }
+
+#[test]
+fn the_possible_part_of_a_hint_is_stored_and_the_other_is_named() {
+    let node = Node::with([Vm::new(101).without_hotplug().cores(2).memory(8192)]);
+    node.write_config(QUICK);
+    let daemon = node.daemon();
+    daemon.eventually("the agent knows both sizes", |state| {
+        let vm = &state["vms"][0];
+        vm["cpu"]["reason"]["code"] == "no_lever" && vm["memory"]["max"] == 8192.0
+    });
+    let run = node
+        .agent(["hint", "101", "--cpu", "4", "--memory", "6GiB"])
+        .succeeded();
+    assert!(
+        run.stdout.contains("at least 6 GiB") && !run.stdout.contains("cores"),
+        "{run:?}"
+    );
+    assert!(
+        run.stderr.contains("a part of the hint is not stored"),
+        "{run:?}"
+    );
+    let run = node.agent(["hint", "101", "--cpu", "4", "--memory", "9GiB"]);
+    assert_eq!(run.code, Some(1), "{run:?}");
+}

@@ -32,7 +32,11 @@ pub(super) fn routes() -> Vec<Route> {
 
 async fn valid(call: Call, _: NoFields) -> ApiResult {
     let VmState { vmid, hints, .. } = call.shared.own_guest(call.vm()?)?;
-    data(&Hinted { vmid, hints })
+    data(&Hinted {
+        vmid,
+        hints,
+        refused: Vec::new(),
+    })
 }
 
 #[derive(Deserialize, JsonSchema)]

@@ -54,15 +54,16 @@ pub fn release_cancelled(by: &Actor) -> String {
     format!("{by} cancelled the release")
 }
 
-/// The `valid` hints of a VM after a command: `at least 6 cores until 2026-12-18 19:00:00`.
-pub fn hints(valid: &[Hint]) -> String {
+/// The `valid` hints of a VM after a command: `at least 6 cores until 2026-12-18 19:00:00`. The reasons for `refused` sizes follow.
+pub fn hints(valid: &[Hint], refused: &[String]) -> String {
     if valid.is_empty() {
         return "the guest has no hint".to_owned();
     }
     let each = valid
         .iter()
         .map(|hint| format!("at least {} until {}", hint.at_least, hint.until));
-    each.collect::<Vec<_>>().join(", ")
+    let refused = refused.iter().map(|why| format!("not stored: {why}"));
+    each.chain(refused).collect::<Vec<_>>().join(", ")
 }
 
 /// The origin of a configuration: the node's `own` file over the file `shared` in /etc/pve.
