@@ -63,3 +63,13 @@ fn last_command(node: &Node, place: &str, value: impl Into<Value>) -> Value {
     });
     last
 }
+
+/// The status and the text of the metrics for a user with Sys.Audit on the node.
+pub(crate) fn metrics_for_auditor(node: &Node) -> (u16, String) {
+    http::raw(
+        node,
+        "GET",
+        "metrics",
+        &["X-Forwarded-For: 203.0.113.9", access::CAROL],
+    )
+}

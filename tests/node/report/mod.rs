@@ -214,6 +214,12 @@ fn the_agent_samples_unmanaged_guests_without_billing_them_unless_that_is_off() 
                 .contains("vm_autoscale_report_verdict{id=\"qemu/101\",verdict=\"oversized\"} 1")
         },
     );
+    on.write("var/lib/pve-sim/pvedaemon", "hides 101");
+    let (status, text) = crate::api::metrics_for_auditor(&on);
+    assert!(
+        status == 200 && text.contains("qemu/102") && !text.contains("qemu/101"),
+        "{text}"
+    );
     assert!(
         !off.agent(["metrics"])
             .succeeded()

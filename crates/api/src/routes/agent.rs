@@ -18,6 +18,7 @@ use crate::route::{Needs, Output, Route};
 use vm_autoscale_host::clock;
 use vm_autoscale_metrics as metrics;
 use vm_autoscale_model::{Moment, lock};
+use vm_autoscale_record::State;
 
 /// The time for which a scrape waits for the disk.
 const COUNTS_WITHIN: Duration = Duration::from_secs(2);
@@ -62,10 +63,34 @@ async fn description(_: Call, _: NoFields) -> ApiResult {
         .map_err(|e| ApiProblem::new(ProblemCode::Failed, e.to_string()))
 }
 
+/// Removes from the report the guests that are not managed and that the caller may not see.
+async fn without_hidden_guests(
+    call: &Call,
+    mut state: Arc<State>,
+) -> Result<Arc<State>, ApiProblem> {
+    let Some(report) = state.report.clone() else {
+        return Ok(state);
+    };
+    let Some(mut shown) = call.visible().await? else {
+        return Ok(state);
+    };
+    shown.extend(state.vms.iter().map(|vm| vm.vmid));
+    if report
+        .guests
+        .iter()
+        .any(|guest| !shown.contains(&guest.vmid))
+    {
+        let mut report = Arc::unwrap_or_clone(report);
+        report.guests.retain(|guest| shown.contains(&guest.vmid));
+        Arc::make_mut(&mut state).report = Some(Arc::new(report));
+    }
+    Ok(state)
+}
+
 /// The metrics, in the format that the client prefers.
 async fn scrape(call: Call, _: NoFields) -> ApiResult {
     let (shared, headers) = (&call.shared, &call.head.headers);
-    let state = shared.state()?;
+    let state = without_hidden_guests(&call, shared.state()?).await?;
     let counts = Arc::clone(&shared.counts);
     // The lock is not held while the disk is read. After a panic, the earlier counts are valid.
     let update = move |directory: &Path| {
