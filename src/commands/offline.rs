@@ -209,7 +209,7 @@ async fn restore_or_store(
 
 async fn restore(context: &Context, guest: &VmRef) -> Result<Released, String> {
     let Context { layout, node, .. } = context;
-    let finished = attempt::attempt(context, guest.id).await?;
+    let finished = attempt::attempt(context, guest.id, Actor::Root).await?;
     if let Some(what) = finished.settings {
         add(
             layout,

@@ -184,7 +184,7 @@ async fn run_attempt(
         }
         Ok(None) | Err(_) => {}
     }
-    let force = attempt.request.force;
+    let (force, by) = (attempt.request.force, attempt.request.by.clone());
     // A request of another node moves to the disk.
     requests::store(layout, vm, attempt.request).await?;
     remove_request(layout.clone(), at, Place::Cluster).await;
@@ -195,7 +195,7 @@ async fn run_attempt(
     if let Some(Room::Lacks(lacks)) = room {
         return Ok(AttemptEnd::NoRoom(lacks));
     }
-    attempt::attempt(&context, vm)
+    attempt::attempt(&context, vm, by)
         .await
         .map(AttemptEnd::Released)
 }

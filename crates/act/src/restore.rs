@@ -12,11 +12,13 @@ use crate::judge::CommandResult;
 use crate::lxc::Group;
 use vm_autoscale_cluster::restore::Step;
 use vm_autoscale_cluster::{
-    UnknownLine, VmFacts, is_only_record, mark_released, read_config_text, remove_user_settings,
+    UnknownLine, VmFacts, is_only_record, mark_released, read_config_text, release_user_settings,
     restore_command_from_notes, unknown_line,
 };
 use vm_autoscale_host::clock;
-use vm_autoscale_model::{GuestKind, Mib, OutcomeCause, OwnerSettings, ReleaseWarning, VmId};
+use vm_autoscale_model::{
+    Actor, GuestKind, Mib, OutcomeCause, OwnerSettings, ReleaseWarning, VmId,
+};
 use vm_autoscale_pve::{VmConfig, pmxcfs};
 
 /// The time limit for reading settings back.
@@ -301,19 +303,24 @@ impl Executor {
     }
 
     /// Removes the line in the notes of `vm`, the hints and limits that users set, and its shared data: they must not
-    /// apply if the VM opts in again.
+    /// apply if the VM opts in again. Only a release `by` root removes the hints and limits of root.
     ///
     /// If the guest keeps a size of the agent, a later release needs the owner's value. The line then stays, or else the
     /// shared data.
     ///
     /// # Errors
     /// The data could not be removed.
-    pub async fn delete_vm_data(&self, kind: GuestKind, vm: VmId) -> Result<(), OutcomeCause> {
+    pub async fn delete_vm_data(
+        &self,
+        kind: GuestKind,
+        vm: VmId,
+        by: Actor,
+    ) -> Result<(), OutcomeCause> {
         self.setter(kind).clean_up_file(vm).await?;
         let (files, node) = (self.files.clone(), self.node.clone());
         blocking(move || {
             let _lock = files.lock_shared_data();
-            remove_user_settings(&files, vm).map_err(OutcomeCause::from_error)?;
+            release_user_settings(&files, &node, vm, &by).map_err(OutcomeCause::from_error)?;
             if is_only_record(&files, &node, vm, clock::now()).map_err(OutcomeCause::from_error)? {
                 return Ok(());
             }

@@ -56,4 +56,4 @@ pub use settings::{
     ActiveSettings, SharedSettings, active_settings, active_settings_with, read_active_settings,
     read_settings, text_digest,
 };
-pub use user_settings::{change_user_settings, read_user_settings, remove_user_settings};
+pub use user_settings::{change_user_settings, read_user_settings, release_user_settings};

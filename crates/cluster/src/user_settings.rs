@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use vm_autoscale_model::{DecodeError, Format, NodeName, Stored, UserSettings, VmId};
+use vm_autoscale_model::{Actor, DecodeError, Format, NodeName, Stored, UserSettings, VmId};
 use vm_autoscale_pve::VmConfig;
 
 use super::authorization::{Denied, read_config_text};
@@ -69,11 +69,42 @@ pub fn change_user_settings<E: From<Denied>>(
     Ok(settings)
 }
 
+/// Removes the settings of the users for `vm`, which the user `by` releases. Those of root stay unless root releases the
+/// guest: its user could otherwise get rid of them with `release` and `manage`.
+///
+/// # Errors
+/// The settings cannot be read or written.
+pub fn release_user_settings(
+    files: &impl SharedFiles,
+    node: &NodeName,
+    vm: VmId,
+    by: &Actor,
+) -> Result<(), Denied> {
+    if *by == Actor::Root {
+        return Ok(remove_user_settings(files, vm)?);
+    }
+    // A file that cannot be used stays as it is, and keeps the agent from changing the guest after an opt-in.
+    if read(files, vm).is_err() {
+        return Ok(());
+    }
+    let keep_roots = |settings: &mut UserSettings| {
+        settings.hints.retain(|hint| hint.by == Actor::Root);
+        settings.limits.cpu.take_if(|limit| limit.by != Actor::Root);
+        settings
+            .limits
+            .memory
+            .take_if(|limit| limit.by != Actor::Root);
+        settings.requests.clear();
+        Ok(())
+    };
+    change_user_settings(files, node, vm, keep_roots).map(drop)
+}
+
 /// Removes the settings of the users for `vm`, unless their file has an unknown format.
 ///
 /// # Errors
 /// As far as is known, the file still exists.
-pub fn remove_user_settings(files: &impl SharedFiles, vm: VmId) -> Result<(), FilesError> {
+pub(super) fn remove_user_settings(files: &impl SharedFiles, vm: VmId) -> Result<(), FilesError> {
     match files.read(&path(vm))? {
         Some(text) if Format::UserSettings.check(&text).is_ok() => {
             files.remove(&path(vm)).map(|_| ())

@@ -14,8 +14,8 @@ use vm_autoscale_decide::{least_memory, memory_margin};
 use vm_autoscale_host::file::unless_missing;
 use vm_autoscale_host::pools;
 use vm_autoscale_model::{
-    GuestKind, OutcomeCause, OwnerSettings, Power, ReleaseWarning, Settings, SizeOption, VmId,
-    VmSettings,
+    Actor, GuestKind, OutcomeCause, OwnerSettings, Power, ReleaseWarning, Settings, SizeOption,
+    VmId, VmSettings,
 };
 use vm_autoscale_observe::{container_power, inspect};
 use vm_autoscale_pve::{ContainerCgroup, Datacenter, ReadError, VmConfig};
@@ -87,11 +87,15 @@ pub(crate) async fn absence_reason(
     }))
 }
 
-/// Tries to release `vm`.
+/// Tries to release `vm` for the user `by`.
 ///
 /// # Errors
 /// The condition that the release waits for. Completed steps are not reverted.
-pub(crate) async fn attempt(context: &Context, vm: VmId) -> Result<ReleaseResult, String> {
+pub(crate) async fn attempt(
+    context: &Context,
+    vm: VmId,
+    by: Actor,
+) -> Result<ReleaseResult, String> {
     let executor = &context.executor;
     let config = executor.config(vm).await?;
     if let Some(lock) = &config.lock {
@@ -108,6 +112,7 @@ pub(crate) async fn attempt(context: &Context, vm: VmId) -> Result<ReleaseResult
         GuestKind::Qemu => release_vm(context, vm).await?,
         GuestKind::Lxc => container(context, vm).await?,
     };
+    executor.delete_vm_data(config.kind(), vm, by).await?;
     let larger = larger.map(ReleaseWarning::LargerInNotes);
     finished.released.warn(larger);
     let unknown = unknown.map(|line| ReleaseWarning::UnknownLine(line.to_string()));
@@ -248,7 +253,7 @@ async fn plug_again(
     Ok(())
 }
 
-/// Ends a release whose settings are restored: removes the opt-in, and then the shared data, which a retry would need.
+/// Ends a release whose settings are restored: removes the opt-in. The shared data go last, because a retry would need them.
 async fn finish(
     context: &Context,
     mut released: Released,
@@ -276,7 +281,6 @@ async fn finish(
     if released.listed {
         executor.mark_released(vmid, true).await?;
     }
-    executor.delete_vm_data(kind, vmid).await?;
     let settings = was_changed.then(|| config.owner_settings().to_string());
     Ok(ReleaseResult { released, settings })
 }

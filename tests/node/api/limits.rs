@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::access::{BOB, send};
 use super::http::{Answer, ask, ask_as};
 use super::{QUICK, decided, last_command};
 use crate::support::{Daemon, Node, Vm, eventually};
@@ -147,4 +148,56 @@ fn limits_that_are_not_allowed_are_refused_with_the_reason() {
     check(ask(&node, "PUT", &of(999), &fields), 404, "is not managed");
     assert_eq!(daemon.state().map(|state| max(&state)), Some(Some(8.0)));
     assert!(!node.path("etc/pve/vm-autoscale/users/101.json").exists());
+}
+
+#[test]
+fn no_sequence_of_commands_of_a_user_removes_what_root_has_set() {
+    let (node, daemon) = calm();
+    for line in [
+        "manage 102 --memory ..3GiB",
+        "limits 102 --cpu ..3",
+        "hint 102 --cpu 1 --for 2h",
+    ] {
+        node.agent(line.split(' ')).succeeded();
+    }
+    let of_root = || {
+        let stored: Value =
+            serde_json::from_str(&node.read("etc/pve/vm-autoscale/users/102.json")).unwrap();
+        let hints = stored["hints"].as_array().unwrap().iter();
+        let hints = Vec::from_iter(hints.filter(|hint| hint["by"] == "root@pam"));
+        json!([stored["limits"], hints])
+    };
+    let before = of_root();
+    let commands = [
+        ("POST", "release", json!({})),
+        ("DELETE", "release", json!({})),
+        ("POST", "manage", json!({})),
+        ("POST", "prepare", json!({"undo": true})),
+        ("PUT", "limits", json!({"cpu": {"max": 6}})),
+        ("DELETE", "limits", json!({})),
+        ("POST", "hints", json!({"cpu": 1, "for": 60})),
+        ("DELETE", "hints", json!({})),
+    ];
+    // Bob administers VM 102. Each command follows each command once.
+    let mut order = Vec::new();
+    for first in 0..commands.len() {
+        order.push(first);
+        order.extend((first + 1..commands.len()).flat_map(|second| [first, second]));
+    }
+    let mut releases = 0;
+    for index in order.into_iter().chain([0, 2]) {
+        let (method, route, fields) = &commands[index];
+        let path = format!("guests/qemu/102/{route}");
+        let answer = send(&node, BOB, method, &path, &fields.to_string());
+        assert!(matches!(answer.status, 200 | 400..=409), "{answer:?}");
+        releases += u32::from(index == 0 && answer.status == 200);
+        assert_eq!(of_root(), before, "after {method} {route}");
+    }
+    assert!(releases >= 2, "the user may release the VM");
+    daemon.eventually("the limits of root apply", |state| {
+        let vm = &state["vms"][1];
+        vm["cpu"]["max"] == 3.0 && vm["memory"]["max"] == 3072.0
+    });
+    node.agent(["release", "102"]).succeeded();
+    assert!(!node.path("etc/pve/vm-autoscale/users/102.json").exists());
 }
