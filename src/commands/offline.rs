@@ -276,7 +276,8 @@ pub(crate) fn managed_or_changed(
         // Unreadable shared data also mean that an agent has changed the VM.
         let was_changed = !matches!(VmFacts::find(&files, node, vm, &text), Ok(None));
         let origin = sources.origin(vm, config.created, &config.owner_settings());
-        if !was_changed && origin.is_some_and(|copied| copied.is_certain) {
+        let has_only_notes = was_changed && matches!(VmFacts::read(&files, vm), Ok(None));
+        if has_only_notes || !was_changed && origin.is_some_and(|copied| copied.is_certain) {
             copies.push((vm, kind, node.clone()));
         } else if was_changed
             || settings.selection(&datacenter.candidate(vm, &config)) != Selection::No

@@ -80,7 +80,7 @@ pub fn authorize(
         Some(facts) => return Err(Denied::State(OutcomeCause::OtherOwner(facts.owner))),
         None => {
             // The settings must be stored before the first change.
-            let facts = VmFacts::new(node.clone(), &config, &notes, now);
+            let facts = VmFacts::with_sources(files, (node, vm), &config, &notes, now)?;
             facts.write(files, vm)?;
             Some(facts.baseline)
         }

@@ -9,14 +9,14 @@ use std::cell::OnceCell;
 
 use vm_autoscale_host::clock;
 use vm_autoscale_model::{Moment, NodeName, OwnerSettings, SizeOption, VmId};
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_pve::{VmConfig, read_notes};
 
 use super::authorization::{Denied, unlocked_config_with_text};
 use super::baseline::Baseline;
 use super::facts::{FactsError, VmFacts};
 use super::files::{FilesError, SharedFiles, VMS, config_path};
 use super::member::OwnedVm;
-use super::notes::unknown_line;
+use super::notes::{baseline_of_copy, unknown_line};
 use super::round::View;
 
 /// A VM that an agent has changed.
@@ -90,6 +90,26 @@ impl Sources {
         found.all(|other| other.own == best.own).then_some(best)
     }
 
+    /// Whether the owner of a possible source of `vm` has the settings `own`, and an agent can have given that source the
+    /// sizes in `config`.
+    pub(super) fn confirm(&self, vm: VmId, config: &VmConfig, own: &OwnerSettings) -> bool {
+        let is = config.owner_settings();
+        self.0.iter().any(|source| {
+            let theirs = &source.baseline.own;
+            // A size that was edited in the copy belongs to the copy.
+            let is_explained = |option: SizeOption| {
+                own.get(option) == is.get(option)
+                    || own.get(option) == theirs.get(option)
+                        && source.baseline.may_have_set(option, is.get(option))
+            };
+            source.vm != vm
+                && config.created == Some(source.created)
+                && theirs.max_vcpus == is.max_vcpus
+                && theirs.memory == own.memory
+                && SizeOption::ALL.into_iter().all(is_explained)
+        })
+    }
+
     /// The data of `vm`, which has no shared data, if it is certainly a copy.
     fn facts_of_copy(
         &self,
@@ -142,6 +162,9 @@ impl VmFacts {
     ) -> Result<Option<Self>, FactsError> {
         let config = VmConfig::parse(text);
         let found = Self::find(files, node, vm, text)?;
+        if let Some(facts) = &found {
+            facts.store_if_confirmed(files, vm, text)?;
+        }
         if found.is_some() || config.created.is_none() {
             return Ok(found);
         }
@@ -151,6 +174,23 @@ impl VmFacts {
         };
         facts.write(files, vm)?;
         Ok(Some(facts))
+    }
+
+    /// Stores the data of a copy whose notes only its source confirms, because the source can be released first. Returns
+    /// whether it did.
+    fn store_if_confirmed(
+        &self,
+        files: &impl SharedFiles,
+        vm: VmId,
+        text: &str,
+    ) -> Result<bool, FactsError> {
+        let notes = read_notes(text).unwrap_or_default();
+        let by_notes = baseline_of_copy(&VmConfig::parse(text), &notes);
+        let is_due = by_notes.own != self.baseline.own && Self::read(files, vm)?.is_none();
+        if is_due {
+            self.write(files, vm)?;
+        }
+        Ok(is_due)
     }
 }
 
@@ -177,7 +217,10 @@ impl OwnedVm {
             return Err(unknown.into());
         }
         if let Some(facts) = VmFacts::find(files, node, vm, &text)? {
-            self.edits.begin_with(facts.baseline);
+            match facts.store_if_confirmed(files, vm, &text)? {
+                true => self.facts = Some(facts),
+                false => self.edits.begin_with(facts.baseline),
+            }
             return Ok(());
         }
 
@@ -319,6 +362,21 @@ mod tests {
         let balloon = view.owners.get(&vm).and_then(|own| own.balloon);
         assert_eq!(balloon.map(|size| size.0), Some(2048), "{view:?}");
         assert!(view.holds.is_empty() && view.by_hand.is_empty(), "{view:?}");
+    }
+
+    #[test]
+    fn a_source_confirms_only_its_owners_settings_for_sizes_that_the_agent_has_set() {
+        let sources = sources(recorded!("source"));
+        let confirms = |edit: (&str, &str), own: &str| {
+            let copy = VmConfig::parse(&recorded!("clone").replace(edit.0, edit.1));
+            let own = VmConfig::parse(&format!("cores: 8\nmemory: 8192\n{own}")).owner_settings();
+            sources.confirm("200".parse().unwrap(), &copy, &own)
+        };
+        let own = "vcpus: 2\nballoon: 1024\n";
+        assert!(confirms(("", ""), own));
+        assert!(!confirms(("", ""), "vcpus: 8\nballoon: 1024\n"));
+        assert!(!confirms(("ctime=1795499580", "ctime=1795499581"), own));
+        assert!(!confirms(("balloon: 5120", "balloon: 4096"), own));
     }
 
     #[test]

@@ -15,6 +15,7 @@ use vm_autoscale_model::{
 use vm_autoscale_pve::{VmConfig, read_notes};
 
 use super::baseline::Baseline;
+use super::copies::Sources;
 use super::edits::Edit;
 use super::files::{FilesError, SharedFiles, facts_path};
 use super::notes;
@@ -121,6 +122,28 @@ impl VmFacts {
         }
     }
 
+    /// As [`Self::new`]. The `notes` can also give the VM more than it has, if the shared data of its source confirm them.
+    ///
+    /// # Errors
+    /// The shared data of the other VMs cannot be listed.
+    pub(super) fn with_sources(
+        files: &impl SharedFiles,
+        (node, vm): (&NodeName, VmId),
+        config: &VmConfig,
+        notes: &str,
+        now: Moment,
+    ) -> Result<Self, FilesError> {
+        let mut facts = Self::new(node.clone(), config, notes, now);
+        let claimed = notes::claimed_baseline(config, notes);
+        if claimed != facts.baseline
+            && config.created.is_some()
+            && Sources::read(files)?.confirm(vm, config, &claimed.own)
+        {
+            facts.baseline = claimed;
+        }
+        Ok(facts)
+    }
+
     /// Reads the shared data of `vm`, if there are any.
     ///
     /// # Errors
@@ -152,12 +175,12 @@ impl VmFacts {
     ) -> Result<Option<Self>, FactsError> {
         let config = VmConfig::parse(text);
         let facts = Self::read(files, vm)?.filter(|facts| facts.matches_config(&config));
-        Ok(facts.or_else(|| {
-            let notes = read_notes(text)?;
-            let facts = Self::new(node.clone(), &config, &notes, clock::now());
-            facts.baseline.agent_values().next()?;
-            Some(facts)
-        }))
+        let (None, Some(notes)) = (&facts, read_notes(text)) else {
+            return Ok(facts);
+        };
+        let facts = Self::with_sources(files, (node, vm), &config, &notes, clock::now())?;
+        let is_copy = facts.baseline.agent_values().next().is_some();
+        Ok(is_copy.then_some(facts))
     }
 
     /// Adds the changes that people made since the last comparison to the baseline, and returns them.
@@ -213,7 +236,7 @@ impl VmFacts {
         };
         if was_restored {
             self.baseline
-                .add_copied_values(&notes::baseline_of_copy(config, &notes));
+                .add_copied_values(&notes::claimed_baseline(config, &notes));
         }
         was_restored
     }

@@ -7,6 +7,7 @@
 mod placement;
 mod rewrite;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use vm_autoscale_model::{OwnerSettings, SizeOption, SizeValue, VmId};
@@ -132,7 +133,7 @@ pub(super) fn was_set(notes: &str, option: SizeOption, value: SizeValue) -> bool
 /// whether the value counts.
 ///
 /// Users with few permissions can write notes. So a value from the notes counts only if it gives the guest no more than
-/// the guest has or could get through its tag.
+/// the guest has. `cores` and `memory` of a VM are no measure for that: `prepare` raises them to the maximum.
 fn owners_values(is: OwnerSettings, notes: &str) -> Vec<(SizeOption, SizeValue, bool)> {
     let (own, set) = owner_and_agent_values(notes);
     let is_as_set = |option: SizeOption| {
@@ -145,18 +146,48 @@ fn owners_values(is: OwnerSettings, notes: &str) -> Vec<(SizeOption, SizeValue, 
         })
     };
     let is_of_kind = |option| option == SizeOption::Memory || is.restorable().contains(&option);
-    let gives_no_more = |option: SizeOption, value: SizeValue| match option {
-        SizeOption::Vcpus => value.is_none_or(|vcpus| vcpus <= u64::from(is.max_vcpus)),
-        SizeOption::Balloon => value.is_none_or(|size| size <= is.memory.0),
-        SizeOption::Cpulimit | SizeOption::Cores | SizeOption::Memory => {
-            SizeOption::rank(value) <= SizeOption::rank(is.get(option))
-        }
-        // 1000 is the default of Proxmox VE.
-        SizeOption::Shares => value.is_none_or(|shares| shares <= 1000),
-    };
     let own = values(own).filter(|(option, _)| is_of_kind(*option) && is_as_set(*option));
-    own.map(|(option, [value, _])| (option, value, gives_no_more(option, value)))
+    // Of several values for one option, the last one counts.
+    let own = BTreeMap::from_iter(own.map(|(option, [value, _])| (option, value)));
+    let mut claimed = is;
+    own.iter()
+        .for_each(|(option, value)| claimed.set(*option, *value));
+    let gives_no_more = |option: SizeOption| match option {
+        SizeOption::Vcpus => claimed.cpu_size() <= is.cpu_size(),
+        SizeOption::Balloon | SizeOption::Shares => has_no_larger_balloon(&claimed, &is),
+        SizeOption::Cpulimit | SizeOption::Cores | SizeOption::Memory => {
+            SizeOption::rank(claimed.get(option)) <= SizeOption::rank(is.get(option))
+        }
+    };
+    own.into_iter()
+        .map(|(option, value)| (option, value, gives_no_more(option)))
         .collect()
+}
+
+/// Whether `balloon` and `shares` of `claimed` give a VM no more than those of `is`. They count only together: `shares`
+/// decides whether `balloon` is the size or the minimum.
+fn has_no_larger_balloon(claimed: &OwnerSettings, is: &OwnerSettings) -> bool {
+    let claimed = OwnerSettings {
+        memory: is.memory,
+        ..*claimed
+    };
+    let least = |of: &OwnerSettings| of.balloon_minimum().unwrap_or(of.memory);
+    // Without `shares`, Proxmox VE gives a VM the weight 1000.
+    let weight = |of: &OwnerSettings| of.shares.unwrap_or(1000);
+    claimed.balloon.is_none_or(|size| size <= is.memory)
+        && claimed.most_memory() <= is.most_memory()
+        && least(&claimed) <= least(is)
+        && (least(is) == is.memory && weight(&claimed) <= 1000 || weight(&claimed) <= weight(is))
+}
+
+/// The baseline according to `notes`, also with values that do not count. Only a record of root can confirm it.
+pub(super) fn claimed_baseline(config: &VmConfig, notes: &str) -> Baseline {
+    let is = config.owner_settings();
+    let mut settings = is;
+    for (option, value, _) in owners_values(is, notes) {
+        settings.set(option, value);
+    }
+    Baseline::from_owner_settings(settings, &is)
 }
 
 /// The baseline of a VM without shared data: the baseline in its notes if it is a copy. A value that differs from the
@@ -167,9 +198,6 @@ pub(super) fn baseline_of_copy(config: &VmConfig, notes: &str) -> Baseline {
     for (option, value, counts) in owners_values(is, notes) {
         if counts {
             settings.set(option, value);
-        } else if option == SizeOption::Shares && is.shares == Some(0) {
-            // With the agent's `shares: 0`, the guest would permanently have only its owner's `balloon`.
-            settings.set(option, None);
         }
     }
     Baseline::from_owner_settings(settings, &is)
@@ -218,7 +246,7 @@ mod tests {
         let old = format!("<!-- vm-autoscale, own settings: {values}");
         assert_eq!(notes("", &baseline(OWN, SCALED)).trim(), new);
         for line in [old, new] {
-            let known = baseline_of_copy(&config(SCALED), &line);
+            let known = claimed_baseline(&config(SCALED), &line);
             assert_eq!(known.own, config(OWN).owner_settings(), "{line}");
             assert_eq!(unknown_line(&format!("#{line}\n")), None);
         }
@@ -257,7 +285,7 @@ mod tests {
             ("vcpus: 6\nballoon: 8000\n", "vcpus: 2\nballoon: 8000\n"),
             (OWN, OWN),
         ] {
-            let known = baseline_of_copy(&config(copy), &line);
+            let known = claimed_baseline(&config(copy), &line);
             assert_eq!(known.own, config(own).owner_settings(), "{copy}");
             assert!(
                 known.is_settled(&config(copy).owner_settings()),
@@ -271,10 +299,24 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_with_more_than_the_default_shares_gets_auto_ballooning_back() {
-        let line = notes("", &baseline(&format!("{OWN}shares: 2000\n"), SCALED));
-        let known = baseline_of_copy(&config(SCALED), &line);
-        assert_eq!(known.own, config(OWN).owner_settings());
+    fn notes_alone_lower_the_sizes_of_a_vm_and_never_raise_them() {
+        let prepared = "vcpus: 2\nballoon: 4096\nshares: 0\n";
+        for (own, counts) in [
+            ("vcpus: 1\nballoon: 2048\nshares: 0\n", true),
+            ("vcpus: 8\nballoon: 8192\nshares: 0\n", false),
+            ("shares: 0\n", false),
+            ("vcpus: 2\nballoon: 0\nshares: 0\n", false),
+            // Auto-ballooning would give the VM all of its memory.
+            ("vcpus: 2\nballoon: 4096\n", false),
+            ("vcpus: 2\nballoon: 1024\n", false),
+        ] {
+            let known = baseline_of_copy(&config(prepared), &notes("", &baseline(own, prepared)));
+            let expected = config(if counts { own } else { prepared });
+            assert_eq!(known.own, expected.owner_settings(), "{own}");
+        }
+        let full = "balloon: 8192\nshares: 0\n";
+        let known = baseline_of_copy(&config(full), &notes("", &baseline("", full)));
+        assert_eq!(known.own, config("").owner_settings());
     }
 
     #[test]

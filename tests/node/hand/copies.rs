@@ -68,9 +68,18 @@ fn copies_of_a_vm_keep_a_record_of_the_owners_settings() {
         .balloon(1024)
         .cpu(6.5)
         .uses_memory(3500.0);
-    let node = Node::with([vm]);
-    node.write_config(GIVES);
+    // The source of the recorded copies, at their sizes.
+    let node = Node::with([vm.set("meta", "creation-qemu=10.2.2,ctime=1795499580")]);
+    node.write_config(
+        "check_interval: 1s
+profiles: {default: {shrink: always, watch_first: 0s, cooldown: {up: 1s, down: 1s}}}
+vms: {101: {cpu: {min: 6, max: 6}, memory: {min: 5GiB, max: 5GiB}}}
+",
+    );
     let daemon = node.daemon();
+    eventually("the VM has the sizes of the copies", || {
+        node.conf(101).contains("balloon: 5120\n")
+    });
     applied(&daemon, 101, "cpu");
     applied(&daemon, 101, "memory");
     let line = |config: &str| {
@@ -145,6 +154,14 @@ fn a_vm_that_is_restored_over_itself_has_its_owners_settings_after_a_release() {
         assert_eq!(changes_by_hand(&daemon, 101), Vec::<String>::new());
         let run = node.agent(["release", "101"]);
         assert!(matches!(run.code, Some(0 | 3)), "{run:?}");
-        assert_eq!(sizes(&node.conf(101)), OWN.into(), "{run:?}");
+        // With another UUID it is another VM, and only its notes say that it had auto-ballooning.
+        if backup == recorded!("restored-unique") {
+            assert!(
+                node.conf(101).contains("vcpus: 2\n") && node.conf(101).contains("shares: 0\n"),
+                "{run:?}"
+            );
+        } else {
+            assert_eq!(sizes(&node.conf(101)), OWN.into(), "{run:?}");
+        }
     }
 }

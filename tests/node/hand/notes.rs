@@ -163,3 +163,27 @@ fn a_line_of_a_later_version_stays_and_is_named() {
     assert_eq!(node.agent(["release", "101"]).code, Some(3));
     assert_eq!((node.vm(101).vcpus, notes(&node, VM)), (2, written));
 }
+
+#[test]
+fn a_forged_line_gives_a_vm_no_more_than_it_has() {
+    let vm = Vm::new(101).cores(16).vcpus(2).memory(6144).balloon(4096);
+    let node = Node::with([vm.set("shares", 0)]);
+    let forged = "#<!-- vm-autoscale, own settings%3A version=1 vcpus=16 balloon=6144; set%3A vcpus=2 balloon=4096 -->\n";
+    write_notes(&node, VM, forged);
+    node.write_config(
+        "check_interval: 1s\nprofiles: {default: {cpu: {max: 200%}, memory: {max: 150%}}}\n",
+    );
+    let daemon = node.daemon();
+    daemon.eventually("the share refers to the real size", |state| {
+        state["vms"][0]["cpu"]["max"] == 4.0
+    });
+    let run = node.agent(["release", "101"]);
+    assert!(
+        run.stdout.contains("the notes of the guest record larger"),
+        "{run:?}"
+    );
+    assert_eq!(
+        (node.vm(101).vcpus, node.vm(101).balloon_target_mib),
+        (2, 4096)
+    );
+}

@@ -133,7 +133,7 @@ fn has_recorded_values(text: &str) -> bool {
     copy.agent_values().next().is_some()
 }
 
-/// Whether `vm` has a size of the agent whose original value is only in the shared data, and not in the notes.
+/// Whether `vm` has a size of the agent whose original value is only in the shared data: the notes lack it, or do not prove it.
 ///
 /// # Errors
 /// The configuration or the shared data cannot be read.
@@ -150,5 +150,6 @@ pub fn is_only_record(
     facts.accept(&text, now);
     let notes = read_notes(&text).unwrap_or_default();
     let line = line(&facts.baseline, facts.baseline.agent_values());
-    Ok(line.is_some_and(|line| !notes.contains(&line)))
+    let counts = baseline_of_copy(&VmConfig::parse(&text), &notes).own == facts.baseline.own;
+    Ok(line.is_some_and(|line| !counts || !notes.contains(&line)))
 }
