@@ -46,9 +46,7 @@ impl Mock {
                 .take_while(|_| !ended.load(Ordering::SeqCst))
             {
                 for line in BufReader::new(&stream).split(b'\n').map_while(Result::ok) {
-                    let request: Value =
-                        serde_json::from_slice(line.strip_prefix(b"\xff").unwrap_or(&line))
-                            .unwrap();
+                    let request: Value = serde_json::from_slice(&line).unwrap();
                     let answer =
                         behaviour(request["execute"].as_str().unwrap(), usual_answer(&request));
                     requests.lock().unwrap().push(request);
@@ -72,7 +70,7 @@ impl Mock {
     }
 
     fn visits(&self) -> usize {
-        self.got("guest-sync-delimited").len()
+        self.got("guest-info").len()
     }
 }
 
@@ -85,7 +83,14 @@ impl Drop for Mock {
 }
 
 fn usual_answer(request: &Value) -> String {
-    let answer = |value: Value| format!("{}\n", json!({"return": value, "id": request["id"]}));
+    let answer = |value: Value| format!("{}\n", json!({"return": value}));
+    // As in qemu-guest-agent 3.1.
+    if request.get("id").is_some() {
+        return format!(
+            "{}\n",
+            json!({"error": {"desc": "the member id is unexpected"}})
+        );
+    }
     let commands = [
         "file-open",
         "file-read",
@@ -95,10 +100,7 @@ fn usual_answer(request: &Value) -> String {
     ];
     let commands = commands.map(|name| json!({"name": format!("guest-{name}"), "enabled": true}));
     match request["execute"].as_str().unwrap() {
-        "guest-sync-delimited" => {
-            let stray = json!({"error": {"class": "GenericError", "desc": "JSON parse error"}});
-            format!("{stray}\nÿ{}", answer(request["arguments"]["id"].clone()))
-        }
+        "guest-sync-delimited" => format!("ÿ{}", answer(request["arguments"]["id"].clone())),
         "guest-info" => answer(json!({"supported_commands": commands})),
         "guest-file-open" => answer(json!(1000)),
         "guest-file-read" => answer(json!({"buf-b64": MEMINFO})),
@@ -192,14 +194,18 @@ fn a_faulty_agent_gives_an_error_and_keeps_no_file_open() {
         need(&agents(&node)),
         Err(GuestAgentError::Unreachable(_))
     ));
-    let faults: [(Behaviour, &str); 7] = [
+    let faults: [(Behaviour, &str); 8] = [
+        (
+            |_, _| "{\"error\": {\"desc\": \"disabled\"}}\n".into(),
+            "an error for guest-sync-delimited",
+        ),
         (|_, _| String::new(), "does not answer"),
         (
             |command, usual| {
-                if command == "guest-file-read" || command == "guest-file-close" {
-                    String::new()
-                } else {
-                    usual
+                static HAS_OPENED: AtomicBool = AtomicBool::new(false);
+                match HAS_OPENED.fetch_or(command == "guest-file-open", Ordering::SeqCst) {
+                    true => String::new(),
+                    false => usual,
                 }
             },
             "does not answer",
@@ -240,8 +246,10 @@ fn a_silent_agent_is_left_alone_and_its_late_answers_are_skipped() {
     assert_eq!(silent.visits(), 1);
     drop(silent);
 
+    // The answers to an earlier opening of a file, to Proxmox VE, and half an answer.
     let late = Mock::start(&node, |_, usual| {
-        let stale = "ÿ{\"return\": 5}\n{\"return\": 6}\n{\"return\": 7, \"id\": \"vm-autoscale guest-file-open\"}\n{\"retÿ";
+        let stale =
+            "ÿ{\"return\": 1}\n{\"return\": 7}\nÿ{\"return\": 388401}\n{\"return\": 6}\n{\"retÿ";
         usual.replace('ÿ', stale)
     });
     assert_eq!(need(&agents(&node)), Ok(NEED));
@@ -274,4 +282,59 @@ fn vcpus_are_brought_online_only_with_the_setting_and_in_the_mode_auto() {
         mock.got("guest-set-vcpus").contains(&expected)
     });
     daemon.stop();
+}
+
+#[test]
+fn proxmox_can_skip_each_answer_that_a_visit_leaves() {
+    let node = without_balloon();
+    let mock = Mock::start(&node, |_, usual| usual);
+    assert_eq!(need(&agents(&node)), Ok(NEED));
+    eventually("the mock has noted all", || {
+        !mock.got("guest-file-close").is_empty()
+    });
+    let requests = mock.requests.lock().unwrap();
+    assert_eq!(requests.len(), 8);
+    for pair in requests.chunks(2) {
+        // The number of a client with the process ID 300, the lowest that Linux reuses.
+        let number = pair[0]["arguments"]["id"].as_u64().unwrap();
+        assert!(
+            pair[0]["execute"] == "guest-sync-delimited" && (1..30_001).contains(&number),
+            "{pair:?}"
+        );
+    }
+}
+
+#[test]
+fn a_late_answer_is_collected_and_its_file_is_closed() {
+    let node = without_balloon();
+    let listener = UnixListener::bind(node.path("run/qemu-server/101.qga")).unwrap();
+    // The guest answers the first client only up to the opening of the file, and keeps the rest for the next one.
+    let guest = std::thread::spawn(move || {
+        let mut kept = Vec::new();
+        for (client, stream) in listener.incoming().flatten().enumerate() {
+            (&stream).write_all(&std::mem::take(&mut kept)).unwrap();
+            for (index, line) in BufReader::new(&stream)
+                .lines()
+                .map_while(Result::ok)
+                .enumerate()
+            {
+                let request: Value = serde_json::from_str(&line).unwrap();
+                let answer = Vec::from_iter(usual_answer(&request).chars().map(|c| c as u8));
+                match client == 0 && index >= 2 {
+                    true => kept.extend(answer),
+                    false => (&stream).write_all(&answer).unwrap(),
+                }
+                if request["execute"] == "guest-file-close" {
+                    return request["arguments"].clone();
+                }
+            }
+        }
+        Value::Null
+    });
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let agents = agents(&node);
+    let need = runtime.block_on(agents.memory_need("101".parse().unwrap()));
+    assert_eq!(need, Err(GuestAgentError::Silent));
+    eventually("the file is closed", || guest.is_finished());
+    assert_eq!(guest.join().unwrap(), json!({"handle": 1000}));
 }

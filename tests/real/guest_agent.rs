@@ -1,8 +1,15 @@
 //! Stories with Debian's qemu-guest-agent in the guest. Unpack that package into `target/guest`, beside the kernel.
 
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::net::UnixStream;
+use std::time::Duration;
+
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_pve::guest_agent::{GuestAgentError, GuestAgents};
+
 use crate::guests::{booted, eventually};
 use crate::support::guest::{Serial, turn};
-use crate::support::{QUICK, Vm};
+use crate::support::{Node, QUICK, Vm};
 
 /// Starts the guest agent anew.
 fn start_agent(guest: &mut Serial, options: &str) {
@@ -89,4 +96,70 @@ fn a_guest_without_a_udev_rule_uses_plugged_vcpus_and_modules() {
     });
     println!("{}", daemon.log());
     daemon.stop();
+}
+
+/// Pings the guest agent by the rules of Proxmox VE (QMPClient.pm: mux_input). Returns the number of late answers that it has
+/// skipped, or the number at which it fails.
+fn ping_as_proxmox(node: &Node) -> Result<usize, u64> {
+    const OWN: u64 = 30_001;
+    let stream = UnixStream::connect(node.path("run/qemu-server/101.qga")).unwrap();
+    stream
+        .set_read_timeout(Some(Duration::from_secs(60)))
+        .unwrap();
+    let sync = serde_json::json!({"execute": "guest-sync-delimited", "arguments": {"id": OWN}});
+    let request = format!("{sync}\n{{\"execute\": \"guest-ping\", \"arguments\": {{}}}}\n");
+    (&stream).write_all(request.as_bytes()).unwrap();
+    let mut lines = BufReader::new(&stream).split(b'\n').map(Result::unwrap);
+    let mut skipped = 0;
+    loop {
+        let sync = lines.find(|line| line.contains(&0xFF)).unwrap();
+        let sync = sync.rsplit(|byte| *byte == 0xFF).next().unwrap();
+        let number = serde_json::from_slice::<serde_json::Value>(sync).unwrap()["return"]
+            .as_u64()
+            .unwrap();
+        let answer = lines.next().unwrap();
+        match number {
+            OWN => return Ok(skipped),
+            _ if number > OWN || answer.contains(&0xFF) => return Err(number),
+            _ => skipped += 1,
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs QEMU, busybox, cpio, and a kernel and qemu-guest-agent in target/guest"]
+fn a_stalled_guest_agent_costs_proxmox_no_ping_and_its_late_answer_is_collected() {
+    let turn = turn();
+    let vm = Vm::new(101).without_hotplug().cores(1).memory(512);
+    let (node, mut guest) = booted(vm.balloon(0).set("agent", 1).real(&turn));
+    start_agent(&mut guest, "");
+    // The command ends before the guest agent continues.
+    for _ in 0..3 {
+        guest.run("killall -STOP qemu-ga");
+        let report = node.agent(["report", "--guest-agent", "--output-format", "json"]);
+        assert!(report.stdout.contains("does not answer"), "{report:?}");
+        guest.run("killall -CONT qemu-ga; sleep 1");
+        println!(
+            "late answers that Proxmox VE skips: {}",
+            ping_as_proxmox(&node).unwrap()
+        );
+    }
+
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let agents = GuestAgents::new(Layout::new(node.root()), "pve1".parse().unwrap());
+    guest.run("killall -STOP qemu-ga");
+    let need = runtime.block_on(agents.memory_need("101".parse().unwrap()));
+    assert_eq!(need, Err(GuestAgentError::Silent));
+    guest.run("killall -CONT qemu-ga; sleep 1");
+    eventually("qemu-ga is idle again", || {
+        let ticks = "cut -d' ' -f14,15 /proc/$(pidof qemu-ga)/stat";
+        let both = guest.run(&format!("{ticks}; sleep 1; {ticks}"));
+        let sum = |line: &str| {
+            line.split_whitespace()
+                .map(|ticks| ticks.parse::<u64>().unwrap())
+                .sum::<u64>()
+        };
+        matches!(Vec::from_iter(both.lines().map(sum))[..], [before, after] if after - before < 10)
+    });
+    assert_eq!(ping_as_proxmox(&node), Ok(0));
 }

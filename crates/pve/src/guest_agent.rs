@@ -4,6 +4,9 @@
 //! The socket serves one client at a time, and a backup needs it for its freeze. A backup first sets `lock`, for which
 //! it needs the lock file of the VM (VZDump/QemuServer.pm: lock_vm; AbstractConfig.pm: set_lock). So a visit holds that
 //! file, and takes place only if the VM has no `lock`.
+//!
+//! After a time-out, short visits without a request collect the late answer. Until a client reads it, qemu-ga retries its
+//! write without a pause, which takes a whole vCPU.
 
 mod commands;
 mod session;
@@ -13,7 +16,8 @@ use std::fs::File;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{VmConfig, pmxcfs};
 use session::Session;
@@ -25,6 +29,10 @@ use vm_autoscale_model::{GuestKind, Mib, NodeName, Resource, VmId, lock};
 /// guest without an agent never does.
 const FIRST_REST: Duration = Duration::from_secs(30);
 const LONGEST_REST: Duration = Duration::from_secs(600);
+/// The pauses before the visits that collect a late answer. They double up to [`FIRST_REST`], until the next request is due.
+const FIRST_COLLECTION: Duration = Duration::from_millis(500);
+/// The time for which a command waits for late answers before it ends.
+const COMMAND_WAITS: Duration = Duration::from_secs(5);
 /// The time that a visit waits for the lock file, and the pause between two attempts.
 const LOCK_WAIT: Duration = Duration::from_secs(1);
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
@@ -75,6 +83,7 @@ pub struct GuestAgents {
     node: NodeName,
     /// The last time-out of each silent agent, and the length of its rest.
     silent: Arc<Mutex<BTreeMap<VmId, (Instant, Duration)>>>,
+    collectors: Arc<Mutex<JoinSet<()>>>,
 }
 
 /// An open connection. The lock file is released after the socket is closed.
@@ -91,6 +100,7 @@ impl GuestAgents {
             layout,
             node,
             silent: Arc::default(),
+            collectors: Arc::default(),
         }
     }
 
@@ -137,8 +147,39 @@ impl GuestAgents {
         if matches!(result, Err(GuestAgentError::Silent)) {
             let rest = last.map_or(FIRST_REST, |(_, rest)| LONGEST_REST.min(2 * rest));
             silent.insert(vm, (Instant::now(), rest));
+            let mut collectors = lock(&self.collectors);
+            while collectors.try_join_next().is_some() {}
+            // The task must not keep the set alive that owns it.
+            let agents = Self::new(self.layout.clone(), self.node.clone());
+            collectors.spawn(async move { agents.collect_late_answer(vm, rest).await });
         }
         result
+    }
+
+    /// Visits `vm` until its late answer has come, or for the time of its `rest`.
+    async fn collect_late_answer(&self, vm: VmId, rest: Duration) {
+        let (began, mut pause) = (Instant::now(), FIRST_COLLECTION);
+        while began.elapsed() + pause < rest {
+            sleep(pause).await;
+            pause = FIRST_REST.min(2 * pause);
+            match self.begin_visit(vm).await {
+                Ok(mut visit) => {
+                    if visit.session.collect_late_answers().await {
+                        return;
+                    }
+                }
+                Err(GuestAgentError::Locked | GuestAgentError::Silent) => {}
+                Err(_) => return,
+            }
+        }
+    }
+
+    /// Waits a few seconds for the late answers of the visits that timed out. A command calls this before it ends.
+    pub async fn finish(&self) {
+        let mut collectors = std::mem::take(&mut *lock(&self.collectors));
+        let all = async { while collectors.join_next().await.is_some() {} };
+        // A later answer stays for the next client, which skips it.
+        let _ = timeout(COMMAND_WAITS, all).await;
     }
 
     async fn begin_visit(&self, vm: VmId) -> Result<Visit, GuestAgentError> {

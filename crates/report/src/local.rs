@@ -50,12 +50,9 @@ pub async fn this_node(
             }
         }
     }
-    add_needs(
-        &GuestAgents::new(layout.clone(), node.clone()),
-        by_guest_agent,
-        &mut readings,
-    )
-    .await;
+    let agents = GuestAgents::new(layout.clone(), node.clone());
+    add_needs(&agents, by_guest_agent, &mut readings).await;
+    agents.finish().await;
     let pvesh = Pvesh::new(layout, CommandLimits::default());
     let sources = Sources::new(layout.clone(), node.clone(), clock::now(), Some(pvesh));
     from_readings(sources, readings, managed, AT_A_TIME, progress).await

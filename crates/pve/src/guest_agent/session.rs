@@ -1,7 +1,14 @@
 //! One connection to a guest agent, limited in time and in the size of all answers (qemu-ga-ref(7)).
+//!
+//! A guest keeps an answer that comes too late for the next client. If Proxmox VE stumbles over it, a backup skips its freeze.
+//! So each request looks like one of Proxmox VE: a synchronisation and a command in one write. Proxmox VE skips the pair of
+//! answers if its number is below its own (QMPClient.pm: check_queue, mux_input). No request has the member `id`, which agents
+//! before 4.0 refuse.
 
 use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -19,8 +26,13 @@ const SYNC_WITHIN: Duration = Duration::from_secs(1);
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 /// The size limit of all answers: enough for the list of the memory blocks of 2 TiB.
 const MOST_BYTES: u64 = 1 << 20;
-/// A byte that JSON cannot contain. It resets the parser of the agent, and precedes the answer to a synchronisation.
+/// The time for which a connection without a request waits for late answers.
+const LISTEN: Duration = Duration::from_millis(200);
+/// A byte that JSON cannot contain. It precedes the answer to a synchronisation.
 const DELIMITER: u8 = 0xFF;
+/// The numbers of the synchronisations stay below this. Those of Proxmox VE are its process ID, a zero and a counter.
+const NUMBERS: u64 = 10_000;
+const SYNC: &str = "guest-sync-delimited";
 const OPEN: &str = "guest-file-open";
 const READ: &str = "guest-file-read";
 const CLOSE: &str = "guest-file-close";
@@ -28,6 +40,9 @@ const CLOSE: &str = "guest-file-close";
 pub(super) struct Session {
     stream: BufReader<Take<UnixStream>>,
     deadline: Instant,
+    has_answered: bool,
+    /// The handle of a file whose opening an earlier session did not wait for.
+    left_open: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -35,7 +50,6 @@ struct Answer<T> {
     #[serde(rename = "return")]
     value: Option<T>,
     error: Option<Refusal>,
-    id: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -43,53 +57,91 @@ struct Refusal {
     desc: String,
 }
 
-/// The `id` of a request, which the agent repeats in its answer.
-fn id_of(command: &str) -> String {
-    format!("vm-autoscale {command}")
+/// A command with the number of its synchronisation.
+struct Request {
+    command: &'static str,
+    number: u64,
+    text: String,
 }
 
-fn request(command: &str, arguments: &Value) -> String {
-    let request = json!({"execute": command, "arguments": arguments, "id": id_of(command)});
-    format!("{request}\n")
+impl Request {
+    fn new(command: &'static str, arguments: &Value) -> Self {
+        // The random start tells these numbers from those of an earlier process.
+        static COUNT: LazyLock<AtomicU64> =
+            LazyLock::new(|| RandomState::new().hash_one(SYNC).into());
+        let even = 2 + 2 * (COUNT.fetch_add(1, Ordering::Relaxed) % (NUMBERS / 2 - 1));
+        let number = even + u64::from(command == OPEN);
+        let sync = json!({"execute": SYNC, "arguments": {"id": number}});
+        let request = json!({"execute": command, "arguments": arguments});
+        Self {
+            command,
+            number,
+            text: format!("{sync}\n{request}\n"),
+        }
+    }
+
+    /// Whether `number` belongs to the opening of a file by this program.
+    fn is_open(number: u64) -> bool {
+        number < NUMBERS && !number.is_multiple_of(2)
+    }
+}
+
+/// The number in `line`, if it answers a synchronisation.
+fn sync_number(line: &[u8]) -> Option<u64> {
+    let start = line.iter().rposition(|byte| *byte == DELIMITER)?;
+    returned_number(&line[start + 1..])
+}
+
+fn returned_number(line: &[u8]) -> Option<u64> {
+    serde_json::from_slice::<Answer<u64>>(line).ok()?.value
 }
 
 impl Session {
-    /// Connects, and skips the answers that earlier clients did not wait for. Closes the file of an earlier session
-    /// that timed out while the agent opened it.
     pub(super) async fn open(socket: &Path) -> Result<Self, GuestAgentError> {
         let deadline = Instant::now() + SYNC_WITHIN;
         let stream = within(deadline, UnixStream::connect(socket)).await?;
-        let mut session = Self {
+        Ok(Self {
             stream: BufReader::new(stream.take(MOST_BYTES)),
             deadline,
+            has_answered: false,
+            left_open: None,
+        })
+    }
+
+    /// Reads the answers that earlier sessions did not wait for, and closes a file that one of them opened. Returns whether
+    /// there were any.
+    pub(super) async fn collect_late_answers(&mut self) -> bool {
+        self.deadline = Instant::now() + LISTEN;
+        let (mut has_read, mut number) = (false, None);
+        while let Ok(line) = self.line().await {
+            number = self.skip(&line, number);
+            has_read = true;
+        }
+        self.deadline = Instant::now() + SYNC_WITHIN;
+        has_read && self.close_left_file().await.is_ok()
+    }
+
+    /// Notes a file that `line` opened, which follows the answer to the synchronisation `after`. Returns the number in `line`
+    /// if it answers a synchronisation itself.
+    fn skip(&mut self, line: &[u8], after: Option<u64>) -> Option<u64> {
+        if after.is_some_and(Request::is_open) {
+            self.left_open = returned_number(line).or(self.left_open);
+        }
+        sync_number(line)
+    }
+
+    async fn close_left_file(&mut self) -> Result<(), GuestAgentError> {
+        let Some(handle) = self.left_open.take() else {
+            return Ok(());
         };
-        let token = RandomState::new().hash_one(socket) >> 12;
-        let sync = request("guest-sync-delimited", &json!({"id": token}));
-        session
-            .send(&[&[DELIMITER], sync.as_bytes()].concat())
-            .await?;
-        let mut left_open = None;
-        loop {
-            let line = session.line().await?;
-            let text = line
-                .rsplit(|byte| *byte == DELIMITER)
-                .next()
-                .unwrap_or_default();
-            match serde_json::from_slice::<Answer<u64>>(text) {
-                Ok(answer) if answer.value == Some(token) => break,
-                Ok(answer) if answer.id == Some(id_of(OPEN)) => left_open = answer.value,
-                _ => {}
-            }
-        }
-        session.deadline = Instant::now() + ANSWERS_WITHIN;
-        if let Some(handle) = left_open {
-            session
-                .send(request(CLOSE, &json!({"handle": handle})).as_bytes())
-                .await?;
+        match self
+            .call::<IgnoredAny>(CLOSE, json!({"handle": handle}))
+            .await
+        {
             // An agent that was restarted since refuses the handle.
-            session.line().await?;
+            Ok(_) | Err(Failed(..)) => Ok(()),
+            Err(why) => Err(why),
         }
-        Ok(session)
     }
 
     /// Checks that all `commands` are enabled.
@@ -107,6 +159,7 @@ impl Session {
             enabled: bool,
         }
         let info: Info = self.call("guest-info", json!({})).await?;
+        self.close_left_file().await?;
         let is_enabled = |name: &str| {
             info.supported_commands
                 .iter()
@@ -123,8 +176,9 @@ impl Session {
         command: &'static str,
         arguments: Value,
     ) -> Result<T, GuestAgentError> {
-        self.send(request(command, &arguments).as_bytes()).await?;
-        self.answer(command).await
+        let request = Request::new(command, &arguments);
+        self.send(request.text.as_bytes()).await?;
+        self.answer(&request).await
     }
 
     /// The first `count` bytes of a file in the guest, in base 64.
@@ -141,27 +195,53 @@ impl Session {
         self.require(&[OPEN, READ, CLOSE]).await?;
         let handle: u64 = self.call(OPEN, json!({"path": path, "mode": "r"})).await?;
         // With both requests in one write, the agent closes the file also if its answer comes too late.
-        let read = request(READ, &json!({"handle": handle, "count": count}));
-        let close = request(CLOSE, &json!({"handle": handle}));
-        self.send((read + &close).as_bytes()).await?;
-        let read = self.answer::<Read>(READ).await;
-        let closed = self.answer::<IgnoredAny>(CLOSE).await;
+        let read = Request::new(READ, &json!({"handle": handle, "count": count}));
+        let close = Request::new(CLOSE, &json!({"handle": handle}));
+        self.send(format!("{}{}", read.text, close.text).as_bytes())
+            .await?;
+        let read = self.answer::<Read>(&read).await;
+        let closed = self.answer::<IgnoredAny>(&close).await;
         read.and_then(|read| closed.map(|_| read.encoded))
     }
 
     async fn answer<T: DeserializeOwned>(
         &mut self,
-        command: &'static str,
+        request: &Request,
     ) -> Result<T, GuestAgentError> {
+        self.synchronise(request.number).await?;
         match serde_json::from_slice::<Answer<T>>(&self.line().await?) {
             Ok(Answer {
                 error: Some(error), ..
-            }) => Err(Failed(command, sanitize(&error.desc, 120))),
+            }) => Err(Failed(request.command, sanitize(&error.desc, 120))),
             Ok(Answer {
                 value: Some(value), ..
             }) => Ok(value),
             _ => Err(Invalid("it does not follow the protocol")),
         }
+    }
+
+    /// Skips the answers that earlier clients did not wait for, up to that of the synchronisation `number`.
+    async fn synchronise(&mut self, number: u64) -> Result<(), GuestAgentError> {
+        let (mut last, mut refusal) = (None, None::<Refusal>);
+        while last != Some(number) {
+            let line = self
+                .line()
+                .await
+                .map_err(|why| match (why, refusal.take()) {
+                    (Silent, Some(refusal)) => Failed(SYNC, sanitize(&refusal.desc, 120)),
+                    (why, _) => why,
+                })?;
+            // An error that follows a synchronisation belongs to an earlier command.
+            if last.is_none() {
+                let answer = serde_json::from_slice::<Answer<IgnoredAny>>(&line);
+                refusal = refusal.or(answer.ok().and_then(|answer| answer.error));
+            }
+            last = self.skip(&line, last);
+        }
+        if !std::mem::replace(&mut self.has_answered, true) {
+            self.deadline = Instant::now() + ANSWERS_WITHIN;
+        }
+        Ok(())
     }
 
     async fn send(&mut self, bytes: &[u8]) -> Result<(), GuestAgentError> {
