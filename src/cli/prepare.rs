@@ -19,10 +19,10 @@ use vm_autoscale_record::logging;
 
 /// Show or stage the settings that VMs need to reach their limits while they run
 ///
-/// A Linux VM gets CPU hotplug, and a balloon device if it has none. If cpu.max or memory.max is above its size, it also
-/// gets more cores and more memory, held back by vcpus and the balloon; memory hotplug is used only where the balloon
-/// cannot serve. The settings take effect with the next power cycle, also one after a crash. The agent never reboots a
-/// guest. Containers need no preparation.
+/// If cpu.max or memory.max is above its size, a Linux VM gets CPU hotplug, more cores and more memory, held back by vcpus
+/// and the balloon. A VM that the command names alone gets CPU hotplug and a balloon device also without such a limit. Memory
+/// hotplug needs the setting memory.method: dimm. The settings take effect with the next power cycle, also one after a
+/// crash. The agent never reboots a guest. Containers need no preparation.
 ///
 /// The exit code is 3 while a setting is missing or waits for a power cycle. With --yes, this applies only if the command
 /// names nothing but one VMID.
@@ -102,12 +102,13 @@ fn prepare(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<Prepar
         vm: guest.id,
         undo: args.undo,
         deflate_on_oom: args.deflate_on_oom,
+        only_needed: args.selection.single().is_none() && !args.undo,
     };
     match args.writes() {
         true if args.offline => Ok(block_on(offline::prepare(layout, order))??),
         true => {
             let path = format!("guests/{}/{}/prepare", guest.kind.key(), guest.id);
-            let fields = json!({ "undo": order.undo, "deflate_on_oom": order.deflate_on_oom });
+            let fields = json!({ "undo": order.undo, "deflate_on_oom": order.deflate_on_oom, "only_needed": order.only_needed });
             agent::send_command(layout, Method::POST, &path, fields)
         }
         // Showing the settings needs no agent.

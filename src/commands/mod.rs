@@ -61,11 +61,13 @@ fn start(daemon: &mut dyn Daemon, request: Request) {
             dry_run,
             undo,
             deflate_on_oom,
+            only_needed,
         } => {
             let order = PrepareOrder {
                 vm,
                 undo,
                 deflate_on_oom,
+                only_needed,
             };
             prepare::start(daemon, request, order, dry_run)
         }

@@ -328,6 +328,7 @@ pub(crate) async fn prepare(
         dry_run: false,
         undo: order.undo,
         deflate_on_oom: order.deflate_on_oom,
+        only_needed: order.only_needed,
     };
     record(layout, &node, Some(about), order, &answer);
     prepared

@@ -9,11 +9,11 @@ use vm_autoscale_host::pools;
 use vm_autoscale_model::present::detail::NOTHING_TO_SET;
 use vm_autoscale_model::{
     Actor, CpuMethod, DeflateOnOom, GrowthRange, GuestKind, Limits, MemoryMethod, NodeName,
-    OutcomeCause, OwnerSettings, Settings, Span, Start, VmId, VmSettings,
+    OutcomeCause, OwnerSettings, Resource, Settings, Span, Start, VmId, VmSettings,
 };
 use vm_autoscale_observe::inspect_for_owner;
 use vm_autoscale_pve::advice::{deflation, terraform};
-use vm_autoscale_pve::{Advice, Datacenter, VmConfig, read_notes, set_command};
+use vm_autoscale_pve::{Advice, Datacenter, Hotplug, VmConfig, read_notes, set_command};
 
 /// The work of one `prepare`.
 #[derive(Debug, Clone, Copy)]
@@ -21,6 +21,8 @@ pub(crate) struct PrepareOrder {
     pub(crate) vm: VmId,
     pub(crate) undo: bool,
     pub(crate) deflate_on_oom: bool,
+    /// Whether to leave out the levers that no limit asks for.
+    pub(crate) only_needed: bool,
 }
 
 pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: PrepareOrder, dry_run: bool) {
@@ -105,6 +107,10 @@ pub(super) async fn prepare(
             ..unchanged(vm, &guest.config)
         });
     }
+    let own = match order.only_needed {
+        true => without_spare_levers(own, &guest, settings),
+        false => own,
+    };
     let found = inspect_for_owner(layout, node, vm, &own, Some(guest.owner), fails_over).await?;
     let mut advice = found.advice;
     let mut next = advice.applied_to(&guest.config.next_of_owner(&guest.owner));
@@ -122,6 +128,7 @@ pub(super) async fn prepare(
         reasons: advice.lines.into_iter().map(|line| line.why).collect(),
         not_advised: advice.not_advised,
         not_known: advice.not_known,
+        costs: advice.costs,
         start: advice.start,
         growth: advice.growth,
         deflate_on_oom,
@@ -142,6 +149,28 @@ pub(super) async fn prepare(
         prepared.pending = executor.config(vm).await.map_err(unread)?.pending;
     }
     Ok(prepared)
+}
+
+/// Switches off the method of each resource for which the VM has no lever, and whose settings `own` ask for no change.
+fn without_spare_levers(
+    mut own: VmSettings,
+    guest: &OwnedConfig,
+    settings: &Settings,
+) -> VmSettings {
+    let next = guest.config.next_of_owner(&guest.owner);
+    let owner = next.owner_settings();
+    let sized = own.for_guest(&owner).into_owned();
+    let is_needed = |resource| {
+        sized.demands_lever(resource, &owner) || sized.shrinks_always(resource, &settings.ledger)
+    };
+    let has_spare_cores = Some(Limits::widest(&sized, &owner).cpu_max) > owner.cpu_size();
+    if !next.hotplug.contains(&Hotplug::Cpu) && !has_spare_cores && !is_needed(Resource::Cpu) {
+        own.cpu.method = CpuMethod::Off;
+    }
+    if !next.has_balloon() && !is_needed(Resource::Memory) {
+        own.memory.method = MemoryMethod::Off;
+    }
+    own
 }
 
 /// Takes back what `prepare` has changed in `vm`. It needs no settings, so it also works with a faulty configuration.
@@ -192,6 +221,7 @@ fn unchanged(vmid: VmId, config: &VmConfig) -> Prepared {
         reasons: Vec::new(),
         not_advised: Vec::new(),
         not_known: Vec::new(),
+        costs: Vec::new(),
         start: Start::Starts,
         command: None,
         done: false,

@@ -135,6 +135,9 @@ pub struct Prepared {
     /// The effects that are unknown until they are tried, one sentence each.
     #[serde(default)]
     pub not_known: Vec<String>,
+    /// The disadvantages of the settings, one sentence each.
+    #[serde(default)]
+    pub costs: Vec<String>,
     /// Whether the VM starts without the settings.
     #[serde(default)]
     pub start: Start,

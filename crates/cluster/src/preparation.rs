@@ -305,7 +305,7 @@ impl OwnedConfig {
             let is_idle = match name.as_str() {
                 "vcpus" => is.plugged_vcpus() == is.max_vcpus(),
                 "shares" => is.memory_given() == is.memory,
-                "balloon" => is.balloon == Some(is.memory) && balloon.is_none(),
+                "balloon" => is.balloon >= Some(is.memory) && balloon.is_none(),
                 _ => false,
             };
             match is_idle || !runs {

@@ -128,9 +128,12 @@ pub fn steps(
 
     step("shares", text(baseline.shares), text(config.shares));
     // Proxmox VE refuses a balloon that is larger than the memory, which can be smaller than before, or pending. With
-    // `shares: 0`, a balloon of the pending size would take memory from the guest now.
-    let pending = config.pending_memory.filter(|_| baseline.shares != Some(0));
-    let memory = pending.unwrap_or(config.memory).min(config.memory);
+    // `shares: 0`, a balloon of a pending size below the present one would take memory from the guest now.
+    let memory = match (config.pending_memory, baseline.shares) {
+        (Some(pending), Some(0)) if pending >= config.memory_given() => pending,
+        (None, _) | (_, Some(0)) => config.memory,
+        (Some(pending), _) => pending.min(config.memory),
+    };
     let balloon = baseline.balloon.map(|size| size.min(memory));
     let too_small = takes_memory(config, baseline) && balloon < floor;
     let mut warnings = Vec::new();

@@ -133,6 +133,9 @@ pub enum Command {
         /// Also add `deflate-on-oom` to `args`.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         deflate_on_oom: bool,
+        /// Only the settings that the limits of the VM need.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        only_needed: bool,
     },
     /// Restore the VM's own settings and stop managing the VM.
     Release {

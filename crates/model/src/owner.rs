@@ -162,10 +162,12 @@ impl OwnerSettings {
     }
 
     /// The most memory that the guest gets without the agent. With `shares: 0`, Proxmox VE never raises the balloon;
-    /// `balloon: 0` means that the VM has none.
+    /// `balloon: 0` means that the VM has none. The balloon can be above `memory` while a larger `memory` is pending.
     pub fn most_memory(&self) -> Mib {
         let is_fixed = |balloon: &Mib| self.shares == Some(0) && *balloon > Mib::ZERO;
-        self.balloon.filter(is_fixed).unwrap_or(self.memory)
+        self.balloon
+            .filter(is_fixed)
+            .map_or(self.memory, |size| size.min(self.memory))
     }
 
     /// The options that `release` restores, in this order. `memory` of a VM has a step of its own: a release lowers it

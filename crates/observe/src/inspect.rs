@@ -11,7 +11,7 @@ use vm_autoscale_model::{
     Capabilities, Capability, CapabilityCause, GuestKind, Limits, Mib, Moment, NodeName,
     OwnerSettings, Reading, VmId, VmName, VmSettings,
 };
-use vm_autoscale_pve::advice::growth_range;
+use vm_autoscale_pve::advice::{advise_running, growth_range};
 use vm_autoscale_pve::ladder::ModuleLimits;
 use vm_autoscale_pve::process::QemuProcess;
 use vm_autoscale_pve::qmp::{self, Answers, GuestStats};
@@ -118,7 +118,8 @@ pub async fn inspect_for_owner(
         now,
         module_limits: places.here.limits,
     });
-    let next = config.next_of_owner(&owner.unwrap_or(config.owner_settings()));
+    let owner = owner.unwrap_or(config.owner_settings());
+    let next = config.next_of_owner(&owner);
     let limits = Limits::widest(own, &next.owner_settings());
     let wish = TargetSize {
         cpu: limits.cpu_max,
@@ -133,6 +134,7 @@ pub async fn inspect_for_owner(
     let has_device = runs && config.has_balloon() && config.pinned_because().is_none();
     let advice = advice(
         &next,
+        runs.then_some((&config, &owner)),
         &places,
         wish,
         Levers::wanted_by(own),
@@ -153,9 +155,11 @@ pub async fn inspect_for_owner(
     })
 }
 
-/// The advice for a VM that starts with `next`. `balloon` tells whether its driver answers, if that can be seen.
+/// The advice for a VM that starts with `next`, and may be `running` with the sizes of its owner. `balloon` tells whether its
+/// driver answers, if that can be seen.
 fn advice(
     next: &VmConfig,
+    running: Option<(&VmConfig, &OwnerSettings)>,
     places: &StartNodes,
     wish: TargetSize,
     mut levers: Levers,
@@ -166,7 +170,10 @@ fn advice(
     if silence.is_some() {
         (levers.ceiling, levers.modules) = (false, false);
     }
-    let mut advice = advise(next, places, wish, levers);
+    let mut advice = match running {
+        Some((config, owner)) => advise_running(config, owner, places, wish, levers),
+        None => advise(next, places, wish, levers),
+    };
     advice
         .not_advised
         .extend(silence.map(|why| format!("more memory, until the balloon driver answers: {why}")));

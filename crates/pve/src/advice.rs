@@ -2,9 +2,10 @@
 //! option that is not advised has one, too.
 //!
 //! The module applies each step to a copy of the configuration that the VM has at its next start. It advises the step
-//! only if [`obstacles`] finds no obstacle on any node where the VM may start. The functions have no side effects.
+//! only if its resource has no [`Obstacle`] on any node where the VM may start. The functions have no side effects.
 
 mod ceiling;
+mod costs;
 pub mod deflation;
 pub mod terraform;
 
@@ -15,10 +16,10 @@ use serde::Serialize;
 use super::capability::TargetSize;
 use super::config_file::{Hotplug, VmConfig};
 use super::ladder::{Ladder, ModuleLimits};
-use super::start_rules::{Obstacle, StartNode, obstacles};
+use super::start_rules::{Obstacle, StartNode, obstacles_of};
 use vm_autoscale_model::{
-    CapabilityCause, Cores, CpuMethod, GrowthRange, MemoryMethod, Mib, Setting, Span, Start,
-    VmSettings,
+    CapabilityCause, Cores, CpuMethod, GrowthRange, MemoryMethod, Mib, OwnerSettings, Resource,
+    Setting, Span, Start, VmSettings,
 };
 
 /// The nodes on which a VM may start.
@@ -61,13 +62,24 @@ impl StartNodes {
 
     /// The obstacles to a start on any of the nodes, certain refusals first.
     fn start_obstacles(&self, config: &VmConfig) -> Vec<Obstacle> {
+        self.obstacles_of(&Resource::ALL, config)
+    }
+
+    /// Those that depend on the options of `resources`.
+    fn obstacles_of(&self, resources: &[Resource], config: &VmConfig) -> Vec<Obstacle> {
         let on = |(name, node): (Option<&str>, StartNode)| {
-            let found = obstacles(config, node).into_iter();
+            let found = resources
+                .iter()
+                .flat_map(|it| obstacles_of(*it, config, node));
             let named = found.map(|obstacle| on_node(obstacle, name));
             named.collect::<Vec<_>>()
         };
         let mut found: Vec<Obstacle> = self.nodes().flat_map(on).collect();
-        found.sort_by_key(|obstacle| matches!(obstacle, Obstacle::Unknown { .. }));
+        found.sort_by_key(|obstacle| match obstacle {
+            Obstacle::Refused { .. } => 0,
+            Obstacle::Unknown { .. } => 1,
+            Obstacle::Condition { .. } => 2,
+        });
         found
     }
 }
@@ -79,6 +91,7 @@ fn on_node(obstacle: Obstacle, name: Option<&str>) -> Obstacle {
     match &obstacle {
         Obstacle::Refused { why } => Obstacle::Refused { why: with(why) },
         Obstacle::Unknown { why } => Obstacle::Unknown { why: with(why) },
+        Obstacle::Condition { why } => Obstacle::Condition { why: with(why) },
     }
 }
 
@@ -101,6 +114,9 @@ pub struct Advice {
     pub not_advised: Vec<String>,
     /// The effects that are unknown until they are tried, one sentence each.
     pub not_known: Vec<String>,
+    /// The disadvantages of the advised options, one sentence each.
+    #[serde(skip)]
+    pub costs: Vec<String>,
     /// Whether the VM starts without the advised options.
     pub start: Start,
     /// How far the VM can grow with the advised options, if the caller has added it: see [`growth_range`].
@@ -152,7 +168,7 @@ pub struct Levers {
     pub modules: bool,
     /// The balloon device.
     pub balloon: bool,
-    /// Memory above the balloon, which is preferred to modules.
+    /// Memory above the balloon. With it, modules count only in a VM that has memory hotplug already.
     pub ceiling: bool,
 }
 
@@ -196,74 +212,163 @@ impl Levers {
 
 /// Advises the options with which `levers` can reach `wish`. `config` is the configuration at the VM's next start.
 pub fn advise(config: &VmConfig, places: &StartNodes, wish: TargetSize, levers: Levers) -> Advice {
-    let mut advice = Advice::default();
-    if config.template {
-        return advice;
-    }
-    if !config.bound_to.is_empty() {
-        let nodes: Vec<String> = config.bound_to.iter().map(u64::to_string).collect();
-        advice.not_known.push(format!(
-            "whether the NUMA nodes {} of the host, to which the VM is bound, have enough memory at its next start",
-            nodes.join(", ")
-        ));
+    Adviser::new(config, places, None).advise(wish, levers)
+}
+
+/// As [`advise`], for a VM that runs with the configuration `running` and whose owner gave it the sizes `owner`. No option
+/// changes the running guest.
+pub fn advise_running(
+    running: &VmConfig,
+    owner: &OwnerSettings,
+    places: &StartNodes,
+    wish: TargetSize,
+    levers: Levers,
+) -> Advice {
+    let next = running.next_of_owner(owner);
+    Adviser::new(&next, places, Some((running, owner))).advise(wish, levers)
+}
+
+/// Collects the advice for one VM.
+struct Adviser<'a> {
+    advice: Advice,
+    /// Each accepted step changes this copy, so later steps are checked together with the earlier ones.
+    config: VmConfig,
+    places: &'a StartNodes,
+    running: Option<(&'a VmConfig, &'a OwnerSettings)>,
+}
+
+impl<'a> Adviser<'a> {
+    fn new(
+        config: &VmConfig,
+        places: &'a StartNodes,
+        running: Option<(&'a VmConfig, &'a OwnerSettings)>,
+    ) -> Self {
+        Self {
+            advice: Advice::default(),
+            config: config.clone(),
+            places,
+            running,
+        }
     }
 
-    // Each accepted step changes this copy, so later steps are checked together with the earlier ones.
-    let mut config = config.clone();
-    repair(&mut advice, &mut config, places);
-    // A VM that may fail to start as it is gets no further advice: the cause of a failed start would be unclear.
-    match places.start_obstacles(&config).first() {
-        Some(Obstacle::Refused { why }) => {
-            advice.start = Start::Refused;
-            advice.not_advised.push(format!(
-                "the VM does not start with its current settings: {why}"
-            ));
-            return advice;
+    fn advise(mut self, wish: TargetSize, levers: Levers) -> Advice {
+        if self.config.template {
+            return self.advice;
         }
-        Some(Obstacle::Unknown { why }) => {
-            advice.start = Start::Unknown;
-            advice.not_advised.push(format!(
-                "it is unknown whether the VM starts with its current settings: {why}"
+        if !self.config.bound_to.is_empty() {
+            let nodes: Vec<String> = self.config.bound_to.iter().map(u64::to_string).collect();
+            self.advice.not_known.push(format!(
+                "whether the NUMA nodes {} of the host, to which the VM is bound, have enough memory at its next start",
+                nodes.join(", ")
             ));
-            return advice;
         }
-        None => {}
+
+        let before = self.config.clone();
+        repair(&mut self.advice, &mut self.config, self.places);
+        match self.places.start_obstacles(&self.config).first() {
+            Some(Obstacle::Refused { why }) => {
+                self.advice.start = Start::Refused;
+                self.advice.not_advised.push(format!(
+                    "the VM does not start with its current settings: {why}"
+                ));
+                return self.advice;
+            }
+            Some(Obstacle::Unknown { why }) => {
+                self.advice.start = Start::Unknown;
+                self.advice.not_advised.push(format!(
+                    "it is unknown whether the VM starts with its current settings: {why}"
+                ));
+            }
+            Some(Obstacle::Condition { .. }) | None => {}
+        }
+
+        if levers.vcpus {
+            let step = vcpu_step(&self.config, self.places, wish);
+            self.attempt("vCPU hotplug", Some(Resource::Cpu), step);
+        }
+        self.advise_memory(wish, levers);
+        if levers.balloon && !self.config.has_balloon() {
+            let step = balloon_step(&self.config);
+            self.attempt("a balloon", None, step);
+        }
+        self.advice.costs = costs::of(&before, &self.config);
+        self.advice
     }
 
-    if levers.vcpus {
-        let step = vcpu_step(&config, places, wish);
-        attempt(&mut advice, &mut config, places, ("vCPU hotplug", step));
-    }
-    let mut needs_modules = levers.modules;
-    if levers.ceiling {
-        let step = ceiling::ceiling_step(&config, places, wish);
-        needs_modules &=
-            config.hotplug.contains(&Hotplug::Memory) || step.is_err() && config.is_linux();
-        if !needs_modules {
-            attempt(&mut advice, &mut config, places, ("more memory", step));
+    /// Where the balloon may serve, modules are not advised: nothing shows whether the guest would bring them online.
+    fn advise_memory(&mut self, wish: TargetSize, levers: Levers) {
+        let had_modules = self.config.hotplug.contains(&Hotplug::Memory);
+        if levers.ceiling {
+            let step = ceiling::ceiling_step(&self.config, self.places, wish);
+            let can_have_modules =
+                levers.modules && module_step(&self.config, self.places, wish).is_ok();
+            let step = step.map_err(|why| match can_have_modules {
+                true => format!("{why}; if the guest brings memory modules online, `memory.method: dimm` advises those"),
+                false => why,
+            });
+            self.attempt("more memory", Some(Resource::Memory), step);
+        } else if levers.modules {
+            let step = module_step(&self.config, self.places, wish);
+            self.attempt("memory hotplug", Some(Resource::Memory), step);
         }
-    }
-    if needs_modules {
-        let step = module_step(&config, places, wish);
-        attempt(&mut advice, &mut config, places, ("memory hotplug", step));
-        if advice.lines.iter().any(|line| line.why.contains("modules")) {
-            let ladder = Ladder::for_config(&config, places.here.limits.address_bits);
-            advice.not_known.push(format!(
+        if !levers.modules || !self.config.hotplug.contains(&Hotplug::Memory) {
+            return;
+        }
+        if !had_modules {
+            let ladder = Ladder::for_config(&self.config, self.places.here.limits.address_bits);
+            self.advice.not_known.push(format!(
                 "whether the guest brings memory modules online; if /sys/devices/system/memory/auto_online_blocks in the \
                  guest says \"offline\" and no udev rule does it, the guest has only {} after the power cycle (remedy: \
                  the kernel option memhp_default_state=online)",
                 ladder.fixed()
             ));
         }
-        if config.hotplug.contains(&Hotplug::Memory) {
-            name_vhost_limit(&mut advice, &config, places, wish);
+        name_vhost_limit(&mut self.advice, &self.config, self.places, wish);
+    }
+
+    /// Tries a step that changes `resource`, and advises it if no obstacle of that resource is left on any node.
+    fn attempt(&mut self, name: &str, resource: Option<Resource>, step: Step) {
+        let checked = step.and_then(|step| {
+            let settings: Vec<&Setting> = step.iter().map(|line| &line.setting).collect();
+            let next = self.config.with(&settings);
+            let obstacles = resource.filter(|_| !step.is_empty()).map(|it| self.places.obstacles_of(&[it], &next));
+            if let Some(obstacle) = obstacles.iter().flatten().next() {
+                return Err(obstacle.why().to_owned());
+            }
+            match settings.iter().find(|it| self.changes_running_guest(it)) {
+                Some(setting) => Err(format!(
+                    "`{}` would change the running guest, whose new size waits for a power cycle; prepare the VM after that",
+                    setting.option
+                )),
+                None => Ok((step, next)),
+            }
+        });
+        match checked {
+            Ok((step, next)) => {
+                self.advice.add_step(step);
+                self.config = next;
+            }
+            Err(why) => self.advice.not_advised.push(format!("{name}: {why}")),
         }
     }
-    if levers.balloon && !config.has_balloon() {
-        let step = balloon_step(&config);
-        attempt(&mut advice, &mut config, places, ("a balloon", step));
+
+    /// Whether `qm set` would apply `setting` at once (QemuServer.pm: vmconfig_hotplug_pending), and take memory from the
+    /// guest, or plug or unplug something.
+    fn changes_running_guest(&self, setting: &Setting) -> bool {
+        let (Some((running, owner)), Ok(value)) = (self.running, setting.value.parse::<u64>())
+        else {
+            return false;
+        };
+        let plugs = |feature| running.hotplug.contains(&feature);
+        match setting.option.as_str() {
+            "balloon" => running.has_balloon() && Mib(value) < owner.most_memory(),
+            "memory" => plugs(Hotplug::Memory) && Mib(value) != owner.memory,
+            "vcpus" => {
+                plugs(Hotplug::Cpu) && value != u64::from(owner.vcpus.unwrap_or(owner.max_vcpus))
+            }
+            _ => false,
+        }
     }
-    advice
 }
 
 /// How far `levers` let a running VM with `config` grow towards `wish`.
@@ -330,31 +435,6 @@ fn line(option: &str, value: impl std::fmt::Display, why: &str) -> AdvisedOption
     AdvisedOption {
         setting: Setting::new(option, value),
         why: why.to_owned(),
-    }
-}
-
-/// Tries a step, and advises it if the VM then starts on all nodes.
-fn attempt(
-    advice: &mut Advice,
-    config: &mut VmConfig,
-    places: &StartNodes,
-    (name, step): (&str, Step),
-) {
-    let step = match step {
-        Ok(step) if step.is_empty() => return,
-        Ok(step) => step,
-        Err(why) => return advice.not_advised.push(format!("{name}: {why}")),
-    };
-    let settings: Vec<&Setting> = step.iter().map(|line| &line.setting).collect();
-    let next = config.with(&settings);
-    match places.start_obstacles(&next).first() {
-        Some(obstacle) => advice
-            .not_advised
-            .push(format!("{name}: {}", obstacle.why())),
-        None => {
-            advice.add_step(step);
-            *config = next;
-        }
     }
 }
 
@@ -449,6 +529,11 @@ fn module_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> Step
         let why = "only a Linux guest (ostype: l26) is known to use memory modules";
         return Err(why.to_owned());
     }
+    // Proxmox VE sets the balloon at each start. It would take the one GiB of a guest that leaves its modules offline.
+    if config.memory_given() < config.memory {
+        let why = "with `balloon` below `memory`, a guest that leaves its modules offline does not boot; delete `balloon` first";
+        return Err(why.to_owned());
+    }
     // A module must be left for a growth.
     let limits = places.here.limits;
     let ladder = Ladder::for_config(config, limits.address_bits);
@@ -482,6 +567,13 @@ fn module_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> Step
         Some(size) if size != config.memory => {
             let why = "with memory hotplug, Proxmox VE starts only VMs of certain sizes; this is the next larger size";
             step.push(line("memory", size.0, why));
+            if config.has_balloon() && config.balloon.is_some() {
+                step.push(line(
+                    "balloon",
+                    size.0,
+                    "the balloon stays empty at the start",
+                ));
+            }
         }
         _ => {}
     }

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::config_file::{Hotplug, Hugepages, VmConfig};
 use super::ladder::{Ladder, ModuleLimits};
-use vm_autoscale_model::{CapabilityCause, Mib};
+use vm_autoscale_model::{CapabilityCause, Mib, Resource};
 
 /// The first machine version into which vCPUs can be plugged (QemuServer.pm:3385).
 pub(super) const CPU_HOTPLUG_SINCE: (u32, u32) = (2, 7);
@@ -44,24 +44,34 @@ pub enum Obstacle {
         /// The reason, as the end of a sentence.
         why: String,
     },
+    /// The start has a condition that the configuration does not show, and that the owner of such a VM has arranged.
+    Condition {
+        /// The condition, as the end of a sentence.
+        why: String,
+    },
 }
 
 impl Obstacle {
     /// The reason.
     pub fn why(&self) -> &str {
         match self {
-            Self::Refused { why } | Self::Unknown { why } => why,
+            Self::Refused { why } | Self::Unknown { why } | Self::Condition { why } => why,
         }
     }
 }
 
 type Rule = fn(&VmConfig, StartNode) -> Option<Obstacle>;
 
-/// The rules with their sources.
-const RULES: [(&str, Rule); 11] = [
+/// The rules about the vCPUs, with their sources.
+const CPU_RULES: [(&str, Rule); 4] = [
     ("QemuServer.pm:3383; QEMU: smp_parse", cpu_count),
     ("CPUConfig.pm:675; QemuServer.pm:3385", cpu_hotplug),
     ("QemuServer.pm:3852 and after: args come last", cpu_args),
+    ("QEMU: target/i386/sev.c, kvm/tdx.c", confidential_vcpus),
+];
+
+/// The rules about the memory.
+const MEMORY_RULES: [(&str, Rule); 8] = [
     ("Memory.pm: config, get_max_mem", memory_hotplug),
     ("Memory.pm: config; QEMU: hw/core/numa.c", numa),
     ("Memory.pm: config, foreach_dimm", ladder),
@@ -72,12 +82,26 @@ const RULES: [(&str, Rule); 11] = [
     ),
     ("QEMU: hw/i386/pc.c: pc_memory_init", cpu_model),
     ("Memory.pm: hugepages_allocate", huge_pages),
-    ("QEMU: target/i386/sev.c, kvm/tdx.c", confidential),
+    ("QEMU: target/i386/sev.c, kvm/tdx.c", confidential_modules),
 ];
 
 /// All obstacles to a start of `config` on `node`; empty if the VM starts.
 pub fn obstacles(config: &VmConfig, node: StartNode) -> Vec<Obstacle> {
-    let found = RULES.iter().filter_map(|(_, rule)| rule(config, node));
+    let of = |resource| obstacles_of(resource, config, node);
+    Resource::ALL.into_iter().flat_map(of).collect()
+}
+
+/// The obstacles that depend on the options of `resource`.
+pub(super) fn obstacles_of(
+    resource: Resource,
+    config: &VmConfig,
+    node: StartNode,
+) -> Vec<Obstacle> {
+    let rules: &[(&str, Rule)] = match resource {
+        Resource::Cpu => &CPU_RULES,
+        Resource::Memory => &MEMORY_RULES,
+    };
+    let found = rules.iter().filter_map(|(_, rule)| rule(config, node));
     found.collect()
 }
 
@@ -95,7 +119,7 @@ pub fn refusal(config: &VmConfig) -> Option<String> {
         .into_iter()
         .find_map(|obstacle| match obstacle {
             Obstacle::Refused { why } => Some(why),
-            Obstacle::Unknown { .. } => None,
+            Obstacle::Unknown { .. } | Obstacle::Condition { .. } => None,
         })
 }
 
@@ -105,6 +129,10 @@ fn refused(why: impl Into<String>) -> Option<Obstacle> {
 
 fn unknown(why: impl Into<String>) -> Option<Obstacle> {
     Some(Obstacle::Unknown { why: why.into() })
+}
+
+fn condition(why: impl Into<String>) -> Option<Obstacle> {
+    Some(Obstacle::Condition { why: why.into() })
 }
 
 fn plugs(config: &VmConfig, feature: Hotplug) -> bool {
@@ -246,7 +274,7 @@ fn numa(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
         return None;
     }
     if config.custom_numa {
-        return unknown("a custom NUMA topology must fit the VM's cores and memory exactly");
+        return condition("a custom NUMA topology must fit the VM's cores and memory exactly");
     }
     let boot = match plugs(config, Hotplug::Memory) {
         true => Ladder::for_config(config, node.limits.address_bits).fixed(),
@@ -320,14 +348,21 @@ fn huge_pages(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
         true => format!("{} with modules", config.memory),
         false => config.memory.to_string(),
     };
-    unknown(format!(
+    condition(format!(
         "each NUMA node of the host needs enough free huge pages for {needed}"
     ))
 }
 
-fn confidential(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
-    let hotplug = plugs(config, Hotplug::Cpu) || plugs(config, Hotplug::Memory);
-    (config.confidential && hotplug)
+fn confidential_vcpus(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
+    confidential(config, Hotplug::Cpu)
+}
+
+fn confidential_modules(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
+    confidential(config, Hotplug::Memory)
+}
+
+fn confidential(config: &VmConfig, feature: Hotplug) -> Option<Obstacle> {
+    (config.confidential && plugs(config, feature))
         .then_some(
             "a guest with encrypted memory (amd-sev, intel-tdx) may take neither vCPUs nor modules",
         )

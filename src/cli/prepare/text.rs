@@ -220,7 +220,8 @@ fn remarks(prepared: &Prepared) -> impl Iterator<Item = (&'static str, String)> 
         .map(|why| ("Unknown", why.clone()));
     let kept = prepared.undone.iter().flat_map(|undone| &undone.kept);
     let kept = kept.map(|option| ("Kept", format!("{option}, which was changed after prepare")));
-    not_advised.chain(unknown).chain(kept)
+    let costs = prepared.costs.iter().map(|cost| ("Cost", cost.clone()));
+    not_advised.chain(unknown).chain(costs).chain(kept)
 }
 
 /// The paragraphs on deflate-on-oom and Terraform.
@@ -230,7 +231,8 @@ fn additions(args: &Args, guests: &[Prepared]) -> String {
     if has(DeflateOnOom::Added) {
         text += &format!(
             "deflate-on-oom adds `{ARGUMENT}` to args. Clones and restored backups keep args, whoever makes them, and only \
-             root@pam can change or remove it. The guest can then take up to its whole `memory` without the agent.\n"
+             root@pam can change or remove it. A VM with args cannot migrate to another cluster. The guest can take up to its \
+             whole `memory` without the agent.\n"
         );
     } else if has(DeflateOnOom::Offered) && !args.yes {
         text += "With --deflate-on-oom, a Linux VM takes memory out of its balloon before it kills a program.\n";
@@ -241,6 +243,13 @@ fn additions(args: &Args, guests: &[Prepared]) -> String {
         if !args.terraform && !is_due {
             continue;
         }
+        if guest.kind == GuestKind::Qemu {
+            let vm = guest.vmid;
+            text += &format!(
+                "\n# In this order: `vm-autoscale prepare {vm} --yes`, `qm reboot {vm}`, and only then\n\
+                 # apply these lines. An earlier apply gives the VM all cores and no more memory.\n"
+            );
+        }
         for (resource, lines) in &guest.terraform.resources {
             text += &format!(
                 "\n# {} {} in Terraform, as {resource}\n{lines}",
@@ -248,8 +257,7 @@ fn additions(args: &Args, guests: &[Prepared]) -> String {
             );
         }
         if guest.kind == GuestKind::Qemu {
-            text +=
-                "# Neither provider has `shares`. If an apply removes `shares: 0`, set it again.\n";
+            text += "# Telmate's provider deletes `shares: 0` with each update; the agent of a managed\n# VM sets it again. The lines ignore tags: opt in with `vm-autoscale manage`.\n";
         }
         text += "\n";
     }

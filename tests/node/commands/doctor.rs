@@ -35,8 +35,10 @@ fn doctor_finds_a_prepared_vm_well_and_says_what_each_lever_does() {
 
 #[test]
 fn doctor_names_the_exact_line_that_unlocks_more_and_exits_3() {
-    let node = Node::with([Vm::new(101).without_hotplug().cores(2).memory(2100)]);
-    node.write_config(&format!("{QUICK}{MORE_OF_BOTH}"));
+    let vm = Vm::new(101).without_hotplug().cores(2).memory(2100);
+    let node = Node::with([vm.balloon(2100)]);
+    let limits = MORE_OF_BOTH.replace("16GiB", "16GiB, method: dimm");
+    node.write_config(&format!("{QUICK}{limits}"));
     let run = node.agent(["doctor", "101"]);
     assert_eq!(run.code, Some(3), "{run:?}");
     let line = "qm set 101 --hotplug network,disk,cpu,memory,usb --cores 8 --vcpus 2 --numa 1 --memory 2560";
@@ -78,7 +80,7 @@ fn doctor_reports_a_faulty_configuration_and_checks_the_rest() {
 #[test]
 fn doctor_ends_with_the_counts_of_its_findings() {
     let node = Node::with([
-        Vm::new(101).without_hotplug().cores(2).memory(2100),
+        Vm::new(101).without_hotplug().memory(2100).balloon(2100),
         Vm::new(102).cores(8).memory(4096),
     ]);
     node.write_config("profiles:\n  default:\n    memory: {max: 4GiB}\n");

@@ -7,8 +7,9 @@ use crate::support::{GIVES_BACK, MORE_OF_BOTH};
 
 #[test]
 fn prepare_shows_first_then_sets_and_a_power_cycle_does_the_rest() {
-    let node = Node::with([Vm::new(101).without_hotplug().cores(2).memory(2048)]);
-    let config = format!("{QUICK}{MORE_OF_BOTH}");
+    let vm = Vm::new(101).without_hotplug().without("balloon");
+    let node = Node::with([vm.cores(2).memory(2048)]);
+    let config = format!("{QUICK}{MORE_OF_BOTH}").replace("16GiB", "16GiB, method: dimm");
     node.write_config(&config.replace("hand_hold: 0s", "hand_hold: 1h"));
     let shown = node.agent(["prepare", "101"]);
     assert_eq!(shown.code, Some(3), "{shown:?}");

@@ -107,7 +107,8 @@ fn two_limits_and_a_power_cycle_let_the_fleet_grow_and_all_of_it_is_undone() {
         vm.cpu_used > 3.4 && vm.available_mib > 300.0 && node.ct(204).memory_mib > 2200.0
     });
 
-    // The node has no room for the rises of all guests at once. VM 107 is Windows, and VM 109 an unknown system.
+    // The node has no room for the rises of all guests at once. VM 107 is Windows, VM 109 an unknown system, and VM 110
+    // has passthrough.
     before.keys().for_each(|id| load(&node, *id, 0.05, 100.0));
     let guests: Vec<_> = before
         .range(200..)
@@ -126,7 +127,7 @@ fn two_limits_and_a_power_cycle_let_the_fleet_grow_and_all_of_it_is_undone() {
         for &(&id, &(cpus, mib)) in group {
             eventually(&format!("guest {id} grows"), || {
                 let now = sizes(&node)[&id];
-                now.0 > cpus && (now.1 > mib || id == 109)
+                now.0 > cpus && (now.1 > mib || [109, 110].contains(&id))
             });
             load(&node, id, 0.05, 100.0);
         }
@@ -210,7 +211,8 @@ fn a_deflating_guest_survives_a_sudden_rise_and_its_args_stay_secret() {
 
     // The guest keeps the memory that it needs until its power cycle.
     node.agent(["release", "101"]);
-    seen += &run(&node, "prepare 101 --undo");
+    seen += &stage(&node, "prepare 101 --undo");
+    assert!(seen.contains("has at most 4 GiB from its next start on"));
     assert!(node.vm(101).balloon_target_mib > 4600 && node.vm(101).vcpus == 2);
     power_cycle(&node, 101);
     node.set_conf(101, "tags", Some("autoscale"));
@@ -259,4 +261,34 @@ fn manage_sets_limits_without_a_configuration() {
     assert!(run(&node, "prepare 200").contains("1 GiB to 1.5 GiB"));
     run(&node, "manage 200 --memory ..");
     assert!(run(&node, "limits 200").contains("limits of the configuration"));
+}
+
+#[test]
+fn each_vm_of_a_selection_gets_only_what_its_limits_need_and_what_is_safe() {
+    let node = Node::with([
+        plain(101),
+        plain(102).set("balloon", 0),
+        plain(103).set("balloon", 2048),
+        plain(104).memory(8192),
+        plain(105),
+        plain(106),
+    ]);
+    node.qm(["set", "104", "--memory", "4096"]).succeeded();
+    node.write_config(
+        "vms:
+  103: {memory: {max: 150%}}
+  104: {memory: {max: 150%}}
+  105: {cpu: {max: 200%}}
+  106: {cpu: {max: 200%}}
+",
+    );
+    let configs = || [101, 102, 103, 104].map(|id| node.conf(id));
+    let before = configs();
+    let text = run(&node, "prepare --all --yes");
+    assert_eq!((configs(), node.vm(104).balloon_target_mib), (before, 8192));
+    assert!(
+        text.contains("Cost for 105, 106: with CPU hotplug"),
+        "{text}"
+    );
+    assert!(stage(&node, "prepare 101 --yes").contains("--hotplug"));
 }

@@ -81,6 +81,9 @@ struct PrepareBody {
     /// Also add `deflate-on-oom` to `args`; only for root@pam.
     #[serde(default)]
     deflate_on_oom: bool,
+    /// Only the settings that the limits of the VM need, as the command does for several guests.
+    #[serde(default)]
+    only_needed: bool,
 }
 
 fn prepare(
@@ -89,6 +92,7 @@ fn prepare(
         dry_run,
         undo,
         deflate_on_oom,
+        only_needed,
     }: PrepareBody,
 ) -> Result<Command, ApiProblem> {
     let vmid = call.vm()?;
@@ -97,6 +101,7 @@ fn prepare(
         dry_run,
         undo,
         deflate_on_oom,
+        only_needed,
     })
 }
 

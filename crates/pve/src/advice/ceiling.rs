@@ -10,6 +10,31 @@ use vm_autoscale_model::Mib;
 /// 4.7 % of the guest's memory at this multiple.
 const MOST_TIMES: u64 = 4;
 
+/// The share of its size that a guest may lose to its ceiling without compensation. Up to twice its size, a VM so keeps the
+/// round `balloon` that other tools and bills expect.
+const TOLERATED_LOSS: f64 = 0.02;
+
+/// The memory that Linux reserves at boot because a VM with `config` has `memory` instead: 64 bytes and some tables for each
+/// page, and 64 MiB of bounce buffers once it has memory above the address 4 GiB. Measured: 19 MiB from 2 to 3 GiB, and 117 MiB
+/// from 1 to 4 GiB.
+fn loss(config: &VmConfig, memory: Mib) -> Mib {
+    // The largest memory that stays below that address (QEMU: hw/i386/pc_q35.c: pc_q35_init; pc_piix.c: pc_init1).
+    let low = match config
+        .machine
+        .as_deref()
+        .is_some_and(|it| it.contains("q35"))
+    {
+        true => Mib(2815),
+        false => Mib(3583),
+    };
+    let bounce = Mib(if config.memory <= low && memory > low {
+        64
+    } else {
+        0
+    });
+    Mib(memory.saturating_sub(config.memory).0.div_ceil(54)) + bounce
+}
+
 /// Raises `memory` to the wish. An error says why the balloon cannot serve this VM.
 pub(super) fn ceiling_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> Step {
     // With memory hotplug, `qm set` would plug the new memory at once.
@@ -32,7 +57,13 @@ pub(super) fn ceiling_step(config: &VmConfig, places: &StartNodes, wish: TargetS
     }
     let why = "the most that the balloon can give without another power cycle";
     let mut step = vec![line("memory", memory.0, why)];
-    if config.balloon != Some(size) {
+    let loss = loss(config, memory);
+    if loss.as_f64() > size.as_f64() * TOLERATED_LOSS {
+        let why = format!(
+            "the VM starts with its present size, and the {loss} that its kernel reserves for the higher memory"
+        );
+        step.push(line("balloon", (size + loss).min(memory).0, &why));
+    } else if config.balloon != Some(size) {
         step.push(line(
             "balloon",
             size.0,

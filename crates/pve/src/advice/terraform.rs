@@ -1,8 +1,9 @@
-//! The lines that keep Terraform from reverting a preparation or the changes of the agent. The attributes are those of
+//! The lines that keep Terraform from reverting a preparation or the changes of the agent. They ignore the sizes that they name, so they
+//! give the prepared VM only after `prepare` and the power cycle. The attributes are those of
 //! `docs/resources` in bpg/terraform-provider-proxmox and in version 3 of Telmate/terraform-provider-proxmox.
 
 use super::hotplug_words;
-use crate::VmConfig;
+use crate::{Hotplug, VmConfig};
 use vm_autoscale_model::{GuestKind, TerraformLines};
 
 /// The lines for a guest with these `notes` that has `config` once it is prepared.
@@ -46,12 +47,17 @@ fn of_vm(config: &VmConfig) -> Vec<(&'static str, String)> {
         Some(true) => attribute,
         _ => "",
     };
+    // The provider of bpg rejects the word `cloudinit`.
+    let (bpg_hotplug, ignored) = match config.hotplug.contains(&Hotplug::CloudInit) {
+        true => (String::new(), ", hotplug"),
+        false => (format!("hotplug = \"{hotplug}\"\n"), ""),
+    };
     let bpg = format!(
-        "hotplug = \"{hotplug}\"\n\
+        "{bpg_hotplug}\
          cpu {{\n  cores      = {cores}\n  hotplugged = {vcpus}\n  numa       = {numa}\n}}\n\
          memory {{\n  dedicated = {memory}\n  floating  = {balloon}\n}}\n"
     ) + &ignoring(&format!(
-        "cpu[0].hotplugged, cpu[0].limit,\n    memory[0].dedicated, memory[0].floating{}",
+        "cpu[0].hotplugged, cpu[0].limit,\n    memory[0].dedicated, memory[0].floating{ignored}{}",
         args(", kvm_arguments")
     ));
     let telmate = format!(

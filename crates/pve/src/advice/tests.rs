@@ -56,14 +56,14 @@ fn each_kind_of_vm_gets_the_expected_advice() {
     for (config, set) in [
         (
             "ostype: l26\ncores: 2\nmemory: 2100\n",
-            "hotplug=network,disk,cpu,memory,usb cores=6 vcpus=2 numa=1 memory=2560",
+            "hotplug=network,disk,cpu,usb cores=6 vcpus=2",
         ),
         // FreeBSD and others would have only 1 GiB after the power cycle.
         ("ostype: other\ncores: 6\nhotplug: cpu\nmemory: 2048\n", ""),
         ("ostype: win11\ncores: 6\nhotplug: cpu\nmemory: 2048\n", ""),
         (
             "ostype: l26\nhostpci0: 01:00.0\ncores: 6\nhotplug: cpu\nmemory: 2048\n",
-            "hotplug=cpu,memory numa=1",
+            "",
         ),
         (
             "ostype: l26\nhostpci0: 01:00.0\nballoon: 0\ncores: 6\nhotplug: cpu\nmemory: 2048\n",
@@ -104,6 +104,15 @@ fn each_kind_of_vm_gets_the_expected_advice() {
             "hugepages: 2\nnuma: 1\ncores: 6\nhotplug: cpu\nmemory: 2048\n",
             "",
         ),
+        // The huge pages are no obstacle to more vCPUs, and args with -cpu none to a balloon.
+        (
+            "hugepages: 2\nnuma: 1\ncores: 2\nhotplug: cpu\nmemory: 2048\n",
+            "cores=6 vcpus=2",
+        ),
+        (
+            "args: -cpu host\nballoon: 0\ncores: 2\nhotplug: cpu\nmemory: 65536\n",
+            "balloon=65536 shares=0",
+        ),
         (
             "balloon: 0\ncores: 6\nhotplug: cpu\nmemory: 65536\n",
             "balloon=65536 shares=0",
@@ -123,7 +132,8 @@ fn each_kind_of_vm_gets_the_expected_advice() {
 
 #[test]
 fn a_guest_that_could_have_a_single_gibibyte_after_the_power_cycle_is_warned_of() {
-    let advice = advice("ostype: l26\nmemory: 8192\n", &places(6, &[]));
+    let config = VmConfig::parse("ostype: l26\nmemory: 8192\n");
+    let advice = advise(&config, &places(6, &[]), wish(6), Levers::MODULES);
     let unknown = advice.not_known.join(" ");
     assert!(
         unknown.contains("only 1 GiB after the power cycle"),
@@ -132,20 +142,19 @@ fn a_guest_that_could_have_a_single_gibibyte_after_the_power_cycle_is_warned_of(
 }
 
 #[test]
-fn the_balloon_makes_room_where_it_can_and_modules_elsewhere() {
+fn the_balloon_makes_room_where_it_can() {
     let mut here = places(6, &[]);
     let plain = "ostype: l26\ncores: 6\nhotplug: cpu\nmemory: 33792\n";
-    let (balloon, modules) = (
-        "memory=65536 balloon=33792 shares=0",
-        "hotplug=cpu,memory numa=1",
-    );
+    let balloon = "memory=65536 balloon=33792 shares=0";
     for (more, set) in [
         ("", balloon),
         ("balloon: 0", balloon),
-        ("balloon: 20000\nshares: 0", "memory=65536"),
-        ("balloon: 20000", modules),
-        ("memory: 8192", modules),
-        ("hostpci0: 01:00.0", modules),
+        ("balloon: 33000\nshares: 0", "memory=65536"),
+        // The guest would lose more than 2 % of its size.
+        ("balloon: 20000\nshares: 0", "memory=65536 balloon=20588"),
+        ("balloon: 20000", ""),
+        ("memory: 8192", ""),
+        ("hostpci0: 01:00.0", ""),
         ("ostype: win11", ""),
         ("cpu: kvm32", ""),
     ] {
@@ -157,6 +166,77 @@ fn the_balloon_makes_room_where_it_can_and_modules_elsewhere() {
     }
     here.memory = Some(Mib(40_000));
     assert!(words(&advice(plain, &here)).starts_with("memory=40000 "));
+}
+
+#[test]
+fn modules_are_advised_only_on_request_and_never_below_a_balloon() {
+    let of = |more: &str, levers| {
+        let config = VmConfig::parse(&format!(
+            "ostype: l26\ncores: 6\nhotplug: cpu\nmemory: 4000\n{more}\n"
+        ));
+        advise(&config, &places(6, &[]), wish(6), levers)
+    };
+    let unasked = of("", ALL);
+    assert!(unasked.lines.is_empty() && unasked.not_advised[0].contains("memory.method: dimm"));
+    let modules = "hotplug=cpu,memory numa=1 memory=4096";
+    assert_eq!(words(&of("", Levers::MODULES)), modules);
+    assert_eq!(
+        words(&of("balloon: 4000", Levers::MODULES)),
+        format!("{modules} balloon=4096")
+    );
+    for balloon in ["balloon: 2048", "balloon: 2048\nshares: 0"] {
+        let refused = of(balloon, Levers::MODULES);
+        assert!(refused.lines.is_empty() && refused.not_advised[0].contains("does not boot"));
+    }
+}
+
+#[test]
+fn no_advice_changes_a_running_guest_whose_new_size_is_pending() {
+    let wish = TargetSize {
+        memory: Mib::gib(12),
+        ..wish(6)
+    };
+    let of = |pending: &str| {
+        let active = "ostype: l26\ncores: 4\nhotplug: cpu\nmemory: 8192\n";
+        let config = VmConfig::parse(&format!("{active}[PENDING]\n{pending}\n"));
+        words(&advise_running(
+            &config,
+            &config.owner_settings(),
+            &places(6, &[]),
+            wish,
+            ALL,
+        ))
+    };
+    assert_eq!(of("memory: 6144"), "cores=6 vcpus=4");
+    assert_eq!(of("cores: 2"), "memory=12288 balloon=8192 shares=0");
+    assert_eq!(
+        of("memory: 10240"),
+        "cores=6 vcpus=4 memory=12288 balloon=10240 shares=0"
+    );
+}
+
+#[test]
+fn a_large_ceiling_is_made_up_for_and_each_cost_is_named() {
+    let config = VmConfig::parse("ostype: l26\ncores: 2\nmemory: 1024\n");
+    let wish = TargetSize {
+        memory: Mib::gib(4),
+        ..wish(6)
+    };
+    let advice = advise(&config, &places(6, &[]), wish, ALL);
+    assert!(
+        words(&advice).ends_with("memory=4096 balloon=1145 shares=0"),
+        "{advice:?}"
+    );
+    let costs = advice.costs.concat();
+    for cost in ["one queue", "fewer CPUs", "tmpfs", "hibernation"] {
+        assert_eq!(costs.matches(cost).count(), 1, "{cost}");
+    }
+    let prepared = advice.applied_to(&config);
+    assert!(
+        advise(&prepared, &places(6, &[]), wish, ALL)
+            .costs
+            .is_empty()
+    );
 }
 
 #[test]
@@ -259,18 +339,22 @@ pub(super) fn any_config() -> impl Strategy<Value = String> {
 
 proptest! {
     #[test]
-    fn advice_always_starts_and_is_given_once(config in any_config(), cpus in 1u32..12, other in 1u32..12) {
+    fn advice_always_starts_and_is_given_once(config in any_config(), cpus in 1u32..12, other in 1u32..12, ceiling: bool) {
+        let levers = Levers { ceiling, ..ALL };
         let places = places(cpus, &[("pve2", Some(other))]);
         let config = VmConfig::parse(&config);
-        let advice = advise(&config, &places, wish(cpus), ALL);
+        let advice = advise(&config, &places, wish(cpus), levers);
         if !advice.lines.is_empty() {
             let settings = advice.settings();
             let next = config.with(&settings.iter().collect::<Vec<_>>());
             let refused = places.start_obstacles(&next).into_iter().find(|o| matches!(o, Obstacle::Refused { .. }));
             prop_assert_eq!(refused, None);
+            let has_new_modules = next.hotplug.contains(&Hotplug::Memory) && !config.hotplug.contains(&Hotplug::Memory);
+            prop_assert!(!has_new_modules || !ceiling && next.memory_given() == next.memory);
+            prop_assert!(next.memory_given() >= config.memory_given());
             prop_assert!(next.vcpus.is_none_or(|vcpus| vcpus <= next.max_vcpus()));
             prop_assert!(next.plugged_vcpus() <= config.plugged_vcpus().max(1));
-            prop_assert_eq!(advise(&next, &places, wish(cpus), ALL).lines, vec![]);
+            prop_assert_eq!(advise(&next, &places, wish(cpus), levers).lines, vec![]);
         }
     }
 }
