@@ -123,5 +123,7 @@ fn needs_attention(args: &Args, prepared: &Prepared) -> bool {
         true => waits && !args.undo && args.selection.single().is_some(),
         false => waits || prepared.has_changes(),
     };
-    is_unfinished || matches!(prepared.start, Start::Refused | Start::Unknown)
+    is_unfinished
+        || !prepared.warnings.is_empty()
+        || matches!(prepared.start, Start::Refused | Start::Unknown)
 }

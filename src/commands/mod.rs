@@ -10,6 +10,7 @@ mod configure;
 mod lock;
 mod make_room;
 mod manage;
+mod next_start;
 pub(crate) mod offline;
 mod pause;
 mod prepare;
@@ -27,7 +28,8 @@ use vm_autoscale_act::Executor;
 use vm_autoscale_api::Request;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    Change, Command, EventKind, GuestKind, NodeName, Pause, Reading, Reason, Settings, VmId,
+    Change, Command, EventKind, GuestKind, NodeName, Pause, Problem, Reading, Reason, Settings,
+    VmId,
 };
 use vm_autoscale_observe::Observer;
 use vm_autoscale_record::State;
@@ -116,6 +118,8 @@ pub(crate) trait Daemon: 'static {
     fn change_state(&mut self, change: &dyn Fn(&mut State));
 
     fn record_event(&mut self, vm: Option<VmId>, kind: EventKind);
+    /// Notes whether `problem` exists: its reason, or `None`.
+    fn set_problem(&mut self, problem: Problem, why: Option<String>);
     /// Keeps an event on disk that the next start records if the command `id` has no event by then.
     fn record_if_interrupted(&mut self, id: u64, vm: Option<VmId>, kind: EventKind);
     /// Ends the command `id` without an event.

@@ -314,7 +314,7 @@ pub(crate) async fn prepare(
     let executor = Executor::new(layout.clone(), node.clone(), qm);
     let about = vm_ref(&executor, order.vm).await;
     let prepared = match order.undo {
-        true => prepare::undo(&executor, order.vm, true)
+        true => prepare::undo(&executor, (layout, &node), order.vm, true)
             .await
             .map_err(|problem| OfflineError::Failed(problem.message)),
         false => preparation(Some(&executor), layout, &node, order).await,

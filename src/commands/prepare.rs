@@ -1,9 +1,9 @@
 //! Stages the settings that a VM needs to reach its limits while it runs, and takes them back.
 
-use super::{Context, Daemon, queue, records};
+use super::{Context, Daemon, next_start, queue, records};
 use vm_autoscale_act::Executor;
 use vm_autoscale_api::{Answer, ApiProblem, Prepared, ProblemCode, Request};
-use vm_autoscale_cluster::{self as cluster, Mounted, OwnedConfig};
+use vm_autoscale_cluster::{self as cluster, Mounted, NextStart, OwnedConfig};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
 use vm_autoscale_model::present::detail::NOTHING_TO_SET;
@@ -11,7 +11,7 @@ use vm_autoscale_model::{
     Actor, CpuMethod, DeflateOnOom, GrowthRange, GuestKind, Limits, MemoryMethod, NodeName,
     OutcomeCause, OwnerSettings, Resource, Settings, Span, Start, VmId, VmSettings,
 };
-use vm_autoscale_observe::inspect_for_owner;
+use vm_autoscale_observe::{inspect, inspect_for_owner};
 use vm_autoscale_pve::advice::{deflation, terraform};
 use vm_autoscale_pve::{Advice, Datacenter, Hotplug, VmConfig, read_notes, set_command};
 
@@ -46,7 +46,7 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: PrepareOrd
     } = daemon.context();
     let work = async move {
         if order.undo {
-            return undo(&executor, vm, is_root)
+            return undo(&executor, (&layout, &node), vm, is_root)
                 .await
                 .map(|undone| Answer::Prepared(undone.into()));
         }
@@ -98,7 +98,10 @@ pub(super) async fn prepare(
     order: PrepareOrder,
 ) -> Result<Prepared, String> {
     let vm = order.vm;
-    let (own, guest, fails_over) = read_shared(layout, node, settings, vm).await?;
+    if let Some(executor) = executor {
+        repair(executor, vm, false).await?;
+    }
+    let (own, guest, fails_over, next_start) = read_shared(layout, node, settings, vm).await?;
     let notes = read_notes(&guest.text).unwrap_or_default();
     if guest.config.kind() == GuestKind::Lxc {
         return Ok(Prepared {
@@ -118,6 +121,8 @@ pub(super) async fn prepare(
 
     // A size that the agent has set stays as it is, so `qm` does not get its option.
     let staged = advice.settings();
+    let has_new_modules =
+        next.hotplug.contains(&Hotplug::Memory) && !guest.config.hotplug.contains(&Hotplug::Memory);
     advice
         .lines
         .retain(|line| guest.set_by_agent(&line.setting.option).is_none());
@@ -129,6 +134,7 @@ pub(super) async fn prepare(
         not_advised: advice.not_advised,
         not_known: advice.not_known,
         costs: advice.costs,
+        warnings: next_start.sentences(vm),
         start: advice.start,
         growth: advice.growth,
         deflate_on_oom,
@@ -143,12 +149,24 @@ pub(super) async fn prepare(
         executor
             .stage(vm, guest, &staged, deflate_on_oom == DeflateOnOom::Added)
             .await?;
+        // In a stopped VM, memory hotplug is active at once, and does not show that the guest has never had it.
+        repair(executor, vm, has_new_modules).await?;
         prepared.done = true;
+        prepared.warnings = read_shared(layout, node, settings, vm)
+            .await?
+            .3
+            .sentences(vm);
         let unread =
             |why| format!("VM {vm} is prepared, but the pending options are unknown: {why}");
         prepared.pending = executor.config(vm).await.map_err(unread)?.pending;
     }
     Ok(prepared)
+}
+
+async fn repair(executor: &Executor, vm: VmId, doubts_modules: bool) -> Result<(), String> {
+    let repairs = executor.repair_next_start(vm, doubts_modules).await?;
+    next_start::log(vm, &repairs);
+    Ok(())
 }
 
 /// Switches off the method of each resource for which the VM has no lever, and whose settings `own` ask for no change.
@@ -179,6 +197,7 @@ fn without_spare_levers(
 /// The caller may not change `args`, the VM is locked or would not start, or its files cannot be written.
 pub(super) async fn undo(
     executor: &Executor,
+    (layout, node): (&Layout, &NodeName),
     vm: VmId,
     is_root: bool,
 ) -> Result<Prepared, ApiProblem> {
@@ -191,10 +210,27 @@ pub(super) async fn undo(
         GuestKind::Qemu => executor.undo_preparation(vm).await.map_err(failed)?,
         GuestKind::Lxc => Default::default(),
     };
+    let done = !undone.restored.is_empty();
+    let warning = match done {
+        true => too_small_after_undo(layout, node, vm).await,
+        false => None,
+    };
     Ok(Prepared {
-        done: !undone.restored.is_empty(),
+        done,
+        warnings: Vec::from_iter(warning),
         undone: Some(undone),
         ..unchanged(vm, &executor.config(vm).await.map_err(failed)?)
+    })
+}
+
+/// The warning about a running VM that needs more memory than it has from its next start on.
+async fn too_small_after_undo(layout: &Layout, node: &NodeName, vm: VmId) -> Option<String> {
+    let found = inspect(layout, node, vm, &VmSettings::default(), false)
+        .await
+        .ok()?;
+    let (need, memory) = (found.need.ok()?, found.config.next().memory);
+    (need > memory).then(|| {
+        format!("the guest needs {need} now, and has at most {memory} from its next start on; `qm set {vm} --memory MIB` gives it more")
     })
 }
 
@@ -222,6 +258,7 @@ fn unchanged(vmid: VmId, config: &VmConfig) -> Prepared {
         not_advised: Vec::new(),
         not_known: Vec::new(),
         costs: Vec::new(),
+        warnings: Vec::new(),
         start: Start::Starts,
         command: None,
         done: false,
@@ -276,14 +313,14 @@ fn growth_of_container(own: &VmSettings, owner: &OwnerSettings) -> GrowthRange {
     }
 }
 
-/// The settings that `vm` has or would have if it were managed, its configuration, and whether high availability may start
-/// it on another node.
+/// The settings that `vm` has or would have if it were managed, its configuration, whether high availability may start
+/// it on another node, and the check of its next start.
 async fn read_shared(
     layout: &Layout,
     node: &NodeName,
     settings: &Settings,
     vm: VmId,
-) -> Result<(VmSettings, OwnedConfig, bool), String> {
+) -> Result<(VmSettings, OwnedConfig, bool, NextStart), String> {
     let (layout, node, settings) = (layout.clone(), node.clone(), settings.clone());
     let read = pools::PREPARE.run(move || -> Result<_, String> {
         let files = Mounted::new(layout.clone());
@@ -296,7 +333,9 @@ async fn read_shared(
         let datacenter = Datacenter::read(&layout).map_err(|e| e.to_string())?;
         let own = settings.after_opt_in(&datacenter.candidate(vm, &guest.config))?;
         let own = guest.with_limits(&files, own).map_err(|e| e.to_string())?;
-        Ok((own, guest, cluster::may_fail_over(&files, vm)))
+        let own = own.for_guest(&guest.share_base(&files)).into_owned();
+        let next_start = guest.next_start(&files, false).map_err(|e| e.to_string())?;
+        Ok((own, guest, cluster::may_fail_over(&files, vm), next_start))
     });
     read.await
         .map_err(|e| format!("cannot read /etc/pve: {e}"))?

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use super::apply::Applying;
 use super::make_room::RoomRequests;
+use super::next_start::{self, NextStarts};
 use super::release::room::Promises;
 use super::repair::Repairs;
 use super::{Daemon, records, release};
@@ -52,6 +53,7 @@ pub(crate) struct Queue {
     pub(super) repairs: Repairs,
     pub(crate) room_requests: RoomRequests,
     pub(super) promises: Promises,
+    pub(super) next_starts: NextStarts,
 }
 
 impl Default for Queue {
@@ -69,6 +71,7 @@ impl Default for Queue {
             repairs: Repairs::default(),
             room_requests: RoomRequests::default(),
             promises: Promises::default(),
+            next_starts: NextStarts::default(),
         }
     }
 }
@@ -191,7 +194,8 @@ pub(super) fn answer(reply: Reply, result: Result<Answer, ApiProblem>) {
     let _ = reply.send(result);
 }
 
-/// Notes the end of a tick, which leaves the `recommended` changes to `apply`. Sends the answers that waited for it.
+/// Notes the end of a tick, which leaves the `recommended` changes to `apply`. Sends the answers that waited for it, and
+/// checks the configurations that it has found changed.
 pub(crate) fn decided(daemon: &mut dyn Daemon, recommended: Vec<Change>) {
     let queue = daemon.queue();
     queue.needs_decision = false;
@@ -203,6 +207,7 @@ pub(crate) fn decided(daemon: &mut dyn Daemon, recommended: Vec<Change>) {
             daemon.queue().held.push(held);
         }
     }
+    next_start::check_changed(daemon);
 }
 
 /// Starts the commands that need not wait any longer, and the attempts of releases that are due.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::agent::Agent;
 use crate::commands::{Activity, Context, Daemon, Queue, Reread, Users};
-use vm_autoscale_model::{Change, EventKind, Pause, VmId};
+use vm_autoscale_model::{Change, EventKind, Pause, Problem, VmId};
 use vm_autoscale_observe::Observer;
 use vm_autoscale_record::State;
 
@@ -61,6 +61,10 @@ impl Daemon for Agent {
     fn record_event(&mut self, vm: Option<VmId>, kind: EventKind) {
         let guest = vm.map(|vm| self.guests().vm_ref(vm));
         self.records.record_event(guest, kind);
+    }
+
+    fn set_problem(&mut self, problem: Problem, why: Option<String>) {
+        self.records.problems.set_problem(problem, why);
     }
 
     fn record_if_interrupted(&mut self, id: u64, vm: Option<VmId>, kind: EventKind) {

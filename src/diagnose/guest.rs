@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use serde::{Serialize, Serializer};
 
 use super::{Gain, Scaling};
-use vm_autoscale_cluster::{self as cluster, Mounted, OwnedConfig};
+use vm_autoscale_cluster::{self as cluster, Conflict, Mounted, OwnedConfig};
 use vm_autoscale_host::NodeMemory;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    Allow, Finding, GuestKind, NodeName, Resource, Selection, Setting, Settings, Start, Subject,
-    VmId, VmName, VmSettings,
+    Allow, Finding, GuestAgentUse, GuestKind, NodeName, Resource, Selection, Setting, Settings,
+    Start, Subject, VmId, VmName, VmSettings,
 };
 use vm_autoscale_notify as notify;
 use vm_autoscale_observe::{Inspection, inspect_for_owner};
@@ -142,6 +142,9 @@ pub(super) async fn examine(
     let owner = guest
         .as_ref()
         .map_or_else(|| config.owner_settings(), |guest| guest.owner);
+    let base = guest
+        .as_ref()
+        .map_or(owner, |guest| guest.share_base(&files));
     let with_limits = |own: &VmSettings| {
         let limited = guest
             .as_ref()
@@ -149,7 +152,7 @@ pub(super) async fn examine(
         limited
             .as_ref()
             .unwrap_or(own)
-            .for_guest(&owner)
+            .for_guest(&base)
             .into_owned()
     };
     let without_users = with_limits(&VmSettings {
@@ -180,7 +183,16 @@ pub(super) async fn examine(
     let gains = Gain::of(&found);
     let needs_advice = found.advice.start == Start::NeedsRepair
         || gains.iter().any(|gain| scaling.demands(gain.resource()));
-    let attention = warnings(&found, &scaling, needs_advice);
+    let mut attention = warnings(&found, &scaling, needs_advice);
+    let doubts_modules = scaling.settings.guest_agent == GuestAgentUse::Online;
+    // The checks of the node report a record that cannot be used.
+    if let Some(Ok(mut next)) = guest.map(|guest| guest.next_start(&files, doubts_modules)) {
+        // The advice has its own sentence about a VM that does not start.
+        next.conflicts.retain(|it| {
+            found.advice.start == Start::Starts || !matches!(it, Conflict::NoStart(_))
+        });
+        attention.extend(next.sentences(vm));
+    }
     VmFindings {
         attention: attention.into_iter().map(of_guest).collect(),
         gains: if needs_advice { BTreeSet::new() } else { gains },

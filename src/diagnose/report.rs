@@ -91,6 +91,14 @@ impl Report {
         notes.extend(leftovers::add(&mut findings, layout, node, &settings, vms).await);
         for vm in &mut findings {
             vm.has_problem = troubled.contains(&vm.vmid);
+            // The agent can have reported the same finding as a problem.
+            let about = Subject::guest(vm.vmid);
+            let is_reported = |text: &str| {
+                checks
+                    .iter()
+                    .any(|it| it.about == about && it.message.contains(text))
+            };
+            vm.attention.retain(|finding| !is_reported(&finding.text));
         }
         Self {
             notes,

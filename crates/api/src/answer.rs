@@ -138,6 +138,9 @@ pub struct Prepared {
     /// The disadvantages of the settings, one sentence each.
     #[serde(default)]
     pub costs: Vec<String>,
+    /// What is wrong with the next start of the VM, one sentence each.
+    #[serde(default)]
+    pub warnings: Vec<String>,
     /// Whether the VM starts without the settings.
     #[serde(default)]
     pub start: Start,

@@ -120,7 +120,10 @@ pub fn record_intent(
     let mut edits = facts.accept(&text, now);
     edits.retain(|edit| !super::preparation::is_prepared(files, vm, edit));
     let next = config.next().owner_settings();
-    facts.baseline.adopt_pending(&is, &next, options);
+    let of_undo = super::preparation::overwrite_undo(files, vm, (&config, &text), options)?;
+    let mut of_owner = options.to_vec();
+    of_owner.retain(|(name, _)| !of_undo.iter().any(|other| other == name));
+    facts.baseline.adopt_pending(&is, &next, &of_owner);
     facts.baseline.record_intent(&is, options, now);
     if VmConfig::has_options(&text, &[(SizeOption::Cpulimit.name(), "0".to_owned())]) {
         facts.baseline.note_zero_cpulimit();

@@ -46,7 +46,7 @@ pub use notes::{
     Occasion, Rewrite, UnknownLine, is_only_record, restore_command_from_notes, unknown_line,
 };
 pub use overview::{NodeOverview, Overview, VmOverview};
-pub use preparation::OwnedConfig;
+pub use preparation::{Conflict, NextStart, OwnedConfig, Repair};
 pub use read_only::{DryRunChanges, ReadOnly};
 pub use release_requests::{ReleaseRequest, end_release, request_release};
 pub use released::{mark_released, released_path};

@@ -1,6 +1,11 @@
-//! The record of what `prepare` changed in a VM, `/etc/pve/vm-autoscale/prepared/<vmid>.json`, and its undo.
+//! The record of what `prepare` changed in a VM, `/etc/pve/vm-autoscale/prepared/<vmid>.json`.
 //!
-//! The record is written before the VM changes, and outlasts a release. It never holds `args`, which can hold secrets.
+//! The record is written before the VM changes. It outlasts a release, and also an [`undo`], because a snapshot can bring the
+//! preparation back. It never holds `args`, which can hold secrets.
+
+mod next_start;
+mod share_base;
+mod undo;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,14 +16,18 @@ use crate::edits::Edit;
 use crate::facts::VmFacts;
 use crate::files::{FilesError, SharedFiles, check_format, config_path};
 use crate::notes::with_line;
+use share_base::Sizes;
 use vm_autoscale_host::clock;
 use vm_autoscale_model::{
-    Format, Identity, NodeName, OutcomeCause, OwnerSettings, Setting, SizeOption, Stored, Undone,
-    VmId, VmSettings,
+    Format, Identity, NodeName, OutcomeCause, OwnerSettings, Setting, SizeOption, Stored, VmId,
+    VmSettings,
 };
 use vm_autoscale_pve::advice::deflation;
 use vm_autoscale_pve::config_file::ConfigLines;
 use vm_autoscale_pve::{VmConfig, start_rules};
+
+pub use next_start::{Conflict, NextStart, Repair};
+pub(super) use undo::overwrite_undo;
 
 /// The directory of the records.
 pub(super) const PREPARED: &str = "vm-autoscale/prepared";
@@ -31,7 +40,31 @@ struct Record {
     options: BTreeMap<String, PreparedOption>,
     /// Whether `prepare` added `deflate-on-oom` to `args`.
     deflate_on_oom: bool,
+    /// The creation time of the VM, which its clones have too.
+    #[serde(default)]
+    created: Option<u64>,
+    /// The sizes before the first `prepare`, and the most that the last one allows. `None` in a record of 0.2.0.
+    #[serde(default)]
+    sizes: Option<(Sizes, Sizes)>,
+    #[serde(default)]
+    is_undone: bool,
+    /// The last value of each option that an undo or a repair has written to the configuration file.
+    #[serde(default)]
+    written: BTreeMap<String, Written>,
 }
+
+/// A value that was written without `qm`. `None` means that the option is not set.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Written {
+    /// The active value at that time.
+    from: Option<String>,
+    to: Option<String>,
+    /// Whether `to` was pending for an undo, and a command of the agent has replaced it.
+    is_overwritten: bool,
+}
+
+/// New values of options; `None` deletes an option.
+type Values = BTreeMap<String, Option<String>>;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct PreparedOption {
@@ -61,6 +94,10 @@ impl Record {
         let record = files.read(&path)?.map_or(Ok(Self::default()), Self::decode);
         record.map_err(|why| FilesError::Failed(format!("/etc/pve/{path} cannot be used: {why}")))
     }
+
+    fn write(&self, files: &impl SharedFiles, vm: VmId) -> Result<(), FilesError> {
+        files.replace(&path(vm), &self.encode()?)
+    }
 }
 
 /// Removes the record of `vm`, unless it has an unknown format.
@@ -73,16 +110,16 @@ pub(super) fn remove_record(files: &impl SharedFiles, vm: VmId) -> Result<(), Fi
     Ok(())
 }
 
-/// Whether `edit` is a value of `prepare` that has taken effect, and so no edit by hand.
+/// Whether `edit` is a value of `prepare`, of its undo or of a repair that has taken effect, and so no edit by hand.
 pub(super) fn is_prepared(files: &impl SharedFiles, vm: VmId, edit: &Edit) -> bool {
     let record = Record::read(files, vm).unwrap_or_default();
-    record
-        .options
-        .get(edit.option.name())
-        .is_some_and(|prepared| {
-            prepared.was_staged(edit.option.text(edit.to).as_deref())
-                && prepared.before == edit.option.text(edit.from)
-        })
+    let name = edit.option.name();
+    let [from, to] = [edit.from, edit.to].map(|value| edit.option.text(value));
+    let is_staged =
+        |option: &PreparedOption| option.was_staged(to.as_deref()) && option.before == from;
+    let is_written = |written: &Written| written.from == from && written.to == to;
+    record.options.get(name).is_some_and(is_staged)
+        || record.written.get(name).is_some_and(is_written)
 }
 
 /// A guest's configuration, with the values that its owner has set.
@@ -155,13 +192,40 @@ impl OwnedConfig {
         }
     }
 
+    /// The record of this VM, also of a preparation that was undone.
     fn record(&self, files: &impl SharedFiles) -> Result<Record, FilesError> {
         let record = Record::read(files, self.vm)?;
         let is_same = Identity::new(&record.uuid, &record.uid).can_be(self.config.identity());
-        Ok(match is_same {
-            true => record,
-            false => Record::default(),
+        Ok(Record {
+            uuid: self.config.uuid.clone(),
+            uid: self.config.uid.clone(),
+            created: self.config.created,
+            ..if is_same { record } else { Record::default() }
         })
+    }
+
+    /// The record, without options if the VM is not prepared.
+    fn preparation(&self, files: &impl SharedFiles) -> Result<Record, FilesError> {
+        let mut record = self.record(files)?;
+        if record.is_undone && !self.is_prepared_again(&record) {
+            record.options.clear();
+            (record.deflate_on_oom, record.sizes) = (false, None);
+        }
+        Ok(record)
+    }
+
+    /// Whether the owner's value of the option `name` is one of `prepare`.
+    fn has_staged(&self, record: &Record, name: &str) -> bool {
+        let option = record.options.get(name);
+        option.is_some_and(|option| option.was_staged(self.owners_value(name).as_deref()))
+    }
+
+    /// The options whose pending values an undo or a repair has written.
+    ///
+    /// # Errors
+    /// The record cannot be read.
+    pub fn own_pending(&self, files: &impl SharedFiles) -> Result<Vec<String>, FilesError> {
+        Ok(own_pending(&self.record(files)?, &self.config, &self.text))
     }
 
     /// Stores that `prepare` is about to make `settings`, and to add `deflate-on-oom` if `deflates`.
@@ -174,9 +238,13 @@ impl OwnedConfig {
         settings: &[Setting],
         deflates: bool,
     ) -> Result<(), FilesError> {
-        let mut record = self.record(files)?;
-        record.uuid.clone_from(&self.config.uuid);
-        record.uid.clone_from(&self.config.uid);
+        let mut record = self.preparation(files)?;
+        record.is_undone = false;
+        record
+            .written
+            .values_mut()
+            .for_each(|it| it.is_overwritten = false);
+        record.sizes = Some(self.sizes_with(files, settings));
         record.deflate_on_oom |= deflates;
         for Setting { option, value } in settings {
             let before = self.owners_value(option);
@@ -189,7 +257,7 @@ impl OwnedConfig {
             }
             prepared.staged.insert(value.clone());
         }
-        files.replace(&path(self.vm), &record.encode()?)
+        record.write(files, self.vm)
     }
 
     /// Gives the owner new `values` for the options that the agent has set. The guest keeps its present size.
@@ -231,89 +299,81 @@ impl OwnedConfig {
         self.replace(files, &lines.text())
     }
 
-    /// The earlier values of the options that still have a value of `prepare`, and the names of all options.
-    fn earlier_values(&self, record: Record) -> (BTreeMap<String, Option<String>>, Undone) {
-        let (mut values, mut kept) = (BTreeMap::new(), Vec::new());
-        for (name, prepared) in record.options {
-            match self.owners_value(&name) {
-                value if value == prepared.before => {}
-                value if prepared.was_staged(value.as_deref()) => {
-                    values.insert(name, prepared.before);
-                }
-                _ => kept.push(name),
-            }
-        }
-        let args = self.owners_value("args").filter(|_| record.deflate_on_oom);
-        if let Some(rest) = args.as_deref().and_then(deflation::removed_from) {
-            values.insert("args".to_owned(), (!rest.is_empty()).then_some(rest));
-        }
-        let restored = values.keys().cloned().collect();
-        (values, Undone { restored, kept })
-    }
-
-    /// What [`Self::undo`] would do.
-    ///
-    /// # Errors
-    /// The record cannot be read.
-    pub fn plan_undo(&self, files: &impl SharedFiles) -> Result<Undone, FilesError> {
-        Ok(self.earlier_values(self.record(files)?).1)
-    }
-
-    /// Takes the preparation back. A VM that `runs` keeps its size until its next start; `qm set` would give it all cores
-    /// and all memory at once. The caller has held the VM's lock since [`Self::read`].
-    ///
-    /// # Errors
-    /// The VM would not start, or the files cannot be written. The call can be repeated.
-    pub fn undo(&self, files: &impl SharedFiles, runs: bool) -> Result<Undone, Denied> {
-        let (values, undone) = self.earlier_values(self.record(files)?);
-        if !values.is_empty() {
-            let mut text = self.text_with(&values, runs);
-            if let (None, Some(why)) = (
-                start_fault(&self.config),
-                start_fault(&VmConfig::parse(&text)),
-            ) {
-                return Err(Denied::State(OutcomeCause::WouldNotStart(why)));
-            }
-            // A release can have left a size that the guest needed, with its line in the notes.
-            let left: Vec<_> = self.config.differing_from(&self.owner).collect();
-            let is_spent = !left.is_empty()
-                && left.iter().all(|option| values.contains_key(option.name()))
-                && VmFacts::read(files, self.vm)?.is_none();
-            if is_spent {
-                text = with_line(&text, None);
-            }
-            self.replace(files, &text)?;
-            if !is_spent {
-                self.set_baseline(
-                    files,
-                    values
-                        .iter()
-                        .map(|(name, value)| (name.as_str(), value.as_deref())),
-                )?;
-            }
-        }
-        remove_record(files, self.vm)?;
-        Ok(undone)
-    }
-
-    /// The configuration with `values`. In a VM that `runs`, only those are active that make no difference to QEMU.
-    fn text_with(&self, values: &BTreeMap<String, Option<String>>, runs: bool) -> String {
-        let is = &self.config;
-        let balloon = values.get("balloon").and_then(Option::as_deref);
+    /// Writes `values` to the configuration file: as pending values, unless they `apply_now`. Notes them in `record` first,
+    /// so that they are no edits by hand.
+    fn write_values(
+        &self,
+        files: &impl SharedFiles,
+        record: &mut Record,
+        values: &Values,
+        apply_now: impl Fn(&str) -> bool,
+    ) -> Result<(), Denied> {
         let mut lines = ConfigLines::new(&self.text);
         for (name, value) in values {
-            let is_idle = match name.as_str() {
-                "vcpus" => is.plugged_vcpus() == is.max_vcpus(),
-                "shares" => is.memory_given() == is.memory,
-                "balloon" => is.balloon >= Some(is.memory) && balloon.is_none(),
-                _ => false,
-            };
-            match is_idle || !runs {
+            if name != "args" {
+                let written = Written {
+                    from: lines.active(name).map(str::to_owned),
+                    to: value.clone(),
+                    is_overwritten: false,
+                };
+                record.written.insert(name.clone(), written);
+            }
+            match apply_now(name) {
                 true => lines.set_now(name, value.as_deref()),
                 false => lines.set_pending(name, value.as_deref()),
             }
         }
-        lines.text()
+        let mut text = lines.text();
+        let config = VmConfig::parse(&text);
+        if let (None, Some(why)) = (start_fault(&self.config), start_fault(&config)) {
+            return Err(Denied::State(OutcomeCause::WouldNotStart(why)));
+        }
+
+        // A release can have left a size that the guest needed, with its line in the notes.
+        let is = self.config.owner_settings();
+        let left = Vec::from_iter(
+            SizeOption::ALL
+                .into_iter()
+                .filter(|it| is.get(*it) != self.owner.get(*it)),
+        );
+        let pending = own_pending(record, &config, &text);
+        let is_replaced = |it: &SizeOption| {
+            values.contains_key(it.name()) || pending.iter().any(|name| name == it.name())
+        };
+        let is_spent = !left.is_empty()
+            && left.iter().all(is_replaced)
+            && VmFacts::read(files, self.vm)?.is_none();
+        if is_spent {
+            text = with_line(&text, None);
+        }
+
+        let mut intent = self.record(files)?;
+        for (name, written) in record
+            .written
+            .iter()
+            .filter(|(name, _)| values.contains_key(*name))
+        {
+            // The mark stays until the file has the value.
+            let is_overwritten = intent.written.get(name).is_some_and(|it| it.is_overwritten);
+            let written = Written {
+                is_overwritten,
+                ..written.clone()
+            };
+            intent.written.insert(name.clone(), written);
+        }
+        intent.write(files, self.vm)?;
+        if text != self.text {
+            self.replace(files, &text)?;
+        }
+        // The baseline describes the running guest. A pending value enters it with the power cycle.
+        let active = values
+            .iter()
+            .filter(|(name, _)| !is_spent && !config.is_pending(name));
+        self.set_baseline(
+            files,
+            active.map(|(name, value)| (name.as_str(), value.as_deref())),
+        )?;
+        Ok(record.write(files, self.vm)?)
     }
 
     fn replace(&self, files: &impl SharedFiles, text: &str) -> Result<(), Denied> {
@@ -330,6 +390,16 @@ impl OwnedConfig {
         }
         Ok(files.replace(&path, text)?)
     }
+}
+
+/// The options of `config`, which has this `text`, whose pending values are those that `record` has as written.
+fn own_pending(record: &Record, config: &VmConfig, text: &str) -> Vec<String> {
+    let lines = ConfigLines::new(text);
+    let waits = |(name, written): &(&String, &Written)| {
+        config.is_pending(name) && lines.at_next_start(name) == written.to.as_deref()
+    };
+    let pending = record.written.iter().filter(waits);
+    pending.map(|(name, _)| name.clone()).collect()
 }
 
 /// The reason why Proxmox VE would refuse the values that `config` has at its next start.

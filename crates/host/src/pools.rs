@@ -61,6 +61,8 @@ pools! {
         SELECTION: 2, 10;
         /// Reads /etc/pve for `prepare`.
         PREPARE: 2, 10;
+        /// Checks the next start of the VMs whose configuration has changed.
+        NEXT_START: 1, 10;
         /// Accesses the pause of the node, which must not wait for /etc/pve.
         NODE_PAUSE: 1, SHARED_WRITE;
         /// Accesses the pause of the cluster.

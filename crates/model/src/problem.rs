@@ -43,6 +43,8 @@ pub enum Problem {
     Facts(VmId),
     /// A decided change cannot be made.
     ChangeBlocked(VmId, Resource),
+    /// The values of the agent or of `prepare` do not fit the other options of the VM's next start.
+    NextStart(VmId),
     /// The node's OOM killer has lately ended this VM, or a process of an unknown VM.
     Killed(Option<VmId>),
     /// A notification channel does not work.
@@ -103,6 +105,7 @@ impl fmt::Display for Problem {
             Self::SharedFiles => f.write_str("shared-files"),
             Self::Facts(vm) => write!(f, "vm-{vm}-facts"),
             Self::ChangeBlocked(vm, resource) => write!(f, "vm-{vm}-{}-blocked", resource.key()),
+            Self::NextStart(vm) => write!(f, "vm-{vm}-start"),
             Self::Killed(Some(vm)) => write!(f, "vm-{vm}-killed"),
             Self::Killed(None) => f.write_str("oom-kill"),
             Self::Channel(name) => write!(f, "notify-{name}"),
@@ -130,6 +133,7 @@ impl Problem {
             | Self::Pause
             | Self::SharedFiles
             | Self::Facts(_)
+            | Self::NextStart(_)
             | Self::Killed(_)
             | Self::Channel(_)
             | Self::Other(_) => None,
@@ -159,6 +163,7 @@ impl Problem {
             ["vm", id, "unreadable"] => Some(Self::Unreadable(vm(id)?)),
             ["vm", id, "program"] => Some(Self::Program(vm(id)?)),
             ["vm", id, "killed"] => Some(Self::Killed(Some(vm(id)?))),
+            ["vm", id, "start"] => Some(Self::NextStart(vm(id)?)),
             ["oom", "kill"] => Some(Self::Killed(None)),
             ["pause"] => Some(Self::Pause),
             ["shared", "files"] => Some(Self::SharedFiles),
@@ -205,6 +210,7 @@ mod tests {
             (Problem::Unreadable(vm), "vm-101-unreadable"),
             (Problem::Program(vm), "vm-101-program"),
             (Problem::Killed(Some(vm)), "vm-101-killed"),
+            (Problem::NextStart(vm), "vm-101-start"),
             (Problem::Killed(None), "oom-kill"),
             (Problem::History, "history"),
             (Problem::PveApi, "pve-api"),

@@ -313,7 +313,11 @@ impl ProblemTracker {
             degraded(Problem::Pause, None, present::possible_pause(&pause.by));
         }
         for (problem, why) in &self.noted {
-            degraded(problem.clone(), None, why.clone());
+            match problem {
+                Problem::NextStart(vm) if !snapshot.vms.contains_key(vm) => {}
+                Problem::NextStart(vm) => degraded(problem.clone(), vm_ref(*vm), why.clone()),
+                _ => degraded(problem.clone(), None, why.clone()),
+            }
         }
 
         // Problems of single VMs.

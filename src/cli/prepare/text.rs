@@ -65,7 +65,9 @@ fn headline(prepared: &Prepared) -> String {
         _ if prepared.kind == GuestKind::Lxc => {
             format!("{guest} is a container; its limits can change without preparation.")
         }
-        _ if !prepared.not_advised.is_empty() => format!("{guest}: no setting can be advised."),
+        _ if !prepared.not_advised.is_empty() || !prepared.warnings.is_empty() => {
+            format!("{guest}: no setting can be advised.")
+        }
         _ => format!("{guest} is ready: no setting has to be changed."),
     }
 }
@@ -129,6 +131,7 @@ fn state(prepared: &Prepared) -> String {
             main_options(prepared.pending.iter().map(String::as_str).collect())
         ),
         _ if is_undo => "undone".to_owned(),
+        _ if !prepared.warnings.is_empty() => "see the warning".to_owned(),
         _ if !prepared.done && !prepared.not_advised.is_empty() => "no more is advised".to_owned(),
         _ => "ready".to_owned(),
     }
@@ -221,7 +224,12 @@ fn remarks(prepared: &Prepared) -> impl Iterator<Item = (&'static str, String)> 
     let kept = prepared.undone.iter().flat_map(|undone| &undone.kept);
     let kept = kept.map(|option| ("Kept", format!("{option}, which was changed after prepare")));
     let costs = prepared.costs.iter().map(|cost| ("Cost", cost.clone()));
-    not_advised.chain(unknown).chain(costs).chain(kept)
+    let warnings = prepared.warnings.iter().map(|why| ("Warning", why.clone()));
+    warnings
+        .chain(not_advised)
+        .chain(unknown)
+        .chain(costs)
+        .chain(kept)
 }
 
 /// The paragraphs on deflate-on-oom and Terraform.

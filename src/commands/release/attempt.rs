@@ -112,6 +112,14 @@ pub(crate) async fn attempt(
         GuestKind::Qemu => release_vm(context, vm).await?,
         GuestKind::Lxc => container(context, vm).await?,
     };
+    // The steps can have replaced pending values of `prepare --undo`. A record that cannot be used must not stop a release.
+    if let Err(why) = executor.repair_next_start(vm, false).await {
+        tracing::warn!(
+            VMID = vm.get(),
+            "{} {vm}: the next start is not checked: {why}",
+            config.kind()
+        );
+    }
     executor.delete_vm_data(config.kind(), vm, by).await?;
     let larger = larger.map(ReleaseWarning::LargerInNotes);
     finished.released.warn(larger);
@@ -162,7 +170,10 @@ async fn release_vm(context: &Context, vm: VmId) -> Result<ReleaseResult, String
             false => steps_of_stopped(vm, &found.config, own),
         };
         // A step would overwrite a value that the owner has set for the next power cycle.
-        let is_pending = |option: &&str| found.config.is_pending(option);
+        let not_owners = executor.own_pending(vm).await.unwrap_or_default();
+        let is_pending = |option: &&str| {
+            found.config.is_pending(option) && !not_owners.iter().any(|it| it == option)
+        };
         let planned = steps.clone();
         steps.retain(|step| !step.options().iter().any(is_pending));
         let refused = executor.run_restore_steps(KIND, vm, &steps).await?;

@@ -9,6 +9,7 @@
 mod concurrent_edits;
 mod doctor;
 mod prepare_and_release;
+mod prepare_edits;
 mod prepare_fleet;
 mod release;
 mod release_room;

@@ -6,9 +6,10 @@ use crate::support::container::Ct;
 use crate::support::scenario::Curve;
 use crate::support::{Daemon, Node, QUICK, Vm, eventually};
 
-const LIMITS: &str = "profiles:\n  default:\n    cpu: {max: 200%}\n    memory: {max: 150%}\n";
+pub(super) const LIMITS: &str =
+    "profiles:\n  default:\n    cpu: {max: 200%}\n    memory: {max: 150%}\n";
 
-fn plain(id: u32) -> Vm {
+pub(super) fn plain(id: u32) -> Vm {
     let vm = Vm::new(id)
         .without("hotplug")
         .without("numa")
@@ -17,7 +18,7 @@ fn plain(id: u32) -> Vm {
     vm.without("vcpus").without("balloon").set("ostype", "l26")
 }
 
-fn started(node: &Node) -> Daemon {
+pub(super) fn started(node: &Node) -> Daemon {
     let daemon = node.daemon();
     daemon.eventually("the agent has decided", |state| state["vms"].is_array());
     daemon
@@ -25,27 +26,27 @@ fn started(node: &Node) -> Daemon {
 
 /// Runs a command that must succeed, and returns its output.
 #[track_caller]
-fn run(node: &Node, line: &str) -> String {
+pub(super) fn run(node: &Node, line: &str) -> String {
     let output = node.agent(line.split(' ')).succeeded().stdout;
     println!("$ vm-autoscale {line}\n{output}");
     output
 }
 
 /// Runs a `prepare --yes` for one running VM, which then needs a power cycle.
-fn stage(node: &Node, line: &str) -> String {
+pub(super) fn stage(node: &Node, line: &str) -> String {
     let run = node.agent(line.split(' '));
     assert_eq!(run.code, Some(3), "{run:?}");
     run.stdout
 }
 
 /// Proxmox VE sorts the options when it writes a file.
-fn sorted(config: String) -> Vec<String> {
+pub(super) fn sorted(config: String) -> Vec<String> {
     let mut lines: Vec<_> = config.lines().map(str::to_owned).collect();
     lines.sort();
     lines
 }
 
-fn power_cycle(node: &Node, vm: u32) {
+pub(super) fn power_cycle(node: &Node, vm: u32) {
     let pid = node.vm(vm).pid;
     node.qm(["reboot", &vm.to_string()]).succeeded();
     eventually("the VM runs again", || {

@@ -6,7 +6,7 @@ use super::Executor;
 use crate::blocking::blocking;
 use crate::guest::read_process;
 use crate::guest_lock::{LOCK_TIMEOUT, lock_guest};
-use vm_autoscale_cluster::{Denied, Mounted, OwnedConfig};
+use vm_autoscale_cluster::{Denied, Mounted, OwnedConfig, Repair};
 use vm_autoscale_model::{GuestKind, OutcomeCause, Setting, Undone, VmId};
 use vm_autoscale_pve::QemuProcess;
 
@@ -75,11 +75,45 @@ impl Executor {
         .await
     }
 
+    /// The options of `vm` whose pending values an undo or a repair has written.
+    ///
+    /// # Errors
+    /// The configuration or the record cannot be read.
+    pub async fn own_pending(&self, vm: VmId) -> Result<Vec<String>, OutcomeCause> {
+        let node = self.node.clone();
+        self.with_shared_data(move |files| {
+            Ok(OwnedConfig::read(files, &node, vm)?.own_pending(files)?)
+        })
+        .await
+    }
+
+    /// Corrects the values of this program that no longer fit the next start of `vm`; see [`OwnedConfig::next_start`].
+    ///
+    /// # Errors
+    /// The files cannot be read, or a repair is due and the VM is locked or its files cannot be written.
+    pub async fn repair_next_start(
+        &self,
+        vm: VmId,
+        doubts_modules: bool,
+    ) -> Result<Vec<Repair>, OutcomeCause> {
+        let node = self.node.clone();
+        let check = self.with_shared_data(move |files| {
+            Ok(OwnedConfig::read(files, &node, vm)?.next_start(files, doubts_modules)?)
+        });
+        if check.await?.repairs.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.edit_file(vm, move |guest, files, runs| {
+            guest.repair(files, runs, doubts_modules)
+        })
+        .await
+    }
+
     /// Runs `edit` under the VM's lock, which also keeps the VM from starting, and tells it whether the VM runs.
     async fn edit_file<T: Send + 'static>(
         &self,
         vm: VmId,
-        edit: fn(&OwnedConfig, &Mounted, bool) -> Result<T, Denied>,
+        edit: impl FnOnce(&OwnedConfig, &Mounted, bool) -> Result<T, Denied> + Send + 'static,
     ) -> Result<T, OutcomeCause> {
         let lock = lock_guest(&self.layout, GuestKind::Qemu, vm, LOCK_TIMEOUT).await?;
         let (layout, node) = (self.layout.clone(), self.node.clone());

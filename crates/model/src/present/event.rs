@@ -242,6 +242,7 @@ fn solved(problem: &Problem, guest: &str) -> String {
         Problem::ChangeBlocked(_, resource) => {
             format!("the {guest}'s {resource} can be changed again")
         }
+        Problem::NextStart(_) => "the options of the VM no longer contradict each other".to_owned(),
         Problem::Killed(_) => "the OOM kill is no longer recent".to_owned(),
         Problem::Channel(name) => format!("the notification channel {name} works again"),
         Problem::Other(name) => format!("the problem {name} has ended"),

@@ -33,6 +33,11 @@ impl ConfigLines {
         lines
     }
 
+    /// The present value of `option`.
+    pub fn active(&self, option: &str) -> Option<&str> {
+        value_in(&self.active, option)
+    }
+
     /// The value of `option` at the next start.
     pub fn at_next_start(&self, option: &str) -> Option<&str> {
         let is_deleted = self

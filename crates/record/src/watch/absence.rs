@@ -30,6 +30,12 @@ pub(super) fn absence(
     if !snapshot.vms.contains_key(&vm.id) {
         return Absence::NotJudged(ProblemEnd::NotManaged);
     }
+    if matches!(problem, Problem::NextStart(_)) {
+        return match snapshot.vms.get(&vm.id) {
+            Some(vm) if vm.owner != snapshot.node => Absence::NotJudged(ProblemEnd::Moved),
+            _ => Absence::Solved,
+        };
+    }
     let resource = problem.resource().unwrap_or(Resource::Cpu);
     let verdict = plan.verdict(vm.id, resource);
     match verdict.map(|verdict| &verdict.reason) {

@@ -1,0 +1,269 @@
+//! Checks the configuration with which a VM would really start, with the values of the agent and of `prepare`.
+//!
+//! A preparation couples `cores` with `vcpus`, and `memory` with `balloon` and `shares`. Other tools change only one half. Where
+//! the other half is a value of this program, it gets a [`Repair`]. Anything else is a [`Conflict`] for the admin.
+
+use std::fmt;
+
+use super::{OwnedConfig, Record, Values, start_fault};
+use crate::authorization::Denied;
+use crate::files::{FilesError, SharedFiles};
+use vm_autoscale_model::{GuestKind, Mib, SizeOption, VmId};
+use vm_autoscale_pve::{Hotplug, VmConfig};
+
+/// The result of the check.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NextStart {
+    /// The values that this program has to correct.
+    pub repairs: Vec<Repair>,
+    /// What is wrong even after the repairs.
+    pub conflicts: Vec<Conflict>,
+}
+
+/// A value of this program that no longer fits the configuration.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Repair {
+    /// `vcpus` is above the cores of the next start, and gets this value.
+    Vcpus(Option<u32>),
+    /// `shares: 0` was deleted.
+    Shares,
+    /// The agent's `balloon` would take the memory of a guest without its modules, and gets the owner's value.
+    Balloon(Option<Mib>),
+    /// A command of the agent has replaced this pending value of an undo.
+    Undo(String, Option<String>),
+}
+
+/// A combination of options that only the admin can resolve.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Conflict {
+    /// Proxmox VE would refuse the start, for this reason.
+    NoStart(String),
+    /// The VM pins more memory than its balloon leaves to the guest.
+    Pinned {
+        /// The memory of the VM.
+        pins: Mib,
+        /// The size of the balloon.
+        has: Mib,
+    },
+    /// `cores` or `memory` is no longer the ceiling of `prepare`, whose `option` keeps the guest below that `size`.
+    HeldBack {
+        /// `vcpus` or `balloon`.
+        option: SizeOption,
+        /// The new `cores` or `memory`.
+        size: u64,
+    },
+    /// This option no longer holds the ceiling of `prepare` back, as it would with this value.
+    Unheld(SizeOption, u64),
+    /// The owner's `balloon` would take the memory of a guest without its modules.
+    ModulesBelowBalloon,
+}
+
+impl NextStart {
+    /// The findings about `vm` with their remedies, one sentence each.
+    pub fn sentences(&self, vm: VmId) -> Vec<String> {
+        let faults = self
+            .repairs
+            .iter()
+            .filter(|it| !matches!(it, Repair::Undo(..)));
+        let faults = faults.map(|it| format!("{it}; the agent of a managed VM repairs that, and so does `vm-autoscale prepare {vm} --yes`"));
+        faults
+            .chain(self.conflicts.iter().map(|it| it.sentence(vm)))
+            .collect()
+    }
+}
+
+impl Repair {
+    fn setting(&self) -> (String, Option<String>) {
+        match self {
+            Self::Vcpus(vcpus) => ("vcpus".to_owned(), vcpus.map(|it| it.to_string())),
+            Self::Shares => ("shares".to_owned(), Some("0".to_owned())),
+            Self::Balloon(size) => ("balloon".to_owned(), size.map(|it| it.0.to_string())),
+            Self::Undo(name, value) => (name.clone(), value.clone()),
+        }
+    }
+}
+
+impl fmt::Display for Repair {
+    /// The fault.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Vcpus(_) => f.write_str("vcpus is above the new cores, so the VM would not start"),
+            Self::Shares => f.write_str("shares: 0 was deleted, so auto-ballooning would raise the VM to its ceiling"),
+            Self::Balloon(_) => f.write_str("the guest may boot without its memory modules, and the agent's balloon would then take the rest"),
+            Self::Undo(name, _) => write!(f, "a change has replaced the pending {name} of `prepare --undo`"),
+        }
+    }
+}
+
+impl Conflict {
+    fn sentence(&self, vm: VmId) -> String {
+        let undo = format!("`vm-autoscale prepare {vm} --undo` takes the preparation back");
+        match self {
+            Self::NoStart(why) => {
+                format!("the VM would not start again: {why}; correct that with `qm set {vm}`")
+            }
+            Self::Pinned { pins, has } => format!(
+                "the VM pins all of its {pins} on the node, but the balloon leaves the guest only {has}, and the agent cannot move it; \
+                 `qm set {vm} --delete balloon` gives the guest all"
+            ),
+            Self::HeldBack { option, size } => {
+                let (name, shown) = (option.name(), option.show(Some(*size)));
+                format!(
+                    "the VM was resized, but {name} of `prepare` keeps the guest at its earlier size; `qm set {vm} --{name} {size}` \
+                     gives it {shown}, and {undo}"
+                )
+            }
+            Self::Unheld(option, value) => {
+                let name = option.name();
+                format!(
+                    "{name} of `prepare` was replaced, so the VM takes its whole ceiling; `qm set {vm} --{name} {value}` holds that \
+                     back again, and {undo}"
+                )
+            }
+            Self::ModulesBelowBalloon => format!(
+                "the guest may boot without its memory modules, and does not survive that with balloon below memory; \
+                 run `qm set {vm} --delete balloon`, or remove memory from hotplug"
+            ),
+        }
+    }
+}
+
+impl OwnedConfig {
+    /// Checks the next start. `doubts_modules` says that the guest may not bring its modules online at boot; that also goes
+    /// for a guest whose memory hotplug is still pending.
+    ///
+    /// # Errors
+    /// The record cannot be read.
+    pub fn next_start(
+        &self,
+        files: &impl SharedFiles,
+        doubts_modules: bool,
+    ) -> Result<NextStart, FilesError> {
+        let mut found = NextStart::default();
+        if self.config.kind() == GuestKind::Lxc || self.config.template {
+            return Ok(found);
+        }
+        let record = self.preparation(files)?;
+        let owners = self.config.next_of_owner(&self.owner);
+        let overwritten = record.written.iter().filter(|(_, it)| it.is_overwritten);
+        found
+            .repairs
+            .extend(overwritten.map(|(name, it)| Repair::Undo(name.clone(), it.to.clone())));
+        if found.repairs.is_empty() {
+            self.check_start(&record, &owners, &mut found);
+            self.check_memory(&record, &owners, doubts_modules, &mut found);
+            found
+                .conflicts
+                .extend(self.ceiling_conflicts(&record, &owners));
+        }
+        Ok(found)
+    }
+
+    /// `owners` is the configuration of the next start without the values of the agent.
+    fn check_start(&self, record: &Record, owners: &VmConfig, found: &mut NextStart) {
+        let mut next = self.config.next().clone();
+        let is_written = |it: &super::Written| it.to == next.vcpus.map(|vcpus| vcpus.to_string());
+        let is_ours = self.set_by_agent("vcpus").is_some()
+            || self.has_staged(record, "vcpus")
+            || record.written.get("vcpus").is_some_and(is_written);
+        if is_ours && next.plugged_vcpus() > next.max_vcpus() {
+            next.vcpus = owners.vcpus.map(|vcpus| vcpus.min(owners.max_vcpus()));
+            found.repairs.push(Repair::Vcpus(next.vcpus));
+        }
+        next.with_pending = None;
+        // A VM that its owner has broken alone is no matter of the agent.
+        let has_part = !record.options.is_empty() || start_fault(owners).is_none();
+        let fault = vm_autoscale_pve::start_rules::refusal(&next).filter(|_| has_part);
+        found.conflicts.extend(fault.map(Conflict::NoStart));
+    }
+
+    fn check_memory(
+        &self,
+        record: &Record,
+        owners: &VmConfig,
+        doubts_modules: bool,
+        found: &mut NextStart,
+    ) {
+        let next = self.config.next();
+        let (is_agents, has_ceiling) = (
+            self.set_by_agent("balloon").is_some(),
+            self.has_staged(record, "memory"),
+        );
+        if has_ceiling && record.options.contains_key("shares") && owners.is_auto_ballooned() {
+            match owners.shares {
+                None => found.repairs.push(Repair::Shares),
+                Some(_) => found
+                    .conflicts
+                    .push(Conflict::Unheld(SizeOption::Shares, 0)),
+            }
+        }
+        let (pins, has) = (next.memory, next.memory_given());
+        if has == pins {
+            return;
+        }
+        let has_modules = |config: &VmConfig| config.hotplug.contains(&Hotplug::Memory);
+        if has_modules(next) && (doubts_modules || !has_modules(&self.config)) {
+            let is_whole = owners.balloon.is_none_or(|size| size >= pins);
+            match is_agents && is_whole {
+                true => found.repairs.push(Repair::Balloon(owners.balloon)),
+                false => found.conflicts.push(Conflict::ModulesBelowBalloon),
+            }
+        } else if next.pinned_because().is_some()
+            && next.shares == Some(0)
+            && (is_agents || has_ceiling)
+        {
+            found.conflicts.push(Conflict::Pinned { pins, has });
+        }
+    }
+
+    /// The conflicts between a ceiling and the option that holds it back.
+    fn ceiling_conflicts(&self, record: &Record, owners: &VmConfig) -> Vec<Conflict> {
+        let Some((before, ceiling)) = record.sizes else {
+            return Vec::new();
+        };
+        let (max_vcpus, memory) = (owners.max_vcpus(), owners.memory);
+        let was_set = |name: &str| record.options.contains_key(name);
+        let held_back = |option, size| Conflict::HeldBack { option, size };
+        let conflicts = [
+            (max_vcpus != ceiling.vcpus
+                && self.has_staged(record, "vcpus")
+                && owners.plugged_vcpus() < max_vcpus)
+                .then(|| held_back(SizeOption::Vcpus, max_vcpus.into())),
+            (memory != ceiling.memory
+                && self.has_staged(record, "balloon")
+                && owners.owner_settings().most_memory() < memory)
+                .then(|| held_back(SizeOption::Balloon, memory.0)),
+            (self.has_staged(record, "cores") && was_set("vcpus") && owners.vcpus.is_none())
+                .then(|| Conflict::Unheld(SizeOption::Vcpus, before.vcpus.into())),
+            (self.has_staged(record, "memory")
+                && was_set("balloon")
+                && owners.balloon.is_none_or(|size| size == Mib::ZERO)
+                && owners.pinned_because().is_none()
+                && !owners.hotplug.contains(&Hotplug::Memory))
+            .then_some(Conflict::Unheld(SizeOption::Balloon, before.memory.0)),
+        ];
+        conflicts.into_iter().flatten().collect()
+    }
+
+    /// Makes the repairs of [`Self::next_start`], and returns them. They change nothing in a guest that `runs`. The caller has
+    /// held the VM's lock since [`Self::read`].
+    ///
+    /// # Errors
+    /// The files cannot be read or written. The call can be repeated.
+    pub fn repair(
+        &self,
+        files: &impl SharedFiles,
+        runs: bool,
+        doubts_modules: bool,
+    ) -> Result<Vec<Repair>, Denied> {
+        let repairs = self.next_start(files, doubts_modules)?.repairs;
+        if !repairs.is_empty() {
+            let values: Values = repairs.iter().map(Repair::setting).collect();
+            // pvestatd reads `shares` from the file.
+            let apply_now =
+                |name: &str| !runs || name == "shares" && repairs.contains(&Repair::Shares);
+            self.write_values(files, &mut self.record(files)?, &values, apply_now)?;
+        }
+        Ok(repairs)
+    }
+}

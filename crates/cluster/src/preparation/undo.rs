@@ -1,0 +1,131 @@
+//! Takes a preparation back.
+//!
+//! A running VM gets its earlier values as pending ones, because `qm set` would give it all cores and all memory at once. Until
+//! its power cycle, the agent and a release treat it as prepared. If their commands replace a pending value, a
+//! [`Repair`](super::Repair) writes it again.
+
+use super::{OwnedConfig, Record, Values, own_pending};
+use crate::authorization::Denied;
+use crate::files::{FilesError, SharedFiles};
+use vm_autoscale_model::{Undone, VmId};
+use vm_autoscale_pve::VmConfig;
+use vm_autoscale_pve::advice::deflation;
+
+/// The options that hold a part of another option back, each with that option.
+const HOLDING: [(&str, &str); 2] = [("vcpus", "cores"), ("balloon", "memory")];
+
+/// Notes that a command is about to replace those pending values of an undo that are among `options`. Returns their names:
+/// they are not the owner's. The VM has `config` with this `text`.
+pub(crate) fn overwrite_undo(
+    files: &impl SharedFiles,
+    vm: VmId,
+    (config, text): (&VmConfig, &str),
+    options: &[(&str, String)],
+) -> Result<Vec<String>, FilesError> {
+    if !options.iter().any(|(name, _)| config.is_pending(name)) {
+        return Ok(Vec::new());
+    }
+    // A record that cannot be used must not stop a change.
+    let mut record = Record::read(files, vm).unwrap_or_default();
+    let mut names = own_pending(&record, config, text);
+    names.retain(|name| record.is_undone && options.iter().any(|(option, _)| option == name));
+    for (name, written) in &mut record.written {
+        written.is_overwritten |= names.contains(name);
+    }
+    if !names.is_empty() {
+        record.write(files, vm)?;
+    }
+    Ok(names)
+}
+
+impl OwnedConfig {
+    /// Whether a rollback or a restore has brought back the whole preparation of `record`, which was undone. The agent can
+    /// have had other sizes at the time of the snapshot.
+    pub(super) fn is_prepared_again(&self, record: &Record) -> bool {
+        let is_back = |name: &String| {
+            let holds =
+                |(option, of): &(&str, &str)| name == option && record.options.contains_key(*of);
+            self.has_staged(record, name)
+                || HOLDING.iter().any(holds) && self.owners_value(name).is_some()
+        };
+        record.written.values().all(|it| !it.is_overwritten) && record.options.keys().all(is_back)
+    }
+
+    /// The earlier values of the options that still have a value of `prepare`, and the names of all options.
+    fn earlier_values(&self, record: &Record) -> (Values, Undone) {
+        let (mut values, mut kept) = (Values::new(), Vec::new());
+        for (name, prepared) in &record.options {
+            match self.owners_value(name) {
+                value if value == prepared.before => {}
+                _ if self.has_staged(record, name)
+                    || self.exceeds_earlier_ceiling(record, name) =>
+                {
+                    values.insert(name.clone(), prepared.before.clone());
+                }
+                _ => kept.push(name.clone()),
+            }
+        }
+        let args = self.owners_value("args").filter(|_| record.deflate_on_oom);
+        if let Some(rest) = args.as_deref().and_then(deflation::removed_from) {
+            values.insert("args".to_owned(), (!rest.is_empty()).then_some(rest));
+        }
+        let restored = values.keys().cloned().collect();
+        (values, Undone { restored, kept })
+    }
+
+    /// Whether the option `name` has a size that does not fit the `cores` or the `memory` which the undo restores.
+    fn exceeds_earlier_ceiling(&self, record: &Record, name: &str) -> bool {
+        let number = |value: Option<&str>| value?.parse::<u64>().ok();
+        let earlier = |of: &str, default: u64| {
+            let option = record
+                .options
+                .get(of)
+                .filter(|_| self.has_staged(record, of))?;
+            option
+                .before
+                .as_deref()
+                .map_or(Some(default), |it| number(Some(it)))
+        };
+        let (defaults, sockets) = (VmConfig::default(), self.config.next().sockets);
+        let ceiling = match name {
+            "vcpus" => {
+                earlier("cores", defaults.cores.into()).map(|cores| cores * u64::from(sockets))
+            }
+            "balloon" => earlier("memory", defaults.memory.0),
+            _ => None,
+        };
+        ceiling.is_some() && number(self.owners_value(name).as_deref()) > ceiling
+    }
+
+    /// What [`Self::undo`] would do.
+    ///
+    /// # Errors
+    /// The record cannot be read.
+    pub fn plan_undo(&self, files: &impl SharedFiles) -> Result<Undone, FilesError> {
+        Ok(self.earlier_values(&self.preparation(files)?).1)
+    }
+
+    /// Takes the preparation back. A VM that `runs` keeps its size until its next start. The caller has held the VM's lock
+    /// since [`Self::read`].
+    ///
+    /// # Errors
+    /// The VM would not start, or the files cannot be written. The call can be repeated.
+    pub fn undo(&self, files: &impl SharedFiles, runs: bool) -> Result<Undone, Denied> {
+        let mut record = self.preparation(files)?;
+        let (values, undone) = self.earlier_values(&record);
+        if record.options.is_empty() && !record.deflate_on_oom {
+            return Ok(undone);
+        }
+        // These values make no difference to the running QEMU.
+        let is = &self.config;
+        let is_idle = |name: &str| match name {
+            "vcpus" => is.plugged_vcpus() == is.max_vcpus(),
+            "shares" => is.memory_given() == is.memory,
+            "balloon" => is.balloon >= Some(is.memory) && values.get(name) == Some(&None),
+            _ => false,
+        };
+        record.is_undone = true;
+        self.write_values(files, &mut record, &values, |name| !runs || is_idle(name))?;
+        Ok(undone)
+    }
+}
