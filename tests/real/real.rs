@@ -12,6 +12,7 @@
 mod containers;
 mod guest_agent;
 mod guests;
+mod prepare;
 use vm_autoscale_support as support;
 
 /// Software emulation is slow, and the machine may be busy.
