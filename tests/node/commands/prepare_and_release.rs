@@ -33,7 +33,7 @@ fn prepare_shows_first_then_sets_and_a_power_cycle_does_the_rest() {
         run.stdout
     );
     node.qm(["reboot", "101"]).succeeded();
-    eventually("the guest runs again", || node.running_vm(101).is_some());
+    node.await_boot(101);
     let vm = node.vm(101);
     assert_eq!((vm.vcpus, vm.vcpus_max, vm.memory_mib), (2, 8, 2048));
     history_says(&node, 101, "prepare by root@pam: qm set 101 --hotplug");

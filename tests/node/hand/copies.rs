@@ -148,6 +148,7 @@ fn a_vm_that_is_restored_over_itself_has_its_owners_settings_after_a_release() {
         node.control(&Command::Stop { vm: 101 });
         node.write("etc/pve/nodes/pve1/qemu-server/101.conf", backup);
         node.control(&Command::Start { vm: 101 });
+        node.await_boot(101);
         node.set_load(101, |load| load.cpu = Curve::Constant(7.5));
         eventually("the agent goes on from there", || node.vm(101).vcpus == 8);
         applied(&daemon, 101, "cpu");
