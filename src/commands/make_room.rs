@@ -37,6 +37,11 @@ impl RoomRequests {
         let request = |(&vm, &(memory, _))| RoomRequest { memory, vm };
         self.held.iter().map(request).collect()
     }
+
+    /// The memory of all requests.
+    pub(super) fn total(&self) -> Mib {
+        self.held.values().map(|(memory, _)| *memory).sum()
+    }
 }
 
 pub(super) fn start(

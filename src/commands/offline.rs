@@ -186,7 +186,7 @@ async fn restore_or_store(
 ) -> Result<Reply<Released>, String> {
     if !force
         && let Room::Lacks(lacks) = Promises::default()
-            .check(context, guest.id, Sizes::new())
+            .check(context, guest.id, Sizes::new(), Mib::ZERO)
             .await?
     {
         let id = command_id();

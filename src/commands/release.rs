@@ -19,7 +19,7 @@ use vm_autoscale_api::{Answer, ApiProblem, CallerRights, ProblemCode, Request};
 use vm_autoscale_cluster::ReleaseRequest;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{Command, EventKind, VmId};
+use vm_autoscale_model::{Command, EventKind, Mib, VmId};
 
 pub(super) use attempt::without_opt_in;
 pub(super) use machine::{Place, Releases, StoredRelease};
@@ -117,6 +117,7 @@ fn step(daemon: &mut dyn Daemon, vm: VmId, input: Input<Reply>) {
                 let room = (
                     daemon.queue().promises.clone(),
                     room::sizes_in(daemon.state()),
+                    daemon.queue().room_requests.total(),
                 );
                 let work = run_attempt(daemon.context(), at, attempt, room);
                 queue::spawn(daemon, work, move |daemon, end| {
@@ -162,7 +163,7 @@ async fn run_attempt(
     context: Context,
     at: Situation,
     attempt: Attempt,
-    (promises, sizes): (Promises, Sizes),
+    (promises, sizes, held): (Promises, Sizes, Mib),
 ) -> Result<AttemptEnd, String> {
     let (layout, vm) = (&context.layout, at.vm);
     if let Some(why) = attempt.obstacle {
@@ -190,7 +191,7 @@ async fn run_attempt(
     remove_request(layout.clone(), at, Place::Cluster).await;
     let room = match force {
         true => None,
-        false => Some(promises.check(&context, vm, sizes).await?),
+        false => Some(promises.check(&context, vm, sizes, held).await?),
     };
     if let Some(Room::Lacks(lacks)) = room {
         return Ok(AttemptEnd::NoRoom(lacks));

@@ -30,7 +30,9 @@ pub(super) fn advice(layout: &Layout, waiting: &[VmId], is_offline: bool) -> Str
                 "the node lacks {lacks} of memory for {size}. Stop or migrate {names}, or other guests of that size"
             )
         }
-        Ok(_) => format!("the node had too little memory for {size}. Run the command again"),
+        Ok(_) => {
+            format!("`make-room` holds the memory for {size}, or the node lacked it a moment ago")
+        }
         Err(why) => {
             format!("the node has too little memory for {size}. Stop or migrate guests ({why})")
         }

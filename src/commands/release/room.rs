@@ -40,7 +40,7 @@ pub(crate) enum Room {
 }
 
 impl Promises {
-    /// Checks that the node has room for the release of `vm`.
+    /// Checks that the node has room for the release of `vm`, beside the memory `held` for guests that are to start.
     ///
     /// # Errors
     /// The release would add memory to the VM, and the room is unknown.
@@ -49,6 +49,7 @@ impl Promises {
         context: &Context,
         vm: VmId,
         mut sizes: Sizes,
+        held: Mib,
     ) -> Result<Room, String> {
         let config = context.executor.config(vm).await?;
         let size = match context.executor.facts(vm).await? {
@@ -72,7 +73,7 @@ impl Promises {
             format!("it is unknown whether the node has room for the VM's own {size} ({why}); --force does not check that")
         })?;
         let adds_memory = used.raise(vm, size);
-        let lacks = used.lacks(context.settings.host.reserve_memory);
+        let lacks = used.lacks(context.settings.host.reserve_memory + held);
         if adds_memory && lacks > Mib::ZERO {
             return Ok(Room::Lacks(lacks));
         }

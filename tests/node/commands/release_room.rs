@@ -72,6 +72,14 @@ fn a_release_gives_back_what_fits_and_the_rest_is_served_until_there_is_room() {
 }
 
 #[test]
+fn a_release_leaves_the_room_that_was_made_for_a_start() {
+    let (node, _daemon) = packed();
+    node.agent(["make-room", "2GiB"]).succeeded();
+    says(&node.agent(["release", "101"]), "`make-room` holds");
+    assert!(sizes(&node).iter().all(|size| *size < OWN));
+}
+
+#[test]
 fn a_release_without_the_agent_leaves_the_rest_to_the_next_agent() {
     let (node, daemon) = packed();
     daemon.stop();
