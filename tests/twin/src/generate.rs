@@ -36,7 +36,7 @@ pub fn day(seed: u64) -> Day {
     let mut draw = Draw { rng, day };
     draw.guests();
     draw.preparations();
-    for _ in 0..draw.rng.u32(5..=8) {
+    for _ in 0..draw.rng.u32(7..=11) {
         draw.episode();
     }
     draw.day.events.sort_by_key(|event| event.at);
@@ -132,8 +132,9 @@ impl Draw {
         let mut guest = self.guest_where(|_| true).unwrap();
         for _ in 0..self.rng.u32(2..=5) {
             match self.rng.u32(..100) {
-                ..35 => self.rise(at, &guest),
-                35..60 => {
+                ..22 => self.rise(at, &guest),
+                22..30 => self.peak(at),
+                30..60 => {
                     self.trouble(at, &guest);
                     if self.chance(70) {
                         at += self.rng.u32(..60);
@@ -158,6 +159,17 @@ impl Draw {
             if self.chance(50) {
                 guest = self.guest_where(|_| true).unwrap();
             }
+        }
+    }
+
+    /// Several guests rise one after the other: all, or as many as a packed node is made for.
+    fn peak(&mut self, mut at: u32) {
+        let mut guests = self.day.guests.clone();
+        self.rng.shuffle(&mut guests);
+        guests.truncate(if self.day.is_packed { 2 } else { usize::MAX });
+        for guest in guests {
+            self.rise(at, &guest);
+            at += self.rng.u32(..300);
         }
     }
 
