@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use vm_autoscale_cluster::{Occasion, Rewrite, authorize, config_digest, record_intent};
 use vm_autoscale_model::ticks::{Runner, VirtualSlots};
 use vm_autoscale_model::{
-    Amount, ByHand, Change, ChangeResult, GuestKind, Lever, Outcome, OutcomeCause, Reading,
-    RunningChange, Source, VmId,
+    Amount, ByHand, Change, ChangeResult, GuestKind, Lever, Loans, Mib, Outcome, OutcomeCause,
+    Reading, Reason, Repayment, RunningChange, Source, VmId, VmName,
 };
 
 use super::span;
@@ -16,8 +16,8 @@ use crate::world::{Setting, World, moment, node, vm_id};
 /// The seconds of one `qm`, and of a slow one.
 const QM: u32 = 1;
 const SLOW_QM: u32 = 17;
-/// The time limit of `qm config`.
-const CHECK_LIMIT: u32 = 15;
+/// The seconds until a repayment is written to the file again, after that has failed.
+const RECORDS_AGAIN: u32 = 60;
 /// The seconds for which the executor waits until a lever has reached its target.
 const SETTLES: u32 = 10;
 
@@ -26,17 +26,28 @@ const SETTLES: u32 = 10;
 enum Stage {
     Begun,
     /// `qm config` checks a file that another program has written.
-    Checks {
-        times_out: bool,
-    },
+    Checks,
     /// `qm set` runs for the file with this text.
     Sets(String),
+    /// The agent sets the balloon through QEMU's monitor.
+    Repays,
+    /// A repayment has killed the command.
+    Overtaken,
     Settles,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Purpose {
+    Change,
+    Repayment,
+    /// Writes a repayment to the file. The decision does not see this task.
+    Record,
 }
 
 #[derive(Debug)]
 struct Task {
     change: Change,
+    purpose: Purpose,
     begun: u32,
     stage: Stage,
     until: u32,
@@ -53,6 +64,8 @@ pub(super) struct Executor {
     tasks: Vec<Task>,
     /// The files that `qm` has checked or written.
     checked: BTreeMap<u32, String>,
+    /// The second of each guest's last failure to write a repayment.
+    unrecorded: BTreeMap<VmId, u32>,
 }
 
 impl Runner for Executor {
@@ -67,35 +80,89 @@ impl Runner for Executor {
     fn try_begin(&mut self, change: &Change, is_urgent: bool) -> bool {
         let begins = self.slots.take(change.vm, is_urgent, span(self.now));
         if begins {
-            self.tasks.push(Task {
-                change: change.clone(),
-                begun: self.now,
-                stage: Stage::Begun,
-                until: self.now,
-            });
+            self.push(change, Purpose::Change, Stage::Begun);
         }
         begins
+    }
+
+    fn repay(&mut self, change: &Change, repayment: Repayment) {
+        self.overtake(repayment);
+        self.push(change, Purpose::Repayment, Stage::Repays);
     }
 }
 
 impl Executor {
+    fn push(&mut self, change: &Change, purpose: Purpose, stage: Stage) {
+        let (change, now) = (change.clone(), self.now);
+        self.tasks.push(Task {
+            change,
+            purpose,
+            begun: now,
+            stage,
+            until: now,
+        });
+    }
+
+    /// Ends the commands that would give a guest less than `least`.
+    fn overtake(&mut self, least: Repayment) {
+        for task in self
+            .tasks
+            .iter_mut()
+            .filter(|it| it.purpose != Purpose::Repayment)
+        {
+            let Change { vm, lever, to, .. } = task.change;
+            if (vm, lever) == (least.vm, least.lever) && to.value() < least.size.as_f64() {
+                (task.stage, task.until) = (Stage::Overtaken, self.now);
+            }
+        }
+    }
+
+    /// Stops the shrinks that are outdated, and begins to write the repayments to the files.
+    pub(super) fn follow_loans(&mut self, loans: &Loans, world: &mut World<'_>) {
+        for keeps in &loans.outdated_shrinks {
+            self.overtake(*keeps);
+            raise(world, keeps.vm, keeps.size.0 as i64);
+        }
+        let now = self.now;
+        self.unrecorded.retain(|_, at| now - *at < RECORDS_AGAIN);
+        for &Repayment { vm, lever, size } in &loans.unrecorded {
+            let is_busy =
+                self.is_reserved(vm) || self.is_changing(vm) || self.unrecorded.contains_key(&vm);
+            if !is_busy && self.slots.take(vm, false, span(now)) {
+                let (from, to) = (Amount::Memory(Mib::ZERO), Amount::Memory(size));
+                let change = Change {
+                    vm,
+                    name: VmName::default(),
+                    lever,
+                    from,
+                    to,
+                    reason: Reason::Fits,
+                };
+                self.push(&change, Purpose::Record, Stage::Begun);
+            }
+        }
+    }
+
     pub(super) fn is_idle(&self) -> bool {
         self.tasks.is_empty()
     }
 
+    /// Whether a command for `vm` runs that is no change.
+    pub(super) fn is_recording(&self, vm: VmId) -> bool {
+        self.tasks
+            .iter()
+            .any(|it| it.change.vm == vm && it.purpose == Purpose::Record)
+    }
+
     pub(super) fn running_changes(&self, vm: VmId) -> Vec<RunningChange> {
-        let changes = self
+        let tasks = self
             .tasks
             .iter()
-            .map(|task| &task.change)
-            .filter(|it| it.vm == vm);
-        changes
-            .map(
-                |&Change {
-                     lever, from, to, ..
-                 }| RunningChange { lever, from, to },
-            )
-            .collect()
+            .filter(|it| it.change.vm == vm && it.purpose != Purpose::Record);
+        let running = |&Change {
+                           lever, from, to, ..
+                       }: &Change| RunningChange { lever, from, to };
+        tasks.map(|task| running(&task.change)).collect()
     }
 
     /// Takes the steps that are due. Returns the changes that have ended.
@@ -108,7 +175,15 @@ impl Executor {
                 self.tasks.push(task);
                 continue;
             };
-            self.slots.free(task.change.vm);
+            if task.purpose != Purpose::Repayment {
+                self.slots.free(task.change.vm);
+            }
+            if task.purpose == Purpose::Record {
+                if outcome != Outcome::Applied && !matches!(task.stage, Stage::Overtaken) {
+                    self.unrecorded.insert(task.change.vm, world.now);
+                }
+                continue;
+            }
             let at = moment(world.now);
             let position = position(world, &task.change);
             ended.push(ChangeResult {
@@ -160,24 +235,22 @@ impl Executor {
                     (true, _) => Err(Outcome::Applied),
                     (false, true) => Ok(()),
                     (false, false) if reached == change.from => Err(refused("no effect")),
-                    (false, false) => Err(Outcome::Partial(OutcomeCause::Reached {
-                        reached,
-                        wanted: change.to,
-                    })),
+                    (false, false) => Err(Outcome::Partial(OutcomeCause::StillMoving { reached })),
                 };
             }
             _ if now < task.until => return Ok(()),
-            Stage::Begun if self.checked.get(&id) != Some(&world.vm(id).text) => (
-                Stage::Checks {
-                    times_out: qm > CHECK_LIMIT,
-                },
-                now + qm.min(CHECK_LIMIT),
-            ),
-            Stage::Checks { times_out: true } => return Err(refused("qm config was killed")),
-            Stage::Checks { .. } | Stage::Sets(_) if world.has(Trouble::FailingQm) => {
+            Stage::Overtaken => return Err(Outcome::Skipped(OutcomeCause::Overtaken)),
+            Stage::Repays => {
+                raise(world, change.vm, change.to.value() as i64);
+                (Stage::Settles, now + SETTLES)
+            }
+            Stage::Begun if self.checked.get(&id) != Some(&world.vm(id).text) => {
+                (Stage::Checks, now + qm)
+            }
+            Stage::Checks | Stage::Sets(_) if world.has(Trouble::FailingQm) => {
                 return Err(refused("qm failed"));
             }
-            Stage::Begun | Stage::Checks { .. } => {
+            Stage::Begun | Stage::Checks => {
                 if world.has(Trouble::Pause) || world.vm(id).qemu.is_none() {
                     return Err(skipped("paused, or the guest does not run".to_owned()));
                 }
@@ -239,6 +312,15 @@ impl Executor {
         update_notes(world, id, &Occasion::AfterCommand);
         self.checked.insert(id, world.vm(id).text.clone());
         set
+    }
+}
+
+/// Raises the target of a balloon through QEMU's monitor, at least to the size in the file.
+fn raise(world: &mut World<'_>, vm: VmId, size: i64) {
+    let vm = world.vm_mut(vm.get());
+    if let Some(qemu) = &mut vm.qemu {
+        let in_file = vm.config.balloon.unwrap_or(vm.config.memory).0 as i64;
+        qemu.set_balloon(size.max(in_file).max(qemu.actual));
     }
 }
 

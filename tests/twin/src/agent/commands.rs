@@ -5,11 +5,12 @@ use vm_autoscale_cluster::{
     Occasion, OwnedConfig, VmFacts, adopt_requested_values, is_only_record,
 };
 use vm_autoscale_model::{Limits, Mib, Settings, Start, memory_margin};
-use vm_autoscale_pve::advice::deflation;
-use vm_autoscale_pve::{Levers, StartNode, StartNodes, TargetSize, advise};
+use vm_autoscale_pve::advice::{advise_running, deflation};
+use vm_autoscale_pve::{Hotplug, Levers, StartNode, StartNodes, TargetSize, advise};
 
 use super::act::{Executor, update_notes};
 use super::{CPUS, MODULE_LIMITS, candidate};
+use crate::generate::RESERVE;
 use crate::world::{Setting, World, moment, node, vm_id};
 
 /// The error of a command, as a sentence.
@@ -24,6 +25,55 @@ pub(super) fn manage(world: &mut World<'_>, id: u32) -> Done {
     tag.map_or(Ok(()), |tag| {
         world.qm_set(id, &[("tags", Some(tag.to_owned()))])
     })
+}
+
+/// Whether the node keeps its reserve after the release of a VM, if each guest touches all that it has.
+pub(super) fn has_room_for_release(world: &World<'_>, id: u32) -> bool {
+    let Ok(guest) = OwnedConfig::read(&world.files, &node(), vm_id(id)) else {
+        return true;
+    };
+    let memory = guest.owner.memory.max(guest.config.memory);
+    let size = guest
+        .owner
+        .balloon
+        .map_or(memory, |size| size.min(memory))
+        .0 as i64;
+    let (mut untouched, mut adds) = (0, 0);
+    for vm in world.vms.iter().filter(|vm| vm.is_here()) {
+        let Some(qemu) = &vm.qemu else { continue };
+        let allocation = if vm.config.tags.is_empty() {
+            0
+        } else {
+            qemu.actual
+        };
+        let claims = qemu
+            .resident
+            .max(allocation)
+            .max(vm.config.memory_given().0 as i64);
+        untouched += claims - qemu.resident;
+        if vm.guest.id == id && size > guest.config.memory_given().0 as i64 {
+            adds = (size - claims).max(0);
+        }
+    }
+    adds == 0 || untouched + adds + RESERVE <= world.available()
+}
+
+/// Corrects the agent's values that no longer fit the next start of a VM.
+pub(super) fn repair(world: &mut World<'_>, id: u32, doubts_modules: bool) -> Done {
+    let guest = OwnedConfig::read(&world.files, &node(), vm_id(id)).map_err(text)?;
+    let runs = world.vm(id).qemu.is_some();
+    if !guest
+        .next_start(&world.files, doubts_modules)
+        .map_err(text)?
+        .repairs
+        .is_empty()
+    {
+        guest
+            .repair(&world.files, runs, doubts_modules)
+            .map_err(text)?;
+        world.read_config(id);
+    }
+    Ok(())
 }
 
 /// An error is the condition for which the release waits.
@@ -50,12 +100,12 @@ pub(super) fn release(executor: &mut Executor, world: &mut World<'_>, id: u32) -
             }
             None => steps_of_stopped(vm_id(id), &vm.config, own),
         };
-        steps.retain(|step| {
-            !step
-                .options()
-                .iter()
-                .any(|option| vm.config.is_pending(option))
-        });
+        let guest = OwnedConfig::read(&world.files, &node(), vm_id(id)).map_err(text)?;
+        let not_owners = guest.own_pending(&world.files).map_err(text)?;
+        let is_owners = |option: &&str| {
+            vm.config.is_pending(option) && !not_owners.iter().any(|it| it == option)
+        };
+        steps.retain(|step| !step.options().iter().any(is_owners));
         for step in &steps {
             let settings: Vec<Setting<'_>> = match step {
                 Step::Set(options) => options
@@ -70,6 +120,7 @@ pub(super) fn release(executor: &mut Executor, world: &mut World<'_>, id: u32) -
         }
     }
     world.qm_set(id, &[("tags", None)])?;
+    repair(world, id, false).ok();
     update_notes(world, id, &Occasion::Release);
     if !is_only_record(&world.files, &node(), vm_id(id), now).map_err(text)? {
         VmFacts::remove(&world.files, vm_id(id)).map_err(text)?;
@@ -84,8 +135,10 @@ pub(super) fn prepare(
     id: u32,
     deflates: bool,
 ) -> Done {
+    repair(world, id, false)?;
     let guest = OwnedConfig::read(&world.files, &node(), vm_id(id)).map_err(text)?;
     let own = settings.after_opt_in(&candidate(world.vm(id)))?;
+    let own = &own.for_guest(&guest.share_base(&world.files));
     let next = guest.config.next_of_owner(&guest.owner);
     let limits = Limits::widest(own, &next.owner_settings());
     let wish = TargetSize {
@@ -101,7 +154,11 @@ pub(super) fn prepare(
         others: Vec::new(),
         memory: Some(Mib(world.day.memory as u64)),
     };
-    let advice = advise(&next, &places, wish, Levers::wanted_by(own));
+    let levers = Levers::wanted_by(own);
+    let advice = match world.vm(id).qemu {
+        Some(_) => advise_running(&guest.config, &guest.owner, &places, wish, levers),
+        None => advise(&next, &places, wish, levers),
+    };
     let next = advice.applied_to(&next);
     let deflates = deflates
         && next.deflate_on_oom != Some(true)
@@ -132,7 +189,9 @@ pub(super) fn prepare(
             .add_deflation(&world.files, world.vm(id).qemu.is_some())
             .map_err(text)?;
     }
-    Ok(())
+    world.read_config(id);
+    let [had, has] = [&guest.config, &next].map(|it| it.hotplug.contains(&Hotplug::Memory));
+    repair(world, id, has && !had)
 }
 
 pub(super) fn undo(world: &World<'_>, id: u32) -> Done {

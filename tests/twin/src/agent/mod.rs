@@ -7,12 +7,15 @@ mod act;
 mod commands;
 mod observe;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use vm_autoscale_cluster::{AgentReport, AppliedChange, Member, Round};
 use vm_autoscale_decide::{Learned, plan};
 use vm_autoscale_model::ticks::{Runner, Schedule};
-use vm_autoscale_model::{Candidate, ChangeResult, ClusterFindings, Hold, Pause, Settings, Share};
+use vm_autoscale_model::{
+    Candidate, ChangeResult, ClusterFindings, Hold, Pause, RoomRequest, Settings, Share,
+};
 use vm_autoscale_observe::Readings;
 use vm_autoscale_pve::ladder::ModuleLimits;
 
@@ -36,6 +39,10 @@ const NOTABLE: i64 = 192;
 /// The seconds after a write to /etc/pve in which each tick has a round of the cluster. An edit settles within them.
 const ROUNDS_FOR: u32 = 40;
 
+/// The seconds for which `make-room` holds the memory, and between two attempts of a release.
+const HOLDS_ROOM: u32 = 300;
+const RELEASES_AGAIN: u32 = 20;
+
 fn span(seconds: u32) -> Duration {
     Duration::from_secs(seconds.into())
 }
@@ -52,8 +59,41 @@ struct Process {
     executor: Executor,
     member: Member,
     notes: Vec<AppliedChange>,
+    /// The requests of `make-room`, each with its second.
+    room: Vec<(RoomRequest, u32)>,
+    /// The file of each VM at the last check of its next start, and whether it had offline modules.
+    next_starts: BTreeMap<u32, (String, bool)>,
     /// The number of rounds, and the findings of the last one.
     rounds: (u32, ClusterFindings),
+}
+
+impl Process {
+    /// Repairs the agent's values in the files that have changed.
+    fn check_next_starts(&mut self, world: &mut World<'_>) {
+        for guest in &world.day.guests {
+            let (id, vm) = (guest.id, world.vm(guest.id));
+            let is_offline = vm
+                .qemu
+                .as_ref()
+                .is_some_and(|it| it.statistics.is_some() && it.offline(guest) > 0);
+            let is_checked = self
+                .next_starts
+                .get(&id)
+                .is_some_and(|(text, was)| *text == vm.text && *was == is_offline);
+            let is_busy =
+                self.executor.is_changing(vm_id(id)) || self.executor.is_reserved(vm_id(id));
+            if is_checked
+                || is_busy
+                || vm.config.tags.is_empty()
+                || world.obstacle(id).is_some()
+                || world.has(Trouble::Pause)
+            {
+                continue;
+            }
+            self.next_starts.insert(id, (vm.text.clone(), is_offline));
+            commands::repair(world, id, is_offline).ok();
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -115,7 +155,7 @@ impl Agent {
         }
         let now = world.now;
         let is_due = self.process.is_none() || self.is_awake(world);
-        if !is_due && self.orders.is_empty() {
+        if !is_due && (self.orders.is_empty() || !now.is_multiple_of(RELEASES_AGAIN)) {
             return Vec::new();
         }
         let mut process = self.process.take().unwrap_or_else(|| Process {
@@ -125,6 +165,8 @@ impl Agent {
             executor: Executor::default(),
             member: Member::new(node()),
             notes: Vec::new(),
+            room: Vec::new(),
+            next_starts: BTreeMap::new(),
             rounds: Default::default(),
         });
         let mut ended = process.executor.advance(world);
@@ -161,10 +203,19 @@ impl Agent {
             || (world.available() - available).abs() >= NOTABLE
     }
 
-    fn tick(&mut self, process: &mut Process, world: &World<'_>) {
+    fn tick(&mut self, process: &mut Process, world: &mut World<'_>) {
         let now = world.now;
         let changes = |vm| process.executor.running_changes(vm);
-        let readings = process.observer.read(world, &self.settings, changes);
+        let mut readings = process.observer.read(world, &self.settings, changes);
+        let is_open = |request: &RoomRequest| {
+            request
+                .vm
+                .is_some_and(|vm| world.vm(vm.get()).qemu.is_none())
+        };
+        process
+            .room
+            .retain(|(request, at)| now - at < HOLDS_ROOM && is_open(request));
+        readings.added.room_requests = process.room.iter().map(|(request, _)| *request).collect();
         let mut findings = self.cluster_round(process, world, &readings);
         findings.by_hand.append(&mut process.executor.edits);
         findings.pause = world
@@ -186,6 +237,9 @@ impl Agent {
         process
             .schedule
             .record_tick(span(now), self.settings.check_interval);
+        process.executor.follow_loans(&plan.loans, world);
+        process.observer.watch_loans(&plan.loans, world);
+        process.check_next_starts(world);
         self.last_tick = (now, world.available());
         self.ticks += 1;
     }
@@ -207,7 +261,11 @@ impl Agent {
             return findings.clone();
         }
         *rounds += 1;
-        let vms = readings.presence();
+        let (mut vms, executor) = (readings.presence(), &process.executor);
+        for (vm, seen) in &mut vms {
+            seen.settings
+                .take_if(|_| executor.is_reserved(*vm) || executor.is_recording(*vm));
+        }
         let round = Round {
             now: readings.at,
             // The ticks that are left out are no gap.
@@ -265,11 +323,26 @@ impl Agent {
                 .or(world.has(Trouble::FailingQm).then_some("qm fails"));
             let done = match (command, obstacle) {
                 _ if !world.vm(id).is_here() => continue,
+                (Command::MakeRoom, _) => {
+                    let memory = world.vm(id).config.next().memory;
+                    process.room.push((
+                        RoomRequest {
+                            memory,
+                            vm: Some(vm),
+                        },
+                        world.now,
+                    ));
+                    Ok(())
+                }
                 _ if is_busy || executor.is_reserved(vm) => {
                     self.orders.push((id, command));
                     executor
                         .reserved
                         .extend((command == Command::Release).then_some(vm));
+                    continue;
+                }
+                (Command::Release, None) if !commands::has_room_for_release(world, id) => {
+                    self.orders.push((id, command));
                     continue;
                 }
                 (_, Some(why)) => Err(why.to_owned()),
@@ -279,7 +352,6 @@ impl Agent {
                     commands::prepare(executor, world, &self.settings, id, deflate_on_oom)
                 }
                 (Command::Undo, _) => commands::undo(world, id),
-                (Command::MakeRoom, _) => Err("there is no such command".to_owned()),
             };
             if command == Command::Release {
                 if done.is_err() {

@@ -9,15 +9,15 @@ use vm_autoscale_model::ticks::{
     LOW_MEMORY_INTERVAL, NORMAL_INTERVAL, SHORT_INTERVAL, has_little_memory,
 };
 use vm_autoscale_model::{
-    Capabilities, Cores, CpuSample, Limits, MemoryNeed, Mib, Power, Reading, RunningChange,
-    Selection, Settings, Source, Unselected, VmId, VmView,
+    AutoBallooned, Capabilities, Cores, CpuSample, HostView, Limits, Loans, MemoryNeed, Mib,
+    Percent, Power, Reading, RunningChange, Selection, Settings, Source, Unselected, VmId, VmView,
 };
 use vm_autoscale_observe::{DaemonInputs, Readings};
 use vm_autoscale_pve::qmp::{Answers, Balloon, GuestStats, MemorySize};
 use vm_autoscale_pve::{Running, TargetSize, capabilities};
 
 use super::{CPUS, candidate, span};
-use crate::world::{Qemu, Statistics, Vm, World, moment, node, vm_id};
+use crate::world::{Place, Qemu, Statistics, Vm, World, moment, node, vm_id};
 
 /// The seconds between two readings of a control group's memory.
 const READ_EVERY: u32 = 5;
@@ -26,6 +26,11 @@ const PEAK_LASTS: u32 = 600;
 /// The reclaim between two statistics that counts as pressure.
 const RECLAIMED: i64 = 32;
 
+/// The rise of the node's available memory after which all control groups are read at once.
+const FREED: i64 = 256;
+/// The seconds after its start in which an unmanaged Windows counts with all its `memory`.
+const WINDOWS_BOOT: u32 = 60;
+
 /// The readings of one QEMU process, each with its second.
 #[derive(Debug, Default)]
 struct Watch {
@@ -33,6 +38,7 @@ struct Watch {
     /// The last answers of the monitor: the size of the balloon, and the statistics.
     answers: Option<(u32, i64, Option<Statistics>)>,
     has_new_statistics: bool,
+    has_lent: bool,
     /// The last statistics that the observer has seen, and the need from them.
     need: Option<(Statistics, MemoryNeed)>,
     resident: Option<(u32, i64)>,
@@ -45,6 +51,8 @@ struct Watch {
 pub(super) struct Observer {
     watches: BTreeMap<u32, Watch>,
     last_tick: u32,
+    /// The least available memory of the node since it last rose by [`FREED`].
+    least_available: i64,
 }
 
 fn mib(size: i64) -> Mib {
@@ -59,6 +67,16 @@ impl Observer {
         }
     }
 
+    /// Reads the guests that have lent memory every second from now on.
+    pub(super) fn watch_loans(&mut self, loans: &Loans, world: &mut World<'_>) {
+        for (id, watch) in &mut self.watches {
+            watch.has_lent = loans.lent.contains_key(&vm_id(*id));
+            if let Some(qemu) = &mut world.vm_mut(*id).qemu {
+                qemu.polls_every = if watch.has_lent { 1 } else { 2 };
+            }
+        }
+    }
+
     pub(super) fn read(
         &mut self,
         world: &World<'_>,
@@ -68,19 +86,24 @@ impl Observer {
         let now = moment(world.now);
         let since = span(world.now - std::mem::replace(&mut self.last_tick, world.now));
         let (mut vms, mut unselected) = (BTreeMap::new(), Unselected::default());
-        for vm in world.vms.iter().filter(|vm| vm.is_here()) {
-            if settings.selection(&candidate(vm)) != Selection::No {
+        let mut host = fixture::node([]).host;
+        self.least_available = self.least_available.min(world.available());
+        if world.available() >= self.least_available + FREED {
+            self.least_available = world.available();
+            self.watches
+                .values_mut()
+                .for_each(|watch| watch.resident = None);
+        }
+        for vm in &world.vms {
+            if vm.is_here() && settings.selection(&candidate(vm)) != Selection::No {
                 let watch = self.watches.entry(vm.guest.id).or_default();
                 let mut view = watch.view(vm, settings, world.now, since);
                 view.running_changes = changes(view.id);
                 vms.insert(view.id, view);
             } else if let Some(qemu) = &vm.qemu {
-                unselected.cores = unselected.cores + Cores::whole(qemu.vcpus);
-                unselected.untouched = unselected.untouched
-                    + vm.config.memory_given().saturating_sub(mib(qemu.resident));
+                add_other(&mut host, &mut unselected, vm, qemu, world.now);
             }
         }
-        let mut host = fixture::node([]).host;
         (host.cpus, host.memory_total) = (Cores::whole(CPUS), mib(world.day.memory));
         host.cpu_used = Reading::known(Cores::whole(4), now, Source::Proc);
         host.memory_available = Reading::known(mib(world.available()), now, Source::Proc);
@@ -97,6 +120,43 @@ impl Observer {
     }
 }
 
+/// The seconds since the start of `qemu`. The guests of midnight have run for an hour.
+fn uptime(qemu: &Qemu, now: u32) -> u32 {
+    now - qemu.started + if qemu.started == 0 { 3600 } else { 0 }
+}
+
+/// Adds a running VM that the decision does not see, because it has not opted in or is migrating in.
+fn add_other(host: &mut HostView, unselected: &mut Unselected, vm: &Vm<'_>, qemu: &Qemu, now: u32) {
+    let (config, resident, uptime) = (&vm.config, mib(vm.resident()), uptime(qemu, now));
+    let arrives = matches!(vm.place, Place::Arriving { .. });
+    let takes_all = match arrives {
+        true => config.is_auto_ballooned(),
+        false => config.is_windows() && uptime < WINDOWS_BOOT,
+    };
+    let size = if takes_all {
+        config.memory
+    } else {
+        config.memory_given()
+    };
+    let (untouched, demand) = (size.saturating_sub(resident), &mut host.demand);
+    unselected.cores = unselected.cores + Cores::whole(qemu.vcpus);
+    unselected.untouched = unselected.untouched + untouched;
+    demand.running.insert(vm_id(vm.guest.id));
+    if arrives || span(uptime) < VmView::LONGEST_BOOT {
+        demand.starting = demand.starting + untouched;
+    }
+    if !arrives && config.is_auto_ballooned() {
+        let none = AutoBallooned {
+            target: Percent::whole(80),
+            vms: 0,
+            above_minimum: Mib::ZERO,
+        };
+        let sum = demand.auto_ballooned.get_or_insert(none);
+        sum.vms += 1;
+        sum.above_minimum = sum.above_minimum + resident.saturating_sub(config.memory_given());
+    }
+}
+
 impl Watch {
     /// Queries the monitor and reads the control group, if they are due.
     fn update(&mut self, vm: &Vm<'_>, qemu: &Qemu, now: u32) {
@@ -110,6 +170,7 @@ impl Watch {
             let is_tight = statistics.is_some_and(|it| has_little_memory(mib(it.available)));
             span(now - at)
                 >= match (is_tight, self.has_new_statistics) {
+                    _ if self.has_lent => SHORT_INTERVAL,
                     (false, _) => NORMAL_INTERVAL,
                     (true, true) => LOW_MEMORY_INTERVAL,
                     (true, false) => SHORT_INTERVAL,
@@ -163,10 +224,8 @@ impl Watch {
         let mut view = self.outline.get_or_insert_with(make).2.clone();
 
         let (at, guest) = (moment(now), vm.guest);
-        // The guests of midnight have run for an hour.
-        let uptime = now - qemu.started + if qemu.started == 0 { 3600 } else { 0 };
         (view.uptime, view.resumed) = (
-            Reading::known(span(uptime), at, Source::Proc),
+            Reading::known(span(uptime(qemu, now)), at, Source::Proc),
             qemu.is_resumed,
         );
 

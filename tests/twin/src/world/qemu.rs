@@ -18,7 +18,7 @@ const MIN_FREE: i64 = 16;
 /// The free memory that MemAvailable does not count, and that the page cache leaves.
 const WATERMARK: i64 = 74;
 
-/// The report of the balloon driver, which Proxmox VE polls every 2 s.
+/// The report of the balloon driver.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Statistics {
     pub(crate) at: u32,
@@ -67,6 +67,8 @@ pub(crate) struct Qemu {
     pub(crate) busy_until: u32,
     reclaimed: i64,
     kills: u64,
+    /// The seconds between two polls of the statistics.
+    pub(crate) polls_every: u32,
     pub(crate) statistics: Option<Statistics>,
 }
 
@@ -93,6 +95,7 @@ impl Qemu {
             busy_until: 0,
             reclaimed: 0,
             kills: 0,
+            polls_every: 2,
             statistics: None,
         };
         qemu.reset(guest, now);
@@ -191,7 +194,7 @@ impl Qemu {
             } else {
                 usable.min(self.used + self.cache)
             };
-        if (now + guest.id).is_multiple_of(2) {
+        if (now + guest.id).is_multiple_of(self.polls_every) {
             self.statistics = Some(Statistics {
                 at: now,
                 need: usable - available,
