@@ -37,9 +37,9 @@ const GENEROUS: (f64, f64) = (1.5, 4.0);
 const TIGHT: (f64, f64) = (1.1, 1.5);
 
 const AGENTS: [(&str, Way); 3] = [
-    ("shrink: always", agent(Shrink::Always, false)),
     ("default settings", agent(Shrink::Auto, false)),
     ("with deflate-on-oom", agent(Shrink::Auto, true)),
+    ("shrink: always", agent(Shrink::Always, false)),
 ];
 const OTHERS: [(&str, Way); 4] = [
     ("static, overcommitted", Way::Static),
@@ -155,12 +155,13 @@ fn print_capacity(series: &[Series], nodes: u64, word: &str) {
         "\nGuests that fit with slow rises: no kill by the node, and a shortage in at most 0.1 % of the time"
     );
     let without_pools = Vec::from_iter(series.iter().filter(|s| s.set != POOLS).cloned());
-    for (case, series, sizes, cache) in [
+    let cases = [
         ("sized at 1.5–4 × peak", series, GENEROUS, 1.0),
         ("without resource pools", &without_pools[..], GENEROUS, 1.0),
         ("sized at 1.1–1.5 × peak", series, TIGHT, 1.0),
         ("caches fill half", series, GENEROUS, 0.5),
-    ] {
+    ];
+    for (index, (case, series, sizes, cache)) in cases.into_iter().enumerate() {
         let node = Node { cache, ..NODE };
         let print = |name: &str, count: &(dyn Fn(&[Guest]) -> usize + Sync)| {
             let row = format!("{case}, {name}");
@@ -186,7 +187,9 @@ fn print_capacity(series: &[Series], nodes: u64, word: &str) {
             let peak = |guest: &Guest| guest.need.iter().copied().fold(0.0, f32::max);
             node.static_count(guests.iter().map(|guest| f64::from(peak(guest)) + 512.0))
         });
-        for (name, way) in OTHERS.into_iter().chain(AGENTS) {
+        // Each run of the agent takes seconds, so only the first case has its variants.
+        let variants = if index == 0 { AGENTS.len() } else { 1 };
+        for (name, way) in OTHERS.into_iter().chain(AGENTS.into_iter().take(variants)) {
             print(name, &|guests| node.capacity(guests, way));
         }
     }

@@ -29,7 +29,7 @@ use super::range::as_configured;
 pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now: Moment) -> Plan {
     learned.begin(now);
     let by_hand = hold_levers_moved_by_hand(snapshot, learned, settings, now);
-    let mut memory = NodeMemory::new(snapshot, &settings.host);
+    let mut memory = NodeMemory::new(snapshot, &settings.host, learned, now);
     let mut proposals = learn_and_judge(snapshot, learned, settings, memory.as_ref().ok(), now);
 
     let (mut of_cpu, mut of_memory): (Vec<_>, Vec<_>) =

@@ -1,11 +1,12 @@
 //! The figures of the node's memory on which [`super::memory_rule`] works.
 
 use vm_autoscale_model::{
-    GuestKind, HostLimits, Lever, Mib, Missing, Power, Reading, ReclaimCause, Resource,
+    GuestKind, HostLimits, Lever, Mib, Missing, Moment, Power, Reading, ReclaimCause, Resource,
     RoomRequest, Size, Snapshot, VmView,
 };
 
 use super::answer::STARTS;
+use super::learned::Learned;
 use super::node_room::{pending_growth, pending_release, remaining_changes, running, unselected};
 
 /// The size of the [`Buffer`] as a share of the node, and its range.
@@ -85,7 +86,12 @@ pub(super) struct NodeMemory {
 
 impl NodeMemory {
     /// An error says why the available memory is unknown.
-    pub(super) fn new(snapshot: &Snapshot, limits: &HostLimits) -> Result<Self, Missing> {
+    pub(super) fn new(
+        snapshot: &Snapshot,
+        limits: &HostLimits,
+        learned: &Learned,
+        now: Moment,
+    ) -> Result<Self, Missing> {
         let (host, demand) = (&snapshot.host, &snapshot.host.demand);
         let reported = match &host.memory_available {
             Reading::Known { value, .. } => Size::from(*value),
@@ -100,7 +106,13 @@ impl NodeMemory {
         let mut starting = requested + demand.starting.into();
         let (mut growing, mut being_freed) = (Size::ZERO, Size::ZERO);
         for vm in running(snapshot) {
-            let (promised, growth) = (promised(vm), pending_growth(vm, Resource::Memory));
+            // A repayment ends before the balloon has arrived, and the file has its target only later.
+            let target = learned.state(vm.id, Resource::Memory).trace.rises_to(now);
+            let rest = target.map_or(Size::ZERO, |to| {
+                (Size::from(to) - may_use(vm)).max(Size::ZERO)
+            });
+            let promised = promised(vm) + rest;
+            let growth = pending_growth(vm, Resource::Memory) + rest;
             let release = pending_release(vm, Resource::Memory);
             untouched += promised;
             growing += growth;
