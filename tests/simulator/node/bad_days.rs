@@ -111,6 +111,8 @@ fn after_a_reboot_of_the_node_its_vms_start_in_turn_with_the_sizes_of_their_file
     node.monitor(101)
         .get("balloon", json!({"value": 4096_u64 << 20}));
     node.write("run/vm-autoscale/state.json", "{}");
+    // The node loses its power a second time before a guest has started.
+    node.power_cycle();
     node.power_cycle();
     assert!(node.truth_now().vms.is_empty());
     assert!(!node.path("run/vm-autoscale/state.json").exists());

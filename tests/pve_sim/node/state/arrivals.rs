@@ -49,7 +49,13 @@ impl Node {
         ensure!(self.power.take().is_some(), "the node is off already");
         let running = self.vms.keys().chain(self.real.keys());
         let mut running = Vec::from_iter(running.chain(self.containers.keys()).copied());
+        // The starts after an earlier boot may not be finished.
+        running.extend(&self.arrivals.on_boot);
+        let tasks = self.arrivals.tasks.iter();
+        let starts = tasks.filter(|task| !matches!(task.cause, Cause::Migration(_)));
+        running.extend(starts.map(|task| task.vm));
         running.sort_unstable();
+        running.dedup();
         for id in &running {
             self.stop(*id);
         }
