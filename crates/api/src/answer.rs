@@ -371,7 +371,7 @@ impl ApiProblem {
     }
 
     /// The problem with the invalid field `name`.
-    pub(super) fn field(name: &str, why: String) -> Self {
+    pub fn field(name: &str, why: String) -> Self {
         Self {
             errors: BTreeMap::from([(name.to_owned(), why.clone())]),
             ..Self::new(ProblemCode::BadRequest, format!("field {name:?}: {why}"))
