@@ -90,7 +90,7 @@ impl Executor {
     async fn check_repayment(&self, vm: VmId) -> Result<Option<VmConfig>, OutcomeCause> {
         let (files, layout, node) = (self.files.clone(), self.layout.clone(), self.node.clone());
         let check = move || {
-            if pause::effective_for_node(&layout.pause_file()).is_some() {
+            if pause::effective_for_node(&layout).is_some() {
                 return Err(OutcomeCause::Paused);
             }
             if let Ok(Some(pause)) = pause::for_cluster(&files) {
