@@ -1,7 +1,7 @@
 //! A release that cannot finish: it is visible everywhere, the agent retries it, and a user can cancel it.
 
-use super::access::{ALICE, BOB, send};
-use super::http::{ask, ask_as};
+use super::access::{BOB, send};
+use super::http::ask;
 use super::{QUICK, last_command};
 use crate::support::command::Command;
 use crate::support::scenario::MonitorState;
