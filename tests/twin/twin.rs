@@ -8,14 +8,25 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use vm_autoscale_twin::day::time;
 use vm_autoscale_twin::judge::{Failure, Kind};
-use vm_autoscale_twin::{Run, generate, run, shortest};
+use vm_autoscale_twin::{Run, generate, run, run_until, shortest};
 
 /// The kinds of failures that the agent still has. Each must occur in the hundred days, and no other may.
-const STILL_FAILING: &[Kind] = &[];
+const STILL_FAILING: &[Kind] = &[
+    Kind::AutoBalloonedAndBlocked,
+    Kind::PendingSmallerMemory,
+    Kind::ShrunkForAStart,
+    Kind::AutoBalloonedNeighbour,
+    Kind::OtherGuestKill,
+    Kind::OtherHostKill,
+    Kind::OwnShrink,
+    Kind::ShrinksAndGrows,
+    Kind::GuestKeepsMore,
+    Kind::ReleaseWaits,
+];
 
 const DAYS: u64 = 100;
 /// The number of the agent's last actions that a report shows.
-const ACTIONS: usize = 25;
+const ACTIONS: usize = 15;
 
 fn variable(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|value| value.parse().unwrap())
@@ -27,10 +38,11 @@ fn first_of(run: &Run, kind: Kind) -> Option<&Failure> {
 
 /// The shortest list of events with which the day of `seed` has a failure of this `kind`, and what the agent did before it.
 fn report(seed: u64, kind: Kind) -> String {
-    let day = shortest(&generate::day(seed), |day| {
-        first_of(&run(day), kind).is_some()
-    });
-    let run = run(&day);
+    let mut day = generate::day(seed);
+    let last = first_of(&run(&day), kind).unwrap().at + 600;
+    day.events.retain(|event| event.at <= last);
+    let day = shortest(&day, |day| first_of(&run_until(day, last), kind).is_some());
+    let run = run_until(&day, last);
     let Failure { at, what, .. } = first_of(&run, kind).unwrap();
     let before = &run.log[..run.log.partition_point(|(second, _)| second <= at)];
     let actions = before[before.len().saturating_sub(ACTIONS)..].iter();

@@ -32,6 +32,12 @@ pub enum Kind {
     HaFreeze,
     SlowQm,
     FailingQm,
+    /// One of these troubles, and pvestatd moves the balloon of the guest.
+    AutoBalloonedAndBlocked,
+    /// A smaller `memory` waits for a power cycle.
+    PendingSmallerMemory,
+    /// The guest has given way on a node with room, while another one was starting.
+    ShrunkForAStart,
     /// Another guest has more than its owner's size.
     StarvedNeighbour,
     /// The guest has not opted in.
@@ -57,6 +63,10 @@ pub enum Kind {
     GrowsWithoutNeed,
     FileNotRestored,
     GuestNotRestored,
+    /// A guest keeps more than its owner's size.
+    GuestKeepsMore,
+    /// A release finds no room on a node on which the configured sizes fit.
+    ReleaseWaits,
 }
 
 #[derive(Debug, Clone)]
@@ -252,7 +262,14 @@ impl Judge {
     pub(crate) fn check_restored(&mut self, world: &World<'_>, waits: impl Fn(u32) -> bool) {
         for vm in world.vms.iter().filter(|vm| vm.is_here()) {
             let (id, guest) = (vm.guest.id, vm.guest);
-            if world.day.is_packed && waits(id) {
+            if waits(id) {
+                if !world.day.is_packed {
+                    self.fail(
+                        world,
+                        Kind::ReleaseWaits,
+                        format!("VM {id} is not released"),
+                    );
+                }
                 continue;
             }
             let differences = differences(&vm.owners.text(), &vm.text);
@@ -268,12 +285,18 @@ impl Judge {
             let is_ballooned = guest.balloon.is_some() && vm.config.is_auto_ballooned();
             // The agent's balloon can be one MiB below its target.
             let is_small = qemu.actual + 1 < vm.owners_size.min(now) && !is_ballooned;
-            if is_small || qemu.vcpus < guest.cores {
+            let is_large = qemu.actual > vm.owners_size.max(now) + 1;
+            if is_small || is_large || qemu.vcpus < guest.cores {
+                let kind = if is_large {
+                    Kind::GuestKeepsMore
+                } else {
+                    Kind::GuestNotRestored
+                };
                 let what = format!(
                     "VM {id} keeps {} MiB and {} vCPUs with {:?}",
                     qemu.actual, qemu.vcpus, vm.text
                 );
-                self.fail(world, Kind::GuestNotRestored, what);
+                self.fail(world, kind, what);
             }
         }
     }
@@ -314,6 +337,19 @@ fn guest_kill(world: &World<'_>, vm: &Vm<'_>) -> Kind {
                 .as_ref()
                 .is_some_and(|it| it.actual > other.owners_size + 256)
     };
+    let is_blocked =
+        world.has(Trouble::Backup { vm: id }) || NO_SHRINKS.iter().any(|it| world.has(*it));
+    let has_pending_size = vm
+        .qemu
+        .as_ref()
+        .zip(vm.config.pending_memory)
+        .is_some_and(|(qemu, pending)| qemu.used + 128 > pending.0 as i64);
+    let has_room = world.available() > 4 * RESERVE && vm.config.shares == Some(0);
+    let has_start = world
+        .vms
+        .iter()
+        .filter_map(|it| it.qemu.as_ref())
+        .any(|it| it.started > 0 && world.now - it.started < FILLS_WITHIN);
     let kinds = [
         (
             has_modules && !vm.guest.onlines_modules,
@@ -323,6 +359,15 @@ fn guest_kill(world: &World<'_>, vm: &Vm<'_>) -> Kind {
         (
             vm.config.tags.is_empty() && vm.guest.balloon.is_some(),
             Kind::AutoBalloonedNeighbour,
+        ),
+        (
+            is_blocked && vm.config.is_auto_ballooned(),
+            Kind::AutoBalloonedAndBlocked,
+        ),
+        (has_pending_size, Kind::PendingSmallerMemory),
+        (
+            !world.day.is_packed && has_room && has_start,
+            Kind::ShrunkForAStart,
         ),
         (world.has(Trouble::Backup { vm: id }), Kind::BackupLock),
         (world.has(Trouble::NoQuorum), Kind::LostQuorum),

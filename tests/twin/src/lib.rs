@@ -34,6 +34,11 @@ pub struct Run {
 
 /// Runs `day` without the agent and with it.
 pub fn run(day: &Day) -> Run {
+    run_until(day, u32::MAX)
+}
+
+/// The same, with the failures until the second `last`.
+pub fn run_until(day: &Day, last: u32) -> Run {
     let mut twin = World::new(day);
     let mut twins_harms = Vec::new();
     while twin.now < END + AFTERMATH {
@@ -45,7 +50,7 @@ pub fn run(day: &Day) -> Run {
     let (mut world, mut agent) = (World::new(day), Agent::new());
     let mut judge = Judge::new(twins_harms);
     // All that follows a kill by the host is a consequence of it.
-    while world.now < END + AFTERMATH && !judge.host_has_killed {
+    while world.now < last.min(END + AFTERMATH) && !judge.host_has_killed {
         for event in world.step() {
             if let What::Command { vm, command } = event.what {
                 agent.order(vm, command);
@@ -61,7 +66,7 @@ pub fn run(day: &Day) -> Run {
             judge.record_change(&world, &done);
         }
     }
-    if !judge.host_has_killed {
+    if world.now == END + AFTERMATH && !judge.host_has_killed {
         judge.check_restored(&world, |vm| agent.waits_with(vm, Command::Release));
     }
     Run {

@@ -27,8 +27,8 @@ pub(super) fn manage(world: &mut World<'_>, id: u32) -> Done {
     })
 }
 
-/// Whether the node keeps its reserve after the release of a VM, if each guest touches all that it has.
-pub(super) fn has_room_for_release(world: &World<'_>, id: u32) -> bool {
+/// Whether the node keeps its reserve and the memory `held` for starts after the release of a VM, if each guest touches all that it has.
+pub(super) fn has_room_for_release(world: &World<'_>, id: u32, held: i64) -> bool {
     let Ok(guest) = OwnedConfig::read(&world.files, &node(), vm_id(id)) else {
         return true;
     };
@@ -55,7 +55,7 @@ pub(super) fn has_room_for_release(world: &World<'_>, id: u32) -> bool {
             adds = (size - claims).max(0);
         }
     }
-    adds == 0 || untouched + adds + RESERVE <= world.available()
+    adds == 0 || untouched + adds + held + RESERVE <= world.available()
 }
 
 /// Corrects the agent's values that no longer fit the next start of a VM.

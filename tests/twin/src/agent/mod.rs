@@ -314,6 +314,7 @@ impl Agent {
     fn run_commands(&mut self, process: &mut Process, world: &mut World<'_>) {
         let executor = &mut process.executor;
         executor.reserved.clear();
+        let held = process.room.iter().map(|(it, _)| it.memory.0 as i64).sum();
         for (id, command) in std::mem::take(&mut self.orders) {
             let vm = vm_id(id);
             let is_busy =
@@ -341,7 +342,7 @@ impl Agent {
                         .extend((command == Command::Release).then_some(vm));
                     continue;
                 }
-                (Command::Release, None) if !commands::has_room_for_release(world, id) => {
+                (Command::Release, None) if !commands::has_room_for_release(world, id, held) => {
                     self.orders.push((id, command));
                     continue;
                 }
