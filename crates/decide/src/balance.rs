@@ -16,6 +16,8 @@ const LEAST_OCCUPIED: Mib = Mib(128);
 /// How far VMs give way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Depth {
+    /// Down to [`Stake::keeps`], but not below [`Stake::share`].
+    Share,
     /// Down to [`Stake::keeps`].
     Idle,
     /// Down to [`Stake::least`].
@@ -53,6 +55,7 @@ impl Proposal {
 
 fn floor(stake: &Stake, depth: Depth) -> Size {
     match depth {
+        Depth::Share => stake.keeps.max(stake.share.unwrap_or_default()),
         Depth::Idle => stake.keeps,
         Depth::Peaks => stake.least,
     }
@@ -194,11 +197,11 @@ pub(super) fn share_spare(proposals: &mut [&mut Proposal], spare: Size, least: S
 }
 
 /// Grows the VMs that have less than half of their fair free memory, or whose page cache is too small, to their fair
-/// sizes. They can use `slack` beyond `spare`. Returns the amount that they get, and the amount that they still claim.
+/// sizes. The VMs divide `spare`, and can use `usable`. Returns the amount that they get, and the amount that they still claim.
 pub(super) fn serve_claims(
     proposals: &mut [&mut Proposal],
     spare: Size,
-    slack: Size,
+    usable: Size,
 ) -> (Size, Size) {
     let can_grow = |p: &&mut Proposal| p.stake.as_ref().is_some_and(|s| s.grows_to.is_some());
     if !proposals.iter().any(can_grow) {
@@ -210,7 +213,13 @@ pub(super) fn serve_claims(
             Lends::AsLastResort | Lends::No => stake.has,
         };
         let takes_part = proposal.kind == GuestKind::Qemu && proposal.target.is_none();
-        takes_part.then_some((least, stake.grows_to.unwrap_or(stake.has)))
+        // Above its share, a VM would give way again for pvestatd's target.
+        let most = (stake.grows_to.unwrap_or(stake.has)).min(
+            stake
+                .share
+                .map_or(Size::INFINITE, |size| size.max(stake.has)),
+        );
+        (takes_part && !stake.is_auto_ballooned).then_some((least, most))
     });
     let held: Size = vms.iter().map(|vm| vm.has).sum();
     divide(&mut vms, held + spare);
@@ -219,7 +228,7 @@ pub(super) fn serve_claims(
 
     let (mut given, mut claimed) = (Size::ZERO, Size::ZERO);
     for mut vm in vms {
-        match vm.fair - vm.has <= spare + slack - given {
+        match vm.fair - vm.has <= usable - given {
             true => given += vm.grow(vm.fair),
             false => claimed += vm.fair - vm.has,
         }
@@ -246,7 +255,7 @@ impl Party<'_> {
                 Wish::Cache(_) => lacks >= step.min(self.claim.most - self.has),
                 _ => !stake.uses_cache && lacks > step.max(self.has - stake.need),
             };
-            is_far_below && self.fair > stake.keeps && stake.grows_to.is_some()
+            is_far_below && self.fair > stake.keeps && self.claim.most > self.has
         })
     }
 

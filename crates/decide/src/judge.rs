@@ -147,6 +147,10 @@ impl Evaluation<'_> {
         proposal.verdict.wanted = Some(lever.amount(answer.wanted.max(least)));
         if resource == Resource::Memory && lever.grows_to(lever.owners_size(vm)) {
             proposal.owed = lever.owners_size(vm) - lever.allocation;
+            let need = answer.need.to_mib();
+            let least = (need + gates::memory_margin(need)).max(watchdog::least_size(vm, need));
+            let calm = Size::from(least + gates::memory_margin(need));
+            proposal.needed = (lever.stops.stop_at_least(calm) - lever.allocation).max(Size::ZERO);
         }
         let range = Range::for_change(&self.limits(vm, &lever), &lever, highest);
         let to = wanted_stop(vm, &lever, &range, &answer).max(least);

@@ -3,15 +3,15 @@
 //! The node keeps a buffer free above its reserve, so that a growth need not wait for a shrink. Each tick has three
 //! steps, on the figures of [`NodeMemory`]:
 //!
-//! 1. **Grant.** A guest in need gets the memory that is really available, up to its owner's size. Every other growth
-//!    gets only memory that is not promised: not in any guest's allocation, touched or not. Above the owner's size, the
+//! 1. **Grant.** A guest in need gets the memory that is really available, up to its owner's size; its headroom
+//!    leaves the memory of VMs that have just started or grown. Every other growth gets only memory that is not promised: not in any guest's allocation, touched or not. Above the owner's size, the
 //!    limits under `host` apply too, and the buffer and all that guests of the same or a higher priority have lent stay
 //!    free.
 //! 2. **Return.** Unpromised memory beyond the buffer goes to the guests that have lent, towards their fair sizes. A guest
 //!    that is far below its fair size, or whose page cache is too small, claims the difference from the others.
-//! 3. **Reclaim.** When a quarter of the buffer is used, VMs give idle memory until it is full. Starts, refused needs and
-//!    claims count as used; limits never do. When the buffer is gone, VMs that are still being watched give way too, and
-//!    if all idle memory is too little, VMs keep only the peak of their last minutes.
+//! 3. **Reclaim.** When a quarter of the buffer is used, VMs give idle memory until it is full. Starts, fresh growths, refused
+//!    needs and claims count as used; limits never do. When the buffer is gone, VMs that are still being watched give way too, and
+//!    if all idle memory is too little, VMs keep only the peak of their last minutes, or their need below the reserve.
 //!
 //! Reclaim follows the memory in use and ends at the full buffer. A return follows the promised memory, which is never
 //! less, and begins above the full buffer. So under a constant load, no guest shrinks and grows again.
@@ -45,12 +45,18 @@ pub(super) fn refused_below_owners_size(proposals: &[&mut Proposal]) -> Size {
 
 fn grant(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
     let priorities = proposal::growing_priorities(proposals);
-    for demand in [Demand::Need, Demand::Announced, Demand::Extra] {
+    for demand in [
+        Demand::Need,
+        Demand::Headroom,
+        Demand::Announced,
+        Demand::Extra,
+    ] {
         let mut room = Room::new(Resource::Memory, memory.total);
         for &priority in &priorities {
             let left = room_for(demand, priority, proposals, memory);
             proposal::serve(proposals, demand, priority, |requests| {
-                if let Some(why) = memory.unknown.clone().filter(|_| demand != Demand::Need) {
+                let counts_promises = matches!(demand, Demand::Announced | Demand::Extra);
+                if let Some(why) = memory.unknown.clone().filter(|_| counts_promises) {
                     return vec![Err(Reason::Unmeasured { why }); requests.len()];
                 }
                 (room.left, room.promised) = left;
@@ -71,6 +77,7 @@ pub(super) fn room_for(
 ) -> (Size, Size) {
     match demand {
         Demand::Need => (memory.available, Size::ZERO),
+        Demand::Headroom => (memory.after_starts, memory.available - memory.after_starts),
         Demand::Announced => (memory.unpromised(), memory.untouched),
         Demand::Extra => {
             let equal_or_higher = proposals.iter().filter(|p| p.priority >= priority);
@@ -91,7 +98,10 @@ fn give_back(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) -> Size {
         buffer.size * 0.5,
     ));
     let slack = buffer.size - buffer.low();
-    let (given, claimed) = balance::serve_claims(proposals, memory.spare(), slack);
+    // The claims divide no memory that is held back, but can borrow it.
+    let beyond_buffer = memory.unpromised() - buffer.size;
+    let spare = memory.spare().max(beyond_buffer.min(Size::ZERO));
+    let (given, claimed) = balance::serve_claims(proposals, spare, beyond_buffer + slack);
     memory.hand_out(given);
 
     // A claim is served from unpromised memory. If much is promised, reclaim would take more than the claim gains.
@@ -106,8 +116,7 @@ fn reclaim(proposals: &mut [&mut Proposal], memory: &NodeMemory, refused: Size, 
     let buffer = memory.buffer;
     let free =
         memory.after_starts + memory.being_freed + balance::planned_shrinks(proposals) - refused;
-    let wanted = claimed + memory.set_aside;
-    if free - wanted >= buffer.low() {
+    if free - claimed.max(memory.set_aside) >= buffer.low() {
         return;
     }
     let idle: Size = proposals.iter().map(|p| p.reclaimable(Depth::Idle)).sum();
@@ -119,18 +128,28 @@ fn reclaim(proposals: &mut [&mut Proposal], memory: &NodeMemory, refused: Size, 
         )
     } else if free < buffer.low() {
         (buffer.size - free, Depth::Idle, memory.cause(refused))
+    } else if free - claimed < buffer.low() {
+        (
+            buffer.size + claimed - free,
+            Depth::Idle,
+            ReclaimCause::FairShare,
+        )
     } else {
-        let cause = match claimed > Size::ZERO {
-            true => ReclaimCause::FairShare,
-            false => memory.set_aside_for,
-        };
-        (buffer.size + wanted - free, Depth::Idle, cause)
+        (
+            buffer.size + memory.set_aside - free,
+            Depth::Share,
+            memory.set_aside_for,
+        )
     };
 
     let gives = |p: &Proposal| {
         p.stake.as_ref().is_some_and(|stake| {
-            // pvestatd shrinks such a VM together with those that did not opt in.
-            let is_pvestatds = stake.is_auto_ballooned && cause == ReclaimCause::AutoBallooning;
+            // pvestatd keeps its own balance among the VMs that it moves.
+            let is_pvestatds = stake.is_auto_ballooned
+                && matches!(
+                    cause,
+                    ReclaimCause::AutoBallooning | ReclaimCause::FairShare
+                );
             // Below the reserve, the node does not wait for the next step of a lower priority.
             !is_pvestatds && (stake.shrinks_to.is_some() || memory.available >= Size::ZERO)
         })

@@ -1,19 +1,25 @@
 //! The figures of the node's memory on which [`super::memory_rule`] works.
 
+use std::time::Duration;
+
 use vm_autoscale_model::{
-    GuestKind, HostLimits, Lever, Mib, Missing, Moment, Power, Reading, ReclaimCause, Resource,
-    RoomRequest, Size, Snapshot, VmView,
+    AutoBallooned, GuestKind, HostLimits, Lever, MemoryDemand, Mib, Missing, Moment, Power,
+    Reading, ReclaimCause, Resource, RoomRequest, Size, Snapshot, VmView,
 };
 
 use super::answer::STARTS;
-use super::learned::Learned;
+use super::learned::{Learned, ResourceLearned};
 use super::node_room::{pending_growth, pending_release, remaining_changes, running, unselected};
+use super::range::is_moved_by_proxmox;
 
 /// The size of the [`Buffer`] as a share of the node, and its range.
 const BUFFER: f64 = 0.04;
 const BUFFER_RANGE: (Mib, Mib) = (Mib::gib(1), Mib::gib(16));
 /// With this share of the node available, swapping and stalls come from a container at its own limit.
 const CLEARLY_AVAILABLE: f64 = 0.2;
+
+/// The time after the end of a shrink in which its balloon is expected to reach the target.
+const STILL_MOVES: Duration = Duration::from_secs(30);
 
 /// The memory that the node keeps available above its reserve.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -56,7 +62,7 @@ pub(super) struct NodeMemory {
     pub(super) buffer: Buffer,
     /// The available memory, without the growths that are running.
     pub(super) available: Size,
-    /// The same after the starts have touched their memory. At most zero on a node that swaps or stalls.
+    /// The same after the VMs that have just started or grown have touched their memory. At most zero on a node that swaps or stalls.
     pub(super) after_starts: Size,
     /// The same after all guests have touched their memory.
     after_all: Size,
@@ -73,8 +79,8 @@ pub(super) struct NodeMemory {
     /// The memory beyond the buffer for which only idle memory is reclaimed, and its purpose.
     pub(super) set_aside: Size,
     pub(super) set_aside_for: ReclaimCause,
-    /// The memory of the stopped VMs that are likely to start next.
-    next_starts: Size,
+    /// The memory beyond the buffer that does not go back to guests.
+    held_back: Size,
     /// Whether the buffer was gone before the growths of this tick.
     pub(super) is_buffer_gone: bool,
     /// The memory above its `balloon` that pvestatd would give each auto-ballooned VM without the agent. `None` unless
@@ -104,20 +110,24 @@ impl NodeMemory {
         let requested = requested(snapshot);
         let mut untouched = requested + others.as_ref().map_or(Mib::ZERO, |o| o.untouched).into();
         let mut starting = requested + demand.starting.into();
-        let (mut growing, mut being_freed) = (Size::ZERO, Size::ZERO);
+        let (mut growing, mut grown, mut being_freed) = (Size::ZERO, Size::ZERO, Size::ZERO);
         for vm in running(snapshot) {
             // A repayment ends before the balloon has arrived, and the file has its target only later.
-            let target = learned.state(vm.id, Resource::Memory).trace.rises_to(now);
+            let state = learned.state(vm.id, Resource::Memory);
+            let target = state.trace.rises_to(now);
             let rest = target.map_or(Size::ZERO, |to| {
                 (Size::from(to) - may_use(vm)).max(Size::ZERO)
             });
             let promised = promised(vm) + rest;
             let growth = pending_growth(vm, Resource::Memory) + rest;
-            let release = pending_release(vm, Resource::Memory);
+            let release = falling(vm, state, now);
             untouched += promised;
             growing += growth;
             if is_starting(vm) {
-                starting += (promised - growth).max(Size::ZERO);
+                starting += (promised - growth - only_during_boot(vm)).max(Size::ZERO);
+                being_freed += release;
+            } else if is_filling(vm, state, now) {
+                grown += (promised - growth).max(Size::ZERO);
                 being_freed += release;
             } else if vm.kind() == GuestKind::Qemu {
                 being_freed += (release - promised).max(Size::ZERO);
@@ -127,11 +137,11 @@ impl NodeMemory {
         let available = reported - reserve - growing;
         let is_strained = demand.is_strained && reported < total * CLEARLY_AVAILABLE;
         let (after_starts, cause) = if is_strained && available > Size::ZERO {
-            (-starting, ReclaimCause::Swapping)
-        } else if starting > Size::ZERO && available >= buffer.low() {
-            (available - starting, ReclaimCause::Start)
+            (-grown - starting, ReclaimCause::Swapping)
+        } else if starting > Size::ZERO && available - grown >= buffer.low() {
+            (available - grown - starting, ReclaimCause::Start)
         } else {
-            (available - starting, ReclaimCause::Buffer)
+            (available - grown - starting, ReclaimCause::Buffer)
         };
 
         let most = limits.max_memory.share_of(total).min(total - reserve);
@@ -140,11 +150,15 @@ impl NodeMemory {
 
         // pvestatd counts the ARC as used. It fills the node up to its target, so VMs must give way a little before it.
         let arc = Size::from(demand.arc);
-        let above_target =
-            (demand.auto_ballooned).map(|vms| used + arc - vms.target.share_of(total));
-        let for_pvestatd = above_target.map_or(Size::ZERO, |above| {
-            reported - reserve + above - buffer.size * 0.5
-        });
+        let others_ballooned = demand.auto_ballooned.unwrap_or_default();
+        let above_target = used + arc - others_ballooned.target.share_of(total);
+        let for_target = |applies: bool| match applies {
+            true => reported - reserve + above_target - buffer.size * 0.5,
+            false => Size::ZERO,
+        };
+        let has_others = others_ballooned.vms > 0;
+        let has_own = running(snapshot).any(is_moved_by_proxmox);
+        let for_pvestatd = for_target(has_others);
         let for_arc = arc.min(buffer.size);
 
         Ok(Self {
@@ -163,9 +177,10 @@ impl NodeMemory {
                 true => ReclaimCause::AutoBallooning,
                 false => ReclaimCause::Arc,
             },
-            next_starts: next_starts(snapshot),
+            held_back: for_arc.max(for_target(has_others || has_own)) + next_starts(snapshot),
             is_buffer_gone: buffer.is_gone(after_starts),
-            pvestatd_share: above_target.and_then(|above| pvestatd_share(snapshot, above)),
+            pvestatd_share: has_others
+                .then(|| pvestatd_share(snapshot, others_ballooned, above_target)),
             cause,
         })
     }
@@ -180,7 +195,7 @@ impl NodeMemory {
 
     /// The memory that can go back to guests; negative if the node has none.
     pub(super) fn spare(&self) -> Size {
-        self.unpromised() - self.buffer.size - self.set_aside - self.next_starts
+        self.unpromised() - self.buffer.size - self.held_back
     }
 
     /// The memory for growths above the owner's size, if `owed` must stay free for other guests.
@@ -214,6 +229,34 @@ pub(super) fn is_starting(vm: &VmView) -> bool {
         && vm.uptime.get().is_some_and(|uptime| uptime < STARTS)
 }
 
+/// Whether `vm` has just started or grown, so that all its memory counts as used.
+pub(super) fn is_filling(vm: &VmView, state: &ResourceLearned, now: Moment) -> bool {
+    let grown = (state.last_change_here()).filter(|at| Some(*at) != state.last_shrink);
+    let is_measured = vm.kind() == GuestKind::Qemu && vm.memory.resident.value().is_some();
+    is_starting(vm) || (is_measured && grown.is_some_and(|at| now.since(at) < STARTS))
+}
+
+/// The memory above its `balloon` that a VM has only until its balloon driver runs. Linux does not touch it; for Windows, it
+/// is in [`MemoryDemand::starting`].
+fn only_during_boot(vm: &VmView) -> Size {
+    let boots = !vm.resumed && (vm.uptime.get()).is_some_and(|up| up < MemoryDemand::BOOT);
+    let target = (vm.memory.balloon.configured).filter(|size| boots && *size > Mib::ZERO);
+    target.map_or(Size::ZERO, |size| {
+        (may_use(vm) - size.into()).max(Size::ZERO)
+    })
+}
+
+/// The memory that a shrink still takes from `vm`. A slow balloon moves on after its change has ended.
+pub(super) fn falling(vm: &VmView, state: &ResourceLearned, now: Moment) -> Size {
+    let shrunk = (state.last_shrink).filter(|at| Some(*at) == state.last_change);
+    let balloon = &vm.memory.balloon;
+    let moves_on = shrunk.is_some_and(|at| now.since(at) < STILL_MOVES) && !balloon.is_automatic();
+    let sizes = (balloon.actual.get().zip(balloon.configured))
+        .filter(|(_, target)| moves_on && *target > Mib::ZERO);
+    let rest = sizes.map_or(Mib::ZERO, |(has, target)| has.saturating_sub(target));
+    pending_release(vm, Resource::Memory).max(rest.into())
+}
+
 /// The memory of the room requests whose guests do not run yet.
 fn requested(snapshot: &Snapshot) -> Size {
     let demand = &snapshot.host.demand;
@@ -244,8 +287,7 @@ pub(super) fn auto_ballooning_minimum(vm: &VmView) -> Option<Mib> {
 
 /// See [`NodeMemory::pvestatd_share`]. The node uses `above_target` more than pvestatd aims at. All VMs count with equal
 /// `shares` (AutoBalloon.pm: compute_alg1).
-fn pvestatd_share(snapshot: &Snapshot, above_target: Size) -> Option<Size> {
-    let others = snapshot.host.demand.auto_ballooned?;
+fn pvestatd_share(snapshot: &Snapshot, others: AutoBallooned, above_target: Size) -> Size {
     let (mut vms, mut shared) = (others.vms, Size::from(others.above_minimum) - above_target);
     for vm in running(snapshot) {
         if let Some((least, resident)) = auto_ballooning_minimum(vm).zip(vm.memory.resident.get()) {
@@ -253,7 +295,7 @@ fn pvestatd_share(snapshot: &Snapshot, above_target: Size) -> Option<Size> {
             shared += Size::from(resident) - least.into();
         }
     }
-    Some((shared / f64::from(vms.max(1))).max(Size::ZERO))
+    (shared / f64::from(vms.max(1))).max(Size::ZERO)
 }
 
 /// The memory that a guest may use but does not occupy yet. If a value is unknown, a VM counts with its configured

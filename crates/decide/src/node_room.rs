@@ -22,6 +22,8 @@ const ROUNDING: f64 = 1e-9;
 pub(super) enum Demand {
     /// Memory up to the owner's size that the guest needs now.
     Need,
+    /// The rest of such a growth up to the owner's size, with which the policy stays ahead of the need.
+    Headroom,
     /// Memory up to the owner's size for a hint, a daily peak or the minimum.
     Announced,
     /// Memory above the owner's size, and all CPU.

@@ -38,6 +38,8 @@ pub(super) struct Proposal {
     pub(super) own_room: Size,
     /// The memory that the guest lacks of its owner's size. Zero for CPU.
     pub(super) owed: Size,
+    /// The memory that the guest lacks of its present need plus two margins. Zero for CPU.
+    pub(super) needed: Size,
     /// The part of its owner's size that the agent has taken from the VM, even if it is not measured now. Zero for CPU.
     pub(super) lent: Size,
     /// The allocation that the guest can give to the node, or get back from it.
@@ -111,6 +113,7 @@ impl Proposal {
             refused: None,
             own_room: Size::ZERO,
             owed: Size::ZERO,
+            needed: Size::ZERO,
             lent: Size::ZERO,
             stake: None,
             low_reading: None,
@@ -156,19 +159,28 @@ impl Proposal {
         }
     }
 
-    /// The part of the growth that is of the kind `demand`, if any.
-    fn request(&self, demand: Demand) -> Option<Request> {
-        let (lever, _) = self.target.as_ref()?;
-        let growth = self.allocation_delta();
+    /// The amounts of growth between which it is of the kind `demand`.
+    fn part(&self, demand: Demand) -> (Size, Size) {
         let is_announced = matches!(
             self.verdict.reason.cause(),
             Reason::Hinted { .. } | Reason::PeakAhead { .. } | Reason::OutsideLimits { .. }
         );
-        let extra = match (demand, is_announced && !self.starved) {
-            (Demand::Need, false) | (Demand::Announced, true) => growth.min(self.owed),
-            (Demand::Need | Demand::Announced, _) => Size::ZERO,
-            (Demand::Extra, _) => growth - self.owed,
-        };
+        let needed = self.needed.min(self.owed);
+        match (demand, is_announced && !self.starved) {
+            (Demand::Need, false) => (Size::ZERO, needed),
+            (Demand::Headroom, false) => (needed, self.owed),
+            (Demand::Announced, true) => (Size::ZERO, self.owed),
+            (Demand::Extra, _) => (self.owed, Size::INFINITE),
+            _ => (Size::ZERO, Size::ZERO),
+        }
+    }
+
+    /// The part of the growth that is of the kind `demand`, if any.
+    fn request(&self, demand: Demand) -> Option<Request> {
+        let (lever, _) = self.target.as_ref()?;
+        let growth = self.allocation_delta();
+        let (from, to) = self.part(demand);
+        let extra = growth.min(to) - from;
         // A growth that fits into the VM's own room (free huge pages) needs nothing from the node.
         (growth > self.own_room && extra > Size::ZERO).then(|| Request {
             demand,
@@ -177,16 +189,13 @@ impl Proposal {
             kind: self.kind,
             urgent: self.urgent,
             // A guest in need takes any memory that the node has.
-            was_refused: self.was_refused && demand != Demand::Need,
+            was_refused: self.was_refused && !matches!(demand, Demand::Need | Demand::Headroom),
         })
     }
 
     /// Cuts the target to the grant for `request`, and records the part that was refused.
     fn accept(&mut self, request: Request, grant: Grant) {
-        let earlier = match request.demand {
-            Demand::Need | Demand::Announced => Size::ZERO,
-            Demand::Extra => self.owed,
-        };
+        let earlier = self.part(request.demand).0;
         let granted = match grant {
             Err(reason) if earlier == Size::ZERO => {
                 (self.refused, self.target) = (Some(request), None);

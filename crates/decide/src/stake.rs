@@ -8,7 +8,7 @@ use super::answer::PolicyAnswer;
 use super::engine::Evaluation;
 use super::learned::{HandHold, Learned};
 use super::levers::UsableLever;
-use super::node_memory::{auto_ballooning_minimum, is_starting};
+use super::node_memory::{auto_ballooning_minimum, falling, is_filling, is_starting};
 use super::node_room::{pending_growth, pending_release};
 use super::range::{Range, is_moved_by_proxmox};
 use super::usage::current_usage;
@@ -31,6 +31,8 @@ pub(super) struct Stake {
     pub(super) keeps: Size,
     /// The size for the peak of the last minutes.
     pub(super) least: Size,
+    /// See [`Evaluation::size_by_pvestatd`].
+    pub(super) share: Option<Size>,
     /// The size of the guest on a node with room.
     pub(super) rests_at: Size,
     /// The present need.
@@ -90,7 +92,12 @@ impl Evaluation<'_> {
             Resource::Cpu => Size::ZERO,
         };
         let stop = |size| (range.stop_for(lever, size)).max(lever.stops.stop_at_least(floor));
-        let least = stop(sizes.least);
+        // Below the reserve, the node is about to kill a VM. A guest that does not grow then keeps only its need.
+        let is_critical = (self.memory).is_some_and(|memory| memory.available < Size::ZERO);
+        let least = match floor > Size::ZERO && is_critical && sizes.least < Size::INFINITE {
+            true => stop(sizes.least.min(floor + Size::from(ABOVE_MARGIN) * 0.5)),
+            false => stop(sizes.least),
+        };
         let (lends, shrinks_to) = self.next_step_down(vm, lever, least, learned);
 
         let resting = self.resting_size(vm, lever, range.top);
@@ -103,7 +110,12 @@ impl Evaluation<'_> {
             return None;
         }
 
-        let has = lever.allocation + pending_growth(vm, resource) - pending_release(vm, resource);
+        let state = learned.state(vm.id, resource);
+        let release = match resource {
+            Resource::Memory => falling(vm, state, self.now),
+            Resource::Cpu => pending_release(vm, resource),
+        };
+        let has = lever.allocation + pending_growth(vm, resource) - release;
         let mut stake = Stake {
             keeps: stop(sizes.keeps),
             least,
@@ -112,14 +124,21 @@ impl Evaluation<'_> {
             shrinks_to,
             grows_to,
             wish: wish.map_or(Wish::Repayment { waits }, |(_, wish)| wish),
-            uses_cache: learned.state(vm.id, resource).keep_cache_until.is_some(),
+            uses_cache: state.keep_cache_until.is_some(),
             ..Stake::fixed(vm, lever, has)
         };
         if resource == Resource::Memory {
+            let share = self.size_by_pvestatd(vm, floor.to_mib());
+            stake.share = share.map(|size| lever.stops.stop_at_most(size));
             // Above the owner's size, a VM keeps only what it uses: the others must not lend for its old peak.
             let own = lever.owners_size(vm).max(least);
             (stake.keeps, stake.rests_at) = (stake.keeps.min(own), stake.rests_at.min(own));
-            if let Some(resident) = vm.memory.resident.get().filter(|_| !is_starting(vm)) {
+            if let Some(resident) = vm
+                .memory
+                .resident
+                .get()
+                .filter(|_| !is_filling(vm, state, self.now))
+            {
                 stake.holds = has.min(resident.into());
             }
         }
@@ -145,8 +164,8 @@ impl Evaluation<'_> {
         })
     }
 
-    /// The most that a VM keeps of its peaks if its owner chose auto-ballooning, and a VM that did not opt in would pay for
-    /// them: the size that pvestatd would give it. `least` is its need plus the margin.
+    /// The size that pvestatd would give a VM whose owner chose auto-ballooning, beside such a VM that did not opt in. The
+    /// VM keeps its peaks only up to this size, since the other would pay for them. `least` is its need plus the margin.
     pub(super) fn size_by_pvestatd(&self, vm: &VmView, least: Mib) -> Option<Size> {
         let share = self.memory?.pvestatd_share? + auto_ballooning_minimum(vm)?.into();
         Some(share.max((least + ABOVE_MARGIN).into()))
@@ -261,6 +280,7 @@ impl Stake {
             holds: has,
             keeps: has,
             least: has,
+            share: None,
             rests_at: has,
             need: current_usage(vm, lever.lever),
             lends: Lends::No,

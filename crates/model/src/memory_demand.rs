@@ -1,6 +1,7 @@
 //! The demands on the node's memory that the views of the managed guests do not show.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use serde::Serialize;
 
@@ -10,7 +11,7 @@ use crate::{Mib, Percent, VmId};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct MemoryDemand {
     /// The part of [`Unselected::untouched`](crate::Unselected::untouched) that belongs to VMs that have just started
-    /// or are migrating in.
+    /// or are migrating in. It also has the memory above its `balloon` that a managed Windows VM touches while it boots.
     pub starting: Mib,
     /// The guests that run or are migrating in, and are not among the managed guests of this node.
     pub running: BTreeSet<VmId>,
@@ -22,8 +23,14 @@ pub struct MemoryDemand {
     pub swapped: Mib,
     /// Whether the node has swapped out or stalled on memory in the last seconds.
     pub is_strained: bool,
-    /// The auto-ballooned VMs that did not opt in, if any runs.
+    /// The auto-ballooned VMs that did not opt in, and pvestatd's target. `None` is the same as the default.
     pub auto_ballooned: Option<AutoBallooned>,
+}
+
+impl MemoryDemand {
+    /// The time after its start in which a VM can have all its `memory`, whatever its `balloon`. Windows writes to all of
+    /// it then.
+    pub const BOOT: Duration = Duration::from_secs(60);
 }
 
 /// Memory that is held free for a start. It counts as a VM that has started and touched nothing yet.
@@ -44,4 +51,19 @@ pub struct AutoBallooned {
     pub vms: u32,
     /// The memory that they occupy above their `balloon`.
     pub above_minimum: Mib,
+}
+
+impl AutoBallooned {
+    /// The target of a node whose configuration has none (pvestatd.pm: auto_balloning).
+    pub const DEFAULT_TARGET: Percent = Percent::whole(80);
+}
+
+impl Default for AutoBallooned {
+    fn default() -> Self {
+        Self {
+            target: Self::DEFAULT_TARGET,
+            vms: 0,
+            above_minimum: Mib::ZERO,
+        }
+    }
 }

@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 use vm_autoscale_host::clock;
 use vm_autoscale_host::file::read_text;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{GuestKind, NodeName, OtherNode, Percent, Reading, Source, VmId};
+use vm_autoscale_model::{
+    AutoBallooned, GuestKind, NodeName, OtherNode, Percent, Reading, Source, VmId,
+};
 use vm_autoscale_pve::pmxcfs::{self, Counters};
 use vm_autoscale_pve::vmlist::VmList;
 use vm_autoscale_pve::{Datacenter, VmConfig};
@@ -18,10 +20,6 @@ use super::other_nodes::OtherNodes;
 const DATACENTER_EVERY: Duration = Duration::from_secs(10);
 /// The time for which the last known pools and tags stand in for unreadable ones.
 const DATACENTER_KEPT: Duration = Duration::from_secs(30);
-
-/// The memory usage that auto-ballooning aims at, unless the node's configuration has `ballooning-target`
-/// (pvestatd.pm: auto_balloning).
-pub(super) const DEFAULT_BALLOONING_TARGET: Percent = Percent::whole(80);
 
 /// The parts of /etc/pve that only some settings need.
 #[derive(Debug, Clone, Copy, Default)]
@@ -95,7 +93,7 @@ impl Files {
             known: BTreeMap::new(),
             others: OtherNodes::default(),
             datacenter: None,
-            ballooning_target: DEFAULT_BALLOONING_TARGET,
+            ballooning_target: AutoBallooned::DEFAULT_TARGET,
         }
     }
 
@@ -136,7 +134,7 @@ impl Files {
         }
         match read_text(&self.layout.pve_local().join("config")) {
             Ok(text) => self.ballooning_target = ballooning_target(&text),
-            Err(e) if e.is_missing() => self.ballooning_target = DEFAULT_BALLOONING_TARGET,
+            Err(e) if e.is_missing() => self.ballooning_target = AutoBallooned::DEFAULT_TARGET,
             Err(_) => {}
         }
         match Datacenter::read(&self.layout) {
@@ -233,7 +231,7 @@ impl Files {
 fn ballooning_target(config: &str) -> Percent {
     let value = |line: &str| line.strip_prefix("ballooning-target:")?.trim().parse().ok();
     let percent = config.lines().find_map(value).filter(|n: &u32| *n <= 100);
-    percent.map_or(DEFAULT_BALLOONING_TARGET, Percent::whole)
+    percent.map_or(AutoBallooned::DEFAULT_TARGET, Percent::whole)
 }
 
 #[cfg(test)]

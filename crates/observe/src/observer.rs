@@ -12,9 +12,9 @@ use tokio::sync::Notify;
 use vm_autoscale_host::Job;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    Boundary, Candidate, Cores, FailoverFit, HostView, Limits, MemoryDemand, MemoryNeed, Mib,
-    NodeName, OtherNode, Percent, Power, Reading, RunningChange, Selection, Settings, Source,
-    UnresponsiveParts, Unselected, VmId, VmRef, VmView,
+    AutoBallooned, Boundary, Candidate, Cores, FailoverFit, HostView, Limits, MemoryDemand,
+    MemoryNeed, Mib, NodeName, OtherNode, Percent, Power, Reading, RunningChange, Selection,
+    Settings, Source, UnresponsiveParts, Unselected, VmId, VmRef, VmView,
 };
 use vm_autoscale_pve::ladder::ModuleLimits;
 use vm_autoscale_pve::{CommandLimits, Datacenter, GuestResources, Pvesh, VmConfig};
@@ -24,7 +24,7 @@ use super::assemble::{DaemonInputs, Readings};
 use super::blocking_worker::BlockingWorker;
 use super::clock::{OwnClock, TimePoint};
 use super::container::{ContainerReading, WatchedContainer};
-use super::files::{DEFAULT_BALLOONING_TARGET, Files, GuestEntry, Listing, OptionalFiles};
+use super::files::{Files, GuestEntry, Listing, OptionalFiles};
 use super::late::Undelivered;
 use super::monitors::{Monitors, Question};
 use super::node::Node;
@@ -97,7 +97,7 @@ impl Observer {
             other_guests: Workers::default(),
             other_resources: BTreeMap::new(),
             arrivals: Arrivals::default(),
-            ballooning_target: DEFAULT_BALLOONING_TARGET,
+            ballooning_target: AutoBallooned::DEFAULT_TARGET,
             monitors: Monitors::new(Handle::current()),
             failures: Vec::new(),
             host: Node::default(),
@@ -267,7 +267,7 @@ impl Observer {
         let unselected = self.unselected(&own, depth).await;
         // 3. The views of the node and its guests.
         let point = self.clock.now();
-        let host = self.view_of_host(point, unselected);
+        let mut host = self.view_of_host(point, unselected);
         let sys = self.layout.sys();
         let node = NodeFacts {
             sys: &sys,
@@ -302,6 +302,9 @@ impl Observer {
             view.running_changes = running_changes.get(vm).cloned().unwrap_or_default();
             if let Some(config) = listed.last_config() {
                 view.member = self.datacenter.member(*vm, config);
+            }
+            if own.get(vm).is_some_and(|config| config.is_windows()) {
+                host.demand.starting = host.demand.starting + touched_during_boot(&view);
             }
             vms.insert(*vm, view);
         }
@@ -397,6 +400,18 @@ impl Observer {
             .map(|(vm, l)| (*vm, l.clone()))
             .collect()
     }
+}
+
+/// The memory above its `balloon` that a Windows VM is still going to touch in its boot.
+fn touched_during_boot(vm: &VmView) -> Mib {
+    let boots = !vm.resumed && (vm.uptime.get()).is_some_and(|up| up < MemoryDemand::BOOT);
+    let memory = &vm.memory;
+    let target = (memory.balloon.configured).filter(|size| boots && *size > Mib::ZERO);
+    let has = memory.balloon.actual.get().unwrap_or(memory.configured);
+    let sizes = target.zip(memory.resident.get());
+    sizes.map_or(Mib::ZERO, |(target, resident)| {
+        has.saturating_sub(target.max(resident))
+    })
 }
 
 /// The optional parts of /etc/pve that `settings` need.

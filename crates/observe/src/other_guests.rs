@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{Cores, GuestKind, Mib, Unselected, VmId, VmView};
+use vm_autoscale_model::{Cores, GuestKind, MemoryDemand, Mib, Unselected, VmId, VmView};
 use vm_autoscale_pve::cgroup::{Cgroup, MemoryUse};
 use vm_autoscale_pve::container::ContainerRunState;
 use vm_autoscale_pve::process::QemuProcess;
@@ -15,9 +15,6 @@ use vm_autoscale_pve::{ContainerCgroup, VmConfig};
 
 use super::files::GuestEntry;
 use super::reader::{Depth, FileId, READ_EVERY, file_id};
-
-/// The time after its start in which Windows has written to all of its `memory`, whatever its `balloon`.
-const WINDOWS_BOOT: Duration = Duration::from_secs(60);
 
 /// One reading of such a guest.
 #[derive(Debug, Clone, Copy, Default)]
@@ -92,7 +89,7 @@ impl OtherReading {
         }
         let Ok(used) = group.memory() else { return };
         self.is_starting = may_start;
-        if config.is_windows() && uptime < WINDOWS_BOOT {
+        if config.is_windows() && uptime < MemoryDemand::BOOT {
             self.resources.untouched =
                 unoccupied_memory(Some(used), config, config.is_pinned(), config.memory);
         }

@@ -91,6 +91,66 @@ fn untouched_memory_makes_vms_give_way_only_during_a_start() {
 }
 
 #[test]
+fn a_linux_vm_that_boots_counts_only_with_its_balloon() {
+    for (uptime, gives_way) in [(5, false), (90, true)] {
+        let mut node = just_fitting();
+        node.touched[0] = GIB;
+        set_uptime(&mut node, 101, uptime);
+        let memory = &mut node.story.vm(101).memory;
+        memory.balloon.actual = Reading::known(Mib::gib(16), NOW, Source::Qemu);
+        let changes = node.step().changes;
+        assert_eq!(changes.iter().any(|c| c.vm.get() != 101), gives_way);
+    }
+}
+
+#[test]
+fn headroom_leaves_the_memory_that_another_vm_has_just_got() {
+    let mut node = packed();
+    node.story.snapshot.cluster.quorate = Reading::known(false, NOW, Source::Proc);
+    let before = node.sizes();
+    node.touched.clone_from(&before);
+    for index in 0..3 {
+        node.needs[index] = before[index] - 20;
+        node.run(1);
+        assert!(node.sizes()[index] >= node.needs[index] + 1024);
+    }
+    assert!(total(&node) <= node.room + 2 * 1088, "{:?}", node.sizes());
+}
+
+#[test]
+fn below_the_reserve_a_vm_keeps_only_its_need() {
+    let mut node = Node::with(&[8]);
+    for need in [6000, 3000] {
+        node.needs[0] = need;
+        node.run(1);
+    }
+    node.room = 8 * GIB;
+    node.run(5);
+    assert_eq!(node.sizes(), [6912]);
+    node.room = 5000;
+    node.run(1);
+    assert!(
+        (3712..5000).contains(&node.sizes()[0]),
+        "{:?}",
+        node.sizes()
+    );
+}
+
+#[test]
+fn a_balloon_that_still_moves_after_its_change_is_not_replaced_by_another() {
+    let mut node = just_fitting();
+    node.room -= BUFFER / 3;
+    let changes = node.step().changes;
+    assert_ne!(changes, []);
+    for change in changes {
+        let actual = &mut node.story.vm(change.vm.get()).memory.balloon.actual;
+        *actual = Reading::known(Mib::gib(8), NOW, Source::Qemu);
+    }
+    assert!((0..5).all(|_| node.step().changes.is_empty()));
+    assert_ne!(node.run(1), [], "it has not moved for half a minute");
+}
+
+#[test]
 fn a_room_request_counts_as_a_start_until_its_vm_runs() {
     let mut node = just_fitting();
     let room = node.step().room.unwrap();

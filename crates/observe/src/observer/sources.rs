@@ -13,8 +13,8 @@ use crate::other_guests::{self, OtherGuest, OtherReading};
 use crate::reader::{Depth, Numbers, Reader};
 use crate::workers::Results;
 use vm_autoscale_model::{
-    AutoBallooned, Boundary, HostView, MemoryDemand, Mib, OtherNode, Power, Reading, Source,
-    Unselected, VmId, VmView,
+    AutoBallooned, Boundary, HostView, MemoryDemand, OtherNode, Power, Reading, Source, Unselected,
+    VmId, VmView,
 };
 use vm_autoscale_pve::VmConfig;
 
@@ -149,6 +149,10 @@ impl Observer {
         self.other_resources = others.iter().map(resources).collect();
 
         let (mut all, mut demand) = (Unselected::default(), MemoryDemand::default());
+        let mut sum = AutoBallooned {
+            target: self.ballooning_target,
+            ..AutoBallooned::default()
+        };
         for (vm, guest) in &self.other_resources {
             all.cores = all.cores + guest.resources.cores;
             all.untouched = all.untouched + guest.resources.untouched;
@@ -157,11 +161,6 @@ impl Observer {
                 demand.starting = demand.starting + guest.resources.untouched;
             }
             if let Some(above_minimum) = guest.above_minimum {
-                let sum = demand.auto_ballooned.get_or_insert(AutoBallooned {
-                    target: self.ballooning_target,
-                    vms: 0,
-                    above_minimum: Mib::ZERO,
-                });
                 (sum.vms, sum.above_minimum) = (sum.vms + 1, sum.above_minimum + above_minimum);
             }
         }
@@ -170,6 +169,7 @@ impl Observer {
             demand.starting = demand.starting + untouched;
             demand.running.insert(vm);
         }
+        demand.auto_ballooned = Some(sum);
         (all, demand)
     }
 
