@@ -116,12 +116,17 @@ impl OwnedConfig {
         if record.options.is_empty() && !record.deflate_on_oom {
             return Ok(undone);
         }
-        // These values make no difference to the running QEMU.
+        // These values make no difference to the running QEMU. If the agent has grown the guest to its ceiling, a release
+        // still needs the values that hold it back.
         let is = &self.config;
+        let is_owners = |name| self.set_by_agent(name).is_none();
+        let has_all_memory = is.memory_given() == is.memory && is_owners("balloon");
         let is_idle = |name: &str| match name {
-            "vcpus" => is.plugged_vcpus() == is.max_vcpus(),
-            "shares" => is.memory_given() == is.memory,
-            "balloon" => is.balloon >= Some(is.memory) && values.get(name) == Some(&None),
+            "vcpus" => is.plugged_vcpus() == is.max_vcpus() && is_owners("vcpus"),
+            "shares" => has_all_memory,
+            "balloon" => {
+                has_all_memory && is.balloon >= Some(is.memory) && values.get(name) == Some(&None)
+            }
             _ => false,
         };
         record.is_undone = true;
