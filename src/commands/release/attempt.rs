@@ -121,6 +121,8 @@ pub(crate) async fn attempt(
         );
     }
     executor.delete_vm_data(config.kind(), vm, by).await?;
+    // A line that stays has no effect after the power cycle.
+    executor.remove_spent_line(vm).await.ok();
     let larger = larger.map(ReleaseWarning::LargerInNotes);
     finished.released.warn(larger);
     let unknown = unknown.map(|line| ReleaseWarning::UnknownLine(line.to_string()));

@@ -109,6 +109,18 @@ impl Executor {
         .await
     }
 
+    /// See [`OwnedConfig::remove_spent_line`].
+    ///
+    /// # Errors
+    /// The files cannot be read, or an undo waits and the VM is locked or its files cannot be written.
+    pub async fn remove_spent_line(&self, vm: VmId) -> Result<(), OutcomeCause> {
+        if self.own_pending(vm).await?.is_empty() {
+            return Ok(());
+        }
+        self.edit_file(vm, |guest, files, _| guest.remove_spent_line(files))
+            .await
+    }
+
     /// Runs `edit` under the VM's lock, which also keeps the VM from starting, and tells it whether the VM runs.
     async fn edit_file<T: Send + 'static>(
         &self,

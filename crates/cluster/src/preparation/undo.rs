@@ -133,4 +133,17 @@ impl OwnedConfig {
         self.write_values(files, &mut record, &values, |name| !runs || is_idle(name))?;
         Ok(undone)
     }
+
+    /// Removes the line in the notes of a released VM, if pending values of an undo replace all that it records. The caller has
+    /// held the VM's lock since [`Self::read`].
+    ///
+    /// # Errors
+    /// The files cannot be read or written.
+    pub fn remove_spent_line(&self, files: &impl SharedFiles) -> Result<(), Denied> {
+        let mut record = self.record(files)?;
+        match record.is_undone {
+            true => self.write_values(files, &mut record, &Values::new(), |_| false),
+            false => Ok(()),
+        }
+    }
 }
