@@ -18,6 +18,9 @@ use super::usage::{self, Usage};
 /// choose their sizes at their start, by the resources that they find.
 pub(super) const STARTS: Duration = Duration::from_secs(5 * 60);
 
+/// The time for which the growth after a deflation waits for room. A guest that takes nothing more can shrink after it.
+const FOLLOWS_DEFLATION: Duration = Duration::from_secs(10 * 60);
+
 /// The size that a VM should have, by its policy and by the rules for all policies, and the measurements behind it.
 pub(super) struct PolicyAnswer {
     /// The wanted size; the present size if nothing is to change.
@@ -101,7 +104,8 @@ impl Evaluation<'_> {
         }
 
         // The target of the balloon follows the guest, whose driver would otherwise give the memory up again.
-        if state.trace.has_deflated() && lever.grows_to(range.top) {
+        let is_recent = state.trace.rested(self.now) < FOLLOWS_DEFLATION;
+        if state.trace.has_deflated() && is_recent && lever.grows_to(range.top) {
             let reserve = Size::from(least_free(vm.kind(), usage.least));
             answer.wanted = answer.wanted.max(range.top.min(lever.allocation + reserve));
             (answer.short, answer.reason) = (true, Reason::Deflated);

@@ -213,12 +213,7 @@ pub(super) fn serve_claims(
             Lends::AsLastResort | Lends::No => stake.has,
         };
         let takes_part = proposal.kind == GuestKind::Qemu && proposal.target.is_none();
-        // Above its share, a VM would give way again for pvestatd's target.
-        let most = (stake.grows_to.unwrap_or(stake.has)).min(
-            stake
-                .share
-                .map_or(Size::INFINITE, |size| size.max(stake.has)),
-        );
+        let most = stake.grows_to.unwrap_or(stake.has);
         (takes_part && !stake.is_auto_ballooned).then_some((least, most))
     });
     let held: Size = vms.iter().map(|vm| vm.has).sum();

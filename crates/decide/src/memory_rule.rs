@@ -1,17 +1,18 @@
 //! The rule by which the node's memory is divided.
 //!
-//! The node keeps a buffer free above its reserve, so that a growth need not wait for a shrink. Each tick has three
-//! steps, on the figures of [`NodeMemory`]:
+//! The node keeps a buffer free above its reserve, so that a growth need not wait for a shrink. Each tick has three steps,
+//! on the figures of [`NodeMemory`]:
 //!
-//! 1. **Grant.** A guest in need gets the memory that is really available, up to its owner's size; its headroom
-//!    leaves the memory of VMs that have just started or grown. Every other growth gets only memory that is not promised: not in any guest's allocation, touched or not. Above the owner's size, the
-//!    limits under `host` apply too, and the buffer and all that guests of the same or a higher priority have lent stay
-//!    free.
+//! 1. **Grant.** Up to its owner's size, a guest in need gets the memory that is really available; only its headroom
+//!    leaves out what other VMs have just got. Every other growth gets only memory that is not promised: not in any
+//!    guest's allocation, touched or not. Above the owner's size, the limits under `host` apply too, and the buffer and all
+//!    that guests of the same or a higher priority have lent stay free.
 //! 2. **Return.** Unpromised memory beyond the buffer goes to the guests that have lent, towards their fair sizes. A guest
 //!    that is far below its fair size, or whose page cache is too small, claims the difference from the others.
-//! 3. **Reclaim.** When a quarter of the buffer is used, VMs give idle memory until it is full. Starts, fresh growths, refused
-//!    needs and claims count as used; limits never do. When the buffer is gone, VMs that are still being watched give way too, and
-//!    if all idle memory is too little, VMs keep only the peak of their last minutes, or their need below the reserve.
+//! 3. **Reclaim.** When a quarter of the buffer is used, VMs give idle memory until it is full. Starts, fresh growths,
+//!    refused needs and claims count as used, and so do the last of the ARC and the memory above pvestatd's target. Limits
+//!    never do. When the buffer is gone, VMs that are still being watched give way too. If all idle memory is too little,
+//!    VMs keep only the peak of their last minutes, and below the reserve only their need.
 //!
 //! Reclaim follows the memory in use and ends at the full buffer. A return follows the promised memory, which is never
 //! less, and begins above the full buffer. So under a constant load, no guest shrinks and grows again.
@@ -97,11 +98,10 @@ fn give_back(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) -> Size {
         memory.spare(),
         buffer.size * 0.5,
     ));
-    let slack = buffer.size - buffer.low();
     // The claims divide no memory that is held back, but can borrow it.
     let beyond_buffer = memory.unpromised() - buffer.size;
     let spare = memory.spare().max(beyond_buffer.min(Size::ZERO));
-    let (given, claimed) = balance::serve_claims(proposals, spare, beyond_buffer + slack);
+    let (given, claimed) = balance::serve_claims(proposals, spare, beyond_buffer + buffer.slack());
     memory.hand_out(given);
 
     // A claim is served from unpromised memory. If much is promised, reclaim would take more than the claim gains.
@@ -112,36 +112,37 @@ fn give_back(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) -> Size {
     }
 }
 
-fn reclaim(proposals: &mut [&mut Proposal], memory: &NodeMemory, refused: Size, claimed: Size) {
-    let buffer = memory.buffer;
-    let free =
-        memory.after_starts + memory.being_freed + balance::planned_shrinks(proposals) - refused;
-    if free - claimed.max(memory.set_aside) >= buffer.low() {
-        return;
-    }
-    let idle: Size = proposals.iter().map(|p| p.reclaimable(Depth::Idle)).sum();
-    let (amount, depth, cause) = if memory.is_buffer_gone && buffer.is_gone(free + idle) {
-        (
-            buffer.size * 0.5 - free,
-            Depth::Peaks,
-            memory.cause(refused),
-        )
-    } else if free < buffer.low() {
-        (buffer.size - free, Depth::Idle, memory.cause(refused))
-    } else if free - claimed < buffer.low() {
-        (
-            buffer.size + claimed - free,
-            Depth::Idle,
-            ReclaimCause::FairShare,
-        )
-    } else {
-        (
-            buffer.size + memory.set_aside - free,
-            Depth::Share,
-            memory.set_aside_for,
-        )
-    };
+/// The amount that VMs must give, how far they go for it, and why. `None` if the node has enough.
+fn shortage(
+    proposals: &[&mut Proposal],
+    memory: &NodeMemory,
+    refused: Size,
+    claimed: Size,
+) -> Option<(Size, Depth, ReclaimCause)> {
+    let (buffer, cause) = (memory.buffer, memory.cause(refused));
+    let freed = memory.being_freed + balance::planned_shrinks(proposals);
+    let free = memory.after_starts + freed - refused;
+    let lacks = |more: Size| (free - more < buffer.low()).then_some(buffer.size + more - free);
+    let idle = || -> Size { proposals.iter().map(|p| p.reclaimable(Depth::Idle)).sum() };
+    let above_target = memory.above_target - freed;
 
+    if memory.is_buffer_gone && buffer.is_gone(free + idle()) {
+        Some((buffer.size * 0.5 - free, Depth::Peaks, cause))
+    } else if let Some(amount) = lacks(Size::ZERO) {
+        Some((amount, Depth::Idle, cause))
+    } else if let Some(amount) = lacks(claimed) {
+        Some((amount, Depth::Idle, ReclaimCause::FairShare))
+    } else if above_target > buffer.slack() {
+        Some((above_target, Depth::Idle, ReclaimCause::AutoBallooning))
+    } else {
+        Some((lacks(memory.set_aside)?, Depth::Share, memory.set_aside_for))
+    }
+}
+
+fn reclaim(proposals: &mut [&mut Proposal], memory: &NodeMemory, refused: Size, claimed: Size) {
+    let Some((amount, depth, cause)) = shortage(proposals, memory, refused, claimed) else {
+        return;
+    };
     let gives = |p: &Proposal| {
         p.stake.as_ref().is_some_and(|stake| {
             // pvestatd keeps its own balance among the VMs that it moves.

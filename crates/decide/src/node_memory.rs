@@ -44,9 +44,14 @@ impl Buffer {
         }
     }
 
+    /// The part that can be used before VMs give way.
+    pub(super) fn slack(self) -> Size {
+        self.size * 0.25
+    }
+
     /// The level below which VMs give way.
     pub(super) fn low(self) -> Size {
-        self.size * 0.75
+        self.size - self.slack()
     }
 
     /// Whether so little is `free` that the next growth can be refused.
@@ -79,6 +84,8 @@ pub(super) struct NodeMemory {
     /// The memory beyond the buffer for which only idle memory is reclaimed, and its purpose.
     pub(super) set_aside: Size,
     pub(super) set_aside_for: ReclaimCause,
+    /// The usage above pvestatd's target, if pvestatd shrinks a VM that did not opt in for it.
+    pub(super) above_target: Size,
     /// The memory beyond the buffer that does not go back to guests.
     held_back: Size,
     /// Whether the buffer was gone before the growths of this tick.
@@ -177,6 +184,7 @@ impl NodeMemory {
                 true => ReclaimCause::AutoBallooning,
                 false => ReclaimCause::Arc,
             },
+            above_target: if has_others { above_target } else { Size::ZERO },
             held_back: for_arc.max(for_target(has_others || has_own)) + next_starts(snapshot),
             is_buffer_gone: buffer.is_gone(after_starts),
             pvestatd_share: has_others

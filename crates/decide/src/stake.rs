@@ -105,7 +105,12 @@ impl Evaluation<'_> {
         let waits = learned.gave_way(resource, calm, self.now);
         let owed = resting.filter(|size| is_held_below(vm, lever, *size));
         let wish = (sizes.wish).or(owed.map(|size| (size, Wish::Repayment { waits })));
-        let grows_to = wish.and_then(|(size, _)| self.next_step_up(vm, lever, size, learned));
+        let share = self
+            .size_by_pvestatd(vm, floor.to_mib())
+            .filter(|_| resource == Resource::Memory);
+        let share = share.map(|size| lever.stops.stop_at_most(size));
+        let size = wish.map(|(size, _)| size.min(share.unwrap_or(size)));
+        let grows_to = size.and_then(|size| self.next_step_up(vm, lever, size, learned));
         if lends == Lends::No && grows_to.is_none() {
             return None;
         }
@@ -119,6 +124,7 @@ impl Evaluation<'_> {
         let mut stake = Stake {
             keeps: stop(sizes.keeps),
             least,
+            share,
             rests_at: (resting.unwrap_or_default().max(has)).max(grows_to.unwrap_or_default()),
             lends,
             shrinks_to,
@@ -128,8 +134,6 @@ impl Evaluation<'_> {
             ..Stake::fixed(vm, lever, has)
         };
         if resource == Resource::Memory {
-            let share = self.size_by_pvestatd(vm, floor.to_mib());
-            stake.share = share.map(|size| lever.stops.stop_at_most(size));
             // Above the owner's size, a VM keeps only what it uses: the others must not lend for its old peak.
             let own = lever.owners_size(vm).max(least);
             (stake.keeps, stake.rests_at) = (stake.keeps.min(own), stake.rests_at.min(own));
@@ -153,6 +157,8 @@ impl Evaluation<'_> {
         (to, size): (Size, Option<Size>),
         learned: &Learned,
     ) -> Option<Stake> {
+        let share = self.size_by_pvestatd(vm, Mib::ZERO);
+        let size = size.map(|size| share.map_or(size, |it| lever.stops.stop_at_most(it).min(size)));
         let size = size.filter(|size| *size > to && lever.lever.resource() == Resource::Memory)?;
         if self.used_up_budget(vm, Resource::Memory).is_some() {
             return None;
@@ -165,7 +171,8 @@ impl Evaluation<'_> {
     }
 
     /// The size that pvestatd would give a VM whose owner chose auto-ballooning, beside such a VM that did not opt in. The
-    /// VM keeps its peaks only up to this size, since the other would pay for them. `least` is its need plus the margin.
+    /// VM keeps its peaks and gets spare memory only up to this size, since the other would pay for more.
+    /// `least` is its need plus the margin.
     pub(super) fn size_by_pvestatd(&self, vm: &VmView, least: Mib) -> Option<Size> {
         let share = self.memory?.pvestatd_share? + auto_ballooning_minimum(vm)?.into();
         Some(share.max((least + ABOVE_MARGIN).into()))

@@ -276,6 +276,21 @@ fn only_a_vm_that_deflates_goes_below_a_quarter_and_it_keeps_what_it_takes() {
 }
 
 #[test]
+fn a_vm_that_has_deflated_without_room_gives_the_memory_back_later() {
+    let mut node = Node::with(&[8]);
+    node.story.profile().memory.max = Some(Mib::gib(16));
+    node.story.vm(101).memory.balloon.deflates_on_oom = true;
+    node.story.settings.host.max_memory = vm_autoscale_model::Percent::whole(10);
+    node.run(1);
+    node.story.vm(101).memory.balloon.actual = Reading::known(Mib::gib(12), NOW, Source::Qemu);
+    for (need, minutes) in [(11_000, 2), (1024, 300)] {
+        node.needs[0] = need;
+        node.run(minutes);
+    }
+    assert_eq!(node.sizes(), [8192]);
+}
+
+#[test]
 fn a_full_node_names_what_it_lacks_and_a_vm_that_fits_elsewhere() {
     let mut node = Node::with(&[8, 12, 16]);
     assert_eq!(node.step().full, None);
