@@ -98,10 +98,11 @@ fn give_back(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) -> Size {
         memory.spare(),
         buffer.size * 0.5,
     ));
-    // The claims divide no memory that is held back, but can borrow it.
+    // The claims divide no memory that is held back, but can borrow it up to pvestatd's target.
     let beyond_buffer = memory.unpromised() - buffer.size;
     let spare = memory.spare().max(beyond_buffer.min(Size::ZERO));
-    let (given, claimed) = balance::serve_claims(proposals, spare, beyond_buffer + buffer.slack());
+    let usable = (memory.above_target).map_or(beyond_buffer, |above| beyond_buffer.min(-above));
+    let (given, claimed) = balance::serve_claims(proposals, spare, usable + buffer.slack());
     memory.hand_out(given);
 
     // A claim is served from unpromised memory. If much is promised, reclaim would take more than the claim gains.
@@ -124,7 +125,7 @@ fn shortage(
     let free = memory.after_starts + freed - refused;
     let lacks = |more: Size| (free - more < buffer.low()).then_some(buffer.size + more - free);
     let idle = || -> Size { proposals.iter().map(|p| p.reclaimable(Depth::Idle)).sum() };
-    let above_target = memory.above_target - freed;
+    let above_target = memory.above_target.unwrap_or_default() - freed;
 
     if memory.is_buffer_gone && buffer.is_gone(free + idle()) {
         Some((buffer.size * 0.5 - free, Depth::Peaks, cause))

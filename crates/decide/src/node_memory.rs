@@ -85,7 +85,7 @@ pub(super) struct NodeMemory {
     pub(super) set_aside: Size,
     pub(super) set_aside_for: ReclaimCause,
     /// The usage above pvestatd's target, if pvestatd shrinks a VM that did not opt in for it.
-    pub(super) above_target: Size,
+    pub(super) above_target: Option<Size>,
     /// The memory beyond the buffer that does not go back to guests.
     held_back: Size,
     /// Whether the buffer was gone before the growths of this tick.
@@ -184,7 +184,7 @@ impl NodeMemory {
                 true => ReclaimCause::AutoBallooning,
                 false => ReclaimCause::Arc,
             },
-            above_target: if has_others { above_target } else { Size::ZERO },
+            above_target: has_others.then_some(above_target),
             held_back: for_arc.max(for_target(has_others || has_own)) + next_starts(snapshot),
             is_buffer_gone: buffer.is_gone(after_starts),
             pvestatd_share: has_others
@@ -219,6 +219,7 @@ impl NodeMemory {
         self.after_starts -= amount;
         self.after_all -= amount;
         self.under_limits -= amount;
+        self.above_target = self.above_target.map(|above| above + amount);
     }
 
     /// The cause of a low buffer, if the node has `refused` this much to guests.
