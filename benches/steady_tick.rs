@@ -9,6 +9,9 @@
 //!
 //! With the word `unmanaged`, it compares the cost of an unmanaged VM with that of a managed one. The goal is a tenth.
 //!
+//! With the word `fixed`, it prints the cost of a managed VM that cannot change: one as Proxmox VE creates it, on a node with
+//! room. The goal is 0.05 ms.
+//!
 //! With the word `hour`, the benchmark instead runs busy VMs for an hour. Every five minutes it prints the memory of the
 //! daemon, which must stay flat, and the bytes that the kernel has to write to the disk for the daemon.
 
@@ -51,6 +54,8 @@ enum Guests {
     Calm,
     /// Little, so the agent queries their QEMUs whenever there are new statistics.
     Tight,
+    /// Enough, and the VMs have no hotplug, so nothing of them can change while the node has room.
+    Fixed,
     /// Enough, and the guests have not opted in, so the agent samples them once a minute.
     Unmanaged,
 }
@@ -96,6 +101,12 @@ fn main() {
             .filter(|count| *count > 0)
             .for_each(compare_unmanaged);
     }
+    if std::env::args().any(|word| word == "fixed") {
+        return counts
+            .into_iter()
+            .filter(|count| *count > 0)
+            .for_each(measure_fixed);
+    }
     for count in counts {
         let quiet = measure(count, Guests::Calm, Beside::Nothing);
         if count == 0 {
@@ -118,6 +129,13 @@ fn compare_unmanaged(count: u32) {
         "an unmanaged VM costs {:.1} % of a managed one",
         unmanaged.div_duration_f64(managed) * 100.0
     );
+}
+
+/// Prints what each of `count` VMs that cannot change adds to an empty node.
+fn measure_fixed(count: u32) {
+    let empty = measure(0, Guests::Calm, Beside::Nothing);
+    let added = measure(count, Guests::Fixed, Beside::Nothing).saturating_sub(empty);
+    println!("a VM that cannot change costs {:.1?}", added / count);
 }
 
 /// Runs the daemon on a node with `count` busy VMs for an hour, and prints its memory and its writes.
@@ -185,7 +203,7 @@ fn roomy(count: u32) -> impl FnOnce(&mut Scenario) {
 /// A node with `count` VMs whose sizes fit their needs.
 fn node_with(count: u32, guests: Guests) -> Node {
     let used = match guests {
-        Guests::Calm | Guests::Unmanaged => 1500.0,
+        Guests::Calm | Guests::Fixed | Guests::Unmanaged => 1500.0,
         Guests::Tight => 3600.0,
     };
     // The counters of the simulated node rise in steps, so one sample can contain two of them, and more if the simulator is
@@ -193,10 +211,10 @@ fn node_with(count: u32, guests: Guests) -> Node {
     let cores = if count > 1000 { 0.2 } else { 0.9 };
     let vms = (0..count).map(|i| {
         let vm = Vm::new(1000 + i).cores(4).vcpus(2).memory(4096);
-        let vm = if guests == Guests::Unmanaged {
-            vm.without("tags")
-        } else {
-            vm
+        let vm = match guests {
+            Guests::Calm | Guests::Tight => vm,
+            Guests::Fixed => vm.cores(2).without("vcpus").without("hotplug"),
+            Guests::Unmanaged => vm.without("tags"),
         };
         // With a balloon below its memory, the VM would start small and grow.
         vm.balloon(4096).cpu(cores).uses_memory(used)
@@ -289,6 +307,7 @@ fn measure(count: u32, guests: Guests, beside: Beside) -> Duration {
         match guests {
             Guests::Calm => "calm",
             Guests::Tight => "tight",
+            Guests::Fixed => "fixed",
             Guests::Unmanaged => "other",
         },
         match beside {
