@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Daemon, queue};
-use vm_autoscale_model::{Repayment, VmId};
+use vm_autoscale_model::{EventKind, Repayment, VmId};
 use vm_autoscale_record::{HourlyWarnings, without_numbers};
 
 /// The pause between two repairs of a guest.
@@ -61,9 +61,14 @@ pub(crate) fn record_repayment(daemon: &mut dyn Daemon, repayment: Repayment) {
     let Some(slot) = executor.free_slot(false) else {
         return;
     };
-    let work = async move { executor.record_repayment(repayment, slot).await };
-    queue::spawn_setting_options(daemon, vm, work, move |daemon, result| {
-        let Err(why) = result else { return };
+    let tags = daemon.guests().vm_ref(vm).tags;
+    let work = async move { executor.record_repayment(repayment, &tags, slot).await };
+    queue::spawn_setting_options(daemon, vm, work, move |daemon, recorded| {
+        if let Some(baseline) = recorded.new_baseline {
+            let what = baseline.to_string();
+            daemon.record_event(Some(vm), EventKind::BaselineStored { what });
+        }
+        let Err(why) = recorded.result else { return };
         let (kind, repairs) = (daemon.kind_of(vm), &mut daemon.queue().repairs);
         repairs.unrecorded.insert(vm, Instant::now());
         if (repairs.results).is_new(&format!("{vm} {}", without_numbers(&why.to_string()))) {

@@ -12,8 +12,6 @@ use vm_autoscale_twin::{Run, generate, run, run_until, shortest};
 
 /// The kinds of failures that the agent still has. Each must occur in the hundred days, and no other may.
 const STILL_FAILING: &[Kind] = &[
-    Kind::AutoBalloonedAndBlocked,
-    Kind::PendingSmallerMemory,
     Kind::ShrunkForAStart,
     Kind::AutoBalloonedNeighbour,
     Kind::OtherGuestKill,

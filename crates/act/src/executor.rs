@@ -33,6 +33,7 @@ use super::qemu::Qemu;
 use super::setter::{SetError, Setter};
 use super::slots::{QmSlots, Slot};
 use decision::Decision;
+pub use repayment::RecordedRepayment;
 
 /// A report of the executor to the daemon.
 #[derive(Debug, Clone, PartialEq)]

@@ -18,7 +18,7 @@ mod restore;
 mod setter;
 mod slots;
 
-pub use executor::{Executor, Report};
+pub use executor::{Executor, RecordedRepayment, Report};
 pub use levers::unplug_time;
 pub use restore::RestoreError;
 pub use setter::SetError;

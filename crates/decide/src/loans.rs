@@ -20,11 +20,11 @@ const RECORDED_AFTER: Duration = Duration::from_secs(2);
 /// The same for a size that the agent has not set since its start, and that can be a balloon on its way down.
 const UNKNOWN_RECORDED_AFTER: Duration = Duration::from_secs(30);
 
-/// The lever with which `vm` can lend memory. pvestatd would move a balloon without `shares: 0` again.
-pub(super) fn lending_lever(vm: &VmView) -> Option<Lever> {
+/// The lever with which `vm` lends memory, to the agent or to pvestatd.
+fn lending_lever(vm: &VmView) -> Lever {
     match vm.kind() {
-        GuestKind::Qemu => (vm.memory.balloon.shares == Some(0)).then_some(Lever::Balloon),
-        GuestKind::Lxc => Some(Lever::Limit),
+        GuestKind::Qemu => Lever::Balloon,
+        GuestKind::Lxc => Lever::Limit,
     }
 }
 
@@ -34,7 +34,7 @@ fn owners_size(vm: &VmView, lever: &UsableLever, snapshot: &Snapshot) -> Option<
     let is_edited = edits
         .filter(|edit| edit.vm == vm.id && !edit.settled)
         .any(|edit| edit.option.lever_of(vm.kind()) == lever.lever);
-    (lending_lever(vm) == Some(lever.lever) && !is_edited).then(|| lever.owners_size(vm))
+    (lending_lever(vm) == lever.lever && !is_edited).then(|| lever.owners_size(vm))
 }
 
 /// The size up to which a growth with `lever` is a repayment; `None` if the guest has lent nothing.
@@ -99,10 +99,8 @@ pub(super) fn loans<'a>(
         let shrinks_balloon = |change: &&RunningChange| {
             change.lever.moves_balloon() && change.to.value() < change.from.value()
         };
-        // The first shrink of a VM also sets `shares`.
         let shrink = vm.running_changes.iter().find(shrinks_balloon);
-        let lever = lending_lever(vm).or(shrink.map(|change| change.lever));
-        let Some(Ok(lever)) = lever.map(|lever| usable_lever(vm, lever, now, oldest)) else {
+        let Ok(lever) = usable_lever(vm, lending_lever(vm), now, oldest) else {
             continue;
         };
         let position = |size| lever.position_for(size).to_mib();
@@ -149,6 +147,8 @@ fn is_due_for_file(
     let trace = &learned.state(vm.id, Resource::Memory).trace;
     let is_settled = || match trace.is_at_raised_target() {
         true => trace.rested(now) >= RECORDED_AFTER,
+        // pvestatd has set this size.
+        false if balloon.is_automatic() => false,
         false => {
             trace.rested(now) >= UNKNOWN_RECORDED_AFTER
                 && (learned.hand_hold(vm.id, Resource::Memory, now, |_| true)).is_none()

@@ -125,7 +125,9 @@ fn balloon(vm: &VmView) -> LeverState {
     let usable = usable(vm);
     let has = usable.get().unwrap_or_default();
     let total = vm.memory.ceiling.get().unwrap_or_default();
-    let total = vm.memory.balloon.most.map_or(total, |most| most.min(total));
+    // A repayment does not go through Proxmox VE, which refuses a balloon above a pending `memory`.
+    let most = (vm.memory.balloon.most).map(|most| most.max(vm.owner_settings.most_memory()));
+    let total = most.map_or(total, |most| most.min(total));
     let most_back = Mib::from_f64(has.as_f64() * BALLOON_SHRINK_SHARE).max(BALLOON_SHRINK_LEAST);
     LeverState {
         lever: Lever::Balloon,

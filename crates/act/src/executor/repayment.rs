@@ -17,7 +17,7 @@ use crate::guest_lock::{LOCK_TIMEOUT, lock_guest};
 use crate::judge::{CommandResult, judge};
 use crate::levers::size_option;
 use crate::slots::Slot;
-use vm_autoscale_cluster::pause;
+use vm_autoscale_cluster::{Baseline, pause};
 use vm_autoscale_host::clock;
 use vm_autoscale_model::{
     Amount, Change, ChangeResult, GuestKind, Mib, Outcome, OutcomeCause, Reading, Repayment, VmId,
@@ -141,35 +141,42 @@ impl Executor {
         Ok(())
     }
 
-    /// Writes the size of `repayment` to the configuration, with the checks of an ordinary change.
-    ///
-    /// # Errors
-    /// The command was not started, or failed.
+    /// Writes the size of `repayment` to the configuration, with the checks of an ordinary change. This ends the auto-ballooning
+    /// of a VM. `tags` are those of the guest at the time of the decision.
     pub async fn record_repayment(
         &self,
         repayment: Repayment,
+        tags: &[String],
         slot: Slot,
-    ) -> Result<(), OutcomeCause> {
+    ) -> RecordedRepayment {
         let Repayment { vm, lever, size } = repayment;
+        let mut new_baseline = None;
         let setter = self.setter(lever.guest());
         let _floor = setter.floors.hold(vm);
         let record = async {
             let checked = setter.check_lines(vm).await;
             checked.map_err(OutcomeCause::from_error)?;
-            // The guest can have been released, and has then no baseline.
-            if self.facts(vm).await?.is_none() {
+            // The guest can have been released. Only an auto-ballooned VM lends memory without a baseline.
+            let config = self.config(vm).await?;
+            if config.tags != tags {
+                return Err(OutcomeCause::Retagged);
+            }
+            if !takes_over(&config) && self.facts(vm).await?.is_none() {
                 return Err(OutcomeCause::Edited);
             }
-            let config = self.authorize(vm).await?.config;
+            let authorization = self.authorize(vm).await?;
+            new_baseline = authorization.new_baseline;
+            let config = authorization.config;
             let position = match lever.guest() {
-                GuestKind::Qemu if config.shares != Some(0) => return Err(OutcomeCause::Edited),
                 GuestKind::Qemu => self.qemu.read(vm, lever).await,
                 GuestKind::Lxc => self.lxc.read(vm, lever).await,
             };
             if configured_size(&config) >= size || position.get() != Some(Amount::Memory(size)) {
                 return Ok(());
             }
-            let option = [(size_option(lever).name(), size.0.to_string())];
+            let shares = takes_over(&config).then(|| ("shares", "0".to_owned()));
+            let size = (size_option(lever).name(), size.0.to_string());
+            let option = Vec::from_iter(shares.into_iter().chain([size]));
             match CommandResult::from_set(setter.set(vm, &option).await) {
                 CommandResult::Returned if setter.has_options(vm, &option).await? => Ok(()),
                 CommandResult::Returned => Err(OutcomeCause::NoEffect(lever.guest())),
@@ -181,8 +188,26 @@ impl Executor {
                 | CommandResult::Undone(why) => Err(why),
             }
         };
-        slot.hold_during(record).await
+        let result = slot.hold_during(record).await;
+        RecordedRepayment {
+            new_baseline,
+            result,
+        }
     }
+}
+
+/// The result of writing a repayment to the configuration.
+#[derive(Debug)]
+pub struct RecordedRepayment {
+    /// The owner's settings, if they were stored for this change.
+    pub new_baseline: Option<Baseline>,
+    /// The reason why the command was not started, or failed.
+    pub result: Result<(), OutcomeCause>,
+}
+
+/// Whether the balloon is that of pvestatd until the agent sets `shares: 0`.
+fn takes_over(config: &VmConfig) -> bool {
+    config.kind() == GuestKind::Qemu && config.shares != Some(0)
 }
 
 /// The least memory that the guest has by its configuration.

@@ -131,11 +131,30 @@ fn a_repayment_ends_at_the_owners_size_and_waits_for_no_cool_down() {
 }
 
 #[test]
-fn a_balloon_that_pvestatd_moves_is_no_loan() {
+fn a_balloon_that_pvestatd_has_filled_is_repaid_and_only_then_taken_over() {
+    let mut story = lent(1000);
+    let balloon = &mut story.vm(101).memory.balloon;
+    (balloon.shares, balloon.configured) = (None, Some(Mib(1024)));
+    for _ in 0..3 {
+        assert_eq!(story.tick().loans.unrecorded, []);
+        wait(&mut story, 40);
+    }
+
+    story.vm(101).lock = Some("backup".into());
+    story.vm(101).memory.need = memory_need(3900);
+    let repayment = repaid(&mut story).unwrap();
+    ended(&mut story, (4096, repayment.size.0), Outcome::Applied);
+    story.vm(101).lock = None;
+    story.tick();
+    wait(&mut story, 3);
+    assert_eq!(story.tick().loans.unrecorded, [repayment]);
+}
+
+#[test]
+fn a_pending_memory_does_not_stop_a_repayment() {
     let mut story = lent(3900);
-    story.vm(101).memory.balloon.shares = None;
-    let plan = story.tick();
-    assert_eq!((plan.changes.len(), plan.loans.lent.len()), (1, 0));
+    story.vm(101).memory.balloon.most = Some(Mib(4096));
+    assert!(repaid(&mut story).is_some_and(|it| it.size > Mib(4096)));
 }
 
 #[test]

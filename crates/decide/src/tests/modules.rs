@@ -109,6 +109,8 @@ fn a_pending_memory_stops_the_balloon_and_brings_no_modules() {
     for need in [3000, 500] {
         let mut vm = hungry(need);
         vm.memory.balloon.most = Some(Mib(2048));
+        let own = &mut vm.owner_settings;
+        (own.balloon, own.shares) = (Some(Mib(2048)), Some(0));
         vm.memory.balloon.actual = Reading::known(Mib(3072), NOW, Source::Qemu);
         let mut story = Story::with_vms([vm]);
         (0..2500).for_each(|_| drop(story.step()));
