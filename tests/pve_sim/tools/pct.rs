@@ -1,4 +1,4 @@
-//! `pct`: `set`, `config`, `pending` and `exec` of containers.
+//! `pct`: `set`, `config`, `pending`, `unlock` and `exec` of containers.
 //!
 //! Source: `pve-container: src/PVE/API2/LXC/Config.pm: update_vm`; `src/PVE/LXC/Config.pm: update_pct_config,
 //! vmconfig_hotplug_pending`; `pve-common: src/PVE/CGroup.pm`.
@@ -43,6 +43,7 @@ pub(crate) fn run(session: &Session, args: &[String]) -> Done<u8> {
         Some((word, rest)) if word == "set" => set(session, rest),
         Some((word, rest)) if word == "config" => config(session, rest),
         Some((word, rest)) if word == "pending" => pending(session, rest),
+        Some((word, rest)) if word == "unlock" => unlock(session, rest),
         Some((word, rest)) if word == "exec" => lxcfs::exec(session, rest),
         _ => {
             session.warn("ERROR: unknown command\nUSAGE: pct <COMMAND> [ARGS] [OPTIONS]\n");
@@ -158,12 +159,26 @@ fn load(session: &Session, vmid: u32) -> Done<(CtConf, String)> {
     Ok((conf, store::digest(&text)))
 }
 
-/// The configuration of the container that `args` names.
-fn named(session: &Session, args: &[String]) -> Done<CtConf> {
+/// The container that `args` names.
+fn named_id(session: &Session, args: &[String]) -> Done<u32> {
     let mut parsed = options::parse(&[], args, |complaint| session.warn(complaint))?;
     let [text] = options::positional(&mut parsed)?;
-    let vmid = options::vmid(&text).map_err(|why| Failure::parameter("vmid", why))?;
-    Ok(load(session, vmid)?.0)
+    options::vmid(&text).map_err(|why| Failure::parameter("vmid", why))
+}
+
+/// The configuration of that container.
+fn named(session: &Session, args: &[String]) -> Done<CtConf> {
+    Ok(load(session, named_id(session, args)?)?.0)
+}
+
+/// Removes the lock in the configuration (CLI/pct.pm: unlock).
+fn unlock(session: &Session, args: &[String]) -> Done<u8> {
+    let vmid = named_id(session, args)?;
+    let _lock = store::lock_file(session, &format!("run/lock/lxc/pve-config-{vmid}.lock"))?;
+    let (mut conf, _) = load(session, vmid)?;
+    conf.options.active.remove("lock");
+    store::replace(session, &path(session, vmid), &conf.text())?;
+    Ok(0)
 }
 
 fn config(session: &Session, args: &[String]) -> Done<u8> {
