@@ -6,8 +6,10 @@
 
 use super::{OwnedConfig, Record, Values, own_pending};
 use crate::authorization::Denied;
+use crate::facts::VmFacts;
 use crate::files::{FilesError, SharedFiles};
-use vm_autoscale_model::{Undone, VmId};
+use crate::notes::with_line;
+use vm_autoscale_model::{SizeOption, Undone, VmId};
 use vm_autoscale_pve::VmConfig;
 use vm_autoscale_pve::advice::deflation;
 
@@ -134,16 +136,20 @@ impl OwnedConfig {
         Ok(undone)
     }
 
-    /// Removes the line in the notes of a released VM, if pending values of an undo replace all that it records. The caller has
-    /// held the VM's lock since [`Self::read`].
+    /// Removes the line in the notes and the shared data of a released VM, if pending values of an undo replace all that they
+    /// record. The caller has held the VM's lock since [`Self::read`].
     ///
     /// # Errors
     /// The files cannot be read or written.
     pub fn remove_spent_line(&self, files: &impl SharedFiles) -> Result<(), Denied> {
-        let mut record = self.record(files)?;
-        match record.is_undone {
-            true => self.write_values(files, &mut record, &Values::new(), |_| false),
-            false => Ok(()),
+        let record = self.record(files)?;
+        let pending = own_pending(&record, &self.config, &self.text);
+        let left = Vec::from_iter(self.config.differing_from(&self.owner));
+        let is_replaced = |option: &SizeOption| pending.iter().any(|name| name == option.name());
+        if record.is_undone && !left.is_empty() && left.iter().all(is_replaced) {
+            self.replace(files, &with_line(&self.text, None))?;
+            VmFacts::remove(files, self.vm)?;
         }
+        Ok(())
     }
 }
