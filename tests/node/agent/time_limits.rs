@@ -106,15 +106,21 @@ fn a_start_ends_with_the_reason_and_replaces_nothing_if_the_disk_hangs() {
 
 #[test]
 fn a_release_of_all_vms_ends_although_the_process_of_another_vm_hangs() {
-    let node = Node::with([Vm::new(101), Vm::new(102).without("tags")]);
-    node.write_config(QUICK);
+    let reduced = Vm::new(101).without_hotplug().without("balloon");
+    let node = Node::with([reduced.uses_memory(200.0), Vm::new(102).without("tags")]);
+    node.write_config(&format!("{QUICK}    memory: {{max: 75%}}\n"));
     let daemon = node.daemon();
-    eventually("the agent watches", || {
-        !code(&daemon, 101, "cpu").is_empty()
+    eventually("the VM is reduced", || {
+        node.conf(101).contains("balloon: 3072\n") && code(&daemon, 101, "memory") != "in_progress"
     });
     hang_process(&node, 102);
-    let run = node.agent(["release", "--all"]).succeeded();
-    assert!(run.stderr.contains("no answer within 15 s"), "{run:?}");
+    let run = node.agent(["release", "--all"]);
+    let why = "it is unknown whether the node has room";
+    assert!(run.code == Some(3) && run.stderr.contains(why), "{run:?}");
+    node.agent(["release", "--all", "--force"]);
+    eventually("the VM has its size", || {
+        node.vm(101).balloon_target_mib == 4096
+    });
 }
 
 #[test]
