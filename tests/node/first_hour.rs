@@ -196,7 +196,7 @@ fn in_the_first_hour_each_kind_of_vm_is_only_given_more_and_release_restores_it(
 
     let daemon = node.daemon();
     decides(&daemon, 8);
-    assert!(node.commands().is_empty(), "{:?}", node.commands());
+    assert_eq!(node.commands_but_checks(), [[""; 0]; 0]);
 
     for (id, _) in ids() {
         node.set_load(id, |load| {

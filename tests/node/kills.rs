@@ -159,12 +159,12 @@ fn killed_on_one_node(kills: u64, seed: u64) -> usize {
         }
         let cpu = dice.u64(..40) as f64 / 10.0;
         node.load_ct(CONTAINER, |load| load.cpu = cpu.into());
-        let begun = node.commands().len();
+        let begun = node.commands_but_checks().len();
         let daemon = node.daemon();
         // Some agents die before their first change.
         if killed % 5 > 0 {
             let since = Instant::now();
-            while node.commands().len() == begun && since.elapsed() < CHANGE_WITHIN {
+            while node.commands_but_checks().len() == begun && since.elapsed() < CHANGE_WITHIN {
                 pause(Duration::from_millis(20));
             }
         }
@@ -181,7 +181,7 @@ fn killed_on_one_node(kills: u64, seed: u64) -> usize {
         }
         dies.join().unwrap();
     }
-    let changes = node.commands().len();
+    let changes = node.commands_but_checks().len();
     all_is_as_it_was(&node, &before);
     changes
 }

@@ -39,7 +39,7 @@ fn in_file(node: &Node) -> Option<u64> {
 fn reduced(vm: Vm) -> (Node, Daemon) {
     let node = Node::shaped(in_cluster, [vm]);
     node.write_config(&format!(
-        "{QUICK}{GIVES_BACK}    memory: {{min: 1536MiB}}\n"
+        "{QUICK}{GIVES_BACK}    memory: {{min: 1536MiB, low: 40%}}\n"
     ));
     let daemon = node.daemon();
     daemon.says("→ 1.5 GiB");
@@ -234,7 +234,7 @@ fn qemu_polls_a_guest_every_second_while_it_has_lent_memory() {
 #[test]
 fn the_configuration_is_checked_after_an_edit_and_not_before_a_growth() {
     let node = Node::with([
-        Vm::new(101),
+        Vm::new(101).balloon(OWN),
         Vm::new(102).without_hotplug().without("balloon"),
     ]);
     node.write_config(QUICK);

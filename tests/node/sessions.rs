@@ -34,7 +34,7 @@ billing: {enabled: true}
 const DAY: &str = "# step_s=3600 max_cores=4 max_memory_mib=4096\ntime_s,cpu_cores,memory_mib\n0,1,900\n3600,3,2000\n7200,1,900\n";
 
 /// In the order of a session. Commands that change something come last.
-const COMMANDS: [&str; 30] = [
+const COMMANDS: [&str; 31] = [
     "report",
     "report 101",
     "status",
@@ -60,6 +60,7 @@ const COMMANDS: [&str; 30] = [
     "manage 102",
     "hint 101 --cpu 2",
     "limits 101",
+    "make-room 1GiB",
     "pause --cluster",
     "status",
     "resume --cluster",
@@ -77,6 +78,7 @@ const SAME_WORDS: [&str; 10] = [
     "manage 102",
     "hint 101 --cpu 2",
     "limits 101",
+    "make-room 1GiB",
     "pause --cluster",
     "resume --cluster",
 ];

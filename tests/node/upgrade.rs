@@ -169,7 +169,10 @@ fn history_is_whole(node: &Node, release: &Path) {
     let shown = run.json();
     assert!(shown.as_array().unwrap().len() >= stored.lines().count());
     for (now, then) in shown.as_array().unwrap().iter().zip(stored.lines()) {
-        assert!(contains(now, &parse(then)), "{now}\n{then}");
+        // The version of the line's format is no part of the event.
+        let mut event = parse(then);
+        event.as_object_mut().unwrap().remove("format");
+        assert!(contains(now, &event), "{now}\n{then}");
     }
 }
 

@@ -165,7 +165,14 @@ impl Node {
         started.map(|(_, argv)| argv).collect()
     }
 
-    /// The same, with the time of each start in milliseconds.
+    /// The same without `config`, with which the agent checks a file before it has to change the guest.
+    pub fn commands_but_checks(&self) -> Vec<Vec<String>> {
+        let mut commands = self.commands();
+        commands.retain(|argv| argv.get(1).is_none_or(|word| word != "config"));
+        commands
+    }
+
+    /// All commands, with the time of each start in milliseconds.
     pub fn commands_with_times(&self) -> Vec<(u64, Vec<String>)> {
         let log = fs::read_to_string(self.state("commands.log")).unwrap_or_default();
         let command = |line: &str| {

@@ -214,7 +214,7 @@ fn two_agents_never_run_on_one_node() {
 
 #[test]
 fn a_stop_waits_for_the_running_change() {
-    let node = Node::with([Vm::new(101).cores(4).vcpus(1).cpu(4.0)]);
+    let node = Node::with([Vm::new(101).cores(4).vcpus(1).balloon(4096).cpu(4.0)]);
     node.write_config(QUICK);
     node.faults("- {command: qm, args: set --vcpus, do: delay, seconds: 3}\n");
     let daemon = node.daemon();
@@ -261,11 +261,8 @@ fn a_steady_agent_starts_no_process_and_writes_nothing_to_etc_pve() {
     six_ticks();
     assert_eq!(shared(), before, "written when it started, and not since");
     assert!(!node.path("etc/pve/vm-autoscale/vms").exists());
-    assert!(
-        node.commands().is_empty(),
-        "no qm, no pvesh: {:?}",
-        node.commands()
-    );
+    let first_check = [["qm", "config", "101"]];
+    assert_eq!(node.commands(), first_check, "no other qm, no pvesh");
 }
 
 #[test]

@@ -176,7 +176,7 @@ fn a_maximum_below_the_need_of_a_vm_that_the_file_would_select_is_named() {
 fn memory_follows_need_and_the_takeover_is_reported_once() {
     let vm = Vm::new(101).memory(16384).balloon(2048).uses_memory(1200.0);
     let node = Node::with([vm]);
-    node.write_config(QUICK);
+    node.write_config(&format!("{QUICK}{}", crate::support::ALWAYS));
     let daemon = node.daemon();
     eventually("the agent watches", || {
         code(&daemon, 101, "memory") == "fits"
@@ -193,13 +193,14 @@ fn memory_follows_need_and_the_takeover_is_reported_once() {
     });
     eventually("the guest has room", || node.vm(101).available_mib > 100.0);
     assert_eq!(node.vm(101).oom_kills, 0);
+    daemon.says("now managed");
+    eventually("the file follows", || node.conf(101).contains("shares: 0"));
     let log = log_of(&node, daemon);
     assert_eq!(
         log.matches("now managed; settings before: ").count(),
         1,
         "{log}"
     );
-    assert!(node.conf(101).contains("shares: 0"));
     let facts = node.read("etc/pve/vm-autoscale/vms/101.json");
     let facts: Value = serde_json::from_str(&facts).unwrap();
     assert_eq!(facts["baseline"]["balloon"], 2048);

@@ -52,7 +52,7 @@ fn a_container_whose_readings_are_all_late_grows_after_a_kill() {
         ("SLOW_FILE", "200/cgroup.events".into()),
     ]);
     eventually("the container is measured", || {
-        code(&daemon, 200, "memory") == "fits"
+        code(&daemon, 200, "memory") == "keeps_size"
     });
     // The agent sees only the counter of the kill, not the need that caused it.
     daemon.signal(Signal::SIGSTOP);

@@ -88,7 +88,8 @@ fn a_vm_grows_while_the_files_of_120_others_hang() {
 fn four_hanging_commands_keep_no_vm_waiting_and_nothing_old_is_carried_out() {
     let calm = [105, 106].map(|vm| busy(vm).cpu(0.1));
     let node = Node::with((101..=104).map(busy).chain(calm));
-    node.write_config(QUICK);
+    // A repayment needs no slot.
+    node.write_config(&format!("{QUICK}    memory: {{method: off}}\n"));
     let hanging = (101..=104).map(|vm| format!("- {{command: qm, args: set {vm}, do: hang}}\n"));
     node.faults(&hanging.collect::<String>());
     let daemon = node.daemon();
@@ -98,15 +99,14 @@ fn four_hanging_commands_keep_no_vm_waiting_and_nothing_old_is_carried_out() {
         node.set_load(vm, |load| load.cpu = 4.0.into());
     }
     eventually("VM 105 waits for a slot", || {
-        let waits = |resource| code(&daemon, 105, resource) == "waits_for_slot";
-        waits("cpu") || waits("memory")
+        code(&daemon, 105, "cpu") == "waits_for_slot"
     });
     // The admin opts the VM out while it waits.
     node.set_conf(105, "tags", None);
     eventually("VM 106 has 4 vCPUs", || node.vm(106).vcpus == 4);
     let of_vm_105 = |argv: &Vec<String>| argv.iter().any(|word| word == "105");
     assert!(
-        !node.commands().iter().any(of_vm_105),
+        !node.commands_but_checks().iter().any(of_vm_105),
         "{:?}",
         node.commands()
     );

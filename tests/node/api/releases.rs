@@ -146,11 +146,11 @@ fn without_quorum_a_release_starts_no_command_and_survives_a_restart() {
     eventually("the log has the lost quorum", || {
         daemon.log().contains("no quorum")
     });
-    let begun = node.commands().len();
+    let begun = node.commands_but_checks().len();
     let waits = node.agent(["release", "101"]);
     assert_eq!(waits.code, Some(3), "{waits:?}");
     assert!(waits.stderr.contains("no quorum"), "{waits:?}");
-    assert_eq!(node.commands().len(), begun);
+    assert_eq!(node.commands_but_checks().len(), begun);
     daemon.crash();
     let _daemon = node.daemon();
     node.control(&Command::Quorum { quorate: true });

@@ -37,7 +37,7 @@ fn a_container_is_listed_with_its_kind_beside_vms_and_left_as_it_is_when_all_fit
     node.write_config(QUICK);
     let daemon = node.daemon();
     eventually("both are judged", || {
-        code(&daemon, 200, "memory") == "fits" && guest_state(&daemon, 101)["kind"] == "qemu"
+        code(&daemon, 200, "memory") == "keeps_size" && guest_state(&daemon, 101)["kind"] == "qemu"
     });
     let ct = guest_state(&daemon, 200);
     assert_eq!(ct["kind"], "lxc");
