@@ -182,6 +182,13 @@ impl OwnedConfig {
             .find(|option| option.name() == name)
     }
 
+    /// The options whose active values are not the owner's, also those with a pending value.
+    fn agents_options(&self) -> Vec<SizeOption> {
+        let is = self.config.owner_settings();
+        let differs = |it: &SizeOption| is.get(*it) != self.owner.get(*it);
+        SizeOption::ALL.into_iter().filter(differs).collect()
+    }
+
     /// The owner's value of the option `name` at the next start.
     fn owners_value(&self, name: &str) -> Option<String> {
         match self.set_by_agent(name) {
@@ -330,12 +337,7 @@ impl OwnedConfig {
         }
 
         // A release can have left a size that the guest needed, with its line in the notes.
-        let is = self.config.owner_settings();
-        let left = Vec::from_iter(
-            SizeOption::ALL
-                .into_iter()
-                .filter(|it| is.get(*it) != self.owner.get(*it)),
-        );
+        let left = self.agents_options();
         let pending = own_pending(record, &config, &text);
         let is_replaced = |it: &SizeOption| {
             values.contains_key(it.name()) || pending.iter().any(|name| name == it.name())

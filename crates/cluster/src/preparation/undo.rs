@@ -144,7 +144,7 @@ impl OwnedConfig {
     pub fn remove_spent_line(&self, files: &impl SharedFiles) -> Result<(), Denied> {
         let record = self.record(files)?;
         let pending = own_pending(&record, &self.config, &self.text);
-        let left = Vec::from_iter(self.config.differing_from(&self.owner));
+        let left = self.agents_options();
         let is_replaced = |option: &SizeOption| pending.iter().any(|name| name == option.name());
         if record.is_undone && !left.is_empty() && left.iter().all(is_replaced) {
             self.replace(files, &with_line(&self.text, None))?;
