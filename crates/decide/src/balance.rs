@@ -209,7 +209,7 @@ pub(super) fn serve_claims(
     }
     let mut vms = parties(proposals, |proposal, stake| {
         let least = match stake.lends {
-            Lends::Yes => stake.keeps.min(stake.has),
+            Lends::Yes => floor(stake, Depth::Share).min(stake.has),
             Lends::AsLastResort | Lends::No => stake.has,
         };
         let takes_part = proposal.kind == GuestKind::Qemu && proposal.target.is_none();

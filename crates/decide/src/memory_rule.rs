@@ -132,7 +132,7 @@ fn shortage(
     } else if let Some(amount) = lacks(Size::ZERO) {
         Some((amount, Depth::Idle, cause))
     } else if let Some(amount) = lacks(claimed) {
-        Some((amount, Depth::Idle, ReclaimCause::FairShare))
+        Some((amount, Depth::Share, ReclaimCause::FairShare))
     } else if above_target > buffer.slack() {
         Some((above_target, Depth::Idle, ReclaimCause::AutoBallooning))
     } else {
