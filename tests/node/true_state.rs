@@ -186,12 +186,12 @@ fn memory_that_is_available_and_promised_is_reported_with_both_numbers() {
         "{screen}"
     );
     assert!(screen.contains("free; "), "{screen}");
-    // An admin who accepts the risk may overcommit memory.
-    let more = format!("{QUICK}    memory: {{min: 5GiB}}\nhost: {{memory_overcommit: 2}}\n");
+    // An admin who accepts the risk may overcommit memory. The buffer stays free, which leaves room for 3 GiB.
+    let more = format!("{QUICK}    memory: {{min: 3GiB}}\nhost: {{memory_overcommit: 2}}\n");
     node.write_config(&more);
     daemon.signal(Signal::SIGHUP);
     eventually("the VM has its minimum", || {
-        node.vm(101).balloon_mib >= 5 * 1024
+        node.vm(101).balloon_mib >= 3 * 1024
     });
 }
 
