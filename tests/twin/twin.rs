@@ -11,16 +11,7 @@ use vm_autoscale_twin::judge::{Failure, Kind};
 use vm_autoscale_twin::{Run, generate, run, run_until, shortest};
 
 /// The kinds of failures that the agent still has. Each must occur in the hundred days, and no other may.
-const STILL_FAILING: &[Kind] = &[
-    Kind::ShrunkForAStart,
-    Kind::AutoBalloonedNeighbour,
-    Kind::OtherGuestKill,
-    Kind::OtherHostKill,
-    Kind::OwnShrink,
-    Kind::ShrinksAndGrows,
-    Kind::GuestKeepsMore,
-    Kind::ReleaseWaits,
-];
+const STILL_FAILING: &[Kind] = &[Kind::KeepsDeflatedMemory];
 
 const DAYS: u64 = 100;
 /// The number of the agent's last actions that a report shows.
@@ -55,7 +46,7 @@ fn report(seed: u64, kind: Kind) -> String {
 
 #[test]
 fn the_agent_fails_in_no_other_way_than_the_listed_ones() {
-    let (seed, days) = (variable("VM_AUTOSCALE_SEED"), variable("TWIN_DAYS"));
+    let (seed, days) = (variable("TWIN_SEED"), variable("TWIN_DAYS"));
     let first = seed.unwrap_or(1);
     let end = first + days.unwrap_or(if seed.is_some() { 1 } else { DAYS });
     let (next, runs) = (AtomicU64::new(first), Mutex::new(BTreeMap::new()));

@@ -216,7 +216,7 @@ impl fmt::Display for Day {
         let (seed, memory, fills) = (self.seed, self.memory, time(self.caches_fill_at));
         writeln!(
             f,
-            "VM_AUTOSCALE_SEED={seed}: {configured} MiB of guests on a node of {memory} MiB"
+            "TWIN_SEED={seed}: {configured} MiB of guests on a node of {memory} MiB"
         )?;
         for guest in &self.guests {
             let config = guest.config().replace('\n', ", ");

@@ -63,7 +63,9 @@ pub enum Kind {
     GrowsWithoutNeed,
     FileNotRestored,
     GuestNotRestored,
-    /// A guest keeps more than its owner's size.
+    /// A guest keeps the memory above its owner's size that it has taken by `deflate-on-oom`.
+    KeepsDeflatedMemory,
+    /// A guest keeps more than its owner's size in another way.
     GuestKeepsMore,
     /// A release finds no room on a node on which the configured sizes fit.
     ReleaseWaits,
@@ -194,10 +196,16 @@ impl Judge {
     }
 
     /// Whether the memory of the node ran out while no guest could be made to give way, and a guest whose size is not the
-    /// agent's has taken more in that time.
+    /// agent's has taken more in that time. With `deflate-on-oom`, the admin has allowed a guest to do so up to its ceiling.
     fn is_host_beyond_help(&self, world: &World<'_>) -> bool {
         let has_taken = |(_, before)| self.unasked(world) > before + 512;
-        world.day.is_packed && self.hindered.is_some_and(has_taken)
+        let has_deflated = |vm: &Vm<'_>| {
+            vm.qemu
+                .as_ref()
+                .is_some_and(|it| it.deflates_on_oom && it.actual > it.target + 512)
+        };
+        (world.day.is_packed && self.hindered.is_some_and(has_taken))
+            || (self.hindered.is_some() && world.vms.iter().any(has_deflated))
     }
 
     /// Whether the agent has changed the memory of `vm` since its start.
@@ -263,7 +271,8 @@ impl Judge {
         for vm in world.vms.iter().filter(|vm| vm.is_here()) {
             let (id, guest) = (vm.guest.id, vm.guest);
             if waits(id) {
-                if !world.day.is_packed {
+                // A guest that keeps too much is judged itself.
+                if !world.day.is_packed && !world.vms.iter().any(keeps_more) {
                     self.fail(
                         world,
                         Kind::ReleaseWaits,
@@ -285,12 +294,13 @@ impl Judge {
             let is_ballooned = guest.balloon.is_some() && vm.config.is_auto_ballooned();
             // The agent's balloon can be one MiB below its target.
             let is_small = qemu.actual + 1 < vm.owners_size.min(now) && !is_ballooned;
-            let is_large = qemu.actual > vm.owners_size.max(now) + 1;
+            // The agent changes no guest that has not opted in. If a tool deletes its `shares`, pvestatd gives it its ceiling.
+            let is_large = keeps_more(vm) && !vm.lost_shares_unmanaged;
             if is_small || is_large || qemu.vcpus < guest.cores {
-                let kind = if is_large {
-                    Kind::GuestKeepsMore
-                } else {
-                    Kind::GuestNotRestored
+                let kind = match is_large {
+                    false => Kind::GuestNotRestored,
+                    true if qemu.actual > qemu.target => Kind::KeepsDeflatedMemory,
+                    true => Kind::GuestKeepsMore,
                 };
                 let what = format!(
                     "VM {id} keeps {} MiB and {} vCPUs with {:?}",
@@ -300,6 +310,11 @@ impl Judge {
             }
         }
     }
+}
+
+fn keeps_more(vm: &Vm<'_>) -> bool {
+    let size = vm.owners_size.max(vm.guest.memory);
+    vm.qemu.as_ref().is_some_and(|qemu| qemu.actual > size + 1)
 }
 
 /// The lines in which the file `is` differs from the `owners` at the next start, apart from the tag by which the guest opts

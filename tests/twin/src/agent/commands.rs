@@ -125,6 +125,8 @@ pub(super) fn release(executor: &mut Executor, world: &mut World<'_>, id: u32) -
     if !is_only_record(&world.files, &node(), vm_id(id), now).map_err(text)? {
         VmFacts::remove(&world.files, vm_id(id)).map_err(text)?;
     }
+    let guest = OwnedConfig::read(&world.files, &node(), vm_id(id)).map_err(text)?;
+    guest.remove_spent_line(&world.files).ok();
     Ok(())
 }
 

@@ -9,8 +9,8 @@ use vm_autoscale_model::ticks::{
     LOW_MEMORY_INTERVAL, NORMAL_INTERVAL, SHORT_INTERVAL, has_little_memory,
 };
 use vm_autoscale_model::{
-    AutoBallooned, Capabilities, Cores, CpuSample, HostView, Limits, Loans, MemoryNeed, Mib,
-    Percent, Power, Reading, RunningChange, Selection, Settings, Source, Unselected, VmId, VmView,
+    Capabilities, Cores, CpuSample, HostView, Limits, Loans, MemoryDemand, MemoryNeed, Mib, Power,
+    Reading, RunningChange, Selection, Settings, Source, Unselected, VmId, VmView,
 };
 use vm_autoscale_observe::{DaemonInputs, Readings};
 use vm_autoscale_pve::qmp::{Answers, Balloon, GuestStats, MemorySize};
@@ -28,8 +28,6 @@ const RECLAIMED: i64 = 32;
 
 /// The rise of the node's available memory after which all control groups are read at once.
 const FREED: i64 = 256;
-/// The seconds after its start in which an unmanaged Windows counts with all its `memory`.
-const WINDOWS_BOOT: u32 = 60;
 
 /// The readings of one QEMU process, each with its second.
 #[derive(Debug, Default)]
@@ -99,6 +97,9 @@ impl Observer {
                 let watch = self.watches.entry(vm.guest.id).or_default();
                 let mut view = watch.view(vm, settings, world.now, since);
                 view.running_changes = changes(view.id);
+                if vm.config.is_windows() {
+                    host.demand.starting = host.demand.starting + touched_during_boot(&view);
+                }
                 vms.insert(view.id, view);
             } else if let Some(qemu) = &vm.qemu {
                 add_other(&mut host, &mut unselected, vm, qemu, world.now);
@@ -125,13 +126,29 @@ fn uptime(qemu: &Qemu, now: u32) -> u32 {
     now - qemu.started + if qemu.started == 0 { 3600 } else { 0 }
 }
 
+/// The memory above its `balloon` that a managed Windows VM is still going to touch in its boot.
+fn touched_during_boot(vm: &VmView) -> Mib {
+    let boots = !vm.resumed && vm.uptime.get().is_some_and(|it| it < MemoryDemand::BOOT);
+    let memory = &vm.memory;
+    match (
+        memory.balloon.configured,
+        memory.balloon.actual.get(),
+        memory.resident.get(),
+    ) {
+        (Some(target), Some(has), Some(resident)) if boots => {
+            has.saturating_sub(target.max(resident))
+        }
+        _ => Mib::ZERO,
+    }
+}
+
 /// Adds a running VM that the decision does not see, because it has not opted in or is migrating in.
 fn add_other(host: &mut HostView, unselected: &mut Unselected, vm: &Vm<'_>, qemu: &Qemu, now: u32) {
     let (config, resident, uptime) = (&vm.config, mib(vm.resident()), uptime(qemu, now));
     let arrives = matches!(vm.place, Place::Arriving { .. });
     let takes_all = match arrives {
         true => config.is_auto_ballooned(),
-        false => config.is_windows() && uptime < WINDOWS_BOOT,
+        false => config.is_windows() && span(uptime) < MemoryDemand::BOOT,
     };
     let size = if takes_all {
         config.memory
@@ -146,12 +163,7 @@ fn add_other(host: &mut HostView, unselected: &mut Unselected, vm: &Vm<'_>, qemu
         demand.starting = demand.starting + untouched;
     }
     if !arrives && config.is_auto_ballooned() {
-        let none = AutoBallooned {
-            target: Percent::whole(80),
-            vms: 0,
-            above_minimum: Mib::ZERO,
-        };
-        let sum = demand.auto_ballooned.get_or_insert(none);
+        let sum = demand.auto_ballooned.get_or_insert_default();
         sum.vms += 1;
         sum.above_minimum = sum.above_minimum + resident.saturating_sub(config.memory_given());
     }

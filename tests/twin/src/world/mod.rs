@@ -9,7 +9,7 @@ use vm_autoscale_model::{Moment, NodeName, VmId};
 use vm_autoscale_pve::VmConfig;
 use vm_autoscale_pve::config_file::ConfigLines;
 
-use crate::day::{Begins, Day, Event, Guest, OWN_USE, Trouble, What};
+use crate::day::{Begins, Day, Edit, Event, Guest, OWN_USE, Trouble, What};
 pub(crate) use files::Files;
 pub(crate) use qemu::{Qemu, Statistics, Victim};
 pub(crate) use qm::{Setting, with_pending_applied};
@@ -55,6 +55,8 @@ pub(crate) struct Vm<'a> {
     pub(crate) owners: ConfigLines,
     /// The `memory` in that file at the last start.
     pub(crate) owners_size: i64,
+    /// Whether a tool has deleted `shares` while the VM had not opted in.
+    pub(crate) lost_shares_unmanaged: bool,
     pub(crate) qemu: Option<Qemu>,
     /// The second from which the VM starts, as soon as it can.
     starts_at: Option<u32>,
@@ -125,6 +127,7 @@ impl<'a> World<'a> {
             config: VmConfig::default(),
             owners: ConfigLines::new(&guest.config()),
             owners_size: guest.memory,
+            lost_shares_unmanaged: false,
             qemu: None,
             starts_at: None,
         };
@@ -286,7 +289,10 @@ impl<'a> World<'a> {
             What::Edit { vm, edit } => {
                 let (option, value) = edit.option(self.vm(vm).guest);
                 if self.qm_set(vm, &[(option, value.clone())]).is_ok() {
-                    self.vm_mut(vm).owners.set_now(option, value.as_deref());
+                    let vm = self.vm_mut(vm);
+                    vm.owners.set_now(option, value.as_deref());
+                    vm.lost_shares_unmanaged |=
+                        edit == Edit::DeleteShares && vm.config.tags.is_empty();
                 }
             }
             What::Start { .. }
