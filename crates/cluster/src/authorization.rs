@@ -105,6 +105,7 @@ pub fn record_intent(
 ) -> Result<IntentResult, Denied> {
     let (config, text) = unlocked_config_with_text(files, node, vm)?;
     let digest = config_digest(&text);
+    let of_undo = super::preparation::overwrite_undo(files, vm, (&config, &text), options)?;
     let Some(mut facts) = VmFacts::find(files, node, vm, &text)? else {
         return Ok(IntentResult {
             digest,
@@ -120,7 +121,6 @@ pub fn record_intent(
     let mut edits = facts.accept(&text, now);
     edits.retain(|edit| !super::preparation::is_prepared(files, vm, edit));
     let next = config.next().owner_settings();
-    let of_undo = super::preparation::overwrite_undo(files, vm, (&config, &text), options)?;
     let mut of_owner = options.to_vec();
     of_owner.retain(|(name, _)| !of_undo.iter().any(|other| other == name));
     facts.baseline.adopt_pending(&is, &next, &of_owner);

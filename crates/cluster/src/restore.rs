@@ -159,6 +159,30 @@ pub fn steps(
     (steps, warnings)
 }
 
+/// The steps that follow [`steps`] for a running guest which `has` taken memory from its owner's balloon (deflate-on-oom), and
+/// now needs only `floor`. The driver refills the balloon only for a new target, and `qm` skips a value that is already set.
+pub fn refill_steps(
+    config: &VmConfig,
+    baseline: &OwnerSettings,
+    has: Option<Mib>,
+    floor: Option<Mib>,
+) -> Vec<Step> {
+    let has_deflated = |size: &Mib| {
+        config.deflate_on_oom == Some(true)
+            && baseline.shares == Some(0)
+            && config.balloon == Some(*size)
+            && has > Some(*size)
+    };
+    // Proxmox VE refuses a balloon above the pending memory.
+    let fits =
+        |size: &Mib| floor.is_some_and(|floor| floor < *size) && *size <= config.next().memory;
+    let size = baseline.balloon.filter(has_deflated).filter(fits);
+    let targets = size.into_iter().flat_map(|size| [size.0 - 1, size.0]);
+    targets
+        .map(|size| Step::for_option(SizeOption::Balloon, Some(size)))
+        .collect()
+}
+
 /// Whether restoring `baseline` can take memory from a running guest at once.
 pub fn takes_memory(config: &VmConfig, baseline: &OwnerSettings) -> bool {
     if config.container.is_some() {
@@ -245,6 +269,18 @@ mod tests {
         let command = |step: &Step| step.command(GuestKind::Qemu, vm);
         let warnings: Vec<_> = warnings.iter().map(ToString::to_string).collect();
         (steps.iter().map(command).collect(), warnings.join("; "))
+    }
+
+    #[test]
+    fn a_guest_that_has_deflated_its_balloon_gets_a_new_target_unless_it_needs_the_memory() {
+        let config = VmConfig::parse(
+            "args: -global virtio-balloon-pci.deflate-on-oom=on\nmemory: 8192\nballoon: 4096\nshares: 0\n",
+        );
+        let own = config.owner_settings();
+        let refill = |has, floor| refill_steps(&config, &own, Some(Mib(has)), Some(Mib(floor)));
+        let targets = [4095, 4096].map(|size| Step::for_option(SizeOption::Balloon, Some(size)));
+        assert_eq!(refill(6000, 1000), targets);
+        assert!(refill(6000, 5000).is_empty() && refill(4096, 1000).is_empty());
     }
 
     #[test]

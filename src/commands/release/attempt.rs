@@ -8,7 +8,7 @@ use crate::commands::Context;
 use vm_autoscale_act::{Executor, RestoreError};
 use vm_autoscale_api::Released;
 use vm_autoscale_cluster::restore::{
-    Step, container_steps, memory_step, steps, steps_of_stopped, takes_memory,
+    Step, container_steps, memory_step, refill_steps, steps, steps_of_stopped, takes_memory,
 };
 use vm_autoscale_decide::{least_memory, memory_margin};
 use vm_autoscale_host::file::unless_missing;
@@ -133,6 +133,7 @@ pub(crate) async fn attempt(
 /// Tries to release the VM `vm`.
 async fn release_vm(context: &Context, vm: VmId) -> Result<ReleaseResult, String> {
     const KIND: GuestKind = GuestKind::Qemu;
+    const BALLOON: &str = "balloon";
     let Context {
         executor,
         layout,
@@ -152,12 +153,14 @@ async fn release_vm(context: &Context, vm: VmId) -> Result<ReleaseResult, String
 
     // Restore the owner's settings, and warn about each value that is not restored now.
     let facts = executor.facts(vm).await?;
+    let not_owners = executor.own_pending(vm).await.unwrap_or_default();
+    let need = found.need.as_ref().ok().copied();
+    let needed = need.map(|need| need + memory_margin(need));
     if let Some(facts) = &facts {
         let own = &facts.baseline.own;
         // The need does not matter if the owner's balloon is at least as large as the present one.
         let kept_size = found.balloon.filter(|has| own.balloon >= Some(*has));
-        let need = found.need.as_ref().ok().copied();
-        let floor = kept_size.or(need.map(|need| need + memory_margin(need)));
+        let floor = kept_size.or(needed);
         if found.running && floor.is_none() && takes_memory(&found.config, own) {
             return Err("the guest does not report how much memory it needs, and its owner's balloon is smaller than \
                         the present one; if this lasts, stop the VM or set `balloon` yourself".to_owned());
@@ -171,8 +174,8 @@ async fn release_vm(context: &Context, vm: VmId) -> Result<ReleaseResult, String
             true => steps(vm, &found.config, own, floor),
             false => steps_of_stopped(vm, &found.config, own),
         };
+        steps.extend(refill_steps(&found.config, own, found.balloon, floor));
         // A step would overwrite a value that the owner has set for the next power cycle.
-        let not_owners = executor.own_pending(vm).await.unwrap_or_default();
         let is_pending = |option: &&str| {
             found.config.is_pending(option) && !not_owners.iter().any(|it| it == option)
         };
@@ -192,6 +195,14 @@ async fn release_vm(context: &Context, vm: VmId) -> Result<ReleaseResult, String
             released.warn(auto_ballooning(vm, &found.config, own));
             released.warn(lost_modules(executor, vm, &found.config).await);
         }
+    } else if !found.config.is_pending(BALLOON) || not_owners.iter().any(|it| it == BALLOON) {
+        // A guest can deflate its balloon although the agent has never changed it.
+        let own = found.config.owner_settings();
+        let steps = refill_steps(&found.config, &own, found.balloon, needed);
+        released.warn(executor.run_restore_steps(KIND, vm, &steps).await?);
+        released
+            .commands
+            .extend(steps.iter().map(|step| step.command(KIND, vm)));
     }
 
     finish(context, released, facts.is_some()).await

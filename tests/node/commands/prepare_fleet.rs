@@ -223,6 +223,38 @@ fn a_deflating_guest_survives_a_sudden_rise_and_its_args_stay_secret() {
 }
 
 #[test]
+fn a_release_takes_back_what_a_guest_took_from_its_balloon_without_the_agent() {
+    let node = Node::with([plain(101).uses_memory(500.0)]);
+    node.write_config(LIMITS);
+    let original = sorted(node.conf(101));
+    stage(&node, "prepare 101 --deflate-on-oom --yes");
+    power_cycle(&node, 101);
+    node.await_boot(101);
+    eventually("the balloon has its size", || {
+        node.vm(101).balloon_mib == 4096
+    });
+    load(&node, 101, 0.1, 4600.0);
+    eventually("the guest takes memory", || node.vm(101).balloon_mib > 4600);
+    load(&node, 101, 0.1, 500.0);
+    eventually("its program has ended", || {
+        node.vm(101).memory_used_mib < 1500.0
+    });
+    node.agent(["prepare", "101", "--undo"]);
+    let daemon = started(&node);
+    daemon.eventually("the agent knows the need", |state| {
+        let need = state["vms"][0]["memory"]["need"].as_f64();
+        need.is_some_and(|need| need < 2000.0)
+    });
+    run(&node, "release 101");
+    eventually("the guest has its size", || {
+        node.vm(101).balloon_mib == 4096
+    });
+    power_cycle(&node, 101);
+    node.set_conf(101, "tags", Some("autoscale"));
+    assert_eq!(sorted(node.conf(101)), original);
+}
+
+#[test]
 fn a_shrunk_vm_is_prepared_for_the_size_of_its_owner() {
     let node = Node::with([plain(101).uses_memory(200.0)]);
     node.write_config(&format!("{QUICK}    memory: {{max: 75%}}\n"));
