@@ -88,6 +88,8 @@ pub(super) struct NodeMemory {
     pub(super) above_target: Option<Size>,
     /// The memory beyond the buffer that does not go back to guests.
     held_back: Size,
+    /// The memory beyond the buffer that keeps the usage at pvestatd's target, if it moves the balloon of a managed VM.
+    below_target: Size,
     /// Whether the buffer was gone before the growths of this tick.
     pub(super) is_buffer_gone: bool,
     /// The memory above its `balloon` that pvestatd would give each auto-ballooned VM without the agent. `None` unless
@@ -185,7 +187,8 @@ impl NodeMemory {
                 false => ReclaimCause::Arc,
             },
             above_target: has_others.then_some(above_target),
-            held_back: for_arc.max(for_target(has_others || has_own)) + next_starts(snapshot),
+            held_back: for_arc.max(for_pvestatd) + next_starts(snapshot),
+            below_target: for_target(has_own),
             is_buffer_gone: buffer.is_gone(after_starts),
             pvestatd_share: has_others
                 .then(|| pvestatd_share(snapshot, others_ballooned, above_target)),
@@ -203,7 +206,8 @@ impl NodeMemory {
 
     /// The memory that can go back to guests; negative if the node has none.
     pub(super) fn spare(&self) -> Size {
-        self.unpromised() - self.buffer.size - self.held_back
+        let free = (self.unpromised() - self.held_back).min(self.after_starts - self.below_target);
+        free - self.buffer.size
     }
 
     /// The memory for growths above the owner's size, if `owed` must stay free for other guests.
