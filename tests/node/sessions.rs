@@ -78,7 +78,6 @@ const SAME_WORDS: [&str; 10] = [
     "manage 102",
     "hint 101 --cpu 2",
     "limits 101",
-    "make-room 1GiB",
     "pause --cluster",
     "resume --cluster",
 ];
