@@ -69,7 +69,9 @@ impl SteadyConditions {
                 Resource::Memory => end - tick,
             };
             let is_calm = self.usage.contains(&value) && highest - value <= self.largest_drop;
-            if !is_calm || start > known_until || end % tick != 0 || last > latest {
+            // Ticks count from the last one, because the end of a change brings a tick forward.
+            let ends_at_tick = (end - last_tick) % tick == 0;
+            if !is_calm || start > known_until || !ends_at_tick || last > latest {
                 break;
             }
             if last > last_tick && peak.is_none_or(|(_, peak)| value >= peak) {

@@ -46,6 +46,22 @@ fn with_a_shrink_that_waits_for_the_first_window() {
     assert_eq!(compare(&replay(Resource::Cpu, &settings, &own), &demand), 1);
 }
 
+/// The first change ends between two ticks, and all later ticks count from there.
+#[test]
+fn with_ticks_that_a_change_has_moved() {
+    let settings = Settings {
+        check_interval: Duration::from_secs(2),
+        ..Settings::default()
+    };
+    let mut shares = vec![(1, 0.1), (60, 0.1), (60, 0.2), (1, 0.1)];
+    shares.extend([(60, 0.05); 240].into_iter().chain([(300, 1.0); 2]));
+    for (resource, mut own) in ways() {
+        (own.watch_first, own.cpu.rule.patience) = (Duration::ZERO, Duration::ZERO);
+        let demand = demand(&shares, most(resource));
+        assert!(compare(&replay(resource, &settings, &own), &demand) > 0);
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
