@@ -303,7 +303,7 @@ fn an_order_is_stored_only_for_a_guest_that_exists_and_is_recorded() {
 
 #[test]
 fn only_an_administrator_can_force_a_release() {
-    let node = Node::with([Vm::new(102)]);
+    let node = Node::with([101, 102].map(Vm::new));
     node.write_config(QUICK);
     let daemon = node.daemon();
     super::decided(&daemon);
