@@ -11,7 +11,7 @@ use vm_autoscale_twin::judge::{Failure, Kind};
 use vm_autoscale_twin::{Run, generate, run, run_until, shortest};
 
 /// The kinds of failures that the agent still has. Each must occur in the hundred days, and no other may.
-const STILL_FAILING: &[Kind] = &[Kind::KeepsDeflatedMemory];
+const STILL_FAILING: &[Kind] = &[];
 
 const DAYS: u64 = 100;
 /// The number of the agent's last actions that a report shows.

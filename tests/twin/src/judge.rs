@@ -38,6 +38,8 @@ pub enum Kind {
     PendingSmallerMemory,
     /// The guest has given way on a node with room, while another one was starting.
     ShrunkForAStart,
+    /// The guest has lent memory on a node on which the sizes fit, and the agent is stopped or paused.
+    LoanWhileAbsent,
     /// Another guest has more than its owner's size.
     StarvedNeighbour,
     /// The guest has not opted in.
@@ -378,6 +380,10 @@ fn guest_kill(world: &World<'_>, vm: &Vm<'_>) -> Kind {
         (
             is_blocked && vm.config.is_auto_ballooned(),
             Kind::AutoBalloonedAndBlocked,
+        ),
+        (
+            world.has(Trouble::Pause) || world.has(Trouble::AgentDown),
+            Kind::LoanWhileAbsent,
         ),
         (has_pending_size, Kind::PendingSmallerMemory),
         (

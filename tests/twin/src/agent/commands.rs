@@ -1,6 +1,6 @@
 //! The commands of vm-autoscale. Each makes the steps of the real one at once, with the real advice, records and rules.
 
-use vm_autoscale_cluster::restore::{Step, steps, steps_of_stopped};
+use vm_autoscale_cluster::restore::{Step, refill_steps, steps, steps_of_stopped};
 use vm_autoscale_cluster::{
     Occasion, OwnedConfig, VmFacts, adopt_requested_values, is_only_record,
 };
@@ -91,12 +91,11 @@ pub(super) fn release(executor: &mut Executor, world: &mut World<'_>, id: u32) -
                     .ok_or("the guest does not report its need")?
                     .need as u64);
                 let kept = Some(Mib(qemu.actual as u64)).filter(|has| own.balloon >= Some(*has));
-                steps(
-                    vm_id(id),
-                    &vm.config,
-                    own,
-                    kept.or(Some(need + memory_margin(need))),
-                )
+                let floor = kept.or(Some(need + memory_margin(need)));
+                let (mut steps, warnings) = steps(vm_id(id), &vm.config, own, floor);
+                let has = Some(Mib(qemu.actual as u64));
+                steps.extend(refill_steps(&vm.config, own, has, floor));
+                (steps, warnings)
             }
             None => steps_of_stopped(vm_id(id), &vm.config, own),
         };
@@ -116,6 +115,27 @@ pub(super) fn release(executor: &mut Executor, world: &mut World<'_>, id: u32) -
             };
             executor.record_intent(world, id, &settings)?;
             // A value that Proxmox VE refuses causes only a warning.
+            executor.run_qm(world, id, &settings).ok();
+        }
+    } else if let Some(qemu) = &vm.qemu {
+        let guest = OwnedConfig::read(&world.files, &node(), vm_id(id)).map_err(text)?;
+        let not_owners = guest.own_pending(&world.files).map_err(text)?;
+        let is_free =
+            !vm.config.is_pending("balloon") || not_owners.iter().any(|it| it == "balloon");
+        let need = qemu
+            .statistics
+            .map(|it| Mib(it.need as u64))
+            .filter(|_| is_free);
+        let floor = need.map(|need| need + memory_margin(need));
+        for step in refill_steps(
+            &vm.config,
+            &guest.owner,
+            Some(Mib(qemu.actual as u64)),
+            floor,
+        ) {
+            let options = step.qm_options().into_iter();
+            let settings = Vec::from_iter(options.map(|(name, value)| (name, Some(value))));
+            executor.record_intent(world, id, &settings)?;
             executor.run_qm(world, id, &settings).ok();
         }
     }
