@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use vm_autoscale_levers::lever_states;
 use vm_autoscale_model::{
     BudgetUse, ClusterFindings, ClusterView, Hint, HostView, Lever, Moment, NodeName, OtherNode,
     OwnerSettings, Power, Reading, RoomRequest, SizeOption, Snapshot, UserLimits, VmId, VmPresence,
@@ -75,6 +76,10 @@ impl Readings {
                     max_vcpus,
                     ..*owner
                 };
+                // With a pending `memory`, the ceiling of the balloon depends on the owner's size.
+                if vm.memory.balloon.most.is_some() && !vm.levers.is_empty() {
+                    vm.levers = lever_states(vm, self.at);
+                }
             }
         }
         let quorate = match cluster.silent {
