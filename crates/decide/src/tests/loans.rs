@@ -142,6 +142,7 @@ fn a_balloon_that_pvestatd_has_filled_is_repaid_and_only_then_taken_over() {
 
     story.vm(101).lock = Some("backup".into());
     story.vm(101).memory.need = memory_need(3900);
+    wait(&mut story, 1);
     let repayment = repaid(&mut story).unwrap();
     ended(&mut story, (4096, repayment.size.0), Outcome::Applied);
     story.vm(101).lock = None;
