@@ -51,7 +51,7 @@ fn failures(day: &Day) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "takes a quarter of an hour; tests/campaign runs it"]
+#[ignore = "takes over half an hour; tests/campaign runs it"]
 fn the_daemon_passes_the_days_that_pass_in_virtual_time() {
     let count = std::env::var("TWIN_DAYS").map_or(4, |days| days.parse().unwrap());
     let days = (vm_autoscale_support::seed()..).map(generate::day);

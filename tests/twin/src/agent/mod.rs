@@ -192,7 +192,7 @@ impl Agent {
 
     fn is_awake(&self, world: &World<'_>) -> bool {
         let (last, available) = self.last_tick;
-        let calm = world.now - world.stirred.max(self.last_change);
+        let calm = world.now - world.stirred.max(world.pressed).max(self.last_change);
         calm <= LIVELY
             || world.now - last
                 >= if calm <= SETTLING.0 {

@@ -72,6 +72,8 @@ pub(crate) struct World<'a> {
     pub(crate) harms: Vec<(u32, Harm)>,
     /// The last second in which an event happened or the need of a guest changed.
     pub(crate) stirred: u32,
+    /// The last second in which pvestatd took memory from a guest that has little available.
+    pub(crate) pressed: u32,
     /// The number of events that have happened.
     happened: usize,
     /// The troubles with their ends.
@@ -138,6 +140,7 @@ impl<'a> World<'a> {
             vms: day.guests.iter().map(vm).collect(),
             harms: Vec::new(),
             stirred: 0,
+            pressed: 0,
             happened: 0,
             troubles: Vec::new(),
         };

@@ -8,6 +8,8 @@ use super::{Place, Vm, World};
 /// The share of the node that pvestatd fills, in percent, and its largest step (pvestatd.pm: auto_ballooning).
 const TARGET: i64 = 80;
 const STEP: i64 = 100;
+/// A guest with less memory beyond its use is close to a shortage.
+const LITTLE: i64 = 768;
 
 /// An option of `qm set`; without a value, it is deleted.
 pub(crate) type Setting<'a> = (&'a str, Option<String>);
@@ -131,7 +133,11 @@ impl World<'_> {
         for (id, has, least, limit, _) in vms {
             let size = (least + share).clamp(has.min(limit), has.max(limit));
             if size != has {
-                self.vm_mut(id).qemu.as_mut().unwrap().set_balloon(size);
+                let qemu = self.vm_mut(id).qemu.as_mut().unwrap();
+                qemu.set_balloon(size);
+                if size < has && size - qemu.used < LITTLE {
+                    self.pressed = self.now;
+                }
             }
         }
     }
