@@ -35,7 +35,7 @@ impl Scaled {
         let daemon = node.daemon();
         eventually("the agent scales it", || {
             let vm = node.vm(101);
-            vm.vcpus >= 4 && vm.balloon_mib > 3000
+            vm.vcpus >= 4 && node.conf(101).contains("balloon: 8192\n")
         });
         daemon.eventually("no change is in hand", |state| {
             ["cpu", "memory"].iter().all(|resource| {

@@ -117,23 +117,35 @@ pub(super) fn loans<'a>(
             loans.outdated_shrinks.push(at(position(keeps)));
         }
         let is_within = |owners| lever.allocation <= owners;
-        if owners_size(vm, &lever, snapshot).is_some_and(is_within)
-            && is_due_for_file(vm, lever.position.to_mib(), snapshot, learned, now)
-        {
-            loans.unrecorded.push(at(lever.position.to_mib()));
+        if owners_size(vm, &lever, snapshot).is_some_and(is_within) {
+            let size = size_for_file(vm, lever.position.to_mib(), learned, now);
+            let size = size.filter(|size| can_be_recorded(vm, *size, snapshot));
+            loans.unrecorded.extend(size.map(at));
         }
     }
     loans
 }
 
-/// Whether the configuration file has less than the `size` of the running guest, and can get that size now.
-fn is_due_for_file(
-    vm: &VmView,
-    size: Mib,
-    snapshot: &Snapshot,
-    learned: &Learned,
-    now: Moment,
-) -> bool {
+/// The size that belongs into the configuration file of a guest whose lever is at `position`, if it is certain.
+fn size_for_file(vm: &VmView, position: Mib, learned: &Learned, now: Moment) -> Option<Mib> {
+    let trace = &learned.state(vm.id, Resource::Memory).trace;
+    let is_unedited = || (learned.hand_hold(vm.id, Resource::Memory, now, |_| true)).is_none();
+    let balloon = &vm.memory.balloon;
+    if balloon.is_automatic() {
+        // pvestatd sets a new target every ten seconds, until the file has that of the agent.
+        let raised_to = trace.raised_to();
+        let raised_to = raised_to.filter(|to| Some(*to) > balloon.configured && is_unedited());
+        return raised_to.map(|to| to.max(position));
+    }
+    let is_settled = match trace.is_at_raised_target() {
+        true => trace.rested(now) >= RECORDED_AFTER,
+        false => trace.rested(now) >= UNKNOWN_RECORDED_AFTER && is_unedited(),
+    };
+    is_settled.then_some(position)
+}
+
+/// Whether the configuration file has less than `size`, and can get that size now.
+fn can_be_recorded(vm: &VmView, size: Mib, snapshot: &Snapshot) -> bool {
     let balloon = &vm.memory.balloon;
     let lags = match vm.kind() {
         // QEMU rounds to pages. A guest has all its memory until its balloon driver runs, which also sends the statistics.
@@ -144,15 +156,5 @@ fn is_due_for_file(
         }
         GuestKind::Lxc => vm.memory.configured < size,
     };
-    let trace = &learned.state(vm.id, Resource::Memory).trace;
-    let is_settled = || match trace.is_at_raised_target() {
-        true => trace.rested(now) >= RECORDED_AFTER,
-        // pvestatd has set this size.
-        false if balloon.is_automatic() => false,
-        false => {
-            trace.rested(now) >= UNKNOWN_RECORDED_AFTER
-                && (learned.hand_hold(vm.id, Resource::Memory, now, |_| true)).is_none()
-        }
-    };
-    lags && vm.running_changes.is_empty() && gates::blocked(vm, snapshot).is_none() && is_settled()
+    lags && vm.running_changes.is_empty() && gates::blocked(vm, snapshot).is_none()
 }

@@ -105,6 +105,11 @@ impl MemoryTrace {
             .map_or(Duration::ZERO, |(_, since)| now.since(since))
     }
 
+    /// The target of the agent's last growth, unless the size has fallen since.
+    pub(super) fn raised_to(&self) -> Option<Mib> {
+        self.raised_to
+    }
+
     /// Whether the size is the target of the agent's last growth.
     pub(super) fn is_at_raised_target(&self) -> bool {
         self.raised_to.is_some() && self.raised_to == self.seen.map(|(size, _)| size)

@@ -182,7 +182,7 @@ fn the_marker_of_a_deleted_vm_is_removed() {
     let node = Node::with([Vm::new(101).cores(4).vcpus(1).cpu(4.0), Vm::new(102)]);
     node.write_config(QUICK);
     let daemon = node.daemon();
-    daemon.says("→ 4");
+    daemon.says("vCPUs 1 → 4");
     let marker = node.path("run/vm-autoscale/qm/101");
     assert!(marker.exists());
     node.control(&Command::Stop { vm: 101 });

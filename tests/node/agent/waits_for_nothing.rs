@@ -87,7 +87,8 @@ fn a_vm_grows_while_the_files_of_120_others_hang() {
 #[test]
 fn four_hanging_commands_keep_no_vm_waiting_and_nothing_old_is_carried_out() {
     let calm = [105, 106].map(|vm| busy(vm).cpu(0.1));
-    let node = Node::with((101..=104).map(busy).chain(calm));
+    let vms = (101..=104).map(busy).chain(calm);
+    let node = Node::shaped(|scenario| scenario.node.cpus = 64, vms);
     // A repayment needs no slot.
     node.write_config(&format!("{QUICK}    memory: {{method: off}}\n"));
     let hanging = (101..=104).map(|vm| format!("- {{command: qm, args: set {vm}, do: hang}}\n"));

@@ -38,6 +38,10 @@ The guests of select.vms stay released until `vm-autoscale manage`.
     daemon.crash();
 
     let daemon = node.daemon();
+    // The state file is at first that of the killed agent.
+    daemon.eventually("the agent has started", |state| {
+        state["agent"]["pid"] == daemon.pid()
+    });
     manages(&daemon, &[]);
     node.agent(["manage", "102"]).succeeded();
     node.qm(["set", "103", "--tags", "autoscale"]).succeeded();
@@ -47,6 +51,9 @@ The guests of select.vms stay released until `vm-autoscale manage`.
 
     node.agent(["release", "--all", "--offline"]).succeeded();
     let daemon = node.daemon();
+    daemon.eventually("the agent has started", |state| {
+        state["agent"]["pid"] == daemon.pid()
+    });
     manages(&daemon, &[]);
     node.agent(["manage", "101"]).succeeded();
     manages(&daemon, &[101]);

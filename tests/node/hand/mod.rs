@@ -65,7 +65,7 @@ pub(crate) fn decides(daemon: &Daemon, times: u32) {
 fn a_clock_that_is_set_forward_does_not_end_the_hold_of_an_edit() {
     const DAY_S: i64 = 86_400;
     let node = Node::with([Vm::new(101).cores(8).vcpus(2).cpu(1.2)]);
-    node.write_config(RESTLESS);
+    node.write_config(&RESTLESS.replace("min: 1GiB", "method: off"));
     let clock = File::create(node.path("clock")).unwrap();
     clock.set_len(16).unwrap();
     let daemon = node.daemon_where([
@@ -101,6 +101,7 @@ fn each_edit_is_reported_once_and_release_restores_the_edited_value() {
     let daemon = node.daemon();
     applied(&daemon, 101, "cpu");
     applied(&daemon, 102, "memory");
+    eventually("the file follows", || node.conf(102).contains("shares: 0"));
     // Several steps for PVE: it plugs one vCPU after the other, and writes each down.
     node.qm(["set", "101", "--vcpus", "8"]).succeeded();
     // pvestatd moves the balloon from now on, which is not a manual change.

@@ -171,7 +171,11 @@ impl Executor {
                 GuestKind::Qemu => self.qemu.read(vm, lever).await,
                 GuestKind::Lxc => self.lxc.read(vm, lever).await,
             };
-            if configured_size(&config) >= size || position.get() != Some(Amount::Memory(size)) {
+            // pvestatd can have stopped the balloon on its way.
+            let is_valid = |at: Amount| {
+                at == Amount::Memory(size) || takes_over(&config) && at.value() < size.as_f64()
+            };
+            if configured_size(&config) >= size || !position.get().is_some_and(is_valid) {
                 return Ok(());
             }
             let shares = takes_over(&config).then(|| ("shares", "0".to_owned()));
