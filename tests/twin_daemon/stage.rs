@@ -326,7 +326,8 @@ impl<'a> Stage<'a> {
                     .unwrap()
                     .parse()
                     .unwrap();
-                let need = Self::risen(state).0 + (guest.base + Guest::kernel(guest.memory)) as f64;
+                let need = Self::risen(state).0
+                    + (guest.base + Guest::kernel(is.memory_mib as i64)) as f64;
                 let what = match state.rise.take() {
                     Some((rise, _)) => format!("lost the program of {rise:?}"),
                     None => "lost its system".to_owned(),
@@ -532,7 +533,8 @@ impl<'a> Stage<'a> {
     fn follow_agent(&mut self) {
         let runs = self.has_agent && !self.troubles.contains(&Trouble::AgentDown);
         if let Some(daemon) = self.daemon.take_if(|_| !runs) {
-            self.log += &daemon.log();
+            // The log includes the earlier processes.
+            self.log = daemon.log();
             daemon.crash();
         } else if runs && self.daemon.is_none() {
             let daemon = self.daemon.insert(self.node.daemon());
