@@ -98,7 +98,7 @@ fn parties<'a>(
         };
         let has = proposal.planned_size(stake);
         parties.push(Party {
-            proposal: &mut **proposal,
+            proposal,
             claim,
             has,
             fair: has,

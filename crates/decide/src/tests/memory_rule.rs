@@ -109,8 +109,8 @@ fn headroom_leaves_the_memory_that_another_vm_has_just_got() {
     node.story.snapshot.cluster.quorate = Reading::known(false, NOW, Source::Proc);
     let before = node.sizes();
     node.touched.clone_from(&before);
-    for index in 0..3 {
-        node.needs[index] = before[index] - 20;
+    for (index, size) in before.iter().enumerate().take(3) {
+        node.needs[index] = size - 20;
         node.run(1);
         assert!(node.sizes()[index] >= node.needs[index] + 1024);
     }
