@@ -477,7 +477,10 @@ fn a_real_guest_gives_its_page_cache_before_another_one_starts() {
     node.write_config("host: {reserve_memory: 512MiB}\nprofiles: {default: {watch_first: 0s}}\n");
     let daemon = node.daemon();
     eventually("the need is known", || need(&daemon).is_some());
-    let occupied = || node.vm(101).resident_mib;
+    let occupied = || {
+        let bytes = node.read("sys/fs/cgroup/qemu.slice/101.scope/memory.current");
+        bytes.trim().parse::<u64>().unwrap() >> 20
+    };
     let before = occupied();
     assert_eq!(actual(&node), 2048);
 
