@@ -53,7 +53,7 @@ fn ordinary(id: u32) -> Vm {
 /// Starts the agent, and reduces `vms` to a quarter. The agent then has the default policy, and returns only what is needed.
 fn reduced(node: &Node, vms: impl Iterator<Item = u32> + Clone) -> Daemon {
     node.write_config(&format!(
-        "{QUICK}{GIVES_BACK}    memory: {{min: {QUARTER}MiB}}\n"
+        "{QUICK}{GIVES_BACK}    memory: {{min: {QUARTER}MiB, low: 40%}}\n"
     ));
     let daemon = node.daemon();
     let is_reduced = |id| node.conf(id).contains(&format!("balloon: {QUARTER}\n"));

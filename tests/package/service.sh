@@ -48,7 +48,8 @@ start_node() {
   # The simulated pvedaemon reads these recordings at their path during the build. The boot hides earlier files in /tmp.
   local recordings
   recordings=$(realpath "$here/../data/recordings/auth")
-  mkdir -p "/proc/$systemd_pid/root$recordings"
+  # That path leads through the directory of the simulator.
+  mkdir -p "/proc/$systemd_pid/root"{"$recordings","$(realpath "$here/../pve_sim")"}
   cp "$recordings"/* "/proc/$systemd_pid/root$recordings"
   inside systemd-run -q --unit=pve-sim /usr/local/bin/pve-sim node --root "$node"
   eventually "the simulated node is up" test -S "/proc/$systemd_pid/root$node/run/qemu-server/101.qmp"
