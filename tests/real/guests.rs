@@ -469,7 +469,7 @@ fn a_real_guest_gives_its_page_cache_before_another_one_starts() {
             .real(&turn)
     };
     let shape = |scenario: &mut support::scenario::Scenario| {
-        (scenario.node.memory_mib, scenario.node.base_memory_mib) = (4608, 512);
+        (scenario.node.memory_mib, scenario.node.base_memory_mib) = (4200, 512);
     };
     let node = Node::shaped(shape, [vm(101), vm(102).tags("").stopped()]);
     let mut guest = Serial::connect(&node.path("run/qemu-server/101.serial0"));
