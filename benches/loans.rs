@@ -25,7 +25,7 @@ const QUARTER: u64 = OWN / 4;
 /// The number of repayments for each speed of `qm`.
 const ROUNDS: u32 = 10;
 /// The rates of a rise, in MiB per second.
-const RATES: [u64; 7] = [50, 75, 100, 150, 200, 300, 400];
+const RATES: [u64; 6] = [50, 100, 150, 200, 300, 600];
 /// The number of rises at each rate. They begin at different phases of the agent's readings.
 const TRIALS: u32 = 3;
 
@@ -70,9 +70,7 @@ fn delays(qm_seconds: u32) -> Vec<i64> {
     let vms = 101..101 + ROUNDS;
     let node = Node::shaped(|it| it.node.update_ms = 5, vms.clone().map(ordinary));
     let _daemon = reduced(&node, vms.clone());
-    node.faults(&format!(
-        "- {{command: qm, do: delay, seconds: {qm_seconds}}}\n"
-    ));
+    node.slow_commands(Duration::from_secs(qm_seconds.into()));
     let delay = |id| {
         node.set_load(id, |load| load.memory_mib = Curve::Constant(500.0));
         let has_target = loop {
@@ -120,7 +118,7 @@ fn rise(turn: &Turn, rate: u64, trial: u32) -> Option<u64> {
     let mut guest = Serial::connect(&node.path("run/qemu-server/101.serial0"));
     let _daemon = reduced(&node, 101..102);
     // The simulated `qm` lacks the second that Perl needs to start.
-    node.faults("- {command: qm, do: delay, seconds: 1}\n");
+    node.slow_commands(Duration::from_secs(1));
     pause(Duration::from_millis(700) * trial);
     let began = std::time::Instant::now();
     guest.run(&format!("hog {RISE} {rate} > /tmp/hog &"));
