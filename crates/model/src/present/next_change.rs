@@ -177,11 +177,11 @@ impl Reason {
 
             // The guest must not be changed.
             Self::OtherNode { node } => {
-                format!("never on this node; run this command on {node}")
+                format!("the agent of {node} decides so, because the {guest} is on that node")
             }
             Self::NotRunning => format!("the {guest} is started"),
             Self::NotExecuting { .. } => "the guest executes again".to_owned(),
-            Self::Template => "never: a template does not run".to_owned(),
+            Self::Template => "a clone of this template runs; the template itself never changes".to_owned(),
             Self::Locked { .. } => format!("the task that locked the {guest} has ended"),
             Self::BadSettings { .. } => format!("the {guest}'s tags and settings are corrected"),
             Self::HighAvailability { .. } => "the HA state is `started` (`ha-manager status`)".to_owned(),
@@ -235,7 +235,7 @@ pub fn outlook(
     });
     let all: Vec<String> = [grows, below, shrinks].into_iter().flatten().collect();
     match all.is_empty() {
-        true => format!("not at this usage: no shrink is due, and the {guest} cannot grow now"),
+        true => format!("the need or a limit changes; until then the {guest} keeps its size"),
         false => all.join("; "),
     }
 }
