@@ -16,10 +16,15 @@ pub(super) struct Args {
     /// A reverse proxy whose X-Forwarded-For is trusted; can be repeated
     #[arg(long = "proxy", value_name = "ADDRESS")]
     proxies: Vec<IpAddr>,
+    /// Also serve below this path, such as /autoscale, for a reverse proxy that keeps it
+    #[arg(long, value_name = "PATH")]
+    base_path: Option<String>,
 }
 
 #[cfg(feature = "tls")]
 pub(super) fn run(args: Args, layout: &Layout) -> CommandResult {
+    let base_path = args.base_path.unwrap_or_default().parse();
+    let base_path = base_path.map_err(|e| format!("--base-path: {e}"))?;
     let _log = vm_autoscale_record::logging::start(tracing::Level::INFO);
     let options = vm_autoscale_web::Options {
         socket: layout.api_socket(),
@@ -27,6 +32,7 @@ pub(super) fn run(args: Args, layout: &Layout) -> CommandResult {
         listen: args.listen,
         login_url: args.login_url,
         proxies: args.proxies,
+        base_path,
     };
     let ready = |address| {
         tracing::info!("the page is on https://{address}");

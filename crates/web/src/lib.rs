@@ -6,10 +6,12 @@
 
 #![cfg(feature = "tls")]
 
+mod base_path;
 mod certificate;
 mod page;
 mod pass;
 mod server;
 mod visitors;
 
+pub use base_path::{BasePath, BasePathError};
 pub use server::{Options, WebError, serve};

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use flate2::Compression;
 use http_body_util::combinators::BoxBody;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
 use hyper::client::conn::http1;
-use hyper::header::{CONTENT_ENCODING, HeaderName, HeaderValue, TRANSFER_ENCODING};
+use hyper::header::{CONTENT_ENCODING, HeaderName, HeaderValue};
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::net::UnixStream;
@@ -62,8 +62,10 @@ pub(super) type ResponseBody = BoxBody<Bytes, hyper::Error>;
 /// The reason why a request got no response from the agent.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PassError {
-    #[error("a body needs a length of at most {} KiB", BODY_MAX >> 10)]
+    #[error("the body is larger than {} KiB", BODY_MAX >> 10)]
     TooLarge,
+    #[error("the body is incomplete, or its chunks are malformed")]
+    Malformed,
     #[error("the body did not arrive within {} s", BODY_WITHIN.as_secs())]
     Slow,
     #[error("too many requests at a time, try again")]
@@ -81,6 +83,7 @@ impl PassError {
     pub(super) fn code(&self) -> &'static str {
         match self {
             Self::TooLarge => "too-large",
+            Self::Malformed => "bad-request",
             Self::Slow => "timeout",
             Self::Busy(_) | Self::NoAgent(_) | Self::Broken(_) | Self::Silent => "unavailable",
         }
@@ -89,6 +92,7 @@ impl PassError {
     pub(super) fn status(&self) -> StatusCode {
         match self {
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::Malformed => StatusCode::BAD_REQUEST,
             Self::Slow => StatusCode::REQUEST_TIMEOUT,
             Self::Busy(_) | Self::NoAgent(_) | Self::Broken(_) | Self::Silent => {
                 StatusCode::SERVICE_UNAVAILABLE
@@ -157,14 +161,17 @@ async fn request_for_agent(
     from: IpAddr,
 ) -> Result<Request<Full<Bytes>>, PassError> {
     let (head, body) = request.into_parts();
-    // A chunked body is rejected, as by Proxmox VE.
-    if head.headers.contains_key(TRANSFER_ENCODING) || body.size_hint().lower() > BODY_MAX as u64 {
+    if body.size_hint().lower() > BODY_MAX as u64 {
         return Err(PassError::TooLarge);
     }
+    // A proxy can send any body in chunks. The agent gets it in one piece, with its length.
     let body = timeout(BODY_WITHIN, Limited::new(body, BODY_MAX).collect()).await;
-    let body = body
-        .map_err(|_| PassError::Slow)?
-        .map_err(|_| PassError::TooLarge)?;
+    let body =
+        body.map_err(|_| PassError::Slow)?
+            .map_err(|e| match e.is::<LengthLimitError>() {
+                true => PassError::TooLarge,
+                false => PassError::Malformed,
+            })?;
     let mut asked = Request::new(Full::new(body.to_bytes()));
     *asked.method_mut() = head.method;
     *asked.uri_mut() = head.uri;

@@ -24,6 +24,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_openssl::SslStream;
 
+use super::base_path::BasePath;
 use super::certificate::{self, Current};
 use super::page::Page;
 use super::pass::{ResponseBody, pass_on};
@@ -69,6 +70,8 @@ pub struct Options {
     pub login_url: Option<String>,
     /// The proxies whose `X-Forwarded-For` is trusted.
     pub proxies: Vec<IpAddr>,
+    /// A path below which everything is served as well.
+    pub base_path: BasePath,
 }
 
 /// The reason why the page cannot be served.
@@ -198,8 +201,15 @@ async fn serve_requests(
 async fn answer(
     shared: &ServerContext,
     peer: IpAddr,
-    request: Request<Incoming>,
+    mut request: Request<Incoming>,
 ) -> Response<ResponseBody> {
+    let base_path = &shared.options.base_path;
+    let with_slash = base_path.with_slash(request.uri());
+    // The root stays valid: the agents of other nodes send their requests there.
+    if let Some(uri) = base_path.strip(request.uri()) {
+        *request.uri_mut() = uri;
+    }
+
     // The rate limit applies to all paths.
     let from = sender(&shared.options.proxies, peer, &request);
     let path = request.uri().path();
@@ -233,6 +243,9 @@ async fn answer(
             .insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
         return response;
     }
+    if let Some(page) = with_slash {
+        return redirect(&page);
+    }
     if path == "/login" {
         return redirect(&login(shared, &request));
     }
@@ -243,6 +256,11 @@ async fn answer(
             StatusCode::METHOD_NOT_ALLOWED,
             "method-not-allowed",
             "use GET",
+        ),
+        None if is_forwarded(&request) => problem(
+            StatusCode::NOT_FOUND,
+            "not-found",
+            "there is no such page; if the proxy keeps its path, name that path in `vm-autoscale web --base-path`",
         ),
         None => problem(StatusCode::NOT_FOUND, "not-found", "there is no such page"),
     }
@@ -260,6 +278,11 @@ fn sender<T>(proxies: &[IpAddr], peer: IpAddr, request: &Request<T>) -> IpAddr {
         Some(client) if proxies.contains(&peer) => IpAddr::to_canonical(&client),
         _ => peer,
     }
+}
+
+/// Whether the request says that it comes through a proxy. This selects a message, and grants nothing.
+fn is_forwarded<T>(request: &Request<T>) -> bool {
+    request.headers().contains_key("x-forwarded-for")
 }
 
 /// The host to which the request was sent, with and without the port: `pve1`, `[2001:db8::1]`.
@@ -289,6 +312,12 @@ fn login<T>(shared: &ServerContext, request: &Request<T>) -> String {
 
 fn to_tls<T>(request: &Request<T>) -> Response<ResponseBody> {
     match host(request) {
+        // A redirect would lead to the proxy again, without end.
+        _ if is_forwarded(request) => problem(
+            StatusCode::BAD_REQUEST,
+            "bad-request",
+            "the proxy connects without TLS: begin the address of its upstream with https://",
+        ),
         Some((host, _)) => redirect(&format!("https://{host}/")),
         None => problem(StatusCode::BAD_REQUEST, "bad-request", "use https"),
     }
@@ -352,6 +381,14 @@ mod tests {
                 "{sent}"
             );
         }
+    }
+
+    #[test]
+    fn without_tls_a_browser_is_redirected_and_a_proxy_is_not() {
+        let host = ("host", "pve1");
+        assert_eq!(to_tls(&request(&[host])).status(), StatusCode::FOUND);
+        let proxied = request(&[host, ("x-forwarded-for", "203.0.113.5")]);
+        assert_eq!(to_tls(&proxied).status(), StatusCode::BAD_REQUEST);
     }
 
     #[test]

@@ -126,10 +126,6 @@ fn requests_that_are_too_large_or_too_frequent_are_refused() {
     let site = Site::with(QUICK, &[]);
     let post = "POST /api/v1/node/pause HTTP/1.1";
     assert_eq!(status(&site.ask(&[post], &"x".repeat(70 << 10))), 413);
-    assert_eq!(
-        status(&site.ask(&[post, "Transfer-Encoding: chunked"], "")),
-        413
-    );
     let long = format!("X-Long: {}", "x".repeat(20 << 10));
     assert_eq!(status(&site.ask(&["GET / HTTP/1.1", &long], "")), 431);
     let many: Vec<String> = (0..70).map(|i| format!("X-{i}: 1")).collect();

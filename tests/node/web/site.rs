@@ -16,6 +16,9 @@ use pve_sim::certificate;
 pub(super) const ALICE: &str = "PVE:alice@pve:6B0E1F5E::c2ln";
 pub(super) const ROOT: &str = "PVE:root@pam:6B0E1F5D::c2ln";
 
+/// With this header, the body of a request is sent as it is, without a length.
+pub(super) const CHUNKED: &str = "Transfer-Encoding: chunked";
+
 /// Longer than any time limit of the server.
 const PATIENCE: Duration = Duration::from_secs(90);
 
@@ -85,7 +88,7 @@ impl Site {
         let mut stream = self.connect();
         let mut request = lines.join("\r\n");
         request += &format!("\r\nHost: 127.0.0.1:{}\r\nConnection: close\r\n", self.port);
-        if !body.is_empty() {
+        if !body.is_empty() && !lines.contains(&CHUNKED) {
             request += &format!("Content-Length: {}\r\n", body.len());
         }
         // The server may answer and close before it has read all.
