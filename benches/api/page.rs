@@ -83,6 +83,7 @@ fn serve(directory: &Path, socket: &Path) -> SocketAddr {
         listen: SocketAddr::from(([127, 0, 0, 1], 0)),
         login_url: None,
         proxies: vec![[127, 0, 0, 1].into()],
+        base_path: vm_autoscale_web::BasePath::default(),
     };
     let (ready, address) = channel();
     thread::spawn(move || {
