@@ -62,6 +62,7 @@ fn vm(number: u32, name: &str) -> VmState {
         limits: UserLimits::default(),
         allow: Allow::default(),
         hints: Vec::new(),
+        starved: Vec::new(),
         cpu: resource(Resource::Cpu, Lever::Vcpus, [0.4, 2.0, 1.0, 8.0]),
         memory: resource(
             Resource::Memory,

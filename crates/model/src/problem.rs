@@ -47,6 +47,8 @@ pub enum Problem {
     NextStart(VmId),
     /// The node's OOM killer has lately ended this VM, or a process of an unknown VM.
     Killed(Option<VmId>),
+    /// A guest, managed or not, is starved within a month after `rightsize` has reduced it.
+    Rightsized(VmId),
     /// A notification channel does not work.
     Channel(String),
     /// A problem that another version of the agent has recorded under this name.
@@ -106,6 +108,7 @@ impl fmt::Display for Problem {
             Self::Facts(vm) => write!(f, "vm-{vm}-facts"),
             Self::ChangeBlocked(vm, resource) => write!(f, "vm-{vm}-{}-blocked", resource.key()),
             Self::NextStart(vm) => write!(f, "vm-{vm}-start"),
+            Self::Rightsized(vm) => write!(f, "vm-{vm}-rightsized"),
             Self::Killed(Some(vm)) => write!(f, "vm-{vm}-killed"),
             Self::Killed(None) => f.write_str("oom-kill"),
             Self::Channel(name) => write!(f, "notify-{name}"),
@@ -134,6 +137,7 @@ impl Problem {
             | Self::SharedFiles
             | Self::Facts(_)
             | Self::NextStart(_)
+            | Self::Rightsized(_)
             | Self::Killed(_)
             | Self::Channel(_)
             | Self::Other(_) => None,
@@ -164,6 +168,7 @@ impl Problem {
             ["vm", id, "program"] => Some(Self::Program(vm(id)?)),
             ["vm", id, "killed"] => Some(Self::Killed(Some(vm(id)?))),
             ["vm", id, "start"] => Some(Self::NextStart(vm(id)?)),
+            ["vm", id, "rightsized"] => Some(Self::Rightsized(vm(id)?)),
             ["oom", "kill"] => Some(Self::Killed(None)),
             ["pause"] => Some(Self::Pause),
             ["shared", "files"] => Some(Self::SharedFiles),
@@ -211,6 +216,7 @@ mod tests {
             (Problem::Program(vm), "vm-101-program"),
             (Problem::Killed(Some(vm)), "vm-101-killed"),
             (Problem::NextStart(vm), "vm-101-start"),
+            (Problem::Rightsized(vm), "vm-101-rightsized"),
             (Problem::Killed(None), "oom-kill"),
             (Problem::History, "history"),
             (Problem::PveApi, "pve-api"),

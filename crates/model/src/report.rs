@@ -1,11 +1,18 @@
 //! The result of `vm-autoscale report`: the need of every guest, compared with its present size.
 
+mod advice;
+mod shortage;
+
 use std::cmp::Reverse;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{GuestKind, Mib, Moment, NodeName, Resource, VmId, VmName};
+pub use advice::{
+    EVIDENCE_FOR_LESS, NoAdvice, RIGHTSIZE_WATCHED, Resized, Rightsized, grow_command,
+};
+pub use shortage::{MANY_CACHE_MISSES, Sign, SignKind, is_full};
 
 /// The needs of the guests of one or more nodes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -48,6 +55,9 @@ pub struct NeedTotals {
     pub freed_mib: Mib,
     /// The part of `freed_mib` that needs no power cycle.
     pub freed_live_mib: Mib,
+    /// The part of `freed_mib` that `rightsize` would free today. The rest is provisional, or staged already.
+    #[serde(default)]
+    pub freed_advised_mib: Mib,
 }
 
 /// How a size compares with the need, the most urgent first.
@@ -69,9 +79,9 @@ pub struct NeedTotals {
 #[serde(rename_all = "lowercase")]
 #[strum(serialize_all = "lowercase")]
 pub enum SizeVerdict {
-    /// The guest often uses all that it has.
+    /// The guest is short now, or is often short at the size that it can have.
     Starved,
-    /// A much smaller size would do.
+    /// Much less memory would do.
     Oversized,
     /// The guest uses almost no CPU.
     Idle,
@@ -113,6 +123,9 @@ pub struct GuestNeed {
     pub freed_live_mib: Mib,
     /// The options of the size that wait for a power cycle.
     pub pending: Vec<String>,
+    /// What `rightsize` has changed and can undo.
+    #[serde(default)]
+    pub rightsized: Option<Rightsized>,
     /// The commands that an admin can run next on the node of the guest. They are alternatives.
     pub next: Vec<NextCommand>,
 }
@@ -132,12 +145,34 @@ pub struct ResourceNeed {
     pub peak: Option<f64>,
     /// The size that would do. A guest that fits keeps its present size.
     pub size: Option<f64>,
+    /// The size that `rightsize` would set: `size`, if it is worth a change and the evidence suffices.
+    #[serde(default)]
+    pub advised: Option<f64>,
+    /// The reason why `advised` is null, unless the guest simply fits, is stopped or cannot be measured.
+    #[serde(default)]
+    pub no_advice: Option<NoAdvice>,
+    /// The peak with headroom, and no less than the signs allow, even if a change to it is not worth while.
+    #[serde(default)]
+    pub least: Option<f64>,
+    /// The maximum that lets a starved or nearly full guest grow; null if its present maximum would do.
+    #[serde(default)]
+    pub grow_to: Option<f64>,
+    /// The signs of shortage of the last 30 days, the gravest first. Each kind appears once, with its largest size unless
+    /// it lasts.
+    #[serde(default)]
+    pub signs: Vec<Sign>,
+    /// Whether the guest has almost no page cache, so that its need can be a cache of its own, such as the ZFS ARC.
+    #[serde(default)]
+    pub may_be_cache: bool,
     /// The source of `peak`.
     pub evidence: Option<Evidence>,
     /// The time that the evidence covers, in days.
     pub days: f64,
-    /// Whether the verdict rests on less than a day.
+    /// Whether the evidence covers less than a week. No smaller size is advised then.
     pub provisional: bool,
+    /// The time from which a provisional size holds, if the guest and the agent keep running.
+    #[serde(default)]
+    pub holds_from: Option<Moment>,
     /// The time in which the guest used nearly all that it had, in hours.
     pub full_hours: f64,
     /// The sources that could not be read, as sentences.
@@ -230,6 +265,10 @@ impl NeedReport {
             excess_mib: running().map(GuestNeed::excess).sum(),
             freed_mib: running().map(|g| g.freed_mib).sum(),
             freed_live_mib: running().map(|g| g.freed_live_mib).sum(),
+            freed_advised_mib: running()
+                .filter(|g| g.memory.advised.is_some())
+                .map(|g| g.freed_mib)
+                .sum(),
         };
     }
 }

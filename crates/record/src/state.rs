@@ -176,6 +176,9 @@ pub struct VmState {
     /// The ranges in which users can set limits.
     #[serde(default, skip_serializing_if = "Allow::is_nothing")]
     pub allow: Allow,
+    /// The resources of which the guest is starved, as in `vm-autoscale report`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub starved: Vec<Resource>,
     /// The CPU, in cores.
     pub cpu: ResourceState,
     /// The memory, in mebibytes.
@@ -268,6 +271,7 @@ impl VmState {
                 .map(|limits| limits.allowed(&cpu.allow))
                 .unwrap_or_default(),
             allow: cpu.allow,
+            starved: Vec::new(),
             cpu: ResourceState::new(kind, cpu, at, last(vm, Resource::Cpu)),
             memory,
         })

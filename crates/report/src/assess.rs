@@ -111,6 +111,7 @@ impl Assessor {
             freed_mib: Mib::ZERO,
             freed_live_mib: Mib::ZERO,
             pending: pending.cloned().collect(),
+            rightsized: None,
             next: Vec::new(),
         };
         guest.freed_mib = freed(&guest, reading, &config);

@@ -39,7 +39,11 @@ impl EventKind {
                 done.change.lever.resource(),
                 done.outcome.word()
             ),
-            Self::WantsMore { resource, .. } => format!("short of {resource}"),
+            Self::WantsMore { resource, .. } => format!("starved of {resource}"),
+            Self::Degraded {
+                what: Problem::Rightsized(_),
+                ..
+            } => "starved after rightsize".to_owned(),
             Self::HostLimit { resource, .. } => format!("the node is short of {resource}"),
             Self::ProgramKilled { .. } => "out of memory".to_owned(),
             Self::BreakerOpened { lever, .. } => {
@@ -243,6 +247,7 @@ fn solved(problem: &Problem, guest: &str) -> String {
             format!("the {guest}'s {resource} can be changed again")
         }
         Problem::NextStart(_) => "the options of the VM no longer contradict each other".to_owned(),
+        Problem::Rightsized(_) => format!("the {guest} is no longer starved at its reduced size"),
         Problem::Killed(_) => "the OOM kill is no longer recent".to_owned(),
         Problem::Channel(name) => format!("the notification channel {name} works again"),
         Problem::Other(name) => format!("the problem {name} has ended"),

@@ -1,0 +1,113 @@
+//! What a report advises about a size, and what `rightsize` has done about it.
+
+use std::time::Duration;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{GuestNeed, ResourceNeed, SizeVerdict};
+use crate::{Amount, GuestKind, Mib, Moment, Resource, VmId};
+
+/// The evidence that a smaller size needs. A day misses the peaks of the other days of the week.
+pub const EVIDENCE_FOR_LESS: Duration = Duration::from_secs(7 * 86_400);
+/// The time after `rightsize` in which a shortage is attributed to it.
+pub const RIGHTSIZE_WATCHED: Duration = Duration::from_secs(31 * 86_400);
+
+/// The reason why a report advises no other size.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum NoAdvice {
+    /// The evidence covers less than a week.
+    TooEarly,
+    /// The peak would allow a smaller size, but the guest was short.
+    WasShort,
+    /// Fewer cores would do, but idle cores cost the node nothing.
+    GainsNothing,
+    /// `rightsize` has staged a size that would do.
+    Staged,
+    /// The guest is starved, and the node has no room for a larger size.
+    NoRoom,
+    /// The guest is starved below its owner's size, which would do. Auto-ballooning or the agent holds it there.
+    HeldBelow,
+}
+
+/// What `rightsize` has changed in a guest, and `rightsize --undo` would take back.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Rightsized {
+    /// The time of the last `rightsize`.
+    pub at: Moment,
+    /// The change of the CPU, in cores.
+    pub cpu: Option<Resized>,
+    /// The change of the memory, in MiB.
+    pub memory: Option<Resized>,
+}
+
+/// A change of the owner's size by `rightsize`, in cores or MiB.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Resized {
+    /// The size that the undo brings back.
+    pub from: f64,
+    /// The new size.
+    pub to: f64,
+    /// Whether the new size waits for a power cycle.
+    pub staged: bool,
+}
+
+impl Rightsized {
+    /// The change of `resource`.
+    pub fn resource(&self, resource: Resource) -> Option<Resized> {
+        match resource {
+            Resource::Cpu => self.cpu,
+            Resource::Memory => self.memory,
+        }
+    }
+
+    /// Whether a new size waits for a power cycle.
+    pub fn is_staged(&self) -> bool {
+        self.cpu.iter().chain(&self.memory).any(|it| it.staged)
+    }
+}
+
+impl ResourceNeed {
+    /// Whether the guest is starved of this resource.
+    pub fn is_starved(&self) -> bool {
+        self.verdict == SizeVerdict::Starved
+    }
+}
+
+impl GuestNeed {
+    /// The resources that `rightsize` has reduced in the month before `now`, and of which the guest is starved.
+    pub fn starved_after_rightsize(&self, now: Moment) -> Vec<(Resource, Resized)> {
+        let recent = self
+            .rightsized
+            .filter(|done| now.since(done.at) <= RIGHTSIZE_WATCHED);
+        let regretted = |resource| {
+            let cut = recent?.resource(resource).filter(|it| it.to < it.from)?;
+            (self.resource(resource).is_starved()).then_some((resource, cut))
+        };
+        Resource::ALL.into_iter().filter_map(regretted).collect()
+    }
+
+    /// The command that lets the guest grow to the `grow_to` of its resources; `None` if it has none.
+    pub fn grow_command(&self) -> Option<String> {
+        let maximum = |resource: Resource| Some(resource.amount(self.resource(resource).grow_to?));
+        let maximums = Vec::from_iter(Resource::ALL.into_iter().filter_map(maximum));
+        (!maximums.is_empty()).then(|| grow_command(self.kind, self.vmid, &maximums))
+    }
+}
+
+/// The command that lets a guest grow to `maximums`: `vm-autoscale manage 117 --cpu ..4 --memory ..6GiB --prepare`.
+pub fn grow_command(kind: GuestKind, vm: VmId, maximums: &[Amount]) -> String {
+    let flag = |maximum: &Amount| match *maximum {
+        Amount::Cpu(cores) => format!(" --cpu ..{}", cores.ceil()),
+        Amount::Memory(Mib(mib)) if mib.is_multiple_of(1024) => {
+            format!(" --memory ..{}GiB", mib / 1024)
+        }
+        Amount::Memory(Mib(mib)) => format!(" --memory ..{mib}MiB"),
+    };
+    let flags: String = maximums.iter().map(flag).collect();
+    match kind {
+        GuestKind::Qemu => format!("vm-autoscale manage {vm}{flags} --prepare"),
+        GuestKind::Lxc => format!("vm-autoscale manage {vm}{flags}"),
+    }
+}

@@ -1,0 +1,119 @@
+//! The signs that a guest has too little of a resource. Every screen calls a guest starved while one of them lasts.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{Amount, MemoryNeed, Mib, Moment, Reason, Resource, Verdict, VmView, memory_margin};
+
+/// The reads per second at which a full cache is too small: 256 pages of a database, which keep a hard disk busy.
+pub const MANY_CACHE_MISSES: Mib = Mib(2);
+/// The share of its CPU from which a guest without a lever is short.
+const ALL_CPU: f64 = 0.98;
+
+/// The way in which a shortage shows, the gravest first.
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    strum::IntoStaticStr,
+    strum::EnumString,
+)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub enum SignKind {
+    /// The OOM killer ended a program of the guest.
+    OomKill,
+    /// The guest swapped, or its programs waited for reclaim.
+    Pressure,
+    /// The need left almost nothing of the size.
+    Full,
+    /// The page cache was full, and the guest kept reading from its disks.
+    CacheMisses,
+    /// The agent would have given the guest more than its maximum or its ceiling allows.
+    AtLimit,
+}
+
+/// The shortages of one kind that a guest had at one size.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Sign {
+    /// The way in which the shortage showed.
+    pub kind: SignKind,
+    /// The last time at which it showed.
+    pub last: Moment,
+    /// The size that the guest really had, in cores or MiB.
+    pub size: f64,
+    /// Whether the shortage lasts.
+    pub lasts: bool,
+}
+
+/// Whether `need` leaves almost nothing of `size`. Both are in cores or MiB.
+pub fn is_full(resource: Resource, need: f64, size: f64) -> bool {
+    let least_free = match resource {
+        Resource::Cpu => size * 0.1,
+        Resource::Memory => (size * 0.05).min(2.0 * memory_margin(Mib::from_f64(need)).as_f64()),
+    };
+    size - need <= least_free
+}
+
+impl MemoryNeed {
+    /// The signs of a guest that has this need and can use the memory `has`. `cache_misses` are its reads per second
+    /// with a full cache.
+    pub fn signs(&self, has: Mib, cache_misses: Option<Mib>) -> Vec<SignKind> {
+        let is_full =
+            !self.includes_cache && is_full(Resource::Memory, self.need.as_f64(), has.as_f64());
+        let misses = cache_misses.is_some_and(|reads| reads >= MANY_CACHE_MISSES);
+        let signs = [
+            (SignKind::OomKill, self.out_of_memory),
+            (SignKind::Pressure, self.pressure && !self.out_of_memory),
+            (SignKind::Full, is_full),
+            (SignKind::CacheMisses, misses),
+        ];
+        let shown = signs.into_iter().filter(|(_, shows)| *shows);
+        shown.map(|(kind, _)| kind).collect()
+    }
+}
+
+impl Reason {
+    /// The size that a guest with `need` wants, if it is short at its maximum or its ceiling.
+    pub fn unmet_need(&self, need: Option<Amount>) -> Option<Amount> {
+        match self {
+            _ if self.lacks_only_margin(need) => None,
+            Self::AtMax { wants, .. } | Self::AtCeiling { wants, .. } => Some(*wants),
+            _ => None,
+        }
+    }
+}
+
+impl Verdict {
+    /// The signs that the managed guest `vm` shows at this decision.
+    pub fn signs(&self, vm: &VmView) -> Vec<SignKind> {
+        let (need, Some(has)) = (self.need.get(), self.allocation.get()) else {
+            return Vec::new();
+        };
+        let mut signs = match (has, vm.memory.need.value()) {
+            (Amount::Memory(has), Some(need)) => need.signs(has, vm.memory.cache_misses),
+            _ => Vec::new(),
+        };
+        // A boot causes major faults at any size.
+        let boots = vm.uptime.get().is_some_and(|up| up < VmView::LONGEST_BOOT);
+        if boots && signs == [SignKind::Pressure] {
+            signs.clear();
+        }
+        let is_at_limit = match self.reason {
+            Reason::NoFailoverFit { .. } | Reason::MemoryNodesFull { .. } => true,
+            Reason::NoLever { .. } if self.resource == Resource::Cpu => {
+                need.is_some_and(|need| need.value() >= has.value() * ALL_CPU)
+            }
+            _ => self.reason.unmet_need(need).is_some(),
+        };
+        signs.extend(is_at_limit.then_some(SignKind::AtLimit));
+        signs
+    }
+}
