@@ -54,6 +54,8 @@ pools! {
         SURVEY: 32, 5;
         /// Reads the history and /etc/pve for a report.
         NEEDS: 4, 10;
+        /// Reads the history, the control groups and /etc/pve for the answer about failover.
+        FAILOVER: 1, 120;
 
         /// Inspects a guest for a command.
         INSPECTION: 48, 10;

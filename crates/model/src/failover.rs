@@ -1,0 +1,196 @@
+//! The answer to "can I lose a node?", and the facts from which `decide` computes it.
+
+mod facts;
+mod more_guests;
+mod offer;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::report::NextCommand;
+use crate::{Mib, Moment, NodeName, VmId};
+
+pub use facts::{Boot, ClusterFacts, GuestFacts, HaRules, NodeFacts, NodeSize, Usage};
+pub use more_guests::{MoreGuests, MoreOnNode, NodeMemory};
+pub use offer::{GuestOffer, NodeOffer};
+
+/// Whether the cluster can lose a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Failover {
+    /// The time of the facts.
+    pub at: Moment,
+    /// The scheduler of high availability.
+    pub scheduler: Scheduler,
+    /// The number of running guests that high availability manages.
+    pub ha_guests: usize,
+    /// The answers for each node, by name.
+    pub nodes: Vec<NodeLoss>,
+    /// The new guests with which no answer for HA guests turns to `no`; null without HA guests.
+    pub spare: Option<MoreGuests>,
+    /// The number of managed VMs that count in full, because their need has been known for less than a week.
+    pub unknown_needs: usize,
+    /// The worst answer as a sentence: for HA guests, or for all guests in a cluster without them.
+    pub summary: String,
+    /// The commands that close the gaps, or narrow them. They work on any node.
+    pub next: Vec<NextCommand>,
+    /// The guests that count in full, and what is not checked, as sentences. They name no guest.
+    pub notes: Vec<String>,
+}
+
+/// The way in which high availability chooses a node (`crs` in datacenter.cfg).
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display,
+)]
+#[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
+pub enum Scheduler {
+    /// By the number of guests.
+    #[default]
+    Basic,
+    /// By the configured CPU and memory.
+    Static,
+    /// By the used CPU and memory.
+    Dynamic,
+}
+
+/// The answers for the loss of one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeLoss {
+    /// The node.
+    pub node: NodeName,
+    /// Whether the node is online. Of an offline node, only the HA guests that wait for their recovery count.
+    pub online: bool,
+    /// The reason why no VM gives way on this node; null if its agent works.
+    pub agent: Option<AgentGap>,
+    /// The answer for the guests that high availability restarts.
+    pub ha: Takeover,
+    /// The answer for all running guests.
+    pub all: Takeover,
+}
+
+/// The reason why the agent of a node does not count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum AgentGap {
+    /// No agent has reported, or only a dry run exists.
+    Absent,
+    /// The agent was stopped, or no longer reports.
+    Stopped,
+    /// The agent is paused.
+    Paused,
+    /// The agent does not report what its VMs can give: it has an earlier version, or has just started.
+    NoOffer,
+}
+
+/// Whether the other nodes hold the guests of a lost node, the best first.
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    strum::Display,
+    strum::IntoStaticStr,
+    strum::VariantArray,
+)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub enum FailoverAnswer {
+    /// At their configured sizes.
+    #[default]
+    Yes,
+    /// Once managed VMs give way, at the peaks of the last weeks.
+    WithAgent,
+    /// Not at all.
+    No,
+}
+
+/// The answer for some guests of a lost node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Takeover {
+    /// The answer.
+    pub answer: FailoverAnswer,
+    /// The number of guests that need another node.
+    pub guests: usize,
+    /// Their configured memory.
+    pub memory_mib: Mib,
+    /// The memory that the other nodes lack, although managed VMs give way.
+    pub lacks_mib: Mib,
+    /// The nodes that lack it.
+    pub full_nodes: Vec<NodeName>,
+    /// A reason for `no` other than the amount of memory.
+    pub obstacle: Option<FailoverObstacle>,
+    /// The VMs to opt in, to close the gap.
+    pub opt_in: Vec<VmId>,
+    /// The guests to give the size that would do, to close the rest of it.
+    pub make_smaller: Vec<VmId>,
+    /// The part of `lacks_mib` that remains after both.
+    pub still_lacks_mib: Mib,
+    /// The answer with its reason, as text: `no: 3.5 GiB lacking on pve1`.
+    pub text: String,
+}
+
+/// A reason against a takeover other than the amount of memory.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "code", rename_all = "snake_case")]
+pub enum FailoverObstacle {
+    /// The other nodes would have no quorum.
+    Quorum,
+    /// High availability is disarmed, and recovers no guest.
+    Disarmed,
+    /// The rules of high availability, or maintenance, leave no node for a guest.
+    NoNode {
+        /// The guest; null if the caller may not see it.
+        vmid: Option<VmId>,
+    },
+    /// The nodes that a VM would get have fewer CPUs than it has.
+    TooFewCpus {
+        /// The VM; null if the caller may not see it.
+        vmid: Option<VmId>,
+    },
+    /// A node that would get guests does not report its size.
+    NoStatus {
+        /// The node.
+        node: NodeName,
+    },
+    /// The guests would fit, but take their memory faster than VMs give way.
+    TooFast,
+}
+
+impl Failover {
+    /// The answer that matters for `loss`: for its HA guests, or for all its guests in a cluster without HA guests.
+    pub fn main_of<'a>(&self, loss: &'a NodeLoss) -> &'a Takeover {
+        match self.ha_guests {
+            0 => &loss.all,
+            _ => &loss.ha,
+        }
+    }
+
+    /// The worst answer for the HA guests of any node.
+    pub fn for_ha(&self) -> FailoverAnswer {
+        let answers = self.nodes.iter().map(|loss| loss.ha.answer);
+        answers.max().unwrap_or_default()
+    }
+
+    /// Names only the guests for which `sees` is true.
+    #[must_use]
+    pub fn restricted(mut self, sees: impl Fn(VmId) -> bool) -> Self {
+        let losses = self.nodes.iter_mut();
+        for takeover in losses.flat_map(|loss| [&mut loss.ha, &mut loss.all]) {
+            takeover.opt_in.retain(|vm| sees(*vm));
+            takeover.make_smaller.retain(|vm| sees(*vm));
+            if let Some(FailoverObstacle::NoNode { vmid } | FailoverObstacle::TooFewCpus { vmid }) =
+                &mut takeover.obstacle
+            {
+                vmid.take_if(|vm| !sees(*vm));
+            }
+        }
+        self.with_texts()
+    }
+}

@@ -1,0 +1,117 @@
+//! The nodes, the guests and the rules of a cluster at one moment.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{AgentGap, Scheduler};
+use crate::{GuestKind, Mib, Moment, NodeName, VmId};
+
+/// The only input of the answer about failover.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct ClusterFacts {
+    /// The time of the facts.
+    pub at: Moment,
+    /// The scheduler of high availability.
+    pub scheduler: Scheduler,
+    /// Whether high availability is disarmed.
+    pub is_disarmed: bool,
+    /// The votes that the nodes must have together for a quorum, beside those of a quorum device.
+    pub needed_votes: u32,
+    /// The nodes, by name.
+    pub nodes: Vec<NodeFacts>,
+    /// The guests that run, or that high availability is going to start.
+    pub guests: Vec<GuestFacts>,
+}
+
+/// One node.
+#[derive(Debug, Clone, PartialEq)]
+pub struct NodeFacts {
+    /// The name of the node.
+    pub name: NodeName,
+    /// Whether the node is in the cluster now.
+    pub online: bool,
+    /// Whether the node is in maintenance, and gets no guests.
+    pub in_maintenance: bool,
+    /// The votes of the node.
+    pub votes: u32,
+    /// The size; `None` if the node does not report it.
+    pub size: Option<NodeSize>,
+    /// The digest of the settings of its agent, or the reason why no VM gives way on the node.
+    pub agent: Result<String, AgentGap>,
+}
+
+/// The CPUs and the memory of a node.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct NodeSize {
+    /// The number of logical CPUs.
+    pub cpus: u32,
+    /// The memory that the kernel manages.
+    pub memory: Mib,
+    /// The part of it that guests can get.
+    pub for_guests: Mib,
+    /// The present usage, for the scheduler `dynamic`.
+    pub used: Usage,
+}
+
+/// CPU and memory, as a scheduler counts them.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct Usage {
+    /// In cores. As the size of a guest, 0 means all CPUs of its node.
+    pub cores: f64,
+    /// The memory.
+    pub memory: Mib,
+}
+
+/// One guest.
+#[derive(Debug, Clone, PartialEq)]
+pub struct GuestFacts {
+    /// The number of the guest.
+    pub id: VmId,
+    /// VM or container.
+    pub kind: GuestKind,
+    /// The node that has its configuration.
+    pub node: NodeName,
+    /// The owner's size, or the present size if that is larger.
+    pub size: Mib,
+    /// The same after its next start.
+    pub next_size: Mib,
+    /// How it takes memory at that start.
+    pub boot: Boot,
+    /// The CPUs that a node needs for that start.
+    pub least_cpus: u32,
+    /// The size that the schedulers count.
+    pub scheduled: Usage,
+    /// Whether the guest has opted in.
+    pub managed: bool,
+    /// See [`super::GuestOffer::peak`].
+    pub peak: Option<Mib>,
+    /// See [`super::GuestOffer::least`].
+    pub least: Option<Mib>,
+    /// The rules for its node; `None` if high availability does not restart it.
+    pub ha: Option<HaRules>,
+}
+
+/// How a guest takes memory when it starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Boot {
+    /// As its programs start.
+    Gradual,
+    /// It writes to this much within seconds, as Windows does, or the memory is pinned.
+    Sudden(Mib),
+    /// Its hookscript makes room first.
+    MakesRoom,
+}
+
+/// The rules of high availability for one guest.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct HaRules {
+    /// The preferred nodes with their priorities.
+    pub nodes: BTreeMap<NodeName, u32>,
+    /// Whether no other node is allowed.
+    pub is_strict: bool,
+    /// The guests whose node it follows.
+    pub together: BTreeSet<VmId>,
+    /// The guests whose nodes it avoids.
+    pub apart: BTreeSet<VmId>,
+    /// The number of further nodes that are tried after a failed start.
+    pub relocations: u32,
+}

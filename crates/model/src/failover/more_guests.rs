@@ -1,0 +1,107 @@
+//! The number of further guests that fit.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::Failover;
+use crate::report::{GuestNeed, NeedReport, SizeVerdict};
+use crate::{GuestKind, Mib, NodeName};
+
+/// The share of a node's memory that is no room for guests, as with the default of `host.max_memory`.
+const KEPT_FREE: f64 = 0.1;
+
+/// The further guests of a typical size that fit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MoreGuests {
+    /// Their number.
+    pub count: usize,
+    /// The memory of each: the median of the sizes that would do.
+    pub each_mib: Mib,
+    /// Whether they leave the room that high availability needs after the loss of a node.
+    pub keeps_failover_room: bool,
+    /// The part of each node.
+    pub nodes: Vec<MoreOnNode>,
+}
+
+/// The further guests that fit on one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MoreOnNode {
+    /// The node.
+    pub node: NodeName,
+    /// Their number.
+    pub count: usize,
+}
+
+/// The memory of a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeMemory {
+    /// The node.
+    pub node: NodeName,
+    /// The memory that its kernel manages.
+    pub total: Mib,
+    /// The available memory.
+    pub available: Mib,
+}
+
+impl MoreGuests {
+    /// The sum of `nodes`.
+    pub fn new(each_mib: Mib, keeps_failover_room: bool, nodes: Vec<MoreOnNode>) -> Self {
+        Self {
+            count: nodes.iter().map(|node| node.count).sum(),
+            each_mib,
+            keeps_failover_room,
+            nodes,
+        }
+    }
+
+    /// The guests that fit on `nodes` if all guests in `reports` have the sizes that would do, and at most
+    /// [`Failover::spare`]. `None` if no guest runs, because there is no typical size then.
+    pub fn at_sufficient_sizes(
+        reports: &[&NeedReport],
+        nodes: &[NodeMemory],
+        failover: Option<&Failover>,
+    ) -> Option<Self> {
+        let guests = || {
+            let all = reports.iter().flat_map(|report| &report.guests);
+            all.filter(|guest| guest.verdict != SizeVerdict::Stopped)
+        };
+        let spare = failover.and_then(|failover| failover.spare.as_ref());
+        let each = match spare {
+            Some(spare) => spare.each_mib,
+            None => Self::typical_size(guests().map(|guest| (guest.kind, sufficient(guest))))?,
+        };
+        let on_node = |memory: &NodeMemory| {
+            let here = || guests().filter(|guest| guest.node == memory.node);
+            let unpromised = memory.total.saturating_sub(here().map(sufficient).sum());
+            let free = memory.available + here().map(|guest| guest.freed_mib).sum();
+            let room = unpromised.min(free).as_f64() - KEPT_FREE * memory.total.as_f64();
+            let most = spare.map_or(usize::MAX, |spare| {
+                let same = spare.nodes.iter().find(|it| it.node == memory.node);
+                same.map_or(0, |it| it.count)
+            });
+            MoreOnNode {
+                node: memory.node.clone(),
+                count: most.min((room / each.as_f64()) as usize),
+            }
+        };
+        let nodes = nodes.iter().map(on_node).collect();
+        Some(Self::new(each, spare.is_some(), nodes))
+    }
+
+    /// The median size of the VMs, or of the containers if there is no VM. Many small containers would promise room for
+    /// hundreds of guests.
+    pub fn typical_size(guests: impl Iterator<Item = (GuestKind, Mib)>) -> Option<Mib> {
+        let (vms, containers): (Vec<_>, Vec<_>) = guests
+            .filter(|(_, size)| *size > Mib::ZERO)
+            .partition(|(kind, _)| *kind == GuestKind::Qemu);
+        let mut sizes = if vms.is_empty() { containers } else { vms };
+        sizes.sort_by_key(|(_, size)| *size);
+        Some(sizes.get(sizes.len() / 2)?.1)
+    }
+}
+
+/// A guest with an unknown need keeps its size.
+fn sufficient(guest: &GuestNeed) -> Mib {
+    let size = guest.memory.size.or(guest.memory.has);
+    size.map_or(Mib::ZERO, Mib::from_f64)
+}
