@@ -13,6 +13,7 @@ mod cluster;
 mod cluster_warning;
 mod command;
 mod event;
+pub mod failover;
 mod figures;
 mod finding;
 mod format;

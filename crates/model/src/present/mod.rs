@@ -7,6 +7,7 @@ mod change;
 mod cluster_warning;
 pub mod detail;
 mod event;
+mod failover;
 mod full_node;
 mod next_change;
 mod outcome_cause;
