@@ -16,7 +16,7 @@ const IN_DETAIL: usize = 4;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// Only this VM, managed or not; without this argument, the node and all its managed VMs
+    /// Only this guest of any node, managed or not; without this argument, the node and all its managed VMs
     #[arg(value_name = "VMID")]
     pub(super) vm: Option<VmId>,
     /// Print only what this user may see. For the API

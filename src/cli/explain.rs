@@ -5,8 +5,10 @@ use std::io;
 use super::output::OutputFormat;
 use super::status::{agent_warnings, is_at_limit, read_state, unmet_need, warn_if_inactive};
 use super::table::wrapped;
-use super::{CommandResult, Failure, agent, etc_pve, manage, print_stderr, show, words};
+use super::times::TimeRange;
+use super::{CommandResult, Failure, agent, etc_pve, history, manage, print_stderr, show, words};
 use crate::diagnose::inactivity_reason;
+use vm_autoscale_cluster::{LastChange, Mounted, VmFacts};
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::present::{
@@ -20,6 +22,8 @@ use vm_autoscale_record::{ResourceState, State, VmState, events};
 
 /// The columns and lines of a small terminal, without the line of the prompt.
 const SCREEN: (usize, usize) = (80, 23);
+/// The number of events of another node among which the last changes are looked for.
+const EVENTS_ELSEWHERE: usize = 200;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -50,10 +54,14 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     };
     warn_if_inactive(&state, format);
     // The explanation is useful without the history too.
-    let changes = changes_of(layout, vm);
+    let mut changes = changes_of(layout, vm);
     if let Err(e) = &changes {
         print_stderr(format_args!("the history cannot be read: {e}"));
     }
+    let earlier = match &mut changes {
+        Ok(changes) => add_earlier_nodes(changes, &state, id, layout),
+        Err(_) => Earlier::default(),
+    };
     let changes = changes.as_deref().ok();
     let explanation = events::VmWithChanges::new(vm, changes);
     let shown = show(format, &explanation, || {
@@ -63,16 +71,66 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
                 format!("More: `vm-autoscale explain {id} --rule`, `vm-autoscale history {id}`\n")
             }
         };
-        text(&state, vm, changes.unwrap_or_default(), now) + &more
+        text_with(
+            &state,
+            vm,
+            changes.unwrap_or_default(),
+            &earlier.shared,
+            now,
+        ) + &more
     });
     // Scripts learn from the exit code whether an admin should look at the VM.
     let needs_attention = inactivity_reason(&state, now).is_some()
+        || earlier.is_incomplete
         || is_at_limit(vm)
         || state.problems.iter().any(|p| p.vm == Some(id));
     Ok(shown.or_attention(needs_attention))
 }
 
-/// The last changes of a VM, oldest first.
+/// What the events of other nodes leave open.
+#[derive(Debug, Default)]
+struct Earlier {
+    /// Whether a node has not answered.
+    is_incomplete: bool,
+    /// The last changes in the shared data of which no event was found, as after the failure of their node.
+    shared: Vec<LastChange>,
+}
+
+/// Adds the changes that other nodes have made to `vm`, if its shared data show that it has moved.
+fn add_earlier_nodes(
+    changes: &mut Vec<Event>,
+    state: &State,
+    vm: VmId,
+    layout: &Layout,
+) -> Earlier {
+    if state.agent.figures.silent.etc_pve || etc_pve::check_answers(layout).is_err() {
+        return Earlier::default();
+    }
+    let files = Mounted::new(layout.clone());
+    let facts = etc_pve::with_deadline(move || VmFacts::read(&files, vm).ok().flatten());
+    let has_moved = |facts: &VmFacts| facts.term > 1 || facts.owner != state.node;
+    let Some(facts) = facts.ok().flatten().filter(has_moved) else {
+        return Earlier::default();
+    };
+    let always = TimeRange {
+        from: None,
+        to: None,
+    };
+    let elsewhere = history::from_other_nodes(vm, always, EVENTS_ELSEWHERE, layout);
+    let mut found = elsewhere.events;
+    found.retain(|event| matches!(event.kind, EventKind::Changed(_)));
+    let mut shared = Vec::from_iter(facts.changes.into_values());
+    shared.retain(|it| it.node != state.node && found.iter().all(|event| event.node != it.node));
+    changes.extend(found);
+    changes.sort_by_key(|event| event.at);
+    changes.drain(..changes.len().saturating_sub(events::CHANGES));
+    Earlier {
+        is_incomplete: elsewhere.is_incomplete,
+        shared,
+    }
+}
+
+/// The last changes of a VM on this node, oldest first.
 pub(super) fn changes_of(layout: &Layout, vm: &VmState) -> io::Result<Vec<Event>> {
     /// The fields of [`events::VmWithChanges`] that are not in the state.
     #[derive(serde::Deserialize)]
@@ -94,6 +152,17 @@ pub(super) fn changes_of(layout: &Layout, vm: &VmState) -> io::Result<Vec<Event>
 
 /// The explanation as text. It lists as many of the `changes` as fit on the screen, and at least the last one.
 pub(super) fn text(state: &State, vm: &VmState, changes: &[Event], now: Moment) -> String {
+    text_with(state, vm, changes, &[], now)
+}
+
+/// As [`text`], with the changes that only the `shared` data have.
+fn text_with(
+    state: &State,
+    vm: &VmState,
+    changes: &[Event],
+    shared: &[LastChange],
+    now: Moment,
+) -> String {
     let age = span(now.since(state.at));
     let mut lines = agent_warnings(state, now);
     lines.extend(quorum_problem(&state.quorate));
@@ -125,13 +194,26 @@ pub(super) fn text(state: &State, vm: &VmState, changes: &[Event], now: Moment) 
         lines.push(format!("Waits for a {}: {pending}", vm.kind.restart()));
     }
     lines.push(String::new());
-    if changes.is_empty() {
+    if changes.is_empty() && shared.is_empty() {
         lines.push("No change so far.".to_owned());
     }
     let first_change = lines.len();
-    for event in changes {
-        let ago = span(now.since(event.at)) + " ago";
-        lines.push(format!("{ago:<11}  {}", event.kind.sentence(vm.kind)));
+    let recorded = changes.iter().map(|event| {
+        let sentence = event.kind.sentence(vm.kind).to_string();
+        (event.at, &event.node, sentence)
+    });
+    let shared = shared.iter().map(|it| {
+        let sentence = format!("{} {} → {}", it.lever.resource(), it.from, it.to);
+        (it.at, &it.node, sentence)
+    });
+    let mut all = Vec::from_iter(recorded.chain(shared));
+    all.sort_by_key(|(at, ..)| *at);
+    for (at, node, sentence) in all {
+        let ago = span(now.since(at)) + " ago";
+        lines.push(match *node == vm.node {
+            true => format!("{ago:<11}  {sentence}"),
+            false => format!("{ago:<11}  on {node}: {sentence}"),
+        });
     }
     let height = |lines: &[String]| wrapped(&lines.join("\n"), SCREEN.0).lines().count();
     // The last line of the screen names further commands.

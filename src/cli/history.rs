@@ -1,20 +1,27 @@
-//! `vm-autoscale history [VMID]`: the events of this node, oldest first, or the samples of a VM.
+//! `vm-autoscale history [VMID]`: the events of this node, or of a guest on all nodes, oldest first; or the samples of a
+//! guest.
 
 use std::time::Duration;
 
+use serde::Deserialize;
+use serde_json::Value;
+
 use super::output::OutputFormat;
+use super::status::read_state;
 use super::times::{TimeRange, When, span_from};
-use super::{CommandResult, agent, etc_pve, print_stderr, samples, show};
+use super::{CommandResult, agent, block_on, etc_pve, other_nodes, print_stderr, samples, show};
 use vm_autoscale_api::MOST_EVENTS;
+use vm_autoscale_cluster::report_path;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::present::counted;
-use vm_autoscale_model::{Event, VmId, Zone};
+use vm_autoscale_model::{Event, NodeName, VmId, Zone};
+use vm_autoscale_pve::ssh;
 use vm_autoscale_record::events;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// Only events of this VM
+    /// Only events of this guest, from all nodes
     #[arg(value_name = "VMID")]
     vm: Option<VmId>,
     /// The number of events to show, from the newest back
@@ -44,6 +51,16 @@ fn read_since(text: &str) -> Result<When, String> {
 
 /// Without a start, the samples of this time span are shown.
 const DAY: Duration = Duration::from_secs(86_400);
+/// The time limit for the events of another node.
+const OTHERS_WITHIN: Duration = Duration::from_secs(15);
+
+/// The events that the other nodes have about a guest.
+#[derive(Debug, Default)]
+pub(super) struct Elsewhere {
+    pub(super) events: Vec<Event>,
+    /// Whether a node has not answered.
+    pub(super) is_incomplete: bool,
+}
 
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
     // Times are read in the zone in which they are printed.
@@ -58,15 +75,30 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         Some(events) => events,
         None => from_files(args, range, layout)?,
     };
+    // A node that asks for events asks all nodes itself.
+    let asks = args.vm.filter(|_| !other_nodes::is_relayed());
+    let more = args.last.saturating_add(1);
+    let elsewhere = asks.map(|vm| from_other_nodes(vm, range, more, layout));
+    let elsewhere = elsewhere.unwrap_or_default();
+    let has_moved = !elsewhere.events.is_empty();
+    if has_moved {
+        events.extend(elsewhere.events);
+        events.sort_by_key(|event| event.at);
+    }
     if let Some(why) = args
         .vm
-        .filter(|_| events.is_empty())
+        .filter(|_| events.is_empty() && !other_nodes::is_relayed())
         .and_then(|vm| etc_pve::no_such_vm(layout, vm))
     {
         return Err(why.into());
     }
     let last = events.split_off(events.len().saturating_sub(args.last));
-    let shown = show(format, &events::with_texts(&last), || text(&last));
+    let shown = show(format, &events::with_texts(&last), || {
+        match (last.is_empty(), elsewhere.is_incomplete) {
+            (true, true) => "No events on the nodes that answered.\n".to_owned(),
+            _ => text(&last, has_moved),
+        }
+    });
     if !events.is_empty() {
         // On standard error, so that programs can parse standard output.
         let more = args.last.max(1).saturating_mul(10);
@@ -74,7 +106,62 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
             "earlier events are not shown; to see more: --last {more}"
         ));
     }
-    Ok(shown)
+    Ok(shown.or_attention(elsewhere.is_incomplete))
+}
+
+/// The `last` events of `vm` in `range` on each other node. Names the nodes that do not answer on standard error.
+pub(super) fn from_other_nodes(
+    vm: VmId,
+    range: TimeRange,
+    last: usize,
+    layout: &Layout,
+) -> Elsewhere {
+    let mut found = Elsewhere::default();
+    // The events of this node need no /etc/pve.
+    if read_state(layout).is_ok_and(|state| state.agent.figures.silent.etc_pve) {
+        print_stderr("/etc/pve does not answer, so other nodes are not asked for their events");
+        return found;
+    }
+    let Ok((mut members, list)) = other_nodes::lists(layout) else {
+        return found;
+    };
+    members.nodes.remove(&members.nodename);
+    let mut words = vec![
+        "history".to_owned(),
+        vm.to_string(),
+        format!("--last={last}"),
+    ];
+    for (name, end) in [("from", range.from), ("to", range.to)] {
+        words.extend(end.map(|end| format!("--{name}={}", end.rfc3339())));
+    }
+    let words = Vec::from_iter(words.iter().map(String::as_str));
+    let nodes = Vec::from_iter(members.nodes);
+    let asked = ssh::ask_nodes_within::<Vec<Value>>(layout, nodes, &words, OTHERS_WITHIN);
+    // A node on which no agent has ever run has no events.
+    let can_have_events = |node: &NodeName| {
+        let report = layout.pve().join(report_path(node));
+        list.get(vm).is_some_and(|guest| guest.node == *node)
+            || etc_pve::with_deadline(move || report.exists()).unwrap_or(true)
+    };
+    for (node, answer) in block_on(asked).unwrap_or_default() {
+        let why = match answer {
+            Ok(events) => {
+                let known = Vec::from_iter(events.iter().flat_map(Event::deserialize));
+                let unknown = events.len() - known.len();
+                found.events.extend(known);
+                if unknown == 0 {
+                    continue;
+                }
+                let unknown = counted(unknown, "event");
+                format!("node {node} has {unknown} of an unknown format: run the command there")
+            }
+            Err(_) if !can_have_events(&node) => continue,
+            Err(why) => format!("node {node} did not answer, so its events are missing: {why}"),
+        };
+        print_stderr(why);
+        found.is_incomplete = true;
+    }
+    found
 }
 
 /// The wanted events from the daemon, and one more if there are earlier ones.
@@ -115,12 +202,19 @@ fn from_files(args: &Args, range: TimeRange, layout: &Layout) -> Result<Vec<Even
     Ok(events)
 }
 
-fn text(events: &[Event]) -> String {
+/// One line for each event; `with_nodes` adds a column for the node.
+fn text(events: &[Event], with_nodes: bool) -> String {
     if events.is_empty() {
         return "No events.\n".to_owned();
     }
-    events
-        .iter()
-        .map(|event| format!("{}  {:<7}  {event}\n", event.at, event.severity()))
-        .collect()
+    let names = events.iter().map(|event| event.node.as_str().len());
+    let width = names.max().unwrap_or(0);
+    let line = |event: &Event| {
+        let node = match with_nodes {
+            true => format!("{:<width$}  ", event.node.as_str()),
+            false => String::new(),
+        };
+        format!("{}  {node}{:<7}  {event}\n", event.at, event.severity())
+    };
+    events.iter().map(line).collect()
 }

@@ -12,8 +12,8 @@ use serde::Serialize;
 use super::output::OutputFormat;
 use super::selection::Selection;
 use super::{
-    CommandResult, Exit, Failure, block_on, etc_pve, print, print_stderr, read_active_settings,
-    show,
+    CommandResult, Exit, Failure, block_on, etc_pve, other_nodes, print, print_stderr,
+    read_active_settings, show,
 };
 use vm_autoscale_history::{CustomerKey, LEDGER_FILE, Ledger, Line, Reader};
 use vm_autoscale_host::clock;
@@ -98,8 +98,15 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     let day = |at| settings.zone.date(at);
     let period = args.period(day(now).ok_or("the clock of this node has no valid date")?)?;
     let mut ledger = Reader::open(&file)?.ledger(node_name(layout)?, &settings, period, vm, now)?;
-    if args.cluster {
+    let elsewhere = vm.filter(|_| !args.cluster && !args.any_vmid);
+    let elsewhere = elsewhere.and_then(|vm| Some((vm, other_nodes::other_node_of(layout, vm)?.1)));
+    // Without --cluster, the lines of this node stay the whole result, so that a sum over all nodes counts each once.
+    if args.cluster || elsewhere.is_some() && ledger.lines.is_empty() {
         add_other_nodes(&mut ledger, vm, layout)?;
+    } else if let Some((vm, node)) = elsewhere {
+        print_stderr(format_args!(
+            "guest {vm} is on node {node} now: --cluster adds its use on other nodes"
+        ));
     }
     // A deleted VM can still have lines. Without lines, an unknown number is probably a typing error.
     if ledger.lines.is_empty()

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::output::OutputFormat;
 use super::status::read_state;
-use super::{CommandResult, Failure, agent, show, sleep};
+use super::{CommandResult, Failure, agent, other_nodes, show, sleep};
 use vm_autoscale_api::RoomHeld;
 use vm_autoscale_config::Scalar;
 use vm_autoscale_host::clock;
@@ -18,14 +18,14 @@ use vm_autoscale_model::{Mib, VmId};
 use vm_autoscale_record::State;
 
 /// The longest wait for the memory.
-const LONGEST_WAIT: Duration = Duration::from_secs(120);
+pub(super) const LONGEST_WAIT: Duration = Duration::from_secs(120);
 /// The time without progress after which no more memory is expected: a VM gives way in steps that are ten seconds apart.
 const STALLED_AFTER: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// The guest that is to start on this node, such as 120, or its memory, such as 16GiB
+    /// The guest that is to start, such as 120, or memory to free on this node, such as 16GiB. A stopped guest gets the room on its own node; one that migrates or runs elsewhere gets it on this node
     #[arg(value_name = "VMID|SIZE", value_parser = start)]
     start: Start,
 }
@@ -43,6 +43,14 @@ fn start(text: &str) -> Result<Start, String> {
     (start.or_else(|| size().map(Start::Memory))).ok_or_else(|| {
         "expected a VMID such as 120, or a size with its unit such as 16GiB".to_owned()
     })
+}
+
+/// The guest in the parsed `args` of the command, unless they name a size.
+pub(super) fn guest(args: &clap::ArgMatches) -> Option<VmId> {
+    match args.get_one::<Start>("start")? {
+        Start::Guest(vm) => Some(*vm),
+        Start::Memory(_) => None,
+    }
 }
 
 /// The result of `make-room`.
@@ -96,8 +104,15 @@ fn text(Room { held, lacks }: &Room, state: &State) -> String {
     let purpose = held
         .vmid
         .map_or("the next start".to_owned(), |vm| format!("guest {vm}"));
+    let (place, node) = match other_nodes::is_relayed() {
+        true => (
+            format!(" on {}", state.node),
+            format!("Node {}", state.node),
+        ),
+        false => (String::new(), "The node".to_owned()),
+    };
     if *lacks == Mib::ZERO {
-        return format!("{memory} are free for {purpose}, and held for {left}.\n");
+        return format!("{memory} are free{place} for {purpose}, and held for {left}.\n");
     }
     let why = match (&state.pause, state.quorate.get()) {
         (Some(_), _) => "the agent is paused; `vm-autoscale resume` lets VMs give way",
@@ -106,5 +121,5 @@ fn text(Room { held, lacks }: &Room, state: &State) -> String {
         }
         _ => "no VM gives way without quorum",
     };
-    format!("The node lacks {lacks} of the memory for {purpose} ({memory}): {why}.\n")
+    format!("{node} lacks {lacks} of the memory for {purpose} ({memory}): {why}.\n")
 }

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::other_nodes::{ByNode, FromNodes};
 use vm_autoscale_api::{self as api, FromAllNodes};
 use vm_autoscale_history as history;
 use vm_autoscale_model as model;
@@ -42,6 +43,7 @@ pub fn definitions() -> Definitions {
     all.add::<super::check_config::Report>("check-config");
     all.add::<vm_autoscale_cluster::Overview>("cluster");
     all.add::<crate::diagnose::Report>("doctor");
+    all.add::<FromNodes<ByNode<crate::diagnose::Report>>>("doctor-cluster");
     all.add::<VmWithChanges>("explain");
     all.add::<api::Hinted>("hint");
     all.add::<Vec<EventWithText>>("history");
@@ -50,11 +52,11 @@ pub fn definitions() -> Definitions {
     all.add::<api::LimitsSet>("limits");
     all.add::<super::make_room::Room>("make-room");
     all.add::<api::Managed>("manage");
-    all.add::<super::manage::ManagedGuests>("manage-selection");
+    all.add::<FromNodes<super::manage::ManagedGuests>>("manage-selection");
     all.add::<Vec<super::notify_test::ChannelResult>>("notify-test");
     all.add::<api::Paused>("paused");
     all.add::<api::Prepared>("prepare");
-    all.add::<super::prepare::PreparedGuests>("prepare-selection");
+    all.add::<FromNodes<super::prepare::PreparedGuests>>("prepare-selection");
     all.add::<Vec<record::Recommendation>>("recommendations");
     all.add::<Vec<super::release::GuestResult>>("release-selection");
     all.add::<api::Released>("released");

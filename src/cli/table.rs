@@ -1,6 +1,8 @@
 //! Tables for the terminal. Columns have the width of their content; the last column is cut at the edge, or continues
 //! on lines of its own.
 
+use std::sync::OnceLock;
+
 use anstyle::Style;
 
 use vm_autoscale_model::sanitize;
@@ -209,7 +211,19 @@ pub(super) fn terminal_width() -> usize {
     width_of_terminal().unwrap_or(usize::MAX)
 }
 
-fn width_of_terminal() -> Option<usize> {
+/// The width of the terminal on another node, if this process prints for that node.
+static RELAYED_WIDTH: OnceLock<Option<usize>> = OnceLock::new();
+
+/// Lets all output fit a terminal of another node. `None` means that there is no terminal.
+pub(super) fn set_width_of_terminal(width: Option<usize>) {
+    RELAYED_WIDTH.get_or_init(|| width);
+}
+
+/// The width of the terminal, if there is one.
+pub(super) fn width_of_terminal() -> Option<usize> {
+    if let Some(width) = RELAYED_WIDTH.get() {
+        return *width;
+    }
     let columns = std::env::var("COLUMNS").ok().and_then(|c| c.parse().ok());
     let size = terminal_size::terminal_size_of(std::io::stdout());
     columns.or(size.map(|(width, _)| usize::from(width.0)))

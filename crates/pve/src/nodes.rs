@@ -12,7 +12,7 @@ use super::vmlist::Members;
 use vm_autoscale_host::ReadError;
 use vm_autoscale_host::file::read_lines;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{Mib, NodeName};
+use vm_autoscale_model::{Mib, NodeName, VmId};
 
 /// The status that a node reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,6 +69,19 @@ pub fn all_other_nodes(
     layout: &Layout,
 ) -> Result<BTreeMap<NodeName, Option<NodeStatus>>, ReadError> {
     other_nodes(layout, |_| true)
+}
+
+/// Whether `vm` was started, according to the text of `.rrd`; `None` if its node has reported no status for it. The key
+/// is `pve-vm-9.0/VMID`, before Proxmox VE 9 `pve2.3-vm/VMID`, also for a container.
+pub fn guest_runs(statuses: &str, vm: VmId) -> Option<bool> {
+    let id = vm.to_string();
+    statuses.lines().find_map(|line| {
+        let mut fields = line.split(':');
+        let (family, name) = fields.next()?.split_once('/')?;
+        let is_guest = family == "pve2.3-vm" || family.starts_with("pve-vm-");
+        let status = fields.nth(2).filter(|_| is_guest && name == id)?;
+        Some(status != "stopped")
+    })
 }
 
 /// Parses a node's line of `.rrd`. The key is `pve-node-9.0/NAME`, before Proxmox VE 9 `pve2-node/NAME`. Later versions
@@ -135,6 +148,15 @@ mod tests {
         let name: NodeName = "vm".parse().unwrap();
         let (total, available) = (25_276_063_744_u64 >> 20, 23_771_987_968_u64 >> 20);
         assert_eq!(found, [(name, node_status(8, total, available).unwrap())]);
+    }
+
+    #[test]
+    fn the_recorded_lines_of_three_nodes_tell_which_guests_run() {
+        let recorded =
+            include_str!("../../../tests/data/recordings/bad-days/cluster-rrd-three-nodes.txt");
+        let runs = |id: u32| guest_runs(recorded, id.try_into().unwrap());
+        let expected = [Some(true), Some(false), Some(true), None];
+        assert_eq!([101, 102, 131, 999].map(runs), expected);
     }
 
     #[test]

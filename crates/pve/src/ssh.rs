@@ -1,66 +1,211 @@
 //! Runs a command of vm-autoscale as root on other nodes, with the SSH options of Proxmox VE (pve-cluster: SSHInfo.pm:
 //! ssh_info_to_command). It is for the command line: root has no ticket for the API of another agent.
+//!
+//! sshd passes its command to root's shell, so that command is always the same: `vm-autoscale __relayed`. The words of
+//! the user follow on standard input, as a [`Request`].
 
 use std::net::IpAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use super::command::{self, CommandOutput, Termination};
 use super::vmlist::Member;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{NodeName, sanitize};
 
-/// The time limit for a node, which can need `pvesh` for each of some hundred guests.
+/// The subcommand that reads a [`Request`] and runs it.
+pub const RELAYED: &str = "__relayed";
+/// The first line of both outputs of [`RELAYED`]. A banner of sshd or the profile of root's shell can print before it.
+pub const BEGIN: &str = "-- vm-autoscale answers --\n";
+
+/// The time limit of [`ask_nodes`]. A node can need `pvesh` for each of some hundred guests.
 const WITHIN: Duration = Duration::from_secs(120);
-const PROGRAM: [&str; 3] = ["/usr/bin/vm-autoscale", "--output-format", "json"];
+const PROGRAM: &str = "/usr/bin/vm-autoscale";
+/// This program, even after an upgrade has replaced its file (proc_pid_exe(5)).
+const SELF: &str = "/proc/self/exe";
+/// The exit code of a usage error.
+const USAGE: i32 = 2;
+/// The errors with which OpenSSH ends before it has sent the command (sshconnect.c, sshconnect2.c, kex.c, packet.c).
+const BEFORE_LOGIN: [&str; 5] = [
+    "ssh: connect to host",
+    "Host key verification failed",
+    "Permission denied (",
+    "kex_exchange_identification",
+    "during banner exchange",
+];
+/// The longest reason of a [`NoAnswer`], in characters.
+const WHY_MAX: usize = 300;
+
+/// A command for one node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Request {
+    /// The arguments of vm-autoscale.
+    pub words: Vec<String>,
+    /// The width of the user's terminal, if there is one.
+    #[serde(default)]
+    pub columns: Option<usize>,
+}
+
+/// The result of a command that has run to its end.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Answer {
+    /// The exit code: 0, 1 or 3.
+    pub code: i32,
+    /// The standard output.
+    pub stdout: String,
+    /// The standard error.
+    pub stderr: String,
+}
+
+/// The reason why a node gave no [`Answer`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NoAnswer {
+    /// The reason in words.
+    pub why: String,
+    /// Whether the command can have run, or still runs.
+    pub may_have_run: bool,
+}
+
+impl NoAnswer {
+    fn not_run(why: impl AsRef<str>) -> Self {
+        Self {
+            why: sanitize(why.as_ref(), WHY_MAX),
+            may_have_run: false,
+        }
+    }
+
+    /// The command was sent, and its end is unknown.
+    pub fn lost(why: impl AsRef<str>) -> Self {
+        Self {
+            may_have_run: true,
+            ..Self::not_run(why)
+        }
+    }
+}
+
+impl Answer {
+    /// The output of a command with `--output-format json`, whatever its exit code is.
+    ///
+    /// # Errors
+    /// The command has failed without such an output, or the output has another form. The error is the reason in words.
+    pub fn json<T: DeserializeOwned>(&self) -> Result<T, String> {
+        serde_json::from_str(last_line(&self.stdout)).map_err(|e| {
+            let why = match self.code {
+                1 => format!("{} (exit code 1)", last_line(&self.stderr)),
+                _ => format!(
+                    "its answer cannot be read ({e}); install the same version on all nodes"
+                ),
+            };
+            sanitize(&why, WHY_MAX)
+        })
+    }
+}
 
 /// Runs `vm-autoscale WORDS` on all `nodes` at the same time. Returns the JSON output of each, whatever its exit code
 /// is, or the reason why there is none.
-///
-/// sshd passes the words to root's shell, so a word with other characters than letters, digits and `-_.:,/` is refused.
 pub async fn ask_nodes<T: DeserializeOwned>(
     layout: &Layout,
     nodes: Vec<(NodeName, Member)>,
     words: &[&str],
 ) -> Vec<(NodeName, Result<T, String>)> {
-    let start = |(node, member)| {
-        let ssh = layout.ssh();
-        let run = |args: Vec<String>| {
-            tokio::spawn(async move { command::run(&ssh, &args, WITHIN).await })
-        };
-        let running = arguments(layout, &node, member, words).map(run);
-        (node, running)
+    ask_nodes_within(layout, nodes, words, WITHIN).await
+}
+
+/// As [`ask_nodes`], with the time limit `within`.
+pub async fn ask_nodes_within<T: DeserializeOwned>(
+    layout: &Layout,
+    nodes: Vec<(NodeName, Member)>,
+    words: &[&str],
+    within: Duration,
+) -> Vec<(NodeName, Result<T, String>)> {
+    let words = ["--output-format", "json"].iter().chain(words);
+    let request = Request {
+        words: words.map(|word| (*word).to_owned()).collect(),
+        columns: None,
+    };
+    let start = |(node, member): (NodeName, Member)| {
+        let (layout, name, request) = (layout.clone(), node.clone(), request.clone());
+        let run = async move { run_on(&layout, &name, &member, &request, within).await };
+        (node, tokio::spawn(run))
     };
     let mut answers = Vec::new();
     for (node, running) in Vec::from_iter(nodes.into_iter().map(start)) {
-        let answer = async { parse(running?.await.map_err(|e| e.to_string())?) }.await;
-        answers.push((node, answer.map_err(|why| sanitize(&why, 300))));
+        let answer = match running.await {
+            Ok(answer) => answer.map_err(|none| none.why).and_then(|it| it.json()),
+            Err(e) => Err(e.to_string()),
+        };
+        answers.push((node, answer));
     }
     answers
 }
 
-fn arguments(
+/// Runs `request` on `node`.
+///
+/// # Errors
+/// The node is offline, cannot be reached, lacks the command, or has not answered `within` the time limit.
+pub async fn run_on(
     layout: &Layout,
     node: &NodeName,
-    member: Member,
-    words: &[&str],
-) -> Result<Vec<String>, String> {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.:,/".contains(c);
-    if let Some(word) = words
-        .iter()
-        .find(|word| word.is_empty() || !word.chars().all(is_plain))
-    {
-        return Err(format!("{word:?} cannot be passed to another node"));
+    member: &Member,
+    request: &Request,
+    within: Duration,
+) -> Result<Answer, NoAnswer> {
+    let (ssh, login) = (layout.ssh(), login(layout, node, member)?);
+    let relayed = [login.as_slice(), &[RELAYED.to_owned()]].concat();
+    let mut done = relay(&ssh, &relayed, request, within).await;
+    // Versions up to 0.2.0 take no request, and have done nothing. They get the words themselves if no shell changes these.
+    let is_old = done.ended == Termination::Exited(USAGE) && !done.stdout.contains(BEGIN);
+    if is_old && request.words.iter().all(|word| is_plain(word)) {
+        done = command::run(&ssh, &[login, request.words.clone()].concat(), within).await;
     }
+    answer(done, within)
+}
+
+/// Runs `request` on this node as [`run_on`] does on another one, but without SSH.
+///
+/// # Errors
+/// The command has not ended `within` the time limit.
+pub async fn run_here(
+    layout: &Layout,
+    request: &Request,
+    within: Duration,
+) -> Result<Answer, NoAnswer> {
+    let args = ["--root", &layout.root().to_string_lossy(), RELAYED].map(str::to_owned);
+    answer(relay(Path::new(SELF), &args, request, within).await, within)
+}
+
+async fn relay(
+    program: &Path,
+    args: &[String],
+    request: &Request,
+    within: Duration,
+) -> CommandOutput {
+    let input = serde_json::to_vec(request).unwrap_or_default();
+    command::feed(program, args, &input, within).await
+}
+
+/// Whether `word` means itself in every shell.
+fn is_plain(word: &str) -> bool {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.:,/%=".contains(c);
+    !word.is_empty() && !word.starts_with(['=', '%']) && word.chars().all(is_plain)
+}
+
+/// The arguments of ssh, up to the name of the program.
+fn login(layout: &Layout, node: &NodeName, member: &Member) -> Result<Vec<String>, NoAnswer> {
     if member.online == 0 {
-        return Err("the node is offline".to_owned());
+        return Err(NoAnswer::not_run("the node is offline"));
     }
-    let address = member.ip.and_then(|ip| ip.parse::<IpAddr>().ok());
-    let address = address.ok_or("/etc/pve/.members has no address of the node")?;
+    let address = member.ip.as_ref().and_then(|ip| ip.parse::<IpAddr>().ok());
+    let address =
+        address.ok_or_else(|| NoAnswer::not_run("/etc/pve/.members has no address of the node"))?;
     let mut options = vec![
         "BatchMode=yes".to_owned(),
         "ConnectTimeout=5".to_owned(),
+        // A node that dies during a long command is noticed after three of these intervals.
+        "ServerAliveInterval=5".to_owned(),
         format!("HostKeyAlias={node}"),
     ];
     let known_hosts = layout.ssh_known_hosts(node);
@@ -74,30 +219,41 @@ fn arguments(
             .into_iter()
             .flat_map(|option| ["-o".to_owned(), option]),
     );
-    args.push(format!("root@{address}"));
-    args.extend(PROGRAM.iter().chain(words).map(|word| (*word).to_owned()));
+    args.extend([format!("root@{address}"), PROGRAM.to_owned()]);
     Ok(args)
 }
 
-fn parse<T: DeserializeOwned>(done: CommandOutput) -> Result<T, String> {
-    // The profile of root's shell can print lines before the output.
-    let [output, error] =
-        [&done.stdout, &done.stderr].map(|text| text.trim().lines().last().unwrap_or_default());
-    serde_json::from_str(output).map_err(|e| match done.ended {
-        Termination::TimedOut => format!("no answer within {} s", WITHIN.as_secs()),
-        Termination::SpawnFailed(why) | Termination::WaitFailed(why) => {
-            format!("ssh cannot be run: {why}")
+fn answer(done: CommandOutput, within: Duration) -> Result<Answer, NoAnswer> {
+    let has_begun = done.stdout.contains(BEGIN);
+    let [stdout, stderr] = [&done.stdout, &done.stderr]
+        .map(|text| text.split_once(BEGIN).map_or(text.as_str(), |(_, own)| own));
+    Err(match done.ended {
+        Termination::Exited(code @ (0 | 1 | 3)) => {
+            return Ok(Answer {
+                code,
+                stdout: stdout.to_owned(),
+                stderr: stderr.to_owned(),
+            });
         }
-        Termination::Signalled(signal) => format!("ssh was ended by signal {signal}"),
-        Termination::Exited(127) => "vm-autoscale is not installed there".to_owned(),
-        Termination::Exited(2) => {
-            "its vm-autoscale does not know this command; upgrade it".to_owned()
+        Termination::Exited(USAGE) => {
+            NoAnswer::not_run("its vm-autoscale does not know this command; upgrade it")
         }
-        Termination::Exited(0 | 3) => {
-            format!("its answer cannot be read ({e}); install the same version on all nodes")
+        Termination::Exited(127) => NoAnswer::not_run("vm-autoscale is not installed there"),
+        Termination::Exited(code) => NoAnswer {
+            may_have_run: has_begun || !BEFORE_LOGIN.iter().any(|it| stderr.contains(it)),
+            ..NoAnswer::lost(format!("{} (exit code {code})", last_line(stderr)).trim())
+        },
+        Termination::SpawnFailed(why) => NoAnswer::not_run(format!("ssh cannot be run: {why}")),
+        Termination::WaitFailed(why) => NoAnswer::lost(format!("the end of ssh is unknown: {why}")),
+        Termination::TimedOut => NoAnswer::lost(format!("no answer within {} s", within.as_secs())),
+        Termination::Signalled(signal) => {
+            NoAnswer::lost(format!("ssh was ended by signal {signal}"))
         }
-        Termination::Exited(code) => format!("{error} (exit code {code})"),
     })
+}
+
+fn last_line(text: &str) -> &str {
+    text.trim().lines().last().unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -105,30 +261,58 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_plain_words_reach_the_shell_of_another_node() {
+    fn the_login_has_the_options_of_proxmox_ve_and_no_word_of_the_user() {
         let root = tempfile::tempdir().unwrap();
-        let line = |word| {
-            let member = Member {
-                online: 1,
-                ip: Some("192.0.2.2".to_owned()),
-            };
-            arguments(
-                &Layout::new(root.path()),
-                &"pve2".parse().unwrap(),
-                member,
-                &[word],
-            )
-            .map(|args| args.join(" "))
+        let member = Member {
+            online: 1,
+            ip: Some("192.0.2.2".to_owned()),
         };
+        let login = login(&Layout::new(root.path()), &"pve2".parse().unwrap(), &member);
         assert_eq!(
-            line("report").unwrap(),
-            "-e none -o BatchMode=yes -o ConnectTimeout=5 -o HostKeyAlias=pve2 root@192.0.2.2 \
-             /usr/bin/vm-autoscale --output-format json report"
+            login.unwrap().join(" "),
+            "-e none -o BatchMode=yes -o ConnectTimeout=5 -o ServerAliveInterval=5 -o HostKeyAlias=pve2 \
+             root@192.0.2.2 /usr/bin/vm-autoscale"
         );
-        assert!(
-            ["", "a b", "web*", "a;b"]
-                .into_iter()
-                .all(|word| line(word).is_err())
-        );
+    }
+
+    #[test]
+    fn only_plain_words_reach_the_shell_of_a_node_with_an_old_version() {
+        for word in ["report", "--memory=..150%", "2026-12-30T03:00:00Z"] {
+            assert!(is_plain(word), "{word}");
+        }
+        for word in ["", "a b", "web*", "a;b", "$HOME", "=ls", "%self", "it's"] {
+            assert!(!is_plain(word), "{word}");
+        }
+    }
+
+    #[test]
+    fn a_command_can_have_run_unless_the_error_rules_that_out() {
+        let ended = |ended, stdout: &str, stderr: &str| {
+            let done = CommandOutput {
+                argv: Vec::new(),
+                ended,
+                stdout: stdout.to_owned(),
+                stderr: stderr.to_owned(),
+                elapsed: Duration::ZERO,
+            };
+            answer(done, WITHIN)
+        };
+        let refused = "ssh: connect to host 192.0.2.2 port 22: No route to host\n";
+        let reset = "Connection to 192.0.2.2 closed by remote host.\n";
+        for (end, stdout, stderr, may_have_run) in [
+            (Termination::Exited(255), "", refused, false),
+            (Termination::Exited(127), "", "", false),
+            (Termination::Exited(2), BEGIN, "", false),
+            (Termination::Exited(255), "", reset, true),
+            (Termination::Exited(255), BEGIN, refused, true),
+            (Termination::TimedOut, "", "", true),
+        ] {
+            let none = ended(end, stdout, stderr).unwrap_err();
+            assert_eq!(none.may_have_run, may_have_run, "{none:?}");
+        }
+        let (stdout, stderr) = (format!("Welcome\n{BEGIN}7\n"), format!("Banner\n{BEGIN}"));
+        let answer = ended(Termination::Exited(3), &stdout, &stderr).unwrap();
+        assert_eq!((&*answer.stdout, &*answer.stderr), ("7\n", ""));
+        assert_eq!(answer.json(), Ok(7));
     }
 }
