@@ -103,6 +103,13 @@ impl Peers for WebPeers {
         }))
     }
 
+    fn node_of(&self, vm: VmId) -> Pending<Option<NodeName>> {
+        Box::pin(self.clone().read(move |layout| {
+            let list = VmList::read(layout).map_err(|e| e.to_string())?;
+            Ok(list.get(vm).map(|guest| guest.node.clone()))
+        }))
+    }
+
     fn send_request(&self, node: NodeName, request: PeerRequest) -> Pending<(StatusCode, Bytes)> {
         let peers = self.clone();
         Box::pin(async move {

@@ -62,7 +62,10 @@ impl Call {
             }
             self.body = read_body(body).await?;
         }
-        let there = vm.and_then(|vm| peers::other_node(&self, vm));
+        let there = match vm {
+            Some(vm) => peers::other_node(&self, vm).await,
+            None => None,
+        };
         match (&route.handler, there) {
             (Handler::Command(read), there) => self.command(route, read(&self)?, there).await,
             (Handler::Respond(respond), None) => respond(self).await,

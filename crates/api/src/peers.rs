@@ -73,6 +73,10 @@ pub trait Peers: Send + Sync {
     }
     /// The guests of all nodes, managed or not.
     fn guests(&self) -> Pending<BTreeSet<VmId>>;
+    /// The node of `vm` in the cluster's list of guests; `None` if the list lacks it.
+    fn node_of(&self, _vm: VmId) -> Pending<Option<NodeName>> {
+        Box::pin(std::future::ready(Ok(None)))
+    }
     /// Sends a request to the agent of `node`. Returns the status and the body.
     fn send_request(&self, node: NodeName, request: PeerRequest) -> Pending<(StatusCode, Bytes)>;
 }
@@ -173,22 +177,29 @@ impl PeerRequest {
 
 /// The other node that answers a request for `vm`. `None` if the guest is here or unknown, if the caller has no
 /// credential, or if another agent has passed the request on.
-pub(crate) fn other_node(call: &Call, vm: VmId) -> Option<NodeName> {
+pub(crate) async fn other_node(call: &Call, vm: VmId) -> Option<NodeName> {
     match call.caller {
-        Caller::User(..) => node_of_guest(call, vm),
+        Caller::User(..) => node_of_guest(call, vm).await,
         Caller::Root | Caller::Nobody => None,
     }
 }
 
 /// The other node that has `vm`. `None` if the guest is here or unknown, or if another agent has passed the request
 /// on.
-pub(crate) fn node_of_guest(call: &Call, vm: VmId) -> Option<NodeName> {
+pub(crate) async fn node_of_guest(call: &Call, vm: VmId) -> Option<NodeName> {
     if call.head.headers.contains_key(&HOP) {
         return None;
     }
-    let state = call.shared.state.borrow();
-    let there = &state.as_ref()?.vm(vm)?.node;
-    (*there != call.shared.sources.node).then(|| there.clone())
+    let here = &call.shared.sources.node;
+    let state = call.shared.state().ok();
+    let known = state.as_ref().and_then(|it| Some(it.vm(vm)?.node.clone()));
+    // The state has only the guests that the settings of this node select, but it needs no /etc/pve.
+    let is_silent = state.is_some_and(|state| state.agent.figures.silent.etc_pve);
+    let listed = match is_silent || known.as_ref() == Some(here) {
+        true => None,
+        false => call.shared.sources.peers.node_of(vm).await.ok().flatten(),
+    };
+    listed.or(known).filter(|there| there != here)
 }
 
 /// Passes the request on to the agent of `node`.
@@ -220,7 +231,6 @@ pub(crate) async fn pass_on(call: &Call, node: NodeName, route: &Route) -> ApiRe
 pub(crate) async fn forward_post(
     call: &Call,
     node: NodeName,
-
     body: Bytes,
 ) -> Result<(StatusCode, Bytes), ApiProblem> {
     let path = call.head.uri.path().to_owned();
@@ -234,15 +244,13 @@ async fn ask_peer(
     request: PeerRequest,
     within: Duration,
 ) -> Result<(StatusCode, Bytes), ApiProblem> {
-    let answer = timeout(
-        within,
-        call.shared
-            .sources
-            .peers
-            .send_request(node.clone(), request),
-    )
-    .await;
-    let answer = answer.unwrap_or_else(|_| Err(no_answer(within)));
+    let effect = match request.method {
+        Method::GET => "",
+        _ => "; the command may have taken effect",
+    };
+    let peers = &call.shared.sources.peers;
+    let answer = timeout(within, peers.send_request(node.clone(), request)).await;
+    let answer = answer.unwrap_or_else(|_| Err(no_answer(within) + effect));
     answer.map_err(|why| unavailable(&format!("the guest is on node {node}: {why}")))
 }
 
@@ -308,7 +316,7 @@ pub(crate) async fn ask_all<T: Send + 'static>(
 }
 
 /// Sends the request to the other nodes, with the fields of `query`. Returns nothing if another node has
-/// sent the request, because that node asks all nodes itcall.shared.
+/// sent the request, because that node asks all nodes itself.
 pub(crate) async fn ask_for_parts<T: Send + 'static>(
     call: &Call,
     query: &str,

@@ -72,6 +72,10 @@ pub(super) async fn exchange(
     host: &str,
     request: PeerRequest,
 ) -> Result<(StatusCode, Bytes), String> {
+    let effect = match request.method.is_safe() {
+        true => "",
+        false => "; the command may have taken effect",
+    };
     let mut sent = Request::builder()
         .method(request.method)
         .uri(request.path)
@@ -82,5 +86,5 @@ pub(super) async fn exchange(
         .map_err(|e| e.to_string())?;
     sent.headers_mut().extend(request.headers);
     let answered = http_exchange(stream, sent, ANSWER_MAX).await;
-    answered.map_err(|e| format!("the connection broke: {e}"))
+    answered.map_err(|e| format!("the connection broke: {e}{effect}"))
 }

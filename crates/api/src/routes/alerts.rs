@@ -115,7 +115,9 @@ async fn follow_alerts(call: Call) -> ApiResult {
             let alert = alert?;
             let (command, actor) = authorize_alert(&call, &alert).await?;
             let vm = command.vm();
-            if let Some(there) = vm.and_then(|vm| peers::other_node(&call, vm)) {
+            if let Some(vm) = vm
+                && let Some(there) = peers::other_node(&call, vm).await
+            {
                 by_other_node.entry(there).or_default().push(alert);
                 return Ok(());
             }

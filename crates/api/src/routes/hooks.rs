@@ -87,7 +87,7 @@ async fn follow_hook(call: Call) -> ApiResult {
         return Err(not_signed());
     }
 
-    if let Some(there) = peers::node_of_guest(&call, hook.vm) {
+    if let Some(there) = peers::node_of_guest(&call, hook.vm).await {
         // The other agent checks the signature again.
         let (status, body) = peers::forward_post(&call, there, body.clone()).await?;
         return Ok(ApiResponse::Json(status, body));
