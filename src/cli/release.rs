@@ -3,6 +3,7 @@
 //! A guest loses its opt-in tags, and a guest of `select.vms` gets a mark in /etc/pve. Every daemon of the cluster sees
 //! that at its next tick. `manage` opts the guest in again.
 
+mod requested;
 mod room;
 
 use hyper::Method;
@@ -13,7 +14,8 @@ use super::output::OutputFormat;
 use super::selection::{Selected, SelectedGuest, Selection};
 use super::status::read_state;
 use super::{
-    CommandResult, Exit, Failure, agent, block_on, etc_pve, print_stderr, print_wrapped, show,
+    CommandResult, Exit, Failure, agent, block_on, etc_pve, other_nodes, print_stderr,
+    print_wrapped, show,
 };
 use crate::commands::{NodeLock, offline};
 use vm_autoscale_api::{ReleaseRequested, Released, Reply};
@@ -33,7 +35,7 @@ const AFTER_HELP: &str = "The emergency stop is `vm-autoscale pause`, then `vm-a
 pub(super) struct Args {
     #[command(flatten)]
     pub(super) selection: Selection,
-    /// Also the guests of the other nodes of the cluster
+    /// Ask the agents of the other nodes through /etc/pve, where a request waits for a node that is down; with --all: all their guests
     #[arg(long, conflicts_with = "cancel")]
     cluster: bool,
     /// Also give back memory that the node does not have; its OOM killer can then end VMs
@@ -48,7 +50,7 @@ pub(super) struct Args {
 }
 
 impl Args {
-    /// The VMID, if the command is about just one guest of this node. The JSON output is then an object, not a list.
+    /// The VMID, if the command is about just one guest. The JSON output is then an object, not a list.
     pub(super) fn single(&self) -> Option<VmId> {
         self.selection.single().filter(|_| !self.cluster)
     }
@@ -61,9 +63,11 @@ impl Args {
 pub(super) enum GuestResult {
     /// The guest is released.
     Released(Released),
-    /// The agent of another node will release the guest.
+    /// The agent of another node was asked to release the guest.
     Requested {
         kind: GuestKind,
+        /// Whether that agent had not finished the release when the command ended.
+        open: bool,
         #[serde(flatten)]
         request: ReleaseRequested,
     },
@@ -80,8 +84,8 @@ impl GuestResult {
     fn text(&self, is_alone: bool) -> String {
         match self {
             Self::Released(released) => text(released, is_alone),
-            Self::Requested { kind, request } => format!(
-                "{kind} {}: the agent of node {} will release the guest as soon as that agent runs\n",
+            Self::Requested { kind, request, .. } => format!(
+                "{kind} {}: the agent of node {} is asked to release the guest\n",
                 request.vmid, request.node
             ),
         }
@@ -140,11 +144,30 @@ impl Summary {
         })
     }
 
+    /// Waits briefly for the releases on other nodes, and counts those that are still open as unfinished.
+    fn await_other_nodes(&mut self, layout: &Layout) {
+        let requests = self.results.iter().filter_map(|result| match result {
+            GuestResult::Requested { request, .. } => Some((request.vmid, request.node.clone())),
+            GuestResult::Released(_) => None,
+        });
+        let still_open = requested::wait(layout, requests.collect());
+        for result in &mut self.results {
+            if let GuestResult::Requested { request, open, .. } = result {
+                *open = still_open.contains(&request.vmid);
+            }
+        }
+        self.unfinished.extend(still_open);
+    }
+
     fn text(&self) -> String {
         let released = self.released().count();
+        let is_done = |it: &&GuestResult| matches!(it, GuestResult::Requested { open: false, .. });
         let mut text = format!("\n{} released", counted(released, "guest"));
         for (count, state) in [
-            (self.results.len() - released, "passed to other nodes"),
+            (
+                self.results.iter().filter(is_done).count(),
+                "more on other nodes",
+            ),
             (self.unmanaged, "not managed"),
             (self.not_here, "not found on this node"),
         ] {
@@ -220,7 +243,16 @@ fn release_many(
         selected.elsewhere.retain(is_left_out);
         summary.not_here = report_not_here(&selected);
     }
+    let all = guests.len();
     guests.retain(|(.., owner)| args.cluster || *owner == node);
+    if args.selection.all && all > guests.len() && !other_nodes::is_relayed() {
+        print_stderr(format_args!(
+            "this leaves {} on other nodes alone; `vm-autoscale release --all --cluster` releases them too",
+            counted(all - guests.len(), "guest")
+        ));
+    }
+    // The other agents work meanwhile, and a slow release here does not delay them.
+    guests.sort_by_key(|(.., owner)| *owner == node);
     if guests.is_empty() && args.selection.all {
         let place = match args.cluster {
             true => "the cluster",
@@ -266,6 +298,7 @@ fn release_many(
             }
         }
     }
+    summary.await_other_nodes(layout);
     let shown = show(format, &summary.results, || summary.text());
     if !summary.lack_room.is_empty() {
         print_stderr(room::advice(layout, &summary.lack_room, offline.is_some()));
@@ -287,7 +320,11 @@ fn request_remote_release(
         let fields = fields(json!({ "vmid": vm }), force);
         agent::send_command(layout, Method::POST, "cluster/releases", fields)?
     };
-    Ok(GuestResult::Requested { kind, request })
+    Ok(GuestResult::Requested {
+        kind,
+        open: true,
+        request,
+    })
 }
 
 fn release(

@@ -39,7 +39,7 @@ pub(super) struct Args {
     /// Print the status again after every decision, until Ctrl-C
     #[arg(long, short)]
     watch: bool,
-    /// Show every node of the cluster with its agent, and every VM that agents have changed
+    /// Show every node of the cluster with its agent and its problems, every VM that agents have changed, and open releases
     #[arg(long, conflicts_with = "watch")]
     pub(super) cluster: bool,
     /// Show the agent's own figures: the time of its decisions, its slots for `qm`, and the failures of files and programs that it uses

@@ -1,4 +1,5 @@
-//! `vm-autoscale status --cluster`: every node's agent, and every VM that agents have changed.
+//! `vm-autoscale status --cluster`: every node's agent with its problems, and every VM that agents have changed or are
+//! to release.
 
 use anstyle::{AnsiColor, Style};
 
@@ -22,7 +23,7 @@ pub(super) fn run(viewer: Option<&Viewer>, layout: &Layout, format: OutputFormat
     if let Some(viewer) = viewer {
         overview.restrict(viewer);
     }
-    // The shared report of this node can be two hours old. Its local state shows at once that its agent does not work.
+    // The shared report of this node can be minutes old. Its local state shows at once that its agent does not work.
     let warning = match read_state(layout) {
         Ok(state) => inactivity_reason(&state, overview.at),
         Err(failure) => Some(failure.message),
@@ -44,6 +45,12 @@ pub(super) fn run(viewer: Option<&Viewer>, layout: &Layout, format: OutputFormat
 fn screen(overview: &Overview, width: usize) -> String {
     let warning = AnsiColor::Yellow.on_default();
     let mut text = String::new();
+    if !overview.quorate {
+        text += &format!(
+            "{warning}This node has no quorum, so its agent only returns lent memory. The rest is from before: guests \
+             can run on other nodes by now. See `pvecm status`.{warning:#}\n\n"
+        );
+    }
     if let Some(pause) = &overview.pause {
         let ago = match pause.is_in_doubt() {
             true => String::new(),
@@ -55,9 +62,32 @@ fn screen(overview: &Overview, width: usize) -> String {
         text += &format!("{warning}{line}{warning:#}\n\n");
     }
     text += &nodes(overview).render(width);
+    text += &problems(overview);
     if !overview.vms.is_empty() {
         text += "\n";
         text += &vms(overview).render(width);
+    }
+    text
+}
+
+/// The problems that the table of the nodes counts, one line each.
+fn problems(overview: &Overview) -> String {
+    let mut text = String::new();
+    for node in &overview.nodes {
+        let has_problems = |it: &ClusterWarning| matches!(it, ClusterWarning::Problems(_));
+        let counted = node.attention.iter().any(has_problems);
+        let Some(agent) = node.agent.as_ref().filter(|_| counted) else {
+            continue;
+        };
+        text += &format!(
+            "\nProblems on {} (more: vm-autoscale doctor --cluster)\n",
+            node.node
+        );
+        for problem in &agent.problems {
+            let guest = problem.vm.map(|vm| format!("guest {vm}: "));
+            let why = sanitize(&problem.why, usize::MAX);
+            text += &format!("  WARN {}{why}\n", guest.unwrap_or_default());
+        }
     }
     text
 }
@@ -127,7 +157,14 @@ fn vms(overview: &Overview) -> Table {
 mod tests {
     use super::*;
     use std::fs;
-    use vm_autoscale_model::Pause;
+    use std::path::Path;
+    use std::time::Duration;
+    use vm_autoscale_cluster::{
+        AgentReport, ReleaseRequest, SharedFiles, VmFacts, VmOverview, facts_path, report_path,
+        request_release,
+    };
+    use vm_autoscale_model::{Actor, Pause, Stored, VmId};
+    use vm_autoscale_pve::VmConfig;
 
     /// A cluster of four nodes: one well, one with another version and configuration, one stopped, one without agent.
     fn cluster() -> (tempfile::TempDir, Layout) {
@@ -202,6 +239,107 @@ mod tests {
         assert_eq!(found[2], "agent was stopped");
         assert_eq!(found[3], "node is offline; no agent");
         assert!(joined(&seen.vms[0].attention).contains("101.json is damaged"));
+    }
+
+    /// The cluster of the recordings with these `members`. `reports` changes the fresh report of each node.
+    fn recorded(members: &str, reports: fn(&str, &mut AgentReport)) -> (tempfile::TempDir, Layout) {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::new(dir.path());
+        let recordings =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/recordings/bad-days");
+        fs::create_dir_all(layout.pve().join("vm-autoscale/nodes")).unwrap();
+        fs::write(layout.version(), "{}").unwrap();
+        for (recording, file) in [
+            (format!("cluster-members-{members}.txt"), layout.members()),
+            ("cluster-vmlist.txt".to_owned(), layout.vmlist()),
+            ("cluster-rrd-three-nodes.txt".to_owned(), layout.rrd()),
+        ] {
+            fs::copy(recordings.join(recording), file).unwrap();
+        }
+        for node in ["pve1", "pve2", "pve3"] {
+            let mut report = AgentReport::new("1.0.0", clock::now(), "same".to_owned(), None);
+            report.set_interval(Duration::from_secs(10));
+            reports(node, &mut report);
+            let file = layout.pve().join(report_path(&node.parse().unwrap()));
+            fs::write(file, report.encode().unwrap()).unwrap();
+        }
+        (dir, layout)
+    }
+
+    fn of_nodes(seen: &Overview) -> Vec<String> {
+        seen.nodes.iter().map(|it| joined(&it.attention)).collect()
+    }
+
+    fn of_guests(seen: &Overview) -> Vec<String> {
+        let line = |it: &VmOverview| format!("{}: {}", it.vmid, joined(&it.attention));
+        seen.vms.iter().map(line).collect()
+    }
+
+    fn vm(id: u32) -> VmId {
+        id.try_into().unwrap()
+    }
+
+    #[test]
+    fn problems_and_a_dead_agent_show_and_a_lost_quorum_explains_old_reports() {
+        let reports = |node: &str, report: &mut AgentReport| match node {
+            "pve3" => report.add_problem(Some(vm(131)), "at max", "needs more than 2 cores"),
+            _ => report.written = clock::now() - Duration::from_secs(300),
+        };
+        let silent = "agent does not report";
+        let unreachable = "cannot be reached from here";
+        for (members, expected) in [
+            ("quorate", [silent, silent, "1 problem"]),
+            ("one-offline", ["node is offline", silent, "1 problem"]),
+            ("no-quorum", ["no quorum", unreachable, unreachable]),
+        ] {
+            let (_dir, layout) = recorded(members, reports);
+            let mut seen = overview(&layout);
+            assert_eq!(of_nodes(&seen), expected);
+            let text = screen(&seen, 200);
+            assert_eq!(text.contains("This node has no quorum"), !seen.quorate);
+            let line = "guest 131: needs more than 2 cores";
+            assert_eq!(text.contains(line), seen.quorate, "{text}");
+            seen.restrict(&Viewer::default());
+            let json = serde_json::to_string(&seen).unwrap();
+            assert!(
+                !json.contains("2 cores") && !json.contains("1 problem"),
+                "{json}"
+            );
+        }
+    }
+
+    #[test]
+    fn open_releases_show_and_a_handover_only_for_a_guest_that_runs() {
+        let (_dir, layout) = recorded("quorate", |node, report| {
+            if node == "pve1" {
+                report
+                    .releases
+                    .insert(vm(111), "the node lacks 1 GiB".to_owned());
+            }
+        });
+        let files = Mounted::new(layout.clone());
+        for id in [101, 102] {
+            let config = VmConfig::parse("memory: 2048\n");
+            let facts = VmFacts::new("pve3".parse().unwrap(), &config, "", clock::now());
+            files
+                .replace(&facts_path(vm(id)), &facts.encode().unwrap())
+                .unwrap();
+        }
+        let request = ReleaseRequest {
+            by: Actor::Root,
+            since: clock::now(),
+            force: false,
+        };
+        request_release(&files, vm(131), &request).unwrap();
+        assert_eq!(
+            of_guests(&overview(&layout)),
+            [
+                "101: the handover from pve3 is not complete",
+                "102: ",
+                "111: its release is not finished: the node lacks 1 GiB",
+                "131: its release waits for the agent of its node",
+            ]
+        );
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Commands that work without the daemon. Those that make changes hold the node's lock, so that only one process
 //! writes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::time::timeout;
@@ -14,7 +15,9 @@ use vm_autoscale_api::{
     Answer, ApiProblem, Paused, Prepared, ProblemCode, ReleaseRequested, Released, Reply, Resumed,
     Waiting,
 };
-use vm_autoscale_cluster::{self as cluster, Mounted, SharedSettings, Sources, VmFacts};
+use vm_autoscale_cluster::{
+    self as cluster, AgentReport, Mounted, SharedSettings, Sources, VmFacts,
+};
 use vm_autoscale_config::LoadError;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{NoAnswer, clock, pools};
@@ -254,7 +257,8 @@ pub(crate) async fn request_release(
 }
 
 /// The VMs of the cluster that are managed, or that have sizes from an agent, each with the node that has it. Copies
-/// come before their sources, because the data of the source prove the origin of a copy.
+/// come before their sources, because the data of the source prove the origin of a copy. Another node can select more
+/// guests than the settings of this one, so its report counts too.
 ///
 /// # Errors
 /// The settings, the shared data or the list of VMs cannot be read. Unreadable files of a single VM are no error: its
@@ -267,6 +271,18 @@ pub(crate) fn managed_or_changed(
     let datacenter = Datacenter::read_for(layout, &settings.select).map_err(|e| e.to_string())?;
     let files = Mounted::new(layout.clone()).for_one_pass();
     let sources = Sources::read(&files).map_err(|e| e.to_string())?;
+    let reports = AgentReport::read_all(&files).map_err(|e| e.to_string())?;
+    let mut reports = BTreeMap::from_iter(reports.into_iter().filter_map(|it| Some((it.0, it.1?))));
+    let own = reports.remove(&node(layout).map_err(|e| e.to_string())?);
+    let is_reported = |vm: VmId, node: &NodeName| {
+        reports
+            .get(node)
+            .is_some_and(|report| match &report.managed {
+                Some(managed) => managed.contains(&vm),
+                // An agent up to 0.2.0 with other settings can manage any guest. It refuses the requests for the others.
+                None => own.as_ref().is_none_or(|own| own.config != report.config),
+            })
+    };
     let (mut copies, mut others) = (Vec::new(), Vec::new());
     for (vm, guest) in list.valid_guests() {
         let (kind, node) = (guest.kind.unwrap_or_default(), &guest.node);
@@ -280,6 +296,7 @@ pub(crate) fn managed_or_changed(
         if has_only_notes || !was_changed && origin.is_some_and(|copied| copied.is_certain) {
             copies.push((vm, kind, node.clone()));
         } else if was_changed
+            || is_reported(vm, node) && !config.template
             || settings.selection(&datacenter.candidate(vm, &config)) != Selection::No
         {
             others.push((vm, kind, node.clone()));

@@ -170,13 +170,17 @@ async fn run_attempt(
         requests::store(layout, vm, attempt.request).await?;
         return Err(why);
     }
+    if !attempt.is_first && requests::is_outdated(layout, vm, &attempt.request).await {
+        return Ok(AttemptEnd::Outdated);
+    }
     // If these checks cannot read the guest, the request is stored all the same.
     match attempt::absence_reason(&context, at.kind, vm).await {
         Ok(Some(why)) => {
-            if !attempt.is_first {
-                requests::hand_over(layout, vm, &attempt.request).await;
-            }
-            return Ok(AttemptEnd::NotHere(why));
+            let to = match attempt.is_first {
+                true => None,
+                false => requests::hand_over(layout, vm, &attempt.request).await,
+            };
+            return Ok(to.map_or(AttemptEnd::NotHere(why), AttemptEnd::HandedOver));
         }
         Ok(None) if attempt.is_first => {
             if let Ok(Some(why)) = attempt::nothing_to_release(&context, vm).await {

@@ -266,7 +266,7 @@ impl ClusterWorker {
         if !self.worker.is_idle() {
             return;
         }
-        let round = Round {
+        let mut round = Round {
             now: clock::now(),
             at: self.began.elapsed(),
             quorate: true,
@@ -275,8 +275,9 @@ impl ClusterWorker {
             report,
         };
         let new_holds = std::mem::take(&mut self.new_holds);
-        let stop = |w: &mut Worker| {
+        let stop = move |w: &mut Worker| {
             w.note_holds(new_holds);
+            w.report_managed(&mut round);
             let _lock = w.files.lock_shared_data();
             let stopped = w.member.stop(&w.files, round);
             (stopped.map(|()| View::default()), None)
@@ -294,8 +295,18 @@ impl Worker {
         }
     }
 
+    /// Lists the managed guests in the report. Other nodes cannot derive them, because each node has its own settings.
+    fn report_managed(&self, round: &mut Round) {
+        let own = round
+            .vms
+            .iter()
+            .filter(|it| it.1.owner == *self.member.node());
+        round.report.managed = Some(own.map(|(vm, _)| *vm).collect());
+    }
+
     fn round(&mut self, mut round: Round, new_holds: BTreeMap<VmId, LearnedState>) -> RoundResult {
         self.note_holds(new_holds);
+        self.report_managed(&mut round);
         let _lock = self.files.lock_shared_data();
         let pause = pause::effective_for_node(&self.layout);
         round.report.paused = pause.as_ref().map(|pause| pause.by.clone());

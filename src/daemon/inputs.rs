@@ -144,6 +144,14 @@ impl Inputs {
         let settled = state.filter(|_| process.began.elapsed() >= SETTLED);
         report.load = settled.map(cluster::load);
         report.spent.clone_from(&self.spent_here);
+        report.set_interval(config.settings.check_interval);
+        if let Some(state) = state {
+            for problem in &state.problems {
+                report.add_problem(problem.vm, &problem.what, &problem.why);
+            }
+            let releases = state.releases.iter();
+            report.releases = releases.map(|it| (it.vmid, it.why.clone())).collect();
+        }
         report
     }
 

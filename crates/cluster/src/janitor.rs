@@ -19,7 +19,7 @@ use super::files::{
 };
 use super::lock::Lock;
 use super::preparation::{PREPARED, remove_record};
-use super::release_requests;
+use super::release_requests::{self, MANAGED};
 use super::released::{RELEASED, mark_released};
 use super::report::AgentReport;
 use super::user_settings::remove_user_settings;
@@ -113,6 +113,7 @@ impl Janitor {
             remove_user_settings(files, *vm)?;
             remove_record(files, *vm)?;
             release_requests::end_release(files, *vm)?;
+            files.remove(&release_requests::managed_path(*vm))?;
             mark_released(files, *vm, false)?;
         }
         let mut removed = remove(files, &leftover.vms, |owner| owner == node)?;
@@ -142,6 +143,7 @@ impl Leftover {
                 .chain(files.guests(PREPARED)?)
                 .chain(files.guests(&release_requests::directory())?)
                 .chain(files.guests(RELEASED)?)
+                .chain(files.guests(MANAGED)?)
                 .filter(|vm| !vms.has(*vm))
                 .collect(),
             litter: BTreeSet::new(),
@@ -155,6 +157,7 @@ impl Leftover {
             NODES,
             USERS,
             RELEASED,
+            MANAGED,
             PREPARED,
             &release_requests::directory(),
         ] {

@@ -1,6 +1,7 @@
 //! Coordination of the agents of a cluster: the owner of each VM, and the shared data under /etc/pve/vm-autoscale/.
 //!
-//! The agents write only on events: a takeover, a change that took effect, a release, and one report per node and hour.
+//! The agents write only on events: a takeover, a change that took effect, a release, and one report per node every two
+//! minutes.
 //! This crate does not decide sizes.
 
 mod authorization;
@@ -48,9 +49,11 @@ pub use notes::{
 pub use overview::{NodeOverview, Overview, VmOverview};
 pub use preparation::{Conflict, NextStart, OwnedConfig, Repair};
 pub use read_only::{DryRunChanges, ReadOnly};
-pub use release_requests::{ReleaseRequest, end_release, request_release};
+pub use release_requests::{
+    ReleaseRequest, end_release, is_outdated, note_managed, request_release, requested_releases,
+};
 pub use released::{mark_released, released_path};
-pub use report::{AgentReport, GuestSpent, Load, LoadSum, digest};
+pub use report::{AgentReport, GuestSpent, Load, LoadSum, ReportedProblem, digest};
 pub use round::{AppliedChange, Arrival, Round, View};
 pub use settings::{
     ActiveSettings, SharedSettings, active_settings, active_settings_with, read_active_settings,

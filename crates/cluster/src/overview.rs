@@ -1,5 +1,6 @@
 //! The overview of the cluster: all nodes with their agents, all VMs that agents have changed, and their problems.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
@@ -7,11 +8,13 @@ use serde::Serialize;
 use vm_autoscale_model::{
     ClusterWarning, GuestKind, Moment, NodeName, Pause, Subject, Viewer, VmId, sanitize,
 };
+use vm_autoscale_pve::nodes::guest_runs;
 use vm_autoscale_pve::{Members, VmList};
 
 use super::facts::{LastChange, VmFacts};
 use super::files::{FilesError, SharedFiles, VMS};
 use super::pause;
+use super::release_requests::requested_releases;
 use super::report::AgentReport;
 
 /// The cluster, as seen by one node.
@@ -19,11 +22,13 @@ use super::report::AgentReport;
 pub struct Overview {
     /// The time.
     pub at: Moment,
+    /// Whether the node has quorum. Without it, the other data are from the time before the node was cut off.
+    pub quorate: bool,
     /// The pause of the cluster.
     pub pause: Option<Pause>,
     /// All nodes of the cluster, and nodes with a report.
     pub nodes: Vec<NodeOverview>,
-    /// All VMs with shared data.
+    /// All VMs with shared data or with an open release.
     pub vms: Vec<VmOverview>,
 }
 
@@ -69,14 +74,19 @@ impl Overview {
         now: Moment,
     ) -> Result<Self, FilesError> {
         let reports = AgentReport::read_all(files)?.into_iter().collect();
-        let mut vms = Vec::new();
-        for vm in files.guests(VMS)? {
-            vms.extend(vm_overview(files, list, vm));
-        }
+        let mut releases = open_releases(files, list, &reports)?;
+        let statuses = LazyCell::new(|| files.read(".rrd").ok().flatten().unwrap_or_default());
+        let is_stopped = |vm| guest_runs(&statuses, vm) == Some(false);
+        let mut ids = BTreeSet::from_iter(files.guests(VMS)?);
+        ids.extend(releases.keys());
+        let overview_of = |vm| vm_overview(files, list, vm, releases.remove(&vm), is_stopped);
+        let vms = ids.into_iter().filter_map(overview_of).collect();
+        let quorate = members.cluster.as_ref().is_none_or(|it| it.quorate == 1);
         Ok(Self {
             at: now,
+            quorate,
             pause: pause::for_cluster(files)?,
-            nodes: nodes(members, &reports, now),
+            nodes: nodes(members, quorate, &reports, now),
             vms,
         })
     }
@@ -84,40 +94,89 @@ impl Overview {
     /// Removes the guests that `viewer` may not see, and hides the problems of agents, which can name any guest.
     pub fn restrict(&mut self, viewer: &Viewer) {
         self.vms.retain(|vm| viewer.sees_guest(vm.vmid));
-        for warning in self.nodes.iter_mut().flat_map(|node| &mut node.attention) {
-            if let ClusterWarning::Text(problem) = warning {
-                viewer.hide(&Subject::Unknown, problem);
-            }
-        }
-        for agent in self.nodes.iter_mut().flat_map(|node| &mut node.agent) {
-            agent.spent.retain(|guest| viewer.sees_guest(guest.vmid));
-            if let Some(problem) = &mut agent.problem {
-                viewer.hide(&Subject::Unknown, problem);
-            }
+        for node in &mut self.nodes {
+            let Some(agent) = &mut node.agent else {
+                continue;
+            };
+            restrict_report(agent, viewer);
+            node.attention.retain_mut(|warning| match warning {
+                ClusterWarning::Text(problem) => {
+                    viewer.hide(&Subject::Unknown, problem);
+                    true
+                }
+                ClusterWarning::Problems(count) => {
+                    *count = agent.problem_count;
+                    *count > 0
+                }
+                _ => true,
+            });
         }
     }
 }
 
-/// The overview of one VM; `None` if its data were removed meanwhile.
-fn vm_overview(files: &impl SharedFiles, list: &VmList, vm: VmId) -> Option<VmOverview> {
+fn restrict_report(agent: &mut AgentReport, viewer: &Viewer) {
+    agent.spent.retain(|guest| viewer.sees_guest(guest.vmid));
+    agent.releases.retain(|vm, _| viewer.sees_guest(*vm));
+    if let Some(managed) = &mut agent.managed {
+        managed.retain(|vm| viewer.sees_guest(*vm));
+    }
+    if viewer.only_guests.is_some() {
+        (agent.problems).retain(|problem| problem.vm.is_none_or(|vm| viewer.sees_guest(vm)));
+        agent.problem_count = agent.problems.len();
+    }
+    let of_node = agent.problems.iter_mut().filter(|it| it.vm.is_none());
+    for text in of_node.map(|it| &mut it.why).chain(&mut agent.problem) {
+        viewer.hide(&Subject::Unknown, text);
+    }
+}
+
+/// The guests whose release is requested, or begun by the agent of their node.
+fn open_releases(
+    files: &impl SharedFiles,
+    list: &VmList,
+    reports: &BTreeMap<NodeName, Option<AgentReport>>,
+) -> Result<BTreeMap<VmId, ClusterWarning>, FilesError> {
+    let requested = requested_releases(files)?.into_iter();
+    let requested = requested.filter(|vm| list.has(*vm));
+    let mut open = BTreeMap::from_iter(requested.map(|vm| (vm, ClusterWarning::ReleaseRequested)));
+    for (node, report) in reports {
+        for (vm, why) in report.iter().flat_map(|report| &report.releases) {
+            let Some(guest) = list.get(*vm) else { continue };
+            if guest.node == *node {
+                open.insert(*vm, ClusterWarning::ReleaseWaits(why.clone()));
+            }
+        }
+    }
+    Ok(open)
+}
+
+/// The overview of one VM; `None` if it has no open `release`, and its data were removed meanwhile.
+fn vm_overview(
+    files: &impl SharedFiles,
+    list: &VmList,
+    vm: VmId,
+    release: Option<ClusterWarning>,
+    is_stopped: impl Fn(VmId) -> bool,
+) -> Option<VmOverview> {
     let node = list.get(vm).map(|guest| guest.node.clone());
-    let mut attention = Vec::new();
+    let mut attention = Vec::from_iter(release);
     // Unreadable data are a finding; the VM stays in the overview.
     let facts = match VmFacts::read(files, vm) {
-        Ok(facts) => Some(facts?),
+        Ok(None) if attention.is_empty() => return None,
+        Ok(facts) => facts,
         Err(why) => {
             attention.push(ClusterWarning::Text(why.to_string()));
             None
         }
     };
-    // The node in the list of Proxmox VE should be the owner in the shared data.
+    // The node in the list of Proxmox VE should be the owner in the shared data. An agent takes a guest over when it runs.
     let owner = facts.as_ref().map(|facts| facts.owner.clone());
     match (&node, &owner) {
         (None, _) if list.has(vm) => {
             attention.push(ClusterWarning::EntryUnreadable);
         }
         (None, _) => attention.push(ClusterWarning::GuestGone),
-        (Some(node), Some(owner)) if node != owner => {
+        (Some(node), Some(owner)) if node != owner && !is_stopped(vm) => {
             attention.push(ClusterWarning::HandoverFrom(owner.clone()));
         }
         _ => {}
@@ -135,6 +194,7 @@ fn vm_overview(files: &impl SharedFiles, list: &VmList, vm: VmId) -> Option<VmOv
 
 fn nodes(
     members: &Members,
+    quorate: bool,
     reports: &BTreeMap<NodeName, Option<AgentReport>>,
     now: Moment,
 ) -> Vec<NodeOverview> {
@@ -150,15 +210,20 @@ fn nodes(
         };
         let agent = report_of(node);
         let mut attention = Vec::new();
-        if !online {
-            attention.push(ClusterWarning::NodeOffline);
-        }
+        attention.extend(match (online, quorate) {
+            (true, true) => None,
+            (true, false) => Some(ClusterWarning::NoQuorum),
+            (false, true) => Some(ClusterWarning::NodeOffline),
+            (false, false) => Some(ClusterWarning::NodeUnreachable),
+        });
+        // Without quorum no report is written, and none arrives.
+        let can_report = online && quorate;
         match agent {
             None if reports.contains_key(node) => {
                 attention.push(ClusterWarning::ReportUnreadable);
             }
             None => attention.push(ClusterWarning::NoAgent),
-            Some(agent) => agent_problems(agent, here, now, &mut attention),
+            Some(agent) => agent_problems(agent, here, can_report.then_some(now), &mut attention),
         }
         NodeOverview {
             node: node.clone(),
@@ -170,16 +235,16 @@ fn nodes(
     names.into_iter().map(overview_of).collect()
 }
 
-/// Adds the problems of one agent to `found`.
+/// Adds the problems of one agent to `found`. `now` is `None` if the age of its report says nothing about the agent.
 fn agent_problems(
     agent: &AgentReport,
     here: Option<&AgentReport>,
-    now: Moment,
+    now: Option<Moment>,
     found: &mut Vec<ClusterWarning>,
 ) {
     if !agent.running {
         found.push(ClusterWarning::AgentStopped);
-    } else if !agent.is_recent(now) {
+    } else if now.is_some_and(|now| !agent.is_recent(now)) {
         found.push(ClusterWarning::AgentSilent);
     }
     if let Some(here) = here {
@@ -194,4 +259,8 @@ fn agent_problems(
         found.push(ClusterWarning::PausedBy(by.clone()));
     }
     found.extend(agent.problem.clone().map(ClusterWarning::Text));
+    // The problems in the last report of an agent that has ended can be over.
+    if agent.problem_count > 0 && agent.running && now.is_some_and(|now| agent.is_recent(now)) {
+        found.push(ClusterWarning::Problems(agent.problem_count));
+    }
 }

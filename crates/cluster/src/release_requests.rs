@@ -1,7 +1,10 @@
 //! Requests to release VMs on any node: `/etc/pve/vm-autoscale/releases/<vmid>.json`.
 //!
 //! The agent of the VM's node releases the VM and then removes the request. The request waits for an agent that does not
-//! run, and follows a VM that moves.
+//! run, and follows a VM that moves. It is dropped if `manage` has opted the VM in since, which
+//! `/etc/pve/vm-autoscale/managed/<vmid>.json` tells: a request can also wait on the disk of a node that has failed.
+
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +28,46 @@ impl Stored for ReleaseRequest {
     const FORMAT: Format = Format::ReleaseRequest;
 }
 
+/// The directory with the time of the last `manage` of each guest.
+pub(super) const MANAGED: &str = "vm-autoscale/managed";
+
+#[derive(Debug, Serialize, Deserialize)]
+struct LastManage {
+    at: Moment,
+}
+
+pub(super) fn managed_path(vm: VmId) -> String {
+    format!("{MANAGED}/{vm}.json")
+}
+
+/// Notes that `manage` has opted `vm` in `at` this time.
+///
+/// # Errors
+/// The file cannot be written.
+pub fn note_managed(files: &impl SharedFiles, vm: VmId, at: Moment) -> Result<(), FilesError> {
+    let text = serde_json::to_string(&LastManage { at })? + "\n";
+    files.replace(&managed_path(vm), &text)
+}
+
+/// The time of the last `manage` of `vm`. An unreadable file stops no release.
+fn last_manage(files: &impl SharedFiles, vm: VmId) -> Option<Moment> {
+    let text = files.read(&managed_path(vm)).ok()??;
+    Some(serde_json::from_str::<LastManage>(&text).ok()?.at)
+}
+
+/// Whether `manage` has opted `vm` in after a release was requested at the time `since`.
+pub fn is_outdated(files: &impl SharedFiles, vm: VmId, since: Moment) -> bool {
+    last_manage(files, vm).is_some_and(|at| since < at)
+}
+
+/// The guests whose release no agent has taken up.
+///
+/// # Errors
+/// The requests cannot be listed.
+pub fn requested_releases(files: &impl SharedFiles) -> Result<Vec<VmId>, FilesError> {
+    files.guests(&directory())
+}
+
 /// The directory of the requests.
 pub(super) fn directory() -> String {
     format!("{SHARED}/releases")
@@ -34,7 +77,8 @@ fn path(vm: VmId) -> String {
     format!("{}/{vm}.json", directory())
 }
 
-/// Asks the agent of the VM's node to release `vm`.
+/// Asks the agent of the VM's node to release `vm`. The request counts as newer than the last `manage`, also if the clock
+/// of that node is ahead.
 ///
 /// # Errors
 /// The request cannot be written.
@@ -44,6 +88,11 @@ pub fn request_release(
     request: &ReleaseRequest,
 ) -> Result<(), FilesError> {
     check_format(files, &path(vm), Format::ReleaseRequest)?;
+    let earliest = last_manage(files, vm).map(|at| at + Duration::from_millis(1));
+    let request = ReleaseRequest {
+        since: request.since.max(earliest.unwrap_or(request.since)),
+        ..request.clone()
+    };
     files.replace(&path(vm), &request.encode()?)
 }
 
@@ -60,7 +109,7 @@ pub fn end_release(files: &impl SharedFiles, vm: VmId) -> Result<bool, FilesErro
     }
 }
 
-/// The requests for VMs on `node`.
+/// The requests for VMs on `node`. Removes those that are outdated.
 pub(super) fn for_node(
     files: &impl SharedFiles,
     node: &NodeName,
@@ -80,6 +129,15 @@ pub(super) fn for_node(
             continue;
         };
         let request = match ReleaseRequest::decode(text) {
+            Ok(request) if is_outdated(files, vm, request.since) => {
+                // The next round repeats a removal that fails.
+                if files.remove(&path(vm)) == Ok(true) {
+                    tracing::info!(
+                        "guest {vm}: a release from before the last `manage` is dropped"
+                    );
+                }
+                continue;
+            }
             Ok(request) => request,
             Err(DecodeError::Unknown(_)) => continue,
             Err(DecodeError::Damaged(_)) => ReleaseRequest {

@@ -1,5 +1,6 @@
 //! The report of each agent for the others: `/etc/pve/vm-autoscale/nodes/<node>.json`.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -8,8 +9,15 @@ use vm_autoscale_model::{Amount, BudgetUse, Format, Moment, NodeName, Stored, Vm
 
 use super::files::{FilesError, NODES, SharedFiles, report_path};
 
-/// The time between two reports. A start, a stop and a new or rejected configuration are reported at once.
-const REPORT_EVERY: Duration = Duration::from_secs(3600);
+/// The time between two reports, by which the other nodes notice a dead agent. A start, a stop, and a change of the
+/// configuration, the problems, the releases or the managed guests are reported at once.
+const REPORT_EVERY: Duration = Duration::from_secs(120);
+/// The same for a report that names no interval, as those of 0.2.0.
+const HOURLY: Duration = Duration::from_secs(3600);
+/// The time by which a report can be late after two intervals.
+const LATE: Duration = Duration::from_secs(45);
+/// The largest number of problems that a report lists.
+const PROBLEMS_MAX: usize = 20;
 /// The longest problem in a report, in characters.
 const PROBLEM_MAX: usize = 300;
 
@@ -38,6 +46,33 @@ pub struct AgentReport {
     /// The resource use on this node of each guest with a budget. After a migration, the agent of the new node adds it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub spent: Vec<GuestSpent>,
+    /// The seconds between two reports; `None` means an hour.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    every: Option<u32>,
+    /// The guests that the agent manages on its node; `None` up to version 0.2.0.
+    #[serde(default)]
+    pub managed: Option<BTreeSet<VmId>>,
+    /// The number of problems that `status` shows on the node.
+    #[serde(default)]
+    pub problem_count: usize,
+    /// The first 20 of them.
+    #[serde(default)]
+    pub problems: Vec<ReportedProblem>,
+    /// The releases that the agent has begun, each with the condition that it waits for.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(with = "BTreeMap<String, String>")]
+    pub releases: BTreeMap<VmId, String>,
+}
+
+/// A problem of a node or of one of its guests.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct ReportedProblem {
+    /// The guest, if the problem concerns one.
+    pub vm: Option<VmId>,
+    /// The name of the problem.
+    pub what: String,
+    /// The cause, and the reaction of the agent.
+    pub why: String,
 }
 
 /// The resource use of one guest on one node.
@@ -92,6 +127,33 @@ impl AgentReport {
             paused: None,
             load: None,
             spent: Vec::new(),
+            every: None,
+            managed: None,
+            problem_count: 0,
+            problems: Vec::new(),
+            releases: BTreeMap::new(),
+        }
+    }
+
+    /// Promises a report every two minutes, or at each tick if the `check_interval` is longer.
+    pub fn set_interval(&mut self, check_interval: Duration) {
+        let ticks = REPORT_EVERY
+            .as_secs()
+            .div_ceil(check_interval.as_secs().max(1));
+        let every = check_interval.as_secs().max(1).saturating_mul(ticks);
+        self.every = Some(u32::try_from(every).unwrap_or(u32::MAX));
+    }
+
+    fn interval(&self) -> Duration {
+        (self.every).map_or(HOURLY, |seconds| Duration::from_secs(seconds.into()))
+    }
+
+    /// Adds a problem that lasts.
+    pub fn add_problem(&mut self, vm: Option<VmId>, what: &str, why: &str) {
+        self.problem_count += 1;
+        if self.problems.len() < PROBLEMS_MAX {
+            let (what, why) = (what.to_owned(), sanitize(why, PROBLEM_MAX));
+            self.problems.push(ReportedProblem { vm, what, why });
         }
     }
 
@@ -103,28 +165,33 @@ impl AgentReport {
         }
     }
 
-    /// Whether the report differs from `last`. The time does not count, and neither does a new load or resource use,
-    /// which waits for the next regular report. The first load counts, and so does the use of a guest that has left the
+    /// Whether the report differs from `last`. The time does not count, and neither does a new load, resource use or
+    /// reason of a known problem or release, which waits for the next regular report. The first load counts, and so does the use of a guest that has left the
     /// node.
     fn needs_publishing(&self, last: &Self) -> bool {
         let same = Self {
             written: last.written,
             load: last.load.clone().or_else(|| self.load.clone()),
             spent: last.spent.clone(),
+            problems: last.problems.clone(),
+            releases: last.releases.clone(),
             ..self.clone()
         };
+        let name = |problem: &ReportedProblem| (problem.vm, problem.what.clone());
+        let has_same_subjects = (self.problems.iter().map(name)).eq(last.problems.iter().map(name))
+            && self.releases.keys().eq(last.releases.keys());
         let is_reported = |guest: &GuestSpent| {
             let same = |known: &&GuestSpent| known.is_on_other_node && known.vmid == guest.vmid;
             let known = last.spent.iter().find(same);
             known.is_some_and(|known| known.spent.month == guest.spent.month)
         };
         let mut moved = self.spent.iter().filter(|guest| guest.is_on_other_node);
-        same != *last || !moved.all(is_reported)
+        same != *last || !has_same_subjects || !moved.all(is_reported)
     }
 
-    /// Whether the report is at most two report intervals and five minutes old. A time in the future counts as recent.
+    /// Whether at most one regular report is missing since this one. A time in the future counts as recent.
     pub fn is_recent(&self, now: Moment) -> bool {
-        now.since(self.written) <= REPORT_EVERY * 2 + Duration::from_secs(300)
+        now.since(self.written) <= self.interval() * 2 + LATE
     }
 
     /// The reports of all nodes. A report that is damaged or has an unknown format is `None`.
@@ -170,7 +237,7 @@ impl Reporter {
         now: Moment,
     ) -> Result<(), FilesError> {
         let due = self.written.as_ref().is_none_or(|(when, last)| {
-            report.needs_publishing(last) || at.saturating_sub(*when) >= REPORT_EVERY
+            report.needs_publishing(last) || at.saturating_sub(*when) >= last.interval()
         });
         if due {
             let report = AgentReport {
@@ -225,6 +292,43 @@ mod tests {
             with(true, 1500)
         );
         assert!(with(true, 2).without_internal_fields().spent.is_empty());
+    }
+
+    #[test]
+    fn a_dead_agent_shows_within_five_minutes_unless_it_reports_less_often() {
+        let minutes = |count: u64| Moment::default() + Duration::from_secs(count * 60);
+        let mut report = AgentReport::new("1", minutes(0), String::new(), None);
+        assert!(report.is_recent(minutes(120)) && !report.is_recent(minutes(121)));
+        report.set_interval(Duration::from_secs(10));
+        assert!(report.is_recent(minutes(4)) && !report.is_recent(minutes(5)));
+        report.set_interval(Duration::from_secs(600));
+        assert!(report.is_recent(minutes(20)) && !report.is_recent(minutes(21)));
+    }
+
+    #[test]
+    fn a_new_problem_or_release_is_reported_at_once_but_not_its_next_figure() {
+        let vm = VmId::try_from(101).unwrap();
+        let calm = AgentReport::new("1", Moment::default(), "same".to_owned(), None);
+        let with_problem = |what, why| {
+            let mut report = calm.clone();
+            report.add_problem(Some(vm), what, why);
+            report
+        };
+        let with_release = |why: &str| AgentReport {
+            releases: [(vm, why.to_owned())].into(),
+            ..calm.clone()
+        };
+        let first = with_problem("at max", "needs 3 GiB");
+        assert!(first.needs_publishing(&calm) && calm.needs_publishing(&first));
+        assert!(with_problem("killed", "needs 3 GiB").needs_publishing(&first));
+        assert!(!with_problem("at max", "needs 4 GiB").needs_publishing(&first));
+        assert!(with_release("lacks 1 GiB").needs_publishing(&calm));
+        assert!(!with_release("lacks 1 GiB").needs_publishing(&with_release("lacks 2 GiB")));
+        let report = with_release("lacks 1 GiB");
+        assert_eq!(
+            AgentReport::decode(report.encode().unwrap()).unwrap(),
+            report
+        );
     }
 
     #[test]

@@ -11,6 +11,10 @@ use crate::NodeName;
 pub enum ClusterWarning {
     /// pmxcfs cannot reach the node.
     NodeOffline,
+    /// The node is in a partition without quorum.
+    NoQuorum,
+    /// The reading node has no quorum and cannot reach the node, which can be well.
+    NodeUnreachable,
     /// The node has no report of an agent.
     NoAgent,
     /// The report of the agent cannot be parsed.
@@ -25,6 +29,12 @@ pub enum ClusterWarning {
     ConfigDiffers,
     /// This user has paused the node.
     PausedBy(String),
+    /// The agent has this number of problems.
+    Problems(usize),
+    /// No agent has taken up the request to release the guest.
+    ReleaseRequested,
+    /// The agent of the guest has begun its release, and waits for this condition.
+    ReleaseWaits(String),
     /// The list of guests has a faulty entry for the guest.
     EntryUnreadable,
     /// The guest was removed, and its shared data still exist.

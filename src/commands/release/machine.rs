@@ -3,8 +3,8 @@
 //!
 //! ```text
 //!  Request, Listed, restart            Due
-//! ─────────────────────────► Waiting ───────► Running ──► end: released, not managed, not here,
-//!                             │  ▲    Failed     │             or failed with a Cancel waiting
+//! ─────────────────────────► Waiting ───────► Running ──► end: released, not managed, outdated, not here,
+//!                             │  ▲    Failed     │             handed over, or failed with a Cancel waiting
 //!                      Cancel │  └───────────────┘
 //!                             ▼
 //!                            end
@@ -23,12 +23,12 @@ use tokio::time::Instant;
 
 use super::attempt::ReleaseResult;
 use crate::commands::records::{DETAIL_MAX, command_record};
-use vm_autoscale_api::{Answer, ApiProblem, Cancelled, ProblemCode, Waiting};
+use vm_autoscale_api::{Answer, ApiProblem, Cancelled, ProblemCode, ReleaseRequested, Waiting};
 use vm_autoscale_cluster::ReleaseRequest;
 use vm_autoscale_model::present::detail;
 use vm_autoscale_model::{
-    Actor, Command, CommandOutcome, CommandRecord, Format, GuestKind, Mib, Moment, Stored, VmId,
-    sanitize,
+    Actor, Command, CommandOutcome, CommandRecord, Format, GuestKind, Mib, Moment, NodeName,
+    Stored, VmId, sanitize,
 };
 use vm_autoscale_record::without_numbers;
 
@@ -43,6 +43,9 @@ const STORE_WITHIN: Duration = Duration::from_secs(50);
 const UNLISTED: Duration = Duration::from_secs(30);
 /// The time for which the same reason of a failure is not recorded again.
 const QUIET: Duration = Duration::from_secs(3600);
+
+const OUTDATED: &str = "`manage` has opted the guest in since the request";
+const HAS_LEFT: &str = "has left this node: cancel the release on the node that hosts the guest";
 
 /// A requested release, as stored in its file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,7 +118,11 @@ pub(super) enum AttemptEnd {
     /// The node lacks this much memory. The guest is unchanged.
     NoRoom(Mib),
     NotManaged(String),
+    /// `manage` has opted the guest in since the request.
+    Outdated,
     NotHere(String),
+    /// The guest has moved to this node, whose agent has the request now.
+    HandedOver(NodeName),
 }
 
 #[derive(Debug)]
@@ -309,6 +316,8 @@ impl<C> Transition<'_, C> {
         self.answer_request(release.take_sender(), Ok(Answer::Waiting(replaced)));
         (release.request.id, release.request.by) = (id, by);
         release.request.force |= force;
+        // A repeated request is newer than any `manage`.
+        release.request.since = self.at.wall_clock;
         release.unanswered = Some(sender);
         if let Phase::Waiting { until } = &mut release.phase {
             *until = self.at.now.min(*until);
@@ -412,11 +421,21 @@ impl<C> Transition<'_, C> {
                 self.give_up(release, why);
                 Ok(())
             }
+            // A request in /etc/pve is a newer one, so it stays.
+            AttemptEnd::Outdated => {
+                self.at.is_here = false;
+                self.give_up(release, OUTDATED.to_owned());
+                Ok(())
+            }
             AttemptEnd::NotHere(why) => {
                 self.at.is_here = false;
                 self.give_up(release, why);
-                let why = "has left this node: cancel the release on the node that hosts the guest";
-                Err(self.problem(ProblemCode::Conflict, why))
+                Err(self.problem(ProblemCode::Conflict, HAS_LEFT))
+            }
+            AttemptEnd::HandedOver(node) => {
+                self.at.is_here = false;
+                self.hand_over(release, node);
+                Err(self.problem(ProblemCode::Conflict, HAS_LEFT))
             }
         };
         self.end(cancels, cancelled);
@@ -464,6 +483,24 @@ impl<C> Transition<'_, C> {
                 detail: why,
             })),
         }
+    }
+
+    /// Records that the agent of `node` continues the release.
+    fn hand_over(&mut self, release: Release<C>, node: NodeName) {
+        let StoredRelease { id, by, force, .. } = release.request;
+        if let Some(sender) = release.unanswered {
+            let waiting = Waiting {
+                id,
+                why: format!("the guest has moved, and the agent of node {node} continues"),
+                next_try: None,
+                lacks: None,
+            };
+            return self.answer_request(sender, Ok(Answer::Waiting(waiting)));
+        }
+        let vmid = self.at.vm;
+        let sent = Ok(Answer::ReleaseRequested(ReleaseRequested { vmid, node }));
+        let record = command_record(id, by, Command::OrderRelease { vmid, force }, &sent);
+        self.effects.push(Effect::Record(record));
     }
 
     /// The end of every release: removes its request, and tells the senders of `cancels` whether it was `cancelled`.

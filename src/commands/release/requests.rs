@@ -13,8 +13,8 @@ use vm_autoscale_api::{ApiProblem, ProblemCode, ReleaseRequested};
 use vm_autoscale_cluster::{self as cluster, Mounted, ReleaseRequest};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{self as host, LoadResult, OnDamage, clock, pools};
-use vm_autoscale_model::{Actor, Format, VmId};
-use vm_autoscale_pve::VmList;
+use vm_autoscale_model::{Actor, Format, NodeName, VmId};
+use vm_autoscale_pve::{Members, VmList};
 
 fn file(layout: &Layout, vm: VmId) -> PathBuf {
     layout.releases_dir().join(format!("{vm}.json"))
@@ -146,8 +146,37 @@ pub(crate) async fn send_to_owner(
         .map_err(|e| failed(e.to_string()))?
 }
 
-/// Passes a release on to the agent of the node to which the VM has moved.
-pub(super) async fn hand_over(layout: &Layout, vm: VmId, stored: &StoredRelease) {
+/// Whether `manage` has opted `vm` in since the `stored` request. That happens on another node, while this one is down.
+pub(super) async fn is_outdated(layout: &Layout, vm: VmId, stored: &StoredRelease) -> bool {
+    let (files, since) = (Mounted::new(layout.clone()), stored.since);
+    let read = move || cluster::is_outdated(&files, vm, since);
+    pools::SHARED_RELEASES.run(read).await.unwrap_or(false)
+}
+
+/// Notes that `manage` has opted `vm` in now, so that no agent carries out an earlier request.
+pub(crate) async fn note_managed(layout: &Layout, vm: VmId) {
+    let layout = layout.clone();
+    let write = move || {
+        // On a standalone node, `manage` is refused while a request exists.
+        if Members::read(&layout).is_ok_and(|members| members.cluster.is_none()) {
+            return Ok(());
+        }
+        cluster::note_managed(&Mounted::new(layout), vm, clock::now()).map_err(|e| e.to_string())
+    };
+    let written = pools::RELEASE_ORDERS.run(write).await;
+    if let Err(why) = written.unwrap_or_else(|e| Err(e.to_string())) {
+        tracing::warn!(
+            "guest {vm}: the time of `manage` is not stored ({why}), so a release that waits on another node stays valid"
+        );
+    }
+}
+
+/// Passes a release on to the agent of the node to which the VM has moved. Returns that node if this has succeeded.
+pub(super) async fn hand_over(
+    layout: &Layout,
+    vm: VmId,
+    stored: &StoredRelease,
+) -> Option<NodeName> {
     let layout = layout.clone();
     let request = ReleaseRequest {
         by: stored.by.clone(),
@@ -155,14 +184,15 @@ pub(super) async fn hand_over(layout: &Layout, vm: VmId, stored: &StoredRelease)
         force: stored.force,
     };
     let write = move || {
-        if VmList::read(&layout).is_ok_and(|list| list.has(vm))
-            && let Err(why) = cluster::request_release(&Mounted::new(layout), vm, &request)
-        {
+        let list = VmList::read(&layout).ok().filter(|list| list.has(vm))?;
+        if let Err(why) = cluster::request_release(&Mounted::new(layout), vm, &request) {
             tracing::warn!("guest {vm}: the release could not be handed over to its node: {why}");
+            return None;
         }
+        Some(list.get(vm)?.node.clone())
     };
     // This fails only after a panic, which was already printed.
-    let _ = pools::SHARED_RELEASES.run(write).await;
+    pools::SHARED_RELEASES.run(write).await.ok()?
 }
 
 #[cfg(test)]

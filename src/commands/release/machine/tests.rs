@@ -158,6 +158,7 @@ impl World {
                     by, since, force, ..
                 } = attempt.request;
                 self.cluster = Some(ReleaseRequest { by, since, force });
+                return AttemptEnd::HandedOver("pve2".parse().unwrap());
             }
             return AttemptEnd::NotHere(String::new());
         }
