@@ -1,10 +1,12 @@
 //! The report of each agent for the others: `/etc/pve/vm-autoscale/nodes/<node>.json`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use vm_autoscale_model::failover::NodeOffer;
 use vm_autoscale_model::{Amount, BudgetUse, Format, Moment, NodeName, Stored, VmId, sanitize};
 
 use super::files::{FilesError, NODES, SharedFiles, report_path};
@@ -62,6 +64,10 @@ pub struct AgentReport {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(with = "BTreeMap<String, String>")]
     pub releases: BTreeMap<VmId, String>,
+    /// What the answer about failover needs of this node; `None` on a single node, and just after the start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub offer: Option<Arc<NodeOffer>>,
 }
 
 /// A problem of a node or of one of its guests.
@@ -132,6 +138,7 @@ impl AgentReport {
             problem_count: 0,
             problems: Vec::new(),
             releases: BTreeMap::new(),
+            offer: None,
         }
     }
 
@@ -161,6 +168,7 @@ impl AgentReport {
     pub(super) fn without_internal_fields(&self) -> Self {
         Self {
             spent: Vec::new(),
+            offer: None,
             ..self.clone()
         }
     }
