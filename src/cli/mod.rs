@@ -19,6 +19,7 @@ mod make_room;
 mod manage;
 mod metrics;
 mod notify_test;
+mod other_nodes;
 pub mod output;
 mod pause;
 mod prepare;
@@ -50,7 +51,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use vm_autoscale_cluster as cluster;
 use vm_autoscale_config::LoadError;
@@ -217,6 +218,9 @@ enum Command {
     /// Print the candidates for a shell's completion script
     #[command(name = "__complete", hide = true)]
     Complete(completions::Request),
+    /// Run the command that another node sends on standard input
+    #[command(name = vm_autoscale_pve::ssh::RELAYED, hide = true)]
+    Relayed,
 }
 
 impl Command {
@@ -249,7 +253,8 @@ impl Command {
             | Self::Web(_)
             | Self::CheckConfig(_)
             | Self::Completions(_)
-            | Self::Complete(_) => false,
+            | Self::Complete(_)
+            | Self::Relayed => false,
         }
     }
 
@@ -283,13 +288,14 @@ impl Command {
 
 /// The definition of the command line, for the manual page.
 pub fn command() -> clap::Command {
-    Cli::command()
+    other_nodes::with_cluster_options(Cli::command())
 }
 
 /// Runs the command line `args`, whose first element is the name of the program.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let mut cli = match Cli::try_parse_from(args) {
-        Ok(cli) => cli,
+    let matches = command().try_get_matches_from(args);
+    let (mut cli, matches) = match matches.and_then(|it| Ok((Cli::from_arg_matches(&it)?, it))) {
+        Ok(parsed) => parsed,
         Err(error) => return usage::print_clap_error(&error),
     };
     // Some programs are started in the directory /, where a relative path would name another file.
@@ -307,6 +313,9 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         && let Err(why) = etc_pve::check_and_watch(&layout)
     {
         return fail(why).into();
+    }
+    if let Some(result) = other_nodes::pass_on(&matches, &layout, cli.output_format) {
+        return Exit::from(result).into();
     }
     let unknown = |vm| etc_pve::no_such_vm(&layout, vm);
     if let Some(why) = cli.command.needs_vm().and_then(unknown) {
@@ -348,6 +357,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Command::NotifyTest(args) => notify_test::run(&args, &layout, cli.output_format).into(),
         Command::Completions(args) => completions::run(&args),
         Command::Complete(request) => completions::answer(request),
+        Command::Relayed => return other_nodes::serve(&layout),
     };
     if exit == Exit::Failed
         && needs_root
