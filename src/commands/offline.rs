@@ -88,7 +88,9 @@ pub(crate) async fn resume(layout: &Layout, scope: PauseScope) -> Result<Resumed
 
 /// The settings for a release. If the node's own file has faults, returns the settings without this file, and a
 /// warning.
-fn settings_for_release(layout: &Layout) -> Result<(Settings, Option<ReleaseWarning>), LoadError> {
+pub(super) fn settings_for_release(
+    layout: &Layout,
+) -> Result<(Settings, Option<ReleaseWarning>), LoadError> {
     if let Ok(loaded) = cluster::read_active_settings::<notify::Settings>(layout) {
         return Ok((loaded.settings, None));
     }
@@ -106,7 +108,7 @@ pub(crate) fn reserve_memory(layout: &Layout) -> Result<Mib, LoadError> {
     Ok(settings_for_release(layout)?.0.host.reserve_memory)
 }
 
-fn context(layout: &Layout, settings: Settings) -> Result<Context, OfflineError> {
+pub(super) fn context(layout: &Layout, settings: Settings) -> Result<Context, OfflineError> {
     let node = node(layout)?;
     let qm = Qm::new(layout, CommandLimits::default());
     let executor = Executor::new(layout.clone(), node.clone(), qm);
@@ -120,7 +122,7 @@ fn context(layout: &Layout, settings: Settings) -> Result<Context, OfflineError>
 }
 
 /// The guest in the form that events use. The command itself reports a configuration that cannot be read.
-async fn vm_ref(executor: &Executor, vm: VmId) -> VmRef {
+pub(super) async fn vm_ref(executor: &Executor, vm: VmId) -> VmRef {
     let config = executor.config(vm).await.unwrap_or_default();
     VmRef {
         id: vm,
@@ -371,7 +373,7 @@ fn command_id() -> u64 {
     u64::try_from(clock::now().as_millis()).unwrap_or(0)
 }
 
-fn record(
+pub(super) fn record(
     layout: &Layout,
     node: &NodeName,
     vm: Option<VmRef>,
