@@ -2,7 +2,7 @@
 //! available. With `--nodes` it runs a cluster, which also has `ssh` and `power`.
 
 mod bill;
-mod cluster;
+pub(super) mod cluster;
 mod fleet;
 mod page;
 mod past;
@@ -58,8 +58,8 @@ touched.
   power off pve3                 pve3 fails; its VMs start on the others in 10 s
   power on pve3                  it comes back
   ssh pve2                       a shell on pve2; `exit` returns
-  vm-autoscale report --cluster  which guests are starved or too large
-  vm-autoscale manage --all      opt the guests of this node in
+  vm-autoscale report --cluster  can the cluster lose a node?
+  vm-autoscale manage --all --cluster        opt all guests in
   vm-autoscale status --cluster  the agents of all nodes
   load 201 memory 6GiB           the programs in VM 201 take 6 GiB
   qm config 101                  Proxmox VE's own commands: qm, pct, pvesh
@@ -123,12 +123,6 @@ async fn play_cluster(nodes: u32, with_page: bool) -> Result<()> {
 
 /// Runs the user's shell on the node pve1 under `root`, and its web page.
 async fn visit(root: &Path, welcome: &str, with_page: bool) -> Result<()> {
-    #[cfg(feature = "tls")]
-    {
-        let (certificate, key) = pve_sim::certificate::made("pve1")?;
-        fs::write(root.join("etc/pve/nodes/pve1/pve-ssl.key"), key)?;
-        fs::write(root.join("etc/pve/nodes/pve1/pve-ssl.pem"), certificate)?;
-    }
     let _web = match with_page {
         true => Some(page::serve(root).await?),
         false => None,
