@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
 
 use super::ROUTES;
 use crate::access::Right;
@@ -11,6 +12,7 @@ use crate::answer::ApiProblem;
 use crate::call::Call;
 use crate::fields;
 use crate::fields::NoFields;
+use crate::peers::QUERY_WITHIN;
 use crate::response::{ApiResponse, ApiResult, data, encode};
 use crate::route::{Needs, Output, Route};
 use vm_autoscale_model::{Actor, NodeName, Resource, VmId};
@@ -36,8 +38,11 @@ pub struct Session {
     pub user: Actor,
     /// The node that sends the response.
     pub node: NodeName,
+    /// Whether the node has other nodes beside it. A request that names guests does not get this key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_cluster: bool,
     /// The permitted actions: `status` for reading, and the names of commands, such as `pause`, `cluster pause` and
-    /// `apply cpu`.
+    /// `apply cpu`. `grow` is `manage` with limits and `prepare`.
     pub may: Vec<String>,
     /// The permitted commands for each guest in `vmids`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -73,12 +78,20 @@ async fn session(call: Call, query: SessionQuery) -> ApiResult {
     for vm in many {
         guests.insert(vm, permitted(&call, Some(vm)).await?);
     }
+    let in_cluster = vm.is_none() && guests.is_empty() && has_other_nodes(&call).await;
     data(&Session {
+        in_cluster,
         user: call.caller.actor(),
         node: call.shared.sources.node.clone(),
         may,
         guests,
     })
+}
+
+/// A slow /etc/pve must not keep the user from the page, so an unknown answer is no.
+async fn has_other_nodes(call: &Call) -> bool {
+    let names = timeout(QUERY_WITHIN, call.shared.sources.peers.names()).await;
+    matches!(names, Ok(Ok(names)) if !names.is_empty())
 }
 
 /// The caller's permitted actions on `vm`, or else on the node.
@@ -88,6 +101,14 @@ async fn permitted(call: &Call, vm: Option<VmId>) -> Result<Vec<String>, ApiProb
         if call.has(&right).await? {
             may.push(name);
         }
+    }
+    // `manage` with limits and `prepare`. The limits replace those of the configuration.
+    let is_permitted = |name: &str| may.iter().any(|it| it == name);
+    if is_permitted("manage")
+        && is_permitted("prepare")
+        && call.has(&Right::on_cluster(&["Sys.Modify"])).await?
+    {
+        may.push("grow".to_owned());
     }
     Ok(may)
 }
