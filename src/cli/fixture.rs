@@ -143,6 +143,7 @@ pub(super) fn state() -> State {
     State {
         version: STATE_VERSION,
         report: None,
+        failover: None,
         at: ago(1),
         node: "pve1".parse().unwrap(),
         agent: AgentState {

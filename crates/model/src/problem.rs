@@ -31,6 +31,8 @@ pub enum Problem {
     Unreadable(VmId),
     /// The policy program of a VM does not answer.
     Program(VmId),
+    /// The other nodes cannot take the HA guests of a node.
+    Failover,
     /// The database of samples cannot be written.
     History,
     /// Proxmox VE does not answer requests for the permissions of API users.
@@ -101,6 +103,7 @@ impl fmt::Display for Problem {
             Self::KeptSmall(vm, resource) => write!(f, "vm-{vm}-{}-reduced", resource.key()),
             Self::Unreadable(vm) => write!(f, "vm-{vm}-unreadable"),
             Self::Program(vm) => write!(f, "vm-{vm}-program"),
+            Self::Failover => f.write_str("failover"),
             Self::History => f.write_str("history"),
             Self::PveApi => f.write_str("pve-api"),
             Self::Pause => f.write_str("pause"),
@@ -131,6 +134,7 @@ impl Problem {
             Self::Quorum
             | Self::Unreadable(_)
             | Self::Program(_)
+            | Self::Failover
             | Self::History
             | Self::PveApi
             | Self::Pause
@@ -156,6 +160,7 @@ impl Problem {
         let vm = |id: &str| id.parse::<VmId>().ok();
         match word.split('-').collect::<Vec<_>>()[..] {
             ["quorum"] => Some(Self::Quorum),
+            ["failover"] => Some(Self::Failover),
             ["history"] => Some(Self::History),
             ["pve", "api"] => Some(Self::PveApi),
             ["host", key] => Some(Self::HostFull(resource(key)?)),
@@ -218,6 +223,7 @@ mod tests {
             (Problem::NextStart(vm), "vm-101-start"),
             (Problem::Rightsized(vm), "vm-101-rightsized"),
             (Problem::Killed(None), "oom-kill"),
+            (Problem::Failover, "failover"),
             (Problem::History, "history"),
             (Problem::PveApi, "pve-api"),
             (Problem::Pause, "pause"),

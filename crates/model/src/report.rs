@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::failover::{Failover, MoreGuests};
 use crate::{GuestKind, Mib, Moment, NodeName, Resource, VmId, VmName};
 pub use advice::{
     EVIDENCE_FOR_LESS, NoAdvice, RIGHTSIZE_WATCHED, Resized, Rightsized, grow_command,
@@ -29,6 +30,12 @@ pub struct NeedReport {
     pub guests: Vec<GuestNeed>,
     /// Remarks about the evidence, as sentences. They name no guest.
     pub notes: Vec<String>,
+    /// Whether the cluster can lose a node. Only a report of a cluster has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failover: Option<Failover>,
+    /// The further guests that fit. Only a report of whole nodes has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub more_guests: Option<MoreGuests>,
 }
 
 /// A node that gave no report.
@@ -215,14 +222,18 @@ impl NeedReport {
             totals: NeedTotals::default(),
             guests,
             notes: Vec::new(),
+            failover: None,
+            more_guests: None,
         };
         report.sort_and_sum();
         report
     }
 
-    /// Keeps the guests for which `keep` is true. The totals then cover only these.
+    /// Keeps the guests for which `keep` is true. The totals then cover only these, and the answers about whole nodes
+    /// are removed.
     pub fn retain(&mut self, keep: impl FnMut(&GuestNeed) -> bool) {
         self.guests.retain(keep);
+        (self.failover, self.more_guests) = (None, None);
         self.sort_and_sum();
     }
 

@@ -55,6 +55,9 @@ pub struct State {
     /// The last report about all guests, for the metrics. Only the daemon has it.
     #[serde(skip)]
     pub report: Option<std::sync::Arc<vm_autoscale_model::report::NeedReport>>,
+    /// The last answer about failover; `None` on a single node. Only the daemon has it.
+    #[serde(skip)]
+    pub failover: Option<Arc<vm_autoscale_model::failover::Failover>>,
 }
 
 /// A problem that was reported and has not ended.
@@ -299,6 +302,7 @@ impl State {
             agent,
             releases: Vec::new(),
             report: None,
+            failover: None,
             problems: Vec::new(),
             quorate: snapshot.cluster.quorate.clone(),
             pause: snapshot.cluster.pause.clone(),
