@@ -206,7 +206,7 @@ fn balloon_remarks(answers: Option<&Answers>, system: GuestSystem, automatic: bo
 
 /// A guest that uses most of its memory and has almost no page cache can have a cache of its own. The ZFS ARC and the
 /// buffers of a database count as need.
-fn own_cache(stats: &GuestStats) -> Option<String> {
+pub(super) fn own_cache(stats: &GuestStats) -> Option<String> {
     let (total, available, cached) = (stats.total?, stats.available?, stats.disk_caches?);
     let used = total.saturating_sub(available);
     let has_own_cache =
@@ -219,13 +219,14 @@ fn own_cache(stats: &GuestStats) -> Option<String> {
     })
 }
 
-/// The nodes on which the guest can start.
-fn start_nodes(
-    layout: &Layout,
-    cpus: Option<u32>,
-    limits: ModuleLimits,
-    fails_over: bool,
-) -> Result<StartNodes, String> {
+/// The nodes on which a guest can start: this one, and all others if it `fails_over`. Blocks.
+///
+/// # Errors
+/// The list of the other nodes cannot be read.
+pub fn start_nodes(layout: &Layout, fails_over: bool) -> Result<StartNodes, String> {
+    let limits = ModuleLimits::read(layout);
+    let cpus = CpuTimes::read(&layout.proc()).ok();
+    let cpus = cpus.map(|times| times.cpus().floor());
     let others = match fails_over {
         true => nodes::all_other_nodes(layout).map_err(|e| e.to_string())?,
         false => BTreeMap::new(),
@@ -285,14 +286,11 @@ impl Files {
         }
         let process = QemuProcess::find(layout, vm).map_err(|e| e.to_string())?;
         let threads = process.as_ref().map(QemuProcess::vcpu_threads);
-        let limits = ModuleLimits::read(layout);
-        let cpus = CpuTimes::read(&layout.proc()).ok();
-        let cpus = cpus.map(|times| times.cpus().floor());
         Ok(Self {
             runs: process.is_some(),
             deflates: process.as_ref().is_some_and(QemuProcess::deflates_on_oom),
             vcpus: (threads.and_then(Result::ok)).map(|threads| threads.len() as u32),
-            places: start_nodes(layout, cpus, limits, fails_over)?,
+            places: start_nodes(layout, fails_over)?,
             config,
         })
     }

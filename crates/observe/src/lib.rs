@@ -28,7 +28,7 @@ mod workers;
 pub use assemble::{DaemonInputs, Readings};
 pub use blocking_worker::BlockingWorker;
 pub use container::container_power;
-pub use inspect::{AUTO_BALLOONING, Inspection, inspect, inspect_for_owner};
+pub use inspect::{AUTO_BALLOONING, Inspection, inspect, inspect_for_owner, start_nodes};
 pub use observer::Observer;
 pub use survey::{GuestReading, LocalGuest, Survey};
 pub use unreadable_items::unreadable_items;
