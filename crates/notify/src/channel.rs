@@ -42,7 +42,7 @@ pub enum Answer {
         /// The failure.
         why: String,
     },
-    /// The server rejects this message; it may accept another one.
+    /// The server rejects the message. The message or the settings can be at fault.
     Rejected {
         /// The failure.
         why: String,

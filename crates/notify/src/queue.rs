@@ -3,6 +3,7 @@
 //! The functions have no side effects: the time is an argument, and nothing is sent or written here.
 
 mod health;
+mod rejected;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use super::channel::Answer;
 use super::settings::Route;
 use super::topic::{DedupKey, problems, recovery};
 use health::Health;
+use rejected::Rejected;
 use vm_autoscale_model::{Event, Problem, Severity};
 
 /// The maximum number of waiting events. An event has a few kilobytes, so a channel that fails for days costs a few
@@ -28,8 +30,6 @@ const PROBLEMS: usize = 2_000;
 const SINGLY: usize = 3;
 /// The number of messages that can be sent at once before the hourly rate applies.
 const BURST: f64 = 5.0;
-/// The number of attempts for a message that the server rejects.
-const REJECTIONS: u32 = 5;
 /// Events of this severity and above are kept over a restart.
 const IMPORTANT: Severity = Severity::Warning;
 
@@ -64,7 +64,7 @@ pub(super) struct Batch {
     pub(super) dropped: DropCounts,
     /// Whether an earlier attempt may have delivered the message.
     pub(super) repeat: bool,
-    /// The number of rejections by the server.
+    /// The number of rejections by the server in a row.
     pub(super) rejections: u32,
 }
 
@@ -102,7 +102,7 @@ pub(super) enum HealthChange {
     Failing(String),
     /// The channel works again after this time.
     Works(Duration),
-    /// The server rejected this number of events, which are lost, with the reason.
+    /// The server accepts other messages, but not this number of events, which are lost; with the reason.
     GaveUp(usize, String),
 }
 
@@ -136,6 +136,7 @@ pub(super) struct Queue {
     tokens: f64,
     counted: Instant,
     outgoing: Option<Batch>,
+    rejected: Rejected,
     health: Health,
     draining: bool,
 }
@@ -159,6 +160,7 @@ impl Queue {
             tokens: BURST,
             counted: now,
             outgoing: None,
+            rejected: Rejected::default(),
             health: Health::new(now, random),
             draining: false,
         };
@@ -203,6 +205,7 @@ impl Queue {
     /// Sets new rules after a reload. A failing channel is tried again at once.
     pub(super) fn set_rules(&mut self, rules: Rules, now: Instant) {
         self.rules = rules;
+        self.forget_rejections();
         self.health.try_now(now);
     }
 
@@ -296,6 +299,7 @@ impl Queue {
         if self.outgoing.is_none() && self.waiting.is_empty() {
             return Next::Idle;
         }
+        self.step_aside(now);
         let not_before = self.health.not_before();
         if now < not_before && !self.draining {
             return Next::At(not_before);
@@ -325,14 +329,13 @@ impl Queue {
 
     /// Takes the oldest event, or all events as a digest.
     fn take_batch(&mut self, now: Instant) -> Batch {
-        let oldest = self.waiting.keys().min_by_key(|(_, id)| *id).copied();
-        let mut items: Vec<Item> = match oldest {
-            Some(place) if self.waiting.len() <= SINGLY && self.dropped.is_empty() => {
-                self.waiting.remove(&place).into_iter().collect()
-            }
-            _ => std::mem::take(&mut self.waiting).into_values().collect(),
-        };
-        items.sort_by_key(|item| item.id);
+        let mut places = self.next_places();
+        places.sort_by_key(|(_, id)| *id);
+        if places.len() <= SINGLY && self.dropped.is_empty() {
+            places.truncate(1);
+        }
+        let taken = places.iter().filter_map(|place| self.waiting.remove(place));
+        let items: Vec<Item> = taken.collect();
 
         // Remember the events as sent, to suppress their repeats for `repeat_after`. A count of repeats stays until a
         // message reports it.
@@ -366,24 +369,23 @@ impl Queue {
         match answer {
             Answer::Delivered => {
                 self.outgoing = None;
+                self.note_delivery();
                 self.health.succeeded(now)
             }
             Answer::Retry { why, after, unsure } => {
                 batch.repeat |= unsure;
+                batch.rejections = 0;
                 self.health.failed(why, *after, now, true)
             }
             Answer::Refused { why } => self.health.failed(why, None, now, false),
-            // Only rejections make the queue drop a batch: one rejected message must not block all later messages.
             Answer::Rejected { why } => {
                 batch.rejections += 1;
-                let (events, rejections) = (batch.items.len(), batch.rejections);
-                let news = self.health.failed(why, None, now, false);
-                if rejections < REJECTIONS {
-                    return news;
+                let lost = self.give_up();
+                if lost == 0 {
+                    return self.health.failed(why, None, now, false);
                 }
-                self.outgoing = None;
                 self.health.next_message(now);
-                Some(HealthChange::GaveUp(events, why.to_owned()))
+                Some(HealthChange::GaveUp(lost, why.to_owned()))
             }
         }
     }

@@ -20,8 +20,6 @@ struct Story {
     queue: Queue,
     now: Instant,
     next_id: u64,
-    /// Events that replaced a waiting one, or that were left out.
-    repeated: u64,
 }
 
 impl Story {
@@ -36,17 +34,13 @@ impl Story {
             ),
             now,
             next_id: 1,
-            repeated: 0,
         }
     }
 
     fn push(&mut self, event: Event) -> Option<Item> {
         let id = self.next_id;
         self.next_id += 1;
-        let before = self.queue.waiting.len();
-        let item = self.queue.push(id, shared(event), self.now);
-        self.repeated += u64::from(self.queue.waiting.len() == before);
-        item
+        self.queue.push(id, shared(event), self.now)
     }
 
     fn later(&mut self, span: Duration) -> &mut Self {
@@ -259,14 +253,19 @@ fn every_event_is_accounted_for_exactly_once() {
     for seed in 0..200 {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut story = Story::new(rules());
-        let mut done = Vec::new();
+        let (mut done, mut repeated) = (Vec::new(), 0);
         let mut attempt = |story: &mut Story, answer: &Answer| {
             let Next::Send(batch) = story.queue.next(story.now) else {
                 return;
             };
             let news = story.answer(answer);
-            if *answer == Answer::Delivered || matches!(news, Some(HealthChange::GaveUp(..))) {
-                done.extend(ids(&batch));
+            let is_done = |item: &&Item| match news {
+                Some(HealthChange::GaveUp(..)) => story.queue.rejected.at_fault.contains(&item.id),
+                _ => *answer == Answer::Delivered,
+            };
+            for item in batch.items.iter().filter(is_done) {
+                done.push(item.id);
+                repeated += item.more;
             }
         };
         for _ in 0..300 {
@@ -278,7 +277,7 @@ fn every_event_is_accounted_for_exactly_once() {
                     story.later(SECOND * random.u32(0..900));
                 }
                 _ => {
-                    let answer = match random.u32(0..4) {
+                    let answer = match random.u32(0..12) {
                         0 => Answer::Delivered,
                         1 => timed_out(),
                         2 => Answer::refused("answered 401"),
@@ -294,7 +293,8 @@ fn every_event_is_accounted_for_exactly_once() {
             attempt(&mut story, &Answer::Delivered);
             story.later(Duration::from_secs(3600));
         }
-        let accounted = done.len() as u64 + story.repeated;
+        repeated += story.queue.sent.values().map(|sent| sent.more).sum::<u32>();
+        let accounted = done.len() as u64 + u64::from(repeated);
         assert_eq!(accounted, story.next_id - 1, "seed {seed}");
         let once: BTreeSet<u64> = done.iter().copied().collect();
         assert_eq!(once.len(), done.len(), "seed {seed}");

@@ -93,24 +93,80 @@ fn a_wrong_token_is_reported_at_once_and_nothing_is_lost() {
     assert_eq!(ids(&story.later(Duration::from_secs(3600)).sent()), [1]);
 }
 
-#[test]
-fn a_rejected_message_does_not_block_the_next() {
-    let mut story = Story::new(rules());
-    let too_large = Answer::Rejected {
-        why: "answered 413".to_owned(),
-    };
-    story.push(refused(101, "no"));
-    for _ in 0..REJECTIONS - 1 {
-        story.later(Duration::from_secs(3600)).sent();
-        let gave_up = matches!(story.answer(&too_large), Some(HealthChange::GaveUp(..)));
-        assert!(!gave_up);
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// Runs for `span` with a server that rejects each message about a VM for which `rejects` is true. Returns the delivered
+/// events, and the number of lost ones.
+fn serve(story: &mut Story, span: Duration, rejects: impl Fn(u32) -> bool) -> (Vec<u64>, usize) {
+    let (end, mut delivered, mut lost) = (story.now + span, Vec::new(), 0);
+    loop {
+        let batch = match story.queue.next(story.now) {
+            Next::Send(batch) => batch,
+            Next::At(moment) if moment < end => {
+                story.now = moment;
+                continue;
+            }
+            _ => {
+                story.now = end;
+                return (delivered, lost);
+            }
+        };
+        let is_rejected = |item: &Item| rejects(item.event.vm.as_ref().unwrap().id.get());
+        let answer = if batch.items.iter().any(is_rejected) {
+            let why = "answered 400".to_owned();
+            Answer::Rejected { why }
+        } else {
+            delivered.extend(ids(&batch));
+            Answer::Delivered
+        };
+        if let Some(HealthChange::GaveUp(events, _)) = story.answer(&answer) {
+            lost += events;
+        }
     }
+}
+
+#[test]
+fn a_server_that_rejects_everything_loses_nothing() {
+    for is_reloaded in [false, true] {
+        let mut story = Story::new(rules());
+        for vm in 101..=110 {
+            story.push(refused(vm, "no"));
+            assert_eq!(serve(&mut story, 24 * HOUR, |_| true), (vec![], 0));
+        }
+        let saved = story.queue.saved();
+        assert_eq!(saved.sending.len() + saved.waiting.len(), 10);
+        if is_reloaded {
+            story.queue.set_rules(rules(), story.now);
+        }
+        let (mut delivered, lost) = serve(&mut story, HOUR, |_| false);
+        delivered.sort_unstable();
+        assert_eq!((delivered, lost), (Vec::from_iter(1..=10), 0));
+    }
+}
+
+#[test]
+fn a_rejected_message_does_not_delay_the_next_and_is_then_given_up() {
+    let mut story = Story::new(rules());
+    let only_101 = |vm| vm == 101;
+    story.push(refused(101, "no"));
+    assert_eq!(serve(&mut story, 24 * HOUR, only_101), (vec![], 0));
     story.push(refused(102, "no"));
-    story.later(Duration::from_secs(3600)).sent();
-    let news = story.answer(&too_large);
-    assert_eq!(
-        news,
-        Some(HealthChange::GaveUp(1, "answered 413".to_owned()))
-    );
-    assert_eq!(ids(&story.later(MINUTE).sent()), [2]);
+    assert_eq!(serve(&mut story, 4 * SECOND, only_101), (vec![2], 0));
+    assert_eq!(serve(&mut story, 2 * MINUTE, only_101), (vec![], 1));
+    assert_eq!(story.queue.next(story.now), Next::Idle);
+}
+
+#[test]
+fn a_message_that_is_given_up_takes_no_later_event_with_it() {
+    let mut story = Story::new(rules());
+    let only_101 = |vm| vm == 101;
+    story.push(refused(101, "no"));
+    serve(&mut story, HOUR, only_101);
+    story.push(refused(102, "no"));
+    assert_eq!(ids(&story.later(3 * SECOND).sent()), [2]);
+    for vm in 103..=106 {
+        story.push(refused(vm, "no"));
+    }
+    story.answer(&Answer::Delivered);
+    assert_eq!(serve(&mut story, HOUR, only_101), (vec![3, 4, 5, 6], 1));
 }
