@@ -1,5 +1,6 @@
 # A tag vX.Y.Z makes the release: checks, the package, the manual and the signed apt repository on the project's page, release notes.
-# Needs: Pages from GitHub Actions, and the secret SIGNING_KEY (gpg --armor --export-secret-keys). See RELEASING.md.
+# The release needs no setup. The page needs Pages from GitHub Actions, the tag rule v* in the environment github-pages, and the
+# secret SIGNING_KEY. See RELEASING.md.
 name: Release
 on:
   push:
@@ -42,12 +43,32 @@ jobs:
           path: target/manual
           if-no-files-found: error
 
-  publish:
+  # A job of its own: the environment of the page refuses tags until it has a rule for them.
+  release:
     needs: [package, manual]
+    runs-on: ubuntu-latest
+    permissions:
+      contents: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          name: deb
+          path: new
+      - name: the release with its notes
+        run: |
+          version=$(.ci/version "$GITHUB_REF_NAME")
+          sed -n "/^## $version /,/^## /{/^## /d;p}" CHANGELOG.md >notes.md
+          gh release create "$GITHUB_REF_NAME" new/*.deb --repo "$GITHUB_REPOSITORY" --title "vm-autoscale $version" --notes-file notes.md
+
+  page:
+    needs: release
     runs-on: ubuntu-latest
     container: debian:bookworm
     permissions:
-      contents: write
+      contents: read
       pages: write
       id-token: write
     environment:
@@ -59,15 +80,6 @@ jobs:
       - run: apt-get update -q && apt-get install -qy --no-install-recommends apt-utils dpkg-dev gpg gpg-agent gh ca-certificates git
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD"
-      - uses: actions/download-artifact@v4
-        with:
-          name: deb
-          path: new
-      - name: the release with its notes
-        run: |
-          version=$(.ci/version "$GITHUB_REF_NAME")
-          sed -n "/^## $version /,/^## /{/^## /d;p}" CHANGELOG.md >notes.md
-          gh release create "$GITHUB_REF_NAME" new/*.deb --repo "$GITHUB_REPOSITORY" --title "vm-autoscale $version" --notes-file notes.md
       - name: the packages of all releases
         # Each run rebuilds the repository from the packages of all releases.
         run: |
@@ -80,11 +92,12 @@ jobs:
         env:
           SIGNING_KEY: ${{ secrets.SIGNING_KEY }}
         run: |
-          export GNUPGHOME=$(mktemp -d)
+          GNUPGHOME=$(mktemp -d)
+          export GNUPGHOME
           printf '%s' "$SIGNING_KEY" | gpg --batch --quiet --import
-          export KEY=$(gpg --list-secret-keys --with-colons | awk -F: '/^fpr/ {print $10; exit}')
-          export URL=https://${GITHUB_REPOSITORY_OWNER}.github.io/${GITHUB_REPOSITORY#*/}
-          debian/publish site debs/*.deb
+          KEY=$(gpg --list-secret-keys --with-colons | awk -F: '/^fpr/ {print $10; exit}')
+          KEY=$KEY URL=https://${GITHUB_REPOSITORY_OWNER}.github.io/${GITHUB_REPOSITORY#*/} \
+            debian/publish site debs/*.deb
           rm -rf "$GNUPGHOME"
       - uses: actions/download-artifact@v4
         with:
