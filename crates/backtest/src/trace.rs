@@ -40,6 +40,9 @@ pub use unit::{TimeUnit, Unit};
 
 /// The largest file: three months with a line for each second.
 const LARGEST_FILE_MIB: u64 = 256;
+/// The most values, of all columns that are read: CPU and memory for each second of three months. With this limit and
+/// that of the file, a backtest needs less than 1 GiB.
+const MOST_MILLION_VALUES: usize = 16;
 /// The largest row of a table, or entry of a list in JSON.
 const LARGEST_ROW_MIB: u64 = 1;
 /// The longest time span: three years. The time of a backtest grows with the span, not with the number of lines.
@@ -174,10 +177,10 @@ impl Trace {
     /// The file is not a trace, is beyond a limit, or is ambiguous without a further option.
     pub fn read(
         name: &str,
-        bytes: &[u8],
+        bytes: impl Into<Vec<u8>>,
         options: &Options,
     ) -> Result<(Self, Vec<String>), TraceError> {
-        let text = encoding::decode(bytes)?;
+        let text = encoding::decode(bytes.into())?;
         let preamble = Preamble::parse(&text)?;
         let mut collector = Collector::new(options);
         collect(&text, &mut collector)?;
@@ -186,6 +189,7 @@ impl Trace {
             collector = collector.with_settled_notation()?;
             collect(&text, &mut collector)?;
         }
+        drop(text);
         assemble::trace(name, collector, &preamble)
     }
 }

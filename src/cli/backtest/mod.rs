@@ -32,7 +32,7 @@ use vm_autoscale_pve::Timeframe;
 ///
 /// A trace is a CSV file, or an export of Grafana, Prometheus, Zabbix, sar or the rrddata of Proxmox VE. If its columns,
 /// its units or the size of the guest are not clear, the error names the option to give; each assumption has a note in
-/// the report. A trace has at most 256 MiB and 1100 days. If the name of the file begins with the number of a VM, such as
+/// the report. A trace has at most 256 MiB, 16 million values and 1100 days. If the name of the file begins with the number of a VM, such as
 /// 101-web.csv, the settings of that VM apply.
 ///
 /// The agent's own form needs no option. Its first line has the step and the ceilings of the VM, which replace the maximum

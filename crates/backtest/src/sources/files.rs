@@ -46,7 +46,7 @@ pub fn printable_name(file: &Path) -> String {
 /// The trace in `file`, and the notes about it.
 fn read_trace(file: &Path, options: &Options) -> Result<(Trace, Vec<String>), String> {
     let name = file.file_stem().unwrap_or_default().to_string_lossy();
-    let read = trace::contents(file).and_then(|bytes| Trace::read(&name, &bytes, options));
+    let read = trace::contents(file).and_then(|bytes| Trace::read(&name, bytes, options));
     read.map_err(|why| format!("{}: {why}", printable_name(file)))
 }
 

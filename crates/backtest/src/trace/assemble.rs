@@ -259,6 +259,7 @@ impl Usage {
             ));
         }
 
+        series.points.shrink_to_fit();
         let usage = Self {
             resource,
             points: series.points,
@@ -320,7 +321,7 @@ impl Usage {
     }
 
     /// The need over time. The time after an empty cell, and in a gap between samples, has no need.
-    fn demand(&self, timing: Timing, notes: &mut Vec<String>) -> Result<Demand, TraceError> {
+    fn demand(self, timing: Timing, notes: &mut Vec<String>) -> Result<Demand, TraceError> {
         let step = match timing.step {
             Some(step) => step,
             None => {

@@ -7,7 +7,9 @@ use vm_autoscale_model::Resource;
 use super::names::{self, Fit, Role};
 use super::number::{Cell, Numbers};
 use super::time::{Times, When};
-use super::{DAY_MS, LONGEST_DAYS, Options, Place, TimeUnit, TraceError, Unit};
+use super::{
+    DAY_MS, LONGEST_DAYS, MOST_MILLION_VALUES, Options, Place, TimeUnit, TraceError, Unit,
+};
 
 /// The number of names that are kept, for messages and to judge each name only once.
 const KEPT_NAMES: usize = 10_000;
@@ -77,6 +79,8 @@ pub(super) struct Collector<'a> {
     guest: Option<String>,
     /// The earliest and the latest time.
     range: Option<(i64, i64)>,
+    /// The number of further values that the trace may have.
+    room: usize,
 }
 
 impl<'a> Collector<'a> {
@@ -92,6 +96,7 @@ impl<'a> Collector<'a> {
             footer: None,
             guest: None,
             range: None,
+            room: MOST_MILLION_VALUES * 1_000_000,
         }
     }
 
@@ -211,7 +216,7 @@ impl<'a> Collector<'a> {
         self.add(role, place, when, value, unit)
     }
 
-    /// Adds a value, and fails as soon as the trace is too long.
+    /// Adds a value, and fails as soon as the trace is too long or has too many values.
     pub(super) fn add(
         &mut self,
         role: Role,
@@ -228,6 +233,12 @@ impl<'a> Collector<'a> {
         (*first, *last) = (at.min(*first), at.max(*last));
         if *last - *first > LONGEST_DAYS * DAY_MS {
             return Err(TraceError::TooLong(place));
+        }
+        self.room = (self.room.checked_sub(1)).ok_or(TraceError::TooManyValues(place))?;
+        // A vector that doubles by itself could take twice the memory of its values.
+        let count = series.points.len();
+        if count == series.points.capacity() {
+            series.points.reserve_exact(1024 + count / 16);
         }
         series.points.push(Point {
             at,
@@ -262,5 +273,32 @@ fn unit(role: Role, name: &str, options: &Options) -> Option<Unit> {
         }
         Role::Size(resource @ Resource::Cpu) => Unit::named(resource, "cores"),
         Role::Size(resource @ Resource::Memory) => Unit::named(resource, "bytes"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_values_of_all_columns_count_against_one_limit() {
+        let options = Options::default();
+        let read = |room| {
+            let mut collector = Collector {
+                room,
+                ..Collector::new(&options)
+            };
+            let text = "time_s,cpu_cores,memory_mib\n0,1,900\n60,1,900\n";
+            crate::trace::collect(text, &mut collector)
+        };
+        assert_eq!(read(4), Ok(()));
+        assert_eq!(read(3), Err(TraceError::TooManyValues(Place::Line(3))));
+    }
+
+    #[test]
+    fn the_largest_file_and_its_values_leave_room_in_one_gibibyte() {
+        let values = MOST_MILLION_VALUES * 1_000_000 * size_of::<Point>() / 16 * 17;
+        let file = (crate::trace::LARGEST_FILE_MIB << 20) as usize;
+        assert!(file + values < 800 << 20);
     }
 }

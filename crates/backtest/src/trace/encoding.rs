@@ -1,6 +1,5 @@
 //! Reads a file up to the largest size, and makes text of its bytes.
 
-use std::borrow::Cow;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
@@ -48,21 +47,28 @@ fn check_text(bytes: &[u8]) -> Result<(), TraceError> {
     }
 }
 
-/// The text in UTF-8, in UTF-16 with a byte order mark, or else in Latin-1. Each line of the result ends with `\n`.
-pub(super) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TraceError> {
-    check_text(bytes)?;
-    let mut text: Cow<str> = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes).into(),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes).into(),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => match str::from_utf8(rest) {
-            Ok(text) => text.into(),
-            Err(_) => rest.iter().copied().map(char::from).collect(),
-        },
+/// The text in UTF-8, in UTF-16 with a byte order mark, or else in Latin-1. Each line of the result ends with `\n`. UTF-8 is
+/// not copied.
+pub(super) fn decode(bytes: Vec<u8>) -> Result<String, TraceError> {
+    check_text(&bytes)?;
+    let mut text = match bytes.as_slice() {
+        [0xff, 0xfe, rest @ ..] => collected(utf16(rest, u16::from_le_bytes))?,
+        [0xfe, 0xff, rest @ ..] => collected(utf16(rest, u16::from_be_bytes))?,
+        _ => {
+            let mut bytes = bytes;
+            if bytes.starts_with(b"\xef\xbb\xbf") {
+                bytes.drain(..3);
+            }
+            String::from_utf8(bytes)
+                .or_else(|latin| collected(latin.as_bytes().iter().copied().map(char::from)))?
+        }
     };
     for end in ["\r\n", "\r"] {
-        if text.contains('\r') {
-            text = text.replace(end, "\n").into();
-        }
+        text = replaced(text, end, b'\n');
+    }
+    // `pvesh` draws its tables with this character.
+    if head(&text).any(|(_, line)| line.starts_with('│')) {
+        text = replaced(text, "│", b'|');
     }
     match text.trim_start().is_empty() {
         true => Err(TraceError::EmptyFile),
@@ -70,11 +76,40 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TraceError> {
     }
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> String {
+fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> impl Iterator<Item = char> + Clone {
     let units = bytes.as_chunks().0.iter().copied().map(unit);
-    char::decode_utf16(units)
-        .map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER))
-        .collect()
+    char::decode_utf16(units).map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER))
+}
+
+/// The text of `chars`, without spare capacity. In UTF-8 it can be larger than its file.
+fn collected(chars: impl Iterator<Item = char> + Clone) -> Result<String, TraceError> {
+    let size: usize = chars.clone().map(char::len_utf8).sum();
+    if size as u64 > LARGEST_FILE_MIB << 20 {
+        return Err(TraceError::FileTooLarge);
+    }
+    let mut text = String::with_capacity(size);
+    text.extend(chars);
+    Ok(text)
+}
+
+/// `text` with the ASCII character `to` for each `from`, in the same memory.
+fn replaced(text: String, from: &str, to: u8) -> String {
+    let Some(first) = text.find(from) else {
+        return text;
+    };
+    let (mut bytes, from) = (text.into_bytes(), from.as_bytes());
+    let (mut read, mut written) = (first, first);
+    while let Some(&byte) = bytes.get(read) {
+        let (byte, length) = match byte == from[0] && bytes[read..].starts_with(from) {
+            true => (to, from.len()),
+            false => (byte, 1),
+        };
+        bytes[written] = byte;
+        (read, written) = (read + length, written + 1);
+    }
+    bytes.truncate(written);
+    // Cannot fail: whole characters were replaced.
+    String::from_utf8(bytes).unwrap_or_default()
 }
 
 /// The first lines of `text` with their offsets. Of a very long line, only the beginning is returned.

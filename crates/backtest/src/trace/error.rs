@@ -4,7 +4,7 @@ use std::fmt;
 
 use vm_autoscale_model::{Resource, sanitize};
 
-use super::{LARGEST_FILE_MIB, LARGEST_ROW_MIB, LONGEST_DAYS, Unit};
+use super::{LARGEST_FILE_MIB, LARGEST_ROW_MIB, LONGEST_DAYS, MOST_MILLION_VALUES, Unit};
 
 /// The place of a value in a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,6 +35,10 @@ pub enum TraceError {
     Io(String),
     #[error("larger than {LARGEST_FILE_MIB} MiB; split the trace")]
     FileTooLarge,
+    #[error(
+        "{0}: the trace has more than {MOST_MILLION_VALUES} million values; split it, or export it with a longer step"
+    )]
+    TooManyValues(Place),
     #[error(
         "{0}: longer than {LARGEST_ROW_MIB} MiB; is a quote not closed, or is the file no trace?"
     )]

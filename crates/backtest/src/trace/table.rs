@@ -1,6 +1,5 @@
 //! Reads CSV as spreadsheets, Grafana, `sadf -d` and database clients write it.
 
-use std::borrow::Cow;
 use std::io::{Read, Take};
 
 use csv::{Reader, ReaderBuilder, StringRecord};
@@ -16,15 +15,10 @@ const SEPARATORS: [u8; 5] = *b"\t;|, ";
 
 /// Passes the values of the tables in `text` to `collector`.
 pub(super) fn read(text: &str, collector: &mut Collector) -> Result<(), TraceError> {
-    // `pvesh` draws its tables with this character.
-    let text: Cow<str> = match encoding::head(text).any(|(_, line)| line.starts_with('│')) {
-        true => text.replace('│', "|").into(),
-        false => text.into(),
-    };
     let options = collector.options;
-    let start = Start::find(&text, options).ok_or(TraceError::NoTimeColumn)?;
+    let start = Start::find(text, options).ok_or(TraceError::NoTimeColumn)?;
     collector.numbers.prefers_point = start.separator == b',';
-    let mut rows = Rows::new(&text, start.offset, start.separator);
+    let mut rows = Rows::new(text, start.offset, start.separator);
     let mut table = Table {
         header: start.numbered,
         section: None,

@@ -152,7 +152,7 @@ fn the_encodings_of_windows_give_the_same_trace() {
         marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
         text.chars().map(|c| c as u8).collect(),
     ] {
-        assert_eq!(Trace::read("web", &bytes, &utc()), Ok(read(OWN, &utc())));
+        assert_eq!(Trace::read("web", bytes, &utc()), Ok(read(OWN, &utc())));
     }
 }
 
