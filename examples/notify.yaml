@@ -5,7 +5,7 @@
 #   token: AbCdEf
 #   token: {file: /etc/vm-autoscale/gotify.token}
 #   token: {credential: gotify-token}     # systemctl edit vm-autoscale: [Service] LoadCredential=gotify-token:/path
-# Files and credentials are read for each message. Values of this section are never logged or shown.
+# Files and credentials are read for each message. Secrets and addresses are never logged or shown.
 notify:
   # The wait for more events before a message is sent. Several events then arrive as one digest.
   gather: 3s

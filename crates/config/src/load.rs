@@ -156,13 +156,14 @@ fn resolved<N: NotifySection>(texts: &[Text<'_>]) -> Result<ValidConfig<N>, Inva
         let (file, notify) = super::file::read(Section::root(&root, &report));
         (resolve::settings(file, &report), notify)
     });
+    let shown = report.take_shown();
     let found = report.finish(texts);
     match resolved {
         Some(((settings, provenance), notify)) if found.faults.is_empty() => Ok(ValidConfig {
             settings,
             notify,
             warnings: found.warnings,
-            provenance,
+            provenance: provenance.extended(shown),
             source: found.source,
         }),
         _ => Err(Invalid {

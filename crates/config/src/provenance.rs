@@ -128,6 +128,12 @@ impl Provenance {
         Self { file, zone, node }
     }
 
+    /// Adds settings of the node.
+    pub(super) fn extended(mut self, node: Vec<Effective>) -> Self {
+        self.node.extend(node);
+        self
+    }
+
     /// The settings of the node itself.
     pub fn node(&self) -> &[Effective] {
         &self.node

@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use super::fault::{ConfigLayer, Fault, FaultKind, Place, Source, SourceFile, lines};
 use super::form::KeySpec;
 use super::load::Text;
+use super::provenance::Effective;
 use super::units::nearest;
 use vm_autoscale_model::sanitize;
 
@@ -31,6 +32,8 @@ struct Findings {
     at_fault: BTreeSet<String>,
     warnings: Vec<Fault>,
     unknown: Vec<Unknown>,
+    /// The values that the readers of sections want to be listed.
+    shown: Vec<Effective>,
     /// The keys that were read; `None` if they are not collected.
     keys: Option<BTreeMap<String, KeySpec>>,
     /// Lines that are never shown.
@@ -159,6 +162,16 @@ impl Report {
     /// Adds an unknown key.
     pub(super) fn unknown(&self, unknown: Unknown) {
         self.findings.borrow_mut().unknown.push(unknown);
+    }
+
+    /// Adds a value to the listed settings of the node.
+    pub(super) fn show(&self, value: Effective) {
+        self.findings.borrow_mut().shown.push(value);
+    }
+
+    /// Takes the values of [`Self::show`].
+    pub(super) fn take_shown(&self) -> Vec<Effective> {
+        std::mem::take(&mut self.findings.borrow_mut().shown)
     }
 
     /// Adds lines that are never shown.

@@ -22,6 +22,7 @@ pub use spanned::{Spanned, SpannedList, ValueOrSection};
 use super::fault::{ConfigLayer, Fault, FaultKind, Place};
 use super::form::{Form, KeySpec};
 use super::parse::{Entry, Node, Value};
+use super::provenance::{Effective, Origin};
 use super::report::{QUOTE, Report, Unknown, path_of};
 use super::units::Scalar;
 use vm_autoscale_model::{Bound, sanitize};
@@ -284,6 +285,17 @@ impl<'a> Section<'a> {
     /// Reports a fault at a place.
     pub fn fault_at(&self, place: Place, path: &str, message: &str) {
         self.report.fault(place, path, message, None);
+    }
+
+    /// Lists `value` as the value of `key` among the active settings of the node, also in a secret section.
+    pub fn show(&self, key: &str, value: String) {
+        let entry = self.entries.iter().find(|entry| entry.key == key);
+        let key = self.key_path(key);
+        let from = entry.map_or(Origin::BuiltIn, |entry| Origin::File {
+            path: key.clone(),
+            place: entry.value.place,
+        });
+        self.report.show(Effective { key, value, from });
     }
 
     /// The text of `key` if it has a single value. The key does not become a known key.

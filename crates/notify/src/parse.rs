@@ -1,7 +1,7 @@
 //! Reads the section `notify`, except for the keys of each channel type. The section can contain secrets, so no message
-//! and no output shows its lines or values.
+//! shows its lines or values, and `check-config` lists only words from fixed lists.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::path::{Component, PathBuf};
 use std::time::Duration;
@@ -85,7 +85,7 @@ fn channel(mut section: Section<'_>) -> Option<ChannelSettings> {
         section.fault("type", hint);
         return None;
     }
-    let channel_type = section.required("type")?;
+    let channel_type: Type = section.required("type")?;
     let kind = Kind::read(channel_type, &mut section);
     let severities = section.items("severities");
     let events = section.items("events");
@@ -103,6 +103,11 @@ fn channel(mut section: Section<'_>) -> Option<ChannelSettings> {
             .collect(),
         vms: section.items("vms").unwrap_or_default(),
     };
+    section.show("type", channel_type.show());
+    section.show("severities", listed(&route.severities));
+    if !route.events.is_empty() {
+        section.show("events", listed(&route.events));
+    }
     let max_per_hour = section.get_within("max_per_hour", MAX_PER_HOUR);
     let timeout = section.get_within("timeout", TIMEOUT);
     let templates = Templates {
@@ -121,6 +126,12 @@ fn channel(mut section: Section<'_>) -> Option<ChannelSettings> {
         templates,
         ..built_in
     })
+}
+
+/// `words` as a list in the notation of the file.
+fn listed<T: Scalar>(words: &BTreeSet<T>) -> String {
+    let words = Vec::from_iter(words.iter().map(Scalar::show));
+    format!("[{}]", words.join(", "))
 }
 
 /// Renders the templates with examples, and reports faulty templates.
