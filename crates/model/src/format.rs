@@ -23,6 +23,10 @@ pub enum Format {
     ReleaseRequest,
     /// The time of the last clean-up.
     Sweep,
+    /// The figures of a node for the weekly summary.
+    NodeWeek,
+    /// The state of the weekly summary in the cluster.
+    LastWeek,
     /// The pause of a node or of the cluster.
     Pause,
     /// The state of the daemon.

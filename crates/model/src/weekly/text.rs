@@ -1,0 +1,385 @@
+//! The sentences of the weekly summary: in sections for a mail, and in a few lines for a phone.
+
+use std::fmt;
+
+use serde::Serialize;
+
+use super::{GrownGuest, MissingNode, NoFigures, OversizedGuest, StarvedGuest, Week, WeekGuest};
+use crate::failover::{Failover, FailoverAnswer, NodeLoss};
+use crate::present::counted;
+use crate::report::SignKind;
+use crate::{Mib, VmId, Zone};
+
+/// The most VMIDs in a sentence.
+const MOST_NUMBERS: usize = 20;
+/// The most newly starved guests that get a line on a phone.
+const MOST_ON_A_PHONE: usize = 3;
+
+/// One subject of a summary.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct WeekSection {
+    /// The heading.
+    pub title: &'static str,
+    /// Whether somebody should act.
+    pub needs_attention: bool,
+    /// The result.
+    pub lead: String,
+    /// The guests or nodes.
+    pub rows: Vec<WeekRow>,
+    /// Further sentences.
+    pub notes: Vec<String>,
+    /// The next commands.
+    pub commands: Vec<String>,
+}
+
+/// A guest or a node in a [`WeekSection`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct WeekRow {
+    /// The guest or the node.
+    pub name: String,
+    /// The finding.
+    pub text: String,
+    /// The next command for it.
+    pub command: Option<String>,
+}
+
+impl fmt::Display for WeekGuest {
+    /// `VM 101 (web)`
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.kind, self.vmid)?;
+        match self.name.as_str() {
+            "" => Ok(()),
+            name => write!(f, " ({name})"),
+        }
+    }
+}
+
+impl fmt::Display for NoFigures {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Offline => "the node is offline",
+            Self::NoAgent => "no agent runs there",
+            Self::NotShared => "its agent has just started, or has an earlier version",
+            Self::NotSampled => "its agent makes no report; see history.all_guests",
+        })
+    }
+}
+
+impl fmt::Display for Week {
+    /// `2 newly starved, 28 GiB to free, 14 growths, failover: with the agent`
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut parts = Vec::new();
+        match (self.new_count(), self.still_starved.len()) {
+            _ if self.nodes.is_empty() => {}
+            (0, 0) => parts.push("no starved guest".to_owned()),
+            (0, still) => parts.push(format!("{still} still starved")),
+            (new, _) => parts.push(format!("{new} newly starved")),
+        }
+        if self.memory.freed_mib > Mib::ZERO {
+            parts.push(format!("{} to free", rounded(self.memory.freed_mib)));
+        }
+        if self.growths.count > 0 {
+            parts.push(counted(self.growths.count, "growth"));
+        }
+        if let Some(failover) = &self.failover {
+            parts.push(format!("failover: {}", worst(failover).words()));
+        }
+        if !self.missing.is_empty() {
+            parts.push(format!("{} missing", counted(self.missing.len(), "node")));
+        }
+        f.write_str(&parts.join(", "))
+    }
+}
+
+impl Week {
+    /// All sections, with dates in `zone`.
+    pub fn sections(&self, zone: &Zone) -> Vec<WeekSection> {
+        let has_guests = !self.nodes.is_empty();
+        let sections = [
+            self.missing_section(),
+            has_guests.then(|| self.starved_section(zone)),
+            has_guests.then(|| self.memory_section()),
+            Some(self.growth_section()),
+            self.cluster.is_some().then(|| self.failover_section()),
+        ];
+        sections.into_iter().flatten().collect()
+    }
+
+    /// What the summary covers: `19 guests on 3 nodes, 2026-11-17 to 2026-11-24`.
+    pub fn scope(&self, zone: &Zone) -> String {
+        let nodes = match self.nodes.as_slice() {
+            [node] => node.to_string(),
+            nodes => counted(nodes.len(), "node"),
+        };
+        let [from, to] = [self.from, self.from + super::WEEK]
+            .map(|at| zone.date(at).map_or(String::new(), |day| day.to_string()));
+        format!(
+            "{} on {nodes}, {from} to {to}",
+            counted(self.guests, "guest")
+        )
+    }
+
+    /// The summary in a few lines, each with its next command.
+    pub fn brief(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        if !self.missing.is_empty() {
+            let nodes = Vec::from_iter(self.missing.iter().map(|it| it.node.as_str()));
+            lines.push(format!("No figures of {}.", nodes.join(", ")));
+        }
+        let named = self.newly_starved.iter().take(MOST_ON_A_PHONE);
+        lines.extend(named.map(|it| format!("{} {}: {}", it.guest, it.state(), it.next)));
+        let named = self.newly_starved.len().min(MOST_ON_A_PHONE);
+        let others = self.new_count() - named + self.still_starved.len();
+        if others > 0 {
+            let which = if named > 0 { "more" } else { "still" };
+            lines.push(format!(
+                "{others} {which} starved: {}",
+                self.command("report")
+            ));
+        }
+        if self.memory.guests > 0 {
+            let (lead, command) = (self.memory_lead(), self.command("rightsize --all"));
+            lines.push(format!("{}: {command}", lead.trim_end_matches('.')));
+        }
+        if let Some(grown) = self.growths.most.first() {
+            let lead = self.growth_lead();
+            lines.push(format!(
+                "{}: {}",
+                lead.trim_end_matches('.'),
+                history(grown)
+            ));
+        }
+        if let Some(failover) = &self.failover {
+            lines.push(match worst(failover) {
+                FailoverAnswer::No => format!("{} {}", failover.summary, self.command("report")),
+                _ => failover.summary.clone(),
+            });
+        }
+        if lines.is_empty() {
+            let guests = counted(self.guests, "guest");
+            lines.push(format!("Nothing to do for {guests}."));
+        }
+        lines
+    }
+
+    fn new_count(&self) -> usize {
+        self.newly_starved.len() + self.more_newly_starved.len()
+    }
+
+    /// The command `words` for all nodes.
+    fn command(&self, words: &str) -> String {
+        let cluster = self.cluster.as_ref().map_or("", |_| " --cluster");
+        format!("vm-autoscale {words}{cluster}")
+    }
+
+    fn name(&self, guest: &WeekGuest) -> String {
+        match self.cluster {
+            Some(_) => format!("{guest} on {}", guest.node),
+            None => guest.to_string(),
+        }
+    }
+
+    fn missing_section(&self) -> Option<WeekSection> {
+        let row = |MissingNode { node, why }: &MissingNode| WeekRow {
+            name: node.to_string(),
+            text: why.to_string(),
+            command: None,
+        };
+        (!self.missing.is_empty()).then(|| WeekSection {
+            title: "Missing figures",
+            needs_attention: true,
+            lead: format!(
+                "This summary lacks the guests of {}.",
+                counted(self.missing.len(), "node")
+            ),
+            rows: self.missing.iter().map(row).collect(),
+            commands: vec![self.command("status")],
+            ..WeekSection::default()
+        })
+    }
+
+    fn starved_section(&self, zone: &Zone) -> WeekSection {
+        let row = |starved: &StarvedGuest| {
+            let day = starved.until.and_then(|until| zone.date(until));
+            let day = day.map_or(String::new(), |day| format!(" on {}", day.strftime("%A")));
+            let sign = starved.sign.map(|sign| format!(": {}", sign_words(sign)));
+            WeekRow {
+                name: self.name(&starved.guest),
+                text: format!("{}{day}{}", starved.state(), sign.unwrap_or_default()),
+                command: Some(starved.next.clone()),
+            }
+        };
+        let lists = [
+            ("Also newly starved", &self.more_newly_starved),
+            ("Still starved", &self.still_starved),
+        ];
+        let lists = lists.into_iter().filter(|(_, guests)| !guests.is_empty());
+        let notes =
+            Vec::from_iter(lists.map(|(what, guests)| format!("{what}: {}.", numbers(guests))));
+        WeekSection {
+            title: "Starved guests",
+            needs_attention: self.new_count() + self.still_starved.len() > 0,
+            lead: match self.new_count() {
+                0 => "No guest is newly starved.".to_owned(),
+                1 => "1 guest is newly starved.".to_owned(),
+                count => format!("{count} guests are newly starved."),
+            },
+            rows: self.newly_starved.iter().map(row).collect(),
+            commands: Vec::from_iter((!notes.is_empty()).then(|| self.command("report"))),
+            notes,
+        }
+    }
+
+    fn memory_lead(&self) -> String {
+        let memory = &self.memory;
+        let (guests, excess) = (counted(memory.guests, "guest"), rounded(memory.excess_mib));
+        match memory.freed_mib {
+            _ if memory.guests == 0 => "No smaller size is advised.".to_owned(),
+            Mib::ZERO => format!("{guests} could give up {excess}, none of it occupied yet."),
+            freed => format!(
+                "{guests} could give up {excess}, which frees {}.",
+                rounded(freed)
+            ),
+        }
+    }
+
+    fn memory_section(&self) -> WeekSection {
+        let memory = &self.memory;
+        let row = |it: &OversizedGuest| WeekRow {
+            name: self.name(&it.guest),
+            text: format!("has {}, and {} would do", it.has_mib, it.size_mib),
+            command: None,
+        };
+        let provisional = (memory.provisional_mib > Mib::ZERO).then(|| {
+            format!(
+                "Provisional, until their guests have a week of samples: {} to free.",
+                rounded(memory.provisional_mib)
+            )
+        });
+        let command = match memory.guests {
+            0 => provisional.as_ref().map(|_| self.command("report")),
+            _ => Some(self.command("rightsize --all")),
+        };
+        WeekSection {
+            title: "Memory to free",
+            needs_attention: false,
+            lead: self.memory_lead(),
+            rows: memory.largest.iter().map(row).collect(),
+            notes: Vec::from_iter(provisional),
+            commands: Vec::from_iter(command),
+        }
+    }
+
+    fn growth_lead(&self) -> String {
+        match self.growths.count {
+            0 => "No managed guest had to grow.".to_owned(),
+            count => format!(
+                "{} served {}.",
+                counted(count, "growth"),
+                counted(self.growths.vmids.len(), "guest")
+            ),
+        }
+    }
+
+    fn growth_section(&self) -> WeekSection {
+        let row = |grown: &GrownGuest| {
+            let sizes = Vec::from_iter(grown.up_to.iter().map(ToString::to_string));
+            let count = counted(grown.count, "growth");
+            WeekRow {
+                name: self.name(&grown.guest),
+                text: format!("{count}, up to {}", sizes.join(" and ")),
+                command: None,
+            }
+        };
+        WeekSection {
+            title: "Growths",
+            lead: self.growth_lead(),
+            rows: self.growths.most.iter().map(row).collect(),
+            commands: Vec::from_iter(self.growths.most.first().map(history)),
+            ..WeekSection::default()
+        }
+    }
+
+    fn failover_section(&self) -> WeekSection {
+        let unknown = WeekSection {
+            title: "Can the cluster lose a node?",
+            lead: "The answer is unknown.".to_owned(),
+            commands: vec![self.command("report")],
+            ..WeekSection::default()
+        };
+        let Some(failover) = &self.failover else {
+            return unknown;
+        };
+        let row = |loss: &NodeLoss| WeekRow {
+            name: loss.node.to_string(),
+            text: match failover.ha_guests {
+                0 => loss.all.text.clone(),
+                _ => format!(
+                    "HA guests: {}. All guests: {}.",
+                    loss.ha.text, loss.all.text
+                ),
+            },
+            command: None,
+        };
+        let tight = (failover.nodes.iter())
+            .filter(|loss| loss.ha.answer.max(loss.all.answer) != FailoverAnswer::Yes);
+        let effects = failover.next.iter().map(|next| WeekRow {
+            name: String::new(),
+            text: next.effect.clone(),
+            command: Some(next.command.clone()),
+        });
+        WeekSection {
+            needs_attention: worst(failover) == FailoverAnswer::No,
+            lead: failover.summary.clone(),
+            rows: tight.map(row).chain(effects).collect(),
+            notes: failover.notes.clone(),
+            ..unknown
+        }
+    }
+}
+
+impl StarvedGuest {
+    /// `is starved of CPU and memory`
+    fn state(&self) -> String {
+        let resources = Vec::from_iter(self.resources.iter().map(ToString::to_string));
+        let is = self.until.map_or("is", |_| "was");
+        format!("{is} starved of {}", resources.join(" and "))
+    }
+}
+
+fn sign_words(sign: SignKind) -> &'static str {
+    match sign {
+        SignKind::OomKill => "OOM kill",
+        SignKind::Pressure => "swapping or reclaim",
+        SignKind::Full => "almost nothing free",
+        SignKind::CacheMisses => "page cache too small",
+        SignKind::AtLimit => "at its limit",
+    }
+}
+
+/// The worst of the answers that matter.
+fn worst(failover: &Failover) -> FailoverAnswer {
+    let answers = (failover.nodes.iter()).map(|loss| failover.main_of(loss).answer);
+    answers.max().unwrap_or_default()
+}
+
+fn history(grown: &GrownGuest) -> String {
+    format!("vm-autoscale history {}", grown.guest.vmid)
+}
+
+/// A sum in the precision of the report: `28.3 GiB`, `768 MiB`.
+fn rounded(sum: Mib) -> String {
+    match sum {
+        Mib(..1024) => sum.to_string(),
+        _ => format!("{} GiB", (sum.as_f64() / 102.4).round() / 10.0),
+    }
+}
+
+/// `101, 102 and 30 more`
+fn numbers(guests: &[VmId]) -> String {
+    let named = Vec::from_iter(guests.iter().take(MOST_NUMBERS).map(ToString::to_string));
+    match guests.len() - named.len() {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
+    }
+}
