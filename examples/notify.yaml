@@ -11,6 +11,8 @@ notify:
   gather: 3s
   # The time in which a repeated event is sent only once. After the end of a problem, its next start is sent again.
   repeat_after: 15m
+  # The day and the time of the weekly summary, by the node's clock; off by default. One agent sends it for the cluster.
+  weekly: monday 08:00
 
   channels:
     # You choose the name. notify-test, the journal and status use it.
@@ -34,7 +36,7 @@ notify:
       severities: [warning, error]
       # The topics to send; without this key all of them: scaled_up, scaled_down, partial, pending, refused, unknown,
       # wants_more, host_limit, program_killed, breaker_opened, taken_over, released, command, config_loaded,
-      # config_rejected, degraded, recovered, daily, started, stopped.
+      # config_rejected, degraded, recovered, daily, weekly, started, stopped.
       events: [scaled_up, scaled_down, refused, wants_more, host_limit, degraded, recovered]
       # Send events of VMs with one of these tags, and of the VMs under "vms"; without both keys, of all VMs.
       tags: [production]
@@ -116,7 +118,7 @@ notify:
         {"title": {{ subject }}, "message": {{ text }}, "level": {{ priority }}, "team": {{ fields.team }}}
       # Additional values for the template.
       fields: {team: infrastructure}
-      # webhook: the maximum length of the text, in characters.
+      # webhook: the maximum length of the text, in characters. With this key, the weekly summary has a few lines.
       max_text: 4000
       # webhook: signs the body with HMAC-SHA-256, sent as sha256=…
       signature:

@@ -14,6 +14,7 @@ use super::learning::Learning;
 use super::records::Records;
 use super::services::Services;
 use super::startup::{from_disk, name_of_node};
+use super::weekly::WeeklySummary;
 use super::{DaemonError, Options};
 use crate::commands::{self, Activity, Daemon, Queue};
 use vm_autoscale_act::{Executor, Report};
@@ -68,6 +69,7 @@ pub(super) struct Agent {
     pub(super) commands: Queue,
     pub(super) records: Records,
     services: Services,
+    weekly: WeeklySummary,
 }
 
 impl Agent {
@@ -107,6 +109,7 @@ impl Agent {
             changes: Changes::new(executor, activity),
             commands: Queue::default(),
             services: Services::new(&process.layout),
+            weekly: WeeklySummary::default(),
             process,
             config,
             learning,
@@ -156,6 +159,9 @@ impl Agent {
             }
         }
         self.publish(&snapshot, &plan);
+        if self.process.writes() {
+            self.weekly.tick(&self.process, &self.config, &self.records);
+        }
         commands::decided(self, plan.recommended);
         let (settings, records) = (&self.config.settings, &mut self.records);
         self.services.export_metrics(records, &settings.metrics);

@@ -143,6 +143,11 @@ impl EventSinks {
         }
     }
 
+    /// The notification channels, for a thread that may block.
+    pub(super) fn notifier(&self) -> Option<Arc<Notifier>> {
+        self.notifier.clone()
+    }
+
     /// Reports a successful tick to the notifier.
     pub(super) fn healthy(&self) {
         if let Some(notifier) = &self.notifier {

@@ -26,6 +26,7 @@ mod services;
 mod spent;
 mod startup;
 mod store;
+pub(crate) mod weekly;
 
 use std::time::Duration;
 

@@ -22,7 +22,7 @@ const ON_THE_NODE: [(&str, Format); 10] = [
 ];
 
 /// The same in `/etc/pve/vm-autoscale`.
-const SHARED: [(&str, Format); 7] = [
+const SHARED: [(&str, Format); 9] = [
     ("prepared", Format::Preparation),
     ("vms", Format::Facts),
     ("nodes", Format::Report),
@@ -30,6 +30,8 @@ const SHARED: [(&str, Format); 7] = [
     ("releases", Format::ReleaseRequest),
     ("pause", Format::Pause),
     ("sweep.json", Format::Sweep),
+    ("weekly", Format::NodeWeek),
+    ("weekly.json", Format::LastWeek),
 ];
 
 /// One sentence for each file that has an unknown format.

@@ -27,4 +27,5 @@ mod month;
 mod overtaken;
 mod schedule;
 mod simulation;
+mod weekly;
 mod world;

@@ -52,6 +52,7 @@ mod true_state;
 mod upgrade;
 #[cfg(feature = "tls")]
 mod web;
+mod weekly;
 #[cfg(not(feature = "tls"))]
 mod web {
     #[test]

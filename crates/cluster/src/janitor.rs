@@ -160,6 +160,7 @@ impl Leftover {
             MANAGED,
             PREPARED,
             &release_requests::directory(),
+            super::weekly::FIGURES,
         ] {
             let names = files.list(directory)?.into_iter().filter(is_litter);
             leftover

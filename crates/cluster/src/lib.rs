@@ -29,6 +29,7 @@ mod round;
 mod settings;
 mod unclaimed;
 mod user_settings;
+pub mod weekly;
 
 pub use authorization::{
     Authorization, Denied, IntentResult, adopt_requested_values, authorize, config_digest,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::weekly::Week;
 use crate::{
     Amount, ChangeResult, CommandOutcome, CommandRecord, GuestKind, Lever, Moment, NodeName,
     Outcome, OwnerSettings, Problem, ProblemEnd, Resource, SizeOption, SizeValue, Topic, VmId,
@@ -172,6 +173,8 @@ pub enum EventKind {
     },
     /// The summary of the last day for the whole cluster. One agent reports it for all.
     Daily(Day),
+    /// The summary of the last week for the whole cluster. Only the journal and the notification channels get it.
+    Weekly(Box<Week>),
     /// The agent started.
     Started {
         /// The version.
@@ -219,7 +222,7 @@ impl Event {
             EventKind::BaselineStored { .. }
             | EventKind::ByHand { .. }
             | EventKind::Released { .. } => Severity::Notice,
-            EventKind::Recovered { .. } => Severity::Notice,
+            EventKind::Recovered { .. } | EventKind::Weekly(_) => Severity::Notice,
             EventKind::Command(record) => match record.outcome {
                 CommandOutcome::Done => Severity::Notice,
                 CommandOutcome::Refused => Severity::Info,
@@ -269,6 +272,7 @@ impl EventKind {
             Self::Degraded { .. } => Topic::Degraded,
             Self::Recovered { .. } => Topic::Recovered,
             Self::Daily(_) => Topic::Daily,
+            Self::Weekly(_) => Topic::Weekly,
             Self::Started { .. } => Topic::Started,
             Self::Stopped { .. } => Topic::Stopped,
         }

@@ -58,6 +58,7 @@ mod snapshot;
 pub mod ticks;
 mod topic;
 mod user_settings;
+pub mod weekly;
 
 pub use amount::{Amount, Resource, memory_margin};
 pub use bound::{AdminLimits, Bound, RelativeLimits, Share};

@@ -44,6 +44,8 @@ pub enum Topic {
     Recovered,
     /// The summary of the last day for the whole cluster.
     Daily,
+    /// The summary of the last week for the whole cluster.
+    Weekly,
     /// The agent started.
     Started,
     /// The agent stopped.

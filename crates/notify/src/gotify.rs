@@ -64,7 +64,7 @@ impl Gotify {
         // `client::display` tells the clients to show plain text, not Markdown.
         let body = json!({
             "title": message.subject,
-            "message": message.text,
+            "message": message.push_text(),
             "priority": self.priority.unwrap_or_else(|| priority(message.severity)),
             "extras": {
                 "client::display": { "contentType": "text/plain" },

@@ -36,6 +36,7 @@ mod template;
 mod testing;
 mod topic;
 mod webhook;
+mod weekly;
 mod wording;
 mod worker;
 
@@ -56,9 +57,11 @@ pub use smtp::{Login, Smtp, SmtpTls};
 pub use template::TemplateError;
 pub use vm_autoscale_model::Topic;
 pub use webhook::{Method, Signature, Webhook};
+pub use weekly::Weekly;
 
 use channel::Attempt;
 use vm_autoscale_host::clock;
+use vm_autoscale_model::Event;
 
 /// The name of the heartbeat in `notify-test`. A channel cannot have this name.
 pub const HEARTBEAT: &str = "heartbeat";
@@ -85,18 +88,56 @@ pub async fn test(
     let mut answers = Vec::new();
     for (name, channel) in settings.channels.iter().filter(|(name, _)| wanted(name)) {
         let (zone, templates) = (TimeZone::system(), &channel.templates);
-        let answer = match Message::test(name, &node.node, clock::now(), &zone, templates) {
-            Ok(message) => {
-                let accepted = &mut Vec::new();
-                channel.send(&message, Attempt { node, accepted }).await
-            }
-            Err(error) => error.into(),
-        };
-        answers.push((name.clone(), answer));
+        let message = Message::test(name, &node.node, clock::now(), &zone, templates);
+        answers.push((name.clone(), send_once(channel, message, node).await));
     }
     if let Some(heartbeat) = settings.heartbeat.as_ref().filter(|_| wanted(HEARTBEAT)) {
         answers.push((HEARTBEAT.to_owned(), heartbeat.call(node).await));
     }
+    unless_unknown(answers, settings, only)
+}
+
+/// Sends `event` at once through each channel whose route accepts it, or through the one named `only`. Returns the
+/// answers by name.
+///
+/// # Errors
+/// If no channel is named `only`.
+pub async fn send_now(
+    settings: &Settings,
+    only: Option<&str>,
+    node: &NodeContext,
+    event: &Event,
+) -> Result<Vec<(String, Answer)>, UnknownChannel> {
+    let mut answers = Vec::new();
+    for (name, channel) in &settings.channels {
+        if only.map_or(channel.route.accepts(event), |only| only == name) {
+            let zone = TimeZone::system();
+            let message = Message::of_event(event, &node.node, &zone, &channel.templates);
+            answers.push((name.clone(), send_once(channel, message, node).await));
+        }
+    }
+    unless_unknown(answers, settings, only)
+}
+
+async fn send_once(
+    channel: &ChannelSettings,
+    message: Result<Message, TemplateError>,
+    node: &NodeContext,
+) -> Answer {
+    match message {
+        Ok(message) => {
+            let accepted = &mut Vec::new();
+            channel.send(&message, Attempt { node, accepted }).await
+        }
+        Err(error) => error.into(),
+    }
+}
+
+fn unless_unknown(
+    answers: Vec<(String, Answer)>,
+    settings: &Settings,
+    only: Option<&str>,
+) -> Result<Vec<(String, Answer)>, UnknownChannel> {
     match only {
         Some(name) if answers.is_empty() => Err(UnknownChannel {
             name: name.to_owned(),

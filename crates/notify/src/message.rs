@@ -1,5 +1,7 @@
 //! The message that every channel sends: subject, plain text and HTML, for one event or as a digest of many.
 
+mod weekly;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -16,6 +18,7 @@ use super::wording::{headline, line, sentence, time, title};
 use vm_autoscale_model::present::{advice, counted};
 use vm_autoscale_model::{
     Event, EventKind, GuestKind, Moment, NodeName, Resource, Severity, Topic, VmId, VmName, VmRef,
+    Zone,
 };
 
 /// The number of events that a digest lists in its text. It counts the others.
@@ -44,6 +47,9 @@ pub struct Message {
     /// The text as an HTML document.
     #[serde(skip)]
     pub html: String,
+    /// A shorter text for push services, if `text` is too long for a phone.
+    #[serde(skip)]
+    pub brief: Option<String>,
     /// The events, oldest first.
     pub events: Vec<MessageEvent>,
     /// The number of events that were dropped because too many were waiting, by severity.
@@ -109,11 +115,40 @@ impl Message {
             subject: String::new(),
             text: String::new(),
             html: String::new(),
+            brief: None,
             events,
             dropped: batch.dropped.clone(),
         };
         let subject = message.built_in_subject();
         message.finish(subject, zone, templates)
+    }
+
+    /// The message for `event`, which has been in no queue.
+    ///
+    /// # Errors
+    /// If a template cannot be rendered.
+    pub(super) fn of_event(
+        event: &Event,
+        node: &NodeName,
+        zone: &TimeZone,
+        templates: &Templates,
+    ) -> Result<Self, TemplateError> {
+        let item = Item {
+            id: event.at.as_millis().unsigned_abs(),
+            more: 0,
+            important: false,
+            event: Arc::new(event.clone()),
+        };
+        let batch = Batch {
+            items: vec![item],
+            ..Batch::default()
+        };
+        Self::compose(&batch, node, zone, templates)
+    }
+
+    /// The text for a push service.
+    pub(super) fn push_text(&self) -> &str {
+        self.brief.as_deref().unwrap_or(&self.text)
     }
 
     /// A test message for the channel `name`.
@@ -153,14 +188,29 @@ impl Message {
         if let Some(template) = &templates.text {
             self.text = render(template, TemplateFormat::Text, self.values())?;
         }
-        self.html = match &templates.text {
-            Some(_) => render(PLAIN_HTML, TemplateFormat::Html, self.values())?,
-            None => render(MAIL_HTML, TemplateFormat::Html, self.page(zone))?,
+        (self.html, self.brief) = match (&templates.text, self.week()) {
+            (Some(_), _) => (
+                render(PLAIN_HTML, TemplateFormat::Html, self.values())?,
+                None,
+            ),
+            (None, Some(week)) => {
+                let page = self.weekly_page(week, &Zone::from(zone.clone()));
+                let html = render(weekly::HTML, TemplateFormat::Html, page)?;
+                (html, Some(self.weekly_brief(week)))
+            }
+            (None, None) => (
+                render(MAIL_HTML, TemplateFormat::Html, self.page(zone))?,
+                None,
+            ),
         };
         Ok(self)
     }
 
     fn built_in_subject(&self) -> String {
+        if let Some(week) = self.week() {
+            let subject = format!("[{}] Weekly summary: {week}", self.place(week));
+            return line(&subject, SUBJECT);
+        }
         let subject = match self.events.as_slice() {
             [entry] if self.dropped.is_empty() => title(&entry.event),
             events => {
@@ -176,6 +226,9 @@ impl Message {
     }
 
     fn built_in_text(&self, zone: &TimeZone) -> String {
+        if let Some(week) = self.week() {
+            return self.weekly_text(week, &Zone::from(zone.clone()));
+        }
         let mut lines = Vec::new();
         if let [entry] = self.events.as_slice()
             && self.dropped.is_empty()

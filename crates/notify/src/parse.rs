@@ -17,6 +17,7 @@ use super::secret::{Secret, SecretSource};
 use super::settings::{ChannelSettings, Route, Settings, Templates};
 use super::smtp::SmtpTls;
 use super::webhook::Method;
+use super::weekly::Weekly;
 use vm_autoscale_config::{
     ConfigLayer, NotifySection, Scalar, Section, Tag, ValueOrSection, choices,
 };
@@ -59,6 +60,10 @@ impl NotifySection for Settings {
         let built_in = Self::default();
         let gather = section.get_within("gather", GATHER);
         let repeat_after = section.get_within("repeat_after", REPEAT_AFTER);
+        let weekly: Option<Weekly> = section.get("weekly");
+        if let Some(weekly) = weekly {
+            section.show("weekly", weekly.show());
+        }
         let channels = section
             .section("channels")
             .subsections::<Name>("NAME", CHANNELS);
@@ -70,6 +75,7 @@ impl NotifySection for Settings {
             heartbeat: Heartbeat::read(section.section("heartbeat")),
             gather: gather.unwrap_or(built_in.gather),
             repeat_after: repeat_after.unwrap_or(built_in.repeat_after),
+            weekly: weekly.unwrap_or(built_in.weekly),
         };
         section.finish();
         settings

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::channel::Answer;
 use super::settings::Route;
-use super::topic::{DedupKey, problems, recovery};
+use super::topic::{DedupKey, is_weekly, problems, recovery};
 use health::Health;
 use rejected::Rejected;
 use vm_autoscale_model::{Event, Problem, Severity};
@@ -30,7 +30,7 @@ const PROBLEMS: usize = 2_000;
 const SINGLY: usize = 3;
 /// The number of messages that can be sent at once before the hourly rate applies.
 const BURST: f64 = 5.0;
-/// Events of this severity and above are kept over a restart.
+/// Events of this severity and above are kept over a restart, as is the weekly summary.
 const IMPORTANT: Severity = Severity::Warning;
 
 /// The number of events that were dropped, by severity.
@@ -238,7 +238,7 @@ impl Queue {
     /// Adds an event, except if an event with the same meaning was just sent. Returns the waiting event.
     pub(super) fn push(&mut self, id: u64, event: Arc<Event>, now: Instant) -> Option<Item> {
         let ends = self.ends_a_problem(&event);
-        let important = ends || event.severity() >= IMPORTANT;
+        let important = ends || event.severity() >= IMPORTANT || is_weekly(&event);
         self.track_problems(&event);
         let key = DedupKey::for_event(&event);
         let place = self.places.get(&key);
@@ -327,12 +327,24 @@ impl Queue {
         Next::Send(batch)
     }
 
-    /// Takes the oldest event, or all events as a digest.
+    /// Takes the oldest event, or all events as a digest. The weekly summary is no part of a digest.
     fn take_batch(&mut self, now: Instant) -> Batch {
         let mut places = self.next_places();
         places.sort_by_key(|(_, id)| *id);
-        if places.len() <= SINGLY && self.dropped.is_empty() {
+        let is_summary = |place: &_| {
+            self.waiting
+                .get(place)
+                .is_some_and(|it| is_weekly(&it.event))
+        };
+        let mut dropped = DropCounts::new();
+        if places.first().is_some_and(is_summary) {
             places.truncate(1);
+        } else {
+            places.retain(|place| !is_summary(place));
+            dropped = std::mem::take(&mut self.dropped);
+            if places.len() <= SINGLY && dropped.is_empty() {
+                places.truncate(1);
+            }
         }
         let taken = places.iter().filter_map(|place| self.waiting.remove(place));
         let items: Vec<Item> = taken.collect();
@@ -358,7 +370,7 @@ impl Queue {
         }
         Batch {
             items,
-            dropped: std::mem::take(&mut self.dropped),
+            dropped,
             ..Batch::default()
         }
     }

@@ -7,7 +7,8 @@ use serde::Serialize;
 
 use super::channel::Kind;
 use super::heartbeat::Heartbeat;
-use vm_autoscale_model::{Severity, Topic, VmId};
+use super::weekly::Weekly;
+use vm_autoscale_model::{Moment, Severity, Topic, VmId, Zone};
 
 /// The section `notify`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -20,6 +21,21 @@ pub struct Settings {
     pub gather: Duration,
     /// The time in which a repeated event is sent only once.
     pub repeat_after: Duration,
+    /// The time of the weekly summary.
+    pub weekly: Weekly,
+}
+
+impl Settings {
+    /// Whether a channel takes the weekly summary.
+    pub fn has_weekly_channel(&self) -> bool {
+        (self.channels.values()).any(|channel| channel.route.takes_weekly())
+    }
+
+    /// The last time up to `now` for which this node could send a weekly summary. Without a channel for it, the node
+    /// leaves the summary to the others.
+    pub fn last_weekly(&self, now: Moment, zone: &Zone) -> Option<Moment> {
+        (self.weekly.last(now, zone)).filter(|_| self.has_weekly_channel())
+    }
 }
 
 impl Default for Settings {
@@ -31,6 +47,7 @@ impl Default for Settings {
             gather: Duration::from_secs(3),
             // The default of the predecessor (`notification_dedup_seconds: 900`).
             repeat_after: Duration::from_secs(900),
+            weekly: Weekly::Off,
         }
     }
 }

@@ -7,6 +7,7 @@ use strum::VariantArray;
 
 use super::queue::Rules;
 use super::settings::Route;
+use vm_autoscale_model::weekly::Week;
 use vm_autoscale_model::{
     Amount, Change, ChangeResult, Cores, Event, EventKind, GuestKind, Lever, Mib, Moment, NodeName,
     Outcome, Reading, Reason, RecentNeed, Resource, Severity, Source, VmId, VmName, VmRef,
@@ -128,6 +129,10 @@ pub(super) fn wants_more(resource: Resource) -> Event {
             why: "raise cpu.max to allow more".to_owned(),
         },
     )
+}
+
+pub(super) fn weekly(week: Week) -> Event {
+    event(None, EventKind::Weekly(Box::new(week)))
 }
 
 pub(super) fn shared(event: Event) -> Arc<Event> {

@@ -1,11 +1,14 @@
 //! Routing of events to channels, keys for deduplication, and the problems that events start and end.
 
 use super::settings::Route;
-use vm_autoscale_model::{ChangeResult, Event, EventKind, Outcome, Problem};
+use vm_autoscale_model::{ChangeResult, Event, EventKind, Outcome, Problem, Severity, Topic};
 
 impl Route {
     /// Whether the route accepts `event`. The end of a problem also goes to the channels that reported its start.
     pub(super) fn accepts(&self, event: &Event) -> bool {
+        if is_weekly(event) {
+            return self.takes_weekly();
+        }
         let topic = self.events.is_empty() || self.events.contains(&event.kind.topic());
         let vm = match &event.vm {
             None => true,
@@ -16,6 +19,21 @@ impl Route {
         };
         topic && vm && self.severities.contains(&event.severity())
     }
+
+    /// Whether the route accepts the weekly summary: by its topic, or else unless the channel is only for errors or
+    /// only for some guests. The summary names any guest.
+    pub(super) fn takes_weekly(&self) -> bool {
+        if !self.events.is_empty() {
+            return self.events.contains(&Topic::Weekly);
+        }
+        let is_for_all = self.vms.is_empty() && self.tags.is_empty();
+        is_for_all && self.severities.iter().any(|it| *it < Severity::Error)
+    }
+}
+
+/// Whether `event` is the weekly summary, which is always a message of its own.
+pub(super) fn is_weekly(event: &Event) -> bool {
+    matches!(event.kind, EventKind::Weekly(_))
 }
 
 /// The meaning of an event. Events with the same key are sent once. The key has the new size of a VM, but no figures
@@ -46,8 +64,8 @@ impl DedupKey {
             EventKind::ConfigRejected { why } => why.clone(),
             // Each command is sent, also a repeated one.
             EventKind::Command(record) => record.id.to_string(),
-            // Each daily report is sent, also with the same figures.
-            EventKind::Daily(_) => event.at.as_millis().to_string(),
+            // Each summary is sent, also with the same figures.
+            EventKind::Daily(_) | EventKind::Weekly(_) => event.at.as_millis().to_string(),
             EventKind::Started { .. } | EventKind::Deselected { .. } => String::new(),
             EventKind::Stopped { why } => why.clone(),
         };
@@ -94,8 +112,8 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::testing::{degraded, refused, vcpus, wants_more};
-    use vm_autoscale_model::{Resource, Severity, Topic};
+    use crate::testing::{degraded, refused, vcpus, wants_more, weekly};
+    use vm_autoscale_model::Resource;
 
     fn key_with_reason(why: &str) -> DedupKey {
         DedupKey::for_event(&refused(101, why))
@@ -162,6 +180,25 @@ mod tests {
             only_one_vm.accepts(&degraded("quorum", "no quorum")),
             "events of no VM pass"
         );
+    }
+
+    #[test]
+    fn the_weekly_summary_skips_channels_for_errors_for_some_guests_or_for_other_topics() {
+        let takes = |change: fn(&mut Route)| {
+            let mut route = Route::default();
+            change(&mut route);
+            route.accepts(&weekly(Default::default()))
+        };
+        assert!(takes(|_| ()));
+        assert!(!takes(|it| it.severities = [Severity::Error].into()));
+        assert!(!takes(|it| it.tags = ["customer".to_owned()].into()));
+        assert!(!takes(|it| it.vms = [101.try_into().unwrap()].into()));
+        assert!(!takes(|it| it.events = [Topic::Degraded].into()));
+        assert!(takes(|it| {
+            it.events = [Topic::Weekly].into();
+            it.severities = [Severity::Error].into();
+            it.tags = ["customer".to_owned()].into();
+        }));
     }
 
     #[test]

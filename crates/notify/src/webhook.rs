@@ -52,7 +52,8 @@ pub struct Webhook {
     pub body: Option<String>,
     /// Additional values for the template: `topic`, `chat_id`, …
     pub fields: BTreeMap<String, SecretSource>,
-    /// The maximum length of the text, in characters. A longer text is cut and ends in "…".
+    /// The maximum length of the text, in characters. A longer text is cut and ends in "…". With a maximum, the weekly
+    /// summary has its short text.
     pub max_text: Option<usize>,
     /// The signature of the body.
     pub signature: Option<Signature>,
@@ -250,7 +251,7 @@ pub(super) fn body(
 ) -> Result<String, TemplateError> {
     let mut message = message.clone();
     if let Some(max) = settings.max_text {
-        message.text = shortened(&message.text, max);
+        message.text = shortened(message.push_text(), max);
     }
     let Some(template) = &settings.body else {
         return serde_json::to_string(&message).map_err(|error| TemplateError(error.to_string()));

@@ -5,6 +5,7 @@
 use jiff::tz::TimeZone;
 use serde_json::Value;
 
+use super::topic::is_weekly;
 use vm_autoscale_model::{Event, Moment, sanitize};
 
 /// The maximum length of a text from outside, in characters. An error of `qm` has one or two lines.
@@ -65,6 +66,10 @@ pub(super) fn bounded(event: &Event) -> Event {
             Value::Object(fields) => fields.values_mut().for_each(truncate_texts),
             Value::Null | Value::Bool(_) | Value::Number(_) => {}
         }
+    }
+    // The summary limits its own lists, and its commands must stay whole.
+    if is_weekly(event) {
+        return event.clone();
     }
     let bounded = serde_json::to_value(event).and_then(|mut value| {
         truncate_texts(&mut value);

@@ -25,7 +25,7 @@ use vm_autoscale_report::{csv, page, reads_guest_agent, this_node, words};
 /// and the next command. CPU comes from up to 30 days of the records of Proxmox VE. Memory, without page cache, comes from
 /// the samples of the agent, or else from a present reading. The exit code is 3 if a guest is starved or a node does not
 /// answer.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub(super) struct Args {
     #[command(flatten)]
     selection: Selection,
@@ -75,6 +75,12 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         true => exit.or_attention(report.totals.starved > 0 || !report.unanswered.is_empty()),
         false => Exit::Failed,
     })
+}
+
+/// The report about all guests of this node.
+pub(super) fn of_this_node(layout: &Layout) -> Result<NeedReport, Failure> {
+    let args = Args::default();
+    make(&args, layout, &args.selection.resolve(layout)?)
 }
 
 fn make(args: &Args, layout: &Layout, selected: &Selected) -> Result<NeedReport, Failure> {

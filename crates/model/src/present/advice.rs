@@ -35,6 +35,12 @@ pub fn advice(event: &Event) -> String {
         EventKind::Degraded { what: Problem::Killed(_), .. } => "move a VM to another node or give this node swap, then start the \
              killed VM. `journalctl -k` has the report of the OOM killer."
             .to_owned(),
+        EventKind::Degraded { what: Problem::Rightsized(_), .. } => {
+            format!("`vm-autoscale rightsize {vm} --undo` brings the earlier size back; `vm-autoscale report {vm}` shows the shortage.")
+        }
+        EventKind::Degraded { what: Problem::Failover, .. } => {
+            "`vm-autoscale report --cluster` names the guests to opt in or make smaller.".to_owned()
+        }
         EventKind::Degraded { .. } if event.vm.is_some() => {
             format!("`vm-autoscale doctor {vm}` shows what to repair.")
         }
@@ -48,6 +54,7 @@ pub fn advice(event: &Event) -> String {
         EventKind::Daily(day) if day.faults > 0 => {
             "`vm-autoscale status --cluster` shows every node with its agent, and every VM.".to_owned()
         }
+        EventKind::Weekly(_) => "`vm-autoscale report --cluster` shows every guest.".to_owned(),
         EventKind::Deselected { .. } => format!("`vm-autoscale release {vm}` restores the original settings."),
         EventKind::Stopped { .. } => {
             "the agent changes no VM until it runs again: `systemctl start vm-autoscale`.".to_owned()

@@ -65,6 +65,7 @@ impl EventKind {
             Self::Degraded { what, .. } => format!("new problem ({what})"),
             Self::Recovered { what, .. } => format!("end of a problem ({what})"),
             Self::Daily(day) => format!("daily report, {}", counted(day.faults, "problem")),
+            Self::Weekly(_) => "weekly summary".to_owned(),
             Self::Started { .. } => "agent started".to_owned(),
             Self::Stopped { .. } => "agent stopped".to_owned(),
         }
@@ -174,6 +175,7 @@ impl fmt::Display for Sentence<'_> {
 
             // The agent itself.
             EventKind::Daily(day) => day.fmt(f),
+            EventKind::Weekly(week) => write!(f, "weekly summary: {week}"),
             EventKind::Started { version, managed } => {
                 write!(
                     f,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::*;
-use crate::testing::{degraded, recovered, refused, rules, shared, vcpus};
+use crate::testing::{degraded, recovered, refused, rules, shared, vcpus, weekly};
 use vm_autoscale_model::Outcome;
 use vm_autoscale_model::Severity::{Info, Warning};
 
@@ -110,6 +110,19 @@ fn ten_thousand_events_in_a_second_become_one_digest_and_bounded_memory() {
     assert_eq!(digest.items.len(), QUEUE);
     assert_eq!(digest.dropped[&Warning] as usize + QUEUE, 10_000);
     assert_eq!(digest.items[0].event.vm.as_ref().unwrap().id.get(), 9_600);
+}
+
+#[test]
+fn the_weekly_summary_is_a_message_of_its_own_and_outlasts_a_restart() {
+    let mut story = Story::new(rules());
+    story.push(refused(101, "no"));
+    let summary = story.push(weekly(Default::default())).unwrap();
+    assert!(story.queue.saved().waiting.contains(&summary));
+    for vm in 102..110 {
+        story.push(refused(vm, "no"));
+    }
+    let sent = Vec::from_iter(story.deliver_all().iter().map(|(_, batch)| ids(batch)));
+    assert_eq!(sent, [vec![1, 3, 4, 5, 6, 7, 8, 9, 10], vec![2]]);
 }
 
 #[test]
