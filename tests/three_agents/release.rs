@@ -30,11 +30,12 @@ fn one_command_releases_the_vms_of_all_nodes_and_waits_for_an_agent_that_does_no
     }
     stage.stop_agent(2);
     let run = stage.node(0).agent(["release", "--all", "--cluster"]);
-    let run = run.succeeded();
+    assert_eq!(run.code, Some(3), "{run:?}");
     for text in [
         "VM 101 is no longer managed",
-        "VM 102: the agent of node pve2 will release the guest",
-        "VM 103: the agent of node pve3 will release the guest",
+        "VM 102: the agent of node pve2 is asked to release the guest",
+        "VM 103: the agent of node pve3 is asked to release the guest",
+        "1 more on other nodes.\nNot released yet: 103",
     ] {
         assert!(run.stdout.contains(text), "{text}: {run:?}");
     }
@@ -71,7 +72,7 @@ fn a_node_without_an_agent_gives_the_orders_only_offline() {
     let refused = stage.node(0).agent(["release", "--all", "--cluster"]);
     assert_eq!(refused.code, Some(1), "{refused:?}");
     assert!(refused.stderr.contains("add --offline"), "{refused:?}");
-    assert!(!refused.stdout.contains("will release"), "{refused:?}");
+    assert!(!refused.stdout.contains("is asked"), "{refused:?}");
 
     let offline = ["release", "--all", "--cluster", "--offline"];
     stage.node(0).agent(offline).succeeded();

@@ -55,7 +55,7 @@ async fn record(directory: &Path, begin: Moment, need: f64) {
         .await;
 }
 
-/// The VM was on pve2 before, never on pve3, and pve4 is offline.
+/// VM 101 was on pve2 before, never on pve3, and pve4 is offline. pve3 has VM 104, which is not managed.
 struct Others(PathBuf);
 
 impl Peers for Others {
@@ -68,7 +68,15 @@ impl Peers for Others {
         Box::pin(ready(Ok([101, 102, 103].map(vm).into())))
     }
 
+    fn node_of(&self, id: VmId) -> Pending<Option<NodeName>> {
+        Box::pin(ready(Ok((id == vm(104)).then(|| "pve3".parse().unwrap()))))
+    }
+
     fn send_request(&self, node: NodeName, request: PeerRequest) -> Pending<(StatusCode, Bytes)> {
+        if request.path.contains("/104/") {
+            let answer = json!({ "data": [node, request.method.as_str(), request.path] });
+            return Box::pin(ready(Ok((StatusCode::OK, answer.to_string().into()))));
+        }
         assert!(
             peers::is_part(&request.headers),
             "it does not ask others again"
@@ -216,6 +224,18 @@ async fn the_total_of_a_ledger_has_the_other_nodes_and_does_not_reveal_hidden_vm
     assert_eq!(joined["lines"][0]["later"], true);
     let csv = get(&router, "guests/qemu/101/ledger.csv", None).await;
     assert_eq!(csv["code"], "unavailable");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_for_an_unmanaged_guest_goes_to_its_node_but_no_further() {
+    let (_directories, router) = moved().await;
+    let answer = get(&router, "guests/qemu/104/doctor", None).await;
+    assert_eq!(
+        answer["data"],
+        json!(["pve3", "GET", "/api/v1/guests/qemu/104/doctor"])
+    );
+    let passed_on = get(&router, "guests/qemu/104/hints", Some("whole")).await;
+    assert_eq!(passed_on["code"], "not-found", "{passed_on}");
 }
 
 #[test]
