@@ -7,6 +7,7 @@
 )]
 
 mod agent;
+mod any_node;
 mod api;
 mod backtest;
 mod choosing;
