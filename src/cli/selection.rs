@@ -1,5 +1,7 @@
 //! The guests that a command works on: by VMID, range, name, pool or tag, or all of the node.
 
+mod words;
+
 use std::collections::BTreeMap;
 
 use super::{Failure, etc_pve};
@@ -8,14 +10,14 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::present::unknown_guest;
 use vm_autoscale_model::{GuestKind, NodeName, VmId, VmPattern};
 use vm_autoscale_pve::{Datacenter, VmConfig, VmList, node_name, pmxcfs};
+use words::Guests;
 
 /// The arguments that select guests. They add up, as the entries of `select.vms` do.
 #[derive(Debug, Clone, Default, clap::Args)]
 #[group(skip)]
 pub(super) struct Selection {
-    /// VMIDs, ranges such as 101-199, or names; * in a name matches any characters
-    #[arg(value_name = "GUEST", value_parser = read_guest, value_delimiter = ',')]
-    pub(super) guests: Vec<VmPattern>,
+    #[command(flatten)]
+    pub(super) guests: Guests,
     /// The guests of this resource pool and of the pools below it
     #[arg(long, value_name = "POOL", value_parser = read_pool)]
     pool: Vec<VmPattern>,
@@ -145,7 +147,7 @@ impl Selected {
     ) -> Result<(), Failure> {
         if !patterns.is_empty() {
             let excluded = Selection {
-                guests: patterns,
+                guests: Guests(patterns),
                 ..Selection::default()
             };
             let excluded = excluded.resolve(layout)?.here;
