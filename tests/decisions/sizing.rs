@@ -1,5 +1,5 @@
-//! The size that would do, on public traces: each guest is sized from the first half of its trace, and judged on the
-//! second half.
+//! The size that would do, on public traces: each guest is sized from the beginning of its trace, and judged on the
+//! rest.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +9,7 @@ use vm_autoscale_model::{GuestKind, Resource, sufficient_size};
 use crate::lab::sets;
 
 const HOUR_MS: i64 = 3_600_000;
+const DAY_MS: i64 = 24 * HOUR_MS;
 /// A size is good if the guest is short for at most this share of the time.
 const SHORT: f64 = 0.001;
 
@@ -31,7 +32,7 @@ impl Score {
             let memory = memory.map(|(demand, max)| (Resource::Memory, demand, max.as_f64()));
             let mut is_good = true;
             for (resource, demand, configured) in [cpu].into_iter().chain(memory) {
-                let (size, short) = size_and_shortage(resource, demand);
+                let (size, short) = size_and_shortage(resource, demand, demand.end() / 2);
                 is_good &= short <= SHORT;
                 score.configured[resource as usize] += configured;
                 score.reduced[resource as usize] += size.min(configured);
@@ -53,9 +54,8 @@ impl Score {
     }
 }
 
-/// The size from the first half of `demand`, and the share of the second half in which that size is too small.
-fn size_and_shortage(resource: Resource, demand: &Demand) -> (f64, f64) {
-    let middle = demand.end() / 2;
+/// The size from `demand` up to `middle`, and the share of the rest in which that size is too small.
+fn size_and_shortage(resource: Resource, demand: &Demand, middle: i64) -> (f64, f64) {
     let (first, second): (Vec<_>, Vec<_>) = demand.pieces().partition(|piece| piece.end <= middle);
     // The records of a node have one value a minute.
     let mut minutes: BTreeMap<i64, Vec<f64>> = BTreeMap::new();
@@ -92,4 +92,41 @@ fn a_size_from_one_half_of_the_past_does_for_the_other_half() {
     judged.print("sized from an hour or more");
     assert!(judged.guests > 200 && judged.good * 100 >= judged.guests * 95);
     assert!(judged.reduced[1] <= 0.85 * judged.configured[1]);
+}
+
+#[test]
+#[ignore = "needs the public traces"]
+fn a_week_of_evidence_gives_more_good_sizes_than_a_day() {
+    let sets = sets::read_sets(&sets::folder().unwrap()).unwrap();
+    // The same guests in each row, with at least five days after their evidence.
+    let traces = sets.iter().flat_map(|set| &set.traces);
+    let traces = Vec::from_iter(traces.filter(|trace| trace.cpu.end() >= 12 * DAY_MS));
+    let good = |resource: Resource, days: i64| {
+        let demands = traces.iter().filter_map(|trace| match resource {
+            Resource::Cpu => Some(&trace.cpu),
+            Resource::Memory => trace.memory.as_ref(),
+        });
+        let short = demands.map(|demand| size_and_shortage(resource, demand, days * DAY_MS).1);
+        let short = Vec::from_iter(short);
+        // A lack of CPU delays a program, and a lack of memory kills it.
+        let allowed = if resource == Resource::Cpu {
+            SHORT
+        } else {
+            0.0
+        };
+        let good = short.iter().filter(|share| **share <= allowed).count();
+        (good, short.len())
+    };
+    println!("days {:>22}{:>22}", "good CPU sizes", "good memory sizes");
+    for days in [1, 2, 3, 5, 7] {
+        let [cpu, memory] = Resource::ALL.map(|resource| {
+            let (good, all) = good(resource, days);
+            format!("{good} of {all}, {:.0} %", 100.0 * good as f64 / all as f64)
+        });
+        println!("{days:>4} {cpu:>22}{memory:>22}");
+    }
+    for resource in Resource::ALL {
+        let [(of_a_day, _), (of_a_week, all)] = [1, 7].map(|days| good(resource, days));
+        assert!(all >= 20 && of_a_week > of_a_day && of_a_week * 100 >= all * 85);
+    }
 }
