@@ -142,6 +142,7 @@ pub(super) fn state() -> State {
     }
     State {
         version: STATE_VERSION,
+        assessed: None,
         report: None,
         failover: None,
         at: ago(1),

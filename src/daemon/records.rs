@@ -190,6 +190,7 @@ impl Records {
             self.record_event(Some(guests.vm_ref(change.vm)), kind);
         }
         self.note_host_kills(snapshot, guests);
+        self.problems.note_report(self.sampler.assessed_so_far());
         for event in self.problems.events(snapshot, plan, settings) {
             self.events.dispatch_event(&event);
         }
@@ -336,11 +337,23 @@ impl Records {
             figures,
         };
         let last = |vm, resource| self.last.get(&(vm, resource)).cloned();
-        State {
+        let mut state = State {
+            assessed: self.sampler.last_change(),
             problems: self.problems.lasting_problems(),
             report: self.sampler.report(),
             ..State::new(agent, snapshot, plan, last)
+        };
+        if let Some(samples) = &self.samples {
+            let mut starved = self.sampler.starved();
+            for vm in &mut state.vms {
+                let is_starved = |resource: &Resource| {
+                    starved.remove(&(vm.vmid, *resource))
+                        || !samples.lasting_signs(vm.vmid, *resource).is_empty()
+                };
+                vm.starved = Resource::ALL.into_iter().filter(is_starved).collect();
+            }
         }
+        state
     }
 
     pub(super) fn figures(

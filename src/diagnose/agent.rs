@@ -3,9 +3,9 @@
 use super::failed;
 use vm_autoscale_host::clock;
 use vm_autoscale_model::present::span;
-use vm_autoscale_model::{Finding, GuestKind, Moment, Problem, Subject, VmId};
+use vm_autoscale_model::{Finding, GuestKind, Moment, Problem, Resource, Subject, VmId};
 use vm_autoscale_pve::health::Check;
-use vm_autoscale_record::State;
+use vm_autoscale_record::{State, VmState};
 
 /// The reason why the daemon that wrote `state` no longer works: it has stopped, or it hangs.
 pub(crate) fn inactivity_reason(state: &State, now: Moment) -> Option<String> {
@@ -53,6 +53,24 @@ pub(crate) fn holds(state: &State, now: Moment) -> Vec<Finding> {
     lines
 }
 
+/// The managed guests that are starved, unless a problem tells it.
+fn starved(state: &State, concerns: impl Fn(VmId) -> bool) -> Vec<Finding> {
+    let has_problem = |vm: VmId, resource: Resource| {
+        let mut own = state.problems.iter().filter(|it| it.vm == Some(vm));
+        own.any(|it| Problem::from(it.what.clone()).resource() == Some(resource))
+    };
+    let finding = |vm: &VmState| {
+        let (kind, id) = (vm.kind, vm.vmid);
+        let untold = vm.starved.iter().filter(|it| !has_problem(id, **it));
+        let untold = Vec::from_iter(untold.map(Resource::to_string)).join(" and ");
+        let text = format!(
+            "{kind} {id} is starved of {untold}: `vm-autoscale report {id}` shows why, and what helps"
+        );
+        (concerns(id) && !untold.is_empty()).then(|| Finding::new(Subject::guest(id), text))
+    };
+    state.vms.iter().filter_map(finding).collect()
+}
+
 /// Returns the checks of the agent with the problems that it reports, the conditions that hold it back (the pause and
 /// unfinished releases), and the VMs with problems. With `only`, the first two are limited to this VM.
 pub(super) fn check_agent(
@@ -66,7 +84,8 @@ pub(super) fn check_agent(
     };
     let concerns = |vm: VmId| only.is_none_or(|only| only == vm);
     state.releases.retain(|release| concerns(release.vmid));
-    let attention = holds(&state, now);
+    let mut attention = holds(&state, now);
+    attention.extend(starved(&state, concerns));
     let works = match (inactivity_reason(&state, now), &state.agent.config_rejected) {
         (Some(why), _) => failed(Subject::Agent, why),
         // The faults of the file are findings of their own.

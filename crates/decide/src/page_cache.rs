@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use vm_autoscale_model::report::MANY_CACHE_MISSES;
 use vm_autoscale_model::{Mib, Moment, Reason, Resource, Size, VmView};
 
 use super::answer::PolicyAnswer;
@@ -17,8 +18,6 @@ use super::proposal::Proposal;
 use super::range::is_moved_by_proxmox;
 use super::stake::Wish;
 
-/// The reads per second at which a full cache is too small: 256 pages of a database, which keep a hard disk busy.
-const MANY_MISSES: Mib = Mib(2);
 /// The time for which a guest keeps its cache: the window of the policy `adaptive`.
 const KEPT: Duration = Duration::from_secs(3 * 3600);
 /// The time for which a guest keeps its cache if the reads came within [`AFTER_SHRINK`] of a shrink.
@@ -31,7 +30,9 @@ const NUMA_RESERVE: Mib = Mib::gib(2);
 
 /// The reads per second of a guest whose cache is too small.
 fn many_misses(vm: &VmView) -> Option<Mib> {
-    vm.memory.cache_misses.filter(|reads| *reads >= MANY_MISSES)
+    vm.memory
+        .cache_misses
+        .filter(|reads| *reads >= MANY_CACHE_MISSES)
 }
 
 /// Adds the reads of this tick to the time in which the guest keeps its cache.

@@ -13,6 +13,7 @@ mod recorder;
 mod rollup;
 mod segments;
 mod series;
+mod signs;
 mod store;
 mod trends;
 mod usage;

@@ -52,4 +52,29 @@ impl Reader {
             rows.iter().filter_map(span).collect()
         }))
     }
+
+    /// The last maximum of the CPU and of the memory of `vm` before `now`, with the time since which the guest has it.
+    ///
+    /// # Errors
+    /// The guest has no samples, or the database is not readable.
+    pub fn maximums(
+        &self,
+        vm: VmId,
+        now: Moment,
+    ) -> Result<[Option<(Moment, f64)>; 2], HistoryError> {
+        let changes = self.limits(vm, seconds(now) + 1)?;
+        Ok(
+            [(Resource::Cpu, 1), (Resource::Memory, 3)].map(|(resource, index)| {
+                let most = changes.last()?.1[index]?;
+                let kept = changes.iter().rev();
+                let (since, _) = kept
+                    .take_while(|(_, limits)| limits[index] >= Some(most))
+                    .last()?;
+                Some((
+                    Moment::from_millis(since * 1000),
+                    in_units(resource, most as f64),
+                ))
+            }),
+        )
+    }
 }

@@ -15,7 +15,7 @@ use vm_autoscale_model::{Moment, VmId};
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
     /// The agent has not created the database yet.
-    #[error("{} does not exist: the agent creates it when it starts", .0.display())]
+    #[error("{} does not exist: a running agent creates it within a minute", .0.display())]
     Missing(PathBuf),
     /// A newer version of the agent wrote the database.
     #[error("{} was written by a newer version of vm-autoscale", .0.display())]

@@ -15,10 +15,12 @@ use std::time::Duration;
 
 use super::meter::{ClockTimes, Meter, RunningVm};
 use super::segments::{LocalBudgetUse, Page};
+use super::signs::{self, Episodes, Unwritten};
 use super::store::{Batch, Guest};
 pub use past::write_past;
 pub use sample::Sample;
 use sample::Sums;
+use vm_autoscale_model::report::{Sign, SignKind};
 use vm_autoscale_model::{
     BudgetUse, Candidate, Cores, Mib, Moment, Plan, Power, Resource, Selection, Settings, Snapshot,
     VmId, VmView, Zone, lock, milliseconds,
@@ -61,6 +63,9 @@ pub struct Recorder {
     /// cannot be written.
     spent: Arc<Mutex<LocalBudgetUse>>,
     last_read: LastRead,
+    episodes: Episodes,
+    /// The signs that wait for the thread.
+    signs: Arc<Mutex<Unwritten>>,
 }
 
 impl Recorder {
@@ -74,7 +79,7 @@ impl Recorder {
         let (reports, news) = channel();
         let mut writer = Writer::new(path);
         let (spent, dropped) = (Arc::clone(&writer.spent), Arc::clone(&writer.dropped));
-        let last_read = writer.last_read.clone();
+        let (last_read, signs) = (writer.last_read.clone(), Arc::clone(&writer.signs));
         let writer = thread::Builder::new()
             .name("history".to_owned())
             .spawn(move || writer.write_all(&inbox, &reports))?;
@@ -92,6 +97,8 @@ impl Recorder {
             has_charged: false,
             spent,
             last_read,
+            episodes: Episodes::default(),
+            signs,
         })
     }
 
@@ -108,6 +115,15 @@ impl Recorder {
         longest: Duration,
         most: Mib,
     ) -> Option<Result<(), String>> {
+        for verdict in &plan.verdicts {
+            let vm = snapshot.vms.get(&verdict.vm);
+            let vm = vm.filter(|vm| vm.owner == snapshot.node);
+            if let Some((vm, has)) = vm.zip(verdict.allocation.get()) {
+                let (of, signs) = ((vm.id, verdict.resource), verdict.signs(vm));
+                (self.episodes).note(of, || vm.into(), has.value(), &signs, snapshot.at);
+            }
+        }
+        self.send_signs(snapshot.at);
         let pairs = plan.verdicts.chunk_by(|a, b| a.vm == b.vm);
         let samples = pairs.filter_map(|pair| match (pair, snapshot.vms.get(&pair[0].vm)) {
             // The agents of other nodes record their own VMs.
@@ -166,6 +182,38 @@ impl Recorder {
                     .max(0),
             );
         }
+    }
+
+    /// Records the `signs` of a guest that the decisions do not measure, and that has the memory `has` at `now`.
+    pub fn record_memory_signs(
+        &mut self,
+        guest: &Guest,
+        has: Mib,
+        signs: &[SignKind],
+        now: Moment,
+    ) {
+        let of = (guest.vmid, Resource::Memory);
+        (self.episodes).note(of, || guest.clone(), has.as_f64(), signs, now);
+        self.send_signs(now);
+    }
+
+    /// The signs of shortage that last for `resource` of `vm`.
+    pub fn lasting_signs(&self, vm: VmId, resource: Resource) -> Vec<Sign> {
+        self.episodes.lasting(vm, resource)
+    }
+
+    /// Hands the signs that began or ended to the thread. They take at most one place in its queue.
+    fn send_signs(&mut self, now: Moment) {
+        let due = self.episodes.take_due(now);
+        if due.is_empty() {
+            return;
+        }
+        let mut waiting = lock(&self.signs);
+        if let Some(entries) = self.entries.as_ref().filter(|_| waiting.is_empty()) {
+            // If the queue is full, each of its entries makes the thread look for signs.
+            let _ = entries.try_send(Entry::Signs);
+        }
+        signs::merge(&mut waiting, due);
     }
 
     /// Adds the allocation of each VM of this node to the ledger. `elapsed` is the time since the start of the agent by

@@ -13,7 +13,7 @@ use rusqlite::{Connection, ErrorCode, OptionalExtension, Transaction, params};
 use super::rollup::{roll_up, truncate};
 use super::usage::{Limits, Row};
 use file::check;
-pub(super) use file::set_aside;
+pub(super) use file::{has_table, set_aside};
 pub(super) use levels::{DAY, LEVELS, Level};
 use vm_autoscale_model::{GuestKind, Identity, Mib, VmId, VmName, VmView};
 

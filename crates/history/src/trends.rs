@@ -9,6 +9,7 @@ use super::reader::{HistoryError, Reader, seconds};
 use super::series::in_units;
 use super::store::{DAY, Guest, LEVELS};
 use super::usage::{Row, Usage, percentile};
+use vm_autoscale_model::report::GuestNeed;
 use vm_autoscale_model::{Amount, GuestKind, Moment, Resource, VmId, sufficient_size};
 
 /// The number of days for the growth.
@@ -62,8 +63,12 @@ pub struct FixedSize {
     pub for_95_percent: f64,
     /// The size if the highest 1 % of the peaks are ignored.
     pub for_99_percent: f64,
-    /// The size that would do: the highest peak with headroom.
+    /// The size that would do, as in `vm-autoscale report`. For a guest that is in no report, it is the highest peak with
+    /// headroom.
     pub for_all: f64,
+    /// The time from which `for_all` holds, while it is provisional.
+    #[serde(default)]
+    pub holds_from: Option<Moment>,
     /// Whether the VM used its whole allocation at such times, so that it may have needed more.
     pub at_least: bool,
     /// The mean allocation, for comparison.
@@ -100,6 +105,27 @@ pub struct TrendSamples {
     /// seconds since 1970. The current day comes in finer rows.
     days: Vec<(i64, Row)>,
     quarters: Vec<(i64, Row)>,
+    /// The guest in the report of its node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    assessed: Option<GuestNeed>,
+}
+
+impl Trends {
+    /// Takes the sizes that would do from the report about the guest, which also knows its configuration, its node and
+    /// its signs of shortage.
+    pub fn follow_report(&mut self, guest: &GuestNeed) {
+        for (trend, need) in [
+            (&mut self.cpu, &guest.cpu),
+            (&mut self.memory, &guest.memory),
+        ] {
+            if let Some((fixed, size)) = trend.fixed_size.as_mut().zip(need.size) {
+                fixed.for_95_percent = fixed.for_95_percent.min(size);
+                fixed.for_99_percent = fixed.for_99_percent.min(size);
+                (fixed.for_all, fixed.at_least) = (size, need.is_starved());
+                fixed.holds_from = need.holds_from;
+            }
+        }
+    }
 }
 
 impl Reader {
@@ -130,6 +156,7 @@ impl Reader {
                     kind,
                     days,
                     quarters,
+                    assessed: None,
                 });
             }
             (known, _) => known?.1.kind,
@@ -138,6 +165,7 @@ impl Reader {
             kind,
             days: self.rows(vm, 3, 0, now)?,
             quarters: self.rows(vm, 1, now - SIZE_DAYS * DAY, now)?,
+            assessed: None,
         })
     }
 }
@@ -148,6 +176,14 @@ impl TrendSamples {
     pub fn with(mut self, other: Self) -> Self {
         self.days.extend(other.days);
         self.quarters.extend(other.quarters);
+        self.assessed = self.assessed.or(other.assessed);
+        self
+    }
+
+    /// These samples with their `guest` in the report of this node, if it is there.
+    #[must_use]
+    pub fn assessed_as(mut self, guest: Option<&GuestNeed>) -> Self {
+        self.assessed = guest.cloned();
         self
     }
 
@@ -167,13 +203,17 @@ impl TrendSamples {
         for (day, row) in &days {
             months.entry(month_of(*day)).or_default().push(*row);
         }
-        Trends {
+        let mut trends = Trends {
             vmid: vm,
             kind: self.kind,
             cpu: trend(Resource::Cpu),
             memory: trend(Resource::Memory),
             months: months.into_iter().map(month).collect(),
+        };
+        if let Some(guest) = &self.assessed {
+            trends.follow_report(guest);
         }
+        trends
     }
 }
 
@@ -316,6 +356,7 @@ fn fixed_size(kind: GuestKind, resource: Resource, quarters: &[Usage]) -> Option
         for_95_percent: size(for_95),
         for_99_percent: size(for_99),
         for_all: size(for_all),
+        holds_from: None,
         at_least: full >= Some(for_95),
         had: in_units(resource, has as f64 / seconds as f64),
     })

@@ -163,6 +163,11 @@ impl Layout {
         self.below_root("run/rrdcached.sock")
     }
 
+    /// The logs and the index of the node's tasks.
+    pub fn tasks_dir(&self) -> PathBuf {
+        self.below_root("var/log/pve/tasks")
+    }
+
     /// The SSH client, with which root reaches the other nodes.
     pub fn ssh(&self) -> PathBuf {
         self.below_root("usr/bin/ssh")

@@ -247,6 +247,11 @@ impl NeedReport {
         self.sort_and_sum();
     }
 
+    /// The guest with the number `vm`.
+    pub fn guest(&self, vm: VmId) -> Option<&GuestNeed> {
+        self.guests.iter().find(|guest| guest.vmid == vm)
+    }
+
     /// The number of guests with `verdict`.
     pub fn count(&self, verdict: SizeVerdict) -> usize {
         self.guests.iter().filter(|g| g.verdict == verdict).count()

@@ -105,17 +105,17 @@ pub(super) struct WatchedContainer {
 
 /// The signs of shortage between two readings of the memory counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct ContainerShortageSigns {
+pub(super) struct ContainerShortageSigns {
     /// Whether processes were killed, waited for memory, or read back file pages that the kernel had just dropped.
-    short: bool,
+    pub(super) short: bool,
     /// Whether the kernel reclaimed memory at a limit. This is normal for a container that reads many files.
     at_limit: bool,
     /// Whether the kernel killed a process at the limit.
-    out_of_memory: bool,
+    pub(super) out_of_memory: bool,
 }
 
 impl ContainerShortageSigns {
-    fn between(before: &ContainerMemory, now: &ContainerMemory, span: Duration) -> Self {
+    pub(super) fn between(before: &ContainerMemory, now: &ContainerMemory, span: Duration) -> Self {
         if !now.was_full(before) {
             return Self::default();
         }

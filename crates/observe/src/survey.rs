@@ -7,13 +7,18 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 
-use super::container::container_power;
+use super::container::{ContainerShortageSigns, container_power};
 use super::guest::{self, GuestSystem, StatsTracker};
+use super::inspect::own_cache;
+use super::vm::cache_misses::CacheMisses;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{clock, pools};
+use vm_autoscale_model::report::{SignKind, is_full};
 use vm_autoscale_model::{
-    CapabilityCause, Cores, GuestKind, Mib, NodeName, Power, Reading, VmId, VmView,
+    CapabilityCause, Cores, GuestKind, MemoryNeed, Mib, NodeName, Power, Reading, Resource, VmId,
+    VmView,
 };
+use vm_autoscale_pve::container::ContainerMemory;
 use vm_autoscale_pve::{Cgroup, ContainerCgroup, QemuProcess, VmConfig, pmxcfs, qmp};
 
 /// The number of guests that are read at the same time.
@@ -73,6 +78,14 @@ pub struct GuestReading {
     pub memory_need: Result<Mib, String>,
     /// The memory of the node that the guest occupies, without huge pages.
     pub occupied: Option<Mib>,
+    /// Whether the guest swapped or waited for memory during `span`.
+    pub pressure: bool,
+    /// Whether the OOM killer ended a program of the guest during `span`.
+    pub out_of_memory: bool,
+    /// The reads per second of a VM with a full page cache.
+    pub cache_misses: Option<Mib>,
+    /// Whether the need can be a cache of the guest's own, such as the ZFS ARC.
+    pub may_be_cache: bool,
 }
 
 impl GuestReading {
@@ -93,6 +106,10 @@ impl GuestReading {
                 _ => "the guest does not run".to_owned(),
             }),
             occupied: None,
+            pressure: false,
+            out_of_memory: false,
+            cache_misses: None,
+            may_be_cache: false,
             guest,
             power,
         }
@@ -114,6 +131,27 @@ impl GuestReading {
             ..configured
         }
     }
+
+    /// The signs of a memory shortage in this reading, by the rule for managed guests.
+    pub fn memory_signs(&self) -> Vec<SignKind> {
+        let (Ok(need), Some(has)) = (&self.memory_need, self.memory) else {
+            return Vec::new();
+        };
+        let need = MemoryNeed {
+            need: *need,
+            includes_cache: false,
+            available: None,
+            pressure: self.pressure,
+            out_of_memory: self.out_of_memory,
+        };
+        need.signs(has, self.cache_misses)
+    }
+
+    /// Whether the guest used nearly all of its CPU during `span`.
+    pub fn is_cpu_full(&self) -> bool {
+        let both = self.cpu_need.zip(self.cores);
+        both.is_some_and(|(need, has)| is_full(Resource::Cpu, need.as_f64(), has.as_f64()))
+    }
 }
 
 /// The counters of the previous reading of each guest.
@@ -127,6 +165,8 @@ struct Counters {
     /// The process of a VM.
     pid: Option<u32>,
     statistics: StatsTracker,
+    cache_misses: CacheMisses,
+    container: Option<ContainerMemory>,
 }
 
 impl Survey {
@@ -183,10 +223,14 @@ async fn read_guest(
             .is_ok_and(|config| config.lock.is_some());
         let used = used.filter(|_| !is_locked || guest.kind == GuestKind::Lxc);
         reading.cpu_need = used.map(|used| Cores::from_f64(used.div_duration_f64(reading.span)));
-        counters.statistics = before.statistics;
+        (counters.statistics, counters.cache_misses) = (before.statistics, before.cache_misses);
+        if let Some((then, now)) = before.container.zip(counters.container) {
+            let signs = ContainerShortageSigns::between(&then, &now, reading.span);
+            (reading.pressure, reading.out_of_memory) = (signs.short, signs.out_of_memory);
+        }
     }
     if guest.kind == GuestKind::Qemu {
-        reading.memory_need = read_monitor(&layout, &mut reading, &mut counters.statistics).await;
+        reading.memory_need = read_monitor(&layout, &mut reading, &mut counters).await;
     }
     (reading, Some(counters))
 }
@@ -198,6 +242,7 @@ fn read_kernel(layout: &Layout, guest: LocalGuest) -> Result<(GuestReading, Coun
         Arc::clone(guest.valid_config().map_err(Power::Unknown)?),
     );
     let mut reading = GuestReading::unmeasured(guest, Power::Running);
+    let mut container = None;
     let (group, process) = match reading.guest.kind {
         GuestKind::Qemu => {
             let process =
@@ -218,6 +263,7 @@ fn read_kernel(layout: &Layout, guest: LocalGuest) -> Result<(GuestReading, Coun
                 .cores
                 .or_else(|| group.cpus().ok().map(Cores::whole));
             reading.occupied = memory.as_ref().ok().map(|memory| memory.occupied());
+            container = memory.as_ref().ok().copied();
             reading.memory_need = memory.map(|memory| memory.need());
             (group.common, None)
         }
@@ -228,23 +274,32 @@ fn read_kernel(layout: &Layout, guest: LocalGuest) -> Result<(GuestReading, Coun
         at: Instant::now(),
         pid: process.as_ref().map(QemuProcess::pid),
         statistics: StatsTracker::new(GuestSystem::of(&config, deflates)),
+        cache_misses: CacheMisses::default(),
+        container,
     };
     Ok((reading, counters))
 }
 
-/// Adds the run state and the balloon of a VM to `reading`. Returns its memory need.
+/// Adds the run state, the balloon and the signs of shortage of a VM to `reading`. Returns its memory need.
 async fn read_monitor(
     layout: &Layout,
     reading: &mut GuestReading,
-    statistics: &mut StatsTracker,
+    counters: &mut Counters,
 ) -> Result<Mib, String> {
     if !reading.guest.valid_config()?.has_balloon() {
         return Err(CapabilityCause::BalloonOff.into());
     }
     let socket = layout.qmp_socket(reading.guest.id);
-    let answers = Box::pin(qmp::query_guest_memory(&socket))
+    let questions = qmp::Questions {
+        disk_reads: counters.cache_misses.is_due,
+        ..qmp::Questions::default()
+    };
+    let answers = Box::pin(qmp::query_guest_memory_with(questions, &socket))
         .await
         .map_err(|e| e.to_string())?;
+    let system = counters.statistics.system();
+    counters.cache_misses.record(clock::now(), &answers, system);
+    reading.cache_misses = counters.cache_misses.per_second();
     if let Some(status) = answers.status.ok().filter(|status| !status.running) {
         let why = format!("the VM has the state {}", status.word);
         (reading.power, reading.cpu_need) = (Power::Suspended(status.word), None);
@@ -253,13 +308,17 @@ async fn read_monitor(
     let both = answers.balloon?.zip(answers.guest_stats?);
     let (balloon, stats) = both.ok_or(CapabilityCause::NoBalloonDevice)?;
     reading.memory = Some(balloon.actual);
+    reading.may_be_cache = system == GuestSystem::Linux && own_cache(&stats).is_some();
     match guest::need(
         (balloon.actual, answers.memory.ok()),
         &stats,
         clock::now(),
-        statistics,
+        &mut counters.statistics,
     ) {
-        Reading::Known { value, .. } => Ok(value.need),
+        Reading::Known { value, .. } => {
+            (reading.pressure, reading.out_of_memory) = (value.pressure, value.out_of_memory);
+            Ok(value.need)
+        }
         Reading::Unknown(why) => Err(why),
     }
 }

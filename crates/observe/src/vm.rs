@@ -1,6 +1,6 @@
 //! The state of one VM between ticks: its counters, the last answers of QEMU, and the view that is made from them.
 
-mod cache_misses;
+pub(super) mod cache_misses;
 mod cpu;
 mod memory;
 mod spike;

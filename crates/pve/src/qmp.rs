@@ -93,7 +93,18 @@ pub async fn query_monitor(socket: &Path, limit: Duration) -> Result<Answers, Qm
 /// # Errors
 /// As [`query_monitor_for`].
 pub async fn query_guest_memory(socket: &Path) -> Result<Answers, QmpError> {
-    let visit = |limit| query_monitor_for(Questions::default(), socket, limit);
+    query_guest_memory_with(Questions::default(), socket).await
+}
+
+/// The same as [`query_guest_memory`], with further `questions`.
+///
+/// # Errors
+/// As [`query_monitor_for`].
+pub async fn query_guest_memory_with(
+    questions: Questions,
+    socket: &Path,
+) -> Result<Answers, QmpError> {
+    let visit = |limit| query_monitor_for(questions, socket, limit);
     until_whole(visit, |answers| {
         answers.as_ref().is_ok_and(|it| !it.are_cut_off())
     })

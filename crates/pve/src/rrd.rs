@@ -3,11 +3,13 @@
 
 mod cached;
 mod cpu;
+mod destroyed;
 
 use serde::Deserialize;
 
 pub use cached::{RrdcachedError, cpu_records};
 pub use cpu::{CpuRecord, RECORDED};
+pub use destroyed::destroyed_guests;
 
 use super::error::CommandError;
 use super::pvesh::{Pvesh, fraction};

@@ -52,6 +52,9 @@ pub struct State {
     pub problems: Vec<LastingProblem>,
     /// The managed VMs, by number.
     pub vms: Vec<VmState>,
+    /// The last time at which the agent found another verdict or advice for a guest, managed or not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub assessed: Option<Moment>,
     /// The last report about all guests, for the metrics. Only the daemon has it.
     #[serde(skip)]
     pub report: Option<std::sync::Arc<vm_autoscale_model::report::NeedReport>>,
@@ -301,6 +304,7 @@ impl State {
             node: snapshot.node.clone(),
             agent,
             releases: Vec::new(),
+            assessed: None,
             report: None,
             failover: None,
             problems: Vec::new(),

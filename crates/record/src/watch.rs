@@ -6,9 +6,11 @@ mod host_kills;
 mod ordinary;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use vm_autoscale_model::present;
+use vm_autoscale_model::report::{GuestNeed, NeedReport};
 use vm_autoscale_model::{
     Event, EventKind, Hold, Moment, Plan, Problem, ProblemEnd, ProgramAnswer, Reason, Resource,
     Selection, Settings, Snapshot, Verdict, VmId, VmRef, VmView,
@@ -74,6 +76,8 @@ pub struct ProblemTracker {
     /// The number of programs that the kernel of each guest had killed at its last event, and the time of that event.
     killed: BTreeMap<VmId, (u64, Option<Moment>)>,
     host_kills: HostKills,
+    /// The verdicts about the guests of this node, managed or not.
+    report: Option<Arc<NeedReport>>,
     /// Whether the cluster was seen without quorum since [`Problem::Quorum`] began. Otherwise /etc/pve was unreadable.
     has_lost_quorum: bool,
     /// The time of the last evaluation.
@@ -101,6 +105,11 @@ impl ProblemTracker {
             Some(why) => self.noted.insert(problem, why),
             None => self.noted.remove(&problem),
         };
+    }
+
+    /// Stores the present verdicts about the guests of this node.
+    pub fn note_report(&mut self, report: Option<Arc<NeedReport>>) {
+        self.report = report;
     }
 
     /// Stores the kernel's `count` of OOM kills among the VMs, and the `running` VMs of this node with their uptimes. `guest`
@@ -255,19 +264,30 @@ impl ProblemTracker {
         self.has_lost_quorum &= self.problems.contains_key(&Problem::Quorum);
         self.has_lost_quorum |= snapshot.cluster.quorate.get() == Some(false);
         let (ended, has_lost_quorum) = (&mut self.ended, self.has_lost_quorum);
+        let report = self.report.as_deref();
         self.problems.retain(|what, problem| {
             if found.contains_key(what) {
                 return true;
             }
             let gone = *problem.gone.get_or_insert(now);
             let absent = now.since(problem.last_found);
-            let damped = problem.reported && problem.returned && absent < RECURRENCE_WINDOW;
+            let absence = absence(what, problem.vm.as_ref(), snapshot, plan);
+            // A problem does not return after a release, a move or the undo of `rightsize`.
+            let can_return = match (what, &absence) {
+                (Problem::Rightsized(vm), _) => (report.and_then(|report| report.guest(*vm)))
+                    .is_some_and(|guest| guest.rightsized.is_some()),
+                (Problem::HostFull(_), _) => true,
+                (_, Absence::NotJudged(ProblemEnd::NotManaged | ProblemEnd::Moved)) => false,
+                _ => true,
+            };
+            let damped =
+                problem.reported && problem.returned && can_return && absent < RECURRENCE_WINDOW;
             // A single contrary reading, such as a second of less load, does not end a shortage.
             let interrupted = absent < report_delay(what) / 6;
             if damped || interrupted {
                 return true;
             }
-            let why = match absence(what, problem.vm.as_ref(), snapshot, plan) {
+            let why = match absence {
                 Absence::Hidden if problem.reported => return true,
                 // This problem concerns the node. After the VM has left, the node has room again.
                 Absence::NotJudged(_) if matches!(what, Problem::HostFull(_)) => None,
@@ -321,6 +341,18 @@ impl ProblemTracker {
         }
 
         // Problems of single VMs.
+        let report = self.report.as_deref();
+        for guest in report.iter().flat_map(|report| &report.guests) {
+            if let Some(why) = guest.rightsize_problem(now) {
+                let vm = VmRef {
+                    id: guest.vmid,
+                    name: guest.name.clone(),
+                    tags: guest.tags.clone(),
+                    kind: guest.kind,
+                };
+                degraded(Problem::Rightsized(guest.vmid), Some(vm), why);
+            }
+        }
         for (victim, kill) in &self.host_kills.recent {
             degraded(Problem::Killed(*victim), kill.vm.clone(), kill.why.clone());
         }
@@ -357,11 +389,12 @@ impl ProblemTracker {
             }
         }
         for verdict in &plan.verdicts {
+            let assessed = || report.and_then(|report| report.guest(verdict.vm));
             let problem = match snapshot.vms.get(&verdict.vm) {
                 Some(vm) if is_ordinary(verdict, vm, settings) => {
-                    is_short(verdict, vm).then(|| shortage(verdict))
+                    is_short(verdict, vm).then(|| shortage(verdict, assessed()))
                 }
-                _ => problem(verdict, settings),
+                _ => problem(verdict, settings, assessed),
             };
             if let Some((what, kind)) = problem {
                 found.insert(what, (vm_ref(verdict.vm), kind));
@@ -398,7 +431,7 @@ fn report_delay(problem: &Problem) -> Duration {
     match problem {
         // The parts that report the last two problems have already waited.
         Problem::Quorum | Problem::Pause | Problem::History | Problem::PveApi => Duration::ZERO,
-        Problem::Killed(_) => Duration::ZERO,
+        Problem::Killed(_) | Problem::Rightsized(_) => Duration::ZERO,
         Problem::Unmeasured(..) | Problem::Unreadable(_) => UNMEASURED,
         Problem::KeptSmall(..) => KEPT_SMALL,
         _ => SUSTAINED,
@@ -430,16 +463,23 @@ fn program_problem(vm: &VmView, settings: &Settings) -> Option<String> {
 }
 
 /// The problem of a VM that is short and has no lever, with the event.
-fn shortage(verdict: &Verdict) -> (Problem, EventKind) {
+fn shortage(verdict: &Verdict, assessed: Option<&GuestNeed>) -> (Problem, EventKind) {
     let what = Problem::AtMax(verdict.vm, verdict.resource);
-    let why = present::short_without_lever(verdict);
+    let why = present::short_without_lever(verdict, assessed);
     (what.clone(), EventKind::Degraded { what, why })
 }
 
 /// The problem that a verdict reports, if any, with the event.
-fn problem(verdict: &Verdict, settings: &Settings) -> Option<(Problem, EventKind)> {
+fn problem<'a>(
+    verdict: &Verdict,
+    settings: &Settings,
+    assessed: impl Fn() -> Option<&'a GuestNeed>,
+) -> Option<(Problem, EventKind)> {
     let (vm, resource) = (verdict.vm, verdict.resource);
-    let why = present::verdict_problem(verdict, &settings.host)?;
+    let why = match verdict.reason {
+        Reason::AtMax { .. } | Reason::AtCeiling { .. } => verdict.way_to_grow(assessed()),
+        _ => present::verdict_problem(verdict, &settings.host)?,
+    };
     let (problem, needed) = match &verdict.reason {
         Reason::AtMax { max, wants, .. } => (Problem::AtMax(vm, resource), Some((*wants, *max))),
         Reason::AtCeiling { ceiling, wants } => {

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use super::judge::Observed;
+use super::judge::{Observed, Sizes};
 use super::node::NodeFacts;
 use super::past::Past;
 use super::resize::Resize;
-use vm_autoscale_model::report::{GuestNeed, NextCommand, ResourceNeed, SizeVerdict};
+use vm_autoscale_model::report::{GuestNeed, NextCommand, ResourceNeed, Sign, SizeVerdict};
 use vm_autoscale_model::{Cores, GuestKind, Mib, Moment, NodeName, OwnerSettings, Power, Resource};
 use vm_autoscale_observe::GuestReading;
-use vm_autoscale_pve::{Hotplug, VmConfig};
+use vm_autoscale_pve::VmConfig;
 
 /// The options whose pending values change the size of a guest, or its levers.
 const SIZE_OPTIONS: [&str; 8] = [
@@ -40,58 +40,84 @@ impl Assessor {
             config: &config,
             node: &self.facts,
         };
-        let judge = |resource: Resource, has, now, past| match reading.power {
-            Power::Stopped => ResourceNeed {
-                verdict: SizeVerdict::Stopped,
-                has,
-                ..ResourceNeed::default()
-            },
-            _ => Observed {
+        let own = self.facts.baselines.get(&reading.guest.id);
+        let rightsized = self.facts.rightsized.get(&reading.guest.id).copied();
+        let judge = |resource, [has, usable, own, now]: [Option<f64>; 4], past: Past| {
+            let Some(has) = has.filter(|_| reading.power != Power::Stopped) else {
+                let is_stopped = reading.power == Power::Stopped;
+                return ResourceNeed {
+                    verdict: if is_stopped {
+                        SizeVerdict::Stopped
+                    } else {
+                        SizeVerdict::Unknown
+                    },
+                    has,
+                    configured: own.or(has),
+                    ..ResourceNeed::default()
+                };
+            };
+            let resized = rightsized.and_then(|done| done.resource(resource));
+            let observed = Observed {
                 resource,
-                has,
+                at: self.at,
+                managed,
+                sizes: Sizes {
+                    has,
+                    usable: usable.unwrap_or(has),
+                    own: own.unwrap_or(has),
+                    staged: resized.filter(|it| it.staged).map(|it| it.to),
+                },
                 now,
                 past,
-            }
-            .judge(self.at, |peak| {
-                resize.sufficient(resource.amount(peak)).value()
-            }),
+            };
+            observed.judge(|peak| resize.sufficient(resource.amount(peak)).value())
         };
 
         let [has, now] = [reading.cores, reading.cpu_need].map(|cores| cores.map(Cores::as_f64));
         // QEMU's own threads can raise the usage above the vCPUs.
-        let mut cpu = judge(
-            Resource::Cpu,
-            has,
-            now.zip(has).map(|(now, has)| now.min(has)),
-            cpu,
-        );
-        if config.cores == 0 && config.cpulimit.is_none() && cpu.verdict == SizeVerdict::Oversized {
+        let now = now.zip(has).map(|(now, has)| now.min(has));
+        let own_cores = own.and_then(|own| self.cores_of(own));
+        let mut cpu = judge(Resource::Cpu, [has, has, own_cores, now], cpu);
+        if config.cores == 0 && config.cpulimit.is_none() && !cpu.is_starved() {
             // A container without a limit shares the CPUs of the node; it has no size to reduce.
-            (cpu.verdict, cpu.size) = (SizeVerdict::Fits, cpu.has);
+            cpu.no_advice = None;
         }
+
         // The balloon that pvestatd moves is no size that the admin chose.
-        let has = reading.memory.map(|now| {
-            if config.is_auto_ballooned() {
-                config.memory
-            } else {
-                now
-            }
+        let has = reading.memory.map(|now| match config.is_auto_ballooned() {
+            true => config.memory,
+            false => now,
         });
-        let now = reading.memory_need.as_ref().ok().map(|need| need.as_f64());
+        let now = reading.memory_need.as_ref().ok().copied();
         // Earlier releases stored samples with page cache for a managed guest without statistics. A recent sample shows
         // that the guest has statistics, and that only this reading failed.
         let last = memory.spans.last().map(|span| self.at.since(span.from));
         if now.is_none() && last.is_some_and(|age| age > RECENT_SAMPLE) {
             memory.spans.clear();
         }
-        let mut memory = judge(Resource::Memory, has.map(Mib::as_f64), now, memory);
+        memory
+            .signs
+            .extend(reading.memory_signs().into_iter().map(|kind| Sign {
+                kind,
+                last: self.at,
+                size: reading.memory.unwrap_or_default().as_f64(),
+                lasts: true,
+            }));
+        let sizes = [
+            has,
+            reading.memory,
+            own.map(OwnerSettings::most_memory),
+            now,
+        ];
+        let mut memory = judge(
+            Resource::Memory,
+            sizes.map(|it| it.map(Mib::as_f64)),
+            memory,
+        );
+        memory.may_be_cache = reading.may_be_cache;
         if reading.power != Power::Stopped {
             memory.missing.extend(reading.memory_need.clone().err());
         }
-
-        let own = self.facts.baselines.get(&reading.guest.id);
-        cpu.configured = own.and_then(|own| self.cores_of(own)).or(cpu.has);
-        memory.configured = own.map(|own| own.most_memory().as_f64()).or(memory.has);
 
         let pending = config
             .pending
@@ -111,7 +137,7 @@ impl Assessor {
             freed_mib: Mib::ZERO,
             freed_live_mib: Mib::ZERO,
             pending: pending.cloned().collect(),
-            rightsized: None,
+            rightsized,
             next: Vec::new(),
         };
         guest.freed_mib = freed(&guest, reading, &config);
@@ -119,7 +145,7 @@ impl Assessor {
             guest.freed_live_mib = guest.freed_mib;
         }
         if reading.guest.valid_config().is_ok() && reading.power != Power::Stopped {
-            guest.next = next_commands(&guest, &resize);
+            guest.next = next_commands(&guest, &config, self.at);
         }
         guest
     }
@@ -133,13 +159,10 @@ impl Assessor {
     }
 }
 
-/// The more urgent verdict. Spare cores cost nothing, so only many of them make a guest oversized.
+/// The more urgent verdict. An idle guest with too much memory is idle.
 fn verdict(cpu: &ResourceNeed, memory: &ResourceNeed) -> SizeVerdict {
-    const MANY_CORES: f64 = 4.0;
-    let spare = cpu.has.zip(cpu.size).map_or(0.0, |(has, size)| has - size);
     match (cpu.verdict, memory.verdict) {
         (SizeVerdict::Idle, SizeVerdict::Oversized) => SizeVerdict::Idle,
-        (SizeVerdict::Oversized, memory) if spare < MANY_CORES => memory,
         (cpu, memory) => cpu.min(memory),
     }
 }
@@ -165,70 +188,44 @@ fn shrinks_live(guest: &GuestNeed, config: &VmConfig) -> bool {
             && config.pinned_because().is_none())
 }
 
-fn next_commands(guest: &GuestNeed, resize: &Resize<'_>) -> Vec<NextCommand> {
-    let (id, config) = (guest.vmid, resize.config);
-    let own = |command: String, effect: &str| NextCommand {
-        command: format!("vm-autoscale {command}"),
-        effect: effect.to_owned(),
-    };
-    let larger = |need: &ResourceNeed| {
-        need.size.filter(|_| {
-            (need.verdict == SizeVerdict::Starved || !guest.managed) && need.size > need.has
-        })
-    };
-    let (cpus, memory) = (larger(&guest.cpu), larger(&guest.memory));
-    let plugs = |what| config.hotplug.contains(&what);
-    let needs_preparation = guest.kind == GuestKind::Qemu
-        && (cpus.is_some_and(|cpus| !plugs(Hotplug::Cpu) || cpus > config.max_vcpus().into())
-            || memory.is_some_and(|size| !plugs(Hotplug::Memory) && size > config.memory.as_f64()));
-
+fn next_commands(guest: &GuestNeed, config: &VmConfig, now: Moment) -> Vec<NextCommand> {
+    let (id, is_vm) = (guest.vmid, guest.kind == GuestKind::Qemu);
     let mut next = Vec::new();
-    if cpus.or(memory).is_some() {
-        let cpus = cpus.map_or_else(String::new, |cpus| format!(" --cpu ..{cpus}"));
-        let memory = memory.map_or_else(String::new, |mib| match Mib::from_f64(mib).0 {
-            mib if mib.is_multiple_of(1024) => format!(" --memory ..{}GiB", mib / 1024),
-            mib => format!(" --memory ..{mib}MiB"),
-        });
-        let manage = format!("manage {id}{cpus}{memory}");
-        next.push(match needs_preparation {
-            true => own(
-                format!("{manage} && vm-autoscale prepare {id}"),
-                "Let the guest grow when it needs more, after one power cycle",
-            ),
-            false => own(manage, "Let the guest grow live when it needs more"),
-        });
-    } else if !guest.managed && guest.excess() > Mib::ZERO && shrinks_live(guest, config) {
-        next.push(own(
-            format!("manage {id}"),
-            "Let the agent take unused memory, live, when the node needs it",
-        ));
+    let mut offer = |command: String, effect: &str| {
+        let effect = effect.to_owned();
+        next.push(NextCommand { command, effect });
+    };
+    let own = |command: &str| format!("vm-autoscale {command} {id}");
+
+    if !guest.starved_after_rightsize(now).is_empty() {
+        offer(own("rightsize") + " --undo", "Bring the earlier size back");
     }
-    if guest.kind == GuestKind::Qemu && guest.memory.peak.is_none() {
-        next.push(match config.has_balloon() {
-            true => own(
-                format!("doctor {id}"),
-                "See why the guest does not report its memory",
-            ),
-            false => own(
-                format!("prepare {id}"),
-                "See how the VM gets a balloon device, which reports the need",
-            ),
-        });
+    if let Some(command) = guest.grow_command() {
+        offer(command, "Let the guest grow when it needs more");
+    }
+    if guest.cpu.advised.or(guest.memory.advised).is_some() {
+        offer(own("rightsize"), "Set the size that would do");
+    }
+    // Only a VM lends memory. The limit of a container holds none back.
+    if is_vm && !guest.managed && guest.excess() > Mib::ZERO && shrinks_live(guest, config) {
+        offer(
+            own("manage"),
+            "Let the agent take unused memory, live, when the node needs it",
+        );
+    }
+    match config.has_balloon() {
+        _ if !is_vm || guest.memory.peak.is_some() => {}
+        true => offer(
+            own("doctor"),
+            "See why the guest does not report its memory",
+        ),
+        false => offer(
+            own("prepare"),
+            "See how the VM gets a balloon device, which reports the need",
+        ),
     }
     if guest.managed {
-        next.push(own(
-            format!("explain {id}"),
-            "See what the agent does for the guest",
-        ));
-        return next;
+        offer(own("explain"), "See what the agent does for the guest");
     }
-    // A fixed size cannot be corrected in time, so a smaller one needs the evidence of a whole day.
-    let fixed = |need: &ResourceNeed| {
-        larger(need).or(need
-            .size
-            .filter(|_| !need.provisional && need.size < need.has))
-    };
-    let cpus = fixed(&guest.cpu).map(|cpus| Cores::from_f64(cpus).ceil());
-    next.extend(resize.command(cpus, fixed(&guest.memory).map(Mib::from_f64)));
     next
 }

@@ -1,11 +1,15 @@
-//! The verdict about one resource, from its present reading and its past.
+//! The verdict about one resource and the size that would do, from its present reading, its past and its signs of
+//! shortage. `report`, `trends`, `rightsize` and the page all show this size.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::past::Past;
 use vm_autoscale_history::NeedSpan;
-use vm_autoscale_model::report::{Evidence, ResourceNeed, SizeVerdict};
-use vm_autoscale_model::{Mib, Moment, Resource, memory_margin};
+use vm_autoscale_model::report::{
+    EVIDENCE_FOR_LESS, Evidence, NoAdvice, ResourceNeed, Sign, SignKind, SizeVerdict, is_full,
+};
+use vm_autoscale_model::{Moment, Resource};
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// A shorter past can lack the daily peak.
@@ -14,8 +18,12 @@ const DAY: Duration = Duration::from_secs(86_400);
 const LEAST_PAST: Duration = Duration::from_secs(600);
 /// A guest is starved if it is full for this share of the time, half an hour a day. A boot or an upgrade is shorter.
 const STARVED_SHARE: f64 = 0.02;
+/// The mean of a longer span hides a shortage of that length.
+const FINE: Duration = Duration::from_secs(1800);
 /// A guest is also starved if it is full now, and was for this time.
 const STARVED_LATELY: Duration = Duration::from_secs(1800);
+/// A guest is also starved if its memory ran out on this many days of the last week.
+const STARVED_DAYS: usize = 3;
 /// A guest is idle if its busiest minutes stay below this number of cores for [`IDLE_SHARE`] of the time.
 pub(crate) const IDLE_CORES: f64 = 0.1;
 const IDLE_SHARE: f64 = 0.95;
@@ -24,135 +32,257 @@ pub(crate) const TIGHT: f64 = 0.9;
 /// The most values of a chart.
 const CHART_POINTS: usize = 48;
 
+/// The sizes of one resource, in cores or MiB.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Sizes {
+    /// The present size.
+    pub(crate) has: f64,
+    /// The part of `has` that the guest can use now: less under auto-ballooning.
+    pub(crate) usable: f64,
+    /// The owner's size.
+    pub(crate) own: f64,
+    /// The size that `rightsize` has staged.
+    pub(crate) staged: Option<f64>,
+}
+
 /// The evidence about one resource, in cores or MiB.
 pub(crate) struct Observed {
     pub(crate) resource: Resource,
-    pub(crate) has: Option<f64>,
+    pub(crate) at: Moment,
+    pub(crate) managed: bool,
+    pub(crate) sizes: Sizes,
     pub(crate) now: Option<f64>,
     pub(crate) past: Past,
 }
 
 impl Observed {
-    /// The verdict at the time `at`. `sufficient` gives the size that would do for a peak.
-    pub(crate) fn judge(mut self, at: Moment, sufficient: impl Fn(f64) -> f64) -> ResourceNeed {
+    /// The verdict and the advice. `sufficient` gives the size for a peak: with headroom, and one that can be set.
+    pub(crate) fn judge(mut self, sufficient: impl Fn(f64) -> f64) -> ResourceNeed {
         if self.past.length() < LEAST_PAST {
             self.past.spans.clear();
         }
-        let length = self.past.length();
+        self.end_remedied_signs();
+        let (Sizes { has, own, .. }, length) = (self.sizes, self.past.length());
         let mut need = ResourceNeed {
-            has: self.has,
+            has: Some(has),
+            configured: Some(own),
             now: self.now,
+            signs: self.gravest_signs(),
             missing: self.past.missing.take().into_iter().collect(),
             ..ResourceNeed::default()
         };
-        let Some((has, peak)) = self.has.zip(self.peak()) else {
+        let Some(peak) = self.peak() else {
             return need;
         };
 
-        let (size, full) = (
-            sufficient(peak),
-            self.past.time_with(|span| self.was_full(span, has)),
-        );
-        need.provisional = length < DAY;
-        // The CPU usage of some hours says nothing about a day. That of memory changes much less.
-        let can_shrink = !need.provisional || self.resource == Resource::Memory;
-        let was_often_full = full >= length.max(DAY).mul_f64(STARVED_SHARE);
-        let (verdict, size) = if was_often_full
-            || self.is_full_lately(has)
-            || self.ran_out_of_memory(peak, has)
-        {
-            (SizeVerdict::Starved, size.max(has))
-        } else if can_shrink && self.is_idle() {
-            (SizeVerdict::Idle, size.min(has))
-        } else if can_shrink && self.is_much_smaller(size, has) {
-            (SizeVerdict::Oversized, size)
+        let is_starved = self.is_starved();
+        let by_peak = sufficient(peak);
+        let least = by_peak.max(self.floor(is_starved, &sufficient));
+        let (verdict, size) = if is_starved {
+            (SizeVerdict::Starved, least.max(has).max(own))
+        } else if self.resource == Resource::Memory && self.is_much_smaller(least) {
+            (SizeVerdict::Oversized, least)
+        } else if self.is_idle() {
+            (SizeVerdict::Idle, has)
         } else if peak * TIGHT > has || (self.resource == Resource::Memory && peak > has * TIGHT) {
             // The guest was nearly full at its peak, or larger than now, for example by the agent.
-            (SizeVerdict::Fits, size.max(has))
+            (SizeVerdict::Fits, least.max(has))
         } else {
             (SizeVerdict::Fits, has)
         };
-        ResourceNeed {
+        let wait = self.wait();
+        need = ResourceNeed {
             verdict,
             peak: Some(rounded(peak)),
             size: Some(size),
-            evidence: Some(if length.is_zero() {
-                Evidence::Now
-            } else {
-                self.past.source
+            least: Some(least),
+            evidence: Some(match length.is_zero() {
+                true => Evidence::Now,
+                false => self.past.source,
             }),
             days: rounded(length.div_duration_f64(DAY)),
-            full_hours: rounded(full.div_duration_f64(HOUR)),
+            provisional: !wait.is_zero(),
+            holds_from: (!wait.is_zero()).then(|| self.at + wait),
+            full_hours: rounded(self.time_full(|_| true).div_duration_f64(HOUR)),
             from: self.past.spans.first().map(|span| span.from),
-            chart: chart(&self.past.spans, at),
+            chart: chart(&self.past.spans, self.at),
             ..need
+        };
+        self.advise(&mut need, size, [by_peak, least]);
+        need
+    }
+
+    /// Adds the advice to `need`. `by_peak` is `least` without the signs.
+    fn advise(&self, need: &mut ResourceNeed, size: f64, [by_peak, least]: [f64; 2]) {
+        let Sizes {
+            has, usable, own, ..
+        } = self.sizes;
+        // The agent serves the peaks of a managed guest that is not starved.
+        let is_tight = !self.managed && self.resource == Resource::Memory;
+        let grows = (need.is_starved() || is_tight) && size > has.max(own);
+        let is_in_reach = self.reach().is_some_and(|(_, most)| most >= size);
+        // The agent grows a guest for its cache only up to the owner's size.
+        let lasting = Vec::from_iter(need.signs.iter().filter(|sign| sign.lasts));
+        let is_for_cache = matches!(lasting[..], [sign] if sign.kind == SignKind::CacheMisses);
+        need.grow_to = (grows && !is_in_reach && !is_for_cache).then_some(size);
+
+        let changes = grows || need.verdict == SizeVerdict::Oversized;
+        need.no_advice = match self.sizes.staged {
+            Some(staged) if changes && staged >= size && (grows || staged < own) => {
+                Some(NoAdvice::Staged)
+            }
+            _ if grows => None,
+            _ if need.is_starved() && usable < own => Some(NoAdvice::HeldBelow),
+            _ if need.is_starved() => Some(NoAdvice::NoRoom),
+            _ if !self.is_much_smaller(by_peak) => None,
+            _ if !self.is_much_smaller(least) => Some(NoAdvice::WasShort),
+            _ if need.provisional => Some(NoAdvice::TooEarly),
+            _ if self.resource == Resource::Cpu => Some(NoAdvice::GainsNothing),
+            _ => None,
+        };
+        need.advised = (changes && need.no_advice.is_none()).then_some(size);
+    }
+
+    /// The agent reads an unmanaged guest only once a minute, so it can have missed that the guest has grown.
+    fn end_remedied_signs(&mut self) {
+        for sign in self.past.signs.iter_mut().filter(|_| !self.managed) {
+            sign.lasts &= sign.size * 1.02 >= self.sizes.usable;
         }
+    }
+
+    /// One sign of each kind: the lasting one, or else the last one at the largest size.
+    fn gravest_signs(&self) -> Vec<Sign> {
+        let mut signs = self.past.signs.clone();
+        signs.sort_by(|a, b| {
+            let by_kind = (a.kind, b.lasts).cmp(&(b.kind, a.lasts));
+            (by_kind.then(b.size.total_cmp(&a.size))).then(b.last.cmp(&a.last))
+        });
+        signs.dedup_by_key(|sign| sign.kind);
+        signs
+    }
+
+    fn kills(&self) -> impl Iterator<Item = &Sign> {
+        (self.past.signs.iter()).filter(|sign| sign.kind == SignKind::OomKill)
     }
 
     fn peak(&self) -> Option<f64> {
-        let past = self
-            .past
-            .spans
-            .iter()
-            .map(|span| span.peak)
-            .reduce(f64::max);
+        let spans = self.past.spans.iter().map(|span| span.peak);
+        let past = spans.reduce(f64::max);
         match self.resource {
             // The present reading covers seconds, not a minute.
             Resource::Cpu => past.or(self.now),
-            Resource::Memory => past.into_iter().chain(self.now).reduce(f64::max),
+            Resource::Memory => {
+                let measured = past.into_iter().chain(self.now).reduce(f64::max)?;
+                let unseen = self.kills().map(|kill| kill.size);
+                Some(
+                    unseen
+                        .chain(self.past.recorded_peak)
+                        .fold(measured, f64::max),
+                )
+            }
         }
     }
 
-    fn is_full(&self, need: f64, size: f64) -> bool {
-        let least_free = match self.resource {
-            Resource::Cpu => size * 0.1,
-            Resource::Memory => {
-                (size * 0.05).min(2.0 * memory_margin(Mib::from_f64(need)).as_f64())
-            }
+    /// The least size that the signs allow: one with headroom above each size at which the guest was short. A shortage
+    /// that is over forbids a cut, and asks for no more than the owner's size.
+    fn floor(&self, is_starved: bool, sufficient: impl Fn(f64) -> f64) -> f64 {
+        let floor = |sign: &Sign| match is_starved && sign.lasts {
+            true => sufficient(sign.size),
+            false => sufficient(sign.size).min(self.sizes.own),
         };
-        size - need <= least_free
+        self.past.signs.iter().map(floor).fold(0.0, f64::max)
     }
 
-    /// A shortage at a size below the present one is remedied already.
-    fn was_full(&self, span: &NeedSpan, has: f64) -> bool {
-        self.is_full(span.mean, span.has.max(has))
+    /// The time until the evidence suffices for a smaller size. An OOM kill hides the peak, so the week begins again.
+    fn wait(&self) -> Duration {
+        let since_kills = self.kills().map(|kill| self.at.since(kill.last));
+        EVIDENCE_FOR_LESS.saturating_sub(since_kills.fold(self.past.length(), Duration::min))
     }
 
-    /// Full memory kills programs, so once is enough. A peak above all known sizes shows that the guest grew in time.
-    fn ran_out_of_memory(&self, peak: f64, has: f64) -> bool {
-        let largest = self
-            .past
-            .spans
-            .iter()
-            .map(|span| span.has)
-            .fold(has, f64::max);
-        self.resource == Resource::Memory && peak <= largest && self.is_full(peak, largest)
+    fn is_starved(&self) -> bool {
+        self.past.signs.iter().any(|sign| sign.lasts)
+            || self.was_often_full()
+            || self.is_full_lately()
+            || self.runs_out_of_memory_often()
     }
 
-    fn is_full_lately(&self, has: f64) -> bool {
-        let last = self
-            .past
-            .spans
-            .iter()
-            .rev()
-            .take_while(|span| self.was_full(span, has));
-        self.now.is_some_and(|now| self.is_full(now, has))
+    /// The maximum of a managed guest, and the time since which it has that maximum.
+    fn reach(&self) -> Option<(Moment, f64)> {
+        self.past.maximum.filter(|_| self.managed)
+    }
+
+    /// The size that the guest could have now in place of the `size` that it had at `then`. A shortage below the present
+    /// size is remedied, and so is one from before the agent could grow the guest.
+    fn remedied(&self, size: f64, then: Moment) -> f64 {
+        let later = self.reach().filter(|(since, _)| then < *since);
+        size.max(self.sizes.usable)
+            .max(later.map_or(0.0, |(_, most)| most))
+    }
+
+    /// The time of the `counted` spans whose means prove that the guest was full.
+    fn time_full(&self, counted: impl Fn(&NeedSpan) -> bool) -> Duration {
+        self.past.time_with(|span| {
+            counted(span) && is_full(self.resource, span.mean, self.remedied(span.has, span.from))
+        })
+    }
+
+    /// Long spans prove neither a shortage of some hours nor its absence. So the share of the short spans decides, if the
+    /// peaks and the means of the long ones allow that share, too.
+    fn was_often_full(&self) -> bool {
+        let is_often = |full: Duration, of: Duration| full >= of.max(DAY).mul_f64(STARVED_SHARE);
+        let is_fine = |span: &NeedSpan| span.length <= FINE;
+        let most_full = |span: &NeedSpan| {
+            let size = self.remedied(span.has, span.from);
+            let share = (span.mean / size).min(1.0);
+            (is_full(self.resource, span.peak, size) && share > 0.0)
+                .then(|| span.length.mul_f64(share))
+        };
+        let coarse = self.past.spans.iter().filter(|span| !is_fine(span));
+        let (all, fine) = (self.past.length(), self.time_full(is_fine));
+        is_often(self.time_full(|_| true), all)
+            || (is_often(fine, self.past.time_with(is_fine))
+                && is_often(fine + coarse.filter_map(most_full).sum::<Duration>(), all))
+    }
+
+    fn is_full_lately(&self) -> bool {
+        let usable = self.sizes.usable;
+        let is_full = |need, size: f64| is_full(self.resource, need, size.max(usable));
+        let last = self.past.spans.iter().rev();
+        let last = last.take_while(|span| is_full(span.mean, span.has));
+        self.now.is_some_and(|now| is_full(now, usable))
             && last.map(|span| span.length).sum::<Duration>()
                 >= STARVED_LATELY.min(self.past.length())
     }
 
-    fn is_idle(&self) -> bool {
-        let quiet = self.past.time_with(|span| span.peak < IDLE_CORES);
-        self.resource == Resource::Cpu && quiet >= self.past.length().mul_f64(IDLE_SHARE)
+    fn runs_out_of_memory_often(&self) -> bool {
+        let counts = |sign: &&Sign| {
+            matches!(sign.kind, SignKind::OomKill | SignKind::Full)
+                && self.at.since(sign.last) < EVIDENCE_FOR_LESS
+                && sign.size * 1.02 >= self.remedied(sign.size, sign.last)
+                // The agent grows a guest that is full below its maximum.
+                && self.reach().is_none_or(|(_, most)| sign.size * 1.02 >= most)
+        };
+        let days = self.past.signs.iter().filter(counts);
+        BTreeSet::from_iter(days.map(|sign| sign.last.minute() / 1440)).len() >= STARVED_DAYS
     }
 
-    /// Whether the difference is worth a change.
-    fn is_much_smaller(&self, size: f64, has: f64) -> bool {
+    /// The CPU usage of some hours says nothing about a day.
+    fn is_idle(&self) -> bool {
+        let (quiet, all) = (
+            self.past.time_with(|span| span.peak < IDLE_CORES),
+            self.past.length(),
+        );
+        self.resource == Resource::Cpu && all >= DAY && quiet >= all.mul_f64(IDLE_SHARE)
+    }
+
+    /// Whether the difference to the owner's size is worth a change.
+    fn is_much_smaller(&self, size: f64) -> bool {
         let (share, least) = match self.resource {
             Resource::Cpu => (0.5, 2.0),
             Resource::Memory => (0.25, 1024.0),
         };
-        has - size >= (has * share).max(least)
+        let own = self.sizes.own;
+        own - size >= (own * share).max(least)
     }
 }
 

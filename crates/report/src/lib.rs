@@ -1,6 +1,6 @@
 //! Compares the size of every guest with its need, whether the guest is managed or not.
 //!
-//! The evidence is a present reading, the CPU records of Proxmox VE, and the samples that [`Sampler`] adds to the
+//! The evidence is a present reading, the records of Proxmox VE, and the samples and signs that [`Sampler`] adds to the
 //! history. This crate changes no guest and writes nothing to /etc/pve.
 
 mod assess;
@@ -13,11 +13,12 @@ mod page;
 mod past;
 mod resize;
 mod sampler;
+mod verdicts;
 pub mod words;
 
 pub use csv::csv;
 pub use guest_agents::reads_guest_agent;
-pub use local::this_node;
+pub use local::{one_guest, this_node};
 pub use page::page;
 pub use sampler::Sampler;
 

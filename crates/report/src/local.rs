@@ -13,11 +13,11 @@ use super::node::NodeFacts;
 use super::past::Sources;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{clock, pools};
-use vm_autoscale_model::report::NeedReport;
+use vm_autoscale_model::report::{GuestNeed, NeedReport};
 use vm_autoscale_model::{NodeName, Power, VmId};
 use vm_autoscale_observe::{GuestReading, LocalGuest, Survey};
 use vm_autoscale_pve::guest_agent::GuestAgents;
-use vm_autoscale_pve::{CommandLimits, Pvesh};
+use vm_autoscale_pve::{CommandLimits, Pvesh, VmList, node_name};
 
 /// The time over which the present CPU usage is measured.
 const PRESENT: Duration = Duration::from_secs(2);
@@ -58,6 +58,16 @@ pub async fn this_node(
     from_readings(sources, readings, managed, AT_A_TIME, progress).await
 }
 
+/// The guest `vm` as the report shows it; `None` if it is not on this node.
+pub async fn one_guest(layout: &Layout, vm: VmId, is_managed: bool) -> Option<GuestNeed> {
+    let (node, list) = (node_name(layout).ok()?, VmList::read(layout).ok()?);
+    let kind = list.get(vm).filter(|listed| listed.node == node)?.kind?;
+    let guests = vec![LocalGuest::read(layout, &node, vm, kind)];
+    let managed = BTreeSet::from_iter(is_managed.then_some(vm));
+    let mut report = this_node(layout, &node, guests, &managed, &BTreeSet::new(), drop).await;
+    report.guests.pop()
+}
+
 /// Adds the past to `readings`, for `at_a_time` guests at once.
 pub(crate) async fn from_readings(
     sources: Sources,
@@ -66,12 +76,17 @@ pub(crate) async fn from_readings(
     at_a_time: usize,
     progress: impl Fn(usize),
 ) -> NeedReport {
-    let (layout, ids) = (sources.layout.clone(), managed.clone());
+    let (layout, node, ids) = (
+        sources.layout.clone(),
+        sources.node.clone(),
+        managed.clone(),
+    );
+    let all = Vec::from_iter(readings.iter().map(|reading| reading.guest.id));
     let assessor = Assessor {
         at: sources.now,
         node: sources.node.clone(),
         facts: pools::NEEDS
-            .run(move || NodeFacts::read(&layout, &ids))
+            .run(move || NodeFacts::read(&layout, &node, &all, &ids))
             .await
             .unwrap_or_default(),
     };
@@ -81,7 +96,8 @@ pub(crate) async fn from_readings(
     loop {
         for reading in waiting.by_ref().take(at_a_time - running.len()) {
             let sources = Arc::clone(&sources);
-            running.spawn(async move { (sources.read(&reading).await, reading) });
+            let destroyed = assessor.facts.destroyed.get(&reading.guest.id).copied();
+            running.spawn(async move { (sources.read(&reading, destroyed).await, reading) });
         }
         let Some(ended) = running.join_next().await else {
             break;

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use vm_autoscale_cluster::{HaStatus, Mounted, SharedFiles, VmFacts, facts_path};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{CpuTimes, NodeMemory};
-use vm_autoscale_model::{Mib, OwnerSettings, VmId};
+use vm_autoscale_model::report::Rightsized;
+use vm_autoscale_model::{Mib, Moment, NodeName, OwnerSettings, VmId};
 use vm_autoscale_pve::ladder::ModuleLimits;
-use vm_autoscale_pve::{Datacenter, StartNode, nodes};
+use vm_autoscale_pve::{Datacenter, StartNode, nodes, rrd};
 
 /// A value that cannot be read is `None` or empty.
 #[derive(Debug, Default)]
@@ -21,11 +22,19 @@ pub(crate) struct NodeFacts {
     pub(crate) datacenter: Datacenter,
     /// The settings of the owners, for the managed guests that an agent has taken over.
     pub(crate) baselines: BTreeMap<VmId, OwnerSettings>,
+    pub(crate) rightsized: BTreeMap<VmId, Rightsized>,
+    /// The last time at which a guest with each VMID was destroyed.
+    pub(crate) destroyed: BTreeMap<VmId, Moment>,
 }
 
 impl NodeFacts {
     /// Blocks.
-    pub(crate) fn read(layout: &Layout, managed: &BTreeSet<VmId>) -> Self {
+    pub(crate) fn read(
+        layout: &Layout,
+        _node: &NodeName,
+        _guests: &[VmId],
+        managed: &BTreeSet<VmId>,
+    ) -> Self {
         let files = Mounted::new(layout.clone());
         let baseline = |vm: &VmId| {
             // `VmFacts::read` would wait for each missing file.
@@ -52,6 +61,8 @@ impl NodeFacts {
             ha: HaStatus::read(&files).ok(),
             datacenter: Datacenter::read(layout).unwrap_or_default(),
             baselines: managed.iter().filter_map(baseline).collect(),
+            rightsized: BTreeMap::new(),
+            destroyed: rrd::destroyed_guests(layout),
         }
     }
 

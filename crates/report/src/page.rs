@@ -15,7 +15,14 @@ const HEIGHT: f64 = 100.0;
 /// The template cannot be rendered.
 pub fn page(report: &NeedReport) -> Result<String, Error> {
     let totals = &report.totals;
+    let failover = report.failover.as_ref().map(|failover| {
+        let nodes = failover.nodes.iter();
+        let nodes =
+            nodes.map(|it| vec![it.node.to_string(), it.ha.text.clone(), it.all.text.clone()]);
+        context! { summary => failover.summary.clone(), nodes => Vec::from_iter(nodes) }
+    });
     let values = context! {
+        failover,
         subject => words::subject(report),
         counts => words::counts(report),
         summary => words::summary(report),

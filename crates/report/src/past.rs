@@ -1,22 +1,25 @@
-//! Reads the past of a guest: the samples of the agent, and the CPU records of Proxmox VE.
+//! Reads the past of a guest: the samples and the signs that the agent has stored, and the records of Proxmox VE.
 //!
-//! The memory in the records is not used. That of a VM includes page cache (qemu-server: QemuServer.pm: vmstatus), and
-//! that of a container lacks shared memory (pve-container: LXC.pm: vmstatus).
+//! The recorded memory of a VM includes page cache (qemu-server: QemuServer.pm: vmstatus), so it is not used. That of a
+//! container lacks shared memory (pve-container: LXC.pm: vmstatus), so it is only a floor.
 
+use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use vm_autoscale_history::{FILE, Guest, HistoryError, NeedSpan, Reader};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
-use vm_autoscale_model::report::Evidence;
-use vm_autoscale_model::{Cores, Moment, NodeName, Power};
+use vm_autoscale_model::report::{Evidence, Sign};
+use vm_autoscale_model::{Cores, GuestKind, Moment, NodeName, Power, VmId};
 use vm_autoscale_observe::{GuestReading, LocalGuest};
 use vm_autoscale_pve::rrd::{self, CpuRecord, RECORDED, RrdcachedError};
 use vm_autoscale_pve::{Pvesh, VmConfig};
 
 /// The samples are preferred if they cover this share of the records: they know the quota, and leave backups out.
 const ENOUGH_SAMPLES: f64 = 0.9;
+/// A node records nothing while it reboots. A longer gap can be a time in which no guest had the VMID.
+const LONGEST_REBOOT: Duration = Duration::from_secs(3600);
 
 /// The past of one resource.
 #[derive(Debug, Clone)]
@@ -24,8 +27,42 @@ pub(crate) struct Past {
     pub(crate) source: Evidence,
     /// Oldest first.
     pub(crate) spans: Vec<NeedSpan>,
+    /// The signs of shortage.
+    pub(crate) signs: Vec<Sign>,
+    /// The most memory of a container in the records.
+    pub(crate) recorded_peak: Option<f64>,
+    /// The last maximum that the agent had for the guest, and the time since which it has had it.
+    pub(crate) maximum: Option<(Moment, f64)>,
     /// The reason why the records could not be read.
     pub(crate) missing: Option<String>,
+}
+
+/// What is known about the time for which a guest has had its VMID.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Tenure {
+    /// The guest is not older than this.
+    pub(crate) earliest: Moment,
+    /// The guest has had the VMID at least since this time.
+    pub(crate) proven: Moment,
+}
+
+impl Tenure {
+    /// The end of `records` that can belong to the guest. Proxmox VE keeps the records of a destroyed guest for the next
+    /// one with its VMID, so they end at a long gap, and at any gap after which the number of CPUs differs.
+    pub(crate) fn own(self, records: &[CpuRecord], now: Moment) -> &[CpuRecord] {
+        let length = |record: &CpuRecord| record.to.since(record.from);
+        let is_foreign = |index: usize| {
+            let (record, next) = (&records[index], records.get(index + 1));
+            let gap = next.map_or(now, |next| next.from).since(record.to);
+            // A step is missing if only a part of it is known.
+            let step = length(record).max(next.map_or(Duration::ZERO, length));
+            let is_resized = next.is_some_and(|next| (next.cpus - record.cpus).abs() >= 1.0);
+            let is_break = gap > LONGEST_REBOOT.max(step * 2) || (is_resized && !gap.is_zero());
+            record.from < self.earliest || (is_break && record.to < self.proven)
+        };
+        let last_foreign = (0..records.len()).rfind(|index| is_foreign(*index));
+        &records[last_foreign.map_or(0, |index| index + 1)..]
+    }
 }
 
 impl Past {
@@ -33,27 +70,27 @@ impl Past {
         Self {
             source: Evidence::Samples,
             spans,
+            signs: Vec::new(),
+            recorded_peak: None,
+            maximum: None,
             missing: None,
         }
     }
 
-    /// The records are keyed by VMID, so those from before the creation of the guest belong to another one.
-    pub(crate) fn of_records(records: &[CpuRecord], config: &VmConfig) -> Self {
-        let created = Moment::default() + Duration::from_secs(config.created.unwrap_or(0));
+    /// Takes the CPU usage from `records` if they cover much more time than the samples.
+    pub(crate) fn prefer_records(&mut self, records: &[CpuRecord], config: &VmConfig) {
         let quota = config.cpulimit.map_or(f64::INFINITY, Cores::as_f64);
-        let own = records.iter().filter(|record| record.from >= created);
         // The usage above the vCPUs is that of QEMU's own threads.
-        let spans = own.map(|record| NeedSpan {
+        let spans = records.iter().filter(|it| it.runs).map(|record| NeedSpan {
             from: record.from,
             length: record.to.since(record.from),
             mean: record.mean.min(record.cpus),
             peak: record.peak.min(record.cpus.max(config.max_vcpus().into())),
             has: record.cpus.min(quota),
         });
-        Self {
-            source: Evidence::Records,
-            spans: spans.collect(),
-            missing: None,
+        let recorded = Self::of_samples(spans.collect());
+        if recorded.length() > self.length().div_f64(ENOUGH_SAMPLES) {
+            (self.source, self.spans) = (Evidence::Records, recorded.spans);
         }
     }
 
@@ -72,6 +109,10 @@ impl Past {
     }
 }
 
+fn no_past() -> [Past; 2] {
+    [Vec::new(), Vec::new()].map(Past::of_samples)
+}
+
 /// The name of `guest` in the history.
 pub(crate) fn identity(guest: &LocalGuest, config: &VmConfig) -> Guest {
     Guest::new(guest.id, guest.kind, config.uuid.clone(), &config.name).with_uid(config.uid.clone())
@@ -85,6 +126,8 @@ pub(crate) struct Sources {
     pub(crate) now: Moment,
     /// The fallback for rrdcached; `None` if no process may be started.
     pvesh: Option<Pvesh>,
+    /// The signs of CPU and memory that last, if the agent itself reports. They are newer than the stored ones.
+    lasting: Option<BTreeMap<VmId, [Vec<Sign>; 2]>>,
     history_failure: OnceLock<String>,
     rrdcached_failure: OnceLock<String>,
     pvesh_failure: OnceLock<String>,
@@ -98,35 +141,64 @@ impl Sources {
             node,
             now,
             pvesh,
+            lasting: None,
             history_failure,
             rrdcached_failure,
             pvesh_failure,
         }
     }
 
-    /// The past of the CPU and of the memory.
-    pub(crate) async fn read(&self, reading: &GuestReading) -> [Past; 2] {
+    pub(crate) fn with_lasting(self, lasting: BTreeMap<VmId, [Vec<Sign>; 2]>) -> Self {
+        Self {
+            lasting: Some(lasting),
+            ..self
+        }
+    }
+
+    /// The past of the CPU and of the memory. An earlier guest with the VMID was `destroyed` at that time.
+    pub(crate) async fn read(
+        &self,
+        reading: &GuestReading,
+        destroyed: Option<Moment>,
+    ) -> [Past; 2] {
         let guest = &reading.guest;
         let Some(config) = guest
             .valid_config()
             .ok()
             .filter(|_| reading.power != Power::Stopped)
         else {
-            return [Vec::new(), Vec::new()].map(Past::of_samples);
+            return no_past();
         };
-        let [mut cpu, memory] = self.samples(guest, config).await.map(Past::of_samples);
-        let sampled = cpu.length().div_f64(ENOUGH_SAMPLES);
-        if sampled < RECORDED {
-            match self
-                .records(guest)
-                .await
-                .map(|records| Past::of_records(&records, config))
-            {
-                Ok(recorded) if recorded.length() > sampled => cpu = recorded,
-                Ok(_) => {}
-                Err(why) => {
-                    cpu.missing = Some(format!("the records of Proxmox VE cannot be read: {why}"))
-                }
+        let ([mut cpu, mut memory], assigned) = self.stored(guest, config).await;
+        if let Some(lasting) = self.lasting.as_ref().and_then(|all| all.get(&guest.id)) {
+            for (past, lasting) in [&mut cpu, &mut memory].into_iter().zip(lasting) {
+                past.signs.retain(|sign| !sign.lasts);
+                past.signs.extend(lasting);
+            }
+        }
+        let is_container = guest.kind == GuestKind::Lxc;
+        if !is_container && cpu.length().div_f64(ENOUGH_SAMPLES) >= RECORDED {
+            return [cpu, memory];
+        }
+
+        // A clone has the time of creation of its template, and a container has none.
+        let created = Moment::default() + Duration::from_secs(config.created.unwrap_or(0));
+        let tenure = Tenure {
+            earliest: assigned
+                .into_iter()
+                .chain(destroyed)
+                .fold(created, Ord::max),
+            proven: cpu.spans.first().map_or(self.now, |span| span.from),
+        };
+        match self.records(guest).await {
+            Ok(records) => {
+                let records = tenure.own(&records, self.now);
+                cpu.prefer_records(records, config);
+                let peaks = records.iter().filter_map(|record| record.memory_peak);
+                memory.recorded_peak = peaks.reduce(f64::max).filter(|_| is_container);
+            }
+            Err(why) => {
+                cpu.missing = Some(format!("the records of Proxmox VE cannot be read: {why}"));
             }
         }
         [cpu, memory]
@@ -138,33 +210,40 @@ impl Sources {
         Some(format!("The samples of {} are left out: {why}.", self.node))
     }
 
-    async fn samples(&self, guest: &LocalGuest, config: &VmConfig) -> [Vec<NeedSpan>; 2] {
+    /// The past in the history, and the time at which the guest got its VMID if the history knows an earlier one.
+    async fn stored(&self, guest: &LocalGuest, config: &VmConfig) -> ([Past; 2], Option<Moment>) {
         if self.history_failure.get().is_some() {
-            return Default::default();
+            return (no_past(), None);
         }
         let (path, only) = (self.layout.data_dir().join(FILE), identity(guest, config));
         let (id, now) = (guest.id, self.now);
         let read = move || {
-            Reader::open(&path)?
-                .restricted_to(Some(only))
-                .needs(id, now - RECORDED, now)
+            let reader = Reader::open(&path)?.restricted_to(Some(only.clone()));
+            let assigned = reader.vmid_assigned_at(&only, now)?;
+            let mut pasts = match reader.needs(id, now - RECORDED, now) {
+                Err(HistoryError::NoSamples(_)) => return Ok((no_past(), assigned)),
+                spans => spans?.map(Past::of_samples),
+            };
+            let more = reader.signs(id, now - RECORDED, now)?.into_iter();
+            for (past, more) in pasts.iter_mut().zip(more.zip(reader.maximums(id, now)?)) {
+                (past.signs, past.maximum) = more;
+            }
+            Ok((pasts, assigned))
         };
         let why = match pools::NEEDS.run(read).await {
-            Ok(Ok(spans)) => return spans,
-            Ok(Err(HistoryError::Missing(_) | HistoryError::NoSamples(_))) => {
-                return Default::default();
-            }
+            Ok(Ok(stored)) => return stored,
+            Ok(Err(HistoryError::Missing(_))) => return (no_past(), None),
             Ok(Err(e)) => e.to_string(),
             Err(e) => format!("{FILE}: {e}"),
         };
         self.history_failure.get_or_init(|| why);
-        Default::default()
+        (no_past(), None)
     }
 
     async fn records(&self, guest: &LocalGuest) -> Result<Vec<CpuRecord>, String> {
         let why = match self.rrdcached_failure.get() {
             Some(why) => why.clone(),
-            None => match rrd::cpu_records(&self.layout, guest.id, self.now).await {
+            None => match rrd::cpu_records(&self.layout, (guest.kind, guest.id), self.now).await {
                 Ok(records) => return Ok(records),
                 // A later version of Proxmox VE can have other files, which only `pvesh` knows.
                 Err(e @ RrdcachedError::NoFile(_)) => e.to_string(),

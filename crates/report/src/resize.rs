@@ -1,9 +1,7 @@
-//! The sizes that a guest accepts, and the command that sets them.
+//! The sizes that a guest accepts.
 
 use super::node::NodeFacts;
-use vm_autoscale_model::report::NextCommand;
-use vm_autoscale_model::{Amount, Cores, GuestKind, Mib, VmId, sufficient_size};
-use vm_autoscale_pve::start_rules::{can_start_larger, obstacles};
+use vm_autoscale_model::{Amount, Cores, Mib, VmId, sufficient_size};
 use vm_autoscale_pve::{Hotplug, Hugepages, Ladder, VmConfig};
 
 /// A guest on its node.
@@ -55,77 +53,4 @@ impl Resize<'_> {
             }
         }
     }
-
-    /// The command that gives the guest these sizes. `None` if nothing would change, or if the VM might not start.
-    pub(crate) fn command(&self, cpus: Option<u32>, memory: Option<Mib>) -> Option<NextCommand> {
-        let old = self.config.next();
-        let mut new = old.clone();
-        if let Some(cpus) = cpus {
-            // A VM with `vcpus` keeps its room for hotplug.
-            if old.vcpus.is_none() || cpus > old.max_vcpus() {
-                new.cores = cpus.div_ceil(old.sockets.max(1));
-            }
-            new.vcpus = old.vcpus.map(|_| cpus);
-            new.cpulimit = old.cpulimit.map(|_| Cores::whole(cpus));
-        }
-        if let Some(memory) = memory {
-            new.memory = memory;
-            // Proxmox VE refuses a balloon above `memory`. One that pvestatd does not move is the size of the guest.
-            new.balloon =
-                old.balloon.map(
-                    |balloon| match old.is_auto_ballooned() || !old.has_balloon() {
-                        true => balloon.min(memory),
-                        false => memory,
-                    },
-                );
-        }
-        let changed = options(old)
-            .into_iter()
-            .zip(options(&new))
-            .filter(|(old, new)| old != new);
-        let changed: String = changed
-            .filter_map(|(_, (option, value))| Some(format!(" --{option} {}", value?)))
-            .collect();
-        let kind = old.kind();
-        let starts = kind == GuestKind::Lxc
-            || (obstacles(&new, self.node.for_start_of(self.id)).is_empty()
-                && (new.memory <= old.memory || can_start_larger(old, new.memory)));
-        let plugs = |what| self.config.hotplug.contains(&what);
-        // QemuServer.pm: vmconfig_hotplug_pending.
-        let live = [
-            ("vcpus", new.vcpus != old.vcpus && plugs(Hotplug::Cpu)),
-            ("cpulimit", new.cpulimit != old.cpulimit),
-            ("memory", new.memory != old.memory && plugs(Hotplug::Memory)),
-            ("balloon", new.balloon != old.balloon),
-        ];
-        let live: Vec<&str> = live
-            .iter()
-            .filter(|(_, is)| *is)
-            .map(|(option, _)| *option)
-            .collect();
-        let effect = match kind {
-            GuestKind::Lxc => "Set a fixed size, at once".to_owned(),
-            GuestKind::Qemu if live.is_empty() => {
-                "Set a fixed size, for the next power cycle".to_owned()
-            }
-            GuestKind::Qemu => format!(
-                "Set a fixed size while the VM is off (a running VM gets {} at once, which can fail)",
-                live.join(" and ")
-            ),
-        };
-        (starts && !changed.is_empty()).then(|| NextCommand {
-            command: format!("{} set {}{changed}", kind.program(), self.id),
-            effect,
-        })
-    }
-}
-
-fn options(config: &VmConfig) -> [(&'static str, Option<f64>); 5] {
-    [
-        ("cores", Some(config.cores.into())),
-        ("vcpus", config.vcpus.map(f64::from)),
-        ("cpulimit", config.cpulimit.map(Cores::as_f64)),
-        ("memory", Some(config.memory.as_f64())),
-        ("balloon", config.balloon.map(Mib::as_f64)),
-    ]
 }

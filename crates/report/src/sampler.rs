@@ -1,24 +1,22 @@
-//! The part of the daemon that reads unmanaged guests once a minute, and makes the report for the metrics.
+//! The part of the daemon that reads unmanaged guests once a minute, and keeps the verdicts about all guests.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::guest_agents::{add_needs, is_sampled};
-use super::local::from_readings;
-use super::past::{Sources, identity};
+use super::past::identity;
+use super::verdicts::Verdicts;
 use vm_autoscale_history::{Recorder, Sample};
 use vm_autoscale_host::Job;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::report::NeedReport;
-use vm_autoscale_model::{Power, Settings, Snapshot};
+use vm_autoscale_model::{Moment, Power, Resource, Settings, Snapshot, VmId};
 use vm_autoscale_observe::{GuestReading, LocalGuest, Observer, Survey};
 use vm_autoscale_pve::guest_agent::GuestAgents;
 
 /// A survey begins this long before the end of a minute, so that its samples describe that minute.
 const BEFORE_MINUTE: Duration = Duration::from_secs(10);
-/// The time between two reports. Each reads a month of every guest.
-const REPORT_EVERY: Duration = Duration::from_secs(3600);
 
 /// Samples in parallel to the ticks. It starts no process.
 #[derive(Debug)]
@@ -31,10 +29,9 @@ pub struct Sampler {
     /// `None` before the end of the first survey, and while one runs.
     survey: Option<Survey>,
     surveying: Job<(Survey, Vec<GuestReading>)>,
-    /// The earliest time of the next report. The first one follows the second survey, which knows the CPU usage.
-    next_report: Option<Instant>,
-    reporting: Job<NeedReport>,
-    report: Option<Arc<NeedReport>>,
+    /// `history.all_guests` at the last tick.
+    all_guests: bool,
+    verdicts: Verdicts,
 }
 
 impl Sampler {
@@ -46,15 +43,35 @@ impl Sampler {
             minute: None,
             survey: None,
             surveying: Job::default(),
-            next_report: None,
-            reporting: Job::default(),
-            report: None,
+            all_guests: true,
+            verdicts: Verdicts::default(),
         }
     }
 
-    /// The last report, up to an hour old.
+    /// The report about all guests. Its verdicts are current, and its figures are up to an hour old.
     pub fn report(&self) -> Option<Arc<NeedReport>> {
-        self.report.clone()
+        self.verdicts.whole().filter(|_| self.all_guests)
+    }
+
+    /// The same, also while it lacks guests: in the first minutes, and if only managed guests are sampled.
+    pub fn assessed_so_far(&self) -> Option<Arc<NeedReport>> {
+        self.verdicts.so_far()
+    }
+
+    /// The last time at which a verdict or an advice changed.
+    pub fn last_change(&self) -> Option<Moment> {
+        self.verdicts.changed()
+    }
+
+    /// The resources of which guests are starved.
+    pub fn starved(&self) -> BTreeSet<(VmId, Resource)> {
+        let mut starved = BTreeSet::new();
+        for guest in self.verdicts.so_far().iter().flat_map(|it| &it.guests) {
+            let own = Resource::ALL.into_iter();
+            let own = own.filter(|resource| guest.resource(*resource).is_starved());
+            starved.extend(own.map(|resource| (guest.vmid, resource)));
+        }
+        starved
     }
 
     /// Hands finished samples to `recorder`, and starts the work that is due. Does not wait.
@@ -65,31 +82,27 @@ impl Sampler {
         observer: &Observer,
         recorder: &mut Recorder,
     ) {
-        if !settings.history.all_guests {
-            (self.survey, self.surveying, self.minute) = Default::default();
-            (self.report, self.reporting, self.next_report) = Default::default();
-            return;
+        let all_guests = settings.history.all_guests;
+        if std::mem::replace(&mut self.all_guests, all_guests) != all_guests {
+            self.verdicts = Verdicts::default();
         }
         let is_unmanaged = |guest: &LocalGuest| !snapshot.vms.contains_key(&guest.id);
-        let by_guest_agent = |guest: &LocalGuest| is_sampled(guest, snapshot, settings);
-        let is_surveyed = |guest: &LocalGuest| is_unmanaged(guest) || by_guest_agent(guest);
-        if let Some(report) = self.reporting.take_result() {
-            self.report = Some(Arc::new(report));
-        }
+        let by_guest_agent =
+            |guest: &LocalGuest| all_guests && is_sampled(guest, snapshot, settings);
+        let is_surveyed =
+            |guest: &LocalGuest| (all_guests && is_unmanaged(guest)) || by_guest_agent(guest);
         if let Some((survey, mut readings)) = self.surveying.take_result() {
             self.survey = Some(survey);
             readings.retain(|reading| is_surveyed(&reading.guest));
             for reading in &readings {
-                if let Some(sample) = sample(reading, is_unmanaged(&reading.guest)) {
-                    recorder.record_span(&sample, reading.span);
-                }
+                record(recorder, reading, is_unmanaged(&reading.guest), snapshot.at);
             }
-            let now = Instant::now();
-            if *self.next_report.get_or_insert(now) < now && self.reporting.is_idle() {
-                self.next_report = Some(now + REPORT_EVERY);
-                self.start_report(snapshot, observer, readings);
-            }
+            self.verdicts.follow_survey(readings, snapshot);
         }
+        let guests = observer.local_guests();
+        let guests = guests.filter(|guest| all_guests || !is_unmanaged(guest));
+        let others = observer.running_others().map(|(_, vm)| vm.id).collect();
+        (self.verdicts).tick(&self.layout, snapshot, guests.collect(), &others, recorder);
 
         let minute = Some((snapshot.at + BEFORE_MINUTE).minute());
         if self.minute != minute && self.surveying.is_idle() {
@@ -113,43 +126,26 @@ impl Sampler {
             });
         }
     }
-
-    fn start_report(
-        &mut self,
-        snapshot: &Snapshot,
-        observer: &Observer,
-        mut readings: Vec<GuestReading>,
-    ) {
-        let managed: BTreeSet<_> = snapshot.vms.keys().copied().collect();
-        let surveyed = BTreeSet::from_iter(readings.iter().map(|reading| reading.guest.id));
-        readings.extend(observer.local_guests().filter_map(|guest| {
-            let view = snapshot
-                .vms
-                .get(&guest.id)
-                .filter(|view| !surveyed.contains(&view.id))?;
-            Some(GuestReading::of_view(guest, view))
-        }));
-        let sources = Sources::new(
-            self.layout.clone(),
-            snapshot.node.clone(),
-            snapshot.at,
-            None,
-        );
-        self.reporting
-            .start(async move { from_readings(sources, readings, &managed, 1, drop).await });
-    }
 }
 
-/// The sample of a guest that has run since its previous reading. The ticks record the CPU of a managed guest.
-fn sample(reading: &GuestReading, with_cpu: bool) -> Option<Sample> {
-    let config = reading.guest.valid_config().ok()?;
+/// Records the signs of a running guest, and its sample if it has run since its previous reading. The ticks record the
+/// CPU of a managed guest.
+fn record(recorder: &mut Recorder, reading: &GuestReading, with_cpu: bool, now: Moment) {
+    let (Ok(config), Power::Running) = (reading.guest.valid_config(), &reading.power) else {
+        return;
+    };
+    let guest = identity(&reading.guest, config);
     let cpu = reading.cpu_need.zip(reading.cores).filter(|_| with_cpu);
     let memory = reading.memory_need.as_ref().ok().zip(reading.memory);
-    (reading.power == Power::Running && !reading.span.is_zero()).then(|| {
-        Sample::for_guest(
-            identity(&reading.guest, config),
+    if let Some((_, has)) = memory {
+        recorder.record_memory_signs(&guest, has, &reading.memory_signs(), now);
+    }
+    if !reading.span.is_zero() {
+        let sample = Sample::for_guest(
+            guest,
             cpu.map(|(need, has)| [need.min(has).as_f64(), has.as_f64()]),
             memory.map(|(need, has)| [need.as_f64(), has.as_f64()]),
-        )
-    })
+        );
+        recorder.record_span(&sample, reading.span);
+    }
 }

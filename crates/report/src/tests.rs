@@ -1,5 +1,8 @@
 //! Verdicts, sizes and commands for guests with a given past.
 
+mod records;
+mod signs;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,11 +11,10 @@ use super::node::NodeFacts;
 use super::past::Past;
 use vm_autoscale_history::NeedSpan;
 use vm_autoscale_model::report::SizeVerdict::{Fits, Idle, Oversized, Starved, Unknown};
-use vm_autoscale_model::report::{Evidence, GuestNeed, NeedReport};
-use vm_autoscale_model::{Cores, Mib, Moment, Power};
+use vm_autoscale_model::report::{Evidence, GuestNeed, NeedReport, NoAdvice, Rightsized, Sign};
+use vm_autoscale_model::{Cores, Mib, Moment, OwnerSettings, Power};
 use vm_autoscale_observe::{GuestReading, LocalGuest};
 use vm_autoscale_pve::VmConfig;
-use vm_autoscale_pve::rrd::CpuRecord;
 
 const QUARTER: Duration = Duration::from_secs(900);
 const WEEK: u32 = 7 * 96;
@@ -23,6 +25,13 @@ struct Case {
     reading: GuestReading,
     cpu: Vec<NeedSpan>,
     memory: Vec<NeedSpan>,
+    /// The signs of the memory.
+    signs: Vec<Sign>,
+    recorded_peak: Option<f64>,
+    rightsized: Option<Rightsized>,
+    /// The owner's settings of a managed guest.
+    owner: Option<OwnerSettings>,
+    cpu_maximum: Option<(Moment, f64)>,
 }
 
 fn quarter(index: u32) -> Moment {
@@ -46,6 +55,11 @@ fn case(config: &str, cores: f64, mib: u64) -> Case {
         }))
     };
     Case {
+        signs: Vec::new(),
+        recorded_peak: None,
+        rightsized: None,
+        owner: None,
+        cpu_maximum: None,
         cpu: week(cores, config.cores_given().as_f64()),
         memory: week(mib as f64, config.memory.as_f64()),
         reading: GuestReading {
@@ -59,7 +73,10 @@ fn case(config: &str, cores: f64, mib: u64) -> Case {
 
 impl Case {
     fn assess(&self) -> GuestNeed {
+        let id = self.reading.guest.id;
         let facts = NodeFacts {
+            rightsized: self.rightsized.iter().map(|it| (id, *it)).collect(),
+            baselines: self.owner.iter().map(|it| (id, *it)).collect(),
             cpus: Some(16),
             fewest_cpus: Some(16),
             memory: Some(Mib::gib(64)),
@@ -70,18 +87,15 @@ impl Case {
             node: "pve1".parse().unwrap(),
             facts,
         };
-        assessor.assess(
-            &self.reading,
-            false,
-            [self.cpu.clone(), self.memory.clone()].map(Past::of_samples),
-        )
+        let [mut cpu, mut memory] = [self.cpu.clone(), self.memory.clone()].map(Past::of_samples);
+        cpu.maximum = self.cpu_maximum;
+        (memory.signs, memory.recorded_peak) = (self.signs.clone(), self.recorded_peak);
+        assessor.assess(&self.reading, self.owner.is_some(), [cpu, memory])
     }
 
-    fn set_line(&self) -> String {
-        let mut commands = self.assess().next.into_iter().map(|next| next.command);
-        commands
-            .find(|line| line.contains(" set "))
-            .unwrap_or_default()
+    fn commands(&self) -> Vec<String> {
+        let commands = self.assess().next.into_iter();
+        Vec::from_iter(commands.map(|next| next.command.replace("vm-autoscale ", "")))
     }
 }
 
@@ -141,11 +155,11 @@ fn a_shortage_that_began_half_an_hour_ago_counts() {
 }
 
 #[test]
-fn memory_that_was_full_once_does_not_fit() {
+fn memory_that_was_nearly_full_once_gets_a_larger_size() {
     for (peak, verdict, size) in [
         (7000.0, Fits, 8192.0),
         (7500.0, Fits, 10_752.0),
-        (8150.0, Starved, 11_776.0),
+        (8150.0, Fits, 11_776.0),
     ] {
         let mut case = case(PLAIN, 1.5, 5000);
         case.memory[9].peak = peak;
@@ -164,7 +178,69 @@ fn one_reading_gives_an_estimate_and_no_smaller_fixed_size() {
     let guest = case.assess();
     assert_eq!((guest.verdict, guest.cpu.size), (Oversized, Some(4.0)));
     assert!(guest.memory.provisional && guest.memory.evidence == Some(Evidence::Now));
-    assert_eq!(case.set_line(), "");
+    assert_eq!(case.commands(), ["manage 101"]);
+}
+
+#[test]
+fn a_smaller_size_needs_a_week_and_a_larger_one_does_not() {
+    let mut oversized = case(PLAIN, 1.5, 1000);
+    let memory = oversized.assess().memory;
+    assert_eq!((memory.advised, memory.holds_from), (Some(1536.0), None));
+    assert_eq!(oversized.commands(), ["rightsize 101", "manage 101"]);
+
+    oversized.memory.drain(..96);
+    let memory = oversized.assess().memory;
+    assert_eq!(
+        (memory.size, memory.advised, memory.no_advice),
+        (Some(1536.0), None, Some(NoAdvice::TooEarly))
+    );
+    assert_eq!(memory.holds_from, Some(quarter(WEEK + 96)));
+
+    let mut starved = case(PLAIN, 4.0, 8100);
+    (starved.cpu, starved.memory) = Default::default();
+    assert_eq!(
+        starved.commands(),
+        [
+            "manage 101 --cpu ..8 --memory ..11776MiB --prepare",
+            "rightsize 101"
+        ]
+    );
+}
+
+#[test]
+fn idle_cores_stay_and_a_container_lends_nothing() {
+    let idle = case("cores: 16\nmemory: 8192\n", 0.3, 5000);
+    let (guest, cpu) = (idle.assess(), idle.assess().cpu);
+    assert_eq!(
+        (guest.verdict, cpu.size, cpu.least),
+        (Fits, Some(16.0), Some(1.0))
+    );
+    assert_eq!(cpu.no_advice, Some(NoAdvice::GainsNothing));
+    assert_eq!(guest.next, []);
+    let container = case("cores: 2\nmemory: 8192\nrootfs: local:1\n", 0.5, 400);
+    assert_eq!(container.commands(), ["rightsize 101"]);
+}
+
+#[test]
+fn a_managed_guest_is_judged_by_its_owners_size_and_its_maximum() {
+    let mut lent = case(PLAIN, 1.5, 1000);
+    lent.owner = Some(VmConfig::parse(PLAIN).owner_settings());
+    lent.reading.memory = Some(Mib(2048));
+    assert_eq!(lent.assess().memory.advised, Some(1536.0));
+
+    let mut nightly = case(PLAIN, 0.3, 5000);
+    nightly.owner = lent.owner;
+    for span in &mut nightly.cpu[..32] {
+        (span.mean, span.peak) = (4.0, 4.0);
+    }
+    for (since, most, verdict) in [(0, 4.0, Starved), (99, 8.0, Fits), (0, 8.0, Starved)] {
+        nightly.cpu_maximum = Some((quarter(since), most));
+        assert_eq!(
+            nightly.assess().verdict,
+            verdict,
+            "{most} cores since {since}"
+        );
+    }
 }
 
 #[test]
@@ -202,60 +278,35 @@ fn only_occupied_memory_is_freed_and_pinned_memory_not_live() {
 }
 
 #[test]
-fn the_set_line_suits_the_other_options_and_the_node() {
-    for (config, cores, mib, line) in [
-        (PLAIN, 0.3, 1000, "qm set 101 --cores 1 --memory 1536"),
-        (PLAIN, 1.5, 5000, ""),
+fn the_size_suits_the_other_options_and_the_node() {
+    for (config, cores, mib, least) in [
+        (PLAIN, 0.3, 1000, [1.0, 1536.0]),
         (
             "cores: 4\nmemory: 8192\nostype: win11\n",
             0.3,
             1000,
-            "qm set 101 --cores 2 --memory 4096",
+            [2.0, 4096.0],
         ),
         (
-            "cores: 4\nsockets: 2\nmemory: 8192\nballoon: 4096\n",
+            "cores: 4\nsockets: 2\nmemory: 8192\n",
             1.5,
             1000,
-            "qm set 101 --cores 2 --memory 1536 --balloon 1536",
+            [4.0, 1536.0],
         ),
-        (
-            "cores: 4\nvcpus: 3\nmemory: 8192\n",
-            3.0,
-            5000,
-            "qm set 101 --cores 6 --vcpus 6",
-        ),
-        (
-            "cores: 4\ncpulimit: 2\nmemory: 8192\n",
-            2.0,
-            5000,
-            "qm set 101 --cpulimit 4",
-        ),
-        (
-            "cores: 12\nmemory: 8192\n",
-            12.0,
-            5000,
-            "qm set 101 --cores 16",
-        ),
-        (
-            "cores: 4\nmemory: 8192\nnuma: 1\nnuma0: cpus=0-3,memory=8192\n",
-            0.3,
-            1000,
-            "",
-        ),
-        (
-            "cores: 4\nmemory: 8192\n\n[PENDING]\ncores: 1\n",
-            0.3,
-            1000,
-            "qm set 101 --memory 1536",
-        ),
+        ("cores: 12\nmemory: 8192\n", 12.0, 5000, [16.0, 7168.0]),
         (
             "cores: 2\nmemory: 512\nrootfs: local:1\n",
             0.3,
             510,
-            "pct set 101 --memory 768",
+            [1.0, 768.0],
         ),
     ] {
-        assert_eq!(case(config, cores, mib).set_line(), line, "{config}");
+        let guest = case(config, cores, mib).assess();
+        assert_eq!(
+            [guest.cpu.least, guest.memory.least],
+            least.map(Some),
+            "{config}"
+        );
     }
 }
 
@@ -267,19 +318,6 @@ fn a_nearly_full_container_is_offered_room() {
         guest.next[0].command,
         "vm-autoscale manage 101 --memory ..2688MiB"
     );
-}
-
-#[test]
-fn the_records_of_an_earlier_guest_with_the_same_number_are_ignored() {
-    let records = [0, 1, 2].map(|i| CpuRecord {
-        from: quarter(i),
-        to: quarter(i + 1),
-        mean: 1.0,
-        peak: 2.0,
-        cpus: 4.0,
-    });
-    let config = VmConfig::parse(&format!("{PLAIN}meta: creation-qemu=9.0.0,ctime=1000\n"));
-    assert_eq!(Past::of_records(&records, &config).length(), QUARTER);
 }
 
 #[test]

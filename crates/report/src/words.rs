@@ -4,8 +4,10 @@ use strum::VariantArray;
 
 use super::judge::{IDLE_CORES, TIGHT};
 use vm_autoscale_model::present::counted;
-use vm_autoscale_model::report::{Evidence, GuestNeed, NeedReport, ResourceNeed, SizeVerdict};
-use vm_autoscale_model::{Mib, NodeName, Resource};
+use vm_autoscale_model::report::{
+    Evidence, GuestNeed, NeedReport, NoAdvice, ResourceNeed, Sign, SignKind, SizeVerdict,
+};
+use vm_autoscale_model::{Mib, Moment, NodeName, Resource};
 
 /// The most starved guests that the summary names.
 const NAMED: usize = 3;
@@ -71,23 +73,36 @@ pub fn summary(report: &NeedReport) -> Vec<String> {
         )),
     });
     if totals.excess_mib > Mib::ZERO {
-        let is_estimate = report
-            .guests
-            .iter()
-            .any(|g| g.memory.provisional && g.excess() > Mib::ZERO);
         lines.push(format!(
-            "Oversized guests could give up {} of today's {}{}.",
+            "Oversized guests could give up {} of today's {}.",
             gib(totals.excess_mib),
             gib(totals.memory_mib),
-            if is_estimate {
-                " (a first estimate)"
-            } else {
-                ""
-            }
         ));
         lines.push(gain(totals.freed_mib, totals.freed_live_mib));
     }
+    let early = report.guests.iter().map(|guest| &guest.memory);
+    let early = Vec::from_iter(early.filter(|need| need.no_advice == Some(NoAdvice::TooEarly)));
+    if let Some(from) = early.iter().filter_map(|need| need.holds_from).max() {
+        lines.push(format!(
+            "For {} that is provisional until {}: a cut needs a week.",
+            counted(early.len(), "guest"),
+            day(from)
+        ));
+    }
+    let marks = report.guests.iter().filter_map(|guest| guest.rightsized);
+    lines.extend(match marks.filter(|done| done.is_staged()).count() {
+        0 => None,
+        1 => Some("The new size of 1 guest waits for a power cycle.".to_owned()),
+        staged => Some(format!(
+            "The new sizes of {staged} guests wait for power cycles."
+        )),
+    });
     lines
+}
+
+/// `2026-11-24`, in UTC.
+pub fn day(at: Moment) -> String {
+    at.rfc3339().chars().take(10).collect()
 }
 
 /// Whether the peak was just below the present size.
@@ -142,6 +157,7 @@ pub fn reasons(resource: Resource, need: &ResourceNeed) -> Vec<String> {
                     time(need.full_hours / 24.0)
                 ));
             }
+            lines.extend(need.signs.iter().map(|it| sign(resource, it)));
             if need.verdict == SizeVerdict::Idle {
                 lines.push(format!("nearly always below {IDLE_CORES} cores"));
             }
@@ -150,11 +166,7 @@ pub fn reasons(resource: Resource, need: &ResourceNeed) -> Vec<String> {
                     "try {}: a full guest hides how much more it needs",
                     amount(size)
                 )),
-                SizeVerdict::Starved => Some("the node has no room for a larger size".to_owned()),
-                _ if size < has && resource == Resource::Cpu => Some(format!(
-                    "{} would do; idle cores cost the node nothing",
-                    amount(size)
-                )),
+                SizeVerdict::Starved => None,
                 _ if size != has => Some(format!(
                     "{} would do as a fixed size, with headroom",
                     amount(size)
@@ -162,14 +174,65 @@ pub fn reasons(resource: Resource, need: &ResourceNeed) -> Vec<String> {
                 _ if is_tight(need) => Some("little headroom is left at the peak".to_owned()),
                 _ => None,
             });
-            if need.provisional {
-                lines.push("a first estimate: less than a day can miss the peak".to_owned());
+            if need.may_be_cache && size > has {
+                lines.push(
+                    "has almost no page cache: if ZFS or a database caches in the guest,"
+                        .to_owned(),
+                );
+                lines.push("that cache fills any size; limit it first (zfs_arc_max)".to_owned());
+            }
+            // Nobody waits for the day on which idle cores could be cut.
+            if resource == Resource::Memory || need.no_advice != Some(NoAdvice::TooEarly) {
+                lines.extend(no_advice(resource, need));
             }
         }
         (has, ..) => lines.extend(has.map(|has| format!("has {}", amount(has)))),
     }
     lines.extend(need.missing.iter().cloned());
     lines
+}
+
+/// A sign of shortage, with the size at which it showed.
+pub fn sign(resource: Resource, sign: &Sign) -> String {
+    let (size, lasts) = (resource.amount(sign.size), sign.lasts);
+    let what = match sign.kind {
+        SignKind::OomKill => "lost a program to the OOM killer",
+        SignKind::Pressure if lasts => "swaps or waits for reclaim",
+        SignKind::Pressure => "swapped or waited for reclaim",
+        SignKind::Full if lasts => "is full",
+        SignKind::Full => "was full",
+        SignKind::CacheMisses if lasts => "keeps reading with a full page cache",
+        SignKind::CacheMisses => "kept reading with a full page cache",
+        SignKind::AtLimit if lasts => "needs more than the agent can give",
+        SignKind::AtLimit => "needed more than the agent could give",
+    };
+    match lasts {
+        true if sign.kind == SignKind::OomKill => format!("has just {what} at {size}"),
+        true => format!("{what} at {size}"),
+        false => format!("{what} at {size}, last on {}", day(sign.last)),
+    }
+}
+
+/// The reason why no other size is advised; `None` if one is, or if the guest simply fits.
+pub fn no_advice(resource: Resource, need: &ResourceNeed) -> Option<String> {
+    Some(match need.no_advice? {
+        NoAdvice::TooEarly => format!(
+            "provisional until {}: a smaller size needs a week of evidence",
+            day(need.holds_from?)
+        ),
+        NoAdvice::WasShort => {
+            let sizes = need.signs.iter().map(|sign| sign.size);
+            let size = resource.amount(sizes.reduce(f64::max).or(need.has)?);
+            format!("no smaller size is advised: the guest was short at {size}")
+        }
+        NoAdvice::GainsNothing => "no cut is advised: idle cores cost the node nothing".to_owned(),
+        NoAdvice::Staged => "the new size waits for a power cycle".to_owned(),
+        NoAdvice::NoRoom => "the node has no room for a larger size".to_owned(),
+        NoAdvice::HeldBelow => format!(
+            "is held below its {}: free {resource} on the node, or raise its minimum",
+            resource.amount(need.configured?)
+        ),
+    })
 }
 
 fn peak_and_evidence(resource: Resource, peak: f64, need: &ResourceNeed) -> String {
@@ -200,6 +263,17 @@ pub fn remarks(guest: &GuestNeed) -> Vec<String> {
     if guest.excess() > Mib::ZERO {
         lines.push(format!("The guest could give up {}.", gib(guest.excess())));
         lines.push(gain(guest.freed_mib, guest.freed_live_mib));
+    }
+    if let Some(done) = guest.rightsized {
+        lines.extend(Resource::ALL.into_iter().filter_map(|resource| {
+            let resized = done.resource(resource)?;
+            let [from, to] = [resized.from, resized.to].map(|size| resource.amount(size));
+            let did = if resized.staged { "staged" } else { "set" };
+            Some(format!(
+                "rightsize {did} {to} in place of {from} on {}.",
+                day(done.at)
+            ))
+        }));
     }
     if !guest.pending.is_empty() {
         lines.push(format!(

@@ -30,12 +30,13 @@ pub(super) fn all_guests(report: &NeedReport, width: usize) -> String {
     text += &format!("\n{}\n", table(report, width));
     text += "SIZE would do as a fixed size. Memory is counted without page cache.\n";
     text += "EVIDENCE: days of samples or of Proxmox VE's records (rrd), or one reading.\n";
-    if report
-        .guests
-        .iter()
-        .any(|guest| guest.cpu.provisional || guest.memory.provisional)
-    {
-        text += "~ is a first estimate from less than a day, which can miss the peak.\n";
+    let needs = || report.guests.iter().flat_map(|it| [&it.cpu, &it.memory]);
+    if needs().any(is_estimate) {
+        text += "~ is provisional: less than a week of evidence can miss the peak.\n";
+    }
+    let mut marks = report.guests.iter().filter_map(|guest| guest.rightsized);
+    if marks.any(|done| done.is_staged()) {
+        text += "> is staged by `rightsize`, and waits for a power cycle.\n";
     }
     if report.guests.iter().any(|guest| guest.managed) {
         text += "* is managed by the agent.\n";
@@ -46,6 +47,9 @@ pub(super) fn all_guests(report: &NeedReport, width: usize) -> String {
         ""
     };
     text += &lines(words::gaps(report));
+    if needs().any(|need| need.advised.is_some()) {
+        text += &format!("Set the sizes that would do: `vm-autoscale rightsize --all{cluster}`\n");
+    }
     text + &format!(
         "Reasons and the next command: `vm-autoscale report {}{cluster}`\n",
         first.vmid
@@ -119,7 +123,7 @@ struct Row {
 
 impl Row {
     fn new(guest: &GuestNeed) -> Self {
-        let mut memory = sizes(Resource::Memory, &guest.memory);
+        let mut memory = sizes(guest, Resource::Memory);
         memory.push(match guest.excess() {
             Mib::ZERO => String::new(),
             _ => words::number(Resource::Memory, guest.freed_mib.as_f64()),
@@ -133,7 +137,7 @@ impl Row {
             name: guest.name.to_string(),
             verdict: (guest.verdict.to_string(), style(guest.verdict)),
             figures: [
-                sizes(Resource::Cpu, &guest.cpu),
+                sizes(guest, Resource::Cpu),
                 memory,
                 vec![days(&guest.cpu), days(&guest.memory)],
             ],
@@ -217,7 +221,13 @@ fn shortened(name: &str, width: usize) -> String {
     start.iter().chain(&['…']).chain(end).collect()
 }
 
-fn sizes(resource: Resource, need: &ResourceNeed) -> Vec<String> {
+/// Whether the size is another one than the present, and waits for more evidence.
+fn is_estimate(need: &ResourceNeed) -> bool {
+    need.provisional && need.size != need.has && need.advised.is_none()
+}
+
+fn sizes(guest: &GuestNeed, resource: Resource) -> Vec<String> {
+    let need = guest.resource(resource);
     let unknown = if need.verdict == SizeVerdict::Stopped {
         ""
     } else {
@@ -229,11 +239,16 @@ fn sizes(resource: Resource, need: &ResourceNeed) -> Vec<String> {
             |value| words::number(resource, value),
         )
     };
-    let mark = if need.provisional { "~" } else { "" };
+    let resized = guest.rightsized.and_then(|done| done.resource(resource));
+    let (mark, size) = match resized.filter(|it| it.staged && need.advised.is_none()) {
+        Some(staged) => (">", Some(staged.to)),
+        None if is_estimate(need) => ("~", need.size),
+        None => ("", need.size),
+    };
     vec![
         cell(need.has),
         cell(need.peak),
-        format!("{mark}{}", cell(need.size)),
+        format!("{mark}{}", cell(size)),
     ]
 }
 
@@ -244,8 +259,10 @@ fn days(need: &ResourceNeed) -> String {
         Some(Evidence::Records) => " rrd",
         Some(Evidence::Samples) => "",
     };
-    match need.provisional {
+    match need.days < 1.0 {
         true => format!("<1d{source}"),
+        // Six and a half days are no week.
+        false if need.provisional => format!("{}d{source}", need.days.floor()),
         false => format!("{:.0}d{source}", need.days),
     }
 }

@@ -13,6 +13,7 @@ use crate::fields::NoFields;
 use crate::peers::{self, Missing};
 use crate::response::{ApiResult, data};
 use crate::route::{Needs, Output, Route};
+use vm_autoscale_model::Moment;
 use vm_autoscale_model::report::{NeedReport, UnansweredNode};
 
 /// The time for which a report answers further requests.
@@ -82,29 +83,38 @@ pub(super) async fn restrict(
 pub(crate) struct LastReport(Mutex<Option<Made>>);
 
 struct Made {
+    began: Instant,
     ended: Instant,
     /// The number of commands that had ended before the report began. A later one can have opted a guest in.
     commands: u64,
+    /// The last change of a verdict that the agent knew before the report began. A later one outdates the report.
+    assessed: Option<Moment>,
     result: Result<Arc<NeedReport>, ApiProblem>,
 }
 
 impl LastReport {
     async fn get(&self, shared: &ServerContext) -> Result<Arc<NeedReport>, ApiProblem> {
         let (asked, commands) = (Instant::now(), shared.ended_commands());
+        let assessed = || shared.state().ok().and_then(|state| state.assessed);
         let mut last = self.0.lock().await;
         let applies = |made: &&Made| match made.result {
-            Ok(_) => made.commands >= commands && made.ended.elapsed() < FRESH,
+            Ok(_) => {
+                let is_current = made.assessed == assessed() || made.began > asked;
+                made.commands >= commands && is_current && made.ended.elapsed() < FRESH
+            }
             // A failure answers only the requests that have waited for it.
             Err(_) => made.ended > asked,
         };
         if let Some(made) = last.as_ref().filter(applies) {
             return made.result.clone();
         }
-        let commands = shared.ended_commands();
+        let (began, commands, assessed) = (Instant::now(), shared.ended_commands(), assessed());
         let result = shared.report(vec!["report".into()], String::new()).await;
         let made = last.insert(Made {
+            began,
             ended: Instant::now(),
             commands,
+            assessed,
             result,
         });
         made.result.clone()

@@ -106,12 +106,14 @@ async fn trends(call: Call, _: NoFields) -> ApiResult {
     // Before the first decision the maximum is unknown. The rest of the response does not need it.
     let state = call.shared.state().ok();
     let kind = state.as_ref().and_then(|state| Some(state.vm(vm)?.kind));
+    let report = state.as_ref().and_then(|state| state.report.clone());
     let most = state.map(|state| state.maximums_of(vm)).unwrap_or_default();
     let now = clock::now();
     let own = call
         .shared
         .samples(vm, move |reader| reader.trend_samples(vm, kind, now))
-        .await;
+        .await
+        .map(|own| own.assessed_as(report.as_ref().and_then(|report| report.guest(vm))));
     if peers::is_part(&call.head.headers) {
         return data(&own?);
     }

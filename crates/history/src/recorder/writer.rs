@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use crate::LEDGER_FILE;
 use crate::reader::seconds;
 use crate::segments::{LocalBudgetUse, Page};
+use crate::signs::{self, Unwritten};
 use crate::store::{Batch, Store, StoreError, set_aside};
 use vm_autoscale_host::clock;
 use vm_autoscale_model::{Mib, Moment, lock};
@@ -45,6 +46,8 @@ pub(super) enum Entry {
     Minute(Batch, Mib),
     /// Segments for the ledger.
     Page(Page),
+    /// Signs of shortage wait in [`Writer::signs`].
+    Signs,
 }
 
 /// The state of the thread.
@@ -55,6 +58,10 @@ pub(super) struct Writer {
     pub(super) minutes: VecDeque<Batch>,
     /// The segments that are not written yet.
     pub(super) page: Option<Page>,
+    /// The signs that the recorder has handed over.
+    pub(super) signs: Arc<Mutex<Unwritten>>,
+    /// The signs that were taken from there, and are not written yet.
+    taken_signs: Unwritten,
     pub(super) spent: Arc<Mutex<LocalBudgetUse>>,
     pub(super) dropped: Arc<AtomicU64>,
     pub(super) last_read: LastRead,
@@ -75,6 +82,8 @@ impl Writer {
             samples: database(path),
             minutes: VecDeque::new(),
             page: None,
+            signs: Arc::default(),
+            taken_signs: Unwritten::new(),
             spent: Arc::default(),
             dropped: Arc::default(),
             last_read: LastRead::default(),
@@ -100,6 +109,7 @@ impl Writer {
                     room = most;
                 }
                 Entry::Page(page) => self.page = Some(page.with_previous_page(self.page.take())),
+                Entry::Signs => {}
             }
             if !self.is_due() {
                 continue;
@@ -124,6 +134,7 @@ impl Writer {
         let is_read = |batch: &Batch| self.last_read.is_recent(batch.t);
         let has_new = |batch: &Batch| store.is_none_or(|store| !store.has_all_guests(batch));
         self.page.is_some()
+            || !lock(&self.signs).is_empty()
             || self.minutes.len() >= TOGETHER
             || self
                 .minutes
@@ -134,7 +145,9 @@ impl Writer {
     /// Writes everything that waits. If the ledger cannot be written, the resource use of all VMs is unknown, so that
     /// no budget stops growth.
     pub(super) fn write(&mut self, most: Mib) -> Result<(), String> {
-        let samples = self.write_minutes(most);
+        let handed_over = std::mem::take(&mut *lock(&self.signs));
+        signs::merge(&mut self.taken_signs, handed_over);
+        let samples = self.write_minutes(most).and_then(|()| self.write_signs());
         let ledger = self.write_page();
         if ledger.is_err() {
             self.set_spent(LocalBudgetUse::default());
@@ -150,6 +163,15 @@ impl Writer {
         let open = |path: &Path| Store::open(path, first);
         self.samples.write(open, |store| store.add(minutes, most))?;
         self.minutes.clear();
+        Ok(())
+    }
+
+    fn write_signs(&mut self) -> Result<(), String> {
+        if !self.taken_signs.is_empty() {
+            let open = |path: &Path| Store::open(path, seconds(clock::now()));
+            (self.samples).write(open, |store| store.add_signs(&self.taken_signs))?;
+            self.taken_signs.clear();
+        }
         Ok(())
     }
 

@@ -38,6 +38,7 @@ impl Store {
         }));
         let mut store = Self::open_file(path, &tables)?;
         store.db.execute_batch(limits::TABLE)?;
+        store.db.execute_batch(crate::signs::TABLE)?;
         let last = "SELECT max(t) FROM minute WHERE t <= ?1";
         store.last = store.db.query_row(last, [now], |row| row.get(0))?;
 
@@ -126,7 +127,7 @@ impl Store {
     }
 }
 
-pub(super) fn has_table(db: &Connection, name: &str) -> rusqlite::Result<bool> {
+pub(crate) fn has_table(db: &Connection, name: &str) -> rusqlite::Result<bool> {
     let query = "SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE type = 'table' AND name = ?1)";
     db.query_row(query, [name], |row| row.get(0))
 }

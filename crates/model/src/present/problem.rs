@@ -3,9 +3,10 @@
 use std::fmt::Display;
 
 use super::reason::promised_suffix;
+use crate::report::{GuestNeed, grow_command};
 use crate::{
     Argv, GuestKind, HostLimits, Lever, LeverObstacle, Moment, Reading, Reason, Resource, Verdict,
-    VmId, VmName, command_line,
+    VmId, VmName, command_line, sufficient_size,
 };
 
 /// The reason why the agent changes no VM of the cluster; `None` if the cluster has quorum.
@@ -149,22 +150,62 @@ pub fn kept_small(kind: GuestKind, verdict: &Verdict) -> Option<String> {
     ))
 }
 
-/// The problem of a VM that is short of a resource for which it has no lever.
-pub fn short_without_lever(verdict: &Verdict) -> String {
+/// The problem of a VM that is short of a resource for which it has no lever. `assessed` is the guest in the report.
+pub fn short_without_lever(verdict: &Verdict, assessed: Option<&GuestNeed>) -> String {
     let (resource, reason) = (verdict.resource, &verdict.reason);
-    format!(
-        "uses all of its {resource}, but {reason}; give the VM more {resource} in Proxmox VE, then stop and start it"
-    )
+    let way = verdict.way_to_grow(assessed);
+    format!("is starved: it uses all of its {resource}, but {reason}; {way}")
+}
+
+impl Verdict {
+    /// The command that lets a starved guest grow, in a sentence. It is that of `report`, if the guest is `assessed`.
+    pub fn way_to_grow(&self, assessed: Option<&GuestNeed>) -> String {
+        let kind = assessed.map(|guest| guest.kind);
+        let kind = kind.or(self.lever.map(Lever::guest)).unwrap_or_default();
+        let is_at_ceiling = matches!(
+            self.reason,
+            Reason::AtCeiling { .. }
+                | Reason::AtMax {
+                    is_ceiling: true,
+                    ..
+                }
+        );
+        if is_at_ceiling && matches!(self.lever, Some(Lever::Cores | Lever::Limit)) {
+            return "the node has no more capacity".to_owned();
+        }
+        let assessed = assessed.filter(|guest| guest.resource(self.resource).grow_to.is_some());
+        let command = assessed
+            .and_then(GuestNeed::grow_command)
+            .unwrap_or_else(|| {
+                let maximum = self.allocation.get().map(|has| sufficient_size(kind, has));
+                grow_command(kind, self.vm, maximum.as_slice())
+            });
+        format!("`{command}` lets it grow")
+    }
+}
+
+impl GuestNeed {
+    /// The problem of a guest that is starved within a month after `rightsize` has reduced it; `None` if it is not.
+    pub fn rightsize_problem(&self, now: Moment) -> Option<String> {
+        let (resource, cut) = *self.starved_after_rightsize(now).first()?;
+        let (guest, vm) = (self.kind.noun(), self.vmid);
+        let [from, to] = [cut.from, cut.to].map(|size| resource.amount(size));
+        let did = if cut.staged {
+            "has staged a cut"
+        } else {
+            "cut it"
+        };
+        Some(format!(
+            "the {guest} is starved of {resource}, and `rightsize` {did} from {from} to {to}; \
+             `vm-autoscale rightsize {vm} --undo` brings the earlier size back"
+        ))
+    }
 }
 
 /// The problem in a verdict, with the settings that can solve it; `None` if the verdict is no problem.
 pub fn verdict_problem(verdict: &Verdict, host: &HostLimits) -> Option<String> {
     Some(match &verdict.reason {
-        Reason::AtMax {
-            is_ceiling: true, ..
-        } => raises_max_and_ceiling(verdict),
-        Reason::AtMax { .. } => format!("raise {}.max to allow more", verdict.resource.key()),
-        Reason::AtCeiling { .. } => raises_ceiling(verdict.vm, verdict.lever),
+        Reason::AtMax { .. } | Reason::AtCeiling { .. } => verdict.way_to_grow(None),
         Reason::HostFull {
             resource,
             free,
@@ -208,32 +249,6 @@ pub fn verdict_problem(verdict: &Verdict, host: &HostLimits) -> Option<String> {
     })
 }
 
-/// The way to more of a resource whose maximum is also the ceiling of its lever.
-fn raises_max_and_ceiling(verdict: &Verdict) -> String {
-    let (vm, key) = (verdict.vm, verdict.resource.key());
-    match verdict.lever {
-        Some(Lever::Quota) => {
-            format!("to allow more, raise {key}.max and run `pct set {vm} --cores N`")
-        }
-        Some(Lever::Cores | Lever::Limit) => raises_ceiling(vm, verdict.lever),
-        None => "give the guest more cores in Proxmox VE, then stop and start it".to_owned(),
-        _ => format!(
-            "to allow more, raise {key}.max, run `vm-autoscale prepare {vm}` and power cycle the VM"
-        ),
-    }
-}
-
-/// The way to raise the ceiling of a lever.
-fn raises_ceiling(vm: VmId, lever: Option<Lever>) -> String {
-    match lever {
-        Some(Lever::Quota) => {
-            format!("the container has no more CPUs; `pct set {vm} --cores N` adds CPUs")
-        }
-        Some(Lever::Cores | Lever::Limit) => "the node has no more capacity".to_owned(),
-        _ => format!("`vm-autoscale prepare {vm}` shows whether the limit can be raised"),
-    }
-}
-
 /// The settings that limit a resource of the node.
 fn host_limits(resource: Resource, host: &HostLimits) -> String {
     match (resource, host.cpu_overcommit) {
@@ -251,18 +266,5 @@ fn host_limits(resource: Resource, host: &HostLimits) -> String {
             host.memory_overcommit
                 .map_or("unlimited".to_owned(), |ratio| ratio.to_string())
         ),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_container_is_not_prepared_but_gets_more_cores() {
-        let vm = VmId::try_from(200).unwrap();
-        let way = |lever| raises_ceiling(vm, Some(lever));
-        assert!(way(Lever::Vcpus).contains("vm-autoscale prepare 200"));
-        assert!(way(Lever::Quota).contains("pct set 200 --cores N"));
     }
 }

@@ -106,8 +106,10 @@ pub fn grow_command(kind: GuestKind, vm: VmId, maximums: &[Amount]) -> String {
         Amount::Memory(Mib(mib)) => format!(" --memory ..{mib}MiB"),
     };
     let flags: String = maximums.iter().map(flag).collect();
-    match kind {
-        GuestKind::Qemu => format!("vm-autoscale manage {vm}{flags} --prepare"),
-        GuestKind::Lxc => format!("vm-autoscale manage {vm}{flags}"),
+    // The memory of a container grows without a preparation.
+    let is_memory = |maximum: &Amount| maximum.resource() == Resource::Memory;
+    match kind == GuestKind::Lxc && maximums.iter().all(is_memory) {
+        true => format!("vm-autoscale manage {vm}{flags}"),
+        false => format!("vm-autoscale manage {vm}{flags} --prepare"),
     }
 }

@@ -22,7 +22,7 @@ const LITTLE_FREE: Mib = Mib(256);
 
 /// The readings of one guest since its cache is full.
 #[derive(Debug, Default)]
-pub(super) struct CacheMisses {
+pub(crate) struct CacheMisses {
     /// The memory of the guest at the last answer.
     size: Option<Mib>,
     /// The memory that Windows got and cannot have filled with its reads yet.
@@ -32,12 +32,12 @@ pub(super) struct CacheMisses {
     /// The amount read per second in the last two intervals.
     rates: [Option<Mib>; 2],
     /// Whether the next query must include the counter.
-    pub(super) is_due: bool,
+    pub(crate) is_due: bool,
 }
 
 impl CacheMisses {
     /// Adds the answers that QEMU gave at `now`.
-    pub(super) fn record(&mut self, now: Moment, answers: &Answers, system: GuestSystem) {
+    pub(crate) fn record(&mut self, now: Moment, answers: &Answers, system: GuestSystem) {
         let (Ok(Some(balloon)), Ok(Some(stats))) = (&answers.balloon, &answers.guest_stats) else {
             return;
         };
@@ -69,7 +69,7 @@ impl CacheMisses {
     }
 
     /// The amount that the guest has read each second in both of the last two intervals.
-    pub(super) fn per_second(&self) -> Option<Mib> {
+    pub(crate) fn per_second(&self) -> Option<Mib> {
         Some(self.rates[0]?.min(self.rates[1]?))
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::cpu::{CpuRecord, RECORDED, records};
 use super::{Consolidation, RrdPoint};
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{Moment, VmId, sanitize};
+use vm_autoscale_model::{GuestKind, Moment, VmId, sanitize};
 
 /// The time limit for one guest. rrdcached writes the pending values of a file before it reads the file.
 const WITHIN: Duration = Duration::from_secs(5);
@@ -44,19 +44,24 @@ pub enum RrdcachedError {
     NoFile(String),
 }
 
-/// The CPU usage of `vm` in the month before `now`, oldest first, in the finest steps that are kept.
+/// The CPU usage of `vm` in the month before `now`, oldest first, in the finest steps that are kept. The records of a container
+/// also have its memory.
 ///
 /// # Errors
 /// [`RrdcachedError`].
 pub async fn cpu_records(
     layout: &Layout,
-    vm: VmId,
+    (kind, vm): (GuestKind, VmId),
     now: Moment,
 ) -> Result<Vec<CpuRecord>, RrdcachedError> {
     let socket = layout.rrdcached_socket();
     let read = async {
         let stream = BufReader::new(UnixStream::connect(&socket).await?);
-        Connection(stream)
+        let columns = match kind {
+            GuestKind::Qemu => "cpu maxcpu",
+            GuestKind::Lxc => "cpu maxcpu mem",
+        };
+        Connection { stream, columns }
             .all_files(vm, now.as_millis() / 1000)
             .await
     };
@@ -73,10 +78,15 @@ pub async fn cpu_records(
 /// A value, or the message with which rrdcached refused the request.
 type Answer<T> = Result<T, String>;
 
-struct Connection(BufReader<UnixStream>);
+struct Connection {
+    stream: BufReader<UnixStream>,
+    /// The data sources that each request names.
+    columns: &'static str,
+}
 
 impl Connection {
-    /// After an upgrade from Proxmox VE 8, a guest has two files (RRD.pm: get_old_rrd_path_if_exist).
+    /// After an upgrade from Proxmox VE 8, a guest has two files (RRD.pm: get_old_rrd_path_if_exist). The older
+    /// one counts for its time, because a migration has copied only its means into the newer one.
     async fn all_files(&mut self, vm: VmId, now: i64) -> io::Result<Answer<Vec<CpuRecord>>> {
         let files = [
             (format!("pve2-vm/{vm}.old"), ARCHIVES_8),
@@ -85,14 +95,18 @@ impl Connection {
         ];
         let (mut all, mut refusal) = (None, String::new());
         for (file, archives) in files {
+            let mut own = None;
             for age in archives {
                 match self.archive(&file, now - age, now).await? {
-                    Ok(finer) => continue_with(all.get_or_insert_default(), finer),
+                    Ok(finer) => continue_with(own.get_or_insert_default(), finer),
                     Err(why) => {
                         refusal = why;
                         break;
                     }
                 }
+            }
+            if let Some(own) = own {
+                append(all.get_or_insert_default(), own);
             }
         }
         Ok(all.ok_or(refusal))
@@ -104,7 +118,8 @@ impl Connection {
         from: i64,
         to: i64,
     ) -> io::Result<Answer<Vec<CpuRecord>>> {
-        let request = |how: Consolidation| format!("FETCH {file} {how} {from} {to} cpu maxcpu\n");
+        let columns = self.columns;
+        let request = |how: Consolidation| format!("FETCH {file} {how} {from} {to} {columns}\n");
         let means = match self.fetch(&request(Consolidation::Average)).await? {
             Ok(means) => means,
             Err(why) => return Ok(Err(why)),
@@ -115,7 +130,7 @@ impl Connection {
 
     /// An answer begins with the number of its further lines, which is negative for a refusal.
     async fn fetch(&mut self, request: &str) -> io::Result<Answer<Vec<RrdPoint>>> {
-        self.0.write_all(request.as_bytes()).await?;
+        self.stream.write_all(request.as_bytes()).await?;
         let status = self.line().await?;
         let (count, message) = status.split_once(' ').unwrap_or_default();
         let count = match count.parse::<i64>() {
@@ -127,7 +142,7 @@ impl Connection {
         for _ in 0..count {
             let line = self.line().await?;
             match line.split_once(": ") {
-                Some(("DSName", "cpu maxcpu")) => {}
+                Some(("DSName", names)) if names == self.columns => {}
                 Some(("DSName", _)) | None => return Err(unexpected(&line)),
                 Some((time, values)) => points.extend(point(time, values)),
             }
@@ -137,7 +152,7 @@ impl Connection {
 
     async fn line(&mut self) -> io::Result<String> {
         let mut line = Vec::with_capacity(64);
-        (&mut self.0)
+        (&mut self.stream)
             .take(LINE_MAX)
             .read_until(b'\n', &mut line)
             .await?;
@@ -155,12 +170,12 @@ fn unexpected(line: &str) -> io::Error {
 /// A row of an answer; `None` for a line of its header. An unknown value is `nan` or `-nan`.
 fn point(time: &str, values: &str) -> Option<RrdPoint> {
     let number = |text: &str| text.parse().ok().filter(|n: &f64| n.is_finite());
-    let (cpu, maxcpu) = values.split_once(' ')?;
+    let mut values = values.split(' ');
     Some(RrdPoint {
         time: time.parse().ok()?,
-        cpu: number(cpu),
-        maxcpu: number(maxcpu),
-        mem: None,
+        cpu: number(values.next()?),
+        maxcpu: number(values.next()?),
+        mem: values.next().and_then(number),
         maxmem: None,
     })
 }
@@ -169,9 +184,14 @@ fn point(time: &str, values: &str) -> Option<RrdPoint> {
 fn continue_with(all: &mut Vec<CpuRecord>, finer: Vec<CpuRecord>) {
     let Some(first) = finer.first() else { return };
     all.retain(|record| record.from < first.from);
-    let end = all.last().map_or(first.from, |last| last.to);
+    append(all, finer);
+}
+
+/// Adds the time of `later` that follows the end of `all`.
+fn append(all: &mut Vec<CpuRecord>, later: Vec<CpuRecord>) {
+    let end = all.last().map_or(Moment::default(), |last| last.to);
     all.extend(
-        finer
+        later
             .into_iter()
             .filter(|record| record.to > end)
             .map(|record| CpuRecord {

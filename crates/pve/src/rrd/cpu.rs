@@ -9,19 +9,23 @@ use vm_autoscale_model::{GuestKind, Moment, NodeName, VmId};
 /// The time for which Proxmox VE 9 keeps half hours (pve-cluster: status.c: rrd_def_vm_pve9_0).
 pub const RECORDED: Duration = Duration::from_secs(30 * 86_400);
 
-/// The CPU usage of a guest in one step of its records.
+/// One step of the records in which a guest had the VMID. A stopped guest has its `maxcpu` recorded, too.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct CpuRecord {
     /// The start of the step.
     pub from: Moment,
     /// The end of the step.
     pub to: Moment,
+    /// Whether the guest ran. Otherwise its usage is zero.
+    pub runs: bool,
     /// The mean usage in cores.
     pub mean: f64,
     /// The usage of the busiest minute in cores. It can be too high if the number of vCPUs changed within the step.
     pub peak: f64,
     /// The mean number of vCPUs.
     pub cpus: f64,
+    /// The most memory in MiB, if it was read. That of a VM includes page cache.
+    pub memory_peak: Option<f64>,
 }
 
 /// Joins the points of the same time. The time of a point is the end of its step (rrdfetch(1)). One answer can have
@@ -35,9 +39,11 @@ pub(super) fn records(means: &[RrdPoint], maxima: &[RrdPoint]) -> Vec<CpuRecord>
         Some(CpuRecord {
             from: moment(before),
             to: moment(mean),
-            mean: mean.cores()?,
-            peak: max.cores()?,
+            runs: mean.cores().and(max.cores()).is_some(),
+            mean: mean.cores().unwrap_or(0.0),
+            peak: max.cores().unwrap_or(0.0),
             cpus: mean.maxcpu?,
+            memory_peak: max.mebibytes(),
         })
     };
     means

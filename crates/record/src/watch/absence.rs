@@ -23,7 +23,7 @@ pub(super) fn absence(
     snapshot: &Snapshot,
     plan: &Plan,
 ) -> Absence {
-    let is_judged = !matches!(problem, Problem::Killed(_));
+    let is_judged = !matches!(problem, Problem::Killed(_) | Problem::Rightsized(_));
     let Some(vm) = vm.filter(|_| is_judged) else {
         return Absence::Solved;
     };

@@ -381,3 +381,62 @@ fn a_guest_without_statistics_is_reported_only_after_the_time_of_a_boot() {
     assert_eq!(about_memory(290), 0);
     assert_eq!(about_memory(20), 1);
 }
+
+/// A report in which the guest `vmid` is starved of memory or not, after `rightsize` has reduced it at `at`.
+fn report_after_cut(vmid: u32, verdict: &str, at: Moment) -> Option<Arc<NeedReport>> {
+    let need = |verdict: &str| {
+        serde_json::json!({"verdict": verdict, "days": 7, "provisional": false, "full_hours": 0, "missing": [],
+            "chart": [], "grow_to": 6144})
+    };
+    let mut guest: GuestNeed = serde_json::from_value(serde_json::json!({
+        "vmid": vmid, "kind": "qemu", "name": "erp", "node": "pve1", "tags": [], "managed": false, "verdict": verdict,
+        "cpu": need("fits"), "memory": need(verdict), "freed_mib": 0, "freed_live_mib": 0, "pending": [], "next": [],
+        "rightsized": {"at": at, "memory": {"from": 8192, "to": 4096, "staged": false}},
+    }))
+    .unwrap();
+    guest.cpu.grow_to = None;
+    Some(Arc::new(NeedReport::new(
+        at,
+        guest.node.clone(),
+        vec![guest],
+    )))
+}
+
+#[test]
+fn an_unmanaged_guest_that_starves_after_rightsize_is_one_warning_with_the_undo() {
+    let mut life = Life::new();
+    let at = life.snapshot.at;
+    life.watch.note_report(report_after_cut(117, "fits", at));
+    assert_eq!(life.live(10, |_| {}), [""; 0]);
+    life.watch.note_report(report_after_cut(117, "starved", at));
+    let lines = life.live(300, |_| {});
+    assert!(
+        matches!(&lines[..], [line] if line.starts_with("VM 117 (erp)") && line.contains("rightsize 117 --undo")),
+        "{lines:?}"
+    );
+    life.watch.note_report(report_after_cut(117, "fits", at));
+    let lines = life.live(10, |_| {});
+    assert!(lines.concat().contains("no longer starved"), "{lines:?}");
+
+    let long_ago = at - Duration::from_secs(40 * 86_400);
+    life.watch
+        .note_report(report_after_cut(117, "starved", long_ago));
+    assert_eq!(life.live(300, |_| {}), [""; 0]);
+}
+
+#[test]
+fn the_alert_for_a_starved_guest_has_the_line_of_the_report() {
+    let mut life = Life::new();
+    life.watch
+        .note_report(report_after_cut(101, "starved", Moment::default()));
+    life.reason = Some(Reason::AtMax {
+        max: Amount::Memory(Mib::gib(4)),
+        wants: Amount::Memory(Mib::gib(5)),
+        is_ceiling: true,
+    });
+    let lines = life.live(90, |_| {}).concat();
+    assert!(
+        lines.contains("`vm-autoscale manage 101 --memory ..6GiB --prepare` lets it grow"),
+        "{lines}"
+    );
+}

@@ -1,0 +1,220 @@
+//! The signs of shortage of each guest: which of them last, and one row for each kind and day.
+//!
+//! The beginning and the end of a sign are written at once, so that `report` agrees with the agent.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use rusqlite::params;
+
+use super::reader::{HistoryError, Reader};
+use super::store::{DAY, Guest, Store, StoreError, guest_id, has_table};
+use vm_autoscale_model::report::{Sign, SignKind};
+use vm_autoscale_model::{Moment, Resource, VmId};
+
+/// An older file gets this table when the agent opens it, and earlier releases ignore it. `day` counts from 1970, and
+/// the times are in milliseconds. `size` is that at `seen`, and `largest` that of the whole day, in cores or MiB.
+pub(super) const TABLE: &str =
+    "CREATE TABLE IF NOT EXISTS sign (guest INTEGER, day INTEGER, resource TEXT, kind TEXT,
+  seen INTEGER, ends INTEGER, size REAL, largest REAL, PRIMARY KEY (guest, day, resource, kind)) WITHOUT ROWID";
+const KEPT_DAYS: i64 = 400;
+/// A sign ends if its guest is not read for this time. An unmanaged guest is read once a minute.
+const UNREAD: Duration = Duration::from_secs(150);
+/// The time after which the row of a lasting sign is written again.
+const RENEW: Duration = Duration::from_secs(55);
+
+/// The time without the sign after which it has ended, unless the guest grows before.
+fn calm(kind: SignKind) -> Duration {
+    Duration::from_secs(match kind {
+        // A killed program takes time to start again and to fill the memory.
+        SignKind::OomKill => 300,
+        SignKind::Pressure | SignKind::Full | SignKind::CacheMisses => 30,
+        SignKind::AtLimit => 10,
+    })
+}
+
+type Key = (VmId, Resource, SignKind);
+/// The signs that are not written yet.
+pub(super) type Unwritten = BTreeMap<Key, Episode>;
+
+/// One shortage.
+#[derive(Debug, Clone)]
+pub(super) struct Episode {
+    guest: Guest,
+    seen: Moment,
+    ends: Moment,
+    size: f64,
+    largest: f64,
+    /// The value of `seen` that was last handed to the writer.
+    written: Option<Moment>,
+}
+
+/// The shortages that last.
+#[derive(Debug, Default)]
+pub(super) struct Episodes(BTreeMap<Key, Episode>);
+
+impl Episodes {
+    /// Adds a reading at `now`, in which `resource` of `vm` had `size` and showed `signs`.
+    pub(super) fn note(
+        &mut self,
+        (vm, resource): (VmId, Resource),
+        guest: impl Fn() -> Guest,
+        size: f64,
+        signs: &[SignKind],
+        now: Moment,
+    ) {
+        for (kind, open) in self.of_mut(vm, resource) {
+            if size > open.size * 1.02 || now.since(open.seen) >= calm(kind) {
+                open.ends = open.ends.min(now);
+            }
+        }
+        for kind in signs {
+            let before = self.0.get(&(vm, resource, *kind));
+            let episode = Episode {
+                guest: guest(),
+                seen: now,
+                ends: now + UNREAD.max(calm(*kind)),
+                size,
+                largest: before.map_or(size, |it| it.largest.max(size)),
+                written: before.and_then(|it| it.written.filter(|_| size <= it.largest)),
+            };
+            self.0.insert((vm, resource, *kind), episode);
+        }
+    }
+
+    fn of_mut(
+        &mut self,
+        vm: VmId,
+        resource: Resource,
+    ) -> impl Iterator<Item = (SignKind, &mut Episode)> {
+        let own = self.0.range_mut((vm, resource, SignKind::OomKill)..);
+        own.take_while(move |(key, _)| (key.0, key.1) == (vm, resource))
+            .map(|(key, episode)| (key.2, episode))
+    }
+
+    /// Removes the shortages that have ended at `now`. Returns them with the others whose rows are due.
+    pub(super) fn take_due(&mut self, now: Moment) -> Unwritten {
+        let mut due = Unwritten::new();
+        self.0.retain(|key, episode| {
+            // A clock that was set back ends a sign, which the next reading finds again.
+            let lasts = (episode.seen..episode.ends).contains(&now);
+            let is_fresh = |written| episode.seen.since(written) < RENEW;
+            if !lasts || !episode.written.is_some_and(is_fresh) {
+                episode.written = Some(episode.seen);
+                due.insert(*key, episode.clone());
+            }
+            lasts
+        });
+        due
+    }
+
+    /// The signs of `resource` of `vm` that last.
+    pub(super) fn lasting(&self, vm: VmId, resource: Resource) -> Vec<Sign> {
+        let own = self.0.range((vm, resource, SignKind::OomKill)..);
+        let own = own.take_while(|(key, _)| (key.0, key.1) == (vm, resource));
+        own.map(|(key, episode)| Sign {
+            kind: key.2,
+            last: episode.seen,
+            size: episode.size,
+            lasts: true,
+        })
+        .collect()
+    }
+}
+
+/// Adds `newer` to `waiting`. Of two shortages with the same key, the largest size stays.
+pub(super) fn merge(waiting: &mut Unwritten, newer: Unwritten) {
+    for (key, mut episode) in newer {
+        if let Some(before) = waiting.get(&key).filter(|it| it.guest.is(&episode.guest)) {
+            episode.largest = episode.largest.max(before.largest);
+        }
+        waiting.insert(key, episode);
+    }
+}
+
+impl Store {
+    /// Writes `signs` in one transaction.
+    pub(super) fn add_signs(&mut self, signs: &Unwritten) -> Result<(), StoreError> {
+        let tx = self.db.transaction()?;
+        for ((_, resource, kind), episode) in signs {
+            let (seen, ends) = (episode.seen.as_millis(), episode.ends.as_millis());
+            let guest = guest_id(&tx, &episode.guest, seen / 1000)?;
+            let (day, resource, kind) = (seen / 1000 / DAY, resource.key(), <&str>::from(*kind));
+            tx.execute(
+                "INSERT INTO sign VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8) ON CONFLICT DO UPDATE
+                    SET seen = ?5, ends = ?6, size = ?7, largest = max(largest, ?8)",
+                params![
+                    guest,
+                    day,
+                    resource,
+                    kind,
+                    seen,
+                    ends,
+                    episode.size,
+                    episode.largest
+                ],
+            )?;
+            // A shortage that began yesterday ends with the row of today.
+            tx.execute(
+                "UPDATE sign SET ends = min(ends, ?5) WHERE guest = ?1 AND day = ?2 - 1 AND resource = ?3 AND kind = ?4",
+                params![guest, day, resource, kind, seen],
+            )?;
+            tx.execute(
+                "DELETE FROM sign WHERE guest = ?1 AND day < ?2",
+                [guest, day - KEPT_DAYS],
+            )?;
+        }
+        Ok(tx.commit()?)
+    }
+}
+
+impl Reader {
+    /// The signs of CPU and of memory that `vm` showed since `from`: one for each kind and day with the largest size, and
+    /// those that last at `now`.
+    ///
+    /// # Errors
+    /// The guest has no samples, or the database is not readable.
+    pub fn signs(
+        &self,
+        vm: VmId,
+        from: Moment,
+        now: Moment,
+    ) -> Result<[Vec<Sign>; 2], HistoryError> {
+        let (guest, _) = self.guest(vm)?;
+        let read = || {
+            let mut signs = [Vec::new(), Vec::new()];
+            // The agent has not opened the file of an earlier release yet.
+            if !has_table(&self.db, "sign")? {
+                return Ok(signs);
+            }
+            let query = "SELECT resource, kind, seen, ends, size, largest FROM sign WHERE guest = ?1 AND seen >= ?2";
+            let mut select = self.db.prepare(query)?;
+            let mut rows = select.query([guest, from.as_millis()])?;
+            while let Some(row) = rows.next()? {
+                let (resource, kind, seen, ends, size, largest) =
+                    <(String, String, i64, i64, f64, f64)>::try_from(row)?;
+                let (last, ends) = (Moment::from_millis(seen), Moment::from_millis(ends));
+                // A later release can know more kinds, and each of them forbids a size.
+                let kind = kind.parse().unwrap_or(SignKind::Pressure);
+                let sign = |size, lasts| Sign {
+                    kind,
+                    last,
+                    size,
+                    lasts,
+                };
+                let own = &mut signs[usize::from(resource == Resource::Memory.key())];
+                own.push(sign(largest, false));
+                own.extend(
+                    (last - UNREAD..ends)
+                        .contains(&now)
+                        .then(|| sign(size, true)),
+                );
+            }
+            Ok(signs)
+        };
+        read().map_err(|why| self.unreadable(why))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,136 @@
+use std::path::Path;
+
+use super::*;
+use vm_autoscale_model::{GuestKind, VmName};
+
+const MEMORY: Resource = Resource::Memory;
+
+fn at(second: u64) -> Moment {
+    Moment::from_millis(1_800_000_000_000) + Duration::from_secs(second)
+}
+
+fn guest(uuid: &str) -> Guest {
+    let vm = 101.try_into().unwrap();
+    Guest::new(
+        vm,
+        GuestKind::Qemu,
+        Some(uuid.to_owned()),
+        &VmName::new("db"),
+    )
+}
+
+/// An agent that reads one guest, and a reader of its database.
+struct Story {
+    directory: tempfile::TempDir,
+    episodes: Episodes,
+    writes: u32,
+}
+
+impl Story {
+    fn new() -> Self {
+        Self {
+            directory: tempfile::tempdir().unwrap(),
+            episodes: Episodes::default(),
+            writes: 0,
+        }
+    }
+
+    fn read(&mut self, second: u64, size: f64, signs: &[SignKind]) {
+        let (vm, now) = (guest("a").vmid, at(second));
+        self.episodes
+            .note((vm, MEMORY), || guest("a"), size, signs, now);
+        let due = self.episodes.take_due(now);
+        if !due.is_empty() {
+            self.writes += 1;
+            let path = self.directory.path().join(crate::FILE);
+            Store::open(&path, 0).unwrap().add_signs(&due).unwrap();
+        }
+        let lasting = self.episodes.lasting(vm, MEMORY);
+        assert_eq!(self.lasts(second), !lasting.is_empty(), "at {second} s");
+    }
+
+    fn stored(&self, uuid: &str, second: u64) -> Vec<Sign> {
+        let reader = Reader::open(&self.directory.path().join(crate::FILE)).unwrap();
+        let reader = reader.restricted_to(Some(guest(uuid)));
+        let signs = reader.signs(guest(uuid).vmid, at(0), at(second));
+        signs.map(|[_, memory]| memory).unwrap_or_default()
+    }
+
+    fn lasts(&self, second: u64) -> bool {
+        self.stored("a", second).iter().any(|sign| sign.lasts)
+    }
+}
+
+#[test]
+fn a_reader_sees_a_sign_as_long_as_the_agent_does_and_its_size_afterwards() {
+    let mut story = Story::new();
+    for second in (0..600).step_by(5) {
+        let size = if second < 100 { 4096.0 } else { 2048.0 };
+        story.read(second, size, &[SignKind::Pressure]);
+    }
+    assert_eq!(story.writes, 11, "about one write a minute");
+    story.read(610, 2048.0, &[]);
+    assert!(story.lasts(610));
+    story.read(630, 2048.0, &[]);
+    let over = Sign {
+        kind: SignKind::Pressure,
+        last: at(595),
+        size: 4096.0,
+        lasts: false,
+    };
+    assert_eq!(story.stored("a", 630), [over]);
+    assert_eq!(story.stored("later guest", 630), []);
+}
+
+#[test]
+fn a_kill_lasts_for_minutes_or_until_the_guest_grows() {
+    for (second, size, lasts) in [
+        (200, 1024.0, true),
+        (5, 1536.0, false),
+        (300, 1024.0, false),
+    ] {
+        let mut story = Story::new();
+        story.read(0, 1024.0, &[SignKind::OomKill]);
+        story.read(second, size, &[]);
+        assert_eq!(story.lasts(second), lasts, "{size} MiB at {second} s");
+    }
+}
+
+#[test]
+fn a_sign_ends_without_the_agent() {
+    let mut story = Story::new();
+    story.read(0, 1024.0, &[SignKind::Full]);
+    assert!(story.lasts(100) && !story.lasts(200));
+}
+
+#[test]
+fn the_samples_of_each_release_stay_whole_when_signs_are_added() {
+    let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/releases");
+    for release in ["e2783d75", "0842531e"] {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join(crate::FILE);
+        let stored = releases.join(release).join("node/var/lib/vm-autoscale");
+        std::fs::copy(stored.join(crate::FILE), &path).unwrap();
+        let reader = || Reader::open(&path).unwrap();
+        let first = "SELECT min(vmid), max(t) FROM guest JOIN minute ON minute.guest = guest.id";
+        let first = reader().db.query_row(first, [], |row| row.try_into());
+        let (vm, t): (u32, i64) = first.unwrap();
+        let (vm, now) = (
+            VmId::try_from(vm).unwrap(),
+            Moment::from_millis(t * 1000 + 60_000),
+        );
+        let read = || {
+            let (reader, from) = (reader(), Moment::default());
+            let [_, signs] = reader.signs(vm, from, now).unwrap();
+            (reader.needs(vm, from, now).unwrap(), signs.len())
+        };
+        let (needs, signs) = read();
+        assert!(!needs[0].is_empty() && signs == 0, "{release}");
+
+        let (mut episodes, (_, guest)) = (Episodes::default(), reader().guest(vm).unwrap());
+        episodes.note((vm, MEMORY), || guest.clone(), 1.0, &[SignKind::Full], now);
+        let mut store = Store::open(&path, t).unwrap();
+        store.add_signs(&episodes.take_due(now)).unwrap();
+        assert_eq!(read(), (needs, 2), "{release}");
+    }
+}
