@@ -38,6 +38,7 @@ fn nginx(site: &Site, port: u16, home: &Scratch) -> Server {
 }
 
 /// The `handle` is that of docs/web.md. The rest gives Caddy one port on loopback and the certificate of the node.
+/// HTTP/3 is off, because the UDP port is the lock of the reservation.
 fn caddy(site: &Site, port: u16, home: &Scratch) -> Server {
     let (keys, page) = (site.node.path("etc/pve/nodes/pve1"), site.port);
     let keys = keys.display();
@@ -45,6 +46,9 @@ fn caddy(site: &Site, port: u16, home: &Scratch) -> Server {
         "{{
            admin off
            auto_https off
+           servers {{
+             protocols h1 h2
+           }}
          }}
          https://:{port} {{
            bind 127.0.0.1
