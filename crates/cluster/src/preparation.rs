@@ -1,9 +1,10 @@
-//! The record of what `prepare` changed in a VM, `/etc/pve/vm-autoscale/prepared/<vmid>.json`.
+//! The record of what `prepare` and `rightsize` changed in a guest, `/etc/pve/vm-autoscale/prepared/<vmid>.json`.
 //!
 //! The record is written before the VM changes. It outlasts a release, and also an [`undo`], because a snapshot can bring the
 //! preparation back. It never holds `args`, which can hold secrets.
 
 mod next_start;
+mod resize;
 mod share_base;
 mod undo;
 
@@ -19,20 +20,21 @@ use crate::notes::with_line;
 use share_base::Sizes;
 use vm_autoscale_host::clock;
 use vm_autoscale_model::{
-    Format, Identity, NodeName, OutcomeCause, OwnerSettings, Setting, SizeOption, Stored, VmId,
-    VmSettings,
+    Format, Identity, NodeName, OutcomeCause, OwnerSettings, Resource, Setting, SizeOption, Stored,
+    UserLimits, VmId, VmSettings,
 };
 use vm_autoscale_pve::advice::deflation;
 use vm_autoscale_pve::config_file::ConfigLines;
 use vm_autoscale_pve::{VmConfig, start_rules};
 
 pub use next_start::{Conflict, NextStart, Repair};
+pub use resize::{Resize, ResizeLimits, ResizePlan, rightsized};
 pub(super) use undo::overwrite_undo;
 
 /// The directory of the records.
 pub(super) const PREPARED: &str = "vm-autoscale/prepared";
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 struct Record {
     /// Tells the VM from a later one with the same VMID.
     uuid: Option<String>,
@@ -48,9 +50,15 @@ struct Record {
     sizes: Option<(Sizes, Sizes)>,
     #[serde(default)]
     is_undone: bool,
-    /// The last value of each option that an undo or a repair has written to the configuration file.
+    /// The last value of each option that `rightsize`, an undo or a repair has written to the configuration file.
     #[serde(default)]
     written: BTreeMap<String, Written>,
+    /// The last `rightsize` of each resource that is not undone. `None` if the guest never had one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    resized: Option<BTreeMap<Resource, resize::Step>>,
+    /// The record that applies once the owner has these values. It stays here if `rightsize` was interrupted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    planned: Option<(Values, Box<Self>)>,
 }
 
 /// A value that was written without `qm`. `None` means that the option is not set.
@@ -59,14 +67,14 @@ struct Written {
     /// The active value at that time.
     from: Option<String>,
     to: Option<String>,
-    /// Whether `to` was pending for an undo, and a command of the agent has replaced it.
+    /// Whether `to` was pending by order of the owner, and a command of the agent has replaced it.
     is_overwritten: bool,
 }
 
 /// New values of options; `None` deletes an option.
 type Values = BTreeMap<String, Option<String>>;
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 struct PreparedOption {
     /// The owner's value; `None` if the option was not set.
     before: Option<String>,
@@ -98,6 +106,11 @@ impl Record {
     fn write(&self, files: &impl SharedFiles, vm: VmId) -> Result<(), FilesError> {
         files.replace(&path(vm), &self.encode()?)
     }
+
+    /// Whether `written` can have pending values that the owner has ordered.
+    fn has_orders(&self) -> bool {
+        self.is_undone || self.resized.is_some()
+    }
 }
 
 /// Removes the record of `vm`, unless it has an unknown format.
@@ -110,16 +123,23 @@ pub(super) fn remove_record(files: &impl SharedFiles, vm: VmId) -> Result<(), Fi
     Ok(())
 }
 
-/// Whether `edit` is a value of `prepare`, of its undo or of a repair that has taken effect, and so no edit by hand.
+/// Whether `edit` is a value of `prepare`, of `rightsize`, of an undo or of a repair that has taken effect, and so no edit by hand.
 pub(super) fn is_prepared(files: &impl SharedFiles, vm: VmId, edit: &Edit) -> bool {
     let record = Record::read(files, vm).unwrap_or_default();
     let name = edit.option.name();
-    let [from, to] = [edit.from, edit.to].map(|value| edit.option.text(value));
-    let is_staged =
-        |option: &PreparedOption| option.was_staged(to.as_deref()) && option.before == from;
-    let is_written = |written: &Written| written.from == from && written.to == to;
+    let value = |text: &Option<String>| {
+        let text = text.as_deref()?;
+        edit.option.parse(text.trim_start_matches("current="))
+    };
+    let written = record.written.get(name);
+    let written = written.filter(|it| value(&it.from) == edit.from);
+    // `prepare` can have replaced a pending value of `rightsize`.
+    let is_staged = |option: &PreparedOption| {
+        option.was_staged(edit.option.text(edit.to).as_deref())
+            && (value(&option.before) == edit.from || written.is_some())
+    };
     record.options.get(name).is_some_and(is_staged)
-        || record.written.get(name).is_some_and(is_written)
+        || written.is_some_and(|it| value(&it.to) == edit.to)
 }
 
 /// A guest's configuration, with the values that its owner has set.
@@ -142,19 +162,24 @@ impl OwnedConfig {
     /// The guest is not on the node, or its configuration or shared data cannot be read.
     pub fn read(files: &impl SharedFiles, node: &NodeName, vm: VmId) -> Result<Self, Denied> {
         let text = read_config_text(files, node, vm)?;
+        let facts = VmFacts::find(files, node, vm, &text)?;
+        Ok(Self::new(node, vm, text, facts))
+    }
+
+    fn new(node: &NodeName, vm: VmId, text: String, facts: Option<VmFacts>) -> Self {
         let config = VmConfig::parse(&text);
-        let owner = VmFacts::find(files, node, vm, &text)?.map(|mut facts| {
+        let owner = facts.map(|mut facts| {
             facts.accept(&text, clock::now());
             facts.baseline.own
         });
         let owner = owner.unwrap_or(config.owner_settings());
-        Ok(Self {
+        Self {
             node: node.clone(),
             vm,
             text,
             config,
             owner,
-        })
+        }
     }
 
     /// The settings `own` with the limits that `manage` and users have set for the guest.
@@ -166,12 +191,18 @@ impl OwnedConfig {
         files: &impl SharedFiles,
         own: &VmSettings,
     ) -> Result<VmSettings, FilesError> {
+        Ok(own.with_limits(&self.limits(files)?).into_owned())
+    }
+
+    /// The limits that `manage` and users have set for the guest.
+    ///
+    /// # Errors
+    /// They cannot be read.
+    pub fn limits(&self, files: &impl SharedFiles) -> Result<UserLimits, FilesError> {
         let users = crate::user_settings::read(files, self.vm)?;
         Ok(match users.identity().can_be(self.config.identity()) {
-            true => own
-                .with_limits(&users.limits.valid_at(clock::now()))
-                .into_owned(),
-            false => own.clone(),
+            true => users.limits.valid_at(clock::now()),
+            false => UserLimits::default(),
         })
     }
 
@@ -201,7 +232,14 @@ impl OwnedConfig {
 
     /// The record of this VM, also of a preparation that was undone.
     fn record(&self, files: &impl SharedFiles) -> Result<Record, FilesError> {
-        let record = Record::read(files, self.vm)?;
+        let mut record = Record::read(files, self.vm)?;
+        let has = |(name, value): (&String, &Option<String>)| self.owners_value(name) == *value;
+        if let Some((_, planned)) = record.planned.take_if(|(values, _)| values.iter().all(has)) {
+            record = Record {
+                written: record.written,
+                ..*planned
+            };
+        }
         let is_same = Identity::new(&record.uuid, &record.uid).can_be(self.config.identity());
         Ok(Record {
             uuid: self.config.uuid.clone(),
@@ -214,6 +252,7 @@ impl OwnedConfig {
     /// The record, without options if the VM is not prepared.
     fn preparation(&self, files: &impl SharedFiles) -> Result<Record, FilesError> {
         let mut record = self.record(files)?;
+        record.planned = None;
         if record.is_undone && !self.is_prepared_again(&record) {
             record.options.clear();
             (record.deflate_on_oom, record.sizes) = (false, None);
@@ -227,7 +266,7 @@ impl OwnedConfig {
         option.is_some_and(|option| option.was_staged(self.owners_value(name).as_deref()))
     }
 
-    /// The options whose pending values an undo or a repair has written.
+    /// The options whose pending values `rightsize`, an undo or a repair has written.
     ///
     /// # Errors
     /// The record cannot be read.
@@ -306,6 +345,20 @@ impl OwnedConfig {
         self.replace(files, &lines.text())
     }
 
+    /// The note that the option `name` is about to get the value `to`.
+    fn written(&self, name: &str, to: Option<String>) -> Written {
+        let from = match name {
+            // An `Edit` has the number of all vCPUs for an unset `vcpus`.
+            "vcpus" => Some(self.config.plugged_vcpus().to_string()),
+            _ => ConfigLines::new(&self.text).active(name).map(str::to_owned),
+        };
+        Written {
+            from,
+            to,
+            is_overwritten: false,
+        }
+    }
+
     /// Writes `values` to the configuration file: as pending values, unless they `apply_now`. Notes them in `record` first,
     /// so that they are no edits by hand.
     fn write_values(
@@ -318,12 +371,9 @@ impl OwnedConfig {
         let mut lines = ConfigLines::new(&self.text);
         for (name, value) in values {
             if name != "args" {
-                let written = Written {
-                    from: lines.active(name).map(str::to_owned),
-                    to: value.clone(),
-                    is_overwritten: false,
-                };
-                record.written.insert(name.clone(), written);
+                record
+                    .written
+                    .insert(name.clone(), self.written(name, value.clone()));
             }
             match apply_now(name) {
                 true => lines.set_now(name, value.as_deref()),

@@ -7,6 +7,7 @@
 mod ceiling;
 mod costs;
 pub mod deflation;
+pub mod resize;
 pub mod terraform;
 
 use std::collections::BTreeSet;

@@ -221,9 +221,20 @@ pub fn can_start_larger(config: &VmConfig, memory: Mib) -> bool {
             .cpu_model
             .as_deref()
             .is_some_and(|model| MODELS_OF_32_BITS.contains(&model));
-    let sets_memory = args.contains("memory-backend")
-        || options(args, &["m", "cpu", "machine", "M", "numa", "readconfig"]).is_some();
+    let sets_memory = is_sized_by_args(config, Resource::Memory)
+        || options(args, &["cpu", "machine", "M"]).is_some();
     config.is_x86() && memory <= Mib::gib(512) && !is_narrow && !sets_memory
+}
+
+/// Whether `args` can name the size of `resource`, which must then agree with the options of Proxmox VE.
+pub(super) fn is_sized_by_args(config: &VmConfig, resource: Resource) -> bool {
+    let args = config.args.as_deref().unwrap_or_default();
+    let own = match resource {
+        Resource::Cpu => "smp",
+        Resource::Memory if args.contains("memory-backend") => return true,
+        Resource::Memory => "m",
+    };
+    options(args, &[own, "numa", "readconfig"]).is_some()
 }
 
 /// The first of `names` that `args` sets. Text in quotes counts, too, so the check may find too many options.

@@ -29,7 +29,7 @@ pub enum Repair {
     Shares,
     /// The agent's `balloon` would take the memory of a guest without its modules, and gets the owner's value.
     Balloon(Option<Mib>),
-    /// A command of the agent has replaced this pending value of an undo.
+    /// A command of the agent has replaced this pending value of `rightsize` or an undo.
     Undo(String, Option<String>),
 }
 
@@ -90,7 +90,7 @@ impl fmt::Display for Repair {
             Self::Vcpus(_) => f.write_str("vcpus is above the new cores, so the VM would not start"),
             Self::Shares => f.write_str("shares: 0 was deleted, so auto-ballooning would raise the VM to its ceiling"),
             Self::Balloon(_) => f.write_str("the guest may boot without its memory modules, and the agent's balloon would then take the rest"),
-            Self::Undo(name, _) => write!(f, "a change has replaced the pending {name} of `prepare --undo`"),
+            Self::Undo(name, _) => write!(f, "a change has replaced the pending {name} of `rightsize` or an undo"),
         }
     }
 }

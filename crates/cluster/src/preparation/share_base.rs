@@ -18,7 +18,7 @@ pub(super) struct Sizes {
 }
 
 impl Sizes {
-    fn of(owner: &OwnerSettings) -> Self {
+    pub(super) fn of(owner: &OwnerSettings) -> Self {
         Self {
             vcpus: owner.vcpus.unwrap_or(owner.max_vcpus),
             memory: owner.most_memory(),

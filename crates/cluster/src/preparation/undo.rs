@@ -16,7 +16,7 @@ use vm_autoscale_pve::advice::deflation;
 /// The options that hold a part of another option back, each with that option.
 const HOLDING: [(&str, &str); 2] = [("vcpus", "cores"), ("balloon", "memory")];
 
-/// Notes that a command is about to replace those pending values of an undo that are among `options`. Returns their names:
+/// Notes that a command is about to replace those pending values of `rightsize` or an undo that are among `options`. Returns their names:
 /// they are not the owner's. The VM has `config` with this `text`.
 pub(crate) fn overwrite_undo(
     files: &impl SharedFiles,
@@ -30,7 +30,7 @@ pub(crate) fn overwrite_undo(
     // A record that cannot be used must not stop a change.
     let mut record = Record::read(files, vm).unwrap_or_default();
     let mut names = own_pending(&record, config, text);
-    names.retain(|name| record.is_undone && options.iter().any(|(option, _)| option == name));
+    names.retain(|name| record.has_orders() && options.iter().any(|(option, _)| option == name));
     for (name, written) in &mut record.written {
         written.is_overwritten |= names.contains(name);
     }
@@ -136,8 +136,8 @@ impl OwnedConfig {
         Ok(undone)
     }
 
-    /// Removes the line in the notes and the shared data of a released VM, if pending values of an undo replace all that they
-    /// record. The caller has held the VM's lock since [`Self::read`].
+    /// Removes the line in the notes and the shared data of a released VM, if pending values of `rightsize` or an undo replace
+    /// all that they record. The caller has held the VM's lock since [`Self::read`].
     ///
     /// # Errors
     /// The files cannot be read or written.
@@ -146,7 +146,7 @@ impl OwnedConfig {
         let pending = own_pending(&record, &self.config, &self.text);
         let left = self.agents_options();
         let is_replaced = |option: &SizeOption| pending.iter().any(|name| name == option.name());
-        if record.is_undone && !left.is_empty() && left.iter().all(is_replaced) {
+        if record.has_orders() && !left.is_empty() && left.iter().all(is_replaced) {
             self.replace(files, &with_line(&self.text, None))?;
             VmFacts::remove(files, self.vm)?;
         }

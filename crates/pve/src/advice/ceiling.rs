@@ -8,7 +8,7 @@ use vm_autoscale_model::Mib;
 
 /// The largest `memory` as a multiple of the owner's size. Linux keeps 64 bytes for each page in the balloon, which is
 /// 4.7 % of the guest's memory at this multiple.
-const MOST_TIMES: u64 = 4;
+pub(super) const MOST_TIMES: u64 = 4;
 
 /// The share of its size that a guest may lose to its ceiling without compensation. Up to twice its size, a VM so keeps the
 /// round `balloon` that other tools and bills expect.

@@ -1,0 +1,505 @@
+//! Changes the owner's size of a guest for `rightsize`, and takes that back.
+//!
+//! A guest has two sets of values: the *actual* ones, and the *plain* ones that it would have without `prepare`. A new size
+//! changes both, so the two undos work in either order. A running VM gets pending values, as in [`undo`](super::undo).
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{OwnedConfig, Record, Sizes, Values, own_pending};
+use crate::authorization::{Denied, read_config_text};
+use crate::baseline::is_between;
+use crate::facts::VmFacts;
+use crate::files::{FilesError, SharedFiles, facts_path};
+use vm_autoscale_host::clock;
+use vm_autoscale_model::report::{Resized, Rightsized};
+use vm_autoscale_model::{
+    Amount, GuestKind, Moment, NodeName, OwnerSettings, Resource, Setting, SizeOption, VmId,
+};
+use vm_autoscale_pve::advice::resize::{self as rules, size_of};
+use vm_autoscale_pve::config_file::ConfigLines;
+use vm_autoscale_pve::{StartNodes, VmConfig};
+
+/// An order about one resource.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Resize {
+    /// Give the guest this size.
+    To(Amount),
+    /// Bring back the size from before the last change.
+    Undo(Resource),
+}
+
+impl Resize {
+    /// The resource.
+    pub fn resource(self) -> Resource {
+        match self {
+            Self::To(size) => size.resource(),
+            Self::Undo(resource) => resource,
+        }
+    }
+}
+
+/// What bounds a new size.
+#[derive(Debug, Clone)]
+pub struct ResizeLimits {
+    /// The nodes on which the guest can start.
+    pub places: StartNodes,
+    /// Whether the maximum of the resource is a size and not a share. The ceiling of a prepared VM then stays.
+    pub keeps_ceiling: bool,
+}
+
+/// A change of the owner's size, for the configuration from which it was derived.
+#[derive(Debug, Clone)]
+pub struct ResizePlan {
+    /// The owner's size at the next start, without this change.
+    pub from: Amount,
+    /// The new size.
+    pub to: Amount,
+    /// The options to change in the configuration; `None` deletes one. A size of the agent that fits stays as it is.
+    pub values: BTreeMap<String, Option<String>>,
+    /// Those of `values` that raise a running VM to the new size at once.
+    pub live: Vec<Setting>,
+    /// Whether a running VM has the new size only through `live` or a power cycle.
+    pub is_pending: bool,
+    /// The owner's values of the resource.
+    target: Values,
+    /// The record after the change.
+    record: Record,
+}
+
+/// The owner's values of one resource.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Layers {
+    actual: Values,
+    plain: Values,
+}
+
+/// One change by `rightsize`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Step {
+    at: Moment,
+    from: Amount,
+    to: Amount,
+    before: Layers,
+    after: Layers,
+}
+
+/// What `rightsize` has changed in the guest `vm` of `node`, and its undo would take back. This waits for no missing file.
+///
+/// # Errors
+/// The guest has a record, and that or another of its files cannot be read.
+pub fn rightsized(
+    files: &impl SharedFiles,
+    node: &NodeName,
+    vm: VmId,
+) -> Result<Option<Rightsized>, Denied> {
+    let stored = Record::read(files, vm)?;
+    if stored.planned.is_none() && stored.resized.is_none_or(|steps| steps.is_empty()) {
+        return Ok(None);
+    }
+    let text = read_config_text(files, node, vm)?;
+    let facts = match files.read(&facts_path(vm))? {
+        Some(_) => VmFacts::find(files, node, vm, &text)?,
+        None => None,
+    };
+    let guest = OwnedConfig::new(node, vm, text, facts);
+    let record = guest.preparation(files)?;
+    let steps = Resource::ALL.map(|resource| guest.last_step(&record, resource));
+    let Some(at) = steps.iter().flatten().map(|step| step.at).max() else {
+        return Ok(None);
+    };
+    let [cpu, memory] = steps.map(|step| {
+        step.map(|step| Resized {
+            from: step.from.value(),
+            to: step.to.value(),
+            staged: guest.is_staged(&record, step.to.resource()),
+        })
+    });
+    Ok(Some(Rightsized { at, cpu, memory }))
+}
+
+impl OwnedConfig {
+    /// The owner's size of `resource` in the running guest, and at its next start.
+    pub fn sizes(&self, resource: Resource) -> [Option<Amount>; 2] {
+        let next = self.layers(&Record::default(), resource).actual;
+        [size_of(&self.owner, resource), self.size(&next, resource)]
+    }
+
+    fn is_staged(&self, record: &Record, resource: Resource) -> bool {
+        size_of(&self.owner, resource) != self.size(&self.layers(record, resource).actual, resource)
+    }
+
+    fn layers(&self, record: &Record, resource: Resource) -> Layers {
+        let (mut actual, mut plain) = (Values::new(), Values::new());
+        for name in rules::options(resource) {
+            let value = match record.written.get(name) {
+                Some(written) if written.is_overwritten => written.to.clone(),
+                _ => self.owners_value(name),
+            };
+            let prepared = record.options.get(name);
+            let prepared = prepared.filter(|it| it.was_staged(value.as_deref()));
+            let before = prepared.map_or_else(|| value.clone(), |it| it.before.clone());
+            actual.insert(name.to_owned(), value);
+            plain.insert(name.to_owned(), before);
+        }
+        Layers { actual, plain }
+    }
+
+    /// The configuration at the next start, with `values`.
+    fn with_values(&self, values: &Values) -> VmConfig {
+        let mut lines = ConfigLines::new(&self.text);
+        for (name, value) in values {
+            lines.set_now(name, value.as_deref());
+        }
+        VmConfig::parse(&lines.text()).next().clone()
+    }
+
+    fn size(&self, values: &Values, resource: Resource) -> Option<Amount> {
+        size_of(&self.with_values(values).owner_settings(), resource)
+    }
+
+    /// The last change of `resource`, unless somebody has set another size since.
+    fn last_step<'r>(&self, record: &'r Record, resource: Resource) -> Option<&'r Step> {
+        let step = record.resized.as_ref()?.get(&resource)?;
+        let now = self.layers(record, resource);
+        // A later `prepare` can add to the balloon what its ceiling costs the guest.
+        (now.plain == step.after.plain || self.size(&now.actual, resource) == Some(step.to))
+            .then_some(step)
+    }
+
+    fn resized(&self, values: &Values, size: Amount, ceiling: Option<Amount>) -> Values {
+        let settings = rules::settings(&self.with_values(values), size, ceiling);
+        let mut values = values.clone();
+        values.extend(settings.into_iter().map(|it| (it.option, Some(it.value))));
+        values
+    }
+
+    /// The values of a guest that has `now` and gets the `plain` values for `size`. A ceiling of `prepare` follows.
+    fn following(
+        &self,
+        now: &Layers,
+        plain: Values,
+        size: Amount,
+        limits: &ResizeLimits,
+    ) -> Layers {
+        if now.actual == now.plain {
+            let actual = plain.clone();
+            return Layers { actual, plain };
+        }
+        let [top, ..] = rules::options(size.resource());
+        let is_raised = now.actual.get(top) != now.plain.get(top);
+        let from = self.size(&now.plain, size.resource());
+        let ceiling = from.filter(|_| is_raised).map(|from| {
+            let config = self.with_values(&now.actual);
+            rules::ceiling(&config, (from, size), limits.keeps_ceiling, &limits.places)
+        });
+        let actual = self.resized(&now.actual, size, ceiling);
+        Layers { actual, plain }
+    }
+
+    /// The values from before `step`, for a guest that has `now`.
+    fn before(&self, step: &Step, now: &Layers, limits: &ResizeLimits) -> Layers {
+        if *now == step.after {
+            return step.before.clone();
+        }
+        let mut plain = now.plain.clone();
+        for (name, value) in &mut plain {
+            if step.after.plain.get(name) == Some(value) {
+                *value = step.before.plain.get(name).cloned().flatten();
+            }
+        }
+        let resource = step.from.resource();
+        let size = self.size(&step.before.plain, resource).unwrap_or(step.from);
+        if self.size(&plain, resource) != Some(size) {
+            plain = self.resized(&plain, size, None);
+        }
+        self.following(now, plain, size, limits)
+    }
+
+    /// Plans `order`. The result is `None` if there is nothing to do, and a reason if the guest is left out.
+    ///
+    /// # Errors
+    /// The record cannot be read.
+    pub fn plan_resize(
+        &self,
+        files: &impl SharedFiles,
+        order: Resize,
+        limits: &ResizeLimits,
+    ) -> Result<Result<Option<ResizePlan>, String>, FilesError> {
+        let (stored, prepared) = (self.record(files)?, self.preparation(files)?);
+        Ok(self.plan(stored, &prepared, order, limits))
+    }
+
+    fn plan(
+        &self,
+        stored: Record,
+        prepared: &Record,
+        order: Resize,
+        limits: &ResizeLimits,
+    ) -> Result<Option<ResizePlan>, String> {
+        let resource = order.resource();
+        let now = self.layers(prepared, resource);
+        let (last, from) = (
+            self.last_step(prepared, resource),
+            self.size(&now.actual, resource),
+        );
+        let new = match (order, last) {
+            (Resize::To(size), _) if Some(size) == from => return Ok(None),
+            (Resize::To(size), _) => {
+                self.check_resizable(prepared, resource)?;
+                self.following(&now, self.resized(&now.plain, size, None), size, limits)
+            }
+            (Resize::Undo(_), Some(step)) => self.before(step, &now, limits),
+            (Resize::Undo(_), None) => {
+                let step = prepared.resized.as_ref().and_then(|all| all.get(&resource));
+                return match step.filter(|step| Some(step.from) != from) {
+                    Some(step) => Err(format!(
+                        "its size was changed after rightsize; before, it was {}",
+                        step.from
+                    )),
+                    None => Ok(None),
+                };
+            }
+        };
+        let (was, target) = (self.with_values(&now.actual), self.with_values(&new.actual));
+        let (from, to) = from
+            .zip(size_of(&target.owner_settings(), resource))
+            .ok_or("it has all CPUs of its node")?;
+        if new.actual == now.actual {
+            return Ok(None);
+        }
+        let obstacle = target.size_problem.clone().or_else(|| match order {
+            Resize::To(_) => rules::doubt((&was, &target), resource, &limits.places),
+            Resize::Undo(_) => rules::refusal(&target, resource, &limits.places),
+        });
+        if let Some(why) = obstacle {
+            return Err(format!("it might not start with {to}: {why}"));
+        }
+
+        let mut record = stored;
+        record.planned = None;
+        self.update_preparation(&mut record, prepared, &new, resource);
+        // A size that the guest has never had is none to come back to.
+        let unused = last.filter(|_| self.is_staged(prepared, resource));
+        let step = Step {
+            at: clock::now(),
+            from: unused.map_or(from, |step| step.from),
+            to,
+            before: unused.map_or_else(|| now.clone(), |step| self.before(step, &now, limits)),
+            after: new.clone(),
+        };
+        let steps = record.resized.get_or_insert_default();
+        match order {
+            Resize::To(_) if step.from != to => steps.insert(resource, step),
+            _ => steps.remove(&resource),
+        };
+        Ok(Some(self.plan_for((from, to), new.actual, record)))
+    }
+
+    fn check_resizable(&self, record: &Record, resource: Resource) -> Result<(), String> {
+        if self.config.template {
+            return Err("it is a template".to_owned());
+        }
+        let ours = own_pending(record, &self.config, &self.text);
+        let is_foreign = |name: &&str| {
+            self.config.is_pending(name)
+                && !ours.iter().any(|it| it == name)
+                && !self.has_staged(record, name)
+        };
+        let mut names = rules::options(resource).into_iter().chain(["sockets"]);
+        match names.find(is_foreign) {
+            Some(name) => Err(format!(
+                "somebody has set another `{name}`, which waits for a power cycle"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Makes `record` describe a preparation of the guest with the `new` values, if it is `prepared`.
+    fn update_preparation(
+        &self,
+        record: &mut Record,
+        prepared: &Record,
+        new: &Layers,
+        resource: Resource,
+    ) {
+        for ((name, actual), plain) in new.actual.iter().zip(new.plain.values()) {
+            if actual != plain || self.has_staged(prepared, name) {
+                let option = record.options.entry(name.clone()).or_default();
+                option.before.clone_from(plain);
+                option.staged.extend(actual.clone());
+            } else if let Some((option, value)) = record.options.get_mut(name).zip(actual.as_ref())
+            {
+                // An earlier `prepare` can have had the same value.
+                option.staged.remove(value);
+            }
+        }
+        if prepared.options.is_empty() {
+            return;
+        }
+        record.is_undone = false;
+        if let Some((base, ceiling)) = &mut record.sizes {
+            let plain = Sizes::of(&self.with_values(&new.plain).owner_settings());
+            let actual = self.with_values(&new.actual);
+            match resource {
+                Resource::Cpu => (base.vcpus, ceiling.vcpus) = (plain.vcpus, actual.max_vcpus()),
+                Resource::Memory => (base.memory, ceiling.memory) = (plain.memory, actual.memory),
+            }
+        }
+    }
+
+    /// The plan that gives the owner the values `target`.
+    fn plan_for(&self, (from, to): (Amount, Amount), target: Values, record: Record) -> ResizePlan {
+        let (resource, lines) = (to.resource(), ConfigLines::new(&self.text));
+        let wanted = self.with_values(&target);
+        let active = |name: &str| lines.active(name).map(str::to_owned);
+        let mut values = target.clone();
+        for name in rules::options(resource) {
+            if self.keeps_agents_value(name, &wanted.owner_settings(), &values) {
+                values.insert(name.to_owned(), active(name));
+            }
+        }
+        // The owner's values that the running guest has without a command.
+        let mut running = self.owner;
+        for option in self.size_options(resource) {
+            if values.get(option.name()) == Some(&active(option.name())) {
+                running.set(option, wanted.owner_settings().get(option));
+            }
+        }
+        let mut live = Vec::new();
+        let size = size_of(&running, resource);
+        if self.config.kind() == GuestKind::Qemu && size.is_some_and(|it| it.value() < to.value()) {
+            let names = rules::live_options(&self.config, &self.with_values(&values), resource);
+            let setting = |name| Some(Setting::new(name, values.get(name)?.as_ref()?));
+            live.extend(names.into_iter().filter_map(setting));
+        }
+        values.retain(|name, value| lines.at_next_start(name) != value.as_deref());
+        ResizePlan {
+            from,
+            to,
+            values,
+            live,
+            is_pending: self.config.kind() == GuestKind::Qemu && size != Some(to),
+            target,
+            record,
+        }
+    }
+
+    /// The options of `resource` that the baseline has.
+    fn size_options(&self, resource: Resource) -> impl Iterator<Item = SizeOption> {
+        let is_vm = self.config.kind() == GuestKind::Qemu;
+        SizeOption::ALL.into_iter().filter(move |option| {
+            rules::options(resource).contains(&option.name())
+                && !(is_vm && *option == SizeOption::Cores)
+        })
+    }
+
+    /// Whether the option `name` has a value of the agent that stays, so that only the baseline gets the one that is
+    /// `wanted`. The guest will start with `values`, in which the options before this one are final.
+    fn keeps_agents_value(&self, name: &str, wanted: &OwnerSettings, values: &Values) -> bool {
+        let Some(option) = self
+            .agents_options()
+            .into_iter()
+            .find(|it| it.name() == name)
+        else {
+            return false;
+        };
+        let is = self.config.owner_settings();
+        let [has, own, new] = [&is, &self.owner, wanted].map(|it| it.get(option));
+        let is_reduced = SizeOption::rank(has) < SizeOption::rank(own);
+        let is_on_the_way = is_between(new, own, has);
+        let next = self.with_values(values);
+        // The agent raises a reduced VM to any size that the running QEMU can have.
+        let is_owed = |most: u64| is_reduced && new > own && new <= Some(most);
+        match (is.kind, option) {
+            // A container that the agent has grown needs what it has.
+            (GuestKind::Lxc, _) => {
+                is_on_the_way || !is_reduced && SizeOption::rank(new) < SizeOption::rank(has)
+            }
+            // A release leaves the modules of a running VM.
+            (_, SizeOption::Memory) => new == own,
+            (_, SizeOption::Vcpus) => {
+                (is_on_the_way || is_owed(is.max_vcpus.into()))
+                    && self.config.plugged_vcpus() <= next.max_vcpus()
+            }
+            (_, SizeOption::Balloon) => {
+                (is_on_the_way || is_owed(is.memory.0)) && is.balloon <= Some(next.memory)
+            }
+            // With the agent's `shares: 0`, the owner's minimum would be the size of the guest.
+            (_, SizeOption::Shares) => next.balloon == is.balloon,
+            _ => is_on_the_way,
+        }
+    }
+
+    /// Stores that the guest is about to change by `plan`.
+    ///
+    /// # Errors
+    /// The record cannot be read or written. The guest must not be changed.
+    pub fn begin_resize(&self, files: &impl SharedFiles, plan: &ResizePlan) -> Result<(), Denied> {
+        let mut intent = self.record(files)?;
+        intent.resized.get_or_insert_default();
+        intent.planned = Some((plan.target.clone(), Box::new(plan.record.clone())));
+        self.note_written(&mut intent, plan);
+        Ok(intent.write(files, self.vm)?)
+    }
+
+    fn note_written(&self, record: &mut Record, plan: &ResizePlan) {
+        let mut values = plan.values.clone();
+        // A later `prepare` can make `vcpus` explicit before the new cores are active.
+        if values.contains_key("cores") && self.with_values(&values).vcpus.is_none() {
+            values.entry("vcpus".to_owned()).or_default();
+        }
+        for (name, value) in values {
+            let written = self.written(&name, value);
+            record.written.insert(name, written);
+        }
+    }
+
+    /// Gives a VM the values of `plan`: pending ones if it `runs`. The caller has held the VM's lock since [`Self::read`].
+    ///
+    /// # Errors
+    /// The VM would not start, or the files cannot be written. The call can be repeated with a new plan.
+    pub fn resize(
+        &self,
+        files: &impl SharedFiles,
+        plan: &ResizePlan,
+        runs: bool,
+    ) -> Result<(), Denied> {
+        self.begin_resize(files, plan)?;
+        let mut intent = self.record(files)?;
+        self.write_values(files, &mut intent, &plan.values, |_| !runs)?;
+        self.end_resize(files, plan)
+    }
+
+    /// Stores that the configuration has the values of `plan`. Those that are not pending enter the baseline.
+    ///
+    /// # Errors
+    /// The files cannot be read or written.
+    pub fn end_resize(&self, files: &impl SharedFiles, plan: &ResizePlan) -> Result<(), Denied> {
+        let text = read_config_text(files, &self.node, self.vm)?;
+        if let Some(mut facts) = VmFacts::find(files, &self.node, self.vm, &text)? {
+            let (config, now) = (VmConfig::parse(&text), clock::now());
+            facts.accept(&text, now);
+            let (was, wanted) = (facts.baseline.own, self.with_values(&plan.target));
+            let (mut own, mut names) = (was, Vec::new());
+            for option in self.size_options(plan.to.resource()) {
+                names.push(option.name());
+                if !config.is_pending(option.name()) {
+                    own.set(option, wanted.owner_settings().get(option));
+                }
+            }
+            // This also forgets the recent values of the agent, one of which the new size could be taken for.
+            facts.baseline.adopt_owner_options(&own, &names);
+            let [is, next] = [&config, config.next()].map(VmConfig::owner_settings);
+            facts.baseline.accept_with_pending(&is, &next, &[], now);
+            // The notes of a copy say all, unless the owner's size has changed.
+            if own != was || files.read(&facts_path(self.vm))?.is_some() {
+                facts.write(files, self.vm)?;
+            }
+        }
+        let mut record = plan.record.clone();
+        self.note_written(&mut record, plan);
+        Ok(record.write(files, self.vm)?)
+    }
+}
