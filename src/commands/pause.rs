@@ -118,5 +118,6 @@ async fn blocking<T: Send + 'static>(
         PauseScope::Node => &pools::NODE_PAUSE,
         PauseScope::Cluster => &pools::CLUSTER_PAUSE,
     };
-    pool.run(work).await.map_err(|why| why.to_string())?
+    let late = |why| format!("{why}; the command can still take effect, see `vm-autoscale status`");
+    pool.run(work).await.map_err(late)?
 }
