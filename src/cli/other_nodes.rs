@@ -25,8 +25,8 @@ use answers::{Answers, Shape};
 use vm_autoscale_host::clock;
 use vm_autoscale_host::file::{LIST_MAX, read_text_up_to};
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{NodeName, VmId};
-use vm_autoscale_pve::nodes::guest_runs;
+use vm_autoscale_model::{NodeName, Power, VmId};
+use vm_autoscale_pve::nodes::guest_power;
 use vm_autoscale_pve::ssh::{self, Answer, NoAnswer, Request};
 use vm_autoscale_pve::{Members, VmConfig, VmList, pmxcfs};
 use words::{is_given, options};
@@ -257,7 +257,8 @@ fn is_coming_here(layout: &Layout, members: &Members, node: &NodeName, vm: VmId)
         let config = pmxcfs::read_vm_config(&layout, &node, vm).ok().flatten();
         let lock = VmConfig::parse(&config.unwrap_or_default()).lock;
         let statuses = read_text_up_to(&layout.rrd(), LIST_MAX).unwrap_or_default();
-        lock.as_deref() == Some("migrate") || guest_runs(&statuses, vm) == Some(true)
+        let is_started = guest_power(&statuses, vm).is_some_and(|power| power != Power::Stopped);
+        is_started || lock.as_deref() == Some("migrate")
     };
     etc_pve::with_deadline(read).unwrap_or(true)
 }
@@ -430,6 +431,34 @@ mod tests {
             let (sent, is_change) = passed(line, guests).unwrap();
             assert_eq!(sent, words);
             assert_eq!(is_change, changes, "{line:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_stopped_guest_of_an_online_node_gets_its_room_there() {
+        let recorded = |name: &str| {
+            let directory = concat!(
+                env!("CARGO_MANIFEST_DIR"),
+                "/tests/data/recordings/bad-days"
+            );
+            std::fs::read_to_string(format!("{directory}/cluster-{name}.txt")).unwrap()
+        };
+        let root = tempfile::tempdir().unwrap();
+        let layout = Layout::new(root.path());
+        let configs = layout.pve().join("nodes/pve1/qemu-server");
+        std::fs::create_dir_all(&configs).unwrap();
+        std::fs::write(layout.rrd(), recorded("rrd-three-nodes")).unwrap();
+        // VM 101 runs; 102 and 112 are stopped.
+        for (vm, config, members, comes) in [
+            (102, "memory: 2048\n", "members-quorate", false),
+            (101, "memory: 2048\n", "members-quorate", true),
+            (112, "lock: migrate\n", "members-quorate", true),
+            (102, "memory: 2048\n", "members-one-offline", true),
+        ] {
+            std::fs::write(configs.join(format!("{vm}.conf")), config).unwrap();
+            let members: Members = serde_json::from_str(&recorded(members)).unwrap();
+            let (node, id) = ("pve1".parse().unwrap(), VmId::try_from(vm).unwrap());
+            assert_eq!(is_coming_here(&layout, &members, &node, id), comes, "{vm}");
         }
     }
 

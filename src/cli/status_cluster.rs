@@ -343,6 +343,40 @@ mod tests {
     }
 
     #[test]
+    fn no_handover_is_due_while_ha_works_on_the_guest_or_the_agent_does_not_manage_it() {
+        let warns = |layout: &Layout| {
+            let facts = VmFacts::new(
+                "pve3".parse().unwrap(),
+                &VmConfig::parse(""),
+                "",
+                clock::now(),
+            );
+            let files = Mounted::new(layout.clone());
+            files
+                .replace(&facts_path(vm(101)), &facts.encode().unwrap())
+                .unwrap();
+            !overview(layout).vms[0].attention.is_empty()
+        };
+        let (_dir, layout) = recorded("quorate", |_, report| report.managed = Some([].into()));
+        assert!(!warns(&layout));
+
+        let (_dir, layout) = recorded("quorate", |_, report| {
+            report.managed = Some([vm(101)].into())
+        });
+        let ha = layout.pve().join("ha");
+        fs::create_dir_all(&ha).unwrap();
+        fs::write(ha.join("resources.cfg"), "vm: 101\n").unwrap();
+        let steps =
+            include_str!("../../tests/data/recordings/bad-days/cluster-ha-manager-status.jsonl");
+        for step in steps.lines() {
+            fs::write(ha.join("manager_status"), step).unwrap();
+            let status: serde_json::Value = serde_json::from_str(step).unwrap();
+            let state = &status["service_status"]["vm:101"]["state"];
+            assert_eq!(warns(&layout), state == "started", "{state}");
+        }
+    }
+
+    #[test]
     fn the_screen_fits_eighty_columns() {
         let (_dir, layout) = cluster();
         let text = anstream::adapter::strip_str(&screen(&overview(&layout), 80)).to_string();

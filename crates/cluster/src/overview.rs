@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use vm_autoscale_model::{
-    ClusterWarning, GuestKind, Moment, NodeName, Pause, Subject, Viewer, VmId, sanitize,
+    ClusterWarning, GuestKind, Moment, NodeName, Pause, Power, Subject, Viewer, VmId, sanitize,
 };
-use vm_autoscale_pve::nodes::guest_runs;
+use vm_autoscale_pve::nodes::guest_power;
 use vm_autoscale_pve::{Members, VmList};
 
 use super::facts::{LastChange, VmFacts};
 use super::files::{FilesError, SharedFiles, VMS};
+use super::ha::HaStatus;
 use super::pause;
 use super::release_requests::requested_releases;
 use super::report::AgentReport;
@@ -73,13 +74,21 @@ impl Overview {
         list: &VmList,
         now: Moment,
     ) -> Result<Self, FilesError> {
-        let reports = AgentReport::read_all(files)?.into_iter().collect();
+        let reports = BTreeMap::from_iter(AgentReport::read_all(files)?);
         let mut releases = open_releases(files, list, &reports)?;
         let statuses = LazyCell::new(|| files.read(".rrd").ok().flatten().unwrap_or_default());
-        let is_stopped = |vm| guest_runs(&statuses, vm) == Some(false);
+        let ha = LazyCell::new(|| HaStatus::read(files).unwrap_or_default());
+        // An agent takes a guest over when it manages the guest, the guest runs, and HA has finished its work.
+        let is_due = |vm, node: &NodeName| {
+            let report: Option<&AgentReport> = reports.get(node).and_then(Option::as_ref);
+            let managed = report.filter(|it| it.running && it.is_recent(now));
+            (managed.and_then(|it| it.managed.as_ref())).is_none_or(|all| all.contains(&vm))
+                && guest_power(&statuses, vm).is_none_or(|power| power == Power::Running)
+                && ha.blocking_state(vm).is_none()
+        };
         let mut ids = BTreeSet::from_iter(files.guests(VMS)?);
         ids.extend(releases.keys());
-        let overview_of = |vm| vm_overview(files, list, vm, releases.remove(&vm), is_stopped);
+        let overview_of = |vm| vm_overview(files, list, vm, releases.remove(&vm), is_due);
         let vms = ids.into_iter().filter_map(overview_of).collect();
         let quorate = members.cluster.as_ref().is_none_or(|it| it.quorate == 1);
         Ok(Self {
@@ -156,7 +165,7 @@ fn vm_overview(
     list: &VmList,
     vm: VmId,
     release: Option<ClusterWarning>,
-    is_stopped: impl Fn(VmId) -> bool,
+    is_handover_due: impl Fn(VmId, &NodeName) -> bool,
 ) -> Option<VmOverview> {
     let node = list.get(vm).map(|guest| guest.node.clone());
     let mut attention = Vec::from_iter(release);
@@ -169,14 +178,14 @@ fn vm_overview(
             None
         }
     };
-    // The node in the list of Proxmox VE should be the owner in the shared data. An agent takes a guest over when it runs.
+    // The node in the list of Proxmox VE should be the owner in the shared data.
     let owner = facts.as_ref().map(|facts| facts.owner.clone());
     match (&node, &owner) {
         (None, _) if list.has(vm) => {
             attention.push(ClusterWarning::EntryUnreadable);
         }
         (None, _) => attention.push(ClusterWarning::GuestGone),
-        (Some(node), Some(owner)) if node != owner && !is_stopped(vm) => {
+        (Some(node), Some(owner)) if node != owner && is_handover_due(vm, node) => {
             attention.push(ClusterWarning::HandoverFrom(owner.clone()));
         }
         _ => {}

@@ -12,7 +12,7 @@ use super::vmlist::Members;
 use vm_autoscale_host::ReadError;
 use vm_autoscale_host::file::read_lines;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{Mib, NodeName, VmId};
+use vm_autoscale_model::{Mib, NodeName, Power, VmId};
 
 /// The status that a node reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,16 +71,20 @@ pub fn all_other_nodes(
     other_nodes(layout, |_| true)
 }
 
-/// Whether `vm` was started, according to the text of `.rrd`; `None` if its node has reported no status for it. The key
+/// The state of `vm`, according to the text of `.rrd`; `None` if its node has reported no status for it. The key
 /// is `pve-vm-9.0/VMID`, before Proxmox VE 9 `pve2.3-vm/VMID`, also for a container.
-pub fn guest_runs(statuses: &str, vm: VmId) -> Option<bool> {
+pub fn guest_power(statuses: &str, vm: VmId) -> Option<Power> {
     let id = vm.to_string();
     statuses.lines().find_map(|line| {
         let mut fields = line.split(':');
         let (family, name) = fields.next()?.split_once('/')?;
         let is_guest = family == "pve2.3-vm" || family.starts_with("pve-vm-");
         let status = fields.nth(2).filter(|_| is_guest && name == id)?;
-        Some(status != "stopped")
+        Some(match status {
+            "running" => Power::Running,
+            "stopped" => Power::Stopped,
+            other => Power::Suspended(other.to_owned()),
+        })
     })
 }
 
@@ -154,8 +158,13 @@ mod tests {
     fn the_recorded_lines_of_three_nodes_tell_which_guests_run() {
         let recorded =
             include_str!("../../../tests/data/recordings/bad-days/cluster-rrd-three-nodes.txt");
-        let runs = |id: u32| guest_runs(recorded, id.try_into().unwrap());
-        let expected = [Some(true), Some(false), Some(true), None];
+        let runs = |id: u32| guest_power(recorded, id.try_into().unwrap());
+        let expected = [
+            Some(Power::Running),
+            Some(Power::Stopped),
+            Some(Power::Running),
+            None,
+        ];
         assert_eq!([101, 102, 131, 999].map(runs), expected);
     }
 
