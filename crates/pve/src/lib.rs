@@ -13,6 +13,7 @@ mod container_capability;
 mod datacenter;
 pub mod dialog;
 pub mod error;
+pub mod failover;
 pub mod guest_agent;
 pub mod health;
 pub mod ladder;
