@@ -7,6 +7,7 @@ mod answer;
 mod balance;
 mod cpu_room;
 mod engine;
+pub mod failover;
 mod failover_fit;
 mod fair_share;
 mod full_node;

@@ -56,7 +56,7 @@ impl Display for MoreGuests {
 
 impl Takeover {
     /// The reason for `no`.
-    fn reason(&self) -> Option<String> {
+    pub fn reason(&self) -> Option<String> {
         let (lacks, nodes) = (rounded_up(self.lacks_mib), listed(&self.full_nodes, "and"));
         let lacks = (self.lacks_mib > Mib::ZERO).then(|| format!("{lacks} lacking on {nodes}"));
         let obstacle = self.obstacle.as_ref().map(ToString::to_string);

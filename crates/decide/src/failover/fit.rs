@@ -1,0 +1,243 @@
+//! Whether one node holds its own guests and those that arrive, and what would close a gap.
+//!
+//! Two things must hold with the agent. In the end, all guests fit at their peaks. And on the way, the node's own VMs
+//! free memory at least as fast as the new guests take it. The page caches of the node's guests count as full.
+
+use std::cmp::Reverse;
+
+use vm_autoscale_model::failover::{Boot, FailoverAnswer, GuestFacts, Takeover};
+use vm_autoscale_model::{Amount, GuestKind, Mib, sufficient_size};
+
+/// The memory of a QEMU process beside that of its guest.
+const QEMU: Mib = Mib(192);
+
+/// The seconds between two starts. HA starts four guests at a time, and each start takes seconds.
+const BETWEEN_STARTS: f64 = 1.0;
+/// The seconds from a start until the guest's programs allocate memory, and their speed in MiB a second.
+const BOOTS: f64 = 5.0;
+const PROGRAMS_TAKE: f64 = 150.0;
+/// The seconds from the first start until a balloon moves: two readings, a decision and `qm`.
+const REACTS: f64 = 5.0;
+/// The MiB that one VM frees in a second: the slowest recorded balloon, with the pauses between its steps.
+const BALLOON_FREES: f64 = 150.0;
+/// The number of VMs that shrink at a time.
+const AT_A_TIME: f64 = 4.0;
+
+/// The memory that one guest takes on one node.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Share<'a> {
+    pub(super) guest: &'a GuestFacts,
+    /// At its configured size.
+    pub(super) size: Mib,
+    /// After it has given way.
+    pub(super) least: Mib,
+    /// [`Boot::MakesRoom`] also for a guest that runs already, or that an admin starts.
+    boot: Boot,
+    /// Whether an agent with the guest's settings works on the node.
+    has_agent: bool,
+}
+
+impl<'a> Share<'a> {
+    /// The share of a guest on its own node.
+    pub(super) fn resident(guest: &'a GuestFacts, has_agent: bool) -> Self {
+        Self::new(guest, guest.size, Boot::MakesRoom, has_agent)
+    }
+
+    /// The share of a guest that starts on another node.
+    pub(super) fn arrival(guest: &'a GuestFacts, has_agent: bool) -> Self {
+        let boot = match (guest.ha.is_some(), guest.boot) {
+            (true, Boot::Sudden(all)) => Boot::Sudden(all + QEMU),
+            (true, boot) => boot,
+            (false, _) => Boot::MakesRoom,
+        };
+        Self::new(guest, guest.next_size, boot, has_agent)
+    }
+
+    fn new(guest: &'a GuestFacts, size: Mib, boot: Boot, has_agent: bool) -> Self {
+        let size = size + overhead(guest);
+        let in_full = Self {
+            guest,
+            size,
+            least: size,
+            boot,
+            has_agent,
+        };
+        let giving_way = in_full.giving_way().filter(|_| guest.managed);
+        giving_way.unwrap_or(in_full)
+    }
+
+    /// The share if the guest is managed; `None` if it cannot give way on this node.
+    fn giving_way(self) -> Option<Self> {
+        let least = self.guest.least.filter(|_| self.has_agent)? + overhead(self.guest);
+        Some(Self {
+            least: least.min(self.size),
+            ..self
+        })
+    }
+
+    /// The share at the size that would do; `None` if that is unknown or no smaller.
+    fn made_smaller(self) -> Option<Self> {
+        let size = sufficient(self.guest)? + overhead(self.guest);
+        (size < self.size).then(|| Self {
+            size,
+            least: self.least.min(size),
+            boot: match self.boot {
+                Boot::Sudden(all) => Boot::Sudden(size + all.saturating_sub(self.size)),
+                boot => boot,
+            },
+            ..self
+        })
+    }
+
+    /// The most that the guest takes if nothing gives way.
+    fn most(self) -> Mib {
+        match self.boot {
+            Boot::Sudden(all) => all.max(self.size),
+            Boot::Gradual | Boot::MakesRoom => self.size,
+        }
+    }
+
+    /// The memory that the guest has taken `seconds` after its start, and the second at which it has all.
+    fn taken(self, seconds: f64) -> (f64, f64) {
+        let least = self.least.as_f64();
+        match self.boot {
+            Boot::Sudden(all) if seconds >= 0.0 => (all.as_f64(), 0.0),
+            Boot::Sudden(_) | Boot::MakesRoom => (0.0, 0.0),
+            Boot::Gradual => (
+                ((seconds - BOOTS) * PROGRAMS_TAKE).clamp(0.0, least),
+                BOOTS + least / PROGRAMS_TAKE,
+            ),
+        }
+    }
+}
+
+fn overhead(guest: &GuestFacts) -> Mib {
+    match guest.kind {
+        GuestKind::Qemu => QEMU,
+        GuestKind::Lxc => Mib::ZERO,
+    }
+}
+
+/// The size that would do, if the peak of `guest` is known.
+pub(super) fn sufficient(guest: &GuestFacts) -> Option<Mib> {
+    let size = sufficient_size(guest.kind, Amount::Memory(guest.peak?));
+    Some(Mib::from_f64(size.value()))
+}
+
+/// The answer for one node.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Fit {
+    pub(super) answer: FailoverAnswer,
+    pub(super) lacks: Mib,
+    /// Whether the memory lacks only while the guests boot.
+    pub(super) is_too_fast: bool,
+}
+
+/// Judges a node that has `room` for guests. The `arrivals` are in the order of their starts.
+pub(super) fn fit(room: Mib, residents: &[Share<'_>], arrivals: &[Share<'_>]) -> Fit {
+    let all = || residents.iter().chain(arrivals);
+    if all().map(|it| it.most()).sum::<Mib>() <= room {
+        return Fit {
+            answer: FailoverAnswer::Yes,
+            lacks: Mib::ZERO,
+            is_too_fast: false,
+        };
+    }
+    let in_the_end = all().map(|it| it.least).sum::<Mib>().saturating_sub(room);
+    let lacks = match in_the_end {
+        Mib::ZERO => lack_during_boots(room, residents, arrivals),
+        lacks => lacks,
+    };
+    Fit {
+        answer: match lacks {
+            Mib::ZERO => FailoverAnswer::WithAgent,
+            _ => FailoverAnswer::No,
+        },
+        lacks,
+        is_too_fast: lacks > in_the_end,
+    }
+}
+
+/// The most by which the arrivals are ahead of the free and the freed memory. The residents fit into `room` at their least.
+fn lack_during_boots(room: Mib, residents: &[Share<'_>], arrivals: &[Share<'_>]) -> Mib {
+    let size: Mib = residents.iter().map(|it| it.size).sum();
+    let least: Mib = residents.iter().map(|it| it.least).sum();
+    let free = room.saturating_sub(size).as_f64();
+    // On a packed node, the VMs have given a part already.
+    let left = size.min(room).saturating_sub(least).as_f64()
+        / size.saturating_sub(least).as_f64().max(1.0);
+    let freed = |second: f64| {
+        let by_one = (second - REACTS).max(0.0) * BALLOON_FREES;
+        let gives = |it: &Share<'_>| by_one.min(it.size.saturating_sub(it.least).as_f64() * left);
+        (residents.iter().map(gives).sum::<f64>()).min(by_one * AT_A_TIME)
+    };
+    let starts = || {
+        arrivals
+            .iter()
+            .zip((0..).map(|place: u32| f64::from(place) * BETWEEN_STARTS))
+    };
+    let taken = |second: f64| -> f64 { starts().map(|(it, at)| it.taken(second - at).0).sum() };
+    // The lead of the arrivals is largest when one of them has all its memory, or when the first balloon moves.
+    let seconds = starts()
+        .map(|(it, at)| at + it.taken(0.0).1)
+        .chain([REACTS]);
+    let leads = seconds.map(|second| taken(second) - free - freed(second));
+    Mib::from_f64(leads.fold(0.0, f64::max))
+}
+
+/// A change that an admin can make to one guest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Measure {
+    OptIn,
+    MakeSmaller,
+}
+
+/// Adds few guests that close the gap of one node to `advice`: first opt-ins, which need no power cycle, and of each
+/// measure those that gain the most.
+pub(super) fn advise(
+    room: Mib,
+    residents: &[Share<'_>],
+    arrivals: &[Share<'_>],
+    advice: &mut Takeover,
+) {
+    let all = [residents, arrivals].concat();
+    let mut steps = Vec::new();
+    for (place, share) in all.iter().enumerate() {
+        let mut share = *share;
+        if let Some(new) = share.giving_way().filter(|new| new.least < share.least) {
+            steps.push((
+                Measure::OptIn,
+                share.least.saturating_sub(new.least),
+                place,
+                new,
+            ));
+            share = new;
+        }
+        if let Some(new) = share.made_smaller() {
+            // A guest that gives way still leaves more memory free for the boots.
+            let gain = share.least.saturating_sub(new.least);
+            let gain = gain.max(Mib(share.size.saturating_sub(new.size).0 / 1024));
+            steps.push((Measure::MakeSmaller, gain, place, new));
+        }
+    }
+    steps.sort_by_key(|(measure, gain, ..)| (*measure, Reverse(*gain)));
+
+    let lacks_after = |count: usize| {
+        let mut all = all.clone();
+        for (.., place, new) in &steps[..count] {
+            all[*place] = *new;
+        }
+        let (residents, arrivals) = all.split_at(residents.len());
+        fit(room, residents, arrivals).lacks
+    };
+    let remains = lacks_after(steps.len());
+    let counts = Vec::from_iter(0..steps.len());
+    let count = counts.partition_point(|count| lacks_after(*count) > remains);
+    for (measure, _, _, share) in &steps[..count] {
+        match measure {
+            Measure::OptIn => advice.opt_in.push(share.guest.id),
+            Measure::MakeSmaller => advice.make_smaller.push(share.guest.id),
+        }
+    }
+    advice.still_lacks_mib = advice.still_lacks_mib + lacks_after(count);
+}

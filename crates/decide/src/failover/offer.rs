@@ -1,0 +1,108 @@
+//! How far the memory rule takes a VM down at its peak.
+//!
+//! What ends by itself within minutes, such as a cool-down, a backup lock or a running change, does not count here.
+
+use std::borrow::Cow;
+
+use vm_autoscale_model::failover::GuestOffer;
+use vm_autoscale_model::{
+    GuestKind, Hint, Hold, Limits, MemoryMethod, Mib, Mode, OwnerSettings, PolicyKind, Resource,
+    Selection, Settings, Size, Snapshot, VmSettings, VmView, Window, memory_margin,
+};
+
+use crate::learned::{HandHold, Learned};
+use crate::{gates, levers, watchdog};
+
+/// The step of the result, so that a slowly rising peak does not change it often.
+const STEP: Mib = Mib(128);
+
+/// The size down to which a VM with a working balloon gives way at `peak`, at any time of its schedule. `None` if its
+/// settings do not let it.
+pub fn least_size(own: &VmSettings, owner: &OwnerSettings, peak: Mib) -> Option<Mib> {
+    let own = &*own.for_guest(owner);
+    let in_windows = own.schedule.iter().map(|Window { sets, .. }| {
+        let within = VmSettings {
+            mode: sets.mode.unwrap_or(own.mode),
+            policy: sets.policy.unwrap_or(own.policy),
+            ..own.clone()
+        };
+        Some(least_size_with(&within, owner, peak)?.max(sets.memory_min.unwrap_or_default()))
+    });
+    let mut sizes = in_windows.chain([least_size_with(own, owner, peak)]);
+    sizes.try_fold(Mib::ZERO, |most, size| Some(most.max(size?)))
+}
+
+fn least_size_with(own: &VmSettings, owner: &OwnerSettings, peak: Mib) -> Option<Mib> {
+    let rule = &own.memory.rule;
+    let with_headroom = Size::from(peak) * (1.0 + rule.headroom.fraction());
+    let by_policy = match own.policy {
+        PolicyKind::Adaptive => with_headroom,
+        PolicyKind::Threshold => {
+            with_headroom.max(Size::from(peak) / rule.high.fraction().max(0.01))
+        }
+        // Nobody knows what a program will answer.
+        PolicyKind::Command => return None,
+    };
+    // A cap on changes can be used up when the node fails.
+    let is_capped = own.changes.per_hour.or(own.changes.per_day).is_some();
+    let moves_balloon = matches!(
+        own.memory.method,
+        MemoryMethod::Auto | MemoryMethod::Balloon
+    );
+    let lends = owner.kind == GuestKind::Qemu && own.mode == Mode::Auto && moves_balloon;
+    let least = (by_policy.to_mib().max(peak + memory_margin(peak)))
+        .max(Limits::new(own, owner).memory_min);
+    (lends && !is_capped).then(|| Mib(least.0.div_ceil(STEP.0).saturating_mul(STEP.0)))
+}
+
+/// The offer of a managed guest whose highest need of the last weeks is `peak`.
+pub fn offer_of_managed(
+    vm: &VmView,
+    peak: Option<Mib>,
+    snapshot: &Snapshot,
+    learned: &Learned,
+    settings: &Settings,
+) -> GuestOffer {
+    let least = |peak: Mib| {
+        let Selection::Managed(own) = settings.selection(&vm.candidate()) else {
+            return None;
+        };
+        let users = snapshot.limits.get(&vm.id);
+        let own = users.map_or(Cow::Borrowed(own), |users| own.with_limits(users));
+        let hints = Hint::valid_by_size(&snapshot.hints, vm.id, Resource::Memory, snapshot.at);
+        let hinted = hints.last().map(|hint| Size::from(hint.at_least).to_mib());
+        let least = least_size(&own, &vm.owner_settings, peak)?
+            .max(watchdog::least_size(vm, peak))
+            .max(hinted.unwrap_or_default());
+        can_give_way(vm, &own, snapshot, learned, settings).then_some(least)
+    };
+    GuestOffer {
+        vmid: vm.id,
+        owners: Some(vm.owner_settings.most_memory()),
+        peak,
+        least: peak.and_then(least),
+    }
+}
+
+/// Whether the balloon of `vm` works, and nothing holds it for long.
+fn can_give_way(
+    vm: &VmView,
+    own: &VmSettings,
+    snapshot: &Snapshot,
+    learned: &Learned,
+    settings: &Settings,
+) -> bool {
+    let (now, oldest) = (snapshot.at, gates::oldest_reading(settings));
+    let Ok(levers) = levers::usable(Resource::Memory, vm, own, now, oldest) else {
+        return false;
+    };
+    let lever = levers.first();
+    let forbids = |hold: HandHold| hold.forbids(false);
+    lever.lever.moves_balloon()
+        && lever.no_shrink.is_none()
+        && gates::unmanageable(vm, Resource::Memory, snapshot).is_none()
+        && !matches!(vm.hold, Some(Hold::Release { .. }))
+        && vm.memory.need.value().is_some_and(|it| !it.includes_cache)
+        && (learned.hand_hold(vm.id, Resource::Memory, now, forbids)).is_none()
+        && (learned.backs_off_until(vm.id, lever.lever, false, now)).is_none()
+}

@@ -1,0 +1,79 @@
+//! The new guests with which a cluster with HA guests can still lose any node.
+
+use vm_autoscale_model::failover::{
+    Boot, FailoverAnswer, GuestFacts, HaRules, MoreGuests, MoreOnNode, Usage,
+};
+use vm_autoscale_model::{GuestKind, Mib, NodeName, VmId};
+
+use super::fit::{Share, sufficient};
+use super::{Cluster, Scope};
+
+/// The largest count. It bounds the work for huge nodes with tiny guests.
+const MOST: u32 = 5000;
+/// The number of the first new guest.
+const FIRST_ID: u32 = 999_990_000;
+
+/// The new guests are unmanaged HA guests of the typical size. `None` without HA guests.
+pub(super) fn spare(cluster: &Cluster<'_>) -> Option<MoreGuests> {
+    let facts = cluster.facts;
+    let size = |it: &GuestFacts| sufficient(it).map_or(it.size, |size| size.min(it.size));
+    let each = MoreGuests::typical_size(facts.guests.iter().map(|it| (it.kind, size(it))));
+    let each = each.filter(|_| !cluster.ha_nodes.is_empty())?;
+
+    let new = new_guests(cluster, each);
+    let survives = |count: &usize| {
+        let cluster = Cluster::new(facts, &new[..*count]);
+        let answer = |lost| cluster.takeover(lost, Scope::Ha, false).answer;
+        (0..facts.nodes.len()).all(|lost| answer(lost) != FailoverAnswer::No)
+    };
+    let count = match survives(&0) {
+        true => Vec::from_iter(1..=new.len()).partition_point(survives),
+        false => 0,
+    };
+    let nodes = facts.nodes.iter().map(|node| MoreOnNode {
+        node: node.name.clone(),
+        count: new[..count]
+            .iter()
+            .filter(|it| it.node == node.name)
+            .count(),
+    });
+    Some(MoreGuests::new(each, true, nodes.collect()))
+}
+
+/// The guests that fit while no node fails, each on the node that has the most room then.
+fn new_guests(cluster: &Cluster<'_>, each: Mib) -> Vec<GuestFacts> {
+    let room_of = |at: usize| {
+        let (node, shares) = (&cluster.facts.nodes[at], &cluster.shares[at]);
+        let taken = shares.iter().map(|share| share.least).sum();
+        Some((&node.name, node.size?.for_guests.saturating_sub(taken)))
+    };
+    let mut rooms = Vec::from_iter(cluster.survivors(usize::MAX).filter_map(room_of));
+    let ids = (FIRST_ID..FIRST_ID + MOST).filter_map(|id| VmId::try_from(id).ok());
+    let place = |id: VmId| {
+        let (node, room) = rooms.iter_mut().rev().max_by_key(|(_, room)| *room)?;
+        let guest = new_guest(id, node, each);
+        *room = Mib(room.0.checked_sub(Share::resident(&guest, false).size.0)?);
+        Some(guest)
+    };
+    ids.map_while(place).collect()
+}
+
+fn new_guest(id: VmId, node: &NodeName, size: Mib) -> GuestFacts {
+    GuestFacts {
+        id,
+        kind: GuestKind::Qemu,
+        node: node.clone(),
+        size,
+        next_size: size,
+        boot: Boot::Gradual,
+        least_cpus: 1,
+        scheduled: Usage {
+            cores: 1.0,
+            memory: size,
+        },
+        managed: false,
+        peak: None,
+        least: None,
+        ha: Some(HaRules::default()),
+    }
+}

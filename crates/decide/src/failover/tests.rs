@@ -1,0 +1,367 @@
+use std::collections::BTreeSet;
+
+use vm_autoscale_fixture as fixture;
+use vm_autoscale_model::failover::{AgentGap, Boot, HaRules, NodeSize, Usage};
+use vm_autoscale_model::{Mib, Mode, NodeName, PolicyKind, Settings, VmSettings, VmView};
+
+use super::*;
+use crate::Learned;
+use FailoverAnswer::{No, WithAgent, Yes};
+
+fn name(node: u32) -> NodeName {
+    format!("pve{node}").parse().unwrap()
+}
+
+fn id(vm: u32) -> VmId {
+    vm.try_into().unwrap()
+}
+
+/// Three nodes with 60 GiB for guests, each with `count` unmanaged HA VMs of 8 GiB that need 2.
+fn cluster(count: u32) -> ClusterFacts {
+    let node = |node| NodeFacts {
+        name: name(node),
+        online: true,
+        in_maintenance: false,
+        votes: 1,
+        size: Some(NodeSize {
+            cpus: 16,
+            memory: Mib::gib(64),
+            for_guests: Mib::gib(60),
+            used: Usage::default(),
+        }),
+        agent: Ok("same".to_owned()),
+    };
+    let of_node = |node: u32| (1..=count).map(move |place| guest(node * 100 + place, 8));
+    ClusterFacts {
+        needed_votes: 2,
+        nodes: (1..=3).map(node).collect(),
+        guests: (1..=3).flat_map(of_node).collect(),
+        ..ClusterFacts::default()
+    }
+}
+
+/// The first digit of `vm` is its node.
+fn guest(vm: u32, gib: u64) -> GuestFacts {
+    let size = Mib::gib(gib);
+    GuestFacts {
+        id: id(vm),
+        kind: GuestKind::Qemu,
+        node: name(vm.to_string()[..1].parse().unwrap()),
+        size,
+        next_size: size,
+        boot: Boot::Gradual,
+        least_cpus: 4,
+        scheduled: Usage {
+            cores: 4.0,
+            memory: size,
+        },
+        managed: false,
+        peak: Some(Mib::gib(2)),
+        least: Some(Mib(2560)),
+        ha: Some(HaRules {
+            relocations: 1,
+            ..HaRules::default()
+        }),
+    }
+}
+
+fn managed(mut facts: ClusterFacts) -> ClusterFacts {
+    facts.guests.iter_mut().for_each(|it| it.managed = true);
+    facts
+}
+
+fn with(guests: impl IntoIterator<Item = GuestFacts>) -> ClusterFacts {
+    ClusterFacts {
+        guests: guests.into_iter().collect(),
+        ..cluster(0)
+    }
+}
+
+fn ruled(vm: u32, edit: impl FnOnce(&mut HaRules)) -> GuestFacts {
+    let mut guest = guest(vm, 8);
+    edit(guest.ha.as_mut().unwrap());
+    guest
+}
+
+/// The answer for the HA guests of pve1.
+fn first(facts: &ClusterFacts) -> Takeover {
+    failover(facts).nodes.remove(0).ha
+}
+
+/// The guests that pve2 and pve3 get from pve1.
+fn placed(facts: &ClusterFacts, counted: Counted) -> [Vec<u32>; 2] {
+    let cluster = Cluster::new(facts, &[]);
+    let placement = Placement::by_scheduler(&cluster, 0, &cluster.homeless(0, Scope::Ha), counted);
+    [1, 2].map(|node| {
+        placement.arrivals[node]
+            .iter()
+            .map(|it| it.guest.id.get())
+            .collect()
+    })
+}
+
+#[test]
+fn the_three_answers() {
+    assert_eq!(first(&cluster(4)).text, "yes");
+    assert_eq!(
+        first(&cluster(6)).text,
+        "no: 27.5 GiB lacking on pve2 and pve3"
+    );
+    assert_eq!(first(&managed(cluster(6))).text, "with the agent");
+    assert_eq!(first(&managed(cluster(16))).answer, No);
+}
+
+#[test]
+fn the_named_opt_ins_close_the_gap_and_are_not_all_guests() {
+    let mut facts = cluster(6);
+    let failover = failover(&facts);
+    let named = BTreeSet::from_iter(failover.nodes.iter().flat_map(|it| &it.ha.opt_in));
+    assert!(named.len() < facts.guests.len(), "{named:?}");
+    assert!(
+        failover.next[0]
+            .command
+            .starts_with("vm-autoscale manage 101 102 ")
+    );
+    (facts.guests.iter_mut()).for_each(|it| it.managed = named.contains(&it.id));
+    assert_eq!(super::failover(&facts).for_ha(), WithAgent);
+}
+
+#[test]
+fn guests_that_cannot_give_way_are_to_be_made_smaller() {
+    let mut facts = managed(cluster(6));
+    facts.guests.iter_mut().for_each(|it| it.least = None);
+    let answer = first(&facts);
+    assert_eq!(
+        (
+            answer.answer,
+            answer.opt_in.len(),
+            answer.make_smaller.len()
+        ),
+        (No, 0, 6)
+    );
+    assert_eq!(answer.still_lacks_mib, Mib::ZERO);
+    facts.guests.iter_mut().for_each(|it| it.peak = None);
+    let failover = failover(&facts);
+    assert_eq!((failover.next.len(), failover.unknown_needs), (0, 18));
+}
+
+#[test]
+fn guests_count_in_full_where_no_agent_with_their_settings_works() {
+    let mut facts = managed(cluster(6));
+    facts.nodes[1].agent = Err(AgentGap::Paused);
+    assert_eq!(first(&facts).full_nodes, [name(2)]);
+
+    let mut facts = managed(with([guest(101, 64)]));
+    assert_eq!(first(&facts).answer, WithAgent);
+    facts.nodes[1].agent = Ok("other".to_owned());
+    assert_eq!(first(&facts).answer, No);
+}
+
+#[test]
+fn a_guest_is_placed_whole() {
+    let facts = with([guest(101, 40), guest(201, 30), guest(301, 30)]);
+    assert_eq!(first(&facts).text, "no: 10.5 GiB lacking on pve2");
+}
+
+#[test]
+fn windows_needs_free_memory_or_the_hookscript() {
+    let mut facts = managed(cluster(7));
+    facts
+        .guests
+        .retain(|it| it.node != name(1) || it.id == id(101));
+    facts.guests[0].boot = Boot::Sudden(Mib::gib(8));
+    let answer = first(&facts);
+    assert_eq!(
+        (answer.answer, answer.obstacle),
+        (No, Some(FailoverObstacle::TooFast))
+    );
+    for boot in [Boot::MakesRoom, Boot::Gradual] {
+        facts.guests[0].boot = boot;
+        assert_eq!(first(&facts).answer, WithAgent);
+    }
+}
+
+#[test]
+fn one_balloon_is_too_slow_for_many_boots() {
+    let large = [guest(201, 59), guest(301, 59)];
+    let facts = |count: u32| {
+        managed(with(
+            (101..101 + count)
+                .map(|vm| guest(vm, 8))
+                .chain(large.clone()),
+        ))
+    };
+    assert_eq!(first(&facts(2)).answer, WithAgent);
+    assert_eq!(first(&facts(12)).obstacle, Some(FailoverObstacle::TooFast));
+}
+
+#[test]
+fn basic_counts_guests_in_the_order_of_their_names_and_ignores_memory() {
+    let mut container = guest(199, 1);
+    container.kind = GuestKind::Lxc;
+    let facts = with([
+        guest(101, 8),
+        guest(1000, 8),
+        container,
+        guest(201, 58),
+        guest(301, 1),
+        guest(302, 1),
+    ]);
+    assert_eq!(
+        placed(&facts, Counted::AllGuests),
+        [vec![199, 1000], vec![101]]
+    );
+    assert_eq!(first(&facts).full_nodes, [name(2)]);
+}
+
+#[test]
+fn the_answer_holds_whether_or_not_the_manager_counts_other_guests() {
+    let mut facts = with([guest(101, 8), guest(201, 58)]);
+    facts.guests[1].ha = None;
+    assert_eq!(placed(&facts, Counted::AllGuests), [vec![], vec![101]]);
+    assert_eq!(placed(&facts, Counted::HaGuests), [vec![101], vec![]]);
+    assert_eq!(first(&facts).answer, No);
+}
+
+#[test]
+fn static_follows_the_configured_memory_and_dynamic_the_used_one() {
+    let mut facts = with([guest(101, 8), guest(201, 50), guest(301, 2), guest(302, 2)]);
+    facts.nodes[2].size.as_mut().unwrap().used.memory = Mib::gib(30);
+    facts.scheduler = Scheduler::Static;
+    assert_eq!(placed(&facts, Counted::AllGuests), [vec![], vec![101]]);
+    facts.scheduler = Scheduler::Dynamic;
+    assert_eq!(placed(&facts, Counted::AllGuests), [vec![101], vec![]]);
+}
+
+#[test]
+fn the_rules_come_before_the_scheduler() {
+    let facts = with([
+        ruled(101, |it| {
+            it.nodes = [(name(1), 9), (name(2), 1), (name(3), 2)].into()
+        }),
+        ruled(102, |it| it.together = [id(101)].into()),
+        ruled(103, |it| it.apart = [id(201)].into()),
+        ruled(104, |it| it.nodes = [(name(1), 1)].into()),
+        guest(201, 8),
+    ]);
+    assert_eq!(
+        placed(&facts, Counted::AllGuests),
+        [vec![104], vec![101, 102, 103]]
+    );
+
+    let strict = with([ruled(101, |it| {
+        (it.nodes, it.is_strict) = ([(name(1), 0)].into(), true)
+    })]);
+    assert_eq!(first(&strict).text, "no: no other node may take guest 101");
+    let hidden = failover(&strict).restricted(|_| false);
+    assert!(!serde_json::to_string(&hidden).unwrap().contains("101"));
+}
+
+#[test]
+fn a_vm_with_too_many_cpus_is_tried_on_one_more_node() {
+    let mut facts = with([guest(101, 8)]);
+    facts.nodes[1].size.as_mut().unwrap().cpus = 2;
+    assert_eq!(placed(&facts, Counted::AllGuests), [vec![], vec![101]]);
+    facts.guests[0] = ruled(101, |it| it.relocations = 0);
+    assert_eq!(first(&facts).text, "no: too few CPUs for guest 101");
+}
+
+#[test]
+fn a_node_in_maintenance_votes_but_gets_no_guest() {
+    let mut facts = cluster(4);
+    facts.nodes[1].in_maintenance = true;
+    assert_eq!(first(&facts).text, "no: 5.5 GiB lacking on pve3");
+}
+
+#[test]
+fn two_nodes_lose_their_quorum_also_with_the_one_that_has_no_guest() {
+    let mut facts = with([guest(201, 8)]);
+    facts.nodes.pop();
+    assert_eq!(first(&facts).obstacle, Some(FailoverObstacle::Quorum));
+    facts.needed_votes = 1;
+    assert_eq!(failover(&facts).for_ha(), Yes);
+}
+
+#[test]
+fn an_admin_places_the_other_guests_where_they_fit() {
+    let mut facts = with([
+        guest(101, 20),
+        guest(102, 40),
+        guest(201, 15),
+        guest(301, 35),
+    ]);
+    facts.guests.iter_mut().for_each(|it| it.ha = None);
+    let failover = failover(&facts);
+    assert_eq!(
+        (failover.nodes[0].all.answer, failover.nodes[0].ha.guests),
+        (Yes, 0)
+    );
+    assert_eq!((failover.warning(), failover.spare), (None, None));
+    facts.guests[1] = GuestFacts {
+        ha: None,
+        ..guest(102, 50)
+    };
+    assert_eq!(super::failover(&facts).nodes[0].all.answer, No);
+    assert_eq!(
+        super::failover(&managed(facts)).nodes[0].all.answer,
+        WithAgent
+    );
+}
+
+#[test]
+fn more_guests_leave_the_room_for_a_failover() {
+    assert_eq!(failover(&cluster(6)).spare.unwrap().count, 0);
+    let spare = failover(&cluster(2)).spare.unwrap();
+    // Two nodes have 120 GiB, of which the six VMs take 49. All three have room for 39 more.
+    assert_eq!(spare.each_mib, Mib::gib(3));
+    assert!((18..=22).contains(&spare.count), "{spare:?}");
+}
+
+#[test]
+fn a_vm_keeps_its_peak_with_headroom_and_its_minimum() {
+    let (own, owner) = (VmSettings::default(), fixture::vm(101).owner_settings);
+    let least = |own: &VmSettings, gib| least_size(own, &owner, Mib::gib(gib));
+    assert_eq!(
+        [1, 10].map(|gib| least(&own, gib)),
+        [Some(Mib::gib(4)), Some(Mib(11_776))]
+    );
+    let edits: [fn(&mut VmSettings); 4] = [
+        |own| own.mode = Mode::Recommend,
+        |own| own.policy = PolicyKind::Command,
+        |own| own.memory.method = vm_autoscale_model::MemoryMethod::Off,
+        |own| own.changes.per_hour = Some(4),
+    ];
+    for edit in edits {
+        let mut own = own.clone();
+        edit(&mut own);
+        assert_eq!(least(&own, 1), None);
+    }
+}
+
+#[test]
+fn a_vm_whose_balloon_cannot_shrink_offers_nothing() {
+    let least = |edit: fn(&mut VmView)| {
+        let mut vm = fixture::vm(101);
+        edit(&mut vm);
+        let (snapshot, peak) = (fixture::with_levers(fixture::node([vm])), Some(Mib::gib(1)));
+        let vm = &snapshot.vms[&id(101)];
+        offer_of_managed(
+            vm,
+            peak,
+            &snapshot,
+            &Learned::default(),
+            &Settings::default(),
+        )
+        .least
+    };
+    assert_eq!(least(|_| {}), Some(Mib::gib(4)));
+    assert_eq!(
+        least(|vm| vm.lock = Some("backup".to_owned())),
+        Some(Mib::gib(4))
+    );
+    assert_eq!(least(|vm| vm.memory.balloon.most = Some(Mib::gib(2))), None);
+    assert_eq!(
+        least(|vm| vm.memory.need = vm_autoscale_model::Reading::unknown("silent")),
+        None
+    );
+}
